@@ -145,6 +145,7 @@ impl Client {
         match outcome {
             Outcome::Failed { code, body } if self.signer.is_none() && is_refusal(&code) => {
                 let said = body.get("message").or(body.get("Message")).unwrap_or(&body);
+                let said = said.as_str().map_or_else(|| said.to_string(), str::to_owned);
                 let hint = "where access keys are required, set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY";
                 failed(&code, json!(format!("{said} ({hint})")))
             }
