@@ -166,8 +166,9 @@ impl Shared {
             match self.tree.flush() {
                 Ok(true) => match self.tree.backlog().0 {
                     0 => self.call(),
-                    // As long as no other table is full, half of the time.
-                    waiting if waiting <= self.table_bytes * 5 / 4 => {
+                    // Half of the time, as long as writers are far from filling the next table: a restore would
+                    // be held up for it.
+                    waiting if waiting + self.tree.filling() <= self.table_bytes * 5 / 4 => {
                         self.rest((self.now)() - began)
                     }
                     _ => {}

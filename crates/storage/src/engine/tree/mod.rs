@@ -266,6 +266,11 @@ impl Tree {
         (waiting, shown.run_set.runs.len())
     }
 
+    /// Bytes of the table in memory that is written to.
+    pub fn filling(&self) -> usize {
+        self.shown().tables.first().map_or(0, |table| table.bytes())
+    }
+
     /// Changes the table files durably, and shows them. `flushed` is a table in memory that goes with it.
     fn change(
         &self,
