@@ -26,6 +26,8 @@ pub(crate) enum Kind {
     Watermark,
     /// A table's definition and partitions.
     Meta,
+    /// How far sleeping partitions are archived.
+    Sleeping,
 }
 
 impl Kind {
@@ -36,6 +38,7 @@ impl Kind {
             Kind::End => 3,
             Kind::Watermark => 4,
             Kind::Meta => 5,
+            Kind::Sleeping => 6,
         }
     }
 

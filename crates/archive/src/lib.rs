@@ -41,7 +41,7 @@ pub use error::ArchiveError;
 pub use fold::Fold;
 pub use keys::{DataKey, KeyId, MasterKey, NONCE_BYTES};
 pub use merging::{runs, superseded};
-pub use meta::{ArchivedPartition, TableMeta, Watermark};
+pub use meta::{ArchivedPartition, SleepingWatermarks, TableMeta, Watermark};
 pub use names::{ObjectName, Prefix, Subject};
 pub use plan::{RestorePlan, expired, reach, serves, unbroken};
 pub use sealed::{PLAIN_BYTES_MAX, key_number, open, seal};

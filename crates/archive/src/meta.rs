@@ -9,7 +9,8 @@ use crate::body::{Body, Kind};
 use crate::error::ArchiveError;
 use meridian_base::change::{put_image, read_image};
 use meridian_base::codec::{Reader, put_bytes, put_var};
-use meridian_base::{PartitionId, Position};
+use meridian_base::{PartitionId, Position, TableId};
+use std::collections::BTreeMap;
 
 /// How far a partition is archived. Everything committed at or before `commit_ms` stands at or
 /// before `position`, and every change up to `position` is in a base or in a segment.
@@ -26,22 +27,59 @@ impl Watermark {
     /// The plain content of the object.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Kind::Watermark.start();
-        put_var(&mut out, self.partition.0);
-        put_var(&mut out, self.position.0);
-        put_var(&mut out, self.commit_ms);
+        self.put(&mut out);
         out
+    }
+
+    fn put(&self, out: &mut Vec<u8>) {
+        put_var(out, self.partition.0);
+        put_var(out, self.position.0);
+        put_var(out, self.commit_ms);
     }
 
     /// Reads the plain content of `object`. Error: `Damaged`.
     pub fn decode(object: &str, bytes: &[u8]) -> Result<Self, ArchiveError> {
         let mut body = Body::new(object, Reader::new(bytes), Kind::Watermark)?;
-        let watermark = Watermark {
+        let watermark = Watermark::read(&mut body)?;
+        body.end()?;
+        Ok(watermark)
+    }
+
+    fn read(body: &mut Body<'_>) -> Result<Self, ArchiveError> {
+        Ok(Watermark {
             partition: PartitionId(body.var()?),
             position: Position(body.var()?),
             commit_ms: body.var()?,
-        };
+        })
+    }
+}
+
+/// The watermarks that one node moves for partitions that sleep, each with its table.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct SleepingWatermarks(pub BTreeMap<PartitionId, (TableId, Watermark)>);
+
+impl SleepingWatermarks {
+    /// The plain content of the object.
+    pub fn encode(&self) -> Vec<u8> {
+        let mut out = Kind::Sleeping.start();
+        put_var(&mut out, self.0.len() as u64);
+        for (table, watermark) in self.0.values() {
+            put_var(&mut out, table.0);
+            watermark.put(&mut out);
+        }
+        out
+    }
+
+    /// Reads the plain content of `object`. Error: `Damaged`.
+    pub fn decode(object: &str, bytes: &[u8]) -> Result<Self, ArchiveError> {
+        let mut body = Body::new(object, Reader::new(bytes), Kind::Sleeping)?;
+        let mut all = BTreeMap::new();
+        for _ in 0..body.read(Reader::len)? {
+            let (table, watermark) = (TableId(body.var()?), Watermark::read(&mut body)?);
+            all.insert(watermark.partition, (table, watermark));
+        }
         body.end()?;
-        Ok(watermark)
+        Ok(SleepingWatermarks(all))
     }
 }
 

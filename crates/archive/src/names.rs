@@ -12,7 +12,7 @@
 #[cfg(test)]
 mod tests;
 
-use meridian_base::{BackupId, PartitionId, Position, TableId};
+use meridian_base::{BackupId, NodeId, PartitionId, Position, TableId};
 use std::fmt;
 use std::str::FromStr;
 
@@ -47,6 +47,12 @@ pub enum ObjectName {
     BaseAnew { partition: PartitionId, position: Position },
     /// How far a partition is archived.
     Watermark { partition: PartitionId },
+    /// How far the sleeping partitions are archived that a node speaks for; of [`Subject::REGION`].
+    Sleeping {
+        node: NodeId,
+        /// True for the copy that is written less often.
+        is_spare: bool,
+    },
 }
 
 impl ObjectName {
@@ -61,6 +67,12 @@ impl ObjectName {
         let name = match *parts.as_slice() {
             ["keys", number] => ObjectName::Key { number: number.parse().ok()? },
             ["meta", at_ms] => ObjectName::Meta { at_ms: at_ms.parse().ok()? },
+            ["sleeping", node] => {
+                ObjectName::Sleeping { node: NodeId(number(node)?), is_spare: false }
+            }
+            ["sleeping", "spare", node] => {
+                ObjectName::Sleeping { node: NodeId(number(node)?), is_spare: true }
+            }
             [folder, "watermark"] => ObjectName::Watermark { partition: partition_of(folder)? },
             [folder, "log", range] => {
                 let (first, last) = range.split_once('-')?;
@@ -101,7 +113,7 @@ impl ObjectName {
     /// The partition whose object it is; none for those of the whole table.
     pub fn partition(&self) -> Option<PartitionId> {
         match *self {
-            ObjectName::Key { .. } | ObjectName::Meta { .. } => None,
+            ObjectName::Key { .. } | ObjectName::Meta { .. } | ObjectName::Sleeping { .. } => None,
             ObjectName::Log { partition, .. }
             | ObjectName::BaseBackupChunk { partition, .. }
             | ObjectName::BaseBackupEnd { partition, .. }
@@ -129,6 +141,8 @@ impl fmt::Display for ObjectName {
                 write!(f, "p{partition}/base/{:020}/anew", position.0)
             }
             ObjectName::Watermark { partition } => write!(f, "p{partition}/watermark"),
+            ObjectName::Sleeping { node, is_spare: true } => write!(f, "sleeping/spare/{}", node.0),
+            ObjectName::Sleeping { node, is_spare: false } => write!(f, "sleeping/{}", node.0),
         }
     }
 }
@@ -152,6 +166,12 @@ pub enum Subject {
     Table(TableId),
     /// A table as it was at one moment.
     Backup(BackupId),
+}
+
+impl Subject {
+    /// What concerns all tables of a region. No table has this id; under it, the data keys are found by whatever
+    /// changes the master key of tables, in any release.
+    pub const REGION: Subject = Subject::Table(TableId(0));
 }
 
 /// What the names of all objects of a subject in one region begin with. Displays without the slash

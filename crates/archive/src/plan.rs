@@ -136,7 +136,10 @@ pub fn expired(
         ObjectName::BaseBackupChunk { position, .. }
         | ObjectName::BaseBackupEnd { position, .. }
         | ObjectName::BaseAnew { position, .. } => position < kept.position,
-        ObjectName::Key { .. } | ObjectName::Meta { .. } | ObjectName::Watermark { .. } => false,
+        ObjectName::Key { .. }
+        | ObjectName::Meta { .. }
+        | ObjectName::Watermark { .. }
+        | ObjectName::Sleeping { .. } => false,
     };
     names
         .iter()

@@ -2,10 +2,10 @@
 
 use crate::{
     ArchivedChange, ArchivedItem, ArchivedPartition, BaseBackupChunk, BaseBackupEnd, DataKey,
-    LogSegment, MasterKey, TableMeta, Watermark, open, seal,
+    LogSegment, MasterKey, SleepingWatermarks, TableMeta, Watermark, open, seal,
 };
 use bytes::Bytes;
-use meridian_base::{Cause, Hlc, PartitionId, Position, RegionId, Version};
+use meridian_base::{Cause, Hlc, PartitionId, Position, RegionId, TableId, Version};
 
 const PARTITION: PartitionId = PartitionId(16);
 
@@ -94,6 +94,10 @@ fn plain_objects_are_still_read_and_written() {
     let sample = include_bytes!("../samples/meta.v1.bin");
     assert_eq!(TableMeta::decode("s", sample), Ok(meta()));
     assert_eq!(meta().encode(), sample);
+    let sample = include_bytes!("../samples/sleeping.v1.bin");
+    let sleeping = SleepingWatermarks([(PARTITION, (TableId(9), watermark()))].into());
+    assert_eq!(sleeping.encode(), sample);
+    assert_eq!(SleepingWatermarks::decode("s", sample), Ok(sleeping));
 }
 
 #[test]

@@ -16,12 +16,14 @@ use crate::reading::archived_times;
 use meridian_api::backend::BackendError;
 use meridian_api::backups::Restorable;
 use meridian_archive::{ArchivedPartition, MasterKey, Prefix, Subject, TableMeta};
+use meridian_base::TableId;
 use meridian_control::region::{
     ArchiveOwner, BackupKind, BackupRecord, PartitionRecord, RestoreSource, TableRecord,
 };
 use meridian_control::shared::Shared;
 use meridian_control::stored::Stored;
 use meridian_replica::context::NodeContext;
+use meridian_replica::task_board::TaskBoard;
 use object_store::ObjectStore;
 use std::ops::Deref;
 use std::sync::Arc;
@@ -51,6 +53,8 @@ pub struct Archive {
     pub rate_limit: Option<Arc<RateLimit>>,
     /// The buckets of exports and imports.
     pub buckets: Buckets,
+    /// The tasks that belong to no single partition.
+    pub tasks: Arc<TaskBoard>,
 }
 
 impl Deref for Archive {
@@ -73,12 +77,20 @@ impl Archive {
             metrics::counter!("meridian_archive_damaged_total").increment(0);
             metrics::counter!("meridian_restore_failures_total", "cause" => "archive").increment(0);
         }
-        Archive { node, settings, rate_limit, buckets }
+        Archive { node, settings, rate_limit, buckets, tasks: Arc::default() }
     }
 
     /// True where an archive is kept.
     pub fn is_kept(&self) -> bool {
         self.settings.is_some()
+    }
+
+    /// Records how far behind the archive of a table is.
+    pub fn show_lag(&self, table: TableId, lag: Duration) {
+        if let Some(table) = self.control.region_state().table_by_id(table) {
+            metrics::histogram!("meridian_archive_lag_seconds", "table" => table.name.clone())
+                .record(lag);
+        }
     }
 
     /// Between two readings back of what was archived.

@@ -18,7 +18,7 @@ use crate::objects::{ObjectError, Objects, as_put, note_damaged};
 use crate::readback::{begin_history, begins_history, give_up_base, mend, read_base};
 use crate::reading::{Reached, stored};
 use meridian_archive::{ArchiveError, BaseBackupEnd, ObjectName, TableMeta, superseded};
-use meridian_base::Position;
+use meridian_base::{Position, closable_ms};
 use meridian_control::region::{
     BackupCommand, BackupKind, BackupRecord, Command, HistoryRead, Recovery, TableRecord,
 };
@@ -127,6 +127,7 @@ impl Archiver {
         next_base: &mut Option<NextBaseBackup>,
         maintenance: &mut Maintenance,
     ) -> Result<Infallible, Interrupted> {
+        let mut busy = Some(self.hosted.drowse.keep_awake());
         let cursor = self.hosted.ensure_consumer(Consumer::Archive).await?;
         // What is to be mended is read from the change log, which lacks its end before that.
         self.hosted.barrier.pass().await?;
@@ -139,6 +140,7 @@ impl Archiver {
                 continue;
             }
             self.describe(&mut described).await?;
+            self.hosted.drowse.awake().await;
             let closed = self.hosted.close_commit_time().await?;
             while progress.archived < closed.position {
                 self.put_segment(&mut progress).await?;
@@ -155,7 +157,16 @@ impl Archiver {
             self.renew_base(&mut progress, next_base).await?;
             let (partition, saved) = (self.hosted.spec.partition, progress.saved);
             let kept = || self.kept();
+            let is_done = progress.check_base_at.is_none() && next_base.is_none();
+            if is_done && saved >= progress.archived && self.hosted.drowse.is_idle() {
+                maintenance.hurry();
+            }
             maintenance.look(&self.objects, partition, saved, kept).await;
+            if is_done && maintenance.is_done() {
+                busy = None;
+            } else {
+                busy.get_or_insert_with(|| self.hosted.drowse.keep_awake());
+            }
             rt::sleep_until(due).await;
         }
     }
@@ -175,6 +186,9 @@ impl Archiver {
         let Reached { base, archived, segments: unchecked } = stored;
         let segments = self.objects.segment_sizes(base.partition).await?.into_iter();
         let since = segments.filter(|(name, _)| ends_after(name, base.position));
+        // A base may be gigabytes, and was read back before the partition fell asleep.
+        let is_checked =
+            self.hosted.drowse.slept_ms().is_some_and(|ms| base.closed_ms < closable_ms(ms));
         let now = rt::now();
         Ok(Progress {
             archived,
@@ -186,7 +200,7 @@ impl Archiver {
             checkpoint: ClosedCommitTime { commit_ms: 0, position: archived },
             checked_ms: 0,
             check_at: now + self.node.check_every(),
-            check_base_at: Some(now + self.node.check_every()),
+            check_base_at: (!is_checked).then(|| now + self.node.check_every()),
             base_read: None,
             damaged_base: None,
         })
@@ -335,7 +349,7 @@ impl Archiver {
                 self.node.tell_region(&command).await.map_err(Interrupted::Control)?;
             } else if progress.checked_ms >= *at_ms {
                 // The last watermark is read back, too: none is put afterwards.
-                let watermark = as_put(self.objects.watermark(partition).await)?.ok().flatten();
+                let watermark = as_put(self.objects.own_watermark(partition).await)?.ok().flatten();
                 if watermark.is_none_or(|watermark| watermark.commit_ms < *at_ms) {
                     continue;
                 }
@@ -371,10 +385,7 @@ impl Archiver {
     /// Shows how far behind the archive was just before a watermark: since the one before.
     fn measure(&self, before_ms: u64) {
         let lag_ms = self.node.options.clock.now_ms().saturating_sub(before_ms);
-        let state = self.node.control.region_state();
-        let Some(table) = state.table_by_id(self.hosted.spec.table) else { return };
-        metrics::histogram!("meridian_archive_lag_seconds", "table" => table.name.clone())
-            .record(Duration::from_millis(lag_ms));
+        self.node.show_lag(self.hosted.spec.table, Duration::from_millis(lag_ms));
     }
 
     /// Takes a new base, beside everything else, when the log since the last one outweighs it, or

@@ -28,4 +28,5 @@ pub mod rate_limit;
 pub mod readback;
 pub mod reading;
 pub mod restorer;
+pub mod sleeping;
 pub mod supervisor;

@@ -26,16 +26,29 @@ pub struct Kept {
 /// When the next round is, and the one that is under way.
 pub struct Maintenance {
     at: rt::Instant,
+    has_begun: bool,
     under_way: Option<rt::JoinHandle<Result<(), ObjectError>>>,
 }
 
 impl Default for Maintenance {
     fn default() -> Self {
-        Maintenance { at: rt::now() + EVERY, under_way: None }
+        Maintenance { at: rt::now() + EVERY, has_begun: false, under_way: None }
     }
 }
 
 impl Maintenance {
+    /// Has the first round begin at the next look: a partition may never be awake for as long as is between two.
+    pub fn hurry(&mut self) {
+        if !self.has_begun {
+            self.at = rt::now();
+        }
+    }
+
+    /// Whether there was a round, and none is under way.
+    pub fn is_done(&self) -> bool {
+        self.has_begun && self.under_way.is_none()
+    }
+
     /// Begins a round if it is time: merges up to a position. One that fails, where nothing may be deleted,
     /// say, holds up nothing else.
     pub async fn look(
@@ -51,7 +64,7 @@ impl Maintenance {
             tracing::warn!(partition = of.0, %why, "archive maintenance failed and will be retried");
         }
         if self.under_way.is_none() && rt::now() >= self.at {
-            self.at = rt::now() + EVERY;
+            (self.at, self.has_begun) = (rt::now() + EVERY, true);
             let (objects, kept) = (Arc::clone(objects), kept());
             self.under_way = Some(rt::spawn(async move {
                 expire(&objects, of, kept.from_ms).await?;

@@ -17,6 +17,7 @@ pub fn note_damaged(why: &ArchiveError) {
 
 #[cfg(test)]
 mod tests;
+mod watermarks;
 
 use crate::rate_limit::RateLimit;
 use bytes::Bytes;
@@ -24,7 +25,7 @@ use futures_util::stream;
 use futures_util::stream::{StreamExt, TryStreamExt};
 use meridian_archive::{
     ArchiveError, BaseBackupEnd, DataKey, MasterKey, NONCE_BYTES, ObjectName, Prefix, Subject,
-    TableMeta, Watermark, open, seal, unbroken,
+    TableMeta, open, seal, unbroken,
 };
 use meridian_base::{Clock, PartitionId, Position};
 use meridian_raft::rt;
@@ -100,6 +101,7 @@ pub struct Objects {
     rate_limit: Option<Arc<RateLimit>>,
     /// Chunks of bases that cannot be read, and why.
     unreadable: Mutex<BTreeMap<ObjectName, ArchiveError>>,
+    lists: tokio::sync::Mutex<watermarks::Lists>,
 }
 
 async fn within<T>(
@@ -127,7 +129,8 @@ impl Objects {
         clock: Arc<dyn Clock>,
     ) -> Self {
         let (keys, unreadable, limit) = (Mutex::default(), Mutex::default(), CALL_LIMIT);
-        Objects { store, master, prefix, clock, keys, limit, rate_limit: None, unreadable }
+        let lists = tokio::sync::Mutex::default();
+        Objects { store, master, prefix, clock, keys, limit, rate_limit: None, unreadable, lists }
     }
 
     /// The same, for a restore that is held back.
@@ -438,14 +441,6 @@ impl Objects {
 
     async fn base_end(&self, name: ObjectName) -> Result<BaseBackupEnd, ObjectError> {
         Ok(BaseBackupEnd::decode(&self.name_of(&name), &self.must(&name).await?)?)
-    }
-
-    /// How far a partition is archived; none before its first watermark.
-    pub async fn watermark(&self, of: PartitionId) -> Result<Option<Watermark>, ObjectError> {
-        let name = ObjectName::Watermark { partition: of };
-        let plain = self.get(&name).await?;
-        let read = plain.map(|plain| Watermark::decode(&self.name_of(&name), &plain)).transpose();
-        Ok(read?)
     }
 
     /// What the table was at a time: the newest description of then or before, or else the first.

@@ -17,3 +17,8 @@ pub trait Clock: Send + Sync + 'static {
         true
     }
 }
+
+/// The latest time that can be closed: one that is over on every clock of the region.
+pub fn closable_ms(now_ms: u64) -> u64 {
+    now_ms.saturating_sub(CLOCK_APART_MS_MAX).saturating_sub(1)
+}

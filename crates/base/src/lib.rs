@@ -17,7 +17,7 @@ pub mod merge;
 pub mod packed;
 
 pub use change::{Cause, Change, Origin, Position, Received};
-pub use clock::{CLOCK_APART_MS_MAX, Clock};
+pub use clock::{CLOCK_APART_MS_MAX, Clock, closable_ms};
 pub use hlc::{Hlc, Version, VersionVector};
 pub use ids::{
     BackupId, Founding, GroupId, Incarnation, LogIndex, NodeId, PartitionId, RegionId, Sequence,

@@ -25,6 +25,7 @@ mod region_members;
 mod restore_progress;
 mod silence;
 mod sleep;
+mod sleep_followed;
 mod store_faults;
 mod streams;
 mod survivors;

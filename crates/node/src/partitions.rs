@@ -24,6 +24,7 @@ use meridian_raft::machine::StateMachine;
 use meridian_raft::{Group, GroupOptions, Timing, rt};
 use meridian_replica::asleep::{self, SleepingPartition};
 use meridian_replica::barrier::Barrier;
+use meridian_replica::drowse::Drowse;
 use meridian_replica::hosting::{HostedPartition, Told};
 use meridian_replica::leader_tasks::LeaderTask;
 use meridian_replica::partition_machine::{PartitionMachine, SharedReplica};
@@ -107,11 +108,6 @@ async fn look(node: &Arc<Node>, state: &RegionState, changed: &Changed) -> bool 
         }
     }
     for (id, (record, table)) in &held {
-        if let Some(sleeping) = node.hosting.sleeping_partition(*id)
-            && (!state.may_sleep(table) || sleeping.settings != TableSettings::of(table))
-        {
-            node.hosting.want(*id, true);
-        }
         if node.hosting.holds(*id) {
             continue;
         }
@@ -169,7 +165,13 @@ pub async fn open(
             replica.applied().map(|at| at.index.0) >= node.log.recovered_purge(group.to_u64());
         let settings = TableSettings::of(table);
         if has_all && asleep::is_at_rest(&replica, &settings).map_err(|e| e.to_string())? {
-            let sleeping = SleepingPartition::of(&node.log, node.id(), &replica, settings);
+            let sleeping = SleepingPartition::of(
+                &node.log,
+                node.id(),
+                &replica,
+                settings,
+                node.options.clock.now_ms(),
+            );
             node.hosting.lay_down(sleeping.map_err(|e| e.to_string())?);
             return Ok(());
         }
@@ -254,6 +256,7 @@ async fn serve(
         transactions: watch::Sender::new(0),
         settings,
         uses: AtomicU64::new(0),
+        drowse: Drowse::new(node.hosting.sleeping_partition(record.id)),
     };
     let hosted = Arc::new(hosted);
     node.hosting.add_partition(Arc::clone(&hosted));
@@ -302,12 +305,11 @@ async fn found(group: Group, record: PartitionRecord, node: NodeId) {
 /// was cut short is found again.
 async fn close(node: &Node, partition: PartitionId) -> bool {
     let open = node.hosting.partition(partition);
-    let sleeping = node.hosting.sleeping_partition(partition);
+    let spec = node.hosting.spec(partition);
     node.hosting.take_partition(partition);
     if let Some(hosted) = &open {
         hosted.group.shutdown().await;
     }
-    let spec = open.map(|one| one.spec.clone()).or(sleeping.map(|one| one.spec.clone()));
     let (Some(spec), engine) = (spec, Arc::clone(&node.engine)) else { return true };
     let gone = rt::blocking(move || PartitionReplica::for_install(engine, spec).destroy()).await;
     if let Err(why) = gone {

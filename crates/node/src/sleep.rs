@@ -9,16 +9,20 @@
 //!
 //! - A replica falls asleep only when it has applied all that its group decided.
 //! - No request fails because a group fell asleep: what comes too late is refused, and asked again.
-//! - A group sleeps only while its leader has nothing to do (`RegionState::may_sleep`, `asleep::is_at_rest`), and
+//! - A group sleeps only while its leader has nothing to do ([`duties`], `asleep::is_at_rest`), and
 //!   wakes when something is due again.
 //!
-//! Tested by `cluster_tests/sleep.rs`.
+//! Tested by `cluster_tests/sleep.rs` and `cluster_tests/sleep_followed.rs`.
+
+mod duties;
+
+pub use duties::{Duties, watch_due};
 
 use crate::node::Node;
 use crate::partitions::{Begins, Moving, open};
 use bytes::Bytes;
 use futures_util::future::join_all;
-use meridian_base::{GroupId, LogIndex, NodeId, PartitionId};
+use meridian_base::{GroupId, LogIndex, NodeId, PartitionId, Position};
 use meridian_partition::PartitionReplica;
 use meridian_raft::rt;
 use meridian_replica::asleep::{SleepingPartition, is_at_rest};
@@ -38,8 +42,6 @@ const IDLE: Duration = Duration::from_secs(60);
 /// The same for a group that nobody has used since it was opened: where hundreds of tables are made one after
 /// the other, those that are awake slow down the next one.
 const UNUSED: Duration = Duration::from_secs(5);
-/// How long the node that led a group has to wake it when something is due, before any other does.
-const OTHERS_GRACE_MS: u64 = 60_000;
 /// Groups that are put to sleep at once.
 const AT_ONCE: usize = 256;
 /// How long a member may take to close its replicas: its engine is made durable first.
@@ -50,7 +52,8 @@ const WAKING_MAX: usize = 32;
 /// What a replica was seen at, and since when.
 struct Seen {
     uses: u64,
-    applied: Option<LogIndex>,
+    /// The end of its change log. What other regions announce goes to the Raft log as long as it is awake.
+    end: Position,
     since: rt::Instant,
 }
 
@@ -61,11 +64,11 @@ pub struct Idle(BTreeMap<PartitionId, Seen>);
 impl Idle {
     /// For how long the replica was idle.
     fn since(&mut self, hosted: &HostedPartition) -> Duration {
-        let (uses, applied) = (hosted.uses.load(Ordering::Relaxed), hosted.group.applied());
-        let now = Seen { uses, applied, since: rt::now() };
+        let (uses, end) = (hosted.uses.load(Ordering::Relaxed), hosted.replica.end());
+        let now = Seen { uses, end, since: rt::now() };
         let seen = self.0.entry(hosted.spec.partition).or_insert(now);
-        if (seen.uses, seen.applied) != (uses, applied) {
-            *seen = Seen { uses, applied, since: rt::now() };
+        if (seen.uses, seen.end) != (uses, end) {
+            *seen = Seen { uses, end, since: rt::now() };
         }
         seen.since.elapsed()
     }
@@ -80,38 +83,27 @@ pub async fn put_to_sleep(node: Arc<Node>) {
             () = rt::sleep(EVERY) => {}
         }
         look(&node, &mut idle, IDLE).await;
-        wake_due(&node);
-    }
-}
-
-/// Wakes partitions whose leader has something to do again. Where the node is gone that led one, another does it.
-pub fn wake_due(node: &Node) {
-    let (catalog, now_ms) = (node.catalog(), node.options.clock.now_ms());
-    for sleeping in node.hosting.sleeping_partitions() {
-        let led = sleeping.status.leading.is_some();
-        let at_ms = if led { now_ms } else { now_ms.saturating_sub(OTHERS_GRACE_MS) };
-        let table = catalog.table_by_id(sleeping.spec.table);
-        if table.is_some_and(|table| sleeping.is_due(table, at_ms)) {
-            node.hosting.want(sleeping.spec.partition, true);
-        }
     }
 }
 
 /// Puts the groups to sleep that this node leads and nobody used for so long.
 pub async fn look(node: &Arc<Node>, idle: &mut Idle, idle_min: Duration) {
-    let (state, catalog) = (node.control.region_state(), node.catalog());
+    let duties = Duties::now(node);
     let hosted = node.hosting.partitions();
     let led: Vec<_> = hosted.into_iter().filter(|one| one.group.leading().is_some()).collect();
     let known: BTreeSet<PartitionId> = led.iter().map(|one| one.spec.partition).collect();
     idle.0.retain(|id, _| known.contains(id));
-    let is_plain = |one: &Arc<HostedPartition>| {
-        catalog.table_by_id(one.spec.table).is_some_and(|table| state.may_sleep(table))
-    };
     let min = |one: &HostedPartition| match one.uses.load(Ordering::Relaxed) {
         0 => idle_min.min(UNUSED),
         _ => idle_min,
     };
-    let unused = led.into_iter().filter(|one| idle.since(one) >= min(one) && is_plain(one));
+    let unused = led.into_iter().filter(|one| {
+        let (header, marks) = one.replica.state();
+        let is_idle = idle.since(one) >= min(one)
+            && duties.let_sleep(&one.spec, &marks, one.drowse.newest(&header));
+        one.drowse.set_idle(is_idle);
+        is_idle && one.tasks.is_at_rest() && !one.drowse.is_kept_awake()
+    });
     let unused: Vec<_> = unused.collect();
     for one in &unused {
         idle.0.remove(&one.spec.partition);
@@ -129,25 +121,30 @@ async fn sleep_together(node: &Arc<Node>, led: &[Arc<HostedPartition>]) {
     let mut ready = Vec::new();
     for hosted in settled {
         let Some((rest, others)) = at_rest(node, hosted) else {
-            hosted.group.hush(false);
+            stay_awake(hosted);
             continue;
         };
         others.iter().for_each(|other| asked.entry(*other).or_default().push(rest));
-        ready.push((hosted, rest.group, others));
+        ready.push((hosted, rest, others));
     }
     let answers = asked.into_iter().map(|(other, groups)| ask(node, other, groups));
     let asleep: BTreeMap<NodeId, BTreeSet<u64>> = join_all(answers).await.into_iter().collect();
-    let closed = ready.into_iter().map(|(hosted, group, others)| {
-        let is_agreed = others.iter().all(|other| asleep[other].contains(&group));
+    let closed = ready.into_iter().map(|(hosted, rest, others)| {
+        let is_agreed = others.iter().all(|other| asleep[other].contains(&rest.group));
         let (node, hosted) = (Arc::clone(node), Arc::clone(hosted));
         // A task of its own: whoever waits for it may give up.
         rt::spawn(async move {
-            if !(is_agreed && close(&node, &hosted).await) {
-                hosted.group.hush(false);
+            if !(is_agreed && close(&node, &hosted, rest).await) {
+                stay_awake(&hosted);
             }
         })
     });
     join_all(closed).await;
+}
+
+fn stay_awake(hosted: &HostedPartition) {
+    hosted.group.hush(false);
+    hosted.drowse.set_falling(false);
 }
 
 /// Makes durable what a replica has, if that is all that there is to do for it.
@@ -155,12 +152,14 @@ async fn settle(hosted: &HostedPartition) -> bool {
     let settings = hosted.settings.borrow().clone();
     let is_quiet =
         move |replica: &PartitionReplica| is_at_rest(replica, &settings).unwrap_or(false);
-    if !hosted.tasks.is_at_rest() || !hosted.replica.look(is_quiet).await {
+    if !hosted.replica.look(is_quiet).await {
         return false;
     }
+    hosted.drowse.set_falling(true);
     let settled = hosted.group.settle().await;
     if let Err(why) = &settled {
         tracing::debug!(partition = %hosted.spec.partition, why, "an idle replica stays awake");
+        stay_awake(hosted);
     }
     settled.is_ok()
 }
@@ -199,23 +198,23 @@ async fn ask(node: &Node, other: NodeId, groups: Vec<AtRest>) -> (NodeId, BTreeS
 }
 
 /// Closes an open replica, if it has nothing to do.
-async fn close(node: &Arc<Node>, hosted: &HostedPartition) -> bool {
+async fn close(node: &Arc<Node>, hosted: &HostedPartition, rest: AtRest) -> bool {
     let id = hosted.spec.partition;
     let Some(moving) = Moving::begin(node, id) else { return false };
     if !hosted.rest().await {
         return false;
     }
     node.hosting.close_group(id);
-    let closed = match hosted.group.put_away().await {
-        Ok(()) => {
-            let settings = hosted.settings.borrow().clone();
-            SleepingPartition::of(&node.log, node.id(), &hosted.replica.lock(), settings)
-                .map_err(|e| e.to_string())
+    match hosted.group.put_away().await.and_then(|()| asleep(node, hosted)) {
+        Ok((sleeping, is_at_rest)) => {
+            let is_as_agreed = is_at_rest && sleeping.status.last == Some(LogIndex(rest.last));
+            node.hosting.lay_down(sleeping);
+            drop(moving);
+            if !is_as_agreed {
+                // A request came in between, and its consumers need a leader.
+                node.hosting.want(id, true);
+            }
         }
-        Err(why) => Err(why),
-    };
-    match closed {
-        Ok(sleeping) => node.hosting.lay_down(sleeping),
         Err(why) => {
             tracing::error!(partition = %id, why, "a replica that was to sleep is opened again");
             node.hosting.take_partition(id);
@@ -223,6 +222,18 @@ async fn close(node: &Arc<Node>, hosted: &HostedPartition) -> bool {
         }
     }
     true
+}
+
+/// What is kept of a replica that is closed, and whether nothing is left to do for it.
+fn asleep(node: &Node, hosted: &HostedPartition) -> Result<(SleepingPartition, bool), String> {
+    let (settings, replica) = (hosted.settings.borrow().clone(), hosted.replica.lock());
+    let is_at_rest = is_at_rest(&replica, &settings).map_err(|e| e.to_string())?;
+    let now_ms = node.options.clock.now_ms();
+    let sleeping = SleepingPartition::of(&node.log, node.id(), &replica, settings, now_ms);
+    let mut sleeping = sleeping.map_err(|e| e.to_string())?;
+    sleeping.since_ms = Some(now_ms);
+    sleeping.newest = hosted.drowse.newest(replica.header());
+    Ok((sleeping, is_at_rest))
 }
 
 async fn open_again(node: &Arc<Node>, moving: Moving, begins: Begins) {
@@ -293,7 +304,7 @@ impl Node {
             return false;
         }
         hosted.group.hush(true);
-        let is_closed = hosted.group.settle().await.is_ok() && close(self, &hosted).await;
+        let is_closed = hosted.group.settle().await.is_ok() && close(self, &hosted, rest).await;
         if !is_closed {
             hosted.group.hush(false);
         }

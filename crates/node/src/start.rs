@@ -171,6 +171,7 @@ impl Node {
             Arc::clone(&replica_health),
         );
         let context = Arc::new(NodeContext {
+            roll: Default::default(),
             network: Arc::new(PeerNetwork(peers.clone())),
             hosting,
             peers,
@@ -255,6 +256,9 @@ impl Node {
         rt::spawn(rollback::tell(Arc::clone(self)));
         rt::spawn(sleep::put_to_sleep(Arc::clone(self)));
         rt::spawn(sleep::wake(Arc::clone(self)));
+        self.spawn(sleep::watch_due(Arc::clone(self)));
+        self.spawn(meridian_replica::roll_call::run(Arc::clone(&self.context)));
+        self.spawn(meridian_backup::sleeping::run(Arc::clone(&self.archive)));
         meridian_replication::watch::start(&self.replication);
         Ok(())
     }

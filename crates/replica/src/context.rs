@@ -1,6 +1,7 @@
 //! What every part of a node works with: its groups, its peers, its engine and log, and what it knows of the
 //! cluster.
 
+use crate::asleep::Roll;
 use crate::clock::NodeClock;
 use crate::control_client::ControlClient;
 use crate::disk_space::DiskSpace;
@@ -17,8 +18,8 @@ use bytes::Bytes;
 use meridian_base::{GroupId, LogIndex, NodeId, RegionId, TableId};
 use meridian_control::region::{Catalog, Command, RegionState};
 use meridian_partition::Consumer;
-use meridian_raft::Group;
 use meridian_raft::log::NodeLog;
+use meridian_raft::{Group, rt};
 use meridian_storage::Engine;
 use meridian_transport::{Kind, Peers};
 use serde_json::Value;
@@ -50,6 +51,8 @@ pub struct NodeContext {
     pub disk_space: Arc<DiskSpace>,
     pub replica_health: Arc<ReplicaHealth>,
     pub identity_file: IdentityFile,
+    /// What the last roll call of sleeping partitions found.
+    pub roll: watch::Sender<Arc<Roll>>,
     /// True once the node stops.
     pub stop: watch::Sender<bool>,
 }
@@ -119,6 +122,17 @@ impl NodeContext {
     /// Tells background loops that the node stops.
     pub fn stopping(&self) -> watch::Receiver<bool> {
         self.stop.subscribe()
+    }
+
+    /// Runs something until the node stops.
+    pub fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
+        let mut stopping = self.stopping();
+        rt::spawn(async move {
+            tokio::select! {
+                _ = stopping.wait_for(|stop| *stop) => {}
+                () = work => {}
+            }
+        });
     }
 
     /// The catalog as this node knows it.

@@ -7,6 +7,7 @@
 
 use crate::asleep::SleepingPartition;
 use crate::barrier::Barrier;
+use crate::drowse::Drowse;
 use crate::messages::items::ChangesAnswer;
 use crate::messages::regions::Contents;
 use crate::partition_machine::SharedReplica;
@@ -18,8 +19,9 @@ use meridian_model::Key;
 use meridian_partition::read::Stamped;
 use meridian_partition::transact::{Abandoned, Transact, TransactAnswer};
 use meridian_partition::{
-    ClosedCommitTime, ClosedTimestamp, Consumer, Get, GetOutcome, IndexBatch, Page, PageRequest,
-    PartitionError, PartitionSpec, ReadLimits, Replicated, Write, WriteOutcome, read, read_changes,
+    ClosedCommitTime, ClosedTimestamp, Consumer, Get, GetOutcome, IndexBatch, Marks, Page,
+    PageRequest, PartitionError, PartitionSpec, ReadLimits, Replicated, Write, WriteOutcome, read,
+    read_changes,
 };
 use meridian_raft::{Group, GroupStatus, rt};
 use meridian_storage::Engine;
@@ -52,6 +54,7 @@ pub struct HostedPartition {
     pub settings: Told,
     /// How many requests it had.
     pub uses: AtomicU64,
+    pub drowse: Drowse,
 }
 
 /// What a pipeline was told.
@@ -247,7 +250,7 @@ pub struct Hosting {
     groups: RwLock<BTreeMap<GroupId, Group>>,
     partitions: RwLock<BTreeMap<PartitionId, Place>>,
     wanted: watch::Sender<Wanted>,
-    /// Changes with each replica that is opened, falls asleep or goes.
+    /// Changes with each replica that is opened, falls asleep or goes, before anybody finds it so.
     moves: watch::Sender<u64>,
 }
 
@@ -365,6 +368,22 @@ impl Hosting {
         self.led_awake().into_iter().chain(sleeping.map(status)).collect()
     }
 
+    /// What the replica of a partition is, open or not.
+    pub fn spec(&self, id: PartitionId) -> Option<PartitionSpec> {
+        Some(match self.places().get(&id)? {
+            Place::Open(hosted) => hosted.spec.clone(),
+            Place::Asleep(sleeping) => sleeping.spec.clone(),
+        })
+    }
+
+    /// The marks of the replica of a partition, open or not.
+    pub fn marks(&self, id: PartitionId) -> Option<Arc<Marks>> {
+        Some(match self.places().get(&id)? {
+            Place::Open(hosted) => hosted.replica.marks(),
+            Place::Asleep(sleeping) => sleeping.marks(),
+        })
+    }
+
     /// What the replica of a partition holds.
     pub fn contents(&self, id: PartitionId) -> Option<Contents> {
         Some(match self.places().get(&id)? {
@@ -457,8 +476,19 @@ impl Hosting {
     }
 
     fn put(&self, id: PartitionId, place: Place) {
-        self.partitions.write().expect("no holder panics").insert(id, place);
-        self.moves.send_modify(|moves| *moves = moves.wrapping_add(1));
+        let mut places = self.partitions.write().expect("no holder panics");
+        places.insert(id, place);
+        self.next_edition();
+    }
+
+    /// Says that something has changed which roll calls tell.
+    pub fn next_edition(&self) {
+        self.moves.send_replace(rt::random());
+    }
+
+    /// Stays the same only as long as all replicas stay where they are, and is another in another process.
+    pub fn edition(&self) -> u64 {
+        *self.moves.borrow()
     }
 
     /// Adds a partition and its group.
@@ -480,7 +510,8 @@ impl Hosting {
     /// Takes a partition and its group out; they go on until they are shut down.
     pub fn take_partition(&self, id: PartitionId) {
         self.close_group(id);
-        self.partitions.write().expect("no holder panics").remove(&id);
-        self.moves.send_modify(|moves| *moves = moves.wrapping_add(1));
+        let mut places = self.partitions.write().expect("no holder panics");
+        places.remove(&id);
+        self.next_edition();
     }
 }

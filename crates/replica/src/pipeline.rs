@@ -24,7 +24,7 @@ use crate::refused::Refused;
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesOrdered;
-use meridian_base::{CLOCK_APART_MS_MAX, Clock, Hlc, Incarnation, Sequence};
+use meridian_base::{CLOCK_APART_MS_MAX, Clock, Hlc, Incarnation, Sequence, closable_ms};
 use meridian_partition::{ApplyOutcome, Command, Evaluated, Evaluator, Header, PartitionError};
 use meridian_raft::{Group, Proposal, ProposeError, Proposed, rt};
 use settle::{Answers, Settled, settle_later};
@@ -468,11 +468,6 @@ impl Pipeline {
         let (barrier, settled) = (self.options.barrier.clone(), self.settled.subscribe());
         rt::spawn(settle_later(barrier, settled, after, outcome, reply));
     }
-}
-
-/// The latest time that can be closed: one that is over on every clock of the region.
-fn closable_ms(now_ms: u64) -> u64 {
-    now_ms.saturating_sub(CLOCK_APART_MS_MAX).saturating_sub(1)
 }
 
 /// Why a proposal was not accepted; none when it was.

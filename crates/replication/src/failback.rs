@@ -9,7 +9,7 @@
 use crate::evacuate::{active_others, record};
 use crate::replication::Replication;
 use crate::replication_status::RegionReplicationStatus;
-use futures_util::future::join_all;
+use futures_util::{StreamExt, stream};
 use meridian_api::admin::AdminError;
 use meridian_base::{Hlc, NodeId, PartitionId, Position, TableId, Version};
 use meridian_control::global::{GlobalState, RegionRecord, RegionStatus};
@@ -29,6 +29,8 @@ const LIMIT: Duration = Duration::from_secs(150);
 const START_LIMIT: Duration = Duration::from_secs(30);
 /// Between two looks.
 const LOOK: Duration = Duration::from_millis(25);
+/// Partitions that are asked for their stranded writes at a time.
+const ASKED_AT_ONCE: usize = 256;
 /// By how much clocks of nodes may differ when stranded writes are counted to this return, ms.
 const CLOCKS_APART_MS: u64 = 1_000;
 
@@ -160,7 +162,8 @@ impl Replication {
                     (*table, records)
                 }
             });
-            for (table, records) in join_all(asked).await {
+            let mut asked = stream::iter(asked.collect::<Vec<_>>()).buffer_unordered(ASKED_AT_ONCE);
+            while let Some((table, records)) = asked.next().await {
                 for bytes in records.map_err(unavailable)? {
                     let record = StrandedRecord::decode(&bytes).map_err(unavailable)?;
                     let is_of_this_return = record.origin.region.number == origin

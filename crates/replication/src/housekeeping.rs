@@ -138,7 +138,8 @@ impl Cleaner {
             // The cluster's state is not known yet, or the readers are still to be dropped.
             return Ok(false);
         }
-        let received = ReceivedTimestamps::new(marks.received.values());
+        let heard = self.node.regions.received_of(spec.table);
+        let received = ReceivedTimestamps::new(marks.received.values().chain(&heard));
         let range = (spec.range.start.as_slice(), spec.range.end.as_deref());
         let stable = self.node.stable(spec);
         let rule = TombstoneRule::new(spec.region.number, stable, &others, &received, range);

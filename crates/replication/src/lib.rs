@@ -26,6 +26,8 @@ pub mod replicas;
 pub mod replication;
 pub mod replication_status;
 pub mod replicator;
+pub mod rosters;
+pub mod sleeping;
 pub mod source;
 pub mod table_replicas;
 pub mod watch;

@@ -13,9 +13,12 @@ use meridian_base::{Hlc, PartitionId, Position, Received, RegionId, TableId};
 use meridian_geo::Receiver;
 use meridian_raft::rt;
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::sync::{Notify, Semaphore};
+
+pub const ALL_TABLES: RangeInclusive<TableId> = TableId(0)..=TableId(u64::MAX);
 
 /// Batches that are committed at a time, on behalf of all other regions.
 const RECEIVING_MAX: usize = 64;
@@ -217,7 +220,9 @@ impl ReplicationProgress {
             return None;
         }
         let is_known = origins.contains_key(&id);
-        let origin = origins.entry(id).or_insert_with(|| OriginProgress::new(sequenced, now_ms));
+        let origin = origins
+            .entry(id)
+            .or_insert_with(|| OriginProgress::new(batch.region, batch.partition, now_ms));
         if is_known && origin.heard.elapsed() >= SILENCE_MIN {
             origin.late_before_ms = now_ms;
         }
@@ -247,15 +252,30 @@ impl ReplicationProgress {
         })
     }
 
-    /// What was heard of every origin partition through this node.
-    pub fn heard(&self) -> Vec<Heard> {
+    /// What was heard of the origin partitions of some tables through this node.
+    pub fn heard(&self, tables: &RangeInclusive<TableId>) -> Vec<Heard> {
         let origins = held(&self.origins);
         let heard = |((table, ..), origin): (&OriginId, &OriginProgress)| Heard {
             table: *table,
             received: origin.received.clone(),
             silent: origin.heard.elapsed(),
         };
-        origins.iter().map(heard).collect()
+        let from = origins.range((*tables.start(), RegionId::default(), PartitionId(0))..);
+        from.take_while(|((table, ..), _)| tables.contains(table)).map(heard).collect()
+    }
+
+    /// Keeps the last that was heard of a partition while it slept, so that its lag grows if nothing follows.
+    pub fn remember(&self, heard: Heard, now_ms: u64) {
+        let Heard { table, received, silent } = heard;
+        let mut origins = held(&self.origins);
+        let origin = origins.entry((table, received.region, received.partition));
+        let origin = origin.or_insert_with(|| OriginProgress {
+            heard: rt::now().checked_sub(silent).unwrap_or_else(rt::now),
+            ..OriginProgress::new(received.region, received.partition, now_ms)
+        });
+        if origin.received.closed < received.closed {
+            (origin.stored, origin.received) = (received.closed, received);
+        }
     }
 
     /// The announcements that are to be noted durably now.
@@ -282,17 +302,16 @@ impl ReplicationProgress {
 }
 
 impl OriginProgress {
-    fn new(sequenced: &SequencedBatch, now_ms: u64) -> Self {
-        let batch = &sequenced.batch;
+    fn new(region: RegionId, partition: PartitionId, now_ms: u64) -> Self {
         OriginProgress {
-            chain: sequenced.chain,
-            next: Some(0),
+            chain: 0,
+            next: None,
             receiver: Receiver::default(),
             received: Received {
-                region: batch.region,
-                partition: batch.partition,
-                start: batch.start.clone(),
-                end: batch.end.clone(),
+                region,
+                partition,
+                start: Vec::new(),
+                end: None,
                 closed: Hlc(0),
                 stable: Hlc(0),
             },
@@ -426,7 +445,7 @@ mod tests {
         assert!(arrive(&replication_progress, sequenced(7, 2, 9, Some(90))).await.is_err());
         let again = arrive(&replication_progress, sequenced(8, 0, 7, Some(70))).await.unwrap();
         assert_eq!(again.committed(), Hlc(70));
-        assert_eq!(replication_progress.heard()[0].received.closed, Hlc(70));
+        assert_eq!(replication_progress.heard(&ALL_TABLES)[0].received.closed, Hlc(70));
         assert_eq!(replication_progress.to_store().len(), 1);
         assert_eq!(replication_progress.to_store().len(), 0);
     }

@@ -59,11 +59,8 @@ pub async fn receive(node: &Replication, payload: &[u8]) -> Result<Bytes, String
 /// Refuses what comes from a region that was given up, or from nodes of before it was rebuilt: they may bring back
 /// what was deleted since.
 fn check_sender(node: &Replication, batch: &ReplicationBatch) -> Result<(), String> {
-    let (global, number) = (node.control.global_state(), batch.region.number);
-    let incarnation = global.region_numbered(number).map(|(_, region)| region.id.incarnation);
-    if incarnation.is_some_and(|known| batch.region.incarnation < known) {
-        return Err(format!("region {number} was rebuilt without what this node has"));
-    }
+    node.regions.check_incarnation(batch.region)?;
+    let number = batch.region.number;
     if !node.regions.is_replica(batch.table, number) {
         return Err(format!("region {number} has no replica of table {}", batch.table));
     }
@@ -150,5 +147,3 @@ fn measure(node: &Replication, batch: &ReplicationBatch) {
     metrics::histogram!("meridian_replication_lag_seconds", "table" => table, "origin" => origin)
         .record(lag.as_secs_f64());
 }
-
-impl Replication {}

@@ -8,15 +8,17 @@
 //!
 //! Tested by `cluster_tests`.
 
-use crate::progress::ReplicationProgress;
+use crate::progress::{Heard, ReplicationProgress};
+use crate::rosters::Rosters;
 use async_trait::async_trait;
-use meridian_base::{NodeId, PartitionId, RegionId, TableId};
+use meridian_base::{NodeId, PartitionId, Received, RegionId, TableId};
 use meridian_control::global::{GlobalState, RegionRecord, RegionStatus, Replica};
 use meridian_control::table::ReplicaStatus;
 use meridian_partition::header::{Consumer, Freeze};
 use meridian_raft::rt;
 use meridian_replica::hosting::Hosting;
 use meridian_replica::items::RegionGate;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch as channel;
@@ -41,6 +43,8 @@ pub struct Regions {
     global: channel::Receiver<Arc<GlobalState>>,
     /// Both ends of the streams between regions.
     pub replication_progress: Arc<ReplicationProgress>,
+    /// Which partitions of the others sleep.
+    pub rosters: Rosters,
 }
 
 impl Regions {
@@ -50,7 +54,39 @@ impl Regions {
         hosting: Arc<Hosting>,
         global: channel::Receiver<Arc<GlobalState>>,
     ) -> Self {
-        Regions { own, hosting, global, replication_progress: Arc::default() }
+        Regions {
+            own,
+            hosting,
+            global,
+            replication_progress: Arc::default(),
+            rosters: Rosters::default(),
+        }
+    }
+
+    /// What this node heard of the partitions of some tables in other regions, awake or asleep.
+    pub fn heard(&self, tables: &RangeInclusive<TableId>) -> Vec<Heard> {
+        let mut heard = self.rosters.heard(tables);
+        heard.retain(|one| self.shares(one.table, one.received.region.number));
+        heard.extend(self.replication_progress.heard(tables));
+        heard
+    }
+
+    /// The announcements about one table among them.
+    pub fn received_of(&self, table: TableId) -> Vec<Received> {
+        self.heard(&(table..=table)).into_iter().map(|heard| heard.received).collect()
+    }
+
+    /// Whether what a region says of its sleeping partitions of a table counts here. To a replica that is being
+    /// filled it does not: it is about the one that was here before.
+    pub fn shares(&self, table: TableId, region: u16) -> bool {
+        let global = self.global.borrow();
+        let (Some(known), Some((other, _))) =
+            (global.table_by_id(table), global.region_numbered(region))
+        else {
+            return false;
+        };
+        known.replicas.get(&self.own).is_some_and(|own| own.status == ReplicaStatus::Active)
+            && known.replicas.contains_key(other)
     }
 
     pub fn own(&self) -> &str {
@@ -123,6 +159,16 @@ impl Regions {
             region.is_some_and(|(_, region)| region.status == RegionStatus::Lost)
         };
         self.members(table).into_iter().filter(is_lost).collect()
+    }
+
+    /// Refuses a region as it was before it was rebuilt.
+    pub fn check_incarnation(&self, region: RegionId) -> Result<(), String> {
+        match self.global.borrow().region_numbered(region.number) {
+            Some((_, known)) if region.incarnation < known.id.incarnation => {
+                Err(format!("region {} was rebuilt without what this node has", region.number))
+            }
+            Some(_) | None => Ok(()),
+        }
     }
 
     /// Whether a region has a replica of a table, in whatever state.

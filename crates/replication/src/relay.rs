@@ -11,10 +11,9 @@ use crate::replication::Replication;
 use crate::replicator::copy::{copy, insist};
 use crate::replicator::{PAUSE_MAX, PAUSE_MIN, READ, Replicator};
 use futures_util::future::join_all;
-use meridian_base::{Cause, Change, Hlc, Position, TableId};
+use meridian_base::{Cause, Change, Position, TableId};
 use meridian_control::global::{GlobalState, RegionStatus};
 use meridian_control::table::ReplicaStatus;
-use meridian_geo::ReceivedTimestamps;
 use meridian_partition::{ChangeRecord, read_changes};
 use meridian_replica::retries::Retries;
 use std::collections::BTreeMap;
@@ -46,7 +45,8 @@ impl Relay {
         let hosted = &self.feed.hosted;
         let mut position = hosted.position();
         let mut after = *position.borrow_and_update();
-        let everywhere = self.everywhere();
+        let everywhere =
+            self.feed.node.everywhere(&hosted.spec, &hosted.replica.marks(), self.lost);
         let is_news = |change: &Change| self.is_of_lost(change) && change.version.hlc > everywhere;
         copy(&self.feed, is_news).await?;
         loop {
@@ -59,14 +59,6 @@ impl Relay {
 
     fn is_of_lost(&self, change: &Change) -> bool {
         change.version.region.number == self.lost
-    }
-
-    /// The version up to which every region has what the lost one wrote.
-    fn everywhere(&self) -> Hlc {
-        let hosted = &self.feed.hosted;
-        let (marks, range) = (hosted.replica.marks(), &hosted.spec.range);
-        let received = ReceivedTimestamps::new(marks.received.values());
-        received.stable(self.lost, &range.start, range.end.as_deref()).unwrap_or(Hlc(0))
     }
 
     /// Sends what came of the lost region after a position; gives the end of the change log. The log is kept since

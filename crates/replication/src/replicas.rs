@@ -16,6 +16,7 @@ use meridian_raft::rt;
 use meridian_replica::messages::regions::{RegionsAnswer, RegionsRequest};
 use meridian_replica::tables::TableOrigin;
 use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 /// How long confirming the global state may take.
@@ -97,10 +98,10 @@ async fn filled(node: &Replication, global: &GlobalState) -> BTreeSet<TableId> {
             replica.status == ReplicaStatus::Creating && is_ready(table.table)
         })
         .collect();
-    if creating.is_empty() {
+    let Some(tables) = span(creating.iter().map(|(_, one, _)| one.table).collect()) else {
         return BTreeSet::new();
-    }
-    let replication_status = node.standing_of(own).await;
+    };
+    let replication_status = node.standing_in(own, tables).await;
     let is_filled = |table: &meridian_control::global::GlobalTable| {
         let heard = replication_status.received_of(table.table);
         let heard = ReceivedTimestamps::new(&heard);
@@ -125,10 +126,8 @@ async fn drained(
     let own = node.regions.own();
     let going = global.tables_of(own).filter(|(_, _, own)| own.status == ReplicaStatus::Deleting);
     let going: Vec<TableId> = going.map(|(_, table, _)| table.table).collect();
-    if going.is_empty() {
-        return BTreeSet::new();
-    }
-    let replication_status = node.standing_of(own).await;
+    let Some(tables) = span(going.iter().copied().collect()) else { return BTreeSet::new() };
+    let replication_status = node.standing_in(own, tables).await;
     let is_drained = |table: &TableId| {
         let Some(local) = state.table_by_id(*table) else { return false };
         if local.status == TableStatus::Creating {
@@ -141,6 +140,11 @@ async fn drained(
         evacuated(&frozen.collect::<Vec<_>>(), &others).is_empty()
     };
     going.into_iter().filter(is_drained).collect()
+}
+
+/// From the first of some tables to the last; none without any.
+fn span(tables: BTreeSet<TableId>) -> Option<RangeInclusive<TableId>> {
+    Some(*tables.first()?..=*tables.last()?)
 }
 
 /// The numbers of the other regions whose replicas of a table stay.

@@ -4,11 +4,12 @@
 //!
 //! - What is told is a fact when it is told: applied here, or acknowledged to this node.
 
+use crate::progress::ALL_TABLES;
 use crate::replication::Replication;
 use futures_util::future::join_all;
 use meridian_base::codec::Reader as Decoder;
 use meridian_base::{GroupId, NodeId, PartitionId, Received, RegionId, TableId};
-use meridian_partition::{Consumer, PartitionError, findings};
+use meridian_partition::{Consumer, Marks, PartitionError, PartitionSpec, findings};
 use meridian_replica::asleep::SleepingPartition;
 use meridian_replica::hosting::HostedPartition;
 use meridian_replica::messages::regions::{
@@ -17,7 +18,11 @@ use meridian_replica::messages::regions::{
 };
 use meridian_replica::pipeline::Order;
 use meridian_replica::refused::Refused;
+use meridian_replica::roll_call;
+use meridian_storage::Engine;
+use meridian_transport::ROLL_CALLS;
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 
 /// Records in one answer.
 const FINDINGS_MAX: usize = 2_000;
@@ -66,7 +71,8 @@ impl RegionReplicationStatus {
 
     /// What the region heard of a table's partitions elsewhere.
     pub fn received_of(&self, table: TableId) -> Vec<Received> {
-        let of_table = self.heard.iter().filter(|((known, ..), _)| *known == table);
+        let from = self.heard.range((table, RegionId::default(), PartitionId(0))..);
+        let of_table = from.take_while(|((known, ..), _)| *known == table);
         of_table.map(|(_, (received, _))| received.clone()).collect()
     }
 
@@ -106,25 +112,29 @@ impl Replication {
             }
             RegionsRequest::Clock => Ok(RegionsAnswer::Clock(self.clock.wall_ms())),
             RegionsRequest::ReplicationStatus => {
-                Ok(RegionsAnswer::ReplicationStatus(Box::new(self.replication_status())))
+                Ok(RegionsAnswer::ReplicationStatus(Box::new(self.replication_status(&ALL_TABLES))))
+            }
+            RegionsRequest::ReplicationStatusOf { first, last } => {
+                let status = self.replication_status(&(TableId(first)..=TableId(last.max(first))));
+                Ok(RegionsAnswer::ReplicationStatus(Box::new(status)))
+            }
+            RegionsRequest::Sleepers { known } => Ok(roll_call::answer(self, known)),
+            RegionsRequest::Roster { node, region, update } => {
+                let region = RegionId::from_u32(region);
+                self.regions.check_incarnation(region)?;
+                let left = self.regions.rosters.update(NodeId(node), region, update);
+                self.remember(left.ok_or("the update before this one did not come")?);
+                Ok(RegionsAnswer::Done)
             }
             RegionsRequest::Received { partition, received } => {
                 let received = Received::decode(&mut Decoder::new(&received));
-                let received = received.map_err(|e| e.to_string())?;
-                let Some(hosted) = self.hosting.partition(PartitionId(partition)) else {
-                    return Ok(RegionsAnswer::NotHere);
-                };
-                match hosted.order(Order::Received(received)).await {
-                    Ok(_) => Ok(RegionsAnswer::Done),
-                    Err(Refused::NotLeader { .. }) => Ok(RegionsAnswer::NotHere),
-                    Err(refused) => Err(refused.to_string()),
-                }
+                self.note(PartitionId(partition), received.map_err(|e| e.to_string())?).await
             }
             RegionsRequest::Findings { partition, which, from } => {
-                let Some(hosted) = self.hosting.partition(PartitionId(partition)) else {
+                let Some(spec) = self.hosting.spec(PartitionId(partition)) else {
                     return Ok(RegionsAnswer::NotHere);
                 };
-                found(&hosted, which, from).map_err(|e| e.to_string())
+                found(self.engine.as_ref(), &spec, which, from).map_err(|e| e.to_string())
             }
             RegionsRequest::Table { name } => {
                 let state = self.control.region_state();
@@ -145,22 +155,43 @@ impl Replication {
         }
     }
 
-    fn replication_status(&self) -> ReplicationStatus {
+    /// Notes an announcement. It wakes no replica: each that sleeps hears it, and has the next one asked.
+    async fn note(&self, id: PartitionId, received: Received) -> Result<RegionsAnswer, String> {
+        let Some(hosted) = self.hosting.partition(id).filter(|one| !one.drowse.is_falling()) else {
+            if let Some(sleeping) = self.hosting.sleeping_partition(id) {
+                sleeping.hear(received);
+            }
+            return Ok(RegionsAnswer::NotHere);
+        };
+        match hosted.order(Order::Received(received)).await {
+            Ok(_) => Ok(RegionsAnswer::Done),
+            Err(Refused::NotLeader { .. }) => Ok(RegionsAnswer::NotHere),
+            Err(refused) => Err(refused.to_string()),
+        }
+    }
+
+    fn replication_status(&self, tables: &RangeInclusive<TableId>) -> ReplicationStatus {
         let state = self.control.region_state();
-        let replication_progress = &self.regions.replication_progress;
-        let heard = replication_progress.heard().into_iter().map(|heard| {
+        let heard = self.regions.heard(tables).into_iter().map(|heard| {
             let mut received = Vec::new();
             heard.received.encode(&mut received);
             let silent_ms = u64::try_from(heard.silent.as_millis()).unwrap_or(u64::MAX);
             ReceivedStatus { table: heard.table.0, received, silent_ms }
         });
-        let hosted = self.hosting.partitions();
-        let sleeping = self.hosting.sleeping_partitions();
-        let sleeping = sleeping.iter().filter_map(|sleeping| self.led_asleep(sleeping));
+        let led = |id| match self.hosting.partition(id) {
+            Some(hosted) => self.led(&hosted),
+            None => self.led_asleep(&*self.hosting.sleeping_partition(id)?),
+        };
+        // Each region fills its own global indexes.
+        let is_meant = |table: TableId| {
+            tables.contains(&table)
+                && state.table_by_id(table).is_none_or(|one| one.index_of.is_none())
+        };
+        let partitions = || state.partitions().values().filter(|one| is_meant(one.table));
         ReplicationStatus {
             applied: state.applied().0,
-            partitions: state.partitions().values().map(|p| (p.id.0, p.table.0)).collect(),
-            led: hosted.iter().filter_map(|hosted| self.led(hosted)).chain(sleeping).collect(),
+            partitions: partitions().map(|p| (p.id.0, p.table.0)).collect(),
+            led: partitions().filter_map(|one| led(one.id)).collect(),
             heard: heard.collect(),
         }
     }
@@ -171,15 +202,7 @@ impl Replication {
         // Before that it may lack what its predecessors acknowledged.
         self.regions.replication_progress.begun(spec.partition).filter(|begun| *begun == term)?;
         let (header, marks) = hosted.replica.state();
-        let cursors = marks.cursors.iter().filter_map(|(reader, position)| match reader {
-            Consumer::Region(number) => Some((*number, position.0)),
-            Consumer::Stream
-            | Consumer::Index(_)
-            | Consumer::Archive
-            | Consumer::Backup
-            | Consumer::Copy(_) => None,
-        });
-        let mut acked: BTreeMap<u16, u64> = cursors.collect();
+        let mut acked = cursors(&marks);
         for (region, progress) in self.regions.replication_progress.progress_of(spec.partition) {
             let known = acked.entry(region).or_default();
             *known = (*known).max(progress.acked.0);
@@ -204,28 +227,53 @@ impl Replication {
         })
     }
 
-    /// A partition that sleeps owes nothing to other regions.
+    /// Where other regions follow a partition, only a roll call tells that it has not gone on without this replica.
     fn led_asleep(&self, sleeping: &SleepingPartition) -> Option<LeaderStatus> {
-        let spec = &sleeping.spec;
+        let (spec, marks) = (&sleeping.spec, sleeping.marks());
+        let acked = cursors(&marks);
+        let speaks = match acked.is_empty() {
+            true => sleeping.status.leading.is_some(),
+            false => self.roll.borrow().has(spec.partition),
+        };
+        if !speaks {
+            return None;
+        }
+        let mut lost = self.regions.lost(spec.table);
+        lost.retain(|lost| self.everywhere(spec, &marks, *lost) >= sleeping.newest);
+        let relayed = lost.iter().flat_map(|lost| acked.keys().map(|to| (*lost, *to))).collect();
         Some(LeaderStatus {
             table: spec.table.0,
             partition: spec.partition.0,
-            term: sleeping.status.leading?,
+            term: sleeping.status.term,
             node: self.id().0,
             start: spec.range.start.clone(),
             end: spec.range.end.clone(),
             position: sleeping.position.0,
             frozen_at: None,
-            acked: BTreeMap::new(),
-            relayed: Default::default(),
+            acked,
+            relayed,
         })
     }
 
     /// Asks every node of a region how it stands.
     pub async fn standing_of(&self, region: &str) -> RegionReplicationStatus {
+        self.standing_in(region, ALL_TABLES).await
+    }
+
+    /// The same, of some tables at least.
+    pub async fn standing_in(
+        &self,
+        region: &str,
+        tables: RangeInclusive<TableId>,
+    ) -> RegionReplicationStatus {
         let global = self.control.global_state();
+        let (first, last) = (tables.start().0, tables.end().0);
         let asked = global.nodes_of(region).map(|(id, _)| async move {
-            match self.ask_regions(id, &RegionsRequest::ReplicationStatus).await {
+            let request = match id == self.id() || self.peers.protocol(id) >= Some(ROLL_CALLS) {
+                true => RegionsRequest::ReplicationStatusOf { first, last },
+                false => RegionsRequest::ReplicationStatus,
+            };
+            match self.ask_regions(id, &request).await {
                 Ok(RegionsAnswer::ReplicationStatus(replication_status)) => {
                     Some(*replication_status)
                 }
@@ -267,19 +315,33 @@ impl Replication {
     }
 }
 
+/// The stored cursors of regions, by their numbers.
+fn cursors(marks: &Marks) -> BTreeMap<u16, u64> {
+    let cursors = marks.cursors.iter().filter_map(|(reader, position)| match reader {
+        Consumer::Region(number) => Some((*number, position.0)),
+        Consumer::Stream
+        | Consumer::Index(_)
+        | Consumer::Archive
+        | Consumer::Backup
+        | Consumer::Copy(_) => None,
+    });
+    cursors.collect()
+}
+
 fn found(
-    hosted: &HostedPartition,
+    engine: &dyn Engine,
+    spec: &PartitionSpec,
     which: Findings,
     from: u64,
 ) -> Result<RegionsAnswer, PartitionError> {
-    let view = hosted.engine.view()?;
+    let view = engine.view()?;
     let records: Vec<(u64, Vec<u8>)> = match which {
         Findings::Conflicts => {
-            let found = findings::conflicts(view.as_ref(), &hosted.spec, from, FINDINGS_MAX)?;
+            let found = findings::conflicts(view.as_ref(), spec, from, FINDINGS_MAX)?;
             found.into_iter().map(|(number, record)| (number, record.encode())).collect()
         }
         Findings::Stranded => {
-            let found = findings::stranded(view.as_ref(), &hosted.spec, from, FINDINGS_MAX)?;
+            let found = findings::stranded(view.as_ref(), spec, from, FINDINGS_MAX)?;
             found.into_iter().map(|(number, record)| (number, record.encode())).collect()
         }
     };

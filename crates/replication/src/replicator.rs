@@ -361,7 +361,9 @@ impl<'f> Stream<'f> {
             self.sender.close(newest, upto);
             self.send(after, upto, changes)?;
         }
+        // Nothing fails where only that cannot be told: the partition may sleep while the region is away.
         if self.sender.has_news()
+            && self.route().is_ok()
             && let Some(sent) = self.sender.reads_after()
         {
             self.send(sent, sent, Vec::new())?;

@@ -156,6 +156,17 @@ impl Source {
     }
 }
 
+impl Drop for Source {
+    fn drop(&mut self) {
+        let progress = &self.node.regions.replication_progress;
+        let open = self.node.hosting.partition(self.hosted.spec.partition);
+        // The replica may have been opened again meanwhile.
+        if open.is_none_or(|open| Arc::ptr_eq(&open, &self.hosted)) {
+            progress.forget(self.hosted.spec.partition);
+        }
+    }
+}
+
 #[async_trait]
 impl LeaderTask for Source {
     fn name(&self) -> &'static str {
@@ -195,6 +206,7 @@ async fn close(hosted: Arc<HostedPartition>, told: watch::Sender<Option<ClosedTi
     loop {
         let pause = if busy_at.elapsed() < IDLE_AFTER { CLOSE_EVERY } else { CLOSE_EVERY_IDLE };
         rt::sleep(pause).await;
+        hosted.drowse.awake().await;
         let Ok(closed) = hosted.close().await else { continue };
         if own.replace(closed.position) != Some(closed.position) {
             busy_at = rt::now();

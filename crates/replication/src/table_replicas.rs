@@ -205,7 +205,9 @@ impl Replication {
             let shared = global.tables().get(name);
             let mut members = shared.map_or(own, |table| table.replicas.keys().cloned().collect());
             members.remove(region);
-            let standings = join_all(members.iter().map(|member| self.standing_of(member))).await;
+            let standings =
+                join_all(members.iter().map(|member| self.standing_in(member, table..=table)))
+                    .await;
             let number = record.id.number;
             let remembers = |told: &LeaderStatus| told.acked.contains_key(&number);
             // Of a partition without a leader nobody knows; a region that is away is let go of.

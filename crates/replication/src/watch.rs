@@ -5,19 +5,18 @@
 //! - Only a region's leader reports silence and takes care of replicas; only the global leader
 //!   marks a region Lost, and only when a majority of the others agrees.
 
-use crate::progress::Heard;
+use crate::progress::{ALL_TABLES, Heard};
 use crate::replication::Replication;
-use crate::{evacuate, replicas};
+use crate::{evacuate, replicas, sleeping};
 use meridian_base::limits::CLOCK_AHEAD_MS_MAX;
 use meridian_base::{GroupId, Hlc, NodeId, Received, TableId};
 use meridian_control::global::{AutoPolicy, Command, RegionStatus};
 use meridian_control::region::{Catalog, PartitionRecord};
 use meridian_model::KeyRange;
 use meridian_raft::{Group, rt};
-use meridian_replica::hosting::HostedPartition;
 use meridian_replica::messages::regions::{RegionsAnswer, RegionsRequest};
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
-use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -40,21 +39,12 @@ const HEARD_AGE_MAX: Duration = Duration::from_secs(60);
 
 /// Starts the loops; they run until the node stops.
 pub fn start(node: &Arc<Replication>) {
-    spawn(node, keep_replicas(Arc::clone(node)));
-    spawn(node, note_received(Arc::clone(node)));
+    node.spawn(keep_replicas(Arc::clone(node)));
+    node.spawn(note_received(Arc::clone(node)));
+    node.spawn(sleeping::announce(Arc::clone(node)));
     if node.options.auto_fail_ms.is_some() {
-        spawn(node, listen(Arc::clone(node)));
+        node.spawn(listen(Arc::clone(node)));
     }
-}
-
-fn spawn(node: &Replication, work: impl Future<Output = ()> + Send + 'static) {
-    let mut stopping = node.stopping();
-    rt::spawn(async move {
-        tokio::select! {
-            _ = stopping.wait_for(|stop| *stop) => {}
-            () = work => {}
-        }
-    });
 }
 
 fn leads(group: Option<Group>) -> bool {
@@ -176,20 +166,24 @@ async fn fail_silent(node: &Replication, policy: &AutoPolicy) {
 /// Stores what was heard with the partitions that it concerns, and shows the lag.
 async fn note_received(node: Arc<Replication>) {
     let (mut region, mut shown) = (node.control.watch_region(), Shown::new());
+    let mut show_at = rt::now();
     loop {
         // A table that is gone may come back under its id, and has heard nothing then.
         tokio::select! {
-            () = rt::sleep(NOTE_EVERY) => {}
+            () = rt::sleep_until(show_at) => {}
             _ = region.changed() => {}
         }
-        show_lag(&node, &mut shown);
+        if rt::now() >= show_at {
+            show_at = rt::now() + NOTE_EVERY;
+            node.remember(node.regions.rosters.expire());
+            show_lag(&node, &mut shown);
+        }
         let catalog = node.catalog();
         let replication_progress = &node.regions.replication_progress;
-        let held = node.hosting.partitions();
         replication_progress.keep(|heard| {
             catalog.table_by_id(heard.table).is_some()
                 && node.regions.is_replica(heard.table, heard.received.region.number)
-                && (heard.silent < MOVED_AFTER || !has_moved(&held, heard))
+                && (heard.silent < MOVED_AFTER || newest(&node, heard) == heard.received.closed)
         });
         let due = replication_progress.to_store();
         let notes = due.iter().map(|(table, received)| store(&node, &catalog, *table, received));
@@ -197,13 +191,14 @@ async fn note_received(node: Arc<Replication>) {
     }
 }
 
-/// True when another node of the region has heard more of an origin partition since.
-fn has_moved(held: &[Arc<HostedPartition>], heard: &Heard) -> bool {
-    let origin = (heard.received.region, heard.received.partition);
-    held.iter().filter(|hosted| hosted.spec.table == heard.table).any(|hosted| {
-        let marks = hosted.replica.marks();
-        marks.received.get(&origin).is_some_and(|stored| stored.closed > heard.received.closed)
-    })
+/// The newest closed timestamp of an origin partition: it may have fallen asleep, or another node of the region may
+/// have heard more of it since.
+fn newest(node: &Replication, heard: &Heard) -> Hlc {
+    let Received { region, partition, closed, .. } = heard.received;
+    let told = node.told_of(heard);
+    let stored =
+        told.iter().filter_map(|marks| Some(marks.received.get(&(region, partition))?.closed));
+    stored.chain(node.regions.rosters.closed(heard.table, region, partition)).fold(closed, Hlc::max)
 }
 
 async fn store(node: &Replication, catalog: &Catalog, table: TableId, received: &Received) {
@@ -236,42 +231,38 @@ pub fn lag_ms(closed: Hlc, now_ms: u64) -> Option<u64> {
     is_possible.then(|| now_ms.saturating_sub(closed.ms()))
 }
 
-/// The lags that are shown, with the names under which they are.
-type Shown = BTreeMap<(TableId, u16), (String, String)>;
+/// The lags that are shown, by table and origin region.
+type Shown = BTreeMap<(TableId, u16), metrics::Gauge>;
 
 fn show_lag(node: &Replication, shown: &mut Shown) {
-    let (now_ms, catalog) = (node.options.clock.now_ms(), node.catalog());
-    let mut lags: BTreeMap<(TableId, u16), Option<u64>> = BTreeMap::new();
-    for heard in
-        node.regions.replication_progress.heard().iter().filter(|heard| heard.received.closed.0 > 0)
-    {
+    let now_ms = node.options.clock.now_ms();
+    let asleep = node.regions.rosters.timestamps().into_iter();
+    let mut lags: Vec<_> = asleep.map(|(id, closed)| (id, lag_ms(closed, now_ms))).collect();
+    let awake = node.regions.replication_progress.heard(&ALL_TABLES);
+    for heard in awake.iter().filter(|heard| heard.received.closed.0 > 0) {
         // Another node may hear it now, and only the partitions there are told.
-        let is_known = heard.silent <= HEARD_AGE_MAX || holds(node, &catalog, heard);
-        let own = lag_ms(heard.received.closed, now_ms).filter(|_| is_known);
-        let lag = lags.entry((heard.table, heard.received.region.number)).or_insert(Some(0));
-        *lag = lag.zip(own).map(|(one, other)| one.max(other));
+        let is_known = heard.silent <= HEARD_AGE_MAX || !node.told_of(heard).is_empty();
+        let lag = lag_ms(newest(node, heard), now_ms).filter(|_| is_known);
+        lags.push(((heard.table, heard.received.region.number), lag));
     }
-    let show = |(table, origin): &(String, String), lag_ms: f64| {
-        let (table, origin) = (table.clone(), origin.clone());
-        metrics::gauge!("meridian_replication_lag_ms", "table" => table, "origin" => origin)
-            .set(lag_ms);
-    };
-    shown.retain(|id, names| {
-        let stays = lags.contains_key(id);
+    // The first of a table and region is the one to show: an unknown lag, or else the greatest.
+    lags.sort_by_key(|(id, lag)| (*id, lag.map(Reverse)));
+    lags.dedup_by_key(|(id, _)| *id);
+    shown.retain(|id, gauge| {
+        let stays = lags.binary_search_by_key(id, |(id, _)| *id).is_ok();
         if !stays {
-            show(names, f64::NAN);
+            gauge.set(f64::NAN);
         }
         stays
     });
     for (id, lag_ms) in lags {
-        let names = shown.entry(id).or_insert_with(|| node.names(id.0, id.1));
-        show(names, lag_ms.map_or(f64::NAN, |ms| ms as f64));
+        if !shown.contains_key(&id) && node.catalog().table_by_id(id.0).is_some() {
+            let (table, origin) = node.names(id.0, id.1);
+            let gauge = metrics::gauge!("meridian_replication_lag_ms", "table" => table, "origin" => origin);
+            shown.insert(id, gauge);
+        }
+        if let Some(gauge) = shown.get(&id) {
+            gauge.set(lag_ms.map_or(f64::NAN, |ms| ms as f64));
+        }
     }
-}
-
-/// Whether this node holds a partition that is told what an origin partition announces.
-fn holds(node: &Replication, catalog: &Catalog, heard: &Heard) -> bool {
-    let (start, end) = (heard.received.start.clone(), heard.received.end.clone());
-    let over = catalog.partitions_over(heard.table, &KeyRange { start, end });
-    over.iter().any(|partition| node.hosting.partition(partition.id).is_some())
 }

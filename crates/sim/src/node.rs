@@ -195,6 +195,7 @@ impl Site {
             answers_at_once: self.bug == Some(Bug::AnswersAtOnce),
         });
         let hosted = HostedPartition {
+            drowse: Default::default(),
             spec: spec(),
             group,
             engine: Arc::clone(&self.engine),

@@ -31,6 +31,8 @@ pub const SLEEPING_PARTITIONS: u32 = 2;
 pub const IDENTITIES: u32 = 2;
 /// From this version on nodes know that the global group may have been replaced by another.
 pub const GLOBAL_GROUP_REPLACED: u32 = 2;
+/// From this version on partitions sleep that other regions or the archive follow.
+pub const ROLL_CALLS: u32 = 3;
 
 /// The versions of `proto/peer.proto` that a node speaks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -40,9 +42,8 @@ pub(crate) struct Protocols {
 }
 
 impl Protocols {
-    /// Those of this program. Version 2 has the messages of version 1; who speaks it knows
-    /// [`crate::SLEEPING_PARTITIONS`], [`crate::IDENTITIES`] and [`crate::GLOBAL_GROUP_REPLACED`].
-    pub(crate) const OURS: Protocols = Protocols { oldest: 1, newest: IDENTITIES };
+    /// Those of this program. All have the messages of version 1; the constants above say what else a node knows.
+    pub(crate) const OURS: Protocols = Protocols { oldest: 1, newest: ROLL_CALLS };
 
     /// Those that a peer says it speaks.
     pub(crate) fn said(protocol: u32, nonce: &[u8]) -> Protocols {

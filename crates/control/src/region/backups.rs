@@ -181,12 +181,9 @@ impl RegionState {
         self.backups.values().filter(move |one| one.table == table && !one.is_available())
     }
 
-    /// Whether nothing that a table has asks for a leader that is always awake: recovery and replicas in other
-    /// regions do, and any change that is under way.
+    /// Whether no change of a table is under way that needs the leaders of its partitions.
     pub fn may_sleep(&self, table: &TableRecord) -> bool {
         table.status == TableStatus::Active
-            && table.global.is_none()
-            && table.own.recovery.is_none()
             && table.streamless.is_empty()
             && table.indexes.iter().all(|index| index.status == IndexStatus::Active)
             && !table.is_being_filled()

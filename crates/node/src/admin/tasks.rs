@@ -20,19 +20,21 @@ impl Node {
     pub(crate) fn tasks_json(&self) -> Value {
         let mut counts: BTreeMap<&'static str, Count> = BTreeMap::new();
         let mut failing = Vec::new();
-        for hosted in self.hosting.partitions() {
-            for task in hosted.tasks.all() {
+        let hosted = self.hosting.partitions();
+        let boards = hosted.iter().map(|one| (Some(&one.spec), &one.tasks));
+        for (spec, board) in boards.chain([(None, &self.archive.tasks)]) {
+            for task in board.all() {
                 let count = counts.entry(task.name).or_default();
                 match task.state {
                     TaskState::Waits => count.waiting += 1,
                     TaskState::Works => count.working += 1,
                     TaskState::Fails { why, times, since } => {
                         count.failing += 1;
-                        let (table, _) = self.names(hosted.spec.table, 0);
+                        let table = spec.map(|spec| self.names(spec.table, 0).0);
                         failing.push((
                             since,
                             table,
-                            hosted.spec.partition,
+                            spec.map(|spec| spec.partition.0),
                             task.name,
                             task.about,
                             times,
@@ -50,7 +52,7 @@ impl Node {
                 "task": task,
                 "about": about,
                 "table": table,
-                "partition": partition.0,
+                "partition": partition,
                 "failures": times,
                 "since_s": since.as_secs(),
                 "error": error,

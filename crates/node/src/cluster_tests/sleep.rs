@@ -4,7 +4,7 @@ use crate::cluster_tests::region::Region;
 use crate::cluster_tests::testing::{change, eventually, get, insist, put, strong_get};
 use crate::cluster_tests::{indexes, streams};
 use crate::node::Node;
-use crate::sleep::{Idle, look, wake_due};
+use crate::sleep::{Duties, Idle, look};
 use meridian_api::backend::Backend;
 use meridian_base::GroupId;
 use meridian_control::region::{STREAM_KEPT_MS, Setting, TableSettings};
@@ -171,21 +171,21 @@ async fn a_table_with_an_index_a_stream_and_time_to_live_sleeps_until_something_
 
     let sleeps = || region.nodes.values().all(|node| node.hosting.partitions().is_empty());
     fall_asleep(region.nodes.values()).await;
-    region.nodes.values().for_each(|node| wake_due(node));
+    region.nodes.values().for_each(|node| Duties::now(node).wake(|_| true));
     assert!(sleeps(), "nothing is due");
     put(node, "new", "x").await;
     indexes::equals_the_table(node, "by-v", 3).await;
 
     fall_asleep(region.nodes.values()).await;
     region.pass((LATER_S + 1) * 1000).await;
-    region.nodes.values().for_each(|node| wake_due(node));
+    region.nodes.values().for_each(|node| Duties::now(node).wake(|_| true));
     indexes::equals_the_table(node, "by-v", 2).await;
     assert_eq!(strong_get(node, "t", "goes").await, None);
 
     // A day later the stream lets go of what it kept.
     fall_asleep(region.nodes.values()).await;
     region.pass(STREAM_KEPT_MS).await;
-    region.nodes.values().for_each(|node| wake_due(node));
+    region.nodes.values().for_each(|node| Duties::now(node).wake(|_| true));
     eventually("the changes are gone", async || {
         let open = region.nodes.values().flat_map(|node| node.hosting.partitions());
         let kept = |one: &Arc<HostedPartition>| {

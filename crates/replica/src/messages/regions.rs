@@ -16,6 +16,12 @@ pub enum RegionsRequest {
     /// Which partitions do you lead, how far did they get, and what did you hear of others?
     #[serde(rename = "Standing")]
     ReplicationStatus,
+    /// The same of the tables from one id to another. From `ROLL_CALLS` on.
+    ReplicationStatusOf { first: u64, last: u64 },
+    /// Which replicas sleep with you that need roll calls? I have this edition of the list. From `ROLL_CALLS` on.
+    Sleepers { known: Option<u64> },
+    /// These partitions of my region sleep, and yours has all of their changes. From `ROLL_CALLS` on.
+    Roster { node: u64, region: u32, update: RosterUpdate },
     /// Note what an origin partition announced, if you lead the partition.
     Received {
         /// The partition that notes it.
@@ -30,6 +36,32 @@ pub enum RegionsRequest {
     Contents { partition: u64 },
     /// Was a node removed from the cluster, as far as you know?
     WasRemoved { node: u64 },
+}
+
+/// A replica that sleeps: its partition, its term and its last log index.
+pub type Sleeper = (u64, u64, u64);
+
+/// A change of the list of sleeping partitions that a node speaks for.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RosterUpdate {
+    /// A chain begins with an empty list; when an update fails, the sender begins another.
+    pub chain: u64,
+    /// The number in the chain, from 0.
+    pub number: u64,
+    /// The closed timestamp of all that is on the list afterwards.
+    pub closed_ms: u64,
+    pub added: Vec<RosterEntry>,
+    /// Tables and partitions.
+    pub removed: Vec<(u64, u64)>,
+}
+
+/// A sleeping partition, with its range of encoded keys.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RosterEntry {
+    pub table: u64,
+    pub partition: u64,
+    pub start: Vec<u8>,
+    pub end: Option<Vec<u8>>,
 }
 
 /// Which records are asked for.
@@ -60,6 +92,8 @@ pub enum RegionsAnswer {
     Table(Option<TableThere>),
     /// To `Contents`.
     Contents(Contents),
+    /// To `Sleepers`: in order, each with whether all members were seen asleep so; none where the caller has that edition.
+    Sleepers { edition: u64, sleepers: Option<Vec<(Sleeper, bool)>> },
     /// To `WasRemoved`.
     Removed(bool),
     /// The node does not lead the group, or does not hold the partition.

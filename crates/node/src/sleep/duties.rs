@@ -1,0 +1,88 @@
+//! What the states of region and cluster, and the time, ask of a partition's leader: it sleeps only while that is
+//! nothing.
+
+use crate::node::Node;
+use meridian_base::{Hlc, NodeId, TableId};
+use meridian_control::global::GlobalState;
+use meridian_control::region::RegionState;
+use meridian_partition::{Consumer, Marks, PartitionSpec};
+use meridian_raft::rt;
+use meridian_replica::asleep::{SleepingPartition, needs_roll_calls};
+use meridian_replica::pipeline::TableSettings;
+use meridian_transport::ROLL_CALLS;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Between two looks at all partitions that sleep; a change of a state is seen at once.
+const EVERY: Duration = Duration::from_secs(2);
+/// How long the node that led a group has to wake it when something is due, before any other does.
+const OTHERS_GRACE_MS: u64 = 60_000;
+
+pub struct Duties<'n> {
+    node: &'n Node,
+    region: Arc<RegionState>,
+    global: Arc<GlobalState>,
+    /// Whether a node is connected to which a sleeping partition would seem to stand still.
+    has_old_peer: bool,
+}
+
+impl<'n> Duties<'n> {
+    pub fn now(node: &'n Node) -> Self {
+        let (region, global) = (node.control.region_state(), node.control.global_state());
+        let is_old =
+            |id: &NodeId| node.peers.protocol(*id).is_some_and(|speaks| speaks < ROLL_CALLS);
+        let has_old_peer = global.nodes().keys().any(is_old);
+        Duties { node, region, global, has_old_peer }
+    }
+
+    /// Whether the states ask nothing of a partition; `newest` is at least every version that it holds.
+    pub fn let_sleep(&self, spec: &PartitionSpec, marks: &Marks, newest: Hlc) -> bool {
+        let Some(table) = self.region.table_by_id(spec.table) else { return false };
+        self.region.may_sleep(table)
+            && table.own.recovery.is_some() == marks.cursors.contains_key(&Consumer::Archive)
+            && !(self.has_old_peer && marks.cursors.keys().any(needs_roll_calls))
+            && self.node.replication.lets_sleep(&self.global, spec, marks, newest)
+    }
+
+    fn need(&self, sleeping: &SleepingPartition, now_ms: u64) -> bool {
+        let Some(table) = self.region.table_by_id(sleeping.spec.table) else { return false };
+        let led = sleeping.status.leading.is_some();
+        let at_ms = if led { now_ms } else { now_ms.saturating_sub(OTHERS_GRACE_MS) };
+        sleeping.is_due(table, at_ms)
+            || sleeping.settings != TableSettings::of(table)
+            || !self.let_sleep(&sleeping.spec, &sleeping.marks(), sleeping.newest)
+    }
+
+    /// Wakes the partitions of some tables that have something to do.
+    pub fn wake(&self, is_meant: impl Fn(TableId) -> bool) {
+        let (hosting, now_ms) = (&self.node.hosting, self.node.options.clock.now_ms());
+        for id in hosting.ids_of(is_meant) {
+            if hosting.sleeping_partition(id).is_some_and(|one| self.need(&one, now_ms)) {
+                hosting.want(id, true);
+            }
+        }
+    }
+}
+
+/// Wakes partitions whose leader has something to do again, until it is dropped.
+pub async fn watch_due(node: Arc<Node>) {
+    let (mut region, mut global) = (node.control.watch_region(), node.control.watch_global());
+    let (mut before, mut all_at) = (Duties::now(&node), rt::now() + EVERY);
+    loop {
+        tokio::select! {
+            () = rt::sleep_until(all_at) => {}
+            Ok(()) = region.changed() => {}
+            Ok(()) = global.changed() => {}
+        }
+        let now = Duties::now(&node);
+        if rt::now() >= all_at {
+            all_at = rt::now() + EVERY;
+            now.wake(|_| true);
+        } else {
+            let here = now.region.changed_since(&before.region);
+            let everywhere = now.global.changed_since(&before.global);
+            now.wake(|table| here.concerns(table) || everywhere.concerns(table));
+        }
+        before = now;
+    }
+}
