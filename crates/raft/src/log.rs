@@ -59,7 +59,7 @@ pub struct NodeLog {
 pub struct Held {
     /// Bytes of all segments.
     pub bytes: u64,
-    /// Bytes of those that are not encrypted, and should be.
+    /// Bytes of those that are not encrypted as they should be.
     pub plain_bytes: u64,
     /// The groups whose entries keep the oldest segment: they should be released.
     pub pins: Vec<Pin>,
@@ -156,6 +156,11 @@ impl NodeLog {
     /// True when the log holds a record of the group: its replica here is not a new one.
     pub fn knows(&self, group: u64) -> bool {
         self.groups().known.contains(&group)
+    }
+
+    /// The groups of which the log holds a record.
+    pub fn known(&self) -> BTreeSet<u64> {
+        self.groups().known.clone()
     }
 
     /// What is kept on disk, as of the last write.

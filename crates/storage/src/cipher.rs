@@ -15,12 +15,13 @@
 //!
 //! Tested below, with the vectors of that page.
 
+use crate::key_choice::KeyChoice;
 use aes::Aes256;
 use aes::cipher::{BlockCipherEncrypt, KeyInit};
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, Tag, UnboundKey};
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 
 /// Length of a data key.
 pub const KEY_BYTES: usize = 32;
@@ -57,39 +58,82 @@ pub enum Undecrypted {
     Changed,
 }
 
-/// Encrypts with one data key, and decrypts with all. Clones share the keys.
+/// Encrypts with one data key, and decrypts with all. Clones share the keys, and the choice among them.
 #[derive(Clone)]
-pub struct Cipher(Arc<Keys>);
+pub struct Cipher {
+    keys: Arc<Keys>,
+    /// The key that encrypts.
+    current: u32,
+}
 
 struct Keys {
-    current: u32,
+    /// The key of everything for which no other is chosen.
+    own: u32,
+    /// None where there is nothing to choose.
+    choice: Option<Mutex<Arc<KeyChoice>>>,
     all: BTreeMap<u32, Key>,
     random: Random,
 }
 
 impl fmt::Debug for Cipher {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Cipher({:08x}, <hidden>)", self.0.current)
+        write!(f, "Cipher({:08x}, <hidden>)", self.current)
     }
 }
 
 impl Cipher {
-    /// Encrypts with `current`; `older` keys only decrypt.
-    pub fn new(current: &DataKey, older: &[DataKey], random: Random) -> Cipher {
-        let all = older.iter().chain([current]);
+    /// Encrypts with `current`; `others` decrypt, and encrypt what they are chosen for.
+    pub fn new(current: &DataKey, others: &[DataKey], random: Random) -> Cipher {
+        let all = others.iter().chain([current]);
         let all = all.map(|key| (key.number, Key::new(&key.secret))).collect();
-        Cipher(Arc::new(Keys { current: current.number, all, random }))
+        let (own, choice) = (current.number, (!others.is_empty()).then(Mutex::default));
+        Cipher { keys: Arc::new(Keys { own, choice, all, random }), current: own }
+    }
+
+    /// The number of the key that encrypts.
+    pub fn number(&self) -> u32 {
+        self.current
+    }
+
+    /// What is chosen now; none where there is only one key.
+    pub fn choice(&self) -> Option<Arc<KeyChoice>> {
+        let choice = self.keys.choice.as_ref()?;
+        Some(Arc::clone(&choice.lock().unwrap_or_else(PoisonError::into_inner)))
+    }
+
+    /// Changes the choice, for the next append of the log and the next file of the engine. Only numbers of this
+    /// cipher's keys may be chosen.
+    pub fn choose(&self, change: impl FnOnce(&mut KeyChoice)) {
+        if let Some(choice) = &self.keys.choice {
+            change(Arc::make_mut(&mut choice.lock().unwrap_or_else(PoisonError::into_inner)));
+        }
+    }
+
+    /// The cipher that encrypts with the key of a group.
+    #[must_use]
+    pub fn of_group(&self, group: u64) -> Cipher {
+        self.with(self.choice().and_then(|choice| choice.groups.get(&group).copied()))
+    }
+
+    /// The cipher that encrypts with a chosen key, or with its own.
+    pub(crate) fn with(&self, chosen: Option<u32>) -> Cipher {
+        Cipher { keys: Arc::clone(&self.keys), current: chosen.unwrap_or(self.keys.own) }
+    }
+
+    /// Whether this is the number of one of its keys, and not of its own.
+    pub(crate) fn is_other(&self, number: u32) -> bool {
+        number != self.keys.own && self.keys.all.contains_key(&number)
     }
 
     /// Encrypts what `text` holds from `start` on. It is decrypted only with the same `bound`.
     pub fn encrypt(&self, text: &mut Vec<u8>, start: usize, bound: &[u8]) {
         let mut nonce = [0; NONCE_BYTES];
-        (self.0.random)(&mut nonce);
-        let key = self.0.all.get(&self.0.current).expect("it was put there");
+        (self.keys.random)(&mut nonce);
+        let key = self.keys.all.get(&self.current).expect("only its keys are chosen");
         let tag = key.encrypt(&nonce, &mut text[start..], bound);
         text.extend_from_slice(tag.as_ref());
         text.extend_from_slice(&nonce);
-        text.extend_from_slice(&self.0.current.to_be_bytes());
+        text.extend_from_slice(&self.current.to_be_bytes());
     }
 
     /// Puts the content in place of an encrypted text.
@@ -110,9 +154,14 @@ impl Cipher {
 
     fn key_of<'t>(&self, text: &'t [u8]) -> Result<(&Key, &'t [u8]), Undecrypted> {
         let (rest, number) = text.split_last_chunk().ok_or(Undecrypted::Changed)?;
-        let key = self.0.all.get(&u32::from_be_bytes(*number));
+        let key = self.keys.all.get(&u32::from_be_bytes(*number));
         key.map(|key| (key, rest)).ok_or(Undecrypted::UnknownKey)
     }
+}
+
+/// The number of the data key of an encrypted text.
+pub(crate) fn number_of(text: &[u8]) -> Option<u32> {
+    text.last_chunk().copied().map(u32::from_be_bytes)
 }
 
 /// A data key, and what the key of each text is made with.
@@ -169,6 +218,13 @@ pub(crate) mod tests {
 
     /// A cipher whose nonces are the same in each run of a test.
     pub(crate) fn cipher(number: u32) -> Cipher {
+        cipher_with(number, &[])
+    }
+
+    /// The same with other keys to choose.
+    pub(crate) fn cipher_with(number: u32, others: &[u8]) -> Cipher {
+        let other = |n: &u8| DataKey { number: u32::from(*n), secret: [*n; 32] };
+        let others: Vec<DataKey> = others.iter().map(other).collect();
         let random = |bytes: &mut [u8]| {
             for part in bytes.chunks_mut(8) {
                 DRAWN.set(DRAWN.get() + 1);
@@ -176,7 +232,7 @@ pub(crate) mod tests {
                 part.copy_from_slice(&drawn.to_be_bytes()[..part.len()]);
             }
         };
-        Cipher::new(&DataKey { number, secret: [7; 32] }, &[], random)
+        Cipher::new(&DataKey { number, secret: [7; 32] }, &others, random)
     }
 
     #[test]

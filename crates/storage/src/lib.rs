@@ -17,6 +17,7 @@ pub mod disk;
 pub mod engine;
 mod error;
 pub mod fault;
+mod key_choice;
 pub mod log;
 mod plain;
 pub mod sim_disk;
@@ -25,9 +26,10 @@ pub use cipher::{Cipher, DataKey};
 pub use disk::{Disk, DiskFile, RealDisk, free_bytes};
 pub use engine::{
     Batch, Control, Engine, EngineKind, EngineOptions, Load, MemoryEngine, Op, Range, Replacement,
-    View, convert_engine, is_old_engine, open_engine, tree,
+    View, convert_engine, engine_data_keys, is_old_engine, open_engine, tree,
 };
 pub use error::StorageError;
+pub use key_choice::KeyChoice;
 pub use log::{
     Location, LogOptions, LogReader, LogRecord, Pin, Purged, RecoveredEntry, RecoveredGroup,
     SegmentedLog,

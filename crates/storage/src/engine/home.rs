@@ -18,7 +18,7 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 /// Where the tree is.
-const TREE: &str = "tree";
+pub(super) const TREE: &str = "tree";
 /// Where the engine of release 0.1 kept its files.
 pub const LIBRARY: &str = "lsm";
 /// Older releases take a directory with this file for damaged.

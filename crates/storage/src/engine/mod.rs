@@ -37,7 +37,8 @@ pub use memory::MemoryEngine;
 pub use replace::Replacement;
 pub use tree::Load;
 
-use crate::{Cipher, StorageError};
+use crate::{Cipher, RealDisk, StorageError};
+use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::path::Path;
 use std::sync::Arc;
@@ -189,7 +190,7 @@ pub trait Engine: Send + Sync + 'static {
     /// Bytes of disk in use.
     fn disk_bytes(&self) -> u64;
 
-    /// How many of them are not encrypted yet, and are to be.
+    /// How many of them are not yet encrypted as they are to be.
     fn plain_bytes(&self) -> u64 {
         0
     }
@@ -274,4 +275,13 @@ pub fn open_engine(
         EngineKind::Sled => Arc::new(sled::SledEngine::open(dir)?),
         EngineKind::Memory => Arc::new(MemoryEngine::volatile()),
     })
+}
+
+/// See [`tree::Tree::data_keys`]; none where `dir` has no tree.
+pub fn engine_data_keys(dir: &Path, own: Cipher) -> Result<BTreeSet<u32>, StorageError> {
+    let dir = dir.join(home::TREE);
+    if !dir.try_exists().map_err(|e| StorageError::io("open", &dir, e))? {
+        return Ok(BTreeSet::new());
+    }
+    tree::Tree::data_keys(Arc::new(RealDisk::open(&dir)?), own)
 }

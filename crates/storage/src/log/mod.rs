@@ -15,6 +15,7 @@
 //! Tested by `model_tests.rs` (random histories and crashes over the simulated disk) and
 //! `damage_tests.rs` (every byte flipped, every length cut).
 
+mod entry_keys;
 mod live;
 mod reader;
 mod record;
@@ -32,11 +33,12 @@ pub use reader::LogReader;
 pub use record::{Location, LogRecord};
 
 use crate::{Cipher, Disk, DiskFile, StorageError};
+use entry_keys::EntryKeys;
 use live::Live;
 use reader::Files;
 use record::{Kind, Raw, put_record};
 use segment::{SEGMENT_HEADER_BYTES, SegmentHeader, file_name};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -113,8 +115,9 @@ pub struct SegmentedLog {
     /// Lengths of the segments before the active one.
     sealed: BTreeMap<u64, u64>,
     active: Active,
-    /// The last segment that is not encrypted; 0 when there is none.
+    /// The last segment that is not encrypted, or not with the keys that are chosen; 0 when there is none.
     last_plain: u64,
+    keys: EntryKeys,
     poisoned: bool,
 }
 
@@ -154,6 +157,11 @@ impl SegmentedLog {
             }
         }
         Ok((log, groups))
+    }
+
+    /// The numbers of the data keys that a log needs, which is not open. Nothing is changed.
+    pub fn data_keys(disk: &dyn Disk) -> Result<BTreeSet<u32>, StorageError> {
+        recover::data_keys(disk)
     }
 
     /// Writes records without making them durable; returns where the payload of each is.
@@ -232,7 +240,7 @@ impl SegmentedLog {
         self.sealed.values().sum::<u64>() + bytes_u64(self.active.allocated)
     }
 
-    /// Bytes of the segment files that are not encrypted, and should be. They go as others do.
+    /// Bytes of the segment files that are not encrypted as they should be. They go as others do.
     pub fn plain_bytes(&self) -> u64 {
         if self.options.cipher.is_none() {
             return 0;
@@ -272,6 +280,9 @@ impl SegmentedLog {
     fn append_raw(&mut self, records: &[Raw<'_>]) -> Result<Vec<Location>, StorageError> {
         self.usable()?;
         let bytes = self.check(records)?;
+        if let Some(last) = self.options.cipher.as_ref().and_then(|c| self.keys.follow(c)) {
+            self.last_plain = self.last_plain.max(last);
+        }
         let limit = usize::try_from(self.options.segment_bytes).unwrap_or(SEGMENT_BYTES_MAX);
         let used = self.active.end;
         let is_full = used > SEGMENT_HEADER_BYTES && used + bytes > limit.min(SEGMENT_BYTES_MAX);
@@ -317,6 +328,9 @@ impl SegmentedLog {
         let cipher = self.options.cipher.as_ref();
         for record in records {
             let place = (segment, offset_u32(end + buffer.len()));
+            let of_entry = cipher.filter(|_| record.kind == Kind::Entry);
+            let chosen = of_entry.and_then(|c| self.keys.of_entry(c, record.group, segment));
+            let cipher = chosen.as_ref().or(cipher);
             places.push(put_record(&mut buffer, place, offset_u32(synced), record, cipher));
         }
         let new_end = end + buffer.len();
@@ -414,6 +428,7 @@ impl SegmentedLog {
             self.sealed.remove(&segment);
             count += 1;
         }
+        self.keys.forget_before(first);
         Ok(count)
     }
 }

@@ -9,6 +9,7 @@
 //!
 //! Tested by `model_tests.rs` and `damage_tests.rs`.
 
+use super::entry_keys::EntryKeys;
 use super::live::Live;
 use super::reader::Files;
 use super::record::{Header, Kind, Location, Raw};
@@ -17,6 +18,7 @@ use super::{
     Active, LogOptions, Purged, RecoveredEntry, RecoveredGroup, SegmentedLog, bytes_u64, create,
     offset_u32,
 };
+use crate::cipher::number_of;
 use crate::{Cipher, Disk, StorageError};
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -50,10 +52,26 @@ pub(super) fn open(
     let active = replay.tail(&store, tail)?;
     let files = Files::new(Arc::clone(&disk), options.cipher.clone());
     files.insert(tail, Arc::clone(&active.file));
-    let Replay { live, groups, lengths: sealed, last_plain, .. } = replay;
+    let Replay { live, groups, lengths: sealed, last_plain, keys, .. } = replay;
+    if let Some(cipher) = &options.cipher {
+        keys.tell(cipher);
+    }
     let poisoned = false;
-    let log = SegmentedLog { disk, files, options, live, sealed, active, last_plain, poisoned };
+    let log =
+        SegmentedLog { disk, files, options, live, sealed, active, last_plain, keys, poisoned };
     Ok((log, groups))
+}
+
+/// See [`SegmentedLog::data_keys`].
+pub(super) fn data_keys(disk: &dyn Disk) -> Result<BTreeSet<u32>, StorageError> {
+    let (store, mut found) = (Store { disk, cipher: None }, BTreeSet::new());
+    for segment in store.segments()? {
+        segment::scan(segment, &store.load(segment)?, |_, header, stored| {
+            found.extend(number_of(stored).filter(|_| header.is_encrypted));
+            Ok(())
+        })?;
+    }
+    Ok(found)
 }
 
 /// Drops a last segment that a crash interrupted before a record could be written to it. True when
@@ -236,6 +254,7 @@ struct Replay {
     sequence: Option<u64>,
     /// The last segment that is not encrypted; 0 when there is none.
     last_plain: u64,
+    keys: EntryKeys,
 }
 
 impl Replay {
@@ -306,6 +325,11 @@ impl Replay {
                 return Err(StorageError::corrupt(&path, u64::from(offset), why));
             }
             self.live.apply(segment, &record);
+            if kind == Kind::Entry
+                && let Some(number) = number_of(stored).filter(|_| header.is_encrypted)
+            {
+                self.keys.note(group, number, segment);
+            }
             let length = offset_u32(stored.len());
             apply(&mut self.groups, Location { segment, offset, length }, &record);
             Ok(())

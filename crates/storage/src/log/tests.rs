@@ -329,3 +329,36 @@ fn check_sample(folder: &str, sample: &Sample, cipher: Option<Cipher>) {
     assert_eq!(groups[&16].purged.as_ref().unwrap().upto, 7);
     assert_eq!(log.reader().read(groups[&1].entries[&2].location).unwrap(), b"again");
 }
+
+#[test]
+fn entries_have_the_key_of_their_group_and_go_when_another_is_chosen() {
+    use crate::cipher::tests::cipher_with;
+    let disk = SimDisk::new("log");
+    let opened = |cipher: &Cipher| {
+        let options = LogOptions { cipher: Some(cipher.clone()), ..LogOptions::default() };
+        SegmentedLog::open(Arc::new(disk.clone()), options).map(|(log, _)| log)
+    };
+    let choose = |cipher: &Cipher, number| {
+        cipher.choose(|choice| (choice.groups, choice.is_decided) = ([(20, number)].into(), true));
+    };
+    let of = |group, index| LogRecord::Entry { group, index, term: 1, payload: vec![9] };
+    let cipher = cipher_with(1, &[2, 3]);
+    let mut log = opened(&cipher).unwrap();
+    choose(&cipher, 2);
+    let at = log.append(&[of(20, 1)]).unwrap()[0];
+    log.sync().unwrap();
+    assert_eq!((SegmentedLog::data_keys(&disk).unwrap(), log.plain_bytes()), ([2].into(), 0));
+    drop(log);
+    assert!(matches!(opened(&cipher_with(1, &[])), Err(StorageError::NoKey { .. })));
+
+    let cipher = cipher_with(1, &[2, 3]);
+    let mut log = opened(&cipher).unwrap();
+    assert_eq!((cipher.of_group(20).number(), cipher.of_group(21).number()), (2, 1));
+    assert_eq!(log.reader().read(at).unwrap(), [9]);
+    choose(&cipher, 3);
+    log.append(&[of(20, 2), of(21, 1)]).unwrap();
+    assert!(log.plain_bytes() > 0);
+    log.append(&[LogRecord::Purge { group: 20, upto: 1, bytes: vec![1] }]).unwrap();
+    log.trim().unwrap();
+    assert_eq!((SegmentedLog::data_keys(&disk).unwrap(), log.plain_bytes()), ([1, 3].into(), 0));
+}

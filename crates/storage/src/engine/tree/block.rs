@@ -11,7 +11,7 @@
 //!
 //! Tested below and by `damage.rs`.
 
-use crate::cipher::{Cipher, Undecrypted};
+use crate::cipher::{Cipher, Undecrypted, number_of};
 use meridian_base::codec::{Reader, put_var};
 use meridian_base::packed;
 
@@ -101,6 +101,13 @@ pub fn seal(
     }
     let sum = checksum(file, offset, &out[at..]);
     out.extend_from_slice(&sum.to_be_bytes());
+}
+
+/// The number of the data key of what stands at a place of a file; none where it is damaged or not encrypted.
+pub fn data_key((file, offset): (u64, u64), stored: &[u8]) -> Option<u32> {
+    let (body, sum) = stored.split_last_chunk::<4>()?;
+    let is_whole = checksum(file, offset, body) == u32::from_be_bytes(*sum);
+    number_of(body.strip_suffix(&[ENCRYPTED]).filter(|_| is_whole)?)
 }
 
 /// The content of what stands at a place of a file.

@@ -8,7 +8,7 @@
 //!
 //! - What a file replaces is what it was made of: where that has changed meanwhile, it is made anew.
 //! - That a key was removed is forgotten only where no older run is.
-//! - No file stays that is not encrypted, once all are to be.
+//! - No file stays that is not encrypted, once all are to be, or not with the keys that are chosen.
 
 use super::cursor::{Merged, RunCursor, Source};
 use super::plan::{self, Known};

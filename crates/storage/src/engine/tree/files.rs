@@ -4,7 +4,7 @@
 //!
 //! - What is kept was read whole and checked.
 
-use super::block::{Block, Place, Unread, unseal};
+use super::block::{Block, Place, Unread, data_key, unseal};
 use crate::{Cipher, Disk, DiskFile, StorageError, fault};
 use quick_cache::Weighter;
 use quick_cache::sync::Cache;
@@ -122,13 +122,23 @@ impl Files {
         StorageError::corrupt(self.path(&table_name(table)), offset, why)
     }
 
-    /// Reads the content of a block from the disk.
-    pub fn read(&self, table: u64, place: Place) -> Result<Vec<u8>, StorageError> {
+    fn stored(&self, table: u64, place: Place) -> Result<Vec<u8>, StorageError> {
         let mut stored = vec![0; usize::try_from(place.len).unwrap_or(usize::MAX)];
         let file = self.table(table)?;
         let read = file.read_at(place.offset, &mut stored);
         read.map_err(|e| self.error(&table_name(table), place.offset, e))?;
-        let content = unseal((table, place.offset), stored, self.cipher());
+        Ok(stored)
+    }
+
+    /// The number of the data key of an encrypted block, which need not be there.
+    pub fn data_key(&self, table: u64, place: Place) -> Result<u32, StorageError> {
+        let number = data_key((table, place.offset), &self.stored(table, place)?);
+        number.ok_or_else(|| self.corrupt(table, place.offset, "a block names no key"))
+    }
+
+    /// Reads the content of a block from the disk.
+    pub fn read(&self, table: u64, place: Place) -> Result<Vec<u8>, StorageError> {
+        let content = unseal((table, place.offset), self.stored(table, place)?, self.cipher());
         content.map_err(|why| self.unread(&table_name(table), place.offset, why))
     }
 

@@ -184,7 +184,7 @@ fn read(files: &Files, number: u64) -> Result<Option<(ManifestState, u64)>, Stor
 }
 
 /// The numbers in the names of files that begin with `prefix`.
-fn numbers(names: &[String], prefix: &str) -> BTreeSet<u64> {
+pub fn numbers(names: &[String], prefix: &str) -> BTreeSet<u64> {
     let number = |name: &String| name.strip_prefix(prefix)?.trim_end_matches(COPY).parse().ok();
     names.iter().filter_map(number).collect()
 }

@@ -18,6 +18,8 @@ mod cursor;
 mod files;
 mod filter;
 mod flush;
+#[cfg(test)]
+mod key_tests;
 mod load;
 mod manifest;
 mod memtable;
@@ -49,7 +51,7 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock};
-use table::{Table, TableId};
+use table::{Table, TableId, unless_damaged};
 use writer::TableWriter;
 
 /// A note that damage was found: text.
@@ -164,6 +166,12 @@ impl Tree {
                 unknown.insert(Table::open(&files, piece.table)?);
             }
         }
+        if let Some(cipher) = files.cipher() {
+            // In the order in which the files were begun: the latest choice stays.
+            let found = tables.values().flat_map(|table| table.kinds());
+            let chosen = found.filter(|(_, number)| cipher.is_other(*number));
+            cipher.choose(|choice| choice.kinds.extend(chosen.cloned()));
+        }
         let run_set = list.listed().run_set.map(|id| Arc::clone(&tables[&id.number]));
         let number = run_set.runs.first().map_or(NUMBERS, |run| run.number + NUMBERS);
         let table = Arc::new(Memtable::new(number));
@@ -185,6 +193,22 @@ impl Tree {
             is_poisoned: AtomicBool::new(false),
             planted: None,
         })
+    }
+
+    /// The numbers of the data keys that the rows of a tree need, which is not open. `own` has the tree's own key
+    /// alone. Nothing is changed.
+    pub fn data_keys(disk: Arc<dyn Disk>, own: Cipher) -> Result<BTreeSet<u32>, StorageError> {
+        let files = Arc::new(Files::new(disk, 0, Some(own)));
+        let names = files.disk().list().map_err(|e| files.error("", 0, e))?;
+        let mut found = BTreeSet::new();
+        for number in manifest::numbers(&names, "table-") {
+            let len = files.table(number)?.len().map_err(|e| files.error("", 0, e))?;
+            // One that a crash has cut off is in no list.
+            if let Some(table) = unless_damaged(Table::open(&files, TableId { number, len }))? {
+                found.extend(table.data_keys()?);
+            }
+        }
+        Ok(found)
     }
 
     pub fn plant(&mut self, planted: Option<Planted>) {
@@ -352,7 +376,7 @@ impl Tree {
         self.bytes_of(|_| true)
     }
 
-    /// Bytes on disk that are not encrypted, and are to be.
+    /// Bytes on disk that are not encrypted as they are to be.
     pub fn plain_bytes(&self) -> u64 {
         self.bytes_of(Table::is_plain)
     }

@@ -1,6 +1,7 @@
 //! A span of keys: from one up to another, which is not in it.
 
 use super::super::Range;
+use crate::key_choice::KIND_BYTES;
 use meridian_base::codec::{DecodeError, Reader, put_bytes};
 use std::ops::Bound;
 
@@ -25,8 +26,6 @@ pub fn head(key: &[u8]) -> Head {
     [word(0), word(8), word(16)]
 }
 
-/// Keys of one table or partition begin with so many equal bytes.
-const KIND_BYTES: usize = 9;
 /// Keys of a table lie far apart when this part of its keys fits between them.
 const APART: u64 = u64::MAX / 64;
 

@@ -14,8 +14,10 @@ use super::block::{Block, Place, Row};
 use super::files::{Files, table_name};
 use super::filter::Filter;
 use super::span::{Head, Span};
-use crate::StorageError;
+use crate::key_choice::kind_of;
+use crate::{Cipher, StorageError};
 use meridian_base::codec::{DecodeError, Reader, put_var};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// Bytes in front of the first block.
@@ -105,6 +107,14 @@ fn read_place(bytes: &[u8]) -> Result<Place, DecodeError> {
     Ok(Place { offset, len })
 }
 
+/// None for damage, which is left to those who read the rows.
+pub fn unless_damaged<T>(read: Result<T, StorageError>) -> Result<Option<T>, StorageError> {
+    match read {
+        Err(StorageError::Corrupt { .. }) => Ok(None),
+        read => read.map(Some),
+    }
+}
+
 /// Some 1 MB of blocks.
 struct Section {
     last: Vec<u8>,
@@ -120,6 +130,8 @@ pub struct Table {
     lasts: Vec<Head>,
     filter: Filter,
     is_encrypted: bool,
+    /// The kinds of its rows in order, each with the number of its data key; empty where there is only one key.
+    kinds: Vec<(Vec<u8>, u32)>,
     files: Arc<Files>,
 }
 
@@ -155,12 +167,68 @@ impl Table {
         let sections = sections.map_err(|_| corrupt(end, "the list of sections is not one"))?;
         let lasts = sections.iter().map(|section| super::span::head(&section.last)).collect();
         let files = Arc::clone(files);
-        Ok(Arc::new(Table { id, sections, lasts, filter, is_encrypted, files }))
+        let kinds = Vec::new();
+        let mut table = Table { id, sections, lasts, filter, is_encrypted, kinds, files };
+        if is_encrypted && table.files.cipher().and_then(Cipher::choice).is_some() {
+            let mut kinds = Vec::new();
+            for section in &table.sections {
+                unless_damaged(table.add_kinds(section, &mut kinds))?;
+            }
+            table.kinds = kinds;
+        }
+        Ok(Arc::new(table))
     }
 
-    /// Whether it is to be written anew, because it is not encrypted.
+    /// Adds the kinds that begin in a section. Only the blocks in which one begins are read.
+    fn add_kinds(
+        &self,
+        section: &Section,
+        kinds: &mut Vec<(Vec<u8>, u32)>,
+    ) -> Result<(), StorageError> {
+        let is_new = |kinds: &[(Vec<u8>, u32)], key: &[u8]| {
+            kinds.last().is_none_or(|(last, _)| last != kind_of(key))
+        };
+        if !is_new(kinds, &section.last) {
+            return Ok(());
+        }
+        let number = self.files.data_key(self.id.number, section.index)?;
+        let index = self.files.read_block(self.id.number, section.index)?;
+        for row in (0..index.count()).map(|at| index.row(at)) {
+            if !is_new(kinds, row.0) {
+                continue;
+            }
+            let Some(block) = unless_damaged(self.block(self.place(row)?, false))? else {
+                continue;
+            };
+            for (key, _) in (0..block.count()).map(|at| block.row(at)) {
+                if is_new(kinds, key) {
+                    kinds.push((kind_of(key).to_vec(), number));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    pub fn kinds(&self) -> &[(Vec<u8>, u32)] {
+        &self.kinds
+    }
+
+    /// The numbers of the data keys of its sections.
+    pub fn data_keys(&self) -> Result<BTreeSet<u32>, StorageError> {
+        let sections = self.sections.iter().filter(|_| self.is_encrypted);
+        let numbers = sections.map(|section| self.files.data_key(self.id.number, section.index));
+        numbers.filter_map(|number| unless_damaged(number).transpose()).collect()
+    }
+
+    /// Whether it is to be written anew, because it is not encrypted, or not with the keys that are chosen.
     pub fn is_plain(&self) -> bool {
-        !self.is_encrypted && self.files.cipher().is_some()
+        let Some(cipher) = self.files.cipher() else { return false };
+        let choice = cipher.choice().filter(|choice| choice.is_decided);
+        !self.is_encrypted
+            || choice.is_some_and(|choice| {
+                let chosen = |kind| choice.kinds.get(kind).copied().unwrap_or(cipher.number());
+                self.kinds.iter().any(|(kind, number)| chosen(kind) != *number)
+            })
     }
 
     pub fn id(&self) -> TableId {

@@ -12,7 +12,7 @@ type Map = BTreeMap<Vec<u8>, Vec<u8>>;
 const SMALL: Sizes = Sizes { memory_table: 12_000, table: 16_000, block: 200, cache: 20_000 };
 const KEYS: u16 = 300;
 
-fn key(n: u16) -> Vec<u8> {
+pub(super) fn key(n: u16) -> Vec<u8> {
     // Of three kinds, as those of tables.
     let kind = n % KEYS / 100;
     format!("kind-{kind:04}-{:05}", n % KEYS).into_bytes()
@@ -22,8 +22,15 @@ fn open(disk: &SimDisk) -> Result<Arc<Tree>, StorageError> {
     open_with(disk, None)
 }
 
-fn open_with(disk: &SimDisk, cipher: Option<Cipher>) -> Result<Arc<Tree>, StorageError> {
+pub(super) fn open_with(disk: &SimDisk, cipher: Option<Cipher>) -> Result<Arc<Tree>, StorageError> {
     Tree::open(Arc::new(disk.clone()), SMALL, cipher).map(Arc::new)
+}
+
+pub(super) fn choose(cipher: &Cipher, kind: u8, number: u32) {
+    cipher.choose(|choice| {
+        choice.kinds.insert(format!("kind-{kind:04}").into_bytes(), number);
+        choice.is_decided = true;
+    });
 }
 
 fn rows_of(scan: impl FnOnce(&mut dyn FnMut(&[u8], &[u8]) -> Control)) -> Vec<(Vec<u8>, Vec<u8>)> {
@@ -55,6 +62,8 @@ enum Step {
     Kill,
     /// The next processes encrypt.
     Encrypt,
+    /// Chooses a data key for a kind.
+    Choose(u8, u32),
     /// The disk is full, or its syncs fail after some more.
     Full(bool),
     FailSyncs(u8),
@@ -72,13 +81,14 @@ fn step() -> impl Strategy<Value = Step> {
         2 => any::<u64>().prop_map(Step::Crash),
         1 => Just(Step::Kill),
         1 => Just(Step::Encrypt),
+        2 => (0u8..3, 1u32..4).prop_map(|(kind, number)| Step::Choose(kind, number)),
         1 => any::<bool>().prop_map(Step::Full),
         1 => (0u8..9).prop_map(Step::FailSyncs),
     ]
 }
 
 /// Calls the owner's work in turn; errors are what the disk was told to give.
-fn work(tree: &Tree, times: u8) {
+pub(super) fn work(tree: &Tree, times: u8) {
     for _ in 0..times {
         let done = [tree.flush(), tree.merge(), tree.bury(), tree.scrub().map(|read| read > 0)];
         for error in done.into_iter().filter_map(Result::err) {
@@ -104,7 +114,7 @@ impl Model {
 
 fn run(steps: &[Step]) {
     let mut disk = SimDisk::default();
-    let (mut tree, mut cipher) = (open(&disk).unwrap(), None);
+    let (mut tree, mut cipher) = (open(&disk).unwrap(), None::<Cipher>);
     let mut model = Model { states: vec![Map::new()] };
     let mut views: Vec<(TreeView, Map)> = Vec::new();
     for step in steps {
@@ -172,12 +182,15 @@ fn run(steps: &[Step]) {
             }
             Step::Kill | Step::Encrypt => {
                 if matches!(step, Step::Encrypt) {
-                    cipher = Some(crate::cipher::tests::cipher(1));
+                    // The first time with one key, later with three.
+                    let others: &[u8] = if cipher.is_none() { &[] } else { &[2, 3] };
+                    cipher = Some(crate::cipher::tests::cipher_with(1, others));
                 }
                 views.clear();
                 disk = disk.kill();
                 tree = reopen(&disk, tree, &mut model, &cipher);
             }
+            Step::Choose(kind, number) => cipher.iter().for_each(|c| choose(c, *kind, *number)),
             Step::Full(full) => disk.set_capacity(full.then_some(0)),
             Step::FailSyncs(after) => disk.fail_syncs_after(u64::from(*after)),
         }

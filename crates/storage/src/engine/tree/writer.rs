@@ -3,6 +3,7 @@
 //! # Invariants
 //!
 //! - Bytes are synced some at a time, so that the log's syncs never wait behind a large file.
+//! - A section and its index have one data key: that which was chosen for its rows when the file was begun.
 //! - A file whose sync failed is never synced again: it is removed, as long as nothing refers to it.
 //!
 //! Tested through the tree.
@@ -13,7 +14,8 @@ use super::files::{Files, table_name};
 use super::filter::{self, Filter};
 use super::span::{Span, after};
 use super::table::{FOOT_BYTES, FileHead, TableId, encode_foot, put_place};
-use crate::{DiskFile, StorageError};
+use crate::key_choice::{KeyChoice, kind_of};
+use crate::{Cipher, DiskFile, StorageError};
 use std::sync::Arc;
 
 /// Bytes that are handed to the disk at a time.
@@ -28,6 +30,9 @@ pub struct TableWriter {
     number: u64,
     sizes: Sizes,
     is_packed: bool,
+    choice: Option<Arc<KeyChoice>>,
+    /// Encrypts the section that is written.
+    cipher: Option<Cipher>,
     /// What is not handed to the disk yet, and where it begins.
     pending: Vec<u8>,
     handed: u64,
@@ -60,6 +65,8 @@ impl TableWriter {
             number,
             sizes: *sizes,
             is_packed,
+            choice: files.cipher().and_then(Cipher::choice),
+            cipher: files.cipher().cloned(),
             section_start: pending.len() as u64,
             pending,
             handed: 0,
@@ -79,6 +86,11 @@ impl TableWriter {
         if self.hashes.is_empty() {
             self.first = key.to_vec();
         }
+        if let Some(choice) = &self.choice
+            && kind_of(key) != kind_of(&self.last)
+        {
+            self.go_on_with(choice.kinds.get(kind_of(key)).copied());
+        }
         self.rows.push(key, value);
         self.hashes.push(filter::hash(key));
         self.last.clear();
@@ -93,6 +105,15 @@ impl TableWriter {
             }
         }
         Ok(())
+    }
+
+    /// Encrypts what follows with a chosen key, or with the tree's own.
+    fn go_on_with(&mut self, chosen: Option<u32>) {
+        let next = self.files.cipher().map(|cipher| cipher.with(chosen));
+        if next.as_ref().map(Cipher::number) != self.cipher.as_ref().map(Cipher::number) {
+            self.end_section();
+            self.cipher = next;
+        }
     }
 
     /// Its bytes so far.
@@ -112,7 +133,7 @@ impl TableWriter {
     fn seal(&mut self, content: &[u8], is_packed: bool) -> Place {
         let (offset, before) = (self.len(), self.pending.len());
         let place = (self.number, offset);
-        seal(&mut self.pending, place, content, is_packed, self.files.cipher());
+        seal(&mut self.pending, place, content, is_packed, self.cipher.as_ref());
         let len = u32::try_from(self.pending.len() - before);
         Place { offset, len: len.expect("a block is closed long before 4 GiB") }
     }
@@ -161,6 +182,7 @@ impl TableWriter {
     /// Ends the file, and gives the span of its keys; its bytes are durable then, its name is not.
     pub fn finish(mut self) -> Result<(TableId, Span), StorageError> {
         self.end_section();
+        self.go_on_with(None);
         let filter = Filter::of(&self.hashes).encode();
         let filter = self.seal(&filter, false);
         let list = self.sections.take();

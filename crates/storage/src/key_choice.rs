@@ -1,0 +1,22 @@
+//! Which rows and which log entries are encrypted with another data key than a cipher's own.
+
+use std::collections::BTreeMap;
+
+/// Engine keys of one table or partition begin with so many equal bytes: their kind.
+pub(crate) const KIND_BYTES: usize = 9;
+
+pub(crate) fn kind_of(key: &[u8]) -> &[u8] {
+    key.get(..KIND_BYTES).unwrap_or(key)
+}
+
+/// Numbers of data keys. What is not named here has the cipher's own.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct KeyChoice {
+    /// For rows of the engine, by the first nine bytes of their keys.
+    pub kinds: BTreeMap<Vec<u8>, u32>,
+    /// For log entries and snapshots, by their group.
+    pub groups: BTreeMap<u64, u32>,
+    /// True when the owner has chosen: what has another key is written anew. Until then this is what log and engine
+    /// found in their files, so that a merge leaves each row with its key.
+    pub is_decided: bool,
+}

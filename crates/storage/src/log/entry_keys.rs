@@ -1,0 +1,53 @@
+//! The data keys of the log's entries, where there are several to choose from.
+//!
+//! Tested by `tests.rs`.
+
+use crate::{Cipher, KeyChoice};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+#[derive(Default)]
+pub(super) struct EntryKeys {
+    /// What the last append went by; none where there is only one key.
+    choice: Option<Arc<KeyChoice>>,
+    /// By group and data key, the last segment with such an entry, alive or not.
+    last: BTreeMap<(u64, u32), u64>,
+}
+
+impl EntryKeys {
+    /// Notes an entry that is in a file.
+    pub fn note(&mut self, group: u64, number: u32, segment: u64) {
+        self.last.insert((group, number), segment);
+    }
+
+    /// Tells the cipher which keys were found in the files.
+    pub fn tell(&self, cipher: &Cipher) {
+        let mut found: Vec<_> = self.last.iter().collect();
+        found.retain(|((_, number), _)| cipher.is_other(*number));
+        found.sort_by_key(|(_, segment)| **segment);
+        cipher.choose(|choice| choice.groups.extend(found.into_iter().map(|(key, _)| *key)));
+    }
+
+    /// Takes over what is chosen. If that has changed, gives the last segment with an entry of another key.
+    pub fn follow(&mut self, cipher: &Cipher) -> Option<u64> {
+        let choice = cipher.choice()?;
+        let before = self.choice.replace(Arc::clone(&choice));
+        if !choice.is_decided || before.is_some_and(|before| Arc::ptr_eq(&before, &choice)) {
+            return None;
+        }
+        let chosen = |group| choice.groups.get(group).copied().unwrap_or(cipher.number());
+        let others = self.last.iter().filter(|((group, number), _)| chosen(group) != *number);
+        others.map(|(_, segment)| *segment).max()
+    }
+
+    /// The cipher of an entry that is written to a segment; none where there is only one key.
+    pub fn of_entry(&mut self, cipher: &Cipher, group: u64, segment: u64) -> Option<Cipher> {
+        let chosen = cipher.with(self.choice.as_ref()?.groups.get(&group).copied());
+        self.note(group, chosen.number(), segment);
+        Some(chosen)
+    }
+
+    pub fn forget_before(&mut self, first: u64) {
+        self.last.retain(|_, segment| *segment >= first);
+    }
+}
