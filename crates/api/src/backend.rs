@@ -179,6 +179,11 @@ pub trait Backend: Send + Sync {
         changes: Vec<ReplicaChange>,
     ) -> Result<Arc<TableRecord>, ChangeError>;
 
+    /// Returns the names of the keys that `KMSMasterKeyId` chooses among.
+    fn key_names(&self) -> Vec<String> {
+        Vec::new()
+    }
+
     /// Whether this region has an archive configured, without which nothing can be restored.
     fn archives(&self) -> bool;
 

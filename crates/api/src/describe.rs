@@ -10,6 +10,7 @@ pub mod replicas;
 use std::collections::BTreeSet;
 
 use meridian_control::change_history::decreases_today;
+use meridian_control::key_name;
 use meridian_control::region::TableRecord;
 use meridian_control::table::{
     BillingMode, Encryption, IndexStatus, OnDemandMaximum, StreamView, TableClass, TableStatus,
@@ -339,6 +340,7 @@ fn encryption_underway(
 /// The ARN of the key that a table is encrypted with. An alias, the service's own too, is shown as
 /// the key behind it, of which there is one a region: here it is made up of the alias.
 pub fn encryption_key(region: &str, stated: Option<&str>) -> String {
+    let stated = stated.map(key_name::as_given);
     let alias = |text: &str| text.starts_with("alias/") || text.contains(":alias/");
     match stated {
         Some(key) if !alias(key) => key_arn(region, key),

@@ -35,6 +35,7 @@ pub mod jobs;
 mod keys;
 mod legacy;
 mod moments;
+mod named_keys;
 mod ops;
 mod partiql;
 mod policies;

@@ -20,7 +20,7 @@ use crate::context::RequestContext;
 use crate::describe::is_own_key;
 use crate::errors::{change, in_use, invalid, invalid_parameter, replica_exists};
 use crate::jobs::denied;
-use crate::{global_tables, settings, unbuilt};
+use crate::{global_tables, named_keys, settings, unbuilt};
 
 /// What a request asks of the replicas.
 pub enum ReplicaUpdates {
@@ -291,11 +291,14 @@ pub async fn change_members(
     backend: &dyn Backend,
     table: &TableRecord,
     changes: Vec<ReplicaChange>,
-    of_new: BTreeMap<String, Asked>,
+    mut of_new: BTreeMap<String, Asked>,
 ) -> Result<Arc<TableRecord>, ApiError> {
     let name = &table.name;
     let encryption = table.definition.encryption.as_ref();
     of_new.values().try_for_each(|asked| check_key(asked.key.as_deref(), encryption))?;
+    for (region, asked) in &mut of_new {
+        named_keys::choose(backend, region, &mut asked.key)?;
+    }
     let adds = changes.iter().any(|one| matches!(one, ReplicaChange::Create(_)));
     let changed = backend.update_replicas(name, changes).await;
     let changed = changed.map_err(|error| change(error, name))?;

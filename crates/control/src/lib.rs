@@ -18,6 +18,7 @@ pub mod change_history;
 pub mod changes;
 pub mod global;
 pub mod identities;
+pub mod key_name;
 pub mod node;
 pub mod planner;
 pub mod region;

@@ -76,6 +76,12 @@ pub struct Scaling {
 }
 
 impl TableDefinition {
+    /// The `KMSMasterKeyId` of one region's replica, as it is stored.
+    pub fn key_in(&self, region: &str) -> Option<&str> {
+        let of_table = self.encryption.as_ref()?.key.as_deref();
+        self.overrides.get(region).and_then(|own| own.key.as_deref()).or(of_table)
+    }
+
     /// The table as it is in one region, whose overrides are then no more overrides.
     pub fn in_region(&self, region: &str) -> TableDefinition {
         let mut own = self.clone();

@@ -65,11 +65,10 @@ impl OnDemandMaximum {
     }
 }
 
-/// `SSESpecification` with a key of the Key Management Service. Stored and shown: what encrypts the
-/// disk is the operator's matter.
+/// `SSESpecification` with a key of the Key Management Service.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Encryption {
-    /// `KMSMasterKeyId` as it was given; none for the key that the service manages.
+    /// `KMSMasterKeyId` as [`crate::key_name`] stores it; none for the key that the service manages.
     pub key: Option<String>,
 }
 

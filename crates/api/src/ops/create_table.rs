@@ -12,7 +12,9 @@ use crate::context::RequestContext;
 use crate::errors::{being_used, change, in_use, invalid_parameter};
 use crate::indexes::Stated;
 use crate::settings::{Asking, Of};
-use crate::{describe, indexes, keys, policies, quotas, settings, tables, tags, unbuilt};
+use crate::{
+    describe, indexes, keys, named_keys, policies, quotas, settings, tables, tags, unbuilt,
+};
 
 const UNBUILT: [&str; 3] =
     ["VectorIndexes", "GlobalTableSourceArn", "GlobalTableSettingsReplicationMode"];
@@ -23,7 +25,7 @@ pub async fn run(
     mut fields: Fields,
 ) -> Result<Vec<u8>, ApiError> {
     let name = tables::take_name(&mut fields);
-    let definition = definition(&mut fields)?;
+    let mut definition = definition(&mut fields)?;
     let own = own(&mut fields)?;
     let known = backend.table(&name);
     if let Some(known) = known.filter(|known| known.status == TableStatus::Creating) {
@@ -33,6 +35,7 @@ pub async fn run(
         });
     }
     quotas::check_new(&definition, &context.region)?;
+    named_keys::choose_for(backend, &context.region, &mut definition)?;
     let created = backend.create_table(&name, definition, own).await;
     let table = created.map_err(|error| change(error, &name))?;
     Ok(describe::answer("TableDescription", context, &table, TableSize::default()))

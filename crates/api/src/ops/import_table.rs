@@ -15,7 +15,7 @@ use crate::backend::Backend;
 use crate::context::RequestContext;
 use crate::errors::invalid;
 use crate::jobs::{mismatch, take_place, take_token};
-use crate::{imports, quotas, tables, unbuilt};
+use crate::{imports, named_keys, quotas, tables, unbuilt};
 
 /// The constraint of a delimiter, as the service tells it.
 const DELIMITERS: &str = ",;:|\t ";
@@ -44,8 +44,9 @@ pub async fn run(
     echo(&mut parameters, &Node::Fields(stated.clone()));
     let mut stated = stated.moved_to(Operation::CreateTable);
     let table_name = tables::take_name(&mut stated);
-    let definition = Box::new(create_table::definition(&mut stated)?);
+    let mut definition = Box::new(create_table::definition(&mut stated)?);
     quotas::check_new(&definition, &context.region)?;
+    named_keys::choose_for(backend, &context.region, &mut definition)?;
     let request = ImportRequest {
         token,
         from,

@@ -13,7 +13,7 @@ use crate::backend::{Backend, ChangeError, TableSize};
 use crate::context::RequestContext;
 use crate::errors::change;
 use crate::restores::{Overrides, taken};
-use crate::{backup_records, describe, quotas, unbuilt};
+use crate::{backup_records, describe, named_keys, quotas, unbuilt};
 
 pub async fn run(
     backend: &dyn Backend,
@@ -27,12 +27,13 @@ pub async fn run(
     }
     unbuilt::parameters(&fields, &["VectorIndexOverride"])?;
     let source = backup.definition.in_region(&context.region);
-    let definition = Overrides::take(&mut fields)?.applied_to(&source)?;
+    let mut definition = Overrides::take(&mut fields)?.applied_to(&source)?;
     let target = fields.take_text("TargetTableName").unwrap_or_default();
     if let Some(table) = backend.table(&target) {
         return Err(taken(&target, Some(&table)));
     }
     quotas::check_new(&definition, &context.region)?;
+    named_keys::choose_for(backend, &context.region, &mut definition)?;
     let source = RestoreSource {
         owner: None,
         table: backup.table,

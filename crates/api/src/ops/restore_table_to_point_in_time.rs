@@ -25,7 +25,7 @@ use crate::context::RequestContext;
 use crate::errors::{backend as unanswered, change, invalid, invalid_parameter};
 use crate::moments::milliseconds;
 use crate::restores::{Overrides, taken};
-use crate::{backups, describe, quotas, unbuilt};
+use crate::{backups, describe, named_keys, quotas, unbuilt};
 
 /// Which time is asked for, ms since the Unix epoch.
 enum Asked {
@@ -42,12 +42,13 @@ pub async fn run(
     let source = source(backend, context, &mut fields).await?;
     unbuilt::parameters(&fields, &["VectorIndexOverride"])?;
     let at_ms = moment(&source, backend, &asked).await?;
-    let definition = Overrides::take(&mut fields)?.applied_to(&source.definition(context))?;
+    let mut definition = Overrides::take(&mut fields)?.applied_to(&source.definition(context))?;
     let target = fields.take_text("TargetTableName").unwrap_or_default();
     if let Some(table) = backend.table(&target) {
         return Err(taken(&target, Some(&table)));
     }
     quotas::check_new(&definition, &context.region)?;
+    named_keys::choose_for(backend, &context.region, &mut definition)?;
     let from = source.restored_at(context, at_ms);
     let table = match backend.restore_table(&target, definition, from).await {
         Ok(table) => table,

@@ -18,7 +18,7 @@ use crate::errors::{change, invalid, invalid_parameter, table_not_found};
 use crate::index_updates::{self, IndexUpdate};
 use crate::replica_updates::{self, ReplicaUpdates};
 use crate::settings::{Asking, Of, StreamSetting};
-use crate::{busy, change_limits, describe, keys, quotas, settings, tables, unbuilt};
+use crate::{busy, change_limits, describe, keys, named_keys, quotas, settings, tables, unbuilt};
 
 const UNBUILT: [&str; 4] = [
     "GlobalTableWitnessUpdates",
@@ -64,6 +64,9 @@ pub async fn run(
             }
             let own = known.in_region(&context.region);
             let mut settings = asked.settings(&own, context, backend.now_ms())?;
+            if let Setting::Set(asked) = &mut settings.encryption {
+                named_keys::choose(backend, &context.region, &mut asked.key)?;
+            }
             replica_updates::change_own_key(&mut settings, &known, &context.region);
             backend.update_table(&name, settings).await.map_err(|error| change(error, &name))?
         }
