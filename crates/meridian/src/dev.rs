@@ -68,6 +68,7 @@ pub fn config(args: &DevArgs) -> anyhow::Result<NodeConfig> {
         data_dir: data_dir.clone(),
         engine: if args.in_memory { EngineChoice::Memory } else { args.engine },
         encryption: None,
+        named_keys: std::collections::BTreeMap::new(),
         engine_memory_bytes: None,
         engine_cache_bytes: None,
         request_memory_bytes: None,

@@ -15,6 +15,7 @@ use meridian_server::http::RequestHandler;
 use meridian_server::process;
 use meridian_storage::EngineKind;
 use meridian_transport::{Delays, Switch};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::net::TcpListener;
 
@@ -104,7 +105,12 @@ async fn options(config: &NodeConfig, kind: Kind, switch: Switch) -> anyhow::Res
         Some(keys) => Some(keys.read().await.map_err(anyhow::Error::msg)?),
         None => None,
     };
-    Ok(NodeOptions { options, archive, buckets: buckets::of(config)?, master_key })
+    let mut named_keys = BTreeMap::new();
+    for (name, keys) in &config.named_keys {
+        let key = keys.read().await.map_err(|why| anyhow::anyhow!("named_keys.{name}.{why}"))?;
+        named_keys.insert(name.clone(), key);
+    }
+    Ok(NodeOptions { options, archive, buckets: buckets::of(config)?, master_key, named_keys })
 }
 
 /// What a node for development takes: little of it as long as little is written and read.

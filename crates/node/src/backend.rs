@@ -184,6 +184,10 @@ impl Backend for Node {
         Ok(with_status(&*self.record(name)?, TableStatus::Updating))
     }
 
+    fn key_names(&self) -> Vec<String> {
+        self.table_keys.names().to_vec()
+    }
+
     fn archives(&self) -> bool {
         self.archive.is_kept()
     }

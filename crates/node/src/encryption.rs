@@ -1,4 +1,5 @@
-//! Has encrypted what a node wrote before it had a master key, and tells how much is left.
+//! Has encrypted what a node wrote before it had a master key, or before a table had its named key, and tells
+//! how much is left.
 //!
 //! The engine's merges write its files anew. The log's old segments go once the engine has what is in them. What was
 //! set aside as damaged stays as it is, and counts until an operator deletes it.
@@ -20,12 +21,16 @@ const LOOK: Duration = Duration::from_secs(1);
 /// Runs until the node stops; at once where nothing is to be encrypted.
 pub async fn watch(node: Arc<Node>) {
     let DataDir::Path(dir) = node.options.data.clone() else { return };
-    if node.options.cipher.is_none() {
-        return;
-    }
+    let Some(cipher) = node.options.cipher.clone() else { return };
     let mut stopping = node.stopping();
     let mut before = None;
+    let mut choice = None;
     loop {
+        node.table_keys.release(&node, || node.moving.lock().expect("no holder panics").is_empty());
+        if std::mem::replace(&mut choice, cipher.choice()) != choice {
+            // The log looks at the choice when it is written to.
+            let _ = node.log.write_durably(Vec::new()).await;
+        }
         if node.log.held().plain_bytes > 0 {
             log_limit::trim_while(&node, |held| held.plain_bytes > 0).await;
             // A segment that no group holds goes with the next write. A log that cannot be written ends the process.

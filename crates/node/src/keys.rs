@@ -1,27 +1,34 @@
-//! The data keys of a node: the file `keys` of its data directory, which the master key opens.
+//! The data keys of a node: the file `keys` of its data directory, which the master key and the named keys open.
 //!
 //! `docs/internals/encryption.md` says what it holds, and why it is read first.
 //!
 //! # Invariants
 //!
-//! - A master key that is wrong or missing changes nothing on disk, and is never taken for damage.
+//! - A master key or named key that is wrong or missing changes nothing on disk, and is never taken for damage.
 //! - A data key is on disk, twice, before anything is encrypted with it.
+//! - That of a named key leaves the file only when neither log nor engine has anything that it encrypted.
 //!
 //! Tested below, and by `cluster_tests/encryption.rs` with whole nodes.
 
 use meridian_archive::{ArchiveError, KeyId, MasterKey, NONCE_BYTES};
-use meridian_base::codec::Reader;
+use meridian_base::codec::{DecodeError, Reader, put_bytes};
 use meridian_raft::rt;
 use meridian_replica::identity::{IdentityFile, replace_bytes};
 use meridian_replica::options::{DataDir, Options};
-use meridian_storage::{Cipher, DataKey, EngineKind};
+use meridian_storage::{
+    Cipher, DataKey, EngineKind, RealDisk, SegmentedLog, StorageError, engine_data_keys,
+};
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 const FILE: &str = "keys";
 const COPY: &str = "keys.copy";
 const MAGIC: &[u8; 8] = b"MERIKEYS";
-const FORMAT: u32 = 1;
+/// Format of a file without named keys.
+const UNNAMED: u32 = 1;
+/// Format of one with them.
+const NAMED: u32 = 2;
 /// Length of an encrypted data key.
 const WRAPPED_BYTES: usize = 81;
 
@@ -47,6 +54,20 @@ pub enum KeysError {
         dir.display()
     )]
     NoDataKey { dir: PathBuf, why: String },
+    #[error(
+        "in {} the named key `{name}` is {needed}, and the configured one is {given}. Nothing was changed. \
+         Configure the key {needed}; to go over to {given}, name the file of {needed} among \
+         named_keys.{name}.old_files",
+        dir.display()
+    )]
+    WrongNamedKey { dir: PathBuf, name: String, needed: KeyId, given: KeyId },
+    #[error(
+        "{} has data that is encrypted with the named key `{name}`, {needed}, which is not configured. Nothing \
+         was changed. Configure named_keys.{name}; it can go when no table names it and \
+         meridian_unencrypted_bytes is 0",
+        dir.display()
+    )]
+    NoNamedKey { dir: PathBuf, name: String, needed: KeyId },
     #[error("the engine sled cannot encrypt; use the engine lsm, or configure no master key")]
     Sled,
     #[error("{}: {why}", file.display())]
@@ -60,23 +81,31 @@ pub struct NodeKeys {
     master: Option<MasterKey>,
     /// None in a directory that is not encrypted yet.
     keys: Vec<meridian_archive::DataKey>,
+    /// The named keys, each with its data key.
+    named: BTreeMap<String, (MasterKey, meridian_archive::DataKey)>,
+    /// Those that have no data key yet.
+    unused: BTreeMap<String, MasterKey>,
     /// False when the files are to be written anew.
     is_stored: bool,
 }
 
 impl NodeKeys {
-    /// Checks the master key against what the directory holds.
+    /// Checks the master key and the named keys against what the directory holds.
     ///
     /// # Errors
     ///
     /// The data cannot be decrypted. Nothing is changed in any case.
-    pub fn check(options: &Options, master: Option<MasterKey>) -> Result<NodeKeys, KeysError> {
+    pub fn check(
+        options: &Options,
+        master: Option<MasterKey>,
+        unused: BTreeMap<String, MasterKey>,
+    ) -> Result<NodeKeys, KeysError> {
         let DataDir::Path(dir) = &options.data else { return Ok(NodeKeys::default()) };
         let dir = dir.clone();
         let (first, copy) = (read(&dir.join(FILE)), read(&dir.join(COPY)));
-        let stored = match (&first, &copy) {
-            (Stored::Whole(keys), _) | (_, Stored::Whole(keys)) => keys.as_slice(),
-            (Stored::Missing, Stored::Missing) => &[],
+        let Wrapped { own: stored, named: of_names } = match (&first, &copy) {
+            (Stored::Whole(keys), _) | (_, Stored::Whole(keys)) => keys.clone(),
+            (Stored::Missing, Stored::Missing) => Wrapped::default(),
             (Stored::Unreadable(why), _) | (_, Stored::Unreadable(why)) => {
                 return Err(KeysError::NoDataKey { dir, why: format!("unreadable: {why}") });
             }
@@ -107,7 +136,74 @@ impl NodeKeys {
         };
         let keys = stored.iter().map(unwrap).collect::<Result<_, KeysError>>()?;
         let is_stored = first == copy && wrappers.iter().all(|wrapper| *wrapper == master.id());
-        Ok(NodeKeys { dir, master: Some(master), keys, is_stored })
+        let named = BTreeMap::new();
+        let mut keys = NodeKeys { dir, master: Some(master), keys, named, unused, is_stored };
+        keys.check_named(of_names)?;
+        Ok(keys)
+    }
+
+    fn check_named(&mut self, stored: Vec<WrappedNamed>) -> Result<(), KeysError> {
+        let mut in_use = None;
+        for WrappedNamed { name, number, key } in stored {
+            let dir = self.dir.clone();
+            let damaged =
+                |e| KeysError::NoDataKey { dir: dir.clone(), why: format!("unreadable: {e}") };
+            let needed = MasterKey::wrapper_of(FILE, &key).map_err(damaged)?;
+            let Some(given) = self.unused.remove(&name) else {
+                let unread =
+                    |e: StorageError| KeysError::File { file: dir.clone(), why: e.to_string() };
+                let in_use = match &mut in_use {
+                    Some(known) => known,
+                    none => none.insert(self.in_use().map_err(unread)?),
+                };
+                if BTreeSet::contains(in_use, &number) {
+                    return Err(KeysError::NoNamedKey { dir, name, needed });
+                }
+                self.is_stored = false;
+                continue;
+            };
+            let key = match given.unwrap(FILE, &key) {
+                Err(ArchiveError::WrongKey { needed, given }) => {
+                    return Err(KeysError::WrongNamedKey { dir, name, needed, given });
+                }
+                key => key.map_err(damaged)?,
+            };
+            self.is_stored &= needed == given.id();
+            self.named.insert(name, (given, key));
+        }
+        Ok(())
+    }
+
+    /// The numbers of the data keys that log and engine need.
+    fn in_use(&self) -> Result<BTreeSet<u32>, StorageError> {
+        let own = self.keys.last().expect("a file without a key is unreadable");
+        let own = Cipher::new(&for_storage(own), &[], rt::fill);
+        let mut numbers = engine_data_keys(&self.dir.join("engine"), own)?;
+        let log = self.dir.join("log");
+        if log.exists() {
+            numbers.extend(SegmentedLog::data_keys(&RealDisk::open(&log)?)?);
+        }
+        Ok(numbers)
+    }
+
+    /// The numbers of the named keys' data keys, once they are opened.
+    pub fn numbers(&self) -> BTreeMap<String, u32> {
+        self.named.iter().map(|(name, (_, key))| (name.clone(), key.number())).collect()
+    }
+
+    fn all(&self) -> impl Iterator<Item = &meridian_archive::DataKey> {
+        self.named.values().map(|(_, key)| key).chain(&self.keys)
+    }
+
+    fn new_key(&self) -> meridian_archive::DataKey {
+        let mut secret = [0; 32];
+        rt::fill(&mut secret);
+        loop {
+            let number = u32::try_from(rt::random() >> 32).unwrap_or_default();
+            if self.all().all(|key| key.number() != number) {
+                return meridian_archive::DataKey::new(number, secret);
+            }
+        }
     }
 
     /// The cipher of the node; none without a master key. The first time it makes a data key; with another master
@@ -116,23 +212,26 @@ impl NodeKeys {
     /// # Errors
     ///
     /// The data keys are lost, or cannot be written.
-    pub fn open(mut self, identity: &IdentityFile) -> Result<Option<Cipher>, KeysError> {
+    pub fn open(&mut self, identity: &IdentityFile) -> Result<Option<Cipher>, KeysError> {
         if self.keys.is_empty() && identity.is_encrypted() {
-            return Err(KeysError::NoDataKey { dir: self.dir, why: "missing".to_owned() });
+            return Err(KeysError::NoDataKey { dir: self.dir.clone(), why: "missing".to_owned() });
         }
         let Some(master) = &self.master else { return Ok(None) };
-        let is_new = self.keys.is_empty();
-        if is_new {
-            let mut secret = [0; 32];
-            rt::fill(&mut secret);
-            let number = u32::try_from(rt::random() >> 32).unwrap_or_default();
-            self.keys.push(meridian_archive::DataKey::new(number, secret));
+        let is_new = self.keys.is_empty() || !self.unused.is_empty();
+        if self.keys.is_empty() {
+            self.keys.push(self.new_key());
             tracing::info!("the data of this node is encrypted from now on");
+        }
+        for (name, key) in std::mem::take(&mut self.unused) {
+            self.named.insert(name, (key, self.new_key()));
         }
         if is_new || !self.is_stored {
             match self.store(master) {
                 Ok(()) => {
                     tracing::info!(master_key = %master.id(), "the data keys are encrypted with this master key");
+                    for (name, (key, _)) in &self.named {
+                        tracing::info!(name, key = %key.id(), "a data key is encrypted with this named key");
+                    }
                 }
                 Err(error) if is_new => return Err(error),
                 // On a full disk: what is there was just read, and it is tried again at the next start.
@@ -141,15 +240,30 @@ impl NodeKeys {
         }
         let noted = identity.encrypt();
         noted.map_err(|why| KeysError::File { file: self.dir.clone(), why })?;
-        let keys = self.keys.iter();
-        let mut keys: Vec<DataKey> =
-            keys.map(|key| DataKey { number: key.number(), secret: *key.secret() }).collect();
+        let mut keys: Vec<DataKey> = self.all().map(for_storage).collect();
         let current = keys.pop().expect("one was made where there was none");
         Ok(Some(Cipher::new(&current, &keys, rt::fill)))
     }
 
+    fn wrapped(&self, master: &MasterKey) -> Wrapped {
+        let wrap = |wrapper: &MasterKey, key| {
+            let mut nonce = [0; NONCE_BYTES];
+            rt::fill(&mut nonce);
+            wrapper.wrap(key, nonce)
+        };
+        let named = self.named.iter().map(|(name, (wrapper, key))| WrappedNamed {
+            name: name.clone(),
+            number: key.number(),
+            key: wrap(wrapper, key),
+        });
+        Wrapped {
+            own: self.keys.iter().map(|key| wrap(master, key)).collect(),
+            named: named.collect(),
+        }
+    }
+
     fn store(&self, master: &MasterKey) -> Result<(), KeysError> {
-        let bytes = encode(&self.keys, master);
+        let bytes = self.wrapped(master).encode();
         for file in [FILE, COPY].map(|name| self.dir.join(name)) {
             replace_bytes(&file, &bytes)
                 .map_err(|e| KeysError::File { file, why: e.to_string() })?;
@@ -158,26 +272,66 @@ impl NodeKeys {
     }
 }
 
-fn encode(keys: &[meridian_archive::DataKey], master: &MasterKey) -> Vec<u8> {
-    let mut out = MAGIC.to_vec();
-    out.extend_from_slice(&FORMAT.to_be_bytes());
-    let count = u32::try_from(keys.len()).expect("a node has few keys");
-    out.extend_from_slice(&count.to_be_bytes());
-    for key in keys {
-        let mut nonce = [0; NONCE_BYTES];
-        rt::fill(&mut nonce);
-        out.extend_from_slice(&master.wrap(key, nonce));
+fn for_storage(key: &meridian_archive::DataKey) -> DataKey {
+    DataKey { number: key.number(), secret: *key.secret() }
+}
+
+/// What the file holds: data keys, encrypted.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+struct Wrapped {
+    /// By the master key.
+    own: Vec<Vec<u8>>,
+    named: Vec<WrappedNamed>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct WrappedNamed {
+    name: String,
+    number: u32,
+    key: Vec<u8>,
+}
+
+impl Wrapped {
+    fn encode(&self) -> Vec<u8> {
+        let count = |keys| u32::try_from(keys).expect("a node has few keys").to_be_bytes();
+        let format = if self.named.is_empty() { UNNAMED } else { NAMED };
+        let mut out = MAGIC.to_vec();
+        out.extend(format.to_be_bytes());
+        out.extend(count(self.own.len()));
+        out.extend(self.own.concat());
+        if format == NAMED {
+            out.extend(count(self.named.len()));
+        }
+        for WrappedNamed { name, number, key } in &self.named {
+            put_bytes(&mut out, name.as_bytes());
+            out.extend(number.to_be_bytes());
+            out.extend(key);
+        }
+        out.extend(crc32fast::hash(&out).to_be_bytes());
+        out
     }
-    let sum = crc32fast::hash(&out);
-    out.extend_from_slice(&sum.to_be_bytes());
-    out
+
+    /// Reads what follows the format.
+    fn read(mut reader: Reader<'_>, format: u32) -> Result<Wrapped, DecodeError> {
+        let mut keys = Wrapped::default();
+        for _ in 0..reader.u32()? {
+            keys.own.push(reader.take(WRAPPED_BYTES)?.to_vec());
+        }
+        let names = if format == NAMED { reader.u32()? } else { 0 };
+        for _ in 0..names {
+            let name = String::from_utf8_lossy(reader.bytes()?).into_owned();
+            let (number, key) = (reader.u32()?, reader.take(WRAPPED_BYTES)?.to_vec());
+            keys.named.push(WrappedNamed { name, number, key });
+        }
+        reader.end()?;
+        Ok(keys)
+    }
 }
 
 /// What one of the two files is.
 #[derive(Debug, PartialEq, Eq)]
 enum Stored {
-    /// The data keys, encrypted.
-    Whole(Vec<Vec<u8>>),
+    Whole(Wrapped),
     Missing,
     /// Why.
     Unreadable(String),
@@ -191,24 +345,18 @@ fn read(file: &Path) -> Stored {
     }
 }
 
-fn decode(bytes: &[u8]) -> Result<Vec<Vec<u8>>, String> {
+fn decode(bytes: &[u8]) -> Result<Wrapped, String> {
     let (body, sum) = bytes.split_last_chunk::<4>().ok_or("it ends early")?;
     if !body.starts_with(MAGIC) || u32::from_be_bytes(*sum) != crc32fast::hash(body) {
         return Err("its checksum does not hold".into());
     }
     let mut reader = Reader::new(&body[MAGIC.len()..]);
     let format = reader.u32().map_err(|e| e.to_string())?;
-    if format != FORMAT {
-        return Err(format!("it has format {format}, and this program reads {FORMAT}"));
+    if ![UNNAMED, NAMED].contains(&format) {
+        return Err(format!("it has format {format}, and this program reads up to {NAMED}"));
     }
-    let count = reader.u32().map_err(|e| e.to_string())?;
-    let keys: Vec<Vec<u8>> = reader.rest().chunks(WRAPPED_BYTES).map(<[u8]>::to_vec).collect();
-    let is_whole = keys.iter().all(|key| key.len() == WRAPPED_BYTES) && !keys.is_empty();
-    if is_whole && u32::try_from(keys.len()) == Ok(count) {
-        Ok(keys)
-    } else {
-        Err("it has another number of keys than it says".into())
-    }
+    let keys = Wrapped::read(reader, format).ok().filter(|keys| !keys.own.is_empty());
+    keys.ok_or_else(|| "it has another number of keys than it says".into())
 }
 
 #[cfg(test)]
@@ -216,7 +364,6 @@ mod tests {
     use super::*;
     use crate::cluster_tests::testing::options;
     use meridian_base::NodeId;
-    use std::collections::BTreeMap;
 
     /// A data directory, and what is in it.
     struct Dir(tempfile::TempDir);
@@ -233,10 +380,18 @@ mod tests {
         }
 
         fn open(&self, master: Option<MasterKey>) -> Result<Option<Cipher>, KeysError> {
+            self.open_named(master, BTreeMap::new())
+        }
+
+        fn open_named(
+            &self,
+            master: Option<MasterKey>,
+            named: BTreeMap<String, MasterKey>,
+        ) -> Result<Option<Cipher>, KeysError> {
             let mut options = options(1, "127.0.0.1:1".into());
             options.data = DataDir::Path(self.0.path().to_owned());
             options.engine = EngineKind::Lsm;
-            let keys = NodeKeys::check(&options, master)?;
+            let mut keys = NodeKeys::check(&options, master, named)?;
             keys.open(&IdentityFile::open(&options.data, NodeId(1), "region-1").unwrap())
         }
 
@@ -283,6 +438,36 @@ mod tests {
     }
 
     #[test]
+    fn the_samples_of_both_formats_are_read_and_written() {
+        let first = include_bytes!("../samples/keys-1.bin").as_slice();
+        for (sample, names) in [(first, 0), (include_bytes!("../samples/keys-2.bin"), 1)] {
+            let read = decode(sample).unwrap();
+            assert_eq!((read.encode().as_slice(), read.named.len()), (sample, names));
+            assert_eq!(master(1).unwrap(FILE, &read.own[0]).unwrap().secret(), &[11; 32]);
+            for WrappedNamed { name, number, key } in read.named {
+                assert!(master(1).unwrap(FILE, &key).is_err());
+                assert_eq!((&*name, master(2).unwrap(FILE, &key).unwrap().number()), ("a", number));
+            }
+        }
+    }
+
+    #[test]
+    fn a_named_key_is_changed_and_without_it_the_file_has_format_1() {
+        let dir = Dir::new();
+        let with = |key| dir.open_named(Some(master(1)), [("a".to_owned(), key)].into());
+        let file = || std::fs::read(dir.0.path().join(FILE)).unwrap();
+        let data_key =
+            |key: MasterKey| key.unwrap(FILE, &decode(&file()).unwrap().named[0].key).ok();
+        with(master(2)).unwrap();
+        let first = data_key(master(2)).unwrap();
+        assert_eq!(data_key(master(1)), None);
+        with(master(3).after(vec![master(2)])).unwrap();
+        assert_eq!((data_key(master(2)), data_key(master(3))), (None, Some(first)));
+        dir.open(Some(master(1))).unwrap();
+        assert_eq!(file()[8..12], UNNAMED.to_be_bytes());
+    }
+
+    #[test]
     fn one_of_the_two_files_is_enough_and_without_both_nothing_is_begun_anew() {
         let dir = Dir::new();
         let text = encrypted(&dir.open(Some(master(1))).unwrap().unwrap());
@@ -296,7 +481,7 @@ mod tests {
             }
             std::fs::write(path(name), &whole[1..]).unwrap();
             assert!(dir.open(Some(master(1))).unwrap().unwrap().knows(&text));
-            assert_eq!(decode(&std::fs::read(path(name)).unwrap()).unwrap().len(), 1);
+            assert_eq!(decode(&std::fs::read(path(name)).unwrap()).unwrap().own.len(), 1);
             std::fs::remove_file(path(name)).unwrap();
             assert!(dir.open(Some(master(1))).unwrap().unwrap().knows(&text));
         }

@@ -43,6 +43,7 @@ mod start_counter;
 mod start_error;
 mod stores;
 mod streams;
+mod table_keys;
 mod throughput_limits;
 mod tokens_ahead;
 mod transact;

@@ -3,6 +3,7 @@
 use crate::arrivals::Rebuilds;
 use crate::known_keys::KnownKeys;
 use crate::start_counter::StartCounter;
+use crate::table_keys::TableKeys;
 use crate::tokens_ahead::TokensAhead;
 use meridian_backup::archive::Archive;
 use meridian_base::{GroupId, LogIndex, NodeId, PartitionId};
@@ -45,6 +46,7 @@ pub struct Node {
     pub archive: Arc<Archive>,
     /// The access keys that the cluster keeps.
     pub identities: KnownKeys,
+    pub(crate) table_keys: TableKeys,
     pub(crate) tokens_ahead: TokensAhead,
     /// How often it and its neighbours were started.
     pub(crate) starts: StartCounter,

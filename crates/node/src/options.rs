@@ -4,6 +4,7 @@ use meridian_archive::MasterKey;
 use meridian_backup::archive::ArchiveOptions;
 use meridian_backup::buckets::Buckets;
 use meridian_replica::options::Options;
+use std::collections::BTreeMap;
 use std::ops::{Deref, DerefMut};
 
 /// What a node is started with.
@@ -15,6 +16,8 @@ pub struct NodeOptions {
     pub buckets: Buckets,
     /// Opens the keys by which the data is encrypted; none leaves it as it is.
     pub master_key: Option<MasterKey>,
+    /// The same for the tables that name one of them. They need a master key.
+    pub named_keys: BTreeMap<String, MasterKey>,
 }
 
 impl Deref for NodeOptions {

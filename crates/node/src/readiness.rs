@@ -45,6 +45,10 @@ impl Node {
             return Err("the node catches up with its region".into());
         }
         for record in state.partitions().values().filter(|p| p.replicas.holds(self.id())) {
+            // A key that all nodes lack must not keep them from serving other tables.
+            if self.table_keys.refuses(&self.log, &state, record) {
+                continue;
+            }
             let hosted = self.hosting.partition(record.id);
             let has_leader = hosted.is_some_and(|hosted| hosted.group.leader().is_some());
             // One that sleeps elects a leader when it is asked for.

@@ -14,6 +14,7 @@ use crate::options::NodeOptions;
 use crate::start_counter::StartCounter;
 use crate::start_error::StartError;
 use crate::stores::Stores;
+use crate::table_keys::TableKeys;
 use crate::tokens_ahead::TokensAhead;
 use crate::{
     addresses, bootstrap, clocks, conversion, disk_watch, encryption, handler, health_watch,
@@ -110,9 +111,10 @@ impl Node {
         options: NodeOptions,
         listener: TcpListener,
     ) -> Result<Arc<Node>, StartError> {
-        let NodeOptions { mut options, archive, buckets, master_key } = options;
+        let NodeOptions { mut options, archive, buckets, master_key, named_keys } = options;
+        let key_names = named_keys.keys().cloned().collect();
         // Before anything else: without its keys all of the data looks damaged.
-        let keys = NodeKeys::check(&options, master_key)?;
+        let mut keys = NodeKeys::check(&options, master_key, named_keys)?;
         let clock = Arc::new(NodeClock::new(Arc::clone(&options.clock)));
         options.clock = Arc::clone(&clock) as Arc<dyn Clock>;
         let identity_file = IdentityFile::open(&options.data, options.node, &options.region)?;
@@ -189,6 +191,7 @@ impl Node {
             replication: Arc::new(Replication { node: Arc::clone(&context), regions }),
             archive: Arc::new(Archive::new(Arc::clone(&context), archive, buckets)),
             identities: known_keys,
+            table_keys: TableKeys::new(key_names, keys.numbers()),
             tokens_ahead: TokensAhead::default(),
             starts,
             identity,

@@ -162,6 +162,7 @@ impl Shape {
             data_dir,
             engine: self.engine.parse().unwrap_or(EngineChoice::Lsm),
             encryption: None,
+            named_keys: std::collections::BTreeMap::new(),
             engine_memory_bytes: None,
             engine_cache_bytes: None,
             request_memory_bytes: None,

@@ -225,6 +225,10 @@ impl Node {
         let meta = meta.ok_or_else(nothing_yet)?;
         let definition = TableDefinition::decode(&meta.definition).map_err(unavailable)?;
         let definition = definition.in_region(&found.owner.region);
+        if let Some(key) = self.table_keys.lacks(definition.key_in(&found.owner.region)) {
+            let why = format!("the table's key `{key}` is not among this node's named_keys");
+            return Err(AdminError::Refused(why));
+        }
         let (definition, own, later) = if kind == RestoreKind::AllSettings {
             let own = match meta.own.as_slice() {
                 [] => LocalSettings::default(),

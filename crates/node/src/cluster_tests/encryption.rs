@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 /// All files below a folder.
-fn files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+pub fn files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let mut found = BTreeMap::new();
     for path in std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()) {
         if path.is_dir() {
@@ -23,11 +23,11 @@ fn files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
 }
 
 /// Whether a text is in any file below a folder.
-fn holds(dir: &Path, text: &str) -> bool {
+pub fn holds(dir: &Path, text: &str) -> bool {
     files(dir).values().any(|bytes| bytes.windows(text.len()).any(|part| part == text.as_bytes()))
 }
 
-fn plain_bytes(node: &Node) -> u64 {
+pub fn plain_bytes(node: &Node) -> u64 {
     node.log.held().plain_bytes + node.engine.plain_bytes()
 }
 

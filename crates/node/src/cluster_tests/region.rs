@@ -51,6 +51,8 @@ pub struct Region {
     pub buckets: Buckets,
     /// The master key of nodes that are started from now on.
     pub master_key: Option<MasterKey>,
+    /// Their named keys.
+    pub named_keys: BTreeMap<String, MasterKey>,
 }
 
 impl Region {
@@ -95,6 +97,7 @@ impl Region {
             archive,
             buckets,
             master_key: None,
+            named_keys: BTreeMap::new(),
         };
         for id in 1..=NODES {
             region.start_node(id).await;
@@ -154,6 +157,7 @@ impl Region {
         let free = Arc::clone(&self.free[&id]);
         options.free_bytes = Arc::new(move |_| Ok(free.load(Ordering::Relaxed)));
         options.master_key = self.master_key.clone();
+        options.named_keys = self.named_keys.clone();
         let node = Node::start(options, listener).await?;
         self.nodes.insert(id, node);
         Ok(())

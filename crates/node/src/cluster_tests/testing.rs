@@ -55,7 +55,13 @@ pub fn options(id: u64, peer: String) -> NodeOptions {
         rehearses: false,
         alone: false,
     };
-    NodeOptions { options, archive: None, buckets: Buckets::default(), master_key: None }
+    NodeOptions {
+        options,
+        archive: None,
+        buckets: Buckets::default(),
+        master_key: None,
+        named_keys: BTreeMap::new(),
+    }
 }
 
 /// Listens for the peers of a node, where it did before if it was started before; gives the address too.

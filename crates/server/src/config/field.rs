@@ -95,6 +95,16 @@ impl Reading {
         self.problems.push(Problem { field: field.to_owned(), text: text.into() });
     }
 
+    /// Reads settings whose mistakes are noted as `section.setting`.
+    pub fn in_section<T>(&mut self, section: &str, read: impl FnOnce(&mut Self) -> T) -> T {
+        let before = self.problems.len();
+        let read = read(self);
+        for problem in self.problems.iter_mut().skip(before) {
+            problem.field = format!("{section}.{}", problem.field);
+        }
+        read
+    }
+
     fn allowed(&self, field: &str) -> &'static str {
         self.docs.iter().find(|d| d.name == field).map_or("", |d| d.allowed)
     }

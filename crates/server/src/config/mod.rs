@@ -14,6 +14,7 @@
 mod audit;
 mod field;
 mod master_key;
+mod named_keys;
 mod node;
 mod node_fields;
 mod overrides;

@@ -3,6 +3,7 @@
 use super::audit::{self, RawAudit};
 use super::field::{Field, Reading};
 use super::master_key::{self, ENCRYPTION, MasterKeys, RawKeys};
+use super::named_keys::{self, RawNamedKey};
 use super::node_fields::NODE_FIELDS;
 use super::stores::{self, ArchiveConfig, RawArchive, StoreConfig, StoreKinds};
 use super::tls::{self, RawTls, TlsConfig};
@@ -56,6 +57,7 @@ struct RawNodeConfig {
     encryption_key_file: Field<PathBuf>,
     encryption_key_command: Field<String>,
     encryption_old_key_files: Field<Vec<PathBuf>>,
+    named_keys: Field<BTreeMap<String, RawNamedKey>>,
     restore_bytes_per_s_max: Field<u64>,
     bucket_dir: Field<PathBuf>,
     buckets: Field<BTreeMap<String, String>>,
@@ -167,6 +169,8 @@ pub struct NodeConfig {
     pub engine: EngineChoice,
     /// The master keys by which the data is encrypted; none leaves it as it is.
     pub encryption: Option<MasterKeys>,
+    /// The keys that tables choose among.
+    pub named_keys: BTreeMap<String, MasterKeys>,
     /// How much of what was written last it keeps in memory, where that is set.
     pub engine_memory_bytes: Option<u64>,
     /// How much of what was read.
@@ -302,6 +306,7 @@ impl NodeConfig {
         }
         // Tables come after all settings.
         lines.extend(stores::tables(self.archive.as_ref(), &self.buckets, secret));
+        lines.extend(named_keys::lines(&self.named_keys, quoted));
         lines.extend(self.tls.lines("peers", quoted));
         lines.extend(self.audit.iter().flat_map(|config| audit::lines(config, quoted)));
         lines.push(String::new());
@@ -365,6 +370,7 @@ fn validate(raw: RawNodeConfig, kinds: &dyn StoreKinds) -> Result<NodeConfig, Co
         old_files: raw.encryption_old_key_files,
     };
     let encryption = master_key::keys(&mut r, ENCRYPTION, written);
+    let named_keys = named_keys::keys(&mut r, raw.named_keys, encryption.is_some());
     if encryption.is_some() && engine == Some(EngineChoice::Sled) {
         r.problem("engine", "sled cannot encrypt: use lsm, or no encryption_key_…");
     }
@@ -446,6 +452,7 @@ fn validate(raw: RawNodeConfig, kinds: &dyn StoreKinds) -> Result<NodeConfig, Co
             data_dir,
             engine,
             encryption,
+            named_keys,
             engine_memory_bytes,
             engine_cache_bytes,
             request_memory_bytes,

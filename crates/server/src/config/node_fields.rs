@@ -166,6 +166,12 @@ pub const NODE_FIELDS: &[FieldDoc] = &[
         "Earlier master keys of the node's data, used only to decrypt.",
     ),
     doc(
+        "named_keys",
+        "sections `[named_keys.NAME]` with `file` or `command`, and optionally `old_files`",
+        "none",
+        "[Keys that tables choose](../operations/encryption.md#a-key-for-a-table) by `KMSMasterKeyId`, each given like the master key, which they need. All nodes must have the same names.",
+    ),
+    doc(
         "index_read_wait_ms",
         "an integer from 0 to 1000",
         "`0`",
