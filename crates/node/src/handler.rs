@@ -65,7 +65,7 @@ impl Handler for PeerHandler {
             DataDir::Path(dir) => Some(dir.join(format!("snapshot-{}.part", rt::random()))),
             DataDir::Memory => None,
         };
-        let cipher = self.0.options.cipher.clone();
+        let cipher = self.0.options.cipher.as_ref().map(|all| all.of_group(group.to_u64()));
         let mut spool = Spool::open(path, cipher).map_err(|e| e.to_string())?;
         while let Some(chunk) = chunks.next().await {
             spool.push(chunk.map_err(|e| e.to_string())?).map_err(|e| e.to_string())?;

@@ -96,6 +96,7 @@ async fn look(node: &Arc<Node>, state: &RegionState, changed: &Changed) -> bool 
     if catalog.region().is_none() {
         return true;
     }
+    node.table_keys.follow(node);
     let mut complete = true;
     let held = held(node, state, &catalog, changed);
     // Items stand by their table: what an earlier replica of it held goes before another one is opened.
