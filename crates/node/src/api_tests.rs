@@ -9,6 +9,7 @@ mod golden;
 mod index_reads;
 mod jobs;
 mod legacy;
+mod named_keys;
 mod pace;
 mod partiql;
 mod policies;
@@ -61,12 +62,25 @@ impl Served {
     }
 
     async fn start_with(regions: u64, store: Option<Arc<dyn ObjectStore>>) -> Served {
+        Served::start_with_keys(regions, store, &[]).await
+    }
+
+    /// All nodes have named keys of these names.
+    async fn start_with_keys(
+        regions: u64,
+        store: Option<Arc<dyn ObjectStore>>,
+        names: &[&str],
+    ) -> Served {
         let clock = Arc::new(SinceBegin(rt::now()));
         let cluster = Cluster::start_with(regions, |options| {
             options.clock = Arc::clone(&clock) as Arc<dyn Clock>;
             let number = usize::try_from(options.node.0).unwrap() - 1;
             options.region = REGIONS[number].to_owned();
             options.partitions = 4;
+            options.named_keys = names
+                .iter()
+                .map(|name| ((*name).to_owned(), MasterKey::derived("", name)))
+                .collect();
             options.archive = store.clone().map(|store| ArchiveOptions {
                 store,
                 key: MasterKey::new([7; 32]),

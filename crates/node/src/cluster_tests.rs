@@ -17,6 +17,7 @@ mod indexes;
 mod jobs;
 mod leftovers;
 mod members;
+mod named_keys;
 mod old_log;
 mod readiness;
 mod reads;
