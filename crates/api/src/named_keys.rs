@@ -46,3 +46,13 @@ pub fn choose_for(
 ) -> Result<(), ApiError> {
     table.encryption.as_mut().map_or(Ok(()), |asked| choose(backend, region, &mut asked.key))
 }
+
+/// The same for a table that has a key. The service's own key is stored as none, which ends those of replicas too.
+pub fn choose_instead(
+    backend: &dyn Backend,
+    region: &str,
+    key: &mut Option<String>,
+) -> Result<(), ApiError> {
+    key.take_if(|key| key_name::name(key).is_none() && !backend.key_names().is_empty());
+    choose(backend, region, key)
+}

@@ -22,7 +22,7 @@ pub fn held<'a>(
         }
     };
     let here = records.into_iter().filter(|record| record.replicas.holds(node.id()));
-    here.filter(|record| !node.table_keys.refuses(&node.log, state, record))
+    here.filter(|record| !node.table_keys.refuses(&node.log, catalog, record))
         .filter_map(|record| Some((&**record, &**catalog.table_by_id(record.table)?)))
         .filter(|(_, table)| table.status != TableStatus::Deleting || state.is_held(table.id))
         .map(|(record, table)| (record.id, (record, table)))

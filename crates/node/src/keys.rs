@@ -6,7 +6,8 @@
 //!
 //! - A master key or named key that is wrong or missing changes nothing on disk, and is never taken for damage.
 //! - A data key is on disk, twice, before anything is encrypted with it.
-//! - That of a named key leaves the file only when neither log nor engine has anything that it encrypted.
+//! - That of a named key leaves the file only when neither log nor engine has anything that it encrypted, and is
+//!   kept beside it: they may have been damaged, or not mounted.
 //!
 //! Tested below, and by `cluster_tests/encryption.rs` with whole nodes.
 
@@ -24,6 +25,8 @@ use std::path::{Path, PathBuf};
 
 const FILE: &str = "keys";
 const COPY: &str = "keys.copy";
+/// With its number: the data key of a name that was removed, as its named key encrypts it.
+const RETIRED: &str = "keys.retired-";
 const MAGIC: &[u8; 8] = b"MERIKEYS";
 /// Format of a file without named keys.
 const UNNAMED: u32 = 1;
@@ -85,6 +88,8 @@ pub struct NodeKeys {
     named: BTreeMap<String, (MasterKey, meridian_archive::DataKey)>,
     /// Those that have no data key yet.
     unused: BTreeMap<String, MasterKey>,
+    /// Those that are not configured any more.
+    retiring: Vec<WrappedNamed>,
     /// False when the files are to be written anew.
     is_stored: bool,
 }
@@ -104,6 +109,13 @@ impl NodeKeys {
         let dir = dir.clone();
         let (first, copy) = (read(&dir.join(FILE)), read(&dir.join(COPY)));
         let Wrapped { own: stored, named: of_names } = match (&first, &copy) {
+            // One may have been put back from before a name was added.
+            (Stored::Whole(keys), Stored::Whole(other)) => {
+                let is_new =
+                    |one: &&WrappedNamed| keys.named.iter().all(|known| known.name != one.name);
+                let named = keys.named.iter().chain(other.named.iter().filter(is_new));
+                Wrapped { own: keys.own.clone(), named: named.cloned().collect() }
+            }
             (Stored::Whole(keys), _) | (_, Stored::Whole(keys)) => keys.clone(),
             (Stored::Missing, Stored::Missing) => Wrapped::default(),
             (Stored::Unreadable(why), _) | (_, Stored::Unreadable(why)) => {
@@ -136,8 +148,8 @@ impl NodeKeys {
         };
         let keys = stored.iter().map(unwrap).collect::<Result<_, KeysError>>()?;
         let is_stored = first == copy && wrappers.iter().all(|wrapper| *wrapper == master.id());
-        let named = BTreeMap::new();
-        let mut keys = NodeKeys { dir, master: Some(master), keys, named, unused, is_stored };
+        let mut keys =
+            NodeKeys { dir, master: Some(master), keys, unused, is_stored, ..NodeKeys::default() };
         keys.check_named(of_names)?;
         Ok(keys)
     }
@@ -160,6 +172,7 @@ impl NodeKeys {
                     return Err(KeysError::NoNamedKey { dir, name, needed });
                 }
                 self.is_stored = false;
+                self.retiring.push(WrappedNamed { name, number, key });
                 continue;
             };
             let key = match given.unwrap(FILE, &key) {
@@ -195,6 +208,15 @@ impl NodeKeys {
         self.named.values().map(|(_, key)| key).chain(&self.keys)
     }
 
+    /// The data key that a named key had before its name was removed.
+    fn retired(&self, key: &MasterKey) -> Option<meridian_archive::DataKey> {
+        let files = std::fs::read_dir(&self.dir).ok()?.flatten();
+        let files = files.filter(|file| file.file_name().to_string_lossy().starts_with(RETIRED));
+        let mut opened =
+            files.filter_map(|file| key.unwrap(FILE, &std::fs::read(file.path()).ok()?).ok());
+        opened.find(|found| self.all().all(|known| known.number() != found.number()))
+    }
+
     fn new_key(&self) -> meridian_archive::DataKey {
         let mut secret = [0; 32];
         rt::fill(&mut secret);
@@ -223,7 +245,8 @@ impl NodeKeys {
             tracing::info!("the data of this node is encrypted from now on");
         }
         for (name, key) in std::mem::take(&mut self.unused) {
-            self.named.insert(name, (key, self.new_key()));
+            let data_key = self.retired(&key).unwrap_or_else(|| self.new_key());
+            self.named.insert(name, (key, data_key));
         }
         if is_new || !self.is_stored {
             match self.store(master) {
@@ -264,9 +287,16 @@ impl NodeKeys {
 
     fn store(&self, master: &MasterKey) -> Result<(), KeysError> {
         let bytes = self.wrapped(master).encode();
-        for file in [FILE, COPY].map(|name| self.dir.join(name)) {
-            replace_bytes(&file, &bytes)
+        let retired = |number: u32| self.dir.join(format!("{RETIRED}{number}"));
+        let retiring = self.retiring.iter().map(|one| (retired(one.number), &one.key));
+        for (file, bytes) in retiring.chain([FILE, COPY].map(|name| (self.dir.join(name), &bytes)))
+        {
+            replace_bytes(&file, bytes)
                 .map_err(|e| KeysError::File { file, why: e.to_string() })?;
+        }
+        for number in self.numbers().into_values() {
+            // Only one that has come back has such a file.
+            let _ = std::fs::remove_file(retired(number));
         }
         Ok(())
     }
@@ -462,9 +492,16 @@ mod tests {
         let first = data_key(master(2)).unwrap();
         assert_eq!(data_key(master(1)), None);
         with(master(3).after(vec![master(2)])).unwrap();
-        assert_eq!((data_key(master(2)), data_key(master(3))), (None, Some(first)));
+        assert_eq!((data_key(master(2)), data_key(master(3))), (None, Some(first.clone())));
         dir.open(Some(master(1))).unwrap();
         assert_eq!(file()[8..12], UNNAMED.to_be_bytes());
+        // Its data may only have been out of reach.
+        let older = file();
+        with(master(3)).unwrap();
+        assert_eq!(data_key(master(3)), Some(first.clone()));
+        std::fs::write(dir.0.path().join(FILE), older).unwrap();
+        with(master(3)).unwrap();
+        assert_eq!(data_key(master(3)), Some(first), "the copy has it");
     }
 
     #[test]

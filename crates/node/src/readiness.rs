@@ -4,6 +4,7 @@
 
 use crate::node::Node;
 use meridian_base::{GroupId, NodeId};
+use meridian_control::table::TableStatus;
 use meridian_raft::Group;
 use std::sync::atomic::Ordering;
 
@@ -45,8 +46,12 @@ impl Node {
             return Err("the node catches up with its region".into());
         }
         for record in state.partitions().values().filter(|p| p.replicas.holds(self.id())) {
-            // A key that all nodes lack must not keep them from serving other tables.
-            if self.table_keys.refuses(&self.log, &state, record) {
+            // A key that this node lacks, or most others, must not keep it from serving other tables.
+            if state
+                .table_by_id(record.table)
+                .is_some_and(|table| table.status == TableStatus::Creating)
+                || self.table_keys.refuses(&self.log, &self.catalog(), record)
+            {
                 continue;
             }
             let hosted = self.hosting.partition(record.id);

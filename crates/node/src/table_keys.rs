@@ -9,7 +9,7 @@
 
 use meridian_base::{GroupId, LogIndex};
 use meridian_control::key_name;
-use meridian_control::region::{PartitionRecord, RegionState, TableRecord};
+use meridian_control::region::{Catalog, PartitionRecord, RegionState, TableRecord};
 use meridian_partition::layout;
 use meridian_raft::log::NodeLog;
 use meridian_replica::context::NodeContext;
@@ -75,7 +75,8 @@ impl TableKeys {
     }
 
     /// Whether this node takes no replica of a partition, for want of its key.
-    pub fn refuses(&self, log: &NodeLog, state: &RegionState, record: &PartitionRecord) -> bool {
+    pub fn refuses(&self, log: &NodeLog, catalog: &Catalog, record: &PartitionRecord) -> bool {
+        let state = catalog.state();
         let key = state.table_by_id(record.table).and_then(|table| key_of(state, table));
         self.lacks(key).is_some() && !log.knows(GroupId::Partition(record.id).to_u64())
     }

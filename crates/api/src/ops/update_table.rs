@@ -65,7 +65,7 @@ pub async fn run(
             let own = known.in_region(&context.region);
             let mut settings = asked.settings(&own, context, backend.now_ms())?;
             if let Setting::Set(asked) = &mut settings.encryption {
-                named_keys::choose(backend, &context.region, &mut asked.key)?;
+                named_keys::choose_instead(backend, &context.region, &mut asked.key)?;
             }
             replica_updates::change_own_key(&mut settings, &known, &context.region);
             backend.update_table(&name, settings).await.map_err(|error| change(error, &name))?

@@ -37,6 +37,10 @@ impl Catalog {
         self.state.region()
     }
 
+    pub fn state(&self) -> &RegionState {
+        &self.state
+    }
+
     pub fn region_name(&self) -> &str {
         self.state.name()
     }

@@ -77,13 +77,17 @@ fn chosen(node: &Node) -> Vec<u32> {
     node.options.cipher.as_ref().unwrap().choice().unwrap().groups.values().copied().collect()
 }
 
-/// Waits until no node has anything that a named key encrypts, and stops them.
+/// Waits until a node has nothing that a named key encrypts.
+async fn is_without(region: &Region, id: u64, name: &str) {
+    let (node, number) = (region.node(id), cipher_of(&region.data(id), name).number());
+    eventually("the key is not chosen", async || !chosen(node).contains(&number)).await;
+    node.log.write_durably(Vec::new()).await.unwrap();
+    eventually("all is encrypted anew", async || plain_bytes(node) == 0).await;
+}
+
 async fn stop_without(region: &mut Region, name: &str) {
-    for (id, node) in &region.nodes {
-        let number = cipher_of(&region.data(*id), name).number();
-        eventually("the key is not chosen", async || !chosen(node).contains(&number)).await;
-        node.log.write_durably(Vec::new()).await.unwrap();
-        eventually("all is encrypted anew", async || plain_bytes(node) == 0).await;
+    for id in 1..=3 {
+        is_without(region, id, name).await;
     }
     region.stop_nodes().await;
 }
@@ -206,6 +210,11 @@ async fn a_node_without_the_key_takes_no_replica_and_keeps_what_it_has_as_it_is(
     start(&mut region, &["a"]).await;
     region.is_whole().await;
     ask(region.node(1), Operation::UpdateTable, &specification("b"), || false).await;
+    // While they purge their logs, a write may reach the third node by a snapshot and not be in its log.
+    for id in [1, 2] {
+        is_without(&region, id, "a").await;
+    }
+    region.is_whole().await;
     for _ in 0..2 {
         start(&mut region, &["a"]).await;
         write(region.node(1)).await;
