@@ -120,9 +120,7 @@ impl Signatures {
     fn claim_at(&self, head: &Parts, now_ms: u64) -> Result<Claim, Refused> {
         let headers = head.headers.iter();
         let headers: Vec<(String, String)> = headers
-            .map(|(name, value)| {
-                (name.as_str().to_owned(), String::from_utf8_lossy(value.as_bytes()).into_owned())
-            })
+            .map(|(name, value)| (name.as_str().to_owned(), text_of(value.as_bytes())))
             .collect();
         let presented = parse(&signed_request(head, &headers, &[]))
             .map_err(|error| Refused { error, access_key: None })?;
@@ -150,6 +148,12 @@ impl Signatures {
             }
         }
     }
+}
+
+/// As `from_utf8_lossy`, which is slower for valid text.
+fn text_of(bytes: &[u8]) -> String {
+    str::from_utf8(bytes)
+        .map_or_else(|_| String::from_utf8_lossy(bytes).into_owned(), str::to_owned)
 }
 
 /// The access key id as it may be logged. One that is not known may be a secret that was put in its place.

@@ -7,7 +7,7 @@ pub const ACCOUNT_ID: &str = "000000000000";
 
 /// Returns the ARN of a table in a region.
 pub fn table_arn(region: &str, table: &str) -> String {
-    format!("arn:aws:dynamodb:{region}:{ACCOUNT_ID}:table/{table}")
+    ["arn:aws:dynamodb:", region, ":", ACCOUNT_ID, ":table/", table].concat()
 }
 
 /// Returns the ARN of a global table of 2017: it is of no region.

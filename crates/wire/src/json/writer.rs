@@ -103,7 +103,19 @@ impl<'a> Array<'a> {
 
 /// Writes a string with its quotes, escaping what JSON requires and nothing else.
 pub fn string(out: &mut Vec<u8>, text: &str) {
+    out.reserve(text.len() + 2);
     out.push(b'"');
+    // Without an early end, so that many bytes are looked at in one step.
+    let is_special = |byte: u8| (byte < 0x20) | (byte == b'"') | (byte == b'\\');
+    if text.bytes().fold(false, |found, byte| found | is_special(byte)) {
+        escaped(out, text);
+    } else {
+        out.extend_from_slice(text.as_bytes());
+    }
+    out.push(b'"');
+}
+
+fn escaped(out: &mut Vec<u8>, text: &str) {
     let mut plain = 0;
     for (at, byte) in text.bytes().enumerate() {
         let escape: Option<&[u8]> = match byte {
@@ -125,7 +137,6 @@ pub fn string(out: &mut Vec<u8>, text: &str) {
         plain = at + 1;
     }
     out.extend_from_slice(text.as_bytes().get(plain..).unwrap_or_default());
-    out.push(b'"');
 }
 
 /// Writes bytes as a base64 string with its quotes.

@@ -96,7 +96,7 @@ macro_rules! take {
 impl Fields {
     /// Makes a structure without any member set.
     pub fn empty(shape: ShapeId) -> Self {
-        Fields { shape, values: vec![None; members(shape).len()] }
+        Fields { shape, values: members(shape).iter().map(|_| None).collect() }
     }
 
     pub fn shape(&self) -> ShapeId {

@@ -4,48 +4,62 @@ use sha2::{Digest, Sha256};
 
 use super::SignedRequest;
 
+/// What the canonical request of an SDK fits into, bytes.
+const USUAL_BYTES: usize = 512;
+
 /// Writes the canonical request over the given signed headers (lower case, sorted here).
 pub fn canonical_request(request: &SignedRequest<'_>, signed_headers: &[String]) -> String {
     let mut names: Vec<&str> = signed_headers.iter().map(String::as_str).collect();
     names.sort_unstable();
-    let headers: String =
-        names.iter().map(|name| format!("{name}:{}\n", header_value(request, name))).collect();
-    format!(
-        "{}\n{}\n{}\n{headers}\n{}\n{}",
-        request.method,
-        canonical_path(request.path),
-        canonical_query(request.query),
-        names.join(";"),
-        hex(&Sha256::digest(request.body)),
-    )
+    let mut out = String::with_capacity(USUAL_BYTES);
+    let (path, query) = (canonical_path(request.path), canonical_query(request.query));
+    out.extend([request.method, "\n", &path, "\n", &query, "\n"]);
+    for name in &names {
+        push_header(&mut out, request, name);
+    }
+    out.push('\n');
+    push_joined(&mut out, names, ';');
+    out.push('\n');
+    out.push_str(&hex(&Sha256::digest(request.body)));
+    out
 }
 
 /// Writes bytes in lower-case hexadecimal.
 pub(super) fn hex(bytes: &[u8]) -> String {
     const DIGITS: &[u8; 16] = b"0123456789abcdef";
-    let digit = |nibble: u8| char::from(DIGITS[usize::from(nibble)]);
-    bytes.iter().flat_map(|byte| [digit(byte >> 4), digit(byte & 15)]).collect()
+    let digit = |nibble: u8| DIGITS[usize::from(nibble)];
+    let pairs: Vec<_> = bytes.iter().map(|byte| [digit(byte >> 4), digit(byte & 15)]).collect();
+    String::from_utf8(pairs.into_flattened()).expect("digits are ASCII")
 }
 
 pub(super) fn unhex(text: &str) -> Option<Vec<u8>> {
-    if !text.len().is_multiple_of(2) || !text.bytes().all(|b| b.is_ascii_hexdigit()) {
-        return None;
-    }
-    text.as_bytes()
-        .chunks(2)
-        .map(|pair| u8::from_str_radix(std::str::from_utf8(pair).ok()?, 16).ok())
-        .collect()
+    let (pairs, []) = text.as_bytes().as_chunks() else { return None };
+    // Without a branch for each digit: those of a signature cannot be predicted.
+    let is_hex = text.bytes().filter(u8::is_ascii_hexdigit).count() == text.len();
+    let nibble = |digit: u8| (digit & 15) + 9 * (digit >> 6);
+    is_hex.then(|| pairs.iter().map(|[high, low]| nibble(*high) << 4 | nibble(*low)).collect())
 }
 
 /// Joins all headers of a name with commas; trims and folds the white space of each.
-fn header_value(request: &SignedRequest<'_>, name: &str) -> String {
-    let values: Vec<String> = request
-        .headers
-        .iter()
-        .filter(|(known, _)| known == name)
-        .map(|(_, value)| value.split_whitespace().collect::<Vec<_>>().join(" "))
-        .collect();
-    values.join(",")
+fn push_header(out: &mut String, request: &SignedRequest<'_>, name: &str) {
+    out.extend([name, ":"]);
+    let named = request.headers.iter().filter(|(known, _)| known == name);
+    for (at, (_, value)) in named.enumerate() {
+        if at > 0 {
+            out.push(',');
+        }
+        push_joined(out, value.split_whitespace(), ' ');
+    }
+    out.push('\n');
+}
+
+fn push_joined<'a>(out: &mut String, parts: impl IntoIterator<Item = &'a str>, between: char) {
+    for (at, part) in parts.into_iter().enumerate() {
+        if at > 0 {
+            out.push(between);
+        }
+        out.push_str(part);
+    }
 }
 
 /// Removes `.` and `..`, then encodes each segment once more, as every service but S3 wants.
@@ -60,7 +74,7 @@ fn canonical_path(path: &str) -> String {
     }
     let slash = if path.ends_with('/') && !segments.is_empty() { "/" } else { "" };
     let joined: Vec<String> = segments.into_iter().map(|s| encode(s.as_bytes())).collect();
-    format!("/{}{slash}", joined.join("/"))
+    ["/", &joined.join("/"), slash].concat()
 }
 
 /// Decodes and encodes again each parameter, leaves the signature out, and sorts.

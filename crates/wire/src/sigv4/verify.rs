@@ -130,14 +130,16 @@ fn check_scope(presented: &Presented, expected: &Expected<'_>) -> Result<(), Api
 
 fn string_to_sign(canonical: &str, time: &str, scope: &Scope) -> String {
     let hash = hex(&Sha256::digest(canonical.as_bytes()));
-    format!("AWS4-HMAC-SHA256\n{time}\n{scope}\n{hash}")
+    let Scope { day, region, service, terminator } = scope;
+    let scope = [day.as_str(), region, service, terminator].join("/");
+    ["AWS4-HMAC-SHA256", time, &scope, &hash].join("\n")
 }
 
-fn signing_key(secret: &str, scope: &Scope) -> Vec<u8> {
-    let parts = [&scope.day, &scope.region, &scope.service, &scope.terminator];
-    parts.into_iter().fold(format!("AWS4{secret}").into_bytes(), |key, part| {
-        mac(&key, part).finalize().into_bytes().to_vec()
-    })
+fn signing_key(secret: &str, scope: &Scope) -> [u8; 32] {
+    let derive = |key: &[u8], part: &str| mac(key, part).finalize().into_bytes().into();
+    let of_day: [u8; 32] = derive(["AWS4", secret].concat().as_bytes(), &scope.day);
+    let parts = [&scope.region, &scope.service, &scope.terminator];
+    parts.into_iter().fold(of_day, |key, part| derive(&key, part))
 }
 
 fn mac(key: &[u8], text: &str) -> HmacSha256 {
