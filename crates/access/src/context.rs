@@ -93,12 +93,6 @@ impl Context {
         self
     }
 
-    /// The same with all keys of another one.
-    pub fn and(mut self, other: &Context) -> Self {
-        self.0.extend(other.0.iter().map(|(key, values)| (key.clone(), values.clone())));
-        self
-    }
-
     pub fn get(&self, key: &Key) -> &[String] {
         self.0.get(key).map_or(&[], Vec::as_slice)
     }

@@ -135,7 +135,7 @@ impl Pattern {
         if let ([Part::Text(text)], false) = (self.parts.as_slice(), self.any_case) {
             return Match::of(text == value);
         }
-        let mut tokens = Vec::new();
+        let mut tokens = Vec::with_capacity(value.len());
         for part in &self.parts {
             let text = match part {
                 Part::Any => {
@@ -187,11 +187,13 @@ fn variable_of(text: &str) -> Result<Part, PolicyError> {
 }
 
 fn characters(text: &str, any_case: bool) -> Vec<char> {
+    let mut all = Vec::with_capacity(text.len());
     if any_case {
-        text.chars().flat_map(char::to_lowercase).collect()
+        all.extend(text.chars().flat_map(char::to_lowercase));
     } else {
-        text.chars().collect()
+        all.extend(text.chars());
     }
+    all
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -42,6 +42,8 @@ pub struct Request<'a> {
 #[derive(Debug, Clone, PartialEq)]
 pub struct Policy {
     statements: Vec<Statement>,
+    /// What their conditions and variables ask about.
+    keys: BTreeSet<Key>,
 }
 
 #[derive(Debug, Clone, PartialEq)]
@@ -103,12 +105,13 @@ impl Policy {
             }
             statements.push(statement);
         }
-        Ok(Policy { statements })
+        let keys = statements.iter().flat_map(Statement::keys).cloned().collect();
+        Ok(Policy { statements, keys })
     }
 
     /// Whether a condition or a variable asks about a key.
     pub fn asks_about(&self, key: &Key) -> bool {
-        self.statements.iter().flat_map(Statement::keys).any(|known| known == key)
+        self.keys.contains(key)
     }
 
     /// Whether a statement of that effect is about a request.

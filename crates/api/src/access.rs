@@ -51,34 +51,41 @@ pub fn check(
     let (region, identity) = (context.region.as_str(), &*sender.identity);
     let mut needs = Needs { backend, region, identity, rights: Vec::new() };
     needs.add(operation, fields);
-    let check = Check { region, identity, general: general(backend, context, sender) };
+    let check = Check { region, sender, now_ms: backend.now_ms() };
     needs.rights.into_iter().try_for_each(|right| check.right(right))?;
     if operation == Operation::PutResourcePolicy { check.keeps_access(fields) } else { Ok(()) }
 }
 
-/// What every request has of condition keys.
-fn general(backend: &dyn Backend, context: &RequestContext, sender: &Sender) -> Context {
-    let now_ms = backend.now_ms();
-    Context::default()
-        .with(Key::SourceIp, sender.address.to_canonical().to_string())
-        .with(Key::SecureTransport, sender.is_encrypted.to_string())
-        .with(Key::CurrentTime, format!("{}Z", iso_label(now_ms)))
-        .with(Key::EpochTime, (now_ms / 1000).to_string())
-        .with(Key::RequestedRegion, &context.region)
-}
-
 struct Check<'a> {
     region: &'a str,
-    identity: &'a Identity,
-    general: Context,
+    sender: &'a Sender,
+    now_ms: u64,
 }
 
 impl Check<'_> {
-    fn right(&self, right: Right) -> Result<(), ApiError> {
+    /// Adds the condition keys that every request has, as far as a policy asks about them.
+    fn add_general(&self, context: &mut Context, of_resource: Option<&Policy>) {
+        let Check { region, sender, now_ms } = *self;
+        let mut add = |key: Key, value: &dyn Fn() -> String| {
+            if sender.identity.asks_about(&key)
+                || of_resource.is_some_and(|its| its.asks_about(&key))
+            {
+                context.set(key, vec![value()]);
+            }
+        };
+        add(Key::SourceIp, &|| sender.address.to_canonical().to_string());
+        add(Key::SecureTransport, &|| sender.is_encrypted.to_string());
+        add(Key::CurrentTime, &|| format!("{}Z", iso_label(now_ms)));
+        add(Key::EpochTime, &|| (now_ms / 1000).to_string());
+        add(Key::RequestedRegion, &|| region.to_owned());
+    }
+
+    fn right(&self, mut right: Right) -> Result<(), ApiError> {
+        let context = std::mem::take(&mut right.context);
         // One that an earlier release stored may name what is not supported: it has no effect, as it had none then.
         let policy = right.stored().and_then(|stored| stored.read().ok());
         let (action, resource) = (right.action, &right.resource);
-        let decided = self.decide(action, resource, &right.context, policy);
+        let decided = self.decide(action, resource, context, policy);
         decided.map_err(|refusal| right.otherwise.clone().unwrap_or(refusal))?;
         right.fault.map_or(Ok(()), Err)
     }
@@ -87,13 +94,14 @@ impl Check<'_> {
         &self,
         action: &str,
         resource: &Resource,
-        context: &Context,
+        mut context: Context,
         policy: Option<&Policy>,
     ) -> Result<(), ApiError> {
         let action = Action::named(action).ok_or(ApiError::InternalServerError)?;
-        let (arn, context) = (resource.arn(self.region), self.general.clone().and(context));
+        self.add_general(&mut context, policy);
+        let arn = resource.arn(self.region);
         let request = Request { action, resource: &arn, context: &context };
-        let decided = self.identity.decide(&request, policy);
+        let decided = self.sender.identity.decide(&request, policy);
         decided.map_err(|refusal| ApiError::AccessDenied(refusal.to_string()))
     }
 
@@ -110,7 +118,7 @@ impl Check<'_> {
             return Ok(());
         };
         let resource = Resource::of_arn(arn);
-        let kept = self.decide("PutResourcePolicy", &resource, &Context::default(), Some(&policy));
+        let kept = self.decide("PutResourcePolicy", &resource, Context::default(), Some(&policy));
         kept.map_err(|_| {
             ApiError::AccessDenied(
                 "The new resource policy will not allow you to update the resource policy in the future."

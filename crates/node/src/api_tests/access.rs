@@ -230,6 +230,32 @@ async fn statements_are_held_to_the_keys_that_they_read() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn what_every_request_has_is_known_to_the_policy_of_a_user_and_of_a_table() {
+    let served = shared().await;
+    let key = format!(r#"{{"TableName":"shared","Key":{ALICE}}}"#);
+    let condition = json!({"IpAddress":{"aws:SourceIp":"127.0.0.1"},
+        "Bool":{"aws:SecureTransport":"false"},
+        "DateGreaterThan":{"aws:CurrentTime":"2001-01-01T00:00:00Z"},
+        "NumericGreaterThan":{"aws:EpochTime":"1"}});
+    let mut statement = json!({"Effect":"Allow","Action":"dynamodb:GetItem","Condition":condition,
+        "Resource":"arn:aws:dynamodb:${aws:RequestedRegion}:000000000000:table/shared"});
+    let policy = |one: &Value| json!({"Version":"2012-10-17","Statement":[one]}).to_string();
+    let guest = sender("guest", Some(&policy(&statement)));
+    ask_as(&served, &guest, Operation::GetItem, &key).await.unwrap();
+
+    statement["Effect"] = json!("Deny");
+    statement["Principal"] = json!("*");
+    statement["Resource"] = json!(TABLE);
+    let put = json!({"ResourceArn":TABLE,"Policy":policy(&statement)}).to_string();
+    ask(&served, Operation::PutResourcePolicy, &put).await.unwrap();
+    let root = sender("root", None);
+    refusal(ask_as(&served, &root, Operation::GetItem, &key).await, "GetItem");
+    let encrypted = Sender { is_encrypted: true, ..root };
+    ask_as(&served, &encrypted, Operation::GetItem, &key).await.unwrap();
+    served.cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_policy_of_a_table_lets_in_and_keeps_out() {
     use Operation::{
         DeleteItem, DeleteResourcePolicy, DeleteTable, GetItem, PutResourcePolicy, Scan,
