@@ -135,10 +135,9 @@ impl Running {
             .with_audit(audit.clone());
         let limits = ListenLimits::default();
         let tls = &config.tls;
-        let edge = Arc::new(edge);
-        let clients =
-            HttpServer::start_with(clients, tls.for_clients(), switch.clone(), limits, edge)
-                .context("clients cannot be served")?;
+        let clients = edge
+            .serve(clients, tls.for_clients(), switch.clone(), limits)
+            .context("clients cannot be served")?;
         let guard = Guard::new(config.cluster_secret.clone());
         let edge = AdminEdge::new(backend, guard, metrics, switch.clone())
             .with_signatures(of_operators)

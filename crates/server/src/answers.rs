@@ -7,7 +7,10 @@ use http::header::{CONTENT_TYPE, HeaderValue};
 use http::{HeaderName, StatusCode};
 use http_body_util::{BodyExt, Full};
 use hyper::body::{Body, Incoming};
+use std::future::poll_fn;
+use std::pin::pin;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::task::Poll;
 use std::time::Duration;
 
 /// `x-amzn-requestid`, which every answer carries.
@@ -63,8 +66,12 @@ pub(crate) async fn read_body(
     if body.size_hint().lower() > bytes_max as u64 {
         return Err(BodyError::TooLarge);
     }
-    let reading = tokio::time::timeout(time, gather(body, bytes_max, take));
-    reading.await.unwrap_or(Err(BodyError::Slow))
+    let mut reading = pin!(gather(body, bytes_max, take));
+    // Most bodies come with their heads, and need no timer.
+    if let Poll::Ready(read) = poll_fn(|cx| Poll::Ready(reading.as_mut().poll(cx))).await {
+        return read;
+    }
+    tokio::time::timeout(time, reading).await.unwrap_or(Err(BodyError::Slow))
 }
 
 async fn gather(

@@ -9,20 +9,23 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// Answers requests by the operations of `meridian_api` over a node.
-pub struct ApiHandler<B> {
-    backend: Arc<B>,
+///
+/// Not generic: the operations would be compiled with the program's crate, which is optimised for size.
+pub struct ApiHandler {
+    backend: Arc<dyn Backend>,
+    admin: Arc<dyn AdminBackend>,
     context: RequestContext,
 }
 
-impl<B: Backend + AdminBackend> ApiHandler<B> {
+impl ApiHandler {
     /// Serves `backend` as the region and endpoint that `context` names.
-    pub fn new(backend: Arc<B>, context: RequestContext) -> Self {
-        ApiHandler { backend, context }
+    pub fn new<B: Backend + AdminBackend>(backend: Arc<B>, context: RequestContext) -> Self {
+        ApiHandler { backend: backend.clone(), admin: backend, context }
     }
 }
 
 #[async_trait]
-impl<B: Backend + AdminBackend> RequestHandler for ApiHandler<B> {
+impl RequestHandler for ApiHandler {
     async fn handle(
         &self,
         target: &str,
@@ -39,6 +42,6 @@ impl<B: Backend + AdminBackend> RequestHandler for ApiHandler<B> {
     }
 
     async fn ready(&self) -> Result<(), String> {
-        self.backend.ready().await
+        self.admin.ready().await
     }
 }

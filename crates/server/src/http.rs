@@ -18,7 +18,7 @@ mod tests;
 use crate::answers::{BodyError, REQUEST_ID, RequestIds, answer, forget_body, read_body, text};
 use crate::audit::{AuditLog, Call, Entry, Source};
 use crate::credentials::{Refused, Signatures, Signed};
-use crate::listener::{Answer, Caller, HttpResponse, Standing, closing};
+use crate::listener::{Answer, Caller, HttpResponse, HttpServer, ListenLimits, Standing, closing};
 use crate::memory::{REQUEST_MEMORY_BYTES_MIN, RequestMemory};
 use crate::origin::Origin;
 use async_trait::async_trait;
@@ -29,12 +29,15 @@ use http::{Method, Request, StatusCode};
 use hyper::body::Incoming;
 use meridian_api::Sender;
 use meridian_base::limits;
+use meridian_client::tls::Encryption;
+use meridian_transport::Switch;
 use meridian_wire::{ApiError, Fault, Operation};
 use meters::Meters;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use tokio::net::TcpListener;
 
 /// What a client is answered.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -122,18 +125,31 @@ impl DynamoEdge {
         DynamoEdge { audit, ..self }
     }
 
+    /// Serves clients, as [`HttpServer::start_with`] does.
+    // Not inlined: hyper would be compiled with the program's crate, which is optimised for size.
+    #[inline(never)]
+    pub fn serve(
+        self,
+        listener: TcpListener,
+        encryption: Option<Encryption>,
+        switch: Switch,
+        limits: ListenLimits,
+    ) -> std::io::Result<HttpServer> {
+        HttpServer::start_with(listener, encryption, switch, limits, Arc::new(self))
+    }
+
     async fn operation(
         &self,
-        request: Request<Incoming>,
+        head: &Parts,
+        body: Incoming,
         origin: Origin,
         id: &HeaderValue,
     ) -> HttpResponse {
         let begin = Instant::now();
-        let (head, body) = request.into_parts();
         let Some(kind) = content_type(&head.headers) else { return unknown_operation() };
-        let target = target(&head);
+        let target = target(head);
         let mut call = self.audit.as_ref().map(|log| noted(log, id, target, origin));
-        let (answer, is_read) = match self.carry_out(&head, body, origin, &mut call).await {
+        let (answer, is_read) = match self.carry_out(head, target, body, origin, &mut call).await {
             Ok(answer) => (answer, true),
             Err(Unheard::Body(error)) => return refused(error, kind),
             Err(Unheard::Signature(Refused { error, access_key }, is_read)) => {
@@ -159,6 +175,7 @@ impl DynamoEdge {
     async fn carry_out(
         &self,
         head: &Parts,
+        target: &str,
         body: Incoming,
         origin: Origin,
         call: &mut Option<Call>,
@@ -186,7 +203,7 @@ impl DynamoEdge {
             address,
             is_encrypted,
         });
-        Ok(self.handler.handle(target(head), share.held_by(body), sender, resources).await)
+        Ok(self.handler.handle(target, body, sender, resources).await)
     }
 
     /// Puts the headers on an answer that every one has.
@@ -199,7 +216,7 @@ impl DynamoEdge {
     async fn get(&self, path: &str) -> HttpResponse {
         match path {
             "/" | "/healthcheck" => {
-                checked(text(StatusCode::OK, self.healthy.clone()), &self.healthy)
+                checked(text(StatusCode::OK, self.healthy.clone()), crc32fast::hash(&self.healthy))
             }
             "/health/live" => text(StatusCode::OK, "live"),
             "/health/ready" => match self.handler.ready().await {
@@ -221,10 +238,11 @@ impl Answer for DynamoEdge {
         }
         let id = self.ids.next();
         let from_browser = request.headers().contains_key(header::ORIGIN);
-        let mut response = match *request.method() {
-            Method::POST => self.operation(request, origin, &id).await,
-            Method::GET | Method::HEAD => self.get(request.uri().path()).await,
-            Method::OPTIONS => preflight(request.headers()),
+        let (head, body) = request.into_parts();
+        let mut response = match head.method {
+            Method::POST => self.operation(&head, body, origin, &id).await,
+            Method::GET | Method::HEAD => self.get(head.uri.path()).await,
+            Method::OPTIONS => preflight(&head.headers),
             _ => unknown_operation(),
         };
         self.mark(&mut response, id);
@@ -317,12 +335,13 @@ fn content_type(headers: &HeaderMap) -> Option<&'static str> {
 
 /// An answer with a checksum.
 pub(crate) fn dynamo(status: StatusCode, kind: &'static str, body: Bytes) -> HttpResponse {
-    checked(answer(status, kind, body.clone()), &body)
+    let checksum = crc32fast::hash(&body);
+    checked(answer(status, kind, body), checksum)
 }
 
 /// Puts the checksum of its body on an answer.
-fn checked(mut response: HttpResponse, body: &[u8]) -> HttpResponse {
-    response.headers_mut().insert(CRC32.clone(), HeaderValue::from(crc32fast::hash(body)));
+fn checked(mut response: HttpResponse, checksum: u32) -> HttpResponse {
+    response.headers_mut().insert(CRC32.clone(), HeaderValue::from(checksum));
     response
 }
 
@@ -348,7 +367,10 @@ const SLOW: &str = r#"{"__type":"com.amazon.coral.service#RequestTimeoutExceptio
 /// DynamoDB's answer to what is no request of its API.
 fn unknown_operation() -> HttpResponse {
     const BODY: &str = "<UnknownOperationException/>\n";
-    checked(answer(StatusCode::NOT_FOUND, "application/xml", BODY), BODY.as_bytes())
+    checked(
+        answer(StatusCode::NOT_FOUND, "application/xml", BODY),
+        crc32fast::hash(BODY.as_bytes()),
+    )
 }
 
 fn preflight(asked: &HeaderMap) -> HttpResponse {

@@ -23,17 +23,19 @@ mod tls_tests;
 use activity::{Activity, Verdict, Watch, WatchedIo};
 use bytes::Bytes;
 use connection::{Connection, as_http1};
-use futures_util::FutureExt;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
 use http::{HeaderValue, Request, Response, StatusCode, header};
 use http_body_util::Full;
 use hyper::body::Incoming;
-use hyper::service::service_fn;
+use hyper::service::{HttpService, service_fn};
 use meridian_client::tls::{self, Encryption, MaybeTls, Role};
 use meridian_transport::{Acceptor, Switch, SwitchedIo};
 use std::convert::Infallible;
 use std::future::Future;
 use std::net::SocketAddr;
 use std::panic::AssertUnwindSafe;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 use strangers::Crowd;
@@ -309,29 +311,47 @@ async fn serve<A: Answer>(
     let is_refused = !is_encrypted && encryption.is_some_and(|ours| ours.is_required);
     let activity = Arc::new(Activity::new(speaks_http2));
     let io = WatchedIo::new(stream, activity.clone());
-    let (seen, now) = (activity.clone(), stage.clone());
+    // One count of references for each request, which no other connection touches.
+    let shared = Arc::new((answer, activity.clone(), stage.clone(), standing));
     let service = service_fn(move |mut request: Request<Incoming>| {
-        let (answer, seen, now) = (answer.clone(), seen.clone(), now.clone());
-        let standing = standing.clone();
-        as_http1(&mut request);
-        request.extensions_mut().insert(caller);
-        request.extensions_mut().insert(standing.clone());
+        let shared = Arc::clone(&shared);
         async move {
-            let _answering = seen.begin();
+            let (answer, activity, stage, standing) = &*shared;
+            let _answering = activity.begin();
+            as_http1(&mut request);
+            request.extensions_mut().insert(caller);
+            request.extensions_mut().insert(standing.clone());
             let response = if is_refused {
                 closing(answer.needs_tls(NEEDS_TLS))
             } else {
-                guarded(&*answer, request, remote).await
+                let answering = pin!(answer.answer(request, remote));
+                let answered = AssertUnwindSafe(answering).catch_unwind().await;
+                answered.unwrap_or_else(|panic| panicked(&**answer, &*panic, remote))
             };
             if response.status().is_success() {
                 standing.served();
             }
-            let is_last = !speaks_http2 && *now.borrow() > Stage::Serving;
+            let is_last = !speaks_http2 && *stage.borrow() > Stage::Serving;
             Ok::<_, Infallible>(if is_last { closing(response) } else { response })
         }
     });
-    let mut connection = Connection::new(io, speaks_http2, service);
-    let mut watch = Watch::new(activity, limits.head, limits.idle);
+    let watch = Watch::new(activity, limits.head, limits.idle);
+    let connection = Connection::new(io, speaks_http2, service);
+    attend(connection, watch, stage, remote).await;
+    drop(alive);
+}
+
+/// Runs a connection until it ends, stands still, or the server stops.
+async fn attend<S>(
+    mut connection: Connection<S>,
+    mut watch: Watch,
+    mut stage: watch::Receiver<Stage>,
+    remote: SocketAddr,
+) where
+    S: HttpService<Incoming, ResBody = Body, Error = Infallible> + Send,
+    S::Future: Send + 'static,
+{
+    let speaks_http2 = matches!(connection, Connection::Two { .. });
     let mut ticks = tokio::time::interval(watch.period());
     ticks.tick().await;
     loop {
@@ -342,7 +362,7 @@ async fn serve<A: Answer>(
                 }
                 break;
             }
-            _ = ticks.tick() => match watch.look() {
+            _ = seldom(ticks.tick()) => match watch.look() {
                 Verdict::Fine => {}
                 Verdict::Idle => connection.finish(),
                 Verdict::Stuck(reason) => {
@@ -350,7 +370,7 @@ async fn serve<A: Answer>(
                     break;
                 }
             },
-            changed = stage.changed() => {
+            changed = seldom(stage.changed()) => {
                 let now = if changed.is_ok() { *stage.borrow_and_update() } else { Stage::Dropping };
                 match now {
                     // HTTP/2 has a message for it, after which no request is lost either.
@@ -362,7 +382,11 @@ async fn serve<A: Answer>(
             }
         }
     }
-    drop(alive);
+}
+
+/// Waits for what happens seldom: it is polled when it was woken itself, not whenever its task is.
+async fn seldom<F: Future>(event: F) -> F::Output {
+    FuturesUnordered::from_iter([event]).next().await.expect("it has one future")
 }
 
 /// Ends the connection after an answer.
@@ -371,20 +395,14 @@ pub(crate) fn closing(mut response: HttpResponse) -> HttpResponse {
     response
 }
 
-async fn guarded<A: Answer>(
-    answer: &A,
-    request: Request<Incoming>,
+fn panicked(
+    answer: &impl Answer,
+    panic: &(dyn std::any::Any + Send),
     remote: SocketAddr,
 ) -> HttpResponse {
-    match AssertUnwindSafe(answer.answer(request, remote)).catch_unwind().await {
-        Ok(response) => response,
-        Err(panic) => {
-            let text = panic_text(&*panic);
-            tracing::error!(%remote, panic = text, "a request panicked");
-            metrics::counter!("meridian_http_panics_total").increment(1);
-            answer.panicked()
-        }
-    }
+    tracing::error!(%remote, panic = panic_text(panic), "a request panicked");
+    metrics::counter!("meridian_http_panics_total").increment(1);
+    answer.panicked()
 }
 
 fn panic_text(panic: &(dyn std::any::Any + Send)) -> &str {

@@ -16,7 +16,7 @@ use std::net::IpAddr;
 static ADDRESS: HeaderName = HeaderName::from_static("x-meridian-client-address");
 static IS_ENCRYPTED: HeaderName = HeaderName::from_static("x-meridian-client-tls");
 
-/// Where a request comes from; an extension of each request of the DynamoDB API.
+/// Where a request comes from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Origin {
     pub address: IpAddr,
@@ -31,7 +31,7 @@ impl From<Caller> for Origin {
 }
 
 impl Origin {
-    /// Finds out where a request comes from, takes the headers that say so off it, and makes the result an extension.
+    /// Finds out where a request comes from, and takes the headers that say so off it.
     pub(crate) fn settle<B>(request: &mut Request<B>, caller: Caller) -> Origin {
         let headers = request.headers_mut();
         let named = (headers.remove(&ADDRESS), headers.remove(&IS_ENCRYPTED));
@@ -40,9 +40,7 @@ impl Origin {
             (Some(address), Some(encrypted)) if is_router => read(&address, &encrypted),
             _ => None,
         };
-        let origin = origin.unwrap_or_else(|| caller.into());
-        request.extensions_mut().insert(origin);
-        origin
+        origin.unwrap_or_else(|| caller.into())
     }
 
     /// Says it to a node, in place of whatever the client said.
@@ -74,7 +72,6 @@ mod tests {
             client.announce(request.headers_mut());
             let origin = Origin::settle(&mut request, caller);
             assert_eq!(request.headers().len(), 1, "only the host is left");
-            assert_eq!(request.extensions().get(), Some(&origin));
             origin
         };
         assert_eq!(from(Some(Role::Router)), client);

@@ -30,16 +30,16 @@ impl Activity {
     }
 
     /// A request is being answered until what this returns is dropped; its body has limits of its own.
-    pub(super) fn begin(self: &Arc<Self>) -> Answering {
+    pub(super) fn begin(&self) -> Answering<'_> {
         self.answering.fetch_add(1, Relaxed);
-        Answering(self.clone())
+        Answering(self)
     }
 }
 
 /// A request that is being answered, or was given up by its client.
-pub(super) struct Answering(Arc<Activity>);
+pub(super) struct Answering<'a>(&'a Activity);
 
-impl Drop for Answering {
+impl Drop for Answering<'_> {
     fn drop(&mut self) {
         // Whatever is read from now on is the next request.
         self.0.bytes_at_finish.store(self.0.bytes_read.load(Relaxed), Relaxed);
