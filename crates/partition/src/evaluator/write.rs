@@ -141,7 +141,7 @@ impl Evaluator {
                     return Err(Refusal::ItemTooLarge);
                 }
                 let kept = self.keeps_item(write).then(|| item.clone());
-                Ok(Some(After { image: image_of(item), bytes, item: kept }))
+                Ok(Some(After { image: image_of(item, bytes), bytes, item: kept }))
             }
             Action::UpdateExisting(_) if before.item.is_none() => Ok(None),
             Action::Update(update) | Action::UpdateExisting(update) => {
@@ -158,7 +158,7 @@ impl Evaluator {
                 if self.is_too_large(&write.key, &updated, bytes) {
                     return Err(Refusal::UpdatedItemTooLarge);
                 }
-                let image = image_of(&updated);
+                let image = image_of(&updated, bytes);
                 Ok(Some(After { image, bytes, item: self.keeps_item(write).then_some(updated) }))
             }
         }
@@ -262,8 +262,10 @@ fn refused_by_condition(write: &Write, before: &Before) -> Option<WriteOutcome> 
     Some(WriteOutcome::ConditionFailed { old, old_bytes: before.bytes })
 }
 
-fn image_of(item: &Item) -> Image {
-    let mut image = Vec::new();
+/// The image of an item of that size.
+fn image_of(item: &Item, bytes: usize) -> Image {
+    // With a type and two lengths for each attribute.
+    let mut image = Vec::with_capacity(bytes + 8 * item.len());
     encode_item(item, &mut image);
     image.into()
 }
