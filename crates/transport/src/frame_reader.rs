@@ -16,7 +16,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, Sleep, sleep};
 use tonic::Streaming;
 
 use crate::proto::Frame;
@@ -115,6 +115,8 @@ pub(crate) struct FrameReader {
     inbound: Streaming<Frame>,
     heard: Arc<Heard>,
     silence_max: Duration,
+    /// Moved only when it rings, so that a frame costs no timer.
+    alarm: Pin<Box<Sleep>>,
 }
 
 impl FrameReader {
@@ -124,14 +126,13 @@ impl FrameReader {
         heard: Arc<Heard>,
         silence_max: Duration,
     ) -> FrameReader {
-        FrameReader { inbound, heard, silence_max }
+        FrameReader { inbound, heard, silence_max, alarm: Box::pin(sleep(silence_max)) }
     }
 
     /// The next frame, or why there will be none. May be dropped and called again.
     pub(crate) async fn next(&mut self) -> Result<Frame, String> {
         let begin = Instant::now();
         loop {
-            let last = self.heard.last().map_or(begin, |last| last.max(begin));
             tokio::select! {
                 // A process that stood still reads what came meanwhile before it calls it silence.
                 biased;
@@ -140,10 +141,12 @@ impl FrameReader {
                     Ok(None) => Err("the peer closed it".to_owned()),
                     Err(status) => Err(status.message().to_owned()),
                 },
-                () = sleep_until(last + self.silence_max) => {
-                    if self.heard.last().is_none_or(|heard| heard <= last) {
+                () = &mut self.alarm => {
+                    let last = self.heard.last().map_or(begin, |last| last.max(begin));
+                    if last + self.silence_max <= self.alarm.deadline() {
                         return Err(format!("nothing heard for {:?}", self.silence_max));
                     }
+                    self.alarm.as_mut().reset(last + self.silence_max);
                 }
             }
         }
