@@ -196,12 +196,13 @@ struct Writer {
 
 impl Writer {
     fn run_thread(mut self, mut queue: mpsc::Receiver<Job>) {
+        let sync_seconds = metrics::histogram!("meridian_log_sync_seconds");
         while let Some(first) = queue.blocking_recv() {
             self.drain(first, &mut queue);
             let started = Instant::now();
             let written = self.append();
             let result = written.and_then(|written| self.make_durable(written));
-            metrics::histogram!("meridian_log_sync_seconds").record(started.elapsed());
+            sync_seconds.record(started.elapsed());
             if !self.complete(result) {
                 return;
             }

@@ -8,6 +8,7 @@
 //! Tested by `network/tests.rs`, `group/tests.rs` and every simulation seed.
 
 mod adaptive_timeout;
+mod commit_notice;
 #[cfg(test)]
 mod tests;
 
@@ -21,12 +22,16 @@ use crate::snapshot::{Chunks, GroupSnapshot, SnapshotData};
 use crate::types::{Config, Vote};
 use adaptive_timeout::AdaptiveTimeout;
 use bytes::Bytes;
+use futures_util::Stream;
 use meridian_base::{GroupId, NodeId};
+use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
-use openraft::network::{Backoff, RPCOption, RaftNetworkFactory, RaftNetworkV2};
+use openraft::network::{
+    Backoff, RPCOption, RaftNetworkFactory, RaftNetworkV2, stream_append_sequential,
+};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
-    TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult,
+    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{AnyError, OptionalSend};
 use std::future::Future;
@@ -132,6 +137,9 @@ impl Link {
     }
 }
 
+/// What a member answers to entries, one after the other.
+type Appended<'s> = BoxStream<'s, Result<StreamAppendResult<Config>, RPCError<Config>>>;
+
 impl RaftNetworkV2<Config> for Link {
     type SnapshotData = SnapshotData;
 
@@ -154,6 +162,17 @@ impl RaftNetworkV2<Config> for Link {
             Response::Append(answer) => Ok(answer),
             Response::Vote(_) | Response::Transfer(_) => Err(odd_answer()),
         }
+    }
+
+    fn stream_append<'s, S>(
+        &'s mut self,
+        requests: S,
+        option: RPCOption,
+    ) -> BoxFuture<'s, Result<Appended<'s>, RPCError<Config>>>
+    where
+        S: Stream<Item = AppendEntriesRequest<Config>> + OptionalSend + Unpin + 'static,
+    {
+        stream_append_sequential(self, Box::pin(commit_notice::merged(requests)), option)
     }
 
     async fn vote(
