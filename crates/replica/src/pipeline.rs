@@ -42,6 +42,9 @@ const DRAIN_REQUESTS_MAX: usize = 512;
 const DRAIN_BYTES_MAX: usize = 1024 * 1024;
 /// Commands under way at once.
 const IN_FLIGHT_MAX: usize = 8;
+/// How long requests gather behind a command that was not full and has not landed. A command costs several times as
+/// much as a request in it, and would wait for the sync and the messages of the one before anyway.
+const GATHER_LIMIT: Duration = Duration::from_millis(5);
 /// How often parked changes are looked at.
 const UNPARK_EVERY: Duration = Duration::from_millis(100);
 /// How long a partition that is to be frozen turns new transactions away before it is asked again.
@@ -112,6 +115,8 @@ struct Pipeline {
     /// Not before this does it begin again.
     begin_at: rt::Instant,
     unpark_at: rt::Instant,
+    /// Until when requests stay in the queue, unless all commands land before.
+    gathers_until: Option<rt::Instant>,
 }
 
 /// What woke the pipeline.
@@ -134,6 +139,7 @@ impl Pipeline {
             settled: watch::Sender::new(Settled::default()),
             begin_at: rt::now(),
             unpark_at: rt::now(),
+            gathers_until: None,
         }
     }
 
@@ -145,7 +151,9 @@ impl Pipeline {
             let takes = match self.state {
                 State::Following => true,
                 State::Beginning { .. } => false,
-                State::Leading { .. } => self.in_flight.len() < IN_FLIGHT_MAX,
+                State::Leading { .. } => {
+                    self.in_flight.len() < IN_FLIGHT_MAX && self.gathers_until.is_none()
+                }
             };
             let woken = tokio::select! {
                 biased;
@@ -166,7 +174,12 @@ impl Pipeline {
                     }
                 }
                 Woken::Work(Some(first)) => self.drain(first).await,
-                Woken::Timer => self.unpark().await,
+                Woken::Timer => {
+                    self.gathers_until = None;
+                    if rt::now() >= self.unpark_at {
+                        self.unpark().await;
+                    }
+                }
             }
         }
     }
@@ -202,7 +215,10 @@ impl Pipeline {
         match self.state {
             State::Following => self.options.group.leading().map(|_| self.begin_at),
             State::Beginning { .. } => None,
-            State::Leading { .. } => self.has_parked().then_some(self.unpark_at),
+            State::Leading { .. } => {
+                let unpark_at = self.has_parked().then_some(self.unpark_at);
+                unpark_at.into_iter().chain(self.gathers_until).min()
+            }
         }
     }
 
@@ -240,6 +256,9 @@ impl Pipeline {
     }
 
     fn landed(&mut self, landed: Landed) {
+        if self.in_flight.is_empty() {
+            self.gathers_until = None;
+        }
         match landed {
             Landed::Begin { term, incarnation, floor, result } => {
                 let begun = matches!(self.state, State::Beginning { term: t } if t == term)
@@ -315,20 +334,25 @@ impl Pipeline {
             let hint = self.options.group.leader();
             return first.refuse(Refused::NotLeader { hint });
         }
+        // Requests that have arrived, and whose tasks have not run yet, join this one.
+        rt::yield_now().await;
         let mut next = Some(first);
-        let mut taken = 0;
+        let (mut taken, mut full) = (0, false);
         while let Some(work) = next.take() {
             if !work.is_abandoned() {
                 self.evaluate(work);
             }
             taken += 1;
-            let full = taken >= DRAIN_REQUESTS_MAX
+            full = taken >= DRAIN_REQUESTS_MAX
                 || self.options.evaluator.open_bytes() >= DRAIN_BYTES_MAX;
             if !full {
                 next = self.work.try_recv().ok();
             }
         }
         self.seal().await;
+        if !full && !self.in_flight.is_empty() {
+            self.gathers_until = Some(rt::now() + GATHER_LIMIT);
+        }
     }
 
     async fn seal(&mut self) {
