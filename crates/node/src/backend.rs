@@ -331,7 +331,7 @@ impl Backend for Node {
             Consistency::Strong => {
                 self.items.at_key(table.id, &encoded, &ItemRequest::Get(get, true)).await
             }
-            Consistency::Eventual => self.items.read_anywhere(table.id, &encoded, &get).await,
+            Consistency::Eventual => self.items.read_anywhere(table.id, &encoded, get).await,
         };
         match answer.map_err(item_error)? {
             ItemAnswer::Get(outcome) => {

@@ -93,10 +93,12 @@ impl Node {
         let passes = match self.tokens_ahead.look(id, access, limit) {
             Look::Pass => true,
             Look::Refuse => false,
-            Look::Ask(units) => match self.lease(id, Lease { access, limit, units }).await {
-                Some(given) => self.tokens_ahead.take(id, access, given),
-                None => true,
-            },
+            Look::Ask(units) => {
+                match Box::pin(self.lease(id, Lease { access, limit, units })).await {
+                    Some(given) => self.tokens_ahead.take(id, access, given),
+                    None => true,
+                }
+            }
         };
         if passes { Ok(()) } else { Err(self.exceeded(table, index, access, limit)) }
     }

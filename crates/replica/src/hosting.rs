@@ -425,7 +425,7 @@ impl Hosting {
                 }
             }
         };
-        rt::timeout(limit, opened).await.ok().flatten()
+        Box::pin(rt::timeout(limit, opened)).await.ok().flatten()
     }
 
     /// Asks for a replica that sleeps, and does not wait for it.

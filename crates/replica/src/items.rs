@@ -230,7 +230,8 @@ impl Items {
         request: &ItemRequest,
     ) -> Attempt {
         if target != self.node {
-            return self.attempt_remote(target, partition.id, request).await;
+            // Boxed, as all that is large and not needed for a replica here: each request copies its future.
+            return Box::pin(self.attempt_remote(target, partition.id, request)).await;
         }
         attempt_of(self.on_partition(partition.id, request).await.0)
     }
@@ -265,13 +266,13 @@ impl Items {
         &self,
         table: TableId,
         key: &[u8],
-        get: &Get,
+        get: Get,
     ) -> Result<ItemAnswer, ItemError> {
         let catalog = self.catalog();
         let Some(partition) = catalog.partition_at(table, key) else {
             return Err(ItemError::NoTable);
         };
-        let request = ItemRequest::Get(get.clone(), false);
+        let request = ItemRequest::Get(get, false);
         self.anywhere(partition, &request).await
     }
 
@@ -332,13 +333,13 @@ async fn on_replica(
         ItemRequest::Get(get, strong) => hosted.get(get, *strong).await.map(ItemAnswer::Get),
         ItemRequest::Page(page, strong) => hosted.page(page, *strong).await.map(ItemAnswer::Page),
         ItemRequest::Replicate(changes, late) => {
-            hosted.replicate(changes.clone(), *late).await.map(ItemAnswer::Replicate)
+            Box::pin(hosted.replicate(changes.clone(), *late)).await.map(ItemAnswer::Replicate)
         }
         ItemRequest::IndexBatch(feed) => {
-            hosted.feed(feed.clone()).await.map(|()| ItemAnswer::Indexed)
+            Box::pin(hosted.feed(feed.clone())).await.map(|()| ItemAnswer::Indexed)
         }
         ItemRequest::Transact(step) => {
-            hosted.transact(Transact::clone(step)).await.map(ItemAnswer::Transact)
+            Box::pin(hosted.transact(Transact::clone(step))).await.map(ItemAnswer::Transact)
         }
         ItemRequest::Stamped(keys) => hosted.stamped(keys).await.map(ItemAnswer::Stamped),
         ItemRequest::Changes(after, limit) => {

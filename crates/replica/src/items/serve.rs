@@ -36,7 +36,9 @@ impl Items {
         let (to, request) = decode_request(message).map_err(|e| e.to_string())?;
         let (answer, position) = match to {
             Destination::Partition(id) => self.on_partition(id, &request).await,
-            Destination::Table(table) => (self.serve_table(table, request).await, Position(0)),
+            Destination::Table(table) => {
+                (Box::pin(self.serve_table(table, request)).await, Position(0))
+            }
         };
         Ok(Bytes::from(encode_answer(&answer, position)))
     }
@@ -122,7 +124,7 @@ impl Items {
             return Ok(ItemAnswer::Leased(self.buckets.give(hosted.spec.partition, *lease)));
         }
         match on_replica(hosted, request).await {
-            Err(Refused::Held(freeze)) => self.forward(hosted, freeze, request).await,
+            Err(Refused::Held(freeze)) => Box::pin(self.forward(hosted, freeze, request)).await,
             answer => answer,
         }
     }

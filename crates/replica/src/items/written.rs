@@ -40,7 +40,7 @@ impl Items {
             return;
         }
         let caught_up = position.wait_for(|shown| *shown >= wanted);
-        if rt::timeout(CATCH_UP_LIMIT, caught_up).await.is_err() {
+        if Box::pin(rt::timeout(CATCH_UP_LIMIT, caught_up)).await.is_err() {
             self.written.lock().expect("no holder panics").remove(&partition);
         }
     }
