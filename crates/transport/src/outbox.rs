@@ -17,7 +17,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::Stream;
-use futures_util::future::BoxFuture;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::timeout;
 
@@ -103,7 +102,6 @@ impl Outbox {
             waiting: VecDeque::new(),
             pending,
             meter,
-            gathering: None,
         };
         (Outbox { sender, room }, packer)
     }
@@ -149,8 +147,6 @@ pub(crate) struct Packer {
     waiting: VecDeque<Outgoing>,
     pending: Option<Arc<Pending>>,
     meter: Meter,
-    /// Lets the tasks that are ready run before a frame is packed: their messages share its write.
-    gathering: Option<BoxFuture<'static, ()>>,
 }
 
 impl Packer {
@@ -200,13 +196,6 @@ impl Stream for Packer {
                     return Poll::Ready(None);
                 }
                 this.waiting.extend(this.fetched.drain(..));
-                this.gathering = Some(Box::pin(tokio::task::yield_now()));
-            }
-            if let Some(gathering) = &mut this.gathering {
-                ready!(gathering.as_mut().poll(cx));
-                this.gathering = None;
-                let more = std::iter::from_fn(|| this.receiver.try_recv().ok());
-                this.waiting.extend(more.take(BATCH_MESSAGES_MAX - this.waiting.len()));
             }
             if let Some(frame) = this.pack() {
                 return Poll::Ready(Some(frame));
@@ -228,9 +217,7 @@ mod tests {
     /// What the packer has ready, as ids by frame.
     fn ready(packer: &mut Packer) -> Vec<Vec<u64>> {
         let mut frames = Vec::new();
-        let mut poll = || packer.next().now_or_never();
-        // It yields once before a frame.
-        while let Some(Some(frame)) = poll().or_else(&mut poll) {
+        while let Some(Some(frame)) = packer.next().now_or_never() {
             frames.push(frame.messages.into_iter().map(|message| message.id).collect());
         }
         frames
@@ -256,15 +243,6 @@ mod tests {
         outbox.push(Outgoing::Closing, WAIT).await.unwrap();
         drop(outbox);
         assert!(packer.next().await.unwrap().closing);
-        assert!(packer.next().await.is_none());
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn messages_of_tasks_that_are_ready_share_a_frame() {
-        let (outbox, mut packer) = Outbox::new(None, Meter::new());
-        outbox.push(message(0, 10), WAIT).await.unwrap();
-        tokio::spawn(async move { outbox.push(message(1, 10), WAIT).await.unwrap() });
-        assert_eq!(packer.next().await.unwrap().messages.len(), 2);
         assert!(packer.next().await.is_none());
     }
 
