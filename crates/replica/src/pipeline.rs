@@ -349,8 +349,9 @@ impl Pipeline {
                 next = self.work.try_recv().ok();
             }
         }
+        let under_way = self.in_flight.len();
         self.seal().await;
-        if !full && !self.in_flight.is_empty() {
+        if !full && self.in_flight.len() > under_way {
             self.gathers_until = Some(rt::now() + GATHER_LIMIT);
         }
     }

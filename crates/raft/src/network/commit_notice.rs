@@ -58,6 +58,20 @@ mod tests {
         assert_eq!(sent.collect::<Vec<_>>().await, [1, 2, 3, 0]);
     }
 
+    #[tokio::test]
+    async fn a_notice_waits_for_ready_tasks_and_no_longer() {
+        for (yields, expected) in [(2, vec![1]), (10, vec![0, 1])] {
+            let later = stream::once(Box::pin(async move {
+                for _ in 0..yields {
+                    rt::yield_now().await;
+                }
+                append(1)
+            }));
+            let sent = merged(stream::iter([append(0)]).chain(later));
+            assert_eq!(sent.map(|one| one.entries.len()).collect::<Vec<_>>().await, expected);
+        }
+    }
+
     #[test]
     fn a_heartbeat_goes_at_once() {
         assert_eq!(merged(stream::iter([append(0)])).count().now_or_never(), Some(1));
