@@ -2,7 +2,7 @@
 fall asleep. Prints how long the first and the last ones took, what an idle node needs, how long the first
 write to a table takes, and how soon a node is ready that is started again.
 
-With --followed each table has point-in-time recovery and a replica in a second region. Then it also prints how
+With --followed each table has point-in-time recovery and a replica in a second region. It also prints how
 far archive and replica are behind while a node is away, and how long evacuation and failback take.
 
 Usage: many_tables.py PROGRAM [TABLES] [--followed]
