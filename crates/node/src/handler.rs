@@ -35,10 +35,11 @@ impl Handler for PeerHandler {
                 hosted.handle(&message).await
             }
             Kind::Item => self.0.items.serve(&payload).await,
-            Kind::Replicate => receive(&self.0.replication, &payload).await,
+            // Boxed: their futures are large, and each message of a group would copy them.
+            Kind::Replicate => Box::pin(receive(&self.0.replication, &payload)).await,
             Kind::Control => {
                 let request = decode(&payload).map_err(|e| e.to_string())?;
-                let answer = self.0.control_request(from, request).await?;
+                let answer = Box::pin(self.0.control_request(from, request)).await?;
                 Ok(Bytes::from(encode(&answer)))
             }
         }
