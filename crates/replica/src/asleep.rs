@@ -201,7 +201,7 @@ pub fn needs_roll_calls(consumer: &Consumer) -> bool {
 }
 
 /// Whether a replica holds nothing that its leader has to see to now: every consumer but a stream has all of its
-/// changes, it is not frozen, and neither a transaction nor replication has left anything.
+/// changes, and neither a transaction nor replication has left anything.
 pub fn is_at_rest(
     replica: &PartitionReplica,
     settings: &TableSettings,
@@ -215,7 +215,7 @@ pub fn is_at_rest(
         Consumer::Backup | Consumer::Copy(_) => false,
     };
     let is_fed = settings.indexes.iter().all(|(index, _)| has_all(index.0));
-    if !is_fed || !marks.cursors.keys().all(is_known) || marks.freeze.is_some() {
+    if !is_fed || !marks.cursors.keys().all(is_known) {
         return Ok(false);
     }
     let PartitionSpec { table, partition, range, .. } = replica.spec();

@@ -20,8 +20,14 @@ use std::time::Duration;
 
 /// How long an evacuation may take before it is undone.
 const LIMIT: Duration = Duration::from_secs(60);
+/// How much longer for each partition: those that sleep are frozen some at a time.
+const LIMIT_FOR_EACH: Duration = Duration::from_millis(100);
 /// Between two looks.
 const LOOK: Duration = Duration::from_millis(10);
+
+fn limit(partitions: usize) -> Duration {
+    LIMIT + LIMIT_FOR_EACH * u32::try_from(partitions).unwrap_or(u32::MAX)
+}
 
 /// The record of a region.
 pub fn record<'g>(global: &'g GlobalState, region: &str) -> Result<&'g RegionRecord, AdminError> {
@@ -200,7 +206,7 @@ impl Replication {
     }
 
     async fn await_evacuated(&self, region: &str, epoch: u64) -> Result<Value, AdminError> {
-        let deadline = rt::now() + LIMIT;
+        let (began, mut partitions) = (rt::now(), 0);
         loop {
             let global = self.control.global_state();
             if record(&global, region)?.epoch > epoch {
@@ -217,10 +223,11 @@ impl Replication {
             {
                 return Err(unavailable(format!("{target} does not answer any more")));
             }
-            if rt::now() >= deadline {
+            partitions = replication_status.partitions.len().max(partitions);
+            if began.elapsed() >= limit(partitions) {
                 return Err(unavailable(format!("{region} is not drained in time: {missing}")));
             }
-            rt::sleep(LOOK).await;
+            rt::sleep(LOOK + replication_status.pause()).await;
         }
     }
 }
@@ -229,7 +236,8 @@ impl Replication {
 pub async fn end_abandoned(node: &Replication) {
     let (global, own) = (node.control.global_state(), node.regions.own());
     let Some(known) = global.regions().get(own) else { return };
-    let limit_ms = u64::try_from((LIMIT + LIMIT / 2).as_millis()).unwrap_or(u64::MAX);
+    let limit = limit(node.control.region_state().partitions().len());
+    let limit_ms = u64::try_from((limit + LIMIT / 2).as_millis()).unwrap_or(u64::MAX);
     let is_old = node.options.clock.now_ms() > known.since_ms.saturating_add(limit_ms);
     if is_old && matches!(known.status, RegionStatus::Draining { .. }) {
         tracing::warn!("the evacuation lost its coordinator: the region serves again");

@@ -135,7 +135,7 @@ impl Replication {
             if rt::now() >= deadline {
                 return Err(unavailable(format!("{region} is still recovering: {missing}")));
             }
-            rt::sleep(LOOK).await;
+            rt::sleep(LOOK + replication_status.pause()).await;
         }
     }
 

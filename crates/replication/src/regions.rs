@@ -200,6 +200,12 @@ impl RegionGate for Regions {
         }
     }
 
+    fn is_over(&self, table: TableId, freeze: &Freeze) -> bool {
+        let serves = |own: &RegionRecord| own.status.is_active() && own.epoch > freeze.epoch;
+        let is_back = self.global.borrow().regions().get(&self.own).is_some_and(serves);
+        is_back && self.successor(table).is_none()
+    }
+
     fn nodes_of(&self, freeze: &Freeze) -> Vec<NodeId> {
         let global = self.global.borrow();
         let Some((name, _)) = global.region_numbered(freeze.target.number) else {

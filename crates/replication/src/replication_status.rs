@@ -23,7 +23,9 @@ use meridian_storage::Engine;
 use meridian_transport::ROLL_CALLS;
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
+use std::time::Duration;
 
+const PAUSE_FOR_EACH: Duration = Duration::from_micros(250);
 /// Records in one answer.
 const FINDINGS_MAX: usize = 2_000;
 
@@ -74,6 +76,11 @@ impl RegionReplicationStatus {
         let from = self.heard.range((table, RegionId::default(), PartitionId(0))..);
         let of_table = from.take_while(|((known, ..), _)| *known == table);
         of_table.map(|(_, (received, _))| received.clone()).collect()
+    }
+
+    /// How much longer than usual to pause before the region is asked again: each answer names all partitions.
+    pub fn pause(&self) -> Duration {
+        PAUSE_FOR_EACH * u32::try_from(self.partitions.len()).unwrap_or(u32::MAX)
     }
 
     /// The tables and origin regions that it heard of.
@@ -238,6 +245,9 @@ impl Replication {
         if !speaks {
             return None;
         }
+        // The freeze of an earlier evacuation proves nothing: a leader may be about to end it.
+        let freeze =
+            marks.freeze.filter(|_| !self.freeze_is_due(&self.control.global_state(), &marks));
         let mut lost = self.regions.lost(spec.table);
         lost.retain(|lost| self.everywhere(spec, &marks, *lost) >= sleeping.newest);
         let relayed = lost.iter().flat_map(|lost| acked.keys().map(|to| (*lost, *to))).collect();
@@ -249,7 +259,7 @@ impl Replication {
             start: spec.range.start.clone(),
             end: spec.range.end.clone(),
             position: sleeping.position.0,
-            frozen_at: None,
+            frozen_at: freeze.map(|freeze| (freeze.position.0, freeze.epoch)),
             acked,
             relayed,
         })

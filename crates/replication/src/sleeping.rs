@@ -48,9 +48,7 @@ impl Replication {
             let is_settled = match replica.status {
                 ReplicaStatus::CreationFailed => true,
                 ReplicaStatus::Creating | ReplicaStatus::Deleting => false,
-                ReplicaStatus::Active if name == self.regions.own() => {
-                    !matches!(region.status, RegionStatus::Draining { .. })
-                }
+                ReplicaStatus::Active if name == self.regions.own() => true,
                 ReplicaStatus::Active => {
                     others += 1;
                     marks.cursors.contains_key(&Consumer::Region(number))
@@ -63,6 +61,18 @@ impl Replication {
             }
         }
         marks.cursors.keys().filter(|one| matches!(one, Consumer::Region(_))).count() == others
+    }
+
+    /// Whether the status of the region asks for a partition to be frozen or thawed.
+    pub fn freeze_is_due(&self, global: &GlobalState, marks: &Marks) -> bool {
+        let Some(own) = global.regions().get(self.regions.own()) else { return false };
+        match own.status {
+            RegionStatus::Draining { .. } => {
+                marks.is_global() && marks.freeze.is_none_or(|freeze| freeze.epoch < own.epoch)
+            }
+            RegionStatus::Active => marks.freeze.is_some(),
+            RegionStatus::Evacuated | RegionStatus::Lost | RegionStatus::Recovering => false,
+        }
     }
 
     /// The version up to which every region has what one of them wrote in a partition's range.

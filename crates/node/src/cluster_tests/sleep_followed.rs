@@ -221,14 +221,20 @@ async fn a_region_that_sleeps_is_evacuated_and_returns() {
         AdminCall::RegionEvacuate { region: "region-1".into(), target: None, abort: false };
     let answer = cluster.node(2).call(evacuate).await.unwrap();
     assert_eq!(list(&answer, "proof").len(), 2, "{answer}");
+    // They sleep frozen, and are so when they wake.
+    fall_asleep(&cluster.nodes).await;
     cluster.put(1, "a", "forwarded").await;
     assert_eq!(cluster.get(2, "a").await.as_deref(), Some("forwarded"));
-    fall_asleep([cluster.node(2)]).await;
-    assert_eq!(fail_back(cluster.node(2)).await["state"], "Active");
-    replicated_in_sleep(&cluster).await;
+    fall_asleep(&cluster.nodes).await;
+    assert_eq!(fail_back(cluster.node(1)).await["state"], "Active");
     cluster.put(1, "a", "here").await;
     assert_eq!(cluster.get(1, "a").await.as_deref(), Some("here"));
     cluster.shows(2, "a", "here").await;
+    let (hosting, table) = (&cluster.node(1).hosting, cluster.node(1).table("t").unwrap());
+    eventually("those that nobody asks for are thawed too", async || {
+        table.partitions.iter().all(|id| hosting.marks(*id).unwrap().freeze.is_none())
+    })
+    .await;
     cluster.stop().await;
 }
 

@@ -17,6 +17,9 @@ use std::time::Duration;
 const EVERY: Duration = Duration::from_secs(2);
 /// How long the node that led a group has to wake it when something is due, before any other does.
 const OTHERS_GRACE_MS: u64 = 60_000;
+/// Partitions that one look wakes to be frozen or thawed. That concerns all of a region, whose nodes may not be able
+/// to run them all at once.
+const FREEZES_MAX: usize = 24;
 
 pub struct Duties<'n> {
     node: &'n Node,
@@ -37,6 +40,11 @@ impl<'n> Duties<'n> {
 
     /// Whether the states ask nothing of a partition; `newest` is at least every version that it holds.
     pub fn let_sleep(&self, spec: &PartitionSpec, marks: &Marks, newest: Hlc) -> bool {
+        self.table_lets_sleep(spec, marks, newest)
+            && !self.node.replication.freeze_is_due(&self.global, marks)
+    }
+
+    fn table_lets_sleep(&self, spec: &PartitionSpec, marks: &Marks, newest: Hlc) -> bool {
         let Some(table) = self.region.table_by_id(spec.table) else { return false };
         self.region.may_sleep(table)
             && table.own.recovery.is_some() == marks.cursors.contains_key(&Consumer::Archive)
@@ -50,14 +58,20 @@ impl<'n> Duties<'n> {
         let at_ms = if led { now_ms } else { now_ms.saturating_sub(OTHERS_GRACE_MS) };
         sleeping.is_due(table, at_ms)
             || sleeping.settings != TableSettings::of(table)
-            || !self.let_sleep(&sleeping.spec, &sleeping.marks(), sleeping.newest)
+            || !self.table_lets_sleep(&sleeping.spec, &sleeping.marks(), sleeping.newest)
     }
 
     /// Wakes the partitions of some tables that have something to do.
     pub fn wake(&self, is_meant: impl Fn(TableId) -> bool) {
         let (hosting, now_ms) = (&self.node.hosting, self.node.options.clock.now_ms());
+        let (roll, mut freezes) = (Arc::clone(&self.node.roll.borrow()), 0);
         for id in hosting.ids_of(is_meant) {
-            if hosting.sleeping_partition(id).is_some_and(|one| self.need(&one, now_ms)) {
+            let Some(sleeping) = hosting.sleeping_partition(id) else { continue };
+            let is_next = freezes < FREEZES_MAX
+                && roll.has(id)
+                && self.node.replication.freeze_is_due(&self.global, &sleeping.marks());
+            freezes += usize::from(is_next);
+            if is_next || self.need(&sleeping, now_ms) {
                 hosting.want(id, true);
             }
         }

@@ -26,6 +26,9 @@ pub trait RegionGate: Send + Sync {
     /// Returns when the target region has everything that the frozen partition wrote.
     async fn drained(&self, partition: PartitionId, freeze: &Freeze);
 
+    /// Whether the region serves again since a freeze, so that the partition is about to be thawed.
+    fn is_over(&self, table: meridian_base::TableId, freeze: &Freeze) -> bool;
+
     /// Nodes of the target region, the preferred one first.
     fn nodes_of(&self, freeze: &Freeze) -> Vec<NodeId>;
 }
@@ -145,6 +148,9 @@ impl Items {
             | ItemRequest::Token(_)
             | ItemRequest::Lease(_)
             | ItemRequest::Changes(..) => return Err(Refused::Retry),
+        }
+        if self.gate.is_over(hosted.spec.table, &freeze) {
+            return Err(Refused::Retry);
         }
         let drained = self.gate.drained(hosted.spec.partition, &freeze);
         if rt::timeout(REQUEST_LIMIT, drained).await.is_err() {
