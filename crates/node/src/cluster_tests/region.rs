@@ -217,6 +217,10 @@ impl Region {
             !partitions.is_empty()
                 && partitions.values().all(|record| {
                     let replicas = self.nodes.values().filter_map(|node| {
+                        // One that the test has not used sleeps after some seconds.
+                        if node.hosting.sleeping_partition(record.id).is_some() {
+                            node.hosting.want(record.id, true);
+                        }
                         let hosted = node.hosting.partition(record.id)?;
                         let replica = hosted.replica.lock();
                         Some((replica.applied(), replica.state_hash().ok()?))
