@@ -136,8 +136,8 @@ class Load:
         self.check()
 
 
-def servers_of(folder):
-    """Three nodes and a router; `cluster.json` says where they are."""
+def servers_of(folder, shared=""):
+    """Three nodes and a router; `cluster.json` says where they are. All have the `shared` settings."""
     ports = free_ports(3 * NODES + 2)
     addresses = [f"127.0.0.1:{port}" for port in ports]
     clients, admins, peers, (listen, listen_admin) = (
@@ -145,7 +145,7 @@ def servers_of(folder):
     )
     servers = []
     for at in range(NODES):
-        settings = f"""
+        settings = f"""{shared}
 node_id = {at + 1}
 region = "r"
 zone = "z{at + 1}"
@@ -157,7 +157,7 @@ data_dir = "{folder}/data-{at + 1}"
 partitions = 2
 """
         servers.append(Server("serve", f"{folder}/node-{at + 1}", settings, f"http://{admins[at]}"))
-    settings = f"""
+    settings = f"""{shared}
 listen = "{listen}"
 listen_admin = "{listen_admin}"
 [[regions]]
@@ -196,13 +196,14 @@ def check_content(program, endpoint, load, tools):
             raise SystemExit(f"not equal: {verified.stdout}{verified.stderr}")
 
 
-def founded(program, folder, held):
+def founded(program, folder, held, secret_file=None):
     """A running region with its table: its servers, the router's endpoint, and what tools are told of it."""
-    servers, endpoint = servers_of(folder)
+    servers, endpoint = servers_of(folder, f'cluster_secret_file = "{secret_file}"' if secret_file else "")
     for server in servers:
         held.callback(server.stop)
         server.start(program)
     tools = ["--cluster", f"{folder}/cluster.json"]
+    tools += ["--cluster-secret-file", secret_file] if secret_file else []
     found = [program, "admin", "cluster", "init", "--nodes", str(NODES), *tools]
     until("it is founded", lambda: subprocess.run(found, capture_output=True).returncode == 0)
     for server in servers:

@@ -54,7 +54,7 @@ const fn case(
     Case { name, minutes, program, arguments }
 }
 
-const CASES: [Case; 27] = [
+const CASES: [Case; 29] = [
     case("node-loss", 3, "meridian", &["drill", "node-loss", "--trials", "5"]),
     case("node-stop", 3, "meridian", &["drill", "node-loss", "--trials", "5", "--fault", "stop"]),
     case("clock-ahead", 3, "meridian", &["drill", "node-loss", "--fault", "clock-ahead"]),
@@ -79,6 +79,8 @@ const CASES: [Case; 27] = [
     case("router-restart", 1, "tests/operations/router_restart.py", &[]),
     case("upgrade", 3, "tests/operations/upgrade.py", &[]),
     case("encrypt", 2, "tests/operations/encrypt.py", &[]),
+    case("keys", 2, "tests/operations/change_keys.py", &[]),
+    case("sleeping-tables", 3, "tests/operations/many_tables.py", &["20", "--followed"]),
     case("first-cluster", 6, "tests/operations/first_cluster.py", &[]),
     case("transcripts", 4, "tests/golden/run.sh", &["every-node"]),
     case("clients", 12, "tests/sdk/run.sh", &["every-node"]),
