@@ -47,7 +47,9 @@ fn show(node: &NodeContext, state: &RegionState) {
         .set(led_asleep + count(|one| one.group.leading().is_some()));
     // A replica names its last leader until there is another.
     let is_led = |one: &HostedPartition| one.group.leader().is_some_and(|id| node.answers(id));
-    let without_leader = hosted.iter().filter(|one| !is_led(one)).count() as f64;
+    let cannot_wake = sleeping.iter().filter(|one| !node.majority_answers(&one.status.voters));
+    let without_leader =
+        (hosted.iter().filter(|one| !is_led(one)).count() + cannot_wake.count()) as f64;
     metrics::gauge!("meridian_partitions_without_leader").set(without_leader);
     metrics::gauge!("meridian_replicas_behind").set(node.replica_health.late() as f64);
     let tables = state.tables().values().filter(|table| table.index_of.is_none());

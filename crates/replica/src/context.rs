@@ -186,6 +186,11 @@ impl NodeContext {
         self.control.global_state().nodes_of(region).any(|(id, _)| self.answers(id))
     }
 
+    /// Whether enough voters of a group live to elect a leader, as far as this node hears.
+    pub fn majority_answers(&self, voters: &[NodeId]) -> bool {
+        voters.iter().filter(|id| self.answers(**id)).count() * 2 > voters.len()
+    }
+
     /// Whether a node lives, as far as this one hears.
     pub fn answers(&self, node: NodeId) -> bool {
         let link = self.peers.link(node);

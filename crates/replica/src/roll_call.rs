@@ -99,9 +99,7 @@ impl Caller {
             let all_slept = one.all_slept.load(Ordering::Relaxed);
             match speaker(voters.len(), &asleep, one.status.leader, all_slept) {
                 Some(speaker) if speaker == own => partitions.push(one),
-                None if voters.iter().filter(|id| node.answers(**id)).count() * 2
-                    > voters.len() =>
-                {
+                None if node.majority_answers(voters) => {
                     self.doubts.insert(id, before.get(&id).map_or(1, |calls| calls + 1));
                 }
                 Some(_) | None => {}

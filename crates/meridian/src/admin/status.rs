@@ -38,7 +38,7 @@ pub(super) fn shortened(mut answer: Value) -> Value {
         let name = (text(partition, "region"), text(partition, "table"));
         let (all, leaderless, replicas) = tables.entry(name).or_insert((0, 0, usize::MAX));
         *all += 1;
-        *leaderless += u64::from(partition["leader"].is_null());
+        *leaderless += u64::from(lacks_leader(partition));
         *replicas = list(partition, "replicas").len().min(*replicas);
     }
     if let Some(Value::Array(nodes)) = fields.get_mut("nodes") {
@@ -60,6 +60,14 @@ pub(super) fn shortened(mut answer: Value) -> Value {
     });
     fields.insert("tables".to_owned(), tables.collect());
     answer
+}
+
+/// One that sleeps elects a leader when it is asked for, if it has its majority.
+fn lacks_leader(partition: &Value) -> bool {
+    match partition["has_majority"].as_bool() {
+        Some(has_majority) if partition["asleep"] == true => !has_majority,
+        _ => partition["leader"].is_null(),
+    }
 }
 
 fn problems(answer: &Value) -> Vec<String> {
@@ -105,7 +113,7 @@ fn problems(answer: &Value) -> Vec<String> {
         }
     }
     let partitions = list(answer, "partitions");
-    let leaderless = partitions.iter().filter(|one| one["leader"].is_null()).count();
+    let leaderless = partitions.iter().filter(|one| lacks_leader(one)).count();
     if leaderless > 0 {
         found.push(format!("{leaderless} of {} partitions have no leader", partitions.len()));
     }
@@ -123,6 +131,13 @@ fn text(value: &Value, name: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_sleeping_partition_lacks_a_leader_only_without_its_majority() {
+        assert!(!lacks_leader(&json!({"leader": null, "asleep": true, "has_majority": true})));
+        assert!(lacks_leader(&json!({"leader": 1, "asleep": true, "has_majority": false})));
+        assert!(lacks_leader(&json!({"leader": null, "asleep": false, "has_majority": true})));
+    }
 
     #[test]
     fn what_is_wrong_comes_first() {

@@ -76,6 +76,7 @@ impl Node {
                     "epoch": record.epoch,
                     "applied": applied.map(|index| index.0),
                     "asleep": self.hosting.sleeping_partition(record.id).is_some(),
+                    "has_majority": self.majority_answers(&record.replicas.voters),
                 })
             })
             .collect();
