@@ -14,7 +14,7 @@ use crate::archive::Archive;
 use crate::base_backup::BaseBackupView;
 use crate::log::{Interrupted, LogWriter};
 use crate::maintenance::{Kept, Maintenance};
-use crate::objects::{ObjectError, Objects, as_put, note_damaged};
+use crate::objects::{ObjectError, Objects, as_put, extent, note_damaged};
 use crate::readback::{begin_history, begins_history, give_up_base, mend, read_base};
 use crate::reading::{Reached, stored};
 use meridian_archive::{ArchiveError, BaseBackupEnd, ObjectName, TableMeta, superseded};
@@ -133,6 +133,8 @@ impl Archiver {
         self.hosted.barrier.pass().await?;
         let mut described = None;
         let mut progress = self.resume(cursor).await?;
+        let stored = as_put(self.objects.own_watermark(self.hosted.spec.partition).await)?;
+        let mut marked = stored.ok().flatten().as_ref().map(extent);
         loop {
             let due = rt::now() + EVERY;
             if self.is_over() {
@@ -145,7 +147,11 @@ impl Archiver {
             while progress.archived < closed.position {
                 self.put_segment(&mut progress).await?;
             }
-            self.log.put_watermark(progress.archived, closed.commit_ms).await?;
+            // Clocks that are set back take no time away that was offered, as long as nothing is written.
+            let same = marked.filter(|(position, _)| *position == progress.archived);
+            let commit_ms = same.map_or(0, |(_, ms)| ms).max(closed.commit_ms);
+            self.log.put_watermark(progress.archived, commit_ms).await?;
+            marked = Some((progress.archived, commit_ms));
             self.measure(std::mem::replace(closed_ms, closed.commit_ms));
             if rt::now() >= progress.check_at
                 && self.check(&mut progress, described.as_ref(), next_base.is_some()).await?

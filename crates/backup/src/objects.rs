@@ -19,6 +19,8 @@ pub fn note_damaged(why: &ArchiveError) {
 mod tests;
 mod watermarks;
 
+pub use watermarks::extent;
+
 use crate::rate_limit::RateLimit;
 use bytes::Bytes;
 use futures_util::stream;

@@ -10,7 +10,7 @@
 //! Tested by `cluster_tests/sleep_followed.rs` of `meridian-node`.
 
 use crate::archive::Archive;
-use crate::objects::{ObjectError, Objects, as_put, note_damaged};
+use crate::objects::{ObjectError, Objects, as_put, extent, note_damaged};
 use futures_util::future::try_join_all;
 use meridian_archive::{ObjectName, SleepingWatermarks, Subject, TableMeta, Watermark};
 use meridian_base::{PartitionId, TableId};
@@ -229,7 +229,7 @@ async fn passed(
     let is_archived =
         node.catalog().table_by_id(table).is_some_and(|one| one.own.recovery.is_some());
     match as_put(objects.own_watermark(partition).await)? {
-        Ok(Some(own)) if own.commit_ms >= listed.commit_ms => {}
+        Ok(Some(own)) if extent(&own) >= extent(&listed) => {}
         _ if is_archived => return Ok(None),
         // Its history was deleted.
         Ok(None) => {}

@@ -4,7 +4,7 @@
 use super::{ObjectError, Objects, as_put, note_damaged};
 use futures_util::future::try_join_all;
 use meridian_archive::{ObjectName, Prefix, SleepingWatermarks, Subject, Watermark};
-use meridian_base::PartitionId;
+use meridian_base::{PartitionId, Position};
 use meridian_raft::rt;
 use std::sync::Arc;
 
@@ -13,6 +13,11 @@ const AWAKE_MS: u64 = 1_500;
 
 /// The lists of a region's nodes, and when their reading began.
 pub(super) type Lists = Option<(rt::Instant, Vec<SleepingWatermarks>)>;
+
+/// Orders watermarks. The position comes first: a time may be from clocks that were set back since.
+pub fn extent(mark: &Watermark) -> (Position, u64) {
+    (mark.position, mark.commit_ms)
+}
 
 impl Objects {
     /// How far a partition is archived; none before its first watermark.
@@ -25,7 +30,7 @@ impl Objects {
             return Ok(Some(own));
         }
         match (own, self.listed_watermark(of, asked).await?) {
-            (Ok(Some(own)), Some(listed)) if own.commit_ms >= listed.commit_ms => Ok(Some(own)),
+            (Ok(Some(own)), Some(listed)) if extent(&own) >= extent(&listed) => Ok(Some(own)),
             (own, None) => Ok(own?),
             (_, listed) => Ok(listed),
         }
@@ -57,7 +62,7 @@ impl Objects {
         }
         let listed = lists.iter().flat_map(|(_, lists)| lists).filter_map(|list| list.0.get(&of));
         let marks = listed.filter(|(known, _)| *known == table).map(|(_, mark)| *mark);
-        Ok(marks.max_by_key(|mark| mark.commit_ms))
+        Ok(marks.max_by_key(extent))
     }
 
     /// A node's list; an empty one where it is missing or damaged, so that the archive ends earlier.

@@ -239,6 +239,8 @@ async fn what_was_written_by_clocks_that_were_ahead_is_restored_at_once() {
     eventually("it is archived", async || latest_ms(node).await > 0).await;
     let at_ms = latest_ms(node).await;
     region.set_ahead(0).await;
+    let back_ms = node.now_ms();
+    eventually("more watermarks were due", async || node.now_ms() > back_ms + 2_500).await;
     restore(node, "r", at_ms).await;
     assert_eq!(content(node, "r", &now).await, now);
     region.stop().await;

@@ -162,6 +162,31 @@ async fn the_archive_of_a_table_that_sleeps_is_maintained_and_outlives_it() {
     region.stop().await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_time_that_clocks_closed_while_they_were_ahead_hides_no_later_write() {
+    let mut region = archived_region().await;
+    archived_in_sleep(&region).await;
+    region.set_ahead(600_000).await;
+    archived_in_sleep(&region).await;
+    region.set_ahead(0).await;
+    let (objects, table) = (objects_of(region.node(1)), region.node(1).table("t").unwrap());
+    let archived = async || {
+        let mut changes = 0;
+        for partition in &table.partitions {
+            changes += objects.watermark(*partition).await.unwrap().unwrap().position.0;
+        }
+        changes
+    };
+    let before = archived().await;
+    put(region.node(1), "a", "new").await;
+    eventually("it is archived", async || archived().await > before).await;
+    let clock = Arc::clone(&region.node(1).clock);
+    region.stop_nodes().await;
+    // Lists are read only for watermarks that are not young.
+    clock.move_by(10_000);
+    assert!(archived().await > before);
+}
+
 /// The time up to which a node's region has all that the others wrote, at least; 0 where it is not known.
 async fn received_ms(node: &Node, others: usize) -> u64 {
     let now_ms = node.now_ms();
