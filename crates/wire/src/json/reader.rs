@@ -101,6 +101,8 @@ impl<'a> Reader<'a> {
     pub fn string(&mut self) -> Result<Cow<'a, str>, Malformed> {
         self.expect(b'"')?;
         let start = self.at;
+        let (blocks, _) = self.text.as_bytes().get(start..).unwrap_or_default().as_chunks::<16>();
+        self.at += 16 * blocks.iter().take_while(|block| super::is_plain(*block)).count();
         loop {
             match self.byte() {
                 Some(b'"') => {
@@ -318,6 +320,17 @@ mod tests {
         }
         for bad in [r#"["a" "b"]"#, r#"["a",]"#, r#"["a"] x"#, r#"["\u+123"]"#, "[\"\\u12é\"]"] {
             assert_eq!(strings(bad), Err(Malformed), "{bad}");
+        }
+    }
+
+    #[test]
+    fn special_bytes_are_found_at_every_place_of_a_long_string() {
+        for at in 0..40 {
+            let with = |middle: &str| format!("{}{middle}{}", "a".repeat(at), "é".repeat(20));
+            let read = |middle| strings(&format!(r#"["{}"]"#, with(middle)));
+            assert_eq!(read(r"\n"), Ok(vec![with("\n")]));
+            assert_eq!(read("\u{1f}"), Err(Malformed));
+            assert_eq!(read(r#"",""#), Ok(vec!["a".repeat(at), "é".repeat(20)]));
         }
     }
 

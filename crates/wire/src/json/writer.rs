@@ -105,12 +105,10 @@ impl<'a> Array<'a> {
 pub fn string(out: &mut Vec<u8>, text: &str) {
     out.reserve(text.len() + 2);
     out.push(b'"');
-    // Without an early end, so that many bytes are looked at in one step.
-    let is_special = |byte: u8| (byte < 0x20) | (byte == b'"') | (byte == b'\\');
-    if text.bytes().fold(false, |found, byte| found | is_special(byte)) {
-        escaped(out, text);
-    } else {
+    if super::is_plain(text.as_bytes()) {
         out.extend_from_slice(text.as_bytes());
+    } else {
+        escaped(out, text);
     }
     out.push(b'"');
 }
