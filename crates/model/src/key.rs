@@ -15,6 +15,8 @@
 #[cfg(test)]
 mod tests;
 
+use std::borrow::Cow;
+
 use meridian_base::codec::{DecodeError, Reader};
 use xxhash_rust::xxh64::xxh64;
 
@@ -69,11 +71,8 @@ impl Key {
 
     /// The ordered bytes of this key.
     pub fn encode(&self) -> EncodedKey {
-        let prefix = partition_prefix(&self.partition);
-        EncodedKey(match &self.sort {
-            Some(sort) => sort_bound(&prefix, sort),
-            None => prefix,
-        })
+        let sort = self.sort.as_ref().map(value_bytes).unwrap_or_default();
+        EncodedKey(prefixed(&self.partition, &sort))
     }
 }
 
@@ -102,11 +101,16 @@ pub fn partition_hash(partition: &AttributeValue) -> u64 {
 
 /// The bytes with which all keys of one partition key value start.
 pub fn partition_prefix(partition: &AttributeValue) -> Vec<u8> {
+    prefixed(partition, &[])
+}
+
+fn prefixed(partition: &AttributeValue, rest: &[u8]) -> Vec<u8> {
     let value = value_bytes(partition);
-    let mut out = Vec::with_capacity(HASH_BYTES + value.len() + 2);
+    let mut out = Vec::with_capacity(HASH_BYTES + value.len() + 2 + rest.len());
     out.extend_from_slice(&xxh64(&value, 0).to_be_bytes());
     escape(&value, &mut out);
     out.extend_from_slice(&[0, 0]);
+    out.extend_from_slice(rest);
     out
 }
 
@@ -144,14 +148,14 @@ pub fn prefix_end(prefix: &[u8]) -> Option<Vec<u8>> {
 
 /// Order-preserving bytes of a key value. Key values are checked to be S, N or B before they get
 /// here; any other gives no bytes.
-pub(crate) fn value_bytes(value: &AttributeValue) -> Vec<u8> {
+pub(crate) fn value_bytes(value: &AttributeValue) -> Cow<'_, [u8]> {
     match value {
-        AttributeValue::S(text) => text.as_bytes().to_vec(),
-        AttributeValue::B(bytes) => bytes.clone(),
+        AttributeValue::S(text) => text.as_bytes().into(),
+        AttributeValue::B(bytes) => bytes.into(),
         AttributeValue::N(number) => {
             let mut out = Vec::new();
             number.encode(&mut out);
-            out
+            out.into()
         }
         AttributeValue::Ss(_)
         | AttributeValue::Ns(_)
@@ -159,7 +163,7 @@ pub(crate) fn value_bytes(value: &AttributeValue) -> Vec<u8> {
         | AttributeValue::L(_)
         | AttributeValue::M(_)
         | AttributeValue::Bool(_)
-        | AttributeValue::Null => Vec::new(),
+        | AttributeValue::Null => Cow::default(),
     }
 }
 
