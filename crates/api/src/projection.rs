@@ -1,8 +1,8 @@
 //! Which parts of items a read returns.
 
 use meridian_expression::{Path, Placeholders, Projection};
-use meridian_model::{Item, KeyNames};
-use meridian_wire::{ApiError, Fields, Node};
+use meridian_model::{Item, KeyNames, LazyItem};
+use meridian_wire::{ApiError, Fields, Node, write_lazy_item};
 
 use crate::errors::{expression, invalid_parameter};
 
@@ -51,11 +51,17 @@ impl Wanted {
             .map_or(Ok(()), |projection| projection.check_keys(schema).map_err(expression))
     }
 
-    /// Returns the parts of an item.
-    pub fn of(&self, item: Item) -> Item {
-        match &self.0 {
+    /// Writes the parts of an item.
+    pub fn write(&self, out: &mut Vec<u8>, item: LazyItem) -> Result<(), ApiError> {
+        let parts = match &self.0 {
             None => item,
-            Some(projection) => projection.project(&item),
-        }
+            Some(projection) => LazyItem::Decoded(projection.project(&decoded(item)?)),
+        };
+        write_lazy_item(out, &parts).map_err(|_| ApiError::InternalServerError)
     }
+}
+
+/// An item to look into. Its record had the right checksum, so bytes that are no item are a fault of ours.
+pub fn decoded(item: LazyItem) -> Result<Item, ApiError> {
+    item.into_item().map_err(|_| ApiError::InternalServerError)
 }

@@ -146,7 +146,7 @@ pub async fn run(
     if !count_only {
         let mut items = Array::open(answer.key("Items"));
         for item in page.items {
-            write_item(items.element(), &read.wanted.of(item));
+            read.wanted.write(items.element(), item)?;
         }
         items.close();
     }

@@ -92,6 +92,40 @@ pub fn decode_item(reader: &mut Reader<'_>) -> Result<Item, DecodeError> {
     read_map(reader, DEPTH_MAX)
 }
 
+/// Decodes bytes that are one item and nothing else.
+pub fn item_of(image: &[u8]) -> Result<Item, DecodeError> {
+    let mut reader = Reader::new(image);
+    let item = decode_item(&mut reader)?;
+    reader.end()?;
+    Ok(item)
+}
+
+/// The value of an attribute of an encoded item.
+pub enum Visited<'a> {
+    /// A string, which is not copied.
+    Text(&'a str),
+    Other(AttributeValue),
+}
+
+/// Visits the attributes of what [`item_of`] would decode, in order, without making a map of them.
+pub fn visit_item(
+    image: &[u8],
+    mut visit: impl FnMut(&str, Visited<'_>),
+) -> Result<(), DecodeError> {
+    let mut reader = Reader::new(image);
+    read_names(&mut reader, |name, reader| {
+        let value = if reader.rest().first() == Some(&S) {
+            reader.u8()?;
+            Visited::Text(reader.str()?)
+        } else {
+            Visited::Other(decode_value(reader)?)
+        };
+        visit(name, value);
+        Ok(())
+    })?;
+    reader.end()
+}
+
 pub fn decode_value(reader: &mut Reader<'_>) -> Result<AttributeValue, DecodeError> {
     read_value(reader, DEPTH_MAX)
 }
@@ -129,16 +163,28 @@ fn read_list(reader: &mut Reader<'_>, levels: usize) -> Result<Vec<AttributeValu
 }
 
 fn read_map(reader: &mut Reader<'_>, levels: usize) -> Result<Item, DecodeError> {
-    let count = reader.len()?;
     let mut map = Item::new();
-    for _ in 0..count {
+    read_names(reader, |name, reader| {
+        map.insert(name.to_owned(), read_value(reader, levels)?);
+        Ok(())
+    })?;
+    Ok(map)
+}
+
+/// Reads the names of a map; `value` reads what follows each.
+fn read_names(
+    reader: &mut Reader<'_>,
+    mut value: impl FnMut(&str, &mut Reader<'_>) -> Result<(), DecodeError>,
+) -> Result<(), DecodeError> {
+    let mut last = None;
+    for _ in 0..reader.len()? {
         let name = reader.str()?;
-        if map.last_key_value().is_some_and(|(last, _)| last.as_str() >= name) {
+        if last.replace(name) >= Some(name) {
             return Err(DecodeError::Unknown("order of names"));
         }
-        map.insert(name.to_owned(), read_value(reader, levels)?);
+        value(name, reader)?;
     }
-    Ok(map)
+    Ok(())
 }
 
 fn read_set<T: Ord>(

@@ -13,12 +13,12 @@ mod tests;
 use crate::PartitionError;
 use crate::index::{retained, stored};
 use crate::layout::{self, PartitionSpec};
-use crate::record::{Tombstone, decode_item_record, item_of};
+use crate::record::{ItemState, Tombstone, decode_item_record, item_of};
 use crate::request::{Get, GetOutcome, IndexRead, Page, PageRequest};
 use meridian_base::codec::DecodeError;
 use meridian_base::{Position, Version};
 use meridian_model::local_index::item_of_entry;
-use meridian_model::{EncodedKey, Item, Key, item_bytes};
+use meridian_model::{EncodedKey, Item, Key, LazyItem, item_bytes};
 use meridian_storage::{Control, Engine, Range, View};
 use std::ops::Bound;
 use xxhash_rust::xxh64::xxh64;
@@ -37,9 +37,12 @@ pub fn get(
         return Ok(GetOutcome::default());
     };
     let state = decode_item_record(&bytes).map_err(PartitionError::corrupt("item"))?;
-    let image = state.image.unwrap_or_default();
-    let item = item_of(&image).map_err(PartitionError::corrupt("item"))?;
-    Ok(GetOutcome { item: Some(item), bytes: usize::try_from(state.bytes).unwrap_or(usize::MAX) })
+    Ok(found(state))
+}
+
+fn found(state: ItemState) -> GetOutcome {
+    let item = state.image.map(|image| LazyItem::Encoded(image.into()));
+    GetOutcome { item, bytes: usize::try_from(state.bytes).unwrap_or(usize::MAX) }
 }
 
 /// An item as a transaction reads it.
@@ -77,11 +80,7 @@ impl Stamped {
             return Ok(Stamped { found: GetOutcome::default(), stamp, held });
         };
         let state = decode_item_record(&bytes).map_err(PartitionError::corrupt("item"))?;
-        let item = item_of(&state.image.unwrap_or_default());
-        let item = item.map_err(PartitionError::corrupt("item"))?;
-        let bytes = usize::try_from(state.bytes).unwrap_or(usize::MAX);
-        let found = GetOutcome { item: Some(item), bytes };
-        Ok(Stamped { found, stamp: Stamp::Version(state.version), held })
+        Ok(Stamped { stamp: Stamp::Version(state.version), found: found(state), held })
     }
 }
 
@@ -137,7 +136,7 @@ fn add_entry(
         }
         None => whole,
     };
-    keep(page, request, item);
+    keep_matching(page, request, item);
     Ok(end_of(page, request, entry))
 }
 
@@ -150,24 +149,26 @@ fn add(
     let state = decode_item_record(value).map_err(PartitionError::corrupt("item"))?;
     page.scanned = page.scanned.saturating_add(1);
     page.bytes = page.bytes.saturating_add(usize::try_from(state.bytes).unwrap_or(usize::MAX));
-    // A count without filter needs no item.
-    if request.count_only && request.filter.is_none() {
-        page.count = page.count.saturating_add(1);
+    let image = state.image.unwrap_or_default();
+    if request.filter.is_some() {
+        keep_matching(page, request, item_of(&image).map_err(PartitionError::corrupt("item"))?);
     } else {
-        let image = state.image.unwrap_or_default();
-        let item = item_of(&image).map_err(PartitionError::corrupt("item"))?;
-        keep(page, request, item);
+        keep(page, request, LazyItem::Encoded(image.into()));
     }
     Ok(end_of(page, request, key))
 }
 
 /// Answers with an item that the filter lets pass.
-fn keep(page: &mut Page, request: &PageRequest, item: Item) {
+fn keep_matching(page: &mut Page, request: &PageRequest, item: Item) {
     if request.filter.as_ref().is_none_or(|filter| filter.matches(&item)) {
-        page.count = page.count.saturating_add(1);
-        if !request.count_only {
-            page.items.push(item);
-        }
+        keep(page, request, LazyItem::Decoded(item));
+    }
+}
+
+fn keep(page: &mut Page, request: &PageRequest, item: LazyItem) {
+    page.count = page.count.saturating_add(1);
+    if !request.count_only {
+        page.items.push(item);
     }
 }
 

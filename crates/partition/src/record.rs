@@ -16,11 +16,11 @@ mod tests;
 
 pub use change::{ChangeRecord, ParkedChange};
 pub use finding::{ConflictRecord, StrandedOutcome, StrandedRecord};
+pub use meridian_model::item_of;
 
 use meridian_base::codec::{DecodeError, Reader, put_var, put_vector, put_version};
 use meridian_base::merge::Side;
 use meridian_base::{Version, VersionVector};
-use meridian_model::{Item, decode_item};
 
 /// Before the body of a record: format version and CRC-32.
 const HEAD_BYTES: usize = 5;
@@ -62,13 +62,6 @@ fn checksum(format: u8, body: &[u8]) -> u32 {
     hasher.update(&[format]);
     hasher.update(body);
     hasher.finalize()
-}
-
-pub fn item_of(image: &[u8]) -> Result<Item, DecodeError> {
-    let mut reader = Reader::new(image);
-    let item = decode_item(&mut reader)?;
-    reader.end()?;
-    Ok(item)
 }
 
 /// What the engine holds of one key: an item or, without image, that it was deleted.

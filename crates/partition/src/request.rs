@@ -12,7 +12,7 @@ mod tests;
 
 use meridian_base::TableId;
 use meridian_expression::{Condition, Update};
-use meridian_model::{Item, Key};
+use meridian_model::{Item, Key, LazyItem};
 use std::ops::Bound;
 
 /// A conditional write of one item.
@@ -129,7 +129,7 @@ pub struct Get {
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct GetOutcome {
     /// The item, if there is one.
-    pub item: Option<Item>,
+    pub item: Option<LazyItem>,
     /// Its size, bytes; 0 when there is none.
     pub bytes: usize,
 }
@@ -169,7 +169,7 @@ pub struct PageRequest {
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Page {
     /// The items that satisfy the filter, in order of the request.
-    pub items: Vec<Item>,
+    pub items: Vec<LazyItem>,
     /// How many items were read.
     pub scanned: u32,
     /// How many satisfy the filter.

@@ -166,7 +166,8 @@ impl Leader {
     pub(crate) fn get(&self, n: i64) -> Option<Item> {
         let get = Get { key: key(n) };
         let engine = self.replica.engine();
-        read::get(engine.as_ref(), self.replica.spec(), &get).unwrap().item
+        let found = read::get(engine.as_ref(), self.replica.spec(), &get).unwrap();
+        found.item.map(|item| item.into_item().unwrap())
     }
 }
 

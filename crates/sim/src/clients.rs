@@ -13,6 +13,7 @@ use crate::requests;
 use crate::requests::Form;
 use meridian_base::NodeId;
 use meridian_checker::{Call, Operation, Reply, State, Value};
+use meridian_model::{Item, LazyItem};
 use meridian_partition::{Write, WriteOutcome};
 use meridian_raft::rt;
 use meridian_replica::hosting::HostedPartition;
@@ -174,7 +175,9 @@ impl Client {
             Box::pin(async move { hosted.get(&get, true).await })
         });
         let reply = match ended.await {
-            Ended::Answer(found) => Reply::Got(found.item.as_ref().and_then(requests::value_of)),
+            Ended::Answer(found) => {
+                Reply::Got(found.item.map(decoded).as_ref().and_then(requests::value_of))
+            }
             Ended::Failed | Ended::Unknown => Reply::Failed,
         };
         self.read(key, reply, invoked);
@@ -188,8 +191,9 @@ impl Client {
             Box::pin(async move { hosted.page(&request, true).await })
         });
         let Ended::Answer(page) = ended.await else { return };
+        let items: Vec<Item> = page.items.into_iter().map(decoded).collect();
         for key in 0..self.audience.plan.keys {
-            let item = page.items.iter().find(|item| requests::number_of(item) == Some(key));
+            let item = items.iter().find(|item| requests::number_of(item) == Some(key));
             self.read(key, Reply::Got(item.and_then(requests::value_of)), invoked);
         }
     }
@@ -253,4 +257,8 @@ impl Client {
             rt::sleep(Duration::from_millis(pause)).await;
         }
     }
+}
+
+fn decoded(item: LazyItem) -> Item {
+    item.into_item().expect("a record with the right checksum holds an item")
 }

@@ -152,7 +152,7 @@ impl TableRead {
 
 #[derive(Default)]
 struct Answer {
-    responses: Vec<(String, Vec<Item>)>,
+    responses: Vec<(String, Vec<u8>)>,
     unprocessed: Vec<(String, Vec<u8>)>,
     units: Vec<(String, Consumed)>,
     bytes: usize,
@@ -163,13 +163,16 @@ struct Answer {
 impl Answer {
     fn add(&mut self, read: &TableRead, found: Found) -> Result<(), ApiError> {
         let (mut items, mut left, mut units) = (Vec::new(), Vec::new(), 0.0);
+        let mut list = Array::open(&mut items);
         for (key, found) in read.keys.iter().zip(found) {
             match found {
                 Ok(found) if self.bytes + found.bytes <= BATCH_BYTES_MAX => {
                     self.bytes += found.bytes;
                     self.answered += 1;
                     units += read_units(found.bytes, read.consistency);
-                    items.extend(found.item.map(|item| read.wanted.of(item)));
+                    if let Some(item) = found.item {
+                        read.wanted.write(list.element(), item)?;
+                    }
                 }
                 Ok(_) => left.push(key),
                 Err(error @ (BackendError::ResourceNotFound | BackendError::Internal)) => {
@@ -187,6 +190,7 @@ impl Answer {
                 }
             }
         }
+        list.close();
         let name = read.name.clone();
         if !left.is_empty() {
             self.unprocessed.push((name.clone(), read.again(&left)));
@@ -206,11 +210,7 @@ impl Answer {
         report.write_list(&mut answer, &self.units);
         let mut responses = Object::open(answer.key("Responses"));
         for (table, items) in &self.responses {
-            let mut list = Array::open(responses.key(table));
-            for item in items {
-                write_item(list.element(), item);
-            }
-            list.close();
+            responses.key(table).extend_from_slice(items);
         }
         responses.close();
         let mut unprocessed = Object::open(answer.key("UnprocessedKeys"));
@@ -280,7 +280,8 @@ mod tests {
             let mut fields = read_request(Operation::BatchGetItem, body.as_bytes()).unwrap();
             let report = Report::take(&mut fields);
             let read = requests(&mut fields).unwrap().remove(0).bind(table(MAKE)).unwrap();
-            let item = Some(Item::from([("a".to_owned(), read.keys[1].partition.clone())]));
+            let item = Item::from([("a".to_owned(), read.keys[1].partition.clone())]);
+            let item = Some(meridian_model::LazyItem::Decoded(item));
             let found = vec![Err(BackendError::Timeout), Ok(GetOutcome { item, bytes: 2 })];
             let told = answer(report, &[read], vec![found]).unwrap();
             let expected = format!(

@@ -12,6 +12,7 @@ use crate::backend::{Backend, Consistency};
 use crate::capacity::{Consumed, Report, Units, read_units};
 use crate::errors::invalid;
 use crate::partiql::{self, OneRead, OneWrite, Plan, Request};
+use crate::projection::decoded;
 use crate::transact::{TransactGetOutcome, TransactToken, TransactWrite};
 use crate::transactions::{self, Written};
 
@@ -86,7 +87,8 @@ async fn read(
     let mut responses = Array::open(answer.key("Responses"));
     for (one, found) in reads.into_iter().zip(found) {
         let mut response = Object::open(responses.element());
-        let shown = found.item.filter(|item| one.filter.as_ref().is_none_or(|f| f.matches(item)));
+        let item = found.item.map(decoded).transpose()?;
+        let shown = item.filter(|item| one.filter.as_ref().is_none_or(|f| f.matches(item)));
         if let Some(item) = shown {
             write_item(response.key("Item"), &one.columns.of(item));
         }

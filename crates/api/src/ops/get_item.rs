@@ -1,7 +1,7 @@
 //! GetItem.
 
 use meridian_wire::json::Object;
-use meridian_wire::{ApiError, Fields, Wording, write_item};
+use meridian_wire::{ApiError, Fields, Wording};
 
 use crate::backend::Backend;
 use crate::capacity::{Report, read_units};
@@ -34,7 +34,7 @@ pub async fn run(backend: &dyn Backend, mut fields: Fields) -> Result<Vec<u8>, A
     let mut answer = Object::open(&mut out);
     report.write(&mut answer, &name, &read_units(found.bytes, consistency).into());
     if let Some(item) = found.item {
-        write_item(answer.key("Item"), &wanted.of(item));
+        wanted.write(answer.key("Item"), item)?;
     }
     answer.close();
     Ok(out)

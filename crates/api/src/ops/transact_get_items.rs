@@ -7,7 +7,7 @@ use std::sync::Arc;
 use meridian_control::region::TableRecord;
 use meridian_model::{Item, Key};
 use meridian_wire::json::{Array, Object};
-use meridian_wire::{ApiError, Fields, Wording, write_item};
+use meridian_wire::{ApiError, Fields, Wording};
 
 use crate::backend::{Backend, Consistency};
 use crate::capacity::{Consumed, Report, Units, read_units};
@@ -48,7 +48,7 @@ pub async fn run(backend: &dyn Backend, mut fields: Fields) -> Result<Vec<u8>, A
     for (read, found) in reads.iter().zip(found) {
         let mut response = Object::open(responses.element());
         if let Some(item) = found.item {
-            write_item(response.key("Item"), &read.wanted.of(item));
+            read.wanted.write(response.key("Item"), item)?;
         }
         response.close();
     }

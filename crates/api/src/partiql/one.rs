@@ -9,6 +9,7 @@ use super::plan::{OneRead, OneWrite};
 use crate::backend::{Backend, Consistency};
 use crate::capacity::{Consumed, read_units};
 use crate::errors::backend as backend_error;
+use crate::projection::decoded;
 use crate::writes::write;
 
 /// A plan about one item.
@@ -42,7 +43,7 @@ async fn run_read(
     let found = backend.get(&read.table, read.key, consistency).await.map_err(backend_error)?;
     let consumed = read_units(found.bytes, consistency).into();
     let shown = |item: &Item| read.filter.as_ref().is_none_or(|filter| filter.matches(item));
-    let item = found.item.filter(shown).map(|item| read.columns.of(item));
+    let item = found.item.map(decoded).transpose()?.filter(shown).map(|item| read.columns.of(item));
     Ok(Outcome { item, consumed })
 }
 

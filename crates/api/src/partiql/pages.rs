@@ -16,6 +16,7 @@ use crate::backend::{Backend, Consistency};
 use crate::capacity::Consumed;
 use crate::errors::backend as backend_error;
 use crate::index_source::Source;
+use crate::projection::decoded;
 use crate::reads;
 
 /// Most items of a page of several values of the partition key (AWS developer guide, "PartiQL
@@ -76,7 +77,9 @@ pub async fn run_pages(
         let last = reads::last_key(source, &page)?;
         limit = limit.map(|limit| limit.saturating_sub(page.scanned));
         bytes_max = bytes_max.saturating_sub(page.bytes);
-        found.items.extend(page.items.into_iter().map(|item| pages.columns.of(item)));
+        for item in page.items {
+            found.items.push(pages.columns.of(decoded(item)?));
+        }
         if let (Some(key), Some(last)) = (page.resume, last) {
             let place = Place { range: number, key };
             if goes_on(backend, pages, source, (&place, start.consistency)).await {

@@ -119,7 +119,10 @@ impl<'a> TableItems<'a> {
             let page = self.node.items.page(self.table.id, request, true).await;
             let page = page.map_err(unavailable)?;
             let key = &self.table.definition.key;
-            let keyed = page.items.into_iter().map(|item| Ok((encoded_key(key, &item)?, item)));
+            let keyed = page.items.into_iter().map(|item| {
+                let item = item.into_item().map_err(unavailable)?;
+                Ok((encoded_key(key, &item)?, item))
+            });
             self.ready = keyed.collect::<Result<_, AdminError>>()?;
             self.from = page.resume.map(Bound::Excluded);
         }

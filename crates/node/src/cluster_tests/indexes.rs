@@ -66,7 +66,8 @@ async fn all(node: &Node, index: Option<&str>) -> Option<BTreeSet<(String, Strin
         Some(AttributeValue::S(text)) => text.clone(),
         _ => String::new(),
     };
-    Some(page.items.iter().map(|item| (text(item, "pk"), text(item, "v"))).collect())
+    let items = page.items.into_iter().map(|item| item.into_item().unwrap());
+    Some(items.map(|item| (text(&item, "pk"), text(&item, "v"))).collect())
 }
 
 pub(super) async fn is_active(node: &Node, name: &str) {

@@ -247,7 +247,7 @@ pub async fn strong_get(node: &Node, table: &str, key: &str) -> Option<String> {
 }
 
 fn value(found: GetOutcome) -> Option<String> {
-    match found.item?.get("v") {
+    match found.item?.into_item().unwrap().get("v") {
         Some(AttributeValue::S(text)) => Some(text.clone()),
         _ => None,
     }

@@ -87,7 +87,7 @@ async fn balances_in(node: &Node, table: &str) -> Option<Vec<u64>> {
         Some(AttributeValue::N(number)) => number.floor_u64().unwrap(),
         other => panic!("no balance: {other:?}"),
     };
-    Some(items.iter().map(|found| of(found.item.as_ref().unwrap())).collect())
+    Some(items.into_iter().map(|found| of(&found.item.unwrap().into_item().unwrap())).collect())
 }
 
 /// All balances of one moment, as soon as there is one.

@@ -5,7 +5,7 @@ use crate::layout::{self, PartitionSpec};
 use crate::read;
 use crate::request::{IndexRead, Page, PageRequest, Write, WriteOutcome};
 use crate::testing::{Leader, delete, item, key, number, put, spec_in, text, update};
-use meridian_model::{IndexProjection, KeyAttribute, KeyKind};
+use meridian_model::{IndexProjection, KeyAttribute, KeyKind, LazyItem};
 use meridian_storage::{Control, MemoryEngine};
 use proptest::prelude::*;
 use std::collections::{BTreeMap, BTreeSet};
@@ -106,16 +106,17 @@ fn a_page_shows_what_the_index_shows() {
     leader.done(&update(3, "SET n = :n", &[(":n", number(1))]));
     let shown = spec().local[0].shown(&spec().schema);
     let found = page(&leader, 0, shown.clone(), false);
-    let names = |item: &Item| item.keys().cloned().collect::<Vec<_>>();
+    let names = |item: &LazyItem| item.clone().into_item().unwrap().into_keys().collect::<Vec<_>>();
     assert_eq!(found.items.iter().map(names).collect::<Vec<_>>(), [["p", "s", "v"]; 2]);
-    assert_eq!(found.items, [item(2, "a"), item(1, "b")], "in the order of the index");
+    let expected = [item(2, "a"), item(1, "b")].map(LazyItem::Decoded);
+    assert_eq!(found.items, expected, "in the order of the index");
     assert_eq!(found.fetched, 0);
     leader.done(&update(2, "SET w = :w", &[(":w", text(&"x".repeat(5000)))]));
     let (narrow, whole) = (page(&leader, 0, shown.clone(), false), page(&leader, 0, shown, true));
-    assert_eq!(narrow.items, [item(2, "a"), item(1, "b")]);
+    assert_eq!(narrow.items, expected);
     assert_eq!((narrow.bytes, narrow.fetched), (whole.bytes, 0));
     assert_eq!((whole.items.len(), whole.fetched), (2, 3));
-    assert_eq!(whole.items.first(), leader.get(2).as_ref());
+    assert_eq!(whole.items.first(), leader.get(2).map(LazyItem::Decoded).as_ref());
     assert_eq!(page(&leader, 1, None, false).count, 1);
 }
 

@@ -31,7 +31,7 @@ fn pages_follow_each_other_by_resume_key_in_both_directions() {
         let mut pages = 0;
         loop {
             let page = read(&leader, &request);
-            found.extend(page.items);
+            found.extend(page.items.into_iter().map(|item| item.into_item().unwrap()));
             pages += 1;
             let Some(resume) = page.resume else { break };
             let bound = Bound::Excluded(resume);

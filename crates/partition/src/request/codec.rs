@@ -14,7 +14,7 @@ use crate::record::read_flag;
 use meridian_base::TableId;
 use meridian_base::codec::{DecodeError, Reader, put_bytes, put_var};
 use meridian_expression::{Condition, ExpressionSource, Update};
-use meridian_model::{Item, Key, decode_item, decode_value, encode_item, encode_value};
+use meridian_model::{Item, Key, LazyItem, decode_item, decode_value, encode_item, encode_value};
 use std::ops::Bound;
 
 const FORMAT: u8 = 1;
@@ -182,7 +182,8 @@ impl Get {
 impl GetOutcome {
     pub fn encode(&self) -> Vec<u8> {
         let mut out = vec![FORMAT];
-        put_item(&mut out, self.item.as_ref());
+        out.push(u8::from(self.item.is_some()));
+        self.item.iter().for_each(|item| item.encode(&mut out));
         put_var(&mut out, self.bytes as u64);
         out
     }
@@ -190,7 +191,8 @@ impl GetOutcome {
     /// Reads the sent form.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let mut reader = begin(bytes)?;
-        let outcome = GetOutcome { item: read_item(&mut reader)?, bytes: read_size(&mut reader)? };
+        let item = read_item(&mut reader)?.map(LazyItem::Decoded);
+        let outcome = GetOutcome { item, bytes: read_size(&mut reader)? };
         reader.end()?;
         Ok(outcome)
     }
@@ -240,7 +242,7 @@ impl Page {
     pub fn encode(&self) -> Vec<u8> {
         let mut out = vec![FORMAT];
         put_var(&mut out, self.items.len() as u64);
-        self.items.iter().for_each(|item| encode_item(item, &mut out));
+        self.items.iter().for_each(|item| item.encode(&mut out));
         put_var(&mut out, u64::from(self.scanned));
         put_var(&mut out, u64::from(self.count));
         put_var(&mut out, self.bytes as u64);
@@ -254,7 +256,7 @@ impl Page {
         let mut reader = begin(bytes)?;
         let mut page = Page::default();
         for _ in 0..reader.len()? {
-            page.items.push(decode_item(&mut reader)?);
+            page.items.push(LazyItem::Decoded(decode_item(&mut reader)?));
         }
         page.scanned = read_u32(reader.var()?)?;
         page.count = read_u32(reader.var()?)?;

@@ -4,6 +4,12 @@ use super::*;
 use crate::testing::{condition, delete, existing, item, key, number, put, text, update, when};
 use proptest::prelude::*;
 
+fn encoded(item: Item) -> LazyItem {
+    let mut image = Vec::new();
+    meridian_model::encode_item(&item, &mut image);
+    LazyItem::Encoded(image)
+}
+
 fn writes() -> Vec<Write> {
     vec![
         put(1, "a"),
@@ -51,7 +57,7 @@ fn outcomes_round_trip() {
 fn reads_round_trip() {
     let get = Get { key: key(5) };
     assert_eq!(Get::decode(&get.encode()), Ok(get));
-    let got = GetOutcome { item: Some(item(5, "x")), bytes: 12 };
+    let got = GetOutcome { item: Some(encoded(item(5, "x"))), bytes: 12 };
     assert_eq!(GetOutcome::decode(&got.encode()), Ok(got));
     for limit in [None, Some(0), Some(u32::MAX)] {
         let request = PageRequest {
@@ -71,7 +77,7 @@ fn reads_round_trip() {
         assert_eq!(PageRequest::decode(&request.encode()), Ok(request));
     }
     let page = Page {
-        items: vec![item(1, "a"), item(2, "b")],
+        items: vec![encoded(item(1, "a")), LazyItem::Decoded(item(2, "b"))],
         scanned: 3,
         count: 2,
         bytes: 40,

@@ -8,4 +8,4 @@ mod write;
 
 pub use fault::{ValueFault, Wording};
 pub use read::{read_item, read_value};
-pub use write::{write_item, write_value};
+pub use write::{write_item, write_lazy_item, write_value};

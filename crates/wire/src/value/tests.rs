@@ -175,6 +175,23 @@ proptest! {
     }
 
     #[test]
+    fn an_encoded_item_is_written_or_refused_as_if_it_were_decoded(
+        item in proptest::collection::btree_map(".{0,4}", value(), 0..4),
+        damage in any::<Option<(proptest::sample::Index, u8)>>(),
+    ) {
+        let mut image = Vec::new();
+        meridian_model::encode_item(&item, &mut image);
+        if let Some((at, byte)) = damage {
+            *at.get_mut(&mut image) = byte;
+        }
+        let (mut direct, mut decoded) = (Vec::new(), Vec::new());
+        let lazy = meridian_model::LazyItem::Encoded(image);
+        let written = super::write_lazy_item(&mut direct, &lazy).map(|()| direct);
+        let expected = lazy.into_item().map(|item| write_item(&mut decoded, &item));
+        prop_assert_eq!(written, expected.map(|()| decoded));
+    }
+
+    #[test]
     fn arbitrary_json_never_panics(text in r#"[\[\]{}":,0-9SNBLMOU=a ]{0,40}"#) {
         let _ = read(&text);
     }

@@ -2,7 +2,8 @@
 //!
 //! Tested by `value/tests.rs`: what is written is read back equal.
 
-use meridian_model::{AttributeValue, Item};
+use meridian_model::codec::{Visited, visit_item};
+use meridian_model::{AttributeValue, DecodeError, Item, LazyItem};
 
 use crate::json::{Array, Object, base64, string};
 
@@ -13,6 +14,30 @@ pub fn write_item(out: &mut Vec<u8>, item: &Item) {
         write_value(object.key(name), value);
     }
     object.close();
+}
+
+/// Writes the same as [`write_item`]. After an error `out` is of no use.
+pub fn write_lazy_item(out: &mut Vec<u8>, item: &LazyItem) -> Result<(), DecodeError> {
+    match item {
+        LazyItem::Decoded(item) => write_item(out, item),
+        LazyItem::Encoded(image) => {
+            let mut object = Object::open(out);
+            visit_item(image, |name, value| write_visited(object.key(name), &value))?;
+            object.close();
+        }
+    }
+    Ok(())
+}
+
+fn write_visited(out: &mut Vec<u8>, value: &Visited<'_>) {
+    match value {
+        Visited::Text(text) => {
+            out.extend_from_slice(br#"{"S":"#);
+            string(out, text);
+            out.push(b'}');
+        }
+        Visited::Other(value) => write_value(out, value),
+    }
 }
 
 /// Writes one attribute value with its datatype.

@@ -1,0 +1,59 @@
+//! An item that is decoded only for those who look into it: most reads just pass it on.
+//!
+//! Tested below, and by `wire`, which writes the same JSON for both forms.
+
+use meridian_base::codec::DecodeError;
+
+use crate::codec::{encode_item, item_of};
+use crate::value::Item;
+
+/// An item that was read. Two are equal when their items are, whatever their forms.
+#[derive(Debug, Clone, Eq)]
+pub enum LazyItem {
+    /// As [`encode_item`] wrote it.
+    Encoded(Vec<u8>),
+    Decoded(Item),
+}
+
+impl LazyItem {
+    pub fn into_item(self) -> Result<Item, DecodeError> {
+        match self {
+            LazyItem::Encoded(image) => item_of(&image),
+            LazyItem::Decoded(item) => Ok(item),
+        }
+    }
+
+    /// Appends what [`encode_item`] does.
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        match self {
+            LazyItem::Encoded(image) => out.extend_from_slice(image),
+            LazyItem::Decoded(item) => encode_item(item, out),
+        }
+    }
+}
+
+impl PartialEq for LazyItem {
+    fn eq(&self, other: &Self) -> bool {
+        let (mut ours, mut theirs) = (Vec::new(), Vec::new());
+        self.encode(&mut ours);
+        other.encode(&mut theirs);
+        ours == theirs
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::AttributeValue;
+
+    #[test]
+    fn both_forms_are_the_same_item() {
+        let item = Item::from([("a".to_owned(), AttributeValue::Bool(true))]);
+        let mut image = Vec::new();
+        encode_item(&item, &mut image);
+        let encoded = LazyItem::Encoded(image);
+        assert_eq!(encoded, LazyItem::Decoded(item.clone()));
+        assert_ne!(encoded, LazyItem::Decoded(Item::new()));
+        assert_eq!(encoded.into_item(), Ok(item));
+    }
+}
