@@ -49,7 +49,10 @@ fn main() -> ExitCode {
 }
 
 fn run(cli: Cli) -> anyhow::Result<ExitCode> {
-    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .on_thread_park(meridian_server::listener::note_idle_thread)
+        .enable_all()
+        .build()?;
     let certificate = cli.cert.as_deref().zip(cli.key.as_deref());
     if cli.ca.is_some() || certificate.is_some() {
         Trust::install(cli.ca.as_deref(), certificate).map_err(anyhow::Error::msg)?;

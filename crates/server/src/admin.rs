@@ -61,14 +61,11 @@ impl Guard {
     pub(crate) fn admit<B>(
         &self,
         request: &Request<B>,
-        remote: SocketAddr,
+        caller: Caller,
+        standing: &Standing,
     ) -> Result<&'static str, &'static str> {
-        let extensions = request.extensions();
-        let role = extensions.get::<Caller>().and_then(|caller| caller.role);
-        let admitted = self.check(request, role, remote)?;
-        if let Some(standing) = extensions.get::<Standing>() {
-            standing.become_known();
-        }
+        let admitted = self.check(request, caller.role, caller.address)?;
+        standing.become_known();
         Ok(admitted)
     }
 
@@ -175,20 +172,27 @@ impl AdminEdge {
         }
     }
 
-    async fn act(&self, request: Request<Incoming>, remote: SocketAddr) -> HttpResponse {
+    async fn act(
+        &self,
+        request: Request<Incoming>,
+        caller: Caller,
+        standing: &Standing,
+    ) -> HttpResponse {
         let id = self.ids.next();
         let signatures = self.signatures.as_ref().filter(|_| is_signed(request.headers()));
         // Who signs a call is known when it is read.
         let admitted = match signatures {
-            None => self.guard.admit(&request, remote).map(Some),
+            None => self.guard.admit(&request, caller, standing).map(Some),
             Some(_) => Ok(None),
         };
         let (head, body) = request.into_parts();
         let shown = id.to_str().unwrap_or_default();
-        let mut call = self.audit.as_ref().map(|log| noted(log, shown, &head, remote, admitted));
+        let mut call = self.audit.as_ref().map(|log| noted(log, shown, &head, caller, admitted));
         let mut response = match admitted {
             Err(refusal) => error(StatusCode::FORBIDDEN, refusal),
-            Ok(_) => self.hear(&head, body, signatures, &mut call).await.unwrap_or_else(|e| e),
+            Ok(_) => {
+                self.hear(&head, body, signatures, standing, &mut call).await.unwrap_or_else(|e| e)
+            }
         };
         if let Some(call) = &mut call {
             let status = response.status();
@@ -207,6 +211,7 @@ impl AdminEdge {
         head: &Parts,
         body: Incoming,
         signatures: Option<&Signatures>,
+        standing: &Standing,
         call: &mut Option<Call>,
     ) -> Result<HttpResponse, HttpResponse> {
         let claim = match signatures.map(|known| known.claim(head)).transpose() {
@@ -220,9 +225,7 @@ impl AdminEdge {
         let signed = claim.map(|claim| claim.prove(head, &bytes)).transpose();
         let signed = signed.map_err(|refused| wrongly_signed(refused, call))?;
         if let Some(Signed { key, access_key }) = &signed {
-            if let Some(standing) = head.extensions.get::<Standing>() {
-                standing.become_known();
-            }
+            standing.become_known();
             if let Some(Call { entry, .. }) = call {
                 entry.user = Some(key.identity.user.arn().to_owned());
                 entry.access_key_id = Some(access_key.clone());
@@ -290,11 +293,11 @@ fn noted(
     log: &AuditLog,
     id: &str,
     head: &Parts,
-    remote: SocketAddr,
+    caller: Caller,
     admitted: Result<Option<&str>, &str>,
 ) -> Call {
-    let tls = head.extensions.get::<Caller>().is_some_and(|caller| caller.is_encrypted);
-    let mut entry = Entry::new(Source::Admin, id, remote.ip().to_canonical(), tls);
+    let address = caller.address.ip().to_canonical();
+    let mut entry = Entry::new(Source::Admin, id, address, caller.is_encrypted);
     let path = head.uri.path();
     let short: String = path.chars().take(PATH_CHARACTERS_MAX).collect();
     entry.operation = Some(format!("{} {short}", head.method));
@@ -342,7 +345,12 @@ fn refused(refusal: &AdminError) -> HttpResponse {
 }
 
 impl Answer for AdminEdge {
-    async fn answer(&self, request: Request<Incoming>, remote: SocketAddr) -> HttpResponse {
+    async fn answer(
+        &self,
+        request: Request<Incoming>,
+        caller: Caller,
+        standing: &Standing,
+    ) -> HttpResponse {
         let open = matches!(*request.method(), Method::GET | Method::HEAD);
         match request.uri().path() {
             "/health/live" if open => text(StatusCode::OK, "live"),
@@ -350,7 +358,7 @@ impl Answer for AdminEdge {
             "/metrics" if open => {
                 answer(StatusCode::OK, MetricsPage::CONTENT_TYPE, self.metrics.render())
             }
-            _ => self.act(request, remote).await,
+            _ => self.act(request, caller, standing).await,
         }
     }
 

@@ -34,7 +34,6 @@ use meridian_transport::Switch;
 use meridian_wire::{ApiError, Fault, Operation};
 use meters::Meters;
 use std::collections::BTreeSet;
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::net::TcpListener;
@@ -143,13 +142,15 @@ impl DynamoEdge {
         head: &Parts,
         body: Incoming,
         origin: Origin,
+        standing: &Standing,
         id: &HeaderValue,
     ) -> HttpResponse {
         let begin = Instant::now();
         let Some(kind) = content_type(&head.headers) else { return unknown_operation() };
         let target = target(head);
         let mut call = self.audit.as_ref().map(|log| noted(log, id, target, origin));
-        let (answer, is_read) = match self.carry_out(head, target, body, origin, &mut call).await {
+        let done = self.carry_out(head, target, body, origin, standing, &mut call).await;
+        let (answer, is_read) = match done {
             Ok(answer) => (answer, true),
             Err(Unheard::Body(error)) => return refused(error, kind),
             Err(Unheard::Signature(Refused { error, access_key }, is_read)) => {
@@ -178,23 +179,20 @@ impl DynamoEdge {
         target: &str,
         body: Incoming,
         origin: Origin,
+        standing: &Standing,
         call: &mut Option<Call>,
     ) -> Result<HttpAnswer, Unheard> {
         let claim = match self.signatures.as_ref().map(|known| known.claim(head)).transpose() {
             Ok(claim) => claim,
             Err(refused) => return Err(Unheard::Signature(refused, forget_body(body).await)),
         };
-        let standing = head.extensions.get::<Standing>();
-        let is_known = standing.is_some_and(Standing::is_known);
-        let mut share = self.memory.begin((!is_known).then_some(origin.address));
+        let mut share = self.memory.begin((!standing.is_known()).then_some(origin.address));
         let take = |bytes| share.grow(bytes);
         let body = read_body(body, limits::BODY_BYTES_MAX, self.limits.body, take).await;
         let body = body.map_err(Unheard::Body)?;
         let signed = claim.map(|claim| claim.prove(head, &body)).transpose();
         let signed = signed.map_err(|refused| Unheard::Signature(refused, true))?;
-        if let Some(standing) = standing {
-            standing.become_known();
-        }
+        standing.become_known();
         share.carry_out().map_err(|exhausted| Unheard::Body(exhausted.into()))?;
         let resources = call.as_mut().map(|call| begun(call, signed.as_ref()));
         let Origin { address, is_encrypted } = origin;
@@ -229,9 +227,12 @@ impl DynamoEdge {
 }
 
 impl Answer for DynamoEdge {
-    async fn answer(&self, mut request: Request<Incoming>, remote: SocketAddr) -> HttpResponse {
-        let caller = request.extensions().get().copied();
-        let caller = caller.unwrap_or(Caller { address: remote, is_encrypted: false, role: None });
+    async fn answer(
+        &self,
+        mut request: Request<Incoming>,
+        caller: Caller,
+        standing: &Standing,
+    ) -> HttpResponse {
         let origin = Origin::settle(&mut request, caller);
         if !origin.is_encrypted {
             self.meters.note_unencrypted();
@@ -240,7 +241,7 @@ impl Answer for DynamoEdge {
         let from_browser = request.headers().contains_key(header::ORIGIN);
         let (head, body) = request.into_parts();
         let mut response = match head.method {
-            Method::POST => self.operation(&head, body, origin, &id).await,
+            Method::POST => self.operation(&head, body, origin, standing, &id).await,
             Method::GET | Method::HEAD => self.get(head.uri.path()).await,
             Method::OPTIONS => preflight(&head.headers),
             _ => unknown_operation(),

@@ -4,7 +4,7 @@
 //!
 //! - Connections have limits: on their number, on the time for a TLS handshake and for a request head, on the size of
 //!   the head, on idling. Strangers, who have not proven who they are, keep nobody else out.
-//! - Requests arrive at [`Answer`] in the form of HTTP/1.1, with a [`Caller`] and a [`Standing`] among their extensions.
+//! - Requests arrive at [`Answer`] in the form of HTTP/1.1.
 //! - A client that closes its own direction after a request still gets the answer.
 //! - A panic while answering is answered as [`Answer::panicked`] and logged as an ERROR.
 //! - After [`HttpServer::stop`] no connection is left.
@@ -19,6 +19,7 @@ mod strangers;
 mod tests;
 #[cfg(test)]
 mod tls_tests;
+mod turns;
 
 use activity::{Activity, Verdict, Watch, WatchedIo};
 use bytes::Bytes;
@@ -44,6 +45,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 
 pub use strangers::Standing;
+pub use turns::note_idle_thread;
 
 type Body = Full<Bytes>;
 type TlsIo = MaybeTls<SwitchedIo<TcpStream>>;
@@ -51,7 +53,7 @@ type TlsIo = MaybeTls<SwitchedIo<TcpStream>>;
 /// What every answer is made of.
 pub type HttpResponse = Response<Body>;
 
-/// Who is at the other end of a connection; an extension of each request.
+/// Who is at the other end of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Caller {
     pub address: SocketAddr,
@@ -76,7 +78,8 @@ pub trait Answer: Send + Sync + 'static {
     fn answer(
         &self,
         request: Request<Incoming>,
-        remote: SocketAddr,
+        caller: Caller,
+        standing: &Standing,
     ) -> impl Future<Output = HttpResponse> + Send;
 
     /// The answer to a request whose handling panicked.
@@ -319,13 +322,11 @@ async fn serve<A: Answer>(
             let (answer, activity, stage, standing) = &*shared;
             let _answering = activity.begin();
             as_http1(&mut request);
-            request.extensions_mut().insert(caller);
-            request.extensions_mut().insert(standing.clone());
             let response = if is_refused {
                 closing(answer.needs_tls(NEEDS_TLS))
             } else {
-                let answering = pin!(answer.answer(request, remote));
-                let answered = AssertUnwindSafe(answering).catch_unwind().await;
+                let answering = pin!(answer.answer(request, caller, standing));
+                let answered = AssertUnwindSafe(turns::in_turn(answering)).catch_unwind().await;
                 answered.unwrap_or_else(|panic| panicked(&**answer, &*panic, remote))
             };
             if response.status().is_success() {

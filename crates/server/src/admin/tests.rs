@@ -93,9 +93,8 @@ fn the_role_admin_does_for_the_secret_and_no_other_does() {
         for (role, is_refused) in
             [(None, true), (Some(Role::Router), true), (Some(Role::Admin), false)]
         {
-            let mut request = Request::new(());
-            request.extensions_mut().insert(Caller { address, is_encrypted: true, role });
-            assert_eq!(guard.admit(&request, address).is_err(), is_refused, "{role:?}");
+            let request = Request::new(());
+            assert_eq!(guard.check(&request, role, address).is_err(), is_refused, "{role:?}");
         }
     }
 }

@@ -14,7 +14,12 @@ pub(super) struct Paths {
 }
 
 impl Answer for Paths {
-    async fn answer(&self, request: Request<Incoming>, _: SocketAddr) -> HttpResponse {
+    async fn answer(
+        &self,
+        request: Request<Incoming>,
+        caller: Caller,
+        standing: &Standing,
+    ) -> HttpResponse {
         match request.uri().path() {
             "/panic" => panic!("as the test asks"),
             "/wait" => {
@@ -23,11 +28,11 @@ impl Answer for Paths {
                 text(StatusCode::OK, "waited")
             }
             "/known" => {
-                request.extensions().get::<Standing>().unwrap().become_known();
+                standing.become_known();
                 text(StatusCode::OK, "/known")
             }
             "/caller" => {
-                let Caller { is_encrypted, role, .. } = request.extensions().get().unwrap();
+                let Caller { is_encrypted, role, .. } = caller;
                 text(StatusCode::OK, format!("encrypted: {is_encrypted}, role: {role:?}"))
             }
             "/host" => {

@@ -3,13 +3,12 @@
 use super::Shared;
 use crate::admin::{Guard, error, read_json};
 use crate::answers::{answer, json, text};
-use crate::listener::{Answer, HttpResponse};
+use crate::listener::{Answer, Caller, HttpResponse, Standing};
 use crate::metering::MetricsPage;
 use http::{Method, Request, StatusCode};
 use hyper::body::Incoming;
 use meridian_client::tls::TlsMode;
 use serde_json::{Value, json};
-use std::net::SocketAddr;
 use std::sync::Arc;
 
 /// The admin answers of a router.
@@ -67,7 +66,12 @@ impl RouterAdmin {
 }
 
 impl Answer for RouterAdmin {
-    async fn answer(&self, request: Request<Incoming>, remote: SocketAddr) -> HttpResponse {
+    async fn answer(
+        &self,
+        request: Request<Incoming>,
+        caller: Caller,
+        standing: &Standing,
+    ) -> HttpResponse {
         let path = request.uri().path().to_owned();
         match (request.method(), path.as_str()) {
             (&Method::GET, "/health/live") => text(StatusCode::OK, "live"),
@@ -76,7 +80,7 @@ impl Answer for RouterAdmin {
                 answer(StatusCode::OK, MetricsPage::CONTENT_TYPE, self.metrics.render())
             }
             (method, path) => {
-                if let Err(refusal) = self.guard.admit(&request, remote) {
+                if let Err(refusal) = self.guard.admit(&request, caller, standing) {
                     return error(StatusCode::FORBIDDEN, refusal);
                 }
                 match (method, path) {

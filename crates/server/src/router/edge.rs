@@ -15,7 +15,6 @@ use hyper::body::Incoming;
 use meridian_base::limits;
 use meridian_wire::ApiError;
 use metrics::{Counter, Histogram, counter, histogram};
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -57,13 +56,16 @@ impl RouterEdge {
         }
     }
 
-    async fn pass_on(&self, request: Request<Incoming>) -> HttpResponse {
+    async fn pass_on(
+        &self,
+        request: Request<Incoming>,
+        caller: Caller,
+        standing: &Standing,
+    ) -> HttpResponse {
         let begin = Instant::now();
         let (mut head, body) = request.into_parts();
-        let caller = head.extensions.get::<Caller>().copied();
-        let standing = head.extensions.get::<Standing>().cloned();
-        let is_known = standing.as_ref().is_some_and(Standing::is_known);
-        let stranger = caller.filter(|_| !is_known).map(|caller| Origin::from(caller).address);
+        let is_known = standing.is_known();
+        let stranger = (!is_known).then(|| Origin::from(caller).address);
         let mut share = self.memory.begin(stranger);
         let take = |bytes| share.grow(bytes);
         let body = match read_body(body, limits::BODY_BYTES_MAX, BODY_TIME, take).await {
@@ -71,11 +73,9 @@ impl RouterEdge {
             Err(error) => return self.refuse(error),
         };
         // A node has to say whether it is; until then nobody may end its connection.
-        standing.iter().for_each(Standing::become_known);
+        standing.become_known();
         strip(&mut head.headers);
-        if let Some(caller) = caller
-            && self.shared.config.tls.for_nodes().is_some()
-        {
+        if self.shared.config.tls.for_nodes().is_some() {
             Origin::from(caller).announce(&mut head.headers);
         }
         let target = head.headers.get("x-amz-target").and_then(|v| v.to_str().ok());
@@ -138,7 +138,12 @@ fn passed_back(answer: Response<Bytes>) -> HttpResponse {
 }
 
 impl Answer for RouterEdge {
-    async fn answer(&self, request: Request<Incoming>, _: SocketAddr) -> HttpResponse {
+    async fn answer(
+        &self,
+        request: Request<Incoming>,
+        caller: Caller,
+        standing: &Standing,
+    ) -> HttpResponse {
         let read = matches!(*request.method(), Method::GET | Method::HEAD);
         match request.uri().path() {
             "/health/live" if read => text(StatusCode::OK, "live"),
@@ -149,7 +154,7 @@ impl Answer for RouterEdge {
                     None => text(StatusCode::SERVICE_UNAVAILABLE, "no node answers"),
                 }
             }
-            _ => self.pass_on(request).await,
+            _ => self.pass_on(request, caller, standing).await,
         }
     }
 

@@ -3,7 +3,7 @@
 use super::*;
 use crate::answers::{json, text};
 use crate::config::RouterRegion;
-use crate::listener::{Answer, HttpResponse};
+use crate::listener::{Answer, Caller, HttpResponse, Standing};
 use bytes::Bytes;
 use http::{Request, StatusCode};
 use http_body_util::Full;
@@ -27,7 +27,7 @@ struct Script {
 }
 
 impl Answer for Script {
-    async fn answer(&self, request: Request<Incoming>, _: SocketAddr) -> HttpResponse {
+    async fn answer(&self, request: Request<Incoming>, _: Caller, _: &Standing) -> HttpResponse {
         let target = request.headers().get("x-amz-target").map(|v| v.to_str().unwrap().to_owned());
         match request.uri().path() {
             "/admin/regions" => return json(StatusCode::OK, &self.records.lock().unwrap()),

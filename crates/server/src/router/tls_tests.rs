@@ -3,7 +3,7 @@
 use super::*;
 use crate::answers::text;
 use crate::config::{RouterRegion, TlsConfig};
-use crate::listener::{Answer, Caller, HttpResponse};
+use crate::listener::{Answer, Caller, HttpResponse, Standing};
 use crate::origin::Origin;
 use bytes::Bytes;
 use http::{Request, StatusCode, header};
@@ -11,7 +11,6 @@ use http_body_util::Full;
 use hyper::body::Incoming;
 use meridian_client::http::Endpoint;
 use meridian_client::tls::{Authority, Holder, Part, Role, Tls, TlsFiles, TlsMode, Trust};
-use std::net::SocketAddr;
 use tempfile::TempDir;
 
 const TIME: Duration = Duration::from_secs(30);
@@ -20,8 +19,12 @@ const TIME: Duration = Duration::from_secs(30);
 struct Mirror;
 
 impl Answer for Mirror {
-    async fn answer(&self, mut request: Request<Incoming>, _: SocketAddr) -> HttpResponse {
-        let caller: Caller = *request.extensions().get().unwrap();
+    async fn answer(
+        &self,
+        mut request: Request<Incoming>,
+        caller: Caller,
+        _: &Standing,
+    ) -> HttpResponse {
         let Origin { address, is_encrypted } = Origin::settle(&mut request, caller);
         let host = request.headers().get(header::HOST).unwrap().to_str().unwrap();
         let by = if caller.is_encrypted { "TLS" } else { "plain" };
