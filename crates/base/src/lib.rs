@@ -10,6 +10,7 @@
 pub mod change;
 pub mod clock;
 pub mod codec;
+pub mod company;
 pub mod hlc;
 pub mod ids;
 pub mod limits;
@@ -18,6 +19,7 @@ pub mod packed;
 
 pub use change::{Cause, Change, Origin, Position, Received};
 pub use clock::{CLOCK_APART_MS_MAX, Clock, closable_ms};
+pub use company::Company;
 pub use hlc::{Hlc, Version, VersionVector};
 pub use ids::{
     BackupId, Founding, GroupId, Incarnation, LogIndex, NodeId, PartitionId, RegionId, Sequence,

@@ -17,6 +17,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::Stream;
+use futures_util::future::BoxFuture;
+use meridian_base::Company;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::timeout;
 
@@ -102,6 +104,8 @@ impl Outbox {
             waiting: VecDeque::new(),
             pending,
             meter,
+            company: Company::default(),
+            gathering: None,
         };
         (Outbox { sender, room }, packer)
     }
@@ -147,6 +151,9 @@ pub(crate) struct Packer {
     waiting: VecDeque<Outgoing>,
     pending: Option<Arc<Pending>>,
     meter: Meter,
+    company: Company,
+    /// While the tasks that are ready add to the next frame.
+    gathering: Option<BoxFuture<'static, ()>>,
 }
 
 impl Packer {
@@ -167,6 +174,7 @@ impl Packer {
                 Outgoing::Closing => frame.closing = true,
             }
         }
+        self.company.note_batch(frame.messages.len());
         self.room.add_permits(freed);
         self.leave_out_abandoned(&mut frame.messages);
         self.meter.sent(&frame.messages);
@@ -196,6 +204,15 @@ impl Stream for Packer {
                     return Poll::Ready(None);
                 }
                 this.waiting.extend(this.fetched.drain(..));
+                if this.company.is_likely() {
+                    this.gathering = Some(Box::pin(tokio::task::yield_now()));
+                }
+            }
+            if let Some(gathering) = &mut this.gathering {
+                ready!(gathering.as_mut().poll(cx));
+                this.gathering = None;
+                let more = std::iter::from_fn(|| this.receiver.try_recv().ok());
+                this.waiting.extend(more.take(BATCH_MESSAGES_MAX - this.waiting.len()));
             }
             if let Some(frame) = this.pack() {
                 return Poll::Ready(Some(frame));
@@ -217,7 +234,8 @@ mod tests {
     /// What the packer has ready, as ids by frame.
     fn ready(packer: &mut Packer) -> Vec<Vec<u64>> {
         let mut frames = Vec::new();
-        while let Some(Some(frame)) = packer.next().now_or_never() {
+        // It may give way once before each frame.
+        while let Some(Some(frame)) = (0..2).find_map(|_| packer.next().now_or_never()) {
             frames.push(frame.messages.into_iter().map(|message| message.id).collect());
         }
         frames
@@ -244,6 +262,21 @@ mod tests {
         drop(outbox);
         assert!(packer.next().await.unwrap().closing);
         assert!(packer.next().await.is_none());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_message_looks_out_for_others_only_where_they_came_together() {
+        let (outbox, mut packer) = Outbox::new(None, Meter::new());
+        let push = async |id| outbox.push(message(id, 1), WAIT).await.unwrap();
+        push(0).await;
+        assert!(packer.next().now_or_never().is_some(), "it goes at once");
+        push(1).await;
+        push(2).await;
+        assert_eq!(ready(&mut packer), [[1, 2]]);
+        push(3).await;
+        assert!(packer.next().now_or_never().is_none(), "it gives way");
+        push(4).await;
+        assert_eq!(ready(&mut packer), [[3, 4]]);
     }
 
     #[tokio::test(start_paused = true)]

@@ -1,0 +1,36 @@
+//! Whether work tends to arrive together.
+//!
+//! Whoever makes batches gets larger ones by letting the tasks that are ready run first. For work that comes alone
+//! that is only a delay.
+
+/// Which of the last eight batches had more than one member.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Company(u8);
+
+impl Company {
+    pub fn note_batch(&mut self, members: usize) {
+        self.0 = (self.0 << 1) | u8::from(members > 1);
+    }
+
+    /// Whether the first member of the next batch should look out for others.
+    pub fn is_likely(self) -> bool {
+        self.0 != 0
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn company_is_expected_until_eight_came_alone() {
+        let mut company = Company::default();
+        assert!(!company.is_likely());
+        company.note_batch(2);
+        for _ in 0..8 {
+            assert!(company.is_likely());
+            company.note_batch(1);
+        }
+        assert!(!company.is_likely());
+    }
+}
