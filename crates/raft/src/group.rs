@@ -178,6 +178,7 @@ pub struct Group {
     ticks: Arc<Ticks>,
     /// Whether this replica has ever proposed other voters.
     has_proposed_voters: Arc<AtomicBool>,
+    expects_proposal: Arc<AtomicBool>,
 }
 
 impl Group {
@@ -206,7 +207,13 @@ impl Group {
         log.fit(position).await;
         let config = timing.config(group).validate().map_err(|e| OpenError::Raft(e.to_string()))?;
         let holds = Arc::new(Holds::default());
-        let links = Links { group, network, holds: Arc::clone(&holds) };
+        let expects_proposal = Arc::default();
+        let links = Links {
+            group,
+            network,
+            holds: Arc::clone(&holds),
+            expects_proposal: Arc::clone(&expects_proposal),
+        };
         let raft = Raft::new(node.0, Arc::new(config), links, log.clone(), machine.clone())
             .await
             .map_err(|e| OpenError::Raft(e.to_string()))?;
@@ -226,6 +233,7 @@ impl Group {
             machine,
             ticks,
             has_proposed_voters,
+            expects_proposal,
         })
     }
 
@@ -354,6 +362,12 @@ impl Group {
         let request = request.with_leader(CommittedLeader::new(term)).responder(responder);
         request.await.map_err(|_: Fatal<Config>| ProposeError::Unknown)?;
         Ok(Proposal(done))
+    }
+
+    /// Says whether another proposal is likely to follow shortly after the last one is applied. If so, it tells the
+    /// other members of that commit.
+    pub fn expect_proposal(&self, is_expected: bool) {
+        self.expects_proposal.store(is_expected, Ordering::Relaxed);
     }
 
     /// Returns when this replica has applied everything that any leader had acknowledged before

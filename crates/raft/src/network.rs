@@ -37,6 +37,7 @@ use openraft::{AnyError, OptionalSend};
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 /// How long the entries after a snapshot are kept when it is installed: by then they are on their way.
@@ -82,6 +83,7 @@ pub(crate) struct Links {
     pub(crate) group: GroupId,
     pub(crate) network: Arc<dyn Network>,
     pub(crate) holds: Arc<Holds>,
+    pub(crate) expects_proposal: Arc<AtomicBool>,
 }
 
 /// One group's connection to one member.
@@ -90,6 +92,7 @@ pub(crate) struct Link {
     to: NodeId,
     network: Arc<dyn Network>,
     holds: Arc<Holds>,
+    expects_proposal: Arc<AtomicBool>,
     patience: AdaptiveTimeout,
 }
 
@@ -102,6 +105,7 @@ impl RaftNetworkFactory<Config> for Links {
             to: NodeId(target),
             network: Arc::clone(&self.network),
             holds: Arc::clone(&self.holds),
+            expects_proposal: Arc::clone(&self.expects_proposal),
             patience: AdaptiveTimeout::default(),
         }
     }
@@ -172,7 +176,8 @@ impl RaftNetworkV2<Config> for Link {
     where
         S: Stream<Item = AppendEntriesRequest<Config>> + OptionalSend + Unpin + 'static,
     {
-        stream_append_sequential(self, Box::pin(commit_notice::merged(requests)), option)
+        let requests = commit_notice::merged(requests, Arc::clone(&self.expects_proposal));
+        stream_append_sequential(self, Box::pin(requests), option)
     }
 
     async fn vote(

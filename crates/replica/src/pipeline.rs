@@ -14,6 +14,7 @@
 //!
 //! Tested by every simulation seed.
 
+mod pace;
 mod settle;
 mod work;
 
@@ -27,6 +28,7 @@ use futures_util::stream::FuturesOrdered;
 use meridian_base::{CLOCK_APART_MS_MAX, Clock, Hlc, Incarnation, Sequence, closable_ms};
 use meridian_partition::{ApplyOutcome, Command, Evaluated, Evaluator, Header, PartitionError};
 use meridian_raft::{Group, Proposal, ProposeError, Proposed, rt};
+use pace::Pace;
 use settle::{Answers, Settled, settle_later};
 use std::future::Future;
 use std::pin::Pin;
@@ -42,9 +44,6 @@ const DRAIN_REQUESTS_MAX: usize = 512;
 const DRAIN_BYTES_MAX: usize = 1024 * 1024;
 /// Commands under way at once.
 const IN_FLIGHT_MAX: usize = 8;
-/// How long requests gather behind a command that was not full and has not landed. A command costs several times as
-/// much as a request in it, and would wait for the sync and the messages of the one before anyway.
-const GATHER_LIMIT: Duration = Duration::from_millis(5);
 /// How often parked changes are looked at.
 const UNPARK_EVERY: Duration = Duration::from_millis(100);
 /// How long a partition that is to be frozen turns new transactions away before it is asked again.
@@ -115,8 +114,9 @@ struct Pipeline {
     /// Not before this does it begin again.
     begin_at: rt::Instant,
     unpark_at: rt::Instant,
-    /// Until when requests stay in the queue, unless all commands land before.
-    gathers_until: Option<rt::Instant>,
+    pace: Pace,
+    /// The first of the requests that gather. Until there is one, gathering needs no timer.
+    first: Option<Work>,
 }
 
 /// What woke the pipeline.
@@ -139,7 +139,8 @@ impl Pipeline {
             settled: watch::Sender::new(Settled::default()),
             begin_at: rt::now(),
             unpark_at: rt::now(),
-            gathers_until: None,
+            pace: Pace::default(),
+            first: None,
         }
     }
 
@@ -147,19 +148,24 @@ impl Pipeline {
         let mut leadership = self.options.group.watch();
         loop {
             self.follow_leadership().await;
-            let timer = self.timer();
             let takes = match self.state {
                 State::Following => true,
                 State::Beginning { .. } => false,
-                State::Leading { .. } => {
-                    self.in_flight.len() < IN_FLIGHT_MAX && self.gathers_until.is_none()
-                }
+                State::Leading { .. } => self.in_flight.len() < IN_FLIGHT_MAX,
             };
+            let gathers_until =
+                self.first.as_ref().and_then(|_| self.pace.gathers_until(rt::now()));
+            if let Some(first) = self.first.take_if(|_| takes && gathers_until.is_none()) {
+                self.drain(first).await;
+                continue;
+            }
+            self.options.group.expect_proposal(self.first.is_some());
+            let timer = self.timer().into_iter().chain(gathers_until).min();
             let woken = tokio::select! {
                 biased;
                 Some(landed) = self.in_flight.next() => Woken::Landed(landed),
                 changed = leadership.changed() => Woken::Leadership(changed),
-                work = self.work.recv(), if takes => Woken::Work(work),
+                work = self.work.recv(), if takes && self.first.is_none() => Woken::Work(work),
                 () = rt::sleep_until(timer.unwrap_or_else(rt::now)), if timer.is_some() => Woken::Timer,
             };
             match woken {
@@ -173,9 +179,8 @@ impl Pipeline {
                         return self.stop().await;
                     }
                 }
-                Woken::Work(Some(first)) => self.drain(first).await,
+                Woken::Work(first) => self.first = first,
                 Woken::Timer => {
-                    self.gathers_until = None;
                     if rt::now() >= self.unpark_at {
                         self.unpark().await;
                     }
@@ -187,6 +192,9 @@ impl Pipeline {
     /// Answers everything that waits, when the replica has stopped.
     async fn stop(mut self) {
         self.work.close();
+        if let Some(first) = self.first.take() {
+            first.refuse(Refused::NotLeader { hint: None });
+        }
         while let Some(work) = self.work.recv().await {
             work.refuse(Refused::NotLeader { hint: None });
         }
@@ -215,15 +223,13 @@ impl Pipeline {
         match self.state {
             State::Following => self.options.group.leading().map(|_| self.begin_at),
             State::Beginning { .. } => None,
-            State::Leading { .. } => {
-                let unpark_at = self.has_parked().then_some(self.unpark_at);
-                unpark_at.into_iter().chain(self.gathers_until).min()
-            }
+            State::Leading { .. } => self.has_parked().then_some(self.unpark_at),
         }
     }
 
     fn lose(&mut self) {
         self.state = State::Following;
+        self.pace = Pace::default();
         self.settled.send_replace(Settled::default());
     }
 
@@ -257,7 +263,7 @@ impl Pipeline {
 
     fn landed(&mut self, landed: Landed) {
         if self.in_flight.is_empty() {
-            self.gathers_until = None;
+            self.pace.landed(rt::now(), self.first.is_some());
         }
         match landed {
             Landed::Begin { term, incarnation, floor, result } => {
@@ -334,8 +340,7 @@ impl Pipeline {
             let hint = self.options.group.leader();
             return first.refuse(Refused::NotLeader { hint });
         }
-        // Requests that have arrived, and whose tasks have not run yet, join this one.
-        rt::yield_now().await;
+        self.pace.let_others_join().await;
         let mut next = Some(first);
         let (mut taken, mut full) = (0, false);
         while let Some(work) = next.take() {
@@ -351,8 +356,8 @@ impl Pipeline {
         }
         let under_way = self.in_flight.len();
         self.seal().await;
-        if !full && self.in_flight.len() > under_way {
-            self.gathers_until = Some(rt::now() + GATHER_LIMIT);
+        if self.in_flight.len() > under_way {
+            self.pace.proposed(rt::now(), taken, full);
         }
     }
 

@@ -10,33 +10,32 @@ use crate::rt;
 use crate::types::Config;
 use futures_util::{FutureExt, Stream, StreamExt, stream};
 use openraft::raft::AppendEntriesRequest;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 type Append = AppendEntriesRequest<Config>;
 
-/// How often other tasks run before a request without entries goes: one applies, the next proposes. Not a time, so
-/// that the members of an idle group hear of a commit at once.
-const YIELDS_MAX: usize = 2;
+/// How long a request without entries waits where a proposal is expected. Elsewhere it goes at once.
+const EXPECTED_WITHIN: Duration = Duration::from_millis(4);
 
 /// The requests for one member, without those that the next one makes needless.
-pub(super) fn merged(requests: impl Stream<Item = Append> + Unpin) -> impl Stream<Item = Append> {
-    stream::unfold(requests.fuse(), |mut requests| async move {
-        let mut request = requests.next().await?;
-        if request.entries.is_empty() {
-            request = next_soon(&mut requests).await.unwrap_or(request);
-        }
-        Some((request, requests))
+pub(super) fn merged(
+    requests: impl Stream<Item = Append> + Unpin,
+    expects_proposal: Arc<AtomicBool>,
+) -> impl Stream<Item = Append> {
+    stream::unfold((requests.fuse(), expects_proposal), |(mut requests, expects)| async move {
+        let request = requests.next().await?;
+        let next = if !request.entries.is_empty() {
+            None
+        } else if expects.load(Ordering::Relaxed) {
+            // After a heartbeat the stream ends, and nothing waits.
+            rt::timeout(EXPECTED_WITHIN, requests.next()).await.ok().flatten()
+        } else {
+            requests.next().now_or_never().flatten()
+        };
+        Some((next.unwrap_or(request), (requests, expects)))
     })
-}
-
-/// The next request, if the tasks that are ready make one. After a heartbeat the stream ends, and nothing waits.
-async fn next_soon(requests: &mut (impl Stream<Item = Append> + Unpin)) -> Option<Append> {
-    for _ in 0..YIELDS_MAX {
-        if let Some(next) = requests.next().now_or_never() {
-            return next;
-        }
-        rt::yield_now().await;
-    }
-    requests.next().now_or_never()?
 }
 
 #[cfg(test)]
@@ -54,26 +53,27 @@ mod tests {
     #[tokio::test]
     async fn only_a_notice_that_another_request_follows_is_left_out() {
         let requests = stream::iter([1, 2, 0, 3, 0].map(append)).chain(stream::pending());
-        let sent = merged(requests).take(4).map(|request| request.entries.len());
+        let sent = merged(requests, Arc::default()).take(4).map(|request| request.entries.len());
         assert_eq!(sent.collect::<Vec<_>>().await, [1, 2, 3, 0]);
     }
 
-    #[tokio::test]
-    async fn a_notice_waits_for_ready_tasks_and_no_longer() {
-        for (yields, expected) in [(2, vec![1]), (10, vec![0, 1])] {
-            let later = stream::once(Box::pin(async move {
-                for _ in 0..yields {
-                    rt::yield_now().await;
-                }
-                append(1)
-            }));
-            let sent = merged(stream::iter([append(0)]).chain(later));
+    #[tokio::test(start_paused = true)]
+    async fn a_notice_waits_shortly_for_an_expected_proposal() {
+        for (is_expected, after_ms, expected) in
+            [(true, 2, vec![1]), (true, 6, vec![0, 1]), (false, 2, vec![0, 1])]
+        {
+            let later = rt::sleep(Duration::from_millis(after_ms)).map(|()| append(1));
+            let requests = stream::iter([append(0)]).chain(stream::once(Box::pin(later)));
+            let sent = merged(requests, Arc::new(is_expected.into()));
             assert_eq!(sent.map(|one| one.entries.len()).collect::<Vec<_>>().await, expected);
         }
     }
 
-    #[test]
-    fn a_heartbeat_goes_at_once() {
-        assert_eq!(merged(stream::iter([append(0)])).count().now_or_never(), Some(1));
+    #[tokio::test]
+    async fn a_heartbeat_goes_at_once() {
+        for is_expected in [false, true] {
+            let sent = merged(stream::iter([append(0)]), Arc::new(is_expected.into()));
+            assert_eq!(sent.count().now_or_never(), Some(1));
+        }
     }
 }

@@ -1,0 +1,121 @@
+//! When a pipeline takes its next requests. A command costs several times as much as a request in it, so requests
+//! gather where they would wait anyway, and a little longer where commands are slow and several clients write.
+//!
+//! # Invariants
+//!
+//! - A request that finds no command under way and no request waiting waits for no timer.
+//! - Nothing gathers behind a full command.
+//!
+//! Tested below, and within the pipeline by every simulation seed.
+
+use meridian_base::Company;
+use meridian_raft::rt::{self, Instant};
+use std::time::Duration;
+
+/// How long requests gather behind a command that has not landed: theirs would wait for its sync and its messages.
+const GATHER_LIMIT: Duration = Duration::from_millis(5);
+/// Where commands take so long, requests go on gathering for a third of that time after one has landed: the clients
+/// that it answered send their next ones. For faster ones a timer, which ends on a whole millisecond, is too coarse.
+const SLOW_COMMAND: Duration = Duration::from_millis(2);
+/// How often the tasks that are ready run before a command is made.
+const YIELDS_MAX: usize = 4;
+/// After so long they do not run again: they may be long reads.
+const YIELDS_LIMIT: Duration = Duration::from_micros(500);
+
+#[derive(Default)]
+pub(super) struct Pace {
+    until: Option<Instant>,
+    /// When the last command was proposed, while any is under way.
+    proposed_at: Option<Instant>,
+    /// Whether it had several requests, and room for more.
+    was_shared: bool,
+    /// How long commands have taken lately, up to [`GATHER_LIMIT`].
+    takes: Duration,
+    company: Company,
+}
+
+impl Pace {
+    /// Until when requests stay in the queue.
+    pub(super) fn gathers_until(&self, now: Instant) -> Option<Instant> {
+        self.until.filter(|until| now < *until)
+    }
+
+    /// Lets requests that have arrived, and whose tasks have not run yet, get into the queue.
+    pub(super) async fn let_others_join(&self) {
+        if !self.company.is_likely() {
+            return;
+        }
+        let began = rt::now();
+        for _ in 0..YIELDS_MAX {
+            rt::yield_now().await;
+            if began.elapsed() >= YIELDS_LIMIT {
+                return;
+            }
+        }
+    }
+
+    pub(super) fn proposed(&mut self, now: Instant, requests: usize, is_full: bool) {
+        self.company.note_batch(requests);
+        self.proposed_at = Some(now);
+        self.was_shared = !is_full && requests > 1;
+        self.until = (!is_full).then(|| now + GATHER_LIMIT);
+    }
+
+    /// No command is under way any more.
+    pub(super) fn landed(&mut self, now: Instant, is_any_waiting: bool) {
+        let Some(proposed_at) = self.proposed_at.take() else { return };
+        self.takes = (self.takes * 3 + (now - proposed_at).min(GATHER_LIMIT)) / 4;
+        let pauses = is_any_waiting && self.was_shared && self.takes >= SLOW_COMMAND;
+        self.until = pauses.then(|| now + self.takes / 3);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use futures_util::FutureExt;
+
+    const MS: Duration = Duration::from_millis(1);
+
+    /// The pause after commands that took these times, µs.
+    fn pause(took: &[Duration], requests: usize, is_full: bool, is_any_waiting: bool) -> u128 {
+        let (mut pace, mut now) = (Pace::default(), rt::now());
+        for took in took {
+            pace.proposed(now, requests, is_full);
+            now += *took;
+            pace.landed(now, is_any_waiting);
+        }
+        pace.gathers_until(now).map_or(0, |until| (until - now).as_micros())
+    }
+
+    #[test]
+    fn requests_gather_behind_a_command_for_a_limited_time_unless_it_is_full() {
+        let (mut pace, now) = (Pace::default(), rt::now());
+        assert_eq!(pace.gathers_until(now), None);
+        pace.proposed(now, 1, false);
+        assert_eq!(pace.gathers_until(now + MS), Some(now + 5 * MS));
+        assert_eq!(pace.gathers_until(now + 5 * MS), None);
+        pace.proposed(now, 512, true);
+        assert_eq!(pace.gathers_until(now), None);
+    }
+
+    #[test]
+    fn only_several_clients_of_slow_commands_meet_a_pause() {
+        assert_eq!(pause(&[4 * MS; 50], 2, false, true), 1333);
+        assert_eq!(pause(&[900 * MS; 50], 2, false, true), 1666, "the longest");
+        assert_eq!(pause(&[MS; 50], 2, false, true), 0, "fast commands");
+        assert_eq!(pause(&[MS, MS, 900 * MS], 2, false, true), 0, "a disk that stalled once");
+        assert_eq!(pause(&[4 * MS; 50], 1, false, true), 0, "two clients in turn");
+        assert_eq!(pause(&[4 * MS; 50], 25, false, false), 0, "one client of batches");
+        assert_eq!(pause(&[4 * MS; 50], 512, true, true), 0, "full commands");
+    }
+
+    #[test]
+    fn a_request_gives_way_only_where_others_came_with_the_last_ones() {
+        for (requests, goes_at_once) in [(1, true), (2, false)] {
+            let mut pace = Pace::default();
+            pace.proposed(rt::now(), requests, false);
+            assert_eq!(pace.let_others_join().now_or_never().is_some(), goes_at_once);
+        }
+    }
+}
