@@ -9,6 +9,7 @@ use client::{Client, load, request};
 use serde_json::json;
 use server::Server;
 use std::collections::BTreeMap;
+use std::io::{Seek, Write};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -132,6 +133,23 @@ fn alone(server: &Server, make: fn(u64) -> Vec<u8>) -> Result<f64> {
     Ok(middle.as_secs_f64() * 1e6)
 }
 
+/// Median time of a small write with its sync where the servers keep their data, µs.
+fn sync() -> Result<f64> {
+    const BLOCK: [u8; 4096] = [1; _];
+    let mut file = tempfile::tempfile()?;
+    (0..256).try_for_each(|_| file.write_all(&BLOCK))?;
+    file.sync_all()?;
+    file.rewind()?;
+    let mut times = Vec::new();
+    for _ in 0..3000 {
+        let began = Instant::now();
+        file.write_all(&BLOCK[..300])?;
+        file.sync_data()?;
+        times.push(began.elapsed().as_secs_f64() * 1e6);
+    }
+    Ok(median(&times))
+}
+
 fn measure(server: &Server, column: usize, figures: &mut Figures) -> Result<()> {
     fill(server)?;
     for (row, (name, make)) in CASES.into_iter().enumerate() {
@@ -180,7 +198,7 @@ fn main() -> Result<()> {
         let name = program.file_name().context("a program is a file")?.to_string_lossy();
         columns.extend([format!("{name}, one node"), format!("{name}, three nodes")]);
     }
-    let mut figures = Figures::new();
+    let (mut figures, mut syncs) = (Figures::new(), Vec::new());
     for round in 1..=ROUNDS {
         eprintln!("round {round} of {ROUNDS}");
         let server = Server::bare()?;
@@ -188,6 +206,7 @@ fn main() -> Result<()> {
             figures.entry((row, 0)).or_default().push(cost(&server, CASES[row].1)?);
         }
         drop(server);
+        syncs.push(sync()?);
         for (number, program) in programs.iter().enumerate() {
             for (offset, nodes) in [(1, 1), (2, 3)] {
                 if let Some(server) = Server::of(program, nodes)? {
@@ -197,5 +216,6 @@ fn main() -> Result<()> {
         }
     }
     print(&columns, &figures);
+    println!("\nA sync of the disk: {:.0} µs", median(&syncs));
     Ok(())
 }
