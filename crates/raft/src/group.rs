@@ -364,8 +364,8 @@ impl Group {
         Ok(Proposal(done))
     }
 
-    /// Says whether another proposal is likely to follow shortly after the last one is applied. If so, it tells the
-    /// other members of that commit.
+    /// Says whether another proposal is likely to follow shortly after the last one is applied. If so, word
+    /// of that commit waits a moment to go with it.
     pub fn expect_proposal(&self, is_expected: bool) {
         self.expects_proposal.store(is_expected, Ordering::Relaxed);
     }

@@ -159,7 +159,7 @@ impl Pipeline {
                 self.drain(first).await;
                 continue;
             }
-            self.options.group.expect_proposal(self.first.is_some());
+            self.options.group.expect_proposal(self.first.as_ref().is_some_and(Work::may_write));
             let timer = self.timer().into_iter().chain(gathers_until).min();
             let woken = tokio::select! {
                 biased;

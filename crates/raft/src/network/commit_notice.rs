@@ -16,7 +16,8 @@ use std::time::Duration;
 
 type Append = AppendEntriesRequest<Config>;
 
-/// How long a request without entries waits where a proposal is expected. Elsewhere it goes at once.
+/// How long a request without entries waits where a proposal is expected: more than the 3 ms for which a pipeline
+/// may pause between two. Elsewhere it goes at once.
 const EXPECTED_WITHIN: Duration = Duration::from_millis(4);
 
 /// The requests for one member, without those that the next one makes needless.

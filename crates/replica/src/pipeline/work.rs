@@ -111,6 +111,22 @@ impl Work {
         }
     }
 
+    /// Whether a command can come of it.
+    pub(super) fn may_write(&self) -> bool {
+        match self {
+            Work::Write(..)
+            | Work::Replicated(..)
+            | Work::Transact(..)
+            | Work::IndexBatch(..)
+            | Work::Order(..) => true,
+            Work::Abandoned(..)
+            | Work::Settings(_)
+            | Work::Close(_)
+            | Work::CloseCommits(_)
+            | Work::Rest(_) => false,
+        }
+    }
+
     /// Answers with a refusal.
     pub fn refuse(self, refused: Refused) {
         match self {
