@@ -93,8 +93,11 @@ fn the_role_admin_does_for_the_secret_and_no_other_does() {
         for (role, is_refused) in
             [(None, true), (Some(Role::Router), true), (Some(Role::Admin), false)]
         {
-            let request = Request::new(());
-            assert_eq!(guard.check(&request, role, address).is_err(), is_refused, "{role:?}");
+            let caller = Caller { address, is_encrypted: true, role };
+            let standing = Standing::of_stranger(address.ip());
+            let admitted = guard.admit(&Request::new(()), caller, &standing);
+            assert_eq!(admitted.is_err(), is_refused, "{role:?}");
+            assert_eq!(standing.is_known(), !is_refused);
         }
     }
 }

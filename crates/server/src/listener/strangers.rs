@@ -79,6 +79,12 @@ struct Membership {
 }
 
 impl Standing {
+    /// That of a stranger who is alone.
+    #[cfg(test)]
+    pub(crate) fn of_stranger(address: IpAddr) -> Self {
+        Crowd::new(ListenLimits::default()).enter(address).0
+    }
+
     pub fn is_known(&self) -> bool {
         self.0.is_known.load(Ordering::Relaxed)
     }

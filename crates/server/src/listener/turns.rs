@@ -1,4 +1,4 @@
-//! A thread that has several requests carries them all out, and then writes all answers.
+//! A thread that has several requests answers the first, carries out all others, and then writes their answers.
 //!
 //! Each write to a socket wakes somebody, and leaves the processor's caches and predictions to the kernel. Code that
 //! runs between two writes starts cold; the same code run for many requests in a row does not.
