@@ -38,8 +38,7 @@ const WINDOW_BYTES: usize = 4 * 1024 * 1024;
 const SHARE_BYTES_MIN: usize = 16 * 1024;
 /// Batches of one partition on their way.
 const BATCHES_MAX: usize = 64;
-/// How long a batch may take: what all nodes of a region have on their way, on a slow link. That a
-/// node is gone is known before.
+/// How long a batch may take while the answers come no nearer to it. That a node is gone is known before.
 const CALL_LIMIT: Duration = Duration::from_secs(60);
 /// Pauses after a failure: the first, and the longest.
 pub const PAUSE_MIN: Duration = Duration::from_millis(20);

@@ -74,7 +74,8 @@ impl Peers {
         Some(self.find(node)?.address())
     }
 
-    /// Calls a peer and waits for its answer, at most `timeout`.
+    /// Calls a peer and waits for its answer, at most `timeout`; with [`Kind::Replicate`] that long again
+    /// whenever the answers on its connection have come nearer to it meanwhile.
     pub async fn call(
         &self,
         to: NodeId,

@@ -28,6 +28,7 @@ struct Waiting {
 struct Table {
     waiting: BTreeMap<u64, Waiting>,
     last_id: u64,
+    last_answered: u64,
     ended: bool,
 }
 
@@ -71,11 +72,17 @@ impl Pending {
     pub(crate) fn answer(&self, answers: impl Iterator<Item = (u64, Answer)>) {
         let mut table = lock(&self.0);
         for (id, answer) in answers {
+            table.last_answered = table.last_answered.max(id);
             if let Some(waiting) = table.waiting.remove(&id) {
                 // The caller may have gone between its deadline and giving up.
                 let _ = waiting.answer.send(answer);
             }
         }
+    }
+
+    /// The newest call that was answered, whether or not anybody waited for it.
+    pub(crate) fn last_answered(&self) -> u64 {
+        lock(&self.0).last_answered
     }
 
     /// Ends the session: every call is told, and no more are taken.

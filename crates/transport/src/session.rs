@@ -5,7 +5,7 @@
 //! - When the reader is dropped, every call of the session has ended.
 //! - A session that the peer is closing takes no new calls, and still gets its answers.
 //!
-//! Tested by `tests/calls.rs` and `tests/links.rs`.
+//! Tested below, by `tests/calls.rs` and by `tests/links.rs`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -72,7 +72,8 @@ impl Session {
         self.protocol
     }
 
-    /// Calls the peer and waits for its answer until the deadline.
+    /// Calls the peer and waits for its answer until the deadline. A call of [`Kind::Replicate`] gets its
+    /// time anew whenever the answers have come nearer to it, or have just passed it: it waited behind others.
     pub(crate) async fn call(
         &self,
         kind: Kind,
@@ -85,9 +86,17 @@ impl Session {
         let (id, mut answer) = self.pending.open().ok_or(CallError::NotSent)?;
         let ticket = Ticket { pending: &self.pending, id };
         let request = Outgoing::Message { id, kind: Some(kind), role: Role::Request, payload };
-        let wait = self.grace.min(deadline.saturating_duration_since(begin));
-        self.outbox.push(request, wait).await.map_err(|_| CallError::NotSent)?;
-        let result = match timeout_at(deadline, &mut answer).await {
+        let time = deadline.saturating_duration_since(begin);
+        self.outbox.push(request, self.grace.min(time)).await.map_err(|_| CallError::NotSent)?;
+        let mut answered = (kind == Kind::Replicate).then(|| self.pending.last_answered());
+        let mut waited = timeout_at(deadline, &mut answer).await;
+        while waited.is_err()
+            && answered.is_some_and(|before| before < self.pending.last_answered().min(id))
+        {
+            answered = Some(self.pending.last_answered());
+            waited = timeout(time, &mut answer).await;
+        }
+        let result = match waited {
             Ok(Ok(result)) => result,
             // Whoever takes a call out of the table answers it.
             Ok(Err(_)) => Err(CallError::Unknown),
@@ -172,5 +181,45 @@ impl Reader {
 impl Drop for Reader {
     fn drop(&mut self) {
         self.pending.end();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::future::{join, join_all};
+
+    use super::*;
+
+    /// Five calls with a limit of 60 s, of which the given ones are answered, one every 35 s. Gives for each call
+    /// whether it got its answer, and the second at which it ended.
+    async fn ends(kind: Kind, answered: &[u64]) -> Vec<(bool, u64)> {
+        let (pending, meter) = (Arc::new(Pending::default()), Meter::new());
+        let (outbox, _packer) = Outbox::new(Some(pending.clone()), meter.clone());
+        let session = Session { pending, outbox, meter, grace: Duration::ZERO, protocol: 1 };
+        let begin = Instant::now();
+        let calls = (0..5).map(async |_| {
+            let answer = session.call(kind, Bytes::new(), begin + Duration::from_secs(60)).await;
+            (answer.is_ok(), begin.elapsed().as_secs())
+        });
+        let peer = async {
+            for id in answered {
+                tokio::time::sleep(Duration::from_secs(35)).await;
+                session.pending.answer([(*id, Ok(Bytes::new()))].into_iter());
+            }
+        };
+        join(join_all(calls), peer).await.0
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_changes_wait_beyond_their_limit_behind_calls_that_are_answered() {
+        assert_eq!(ends(Kind::Replicate, &[1, 2, 3, 4, 5]).await[4], (true, 175));
+        assert_eq!(ends(Kind::Item, &[1, 2, 3, 4, 5]).await[4], (false, 60));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn changes_are_given_up_when_nothing_ahead_of_them_is_answered() {
+        assert_eq!(ends(Kind::Replicate, &[]).await, [(false, 60); 5]);
+        assert_eq!(ends(Kind::Replicate, &[1]).await[4], (false, 120));
+        assert_eq!(ends(Kind::Replicate, &[2, 3, 4, 5]).await[0], (false, 120), "passed over");
     }
 }
