@@ -62,7 +62,7 @@ const CASES: [Case; 29] = [
     case("full-disk-moment", 2, "meridian", &["drill", "node-loss", "--fault", "full-disk"]),
     case("old-disk", 2, "meridian", &["drill", "node-loss", "--fault", "old-disk"]),
     case("slow-links", 3, "tests/operations/slow_links.py", &["60", "10"]),
-    case("lost-packets", 4, "tests/operations/slow_links.py", &["60", "20", "1"]),
+    case("lost-packets", 6, "tests/operations/slow_links.py", &["60", "20", "1"]),
     case("transactions", 4, "meridian", &["drill", "transactions", "--trials", "6"]),
     case("region-loss", 6, "meridian", &["drill", "region-loss"]),
     case("region-silence", 6, "meridian", &["drill", "region-loss", "--fault", "blackhole"]),

@@ -28,6 +28,10 @@ const SILENCE_MIN: Duration = Duration::from_millis(1500);
 const LATE_MS_MIN: u64 = 500;
 /// The same on a lane that this node sees for the first time, ms.
 const LATE_UNKNOWN_MS_MIN: u64 = 2000;
+/// What was not heard for longer may come through another node of the region now.
+const MOVED_AFTER: Duration = Duration::from_secs(2);
+/// The same for a backlog: on a slow link its next batch waits behind those of other partitions.
+const BACKLOG_MOVED_AFTER: Duration = Duration::from_secs(300);
 /// Between two durable notes of a lane that brought changes, and of one that only announced.
 const STORE_BUSY: Duration = Duration::from_secs(1);
 const STORE_IDLE: Duration = Duration::from_secs(5);
@@ -60,6 +64,8 @@ struct OriginProgress {
     stored: Hlc,
     stored_at: Option<rt::Instant>,
     has_brought: bool,
+    /// True when the last batch had changes that were older than [`MOVED_AFTER`].
+    has_backlog: bool,
 }
 
 /// What this node heard of an origin partition.
@@ -70,6 +76,18 @@ pub struct Heard {
     pub received: Received,
     /// How long ago it was heard.
     pub silent: Duration,
+}
+
+/// What the region knows of an origin partition beyond what this node heard.
+#[derive(Debug, Clone, Copy)]
+pub enum Elsewhere {
+    /// Its table or its region's replica is gone.
+    Gone,
+    NothingNewer,
+    /// A newer closed timestamp: another node hears it now, or it sends again what was heard before.
+    Newer,
+    /// It has fallen asleep since.
+    Asleep,
 }
 
 /// Both ends of this node's streams.
@@ -233,6 +251,8 @@ impl ReplicationProgress {
         origin.next = Some(sequenced.number + 1);
         origin.heard = rt::now();
         origin.has_brought |= !batch.changes.is_empty();
+        let age = |commit_ms| Duration::from_millis(now_ms.saturating_sub(commit_ms));
+        origin.has_backlog = batch.changes.iter().any(|change| age(change.commit_ms) > MOVED_AFTER);
         origin.receiver.arrived(batch.upto, batch.closed, [PartitionId(sequenced.number)]);
         origin.received.start.clone_from(&batch.start);
         origin.received.end.clone_from(&batch.end);
@@ -293,10 +313,16 @@ impl ReplicationProgress {
         due
     }
 
-    pub fn keep(&self, is_wanted: impl Fn(&Heard) -> bool) {
+    /// Forgets the origin partitions that nothing more is expected of through this node, which breaks their chains.
+    pub fn forget_origins(&self, elsewhere: impl Fn(&Heard) -> Elsewhere) {
         held(&self.origins).retain(|(table, ..), origin| {
-            let (table, received) = (*table, origin.received.clone());
-            is_wanted(&Heard { table, received, silent: origin.heard.elapsed() })
+            let silent = origin.heard.elapsed();
+            match elsewhere(&Heard { table: *table, received: origin.received.clone(), silent }) {
+                Elsewhere::Gone => false,
+                Elsewhere::NothingNewer => true,
+                Elsewhere::Newer if origin.has_backlog => silent < BACKLOG_MOVED_AFTER,
+                Elsewhere::Newer | Elsewhere::Asleep => silent < MOVED_AFTER,
+            }
         });
     }
 }
@@ -320,6 +346,7 @@ impl OriginProgress {
             stored: Hlc(0),
             stored_at: None,
             has_brought: false,
+            has_backlog: false,
         }
     }
 }
@@ -371,7 +398,7 @@ impl Drop for Arrival {
 mod tests {
     use super::*;
     use crate::batch::BatchAck;
-    use meridian_base::{Incarnation, NodeId};
+    use meridian_base::{Cause, Change, Incarnation, NodeId, Origin, Version, VersionVector};
     use meridian_geo::{Ack, ReplicationBatch};
 
     fn sequenced(chain: u64, number: u64, upto: u64, closed: Option<u64>) -> SequencedBatch {
@@ -448,6 +475,39 @@ mod tests {
         assert_eq!(replication_progress.heard(&ALL_TABLES)[0].received.closed, Hlc(70));
         assert_eq!(replication_progress.to_store().len(), 1);
         assert_eq!(replication_progress.to_store().len(), 0);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_next_batch_of_a_backlog_is_expected_for_long() {
+        for (ages_ms, silent_s, elsewhere, is_taken) in [
+            ([100, 100], 1, Elsewhere::Newer, true),
+            ([9_000, 100], 3, Elsewhere::Newer, false),
+            ([9_000, 9_000], 90, Elsewhere::Newer, true),
+            ([9_000, 9_000], 301, Elsewhere::Newer, false),
+            ([9_000, 9_000], 301, Elsewhere::NothingNewer, true),
+            ([9_000, 9_000], 3, Elsewhere::Asleep, false),
+            ([9_000, 9_000], 0, Elsewhere::Gone, false),
+        ] {
+            let replication_progress = Arc::new(ReplicationProgress::default());
+            for (number, age_ms) in (0..).zip(ages_ms) {
+                let mut sent = sequenced(7, number, 7 + number, None);
+                let ReplicationBatch { region, partition, incarnation, upto, .. } = sent.batch;
+                sent.batch.changes.push(Change {
+                    key: vec![1],
+                    image: None,
+                    version: Version { hlc: Hlc(1), region },
+                    base: VersionVector::default(),
+                    origin: Origin { region, partition, incarnation, position: upto },
+                    cause: Cause::Write,
+                    commit_ms: 10_000 - age_ms,
+                });
+                arrive(&replication_progress, sent).await.unwrap().committed();
+            }
+            tokio::time::advance(Duration::from_secs(silent_s)).await;
+            replication_progress.forget_origins(|_| elsewhere);
+            let next = arrive(&replication_progress, sequenced(7, 2, 9, None)).await;
+            assert_eq!(next.is_ok(), is_taken, "{ages_ms:?}, {silent_s} s, {elsewhere:?}");
+        }
     }
 
     #[tokio::test]

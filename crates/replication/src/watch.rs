@@ -5,7 +5,7 @@
 //! - Only a region's leader reports silence and takes care of replicas; only the global leader
 //!   marks a region Lost, and only when a majority of the others agrees.
 
-use crate::progress::{ALL_TABLES, Heard};
+use crate::progress::{ALL_TABLES, Elsewhere, Heard};
 use crate::replication::Replication;
 use crate::{evacuate, replicas, sleeping};
 use meridian_base::limits::CLOCK_AHEAD_MS_MAX;
@@ -32,8 +32,6 @@ const HURRY: Duration = Duration::from_millis(50);
 const REST: Duration = Duration::from_secs(2);
 /// Between two rounds of noting and measuring what was heard.
 const NOTE_EVERY: Duration = Duration::from_millis(500);
-/// What was not heard for longer may come through another node of the region now.
-const MOVED_AFTER: Duration = Duration::from_secs(2);
 /// What was not heard for longer says nothing of the lag where another node of the region may hear it now.
 const HEARD_AGE_MAX: Duration = Duration::from_secs(60);
 
@@ -180,14 +178,25 @@ async fn note_received(node: Arc<Replication>) {
         }
         let catalog = node.catalog();
         let replication_progress = &node.regions.replication_progress;
-        replication_progress.keep(|heard| {
-            catalog.table_by_id(heard.table).is_some()
-                && node.regions.is_replica(heard.table, heard.received.region.number)
-                && (heard.silent < MOVED_AFTER || newest(&node, heard) == heard.received.closed)
-        });
+        replication_progress.forget_origins(|heard| elsewhere(&node, &catalog, heard));
         let due = replication_progress.to_store();
         let notes = due.iter().map(|(table, received)| store(&node, &catalog, *table, received));
         futures_util::future::join_all(notes).await;
+    }
+}
+
+fn elsewhere(node: &Replication, catalog: &Catalog, heard: &Heard) -> Elsewhere {
+    let Received { region, partition, closed, .. } = heard.received;
+    if catalog.table_by_id(heard.table).is_none()
+        || !node.regions.is_replica(heard.table, region.number)
+    {
+        Elsewhere::Gone
+    } else if newest(node, heard) == closed {
+        Elsewhere::NothingNewer
+    } else if node.regions.rosters.closed(heard.table, region, partition) > Some(closed) {
+        Elsewhere::Asleep
+    } else {
+        Elsewhere::Newer
     }
 }
 
