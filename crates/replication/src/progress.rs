@@ -29,7 +29,7 @@ const LATE_MS_MIN: u64 = 500;
 /// The same on a lane that this node sees for the first time, ms.
 const LATE_UNKNOWN_MS_MIN: u64 = 2000;
 /// What was not heard for longer may come through another node of the region now.
-const MOVED_AFTER: Duration = Duration::from_secs(2);
+pub const MOVED_AFTER: Duration = Duration::from_secs(2);
 /// The same for a backlog: on a slow link its next batch waits behind those of other partitions.
 const BACKLOG_MOVED_AFTER: Duration = Duration::from_secs(300);
 /// Between two durable notes of a lane that brought changes, and of one that only announced.
@@ -83,6 +83,7 @@ pub struct Heard {
 pub enum Elsewhere {
     /// Its table or its region's replica is gone.
     Gone,
+    /// Also what was heard here within [`MOVED_AFTER`]: that stays whatever is newer, so nobody looks.
     NothingNewer,
     /// A newer closed timestamp: another node hears it now, or it sends again what was heard before.
     Newer,

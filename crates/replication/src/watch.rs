@@ -5,7 +5,7 @@
 //! - Only a region's leader reports silence and takes care of replicas; only the global leader
 //!   marks a region Lost, and only when a majority of the others agrees.
 
-use crate::progress::{ALL_TABLES, Elsewhere, Heard};
+use crate::progress::{ALL_TABLES, Elsewhere, Heard, MOVED_AFTER};
 use crate::replication::Replication;
 use crate::{evacuate, replicas, sleeping};
 use meridian_base::limits::CLOCK_AHEAD_MS_MAX;
@@ -191,7 +191,7 @@ fn elsewhere(node: &Replication, catalog: &Catalog, heard: &Heard) -> Elsewhere 
         || !node.regions.is_replica(heard.table, region.number)
     {
         Elsewhere::Gone
-    } else if newest(node, heard) == closed {
+    } else if heard.silent < MOVED_AFTER || newest(node, heard) == closed {
         Elsewhere::NothingNewer
     } else if node.regions.rosters.closed(heard.table, region, partition) > Some(closed) {
         Elsewhere::Asleep
