@@ -2,6 +2,7 @@
 
 use crate::admin::AdminArgs;
 use crate::cert::CertArgs;
+use crate::deploy::DeployArgs;
 use clap::{Args, Parser, Subcommand};
 use meridian_drill::DrillArgs;
 use meridian_drill::bench::BenchArgs;
@@ -56,6 +57,8 @@ pub enum Command {
     Admin(AdminArgs),
     /// Generate the certificates of a cluster.
     Cert(CertArgs),
+    /// Generate the files of a cluster from a topology file.
+    Deploy(DeployArgs),
     /// Rehearse the loss of a region or a node, and measure what it costs.
     Drill(DrillArgs),
     /// Watch a cluster with a light, continuous load, and report every outage.

@@ -12,8 +12,7 @@ mod archive;
 mod buckets;
 mod cert;
 mod cli;
-#[cfg(test)]
-mod deploy_tests;
+mod deploy;
 mod dev;
 mod launch;
 mod output;
@@ -89,6 +88,7 @@ async fn perform(command: Command, shell: Shell) -> anyhow::Result<ExitCode> {
         Command::Playground(args) => playground::run(&args, &shell).await?,
         Command::Admin(args) => admin::run(&args, &shell).await?,
         Command::Cert(args) => cert::run(&args, &shell)?,
+        Command::Deploy(args) => deploy::run(&args, &shell)?,
         Command::Drill(args) => return meridian_drill::run(args, shell).await,
         Command::Monitor(args) => return meridian_drill::monitor::run(args, shell).await,
         Command::Verify(args) => return meridian_drill::verify::run(args, shell).await,
