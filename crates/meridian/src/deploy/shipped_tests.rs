@@ -1,5 +1,6 @@
 //! Validates `deploy/`: every file there is parsed as the tool that uses it would parse it.
 
+use super::tests::Site;
 use meridian_client::cluster_file::Cluster;
 use meridian_server::config::{Address, NodeConfig, RouterConfig};
 use serde_yaml_ng::Value;
@@ -10,41 +11,35 @@ fn deploy() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../../deploy")
 }
 
-/// A file's settings, with a secret file that is there.
-fn settings(file: &str, secret: &Path) -> toml::Table {
-    let text = std::fs::read_to_string(deploy().join("config").join(file)).unwrap();
-    let mut table: toml::Table = toml::from_str(&text).unwrap();
-    let named = table["cluster_secret_file"].as_str().unwrap();
-    assert_eq!(named, "/etc/meridian/cluster.secret", "{file}");
-    table["cluster_secret_file"] = toml::Value::String(secret.display().to_string());
-    table
-}
-
-fn secret(folder: &Path) -> PathBuf {
-    let file = folder.join("secret");
-    std::fs::write(&file, "a-secret-for-these-tests\n").unwrap();
-    file
-}
-
+/// The nodes of `deploy/topology.toml`, by the names of their files in `deploy/config`.
 fn nodes() -> BTreeMap<String, NodeConfig> {
-    let folder = tempfile::tempdir().unwrap();
-    let secret = secret(folder.path());
-    let files = std::fs::read_dir(deploy().join("config")).unwrap();
-    let names = files.map(|f| f.unwrap().file_name().into_string().unwrap());
-    let names = names.filter(|n| n.ends_with(".toml") && n != "router.toml");
-    names
-        .map(|name| {
-            let config = NodeConfig::from_table(settings(&name, &secret), &crate::stores::Stores);
-            let config = config.unwrap_or_else(|e| panic!("{name}: {e}"));
-            (name, config)
-        })
-        .collect()
+    let site = Site::shipped();
+    let hosts = (1..=3).flat_map(|region| (11..=13).map(move |n| format!("10.{region}.0.{n}")));
+    let nodes = hosts.map(|host| site.node(&host));
+    nodes.map(|node| (format!("{}-{}.toml", node.region, node.zone), node)).collect()
 }
 
 fn router() -> RouterConfig {
-    let folder = tempfile::tempdir().unwrap();
-    let settings = settings("router.toml", &secret(folder.path()));
-    RouterConfig::from_table(settings).unwrap_or_else(|e| panic!("{e}"))
+    Site::shipped().router("10.0.0.10")
+}
+
+#[test]
+fn the_configuration_files_are_the_output_of_the_topology() {
+    let site = Site::shipped();
+    let of_nodes = nodes()
+        .into_iter()
+        .map(|(name, node)| (name, format!("hosts/{}/node.toml", node.listen_peer.ip())));
+    let others = [("router.toml", "hosts/10.0.0.10/router.toml"), ("cluster.json", "cluster.json")];
+    let sources = of_nodes.chain(others.map(|(name, source)| (name.to_owned(), source.to_owned())));
+    let config = deploy().join("config");
+    for (name, source) in sources {
+        if std::env::var_os("BLESS").is_some() {
+            std::fs::write(config.join(&name), site.read(&source)).unwrap();
+        }
+        let shipped = std::fs::read_to_string(config.join(&name)).unwrap();
+        assert_eq!(shipped, site.read(&source), "{name} is stale; run this test with BLESS=1");
+    }
+    assert_eq!(std::fs::read_dir(config).unwrap().count(), 11);
 }
 
 #[test]
@@ -81,8 +76,8 @@ fn the_router_and_the_cluster_file_know_every_node() {
     let of_cluster = cluster.regions.iter().flat_map(|r| {
         r.nodes.iter().map(|n| {
             let node = nodes.values().find(|c| c.node_id == n.id).expect("a node of the files");
-            assert_eq!(n.admin, format!("http://{}", node.advertise_admin));
-            (r.name.clone(), n.endpoint.trim_start_matches("http://").to_owned())
+            assert_eq!(n.admin, format!("https://{}", node.advertise_admin));
+            (r.name.clone(), n.endpoint.trim_start_matches("https://").to_owned())
         })
     });
     assert_eq!(of_cluster.collect::<BTreeSet<_>>(), of_nodes);

@@ -1,0 +1,105 @@
+//! Collects mistakes and warnings, and reads TOML tables without stopping at the first mistake.
+
+use serde::de::DeserializeOwned;
+use std::fmt::Display;
+use toml::{Table, Value};
+
+#[derive(Debug, Default)]
+pub struct Report {
+    mistakes: Vec<String>,
+    pub warnings: Vec<String>,
+}
+
+impl Report {
+    pub fn mistake(&mut self, place: impl Display, text: impl Display) {
+        add_once(&mut self.mistakes, format!("{place}: {text}"));
+    }
+
+    pub fn warn(&mut self, text: impl Into<String>) {
+        add_once(&mut self.warnings, text.into());
+    }
+
+    /// Fails with all mistakes, if there is one.
+    pub fn check(&self, file: impl Display) -> anyhow::Result<()> {
+        let count = self.mistakes.len();
+        anyhow::ensure!(
+            count == 0,
+            "cannot render {file} because of {count} mistake{}; nothing was written\n  {}",
+            if count == 1 { "" } else { "s" },
+            self.mistakes.join("\n  ")
+        );
+        Ok(())
+    }
+}
+
+fn add_once(lines: &mut Vec<String>, line: String) {
+    if !lines.contains(&line) {
+        lines.push(line);
+    }
+}
+
+/// A table of the topology file. Keys that nobody has asked for are unknown.
+pub struct Section<'a> {
+    /// Names the table in messages; empty for the top level.
+    pub place: String,
+    pub report: &'a mut Report,
+    table: Table,
+    known: Vec<&'static str>,
+}
+
+impl<'a> Section<'a> {
+    pub fn new(place: String, table: Table, report: &'a mut Report) -> Self {
+        Section { place, report, table, known: Vec::new() }
+    }
+
+    pub fn mistake(&mut self, key: &str, text: impl Display) {
+        let separator = if self.place.is_empty() { "" } else { ": " };
+        self.report.mistake(format_args!("{}{separator}{key}", self.place), text);
+    }
+
+    /// Reads an optional key and converts its value. `allowed` describes the valid values.
+    pub fn parsed<T: DeserializeOwned, U>(
+        &mut self,
+        key: &'static str,
+        allowed: &str,
+        convert: impl FnOnce(T) -> Option<U>,
+    ) -> Option<U> {
+        self.known.push(key);
+        let value = self.table.remove(key)?;
+        let converted = value.clone().try_into().ok().and_then(convert);
+        if converted.is_none() {
+            // Tables may contain credentials.
+            let found = match &value {
+                Value::Table(_) => "a table".to_owned(),
+                Value::Array(items) if items.iter().any(Value::is_table) => "an array".to_owned(),
+                other => other.to_string(),
+            };
+            self.mistake(key, format_args!("must be {allowed}; found {found}"));
+        }
+        converted
+    }
+
+    pub fn optional<T: DeserializeOwned>(&mut self, key: &'static str, allowed: &str) -> Option<T> {
+        self.parsed(key, allowed, Some)
+    }
+
+    pub fn required<T: DeserializeOwned, U>(
+        &mut self,
+        key: &'static str,
+        allowed: &str,
+        convert: impl FnOnce(T) -> Option<U>,
+    ) -> Option<U> {
+        if !self.table.contains_key(key) {
+            self.mistake(key, format_args!("is required: {allowed}"));
+        }
+        self.parsed(key, allowed, convert)
+    }
+
+    /// Reports the unknown keys.
+    pub fn finish(mut self) {
+        let known = self.known.join(", ");
+        for key in std::mem::take(&mut self.table).keys() {
+            self.mistake(key, format_args!("unknown key; the keys allowed here are {known}"));
+        }
+    }
+}
