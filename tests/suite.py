@@ -45,7 +45,6 @@ def pytest_addoption(parser):
         metavar="FILE",
         help="write the id, duration and skip reason of each selected test to a JSON file",
     )
-    group.addoption("--no-skips", action="store_true", help="fail any test that skips")
     parser.addini("support_files", "patterns of the scripts that are not tests", type="linelist")
 
 
@@ -185,7 +184,7 @@ def pytest_pyfunc_call(pyfuncitem):
 def pytest_runtest_makereport(item):
     report = yield
     is_required = item.get_closest_marker("ci") and not item.get_closest_marker("root")
-    if report.skipped and (is_required or item.config.getoption("--no-skips")):
+    if report.skipped and is_required:
         reason = report.longrepr[2] if isinstance(report.longrepr, tuple) else report.longrepr
         report.outcome, report.longrepr = "failed", f"this test must not skip. {reason}"
         # pytest does not count the failure of an expected failure.

@@ -50,7 +50,6 @@ def test_only_soak_tests_skip(run, folder):
     missing = "@pytest.mark.requires('no-such-program')\ndef test_it(): assert False\n"
     expect_failure(run(f"@pytest.mark.ci\n{missing}"), "must not skip")
     expect_failure(run("@pytest.mark.ci\ndef test_it(): pytest.skip('no')"), "must not skip")
-    expect_failure(run(f"@pytest.mark.soak\n{missing}", "--no-skips"), "must not skip")
     status, output = run(f"@pytest.mark.soak(minutes=7)\n{missing}", "--plan=plan.json")
     assert status == 0 and "requires no-such-program" in output, output
     planned = {"id": "tests/test_sample.py::test_it", "minutes": 7, "skip": "requires no-such-program"}

@@ -28,7 +28,7 @@ journey() {
 
 journey "boto3, $*" "$clients/bin/python" "$here/boto3_first_table.py" "$@"
 journey "AWS CLI, $*" "$here/cli_first_table.sh" "$clients/bin/aws" "$@"
-journey "AWS SDK for Rust, $*" "$clients/bin/first-table" "$@"
+if [[ -e $clients/bin/first-table ]]; then journey "AWS SDK for Rust, $*" "$clients/bin/first-table" "$@"; fi
 journey "boto3, indexes, transactions, statements, streams, time to live, $1" \
   "$clients/bin/python" "$here/boto3_whole_surface.py" "$1"
 if (($# > 1)); then

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Installs the clients of journeys.sh into a folder. Needs Python 3 with venv, Node.js 18 or newer
-# with npm, and cargo. With `tls` the one in Rust speaks it too, which takes longer to build.
-# Usage: tests/sdk/prepare.sh FOLDER [tls]
+# with npm, and cargo. With `tls` the one in Rust speaks it too, which takes longer to build; `no-rust` omits it.
+# Usage: tests/sdk/prepare.sh FOLDER [tls|no-rust]
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
 source "$here/../servers.sh"
@@ -28,5 +28,5 @@ mkdir -p "$1/bin"
 cp -r "$here/js" "$1/js"
 beside in_python "$1"
 beside in_javascript "$1"
-beside in_rust "$1"
+if [[ ${2:-} != no-rust ]]; then beside in_rust "$1"; fi
 together

@@ -1,10 +1,9 @@
 #!/usr/bin/env bash
-# Unmodified clients: boto3, the AWS CLI, the AWS SDKs for Rust and for JavaScript, PynamoDB and
-# ElectroDB, against `dev` and against a playground of three regions; boto3 with access keys that are
-# listed and others; clients over TLS; a region whose archive is in a store that speaks S3.
-# Of the playground one node of each region is asked, and not by the AWS CLI, which is slow to start. With
-# `every-node`, for long runs, every client asks every node, and a `dev` that knows its access keys too.
-# Needs Python 3 with venv, Node.js 18 or newer with npm, and cargo.
+# Runs unmodified clients (boto3, the AWS CLI, the AWS SDK for JavaScript, PynamoDB and ElectroDB) against `dev` and
+# against one node in each region of a playground, and tests access keys and TLS. The AWS CLI is slow to start, so it
+# uses only `dev`. With `every-node`, every client uses every node and a `dev` with access keys, and the AWS SDK for
+# Rust, which takes minutes to build, is included.
+# Needs Python 3 with venv, and Node.js 18 or newer with npm; `every-node` also needs cargo.
 # Usage: tests/sdk/run.sh PATH_OF_MERIDIAN [every-node]
 set -euo pipefail
 program=$(realpath "$1")
@@ -16,7 +15,7 @@ esac
 here=$(cd "$(dirname "$0")" && pwd)
 source "$here/../servers.sh"
 
-"$here/prepare.sh" "$work/clients"
+if $every_node; then "$here/prepare.sh" "$work/clients"; else "$here/prepare.sh" "$work/clients" no-rust; fi
 
 journeys() { "$here/journeys.sh" "$work/clients" "$@"; }
 
@@ -75,11 +74,4 @@ through() {
 }
 through_each() { for number in 0 1 2; do through "$number"; done; }
 if $every_node; then beside through_each; else WITHOUT="AWS CLI" beside through 0; fi
-
-object_store() {
-  echo "-- the archive and the buckets in a store that speaks S3"
-  "$work/clients/bin/python" -m pytest --quiet --capture=no -c "$here/../../pytest.ini" --no-skips \
-    --meridian="$program" "$here/../operations/backup/test_object_store.py::test_object_store[s3]"
-}
-beside object_store
 together

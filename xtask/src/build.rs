@@ -7,18 +7,31 @@
 use crate::{cargo, metadata, succeeds};
 use anyhow::{Context, Result, ensure};
 use std::path::PathBuf;
+use std::process::Command;
 
 /// Which packages and which profile; every call of cargo that compiles says just this.
 pub const WHAT: [&str; 3] = ["--workspace", "--profile", "ci"];
 
-/// Builds all tests and programs; false when that fails.
-pub fn all() -> Result<bool> {
-    succeeds(cargo()?.arg("build").args(WHAT).args(["--bins", "--tests", "--quiet"]))
+fn command(targets: &[&str]) -> Result<Command> {
+    let mut command = cargo()?;
+    command.arg("build").args(WHAT).arg("--quiet").args(targets);
+    Ok(command)
+}
+
+/// The command that builds all programs.
+pub fn programs_command() -> Result<Command> {
+    // One small test is included so that cargo selects the same features of dependencies as for all tests.
+    command(&["--bins", "--test", "faults"])
+}
+
+/// The command that builds all tests.
+pub fn tests_command() -> Result<Command> {
+    command(&["--tests"])
 }
 
 /// Builds the programs, where they are not there yet.
 pub fn programs() -> Result<()> {
-    ensure!(all()?, "the programs are not built");
+    ensure!(succeeds(&mut programs_command()?)?, "the programs are not built");
     Ok(())
 }
 

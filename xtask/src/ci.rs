@@ -1,9 +1,13 @@
-//! `cargo xtask ci`: runs every required check, cheapest first, and stops at the first failure.
+//! `cargo xtask ci`: runs every required check, and stops at the first failure.
+//!
+//! Most tests wait for timers. With `--all`, compilation and lints therefore run beside them at a low priority, and
+//! their steps show only the time that remains.
 
 use crate::steps::Steps;
 use crate::{build, cargo, root, succeeds, tidy};
-use anyhow::Result;
-use std::process::Command;
+use anyhow::{Context, Result};
+use std::io::{BufRead, BufReader};
+use std::process::{Child, Command, Stdio};
 
 /// The number of concurrent tests. It exceeds the cores because most tests wait for timers.
 const THREADS: &str = "8";
@@ -25,26 +29,75 @@ pub struct Arguments {
 
 /// Runs all checks; false when one fails.
 pub fn run(arguments: &Arguments) -> Result<bool> {
-    let mut steps = Steps::default();
-    if !arguments.tests {
+    let (mut steps, with_lints) = (Steps::default(), !arguments.tests);
+    if with_lints {
         steps.run("tidy", tidy::run);
         steps.run("format", format);
         if arguments.all {
             let lints = root()?.join("tests/lint_scripts.sh");
             steps.run("scripts", || succeeds(&mut Command::new(lints)));
-        } else {
-            steps.run("lints", || succeeds(&mut clippy()?));
         }
     }
-    steps.run("build", build::all);
-    steps.run("tests", tests);
-    let seeds = arguments.seeds.to_string();
-    steps.run("simulation", || program("sim", &["--seeds", &seeds]));
+    steps.run("build programs", || succeeds(&mut build::programs_command()?));
+
+    let mut test_build = Background::default();
+    if steps.passed() {
+        test_build.start(&build::tests_command()?)?;
+    }
+    let seeds = ["--seeds".to_owned(), arguments.seeds.to_string()];
+    steps.run("simulation", || succeeds(Command::new(build::program("sim")?).args(seeds)));
     if arguments.all {
-        processes(&mut steps, !arguments.tests)?;
+        let pytest =
+            ["-m", "ci", "--exitfirst", "--verbose", "--durations=0", "--durations-min=0.5"];
+        steps.run("end-to-end tests", || succeeds(script("tests/pytest.sh")?.args(pytest)));
+        steps.run("unmodified clients", || succeeds(&mut script("tests/sdk/run.sh")?));
+    }
+    steps.run("build tests", || test_build.wait());
+
+    let mut lints = Background::default();
+    steps.run("tests", || tests(|| if with_lints { lints.start(&clippy()?) } else { Ok(()) }));
+    if arguments.all {
+        steps.run("transcripts over HTTP", transcripts);
+    }
+    if with_lints {
+        steps.run("lints", || lints.wait());
     }
     println!("\n{}", steps.table());
     Ok(steps.passed())
+}
+
+/// A command that runs at the lowest priority, and does not outlive this value.
+#[derive(Default)]
+struct Background(Option<Child>);
+
+impl Background {
+    fn start(&mut self, command: &Command) -> Result<()> {
+        let mut nice = Command::new("nice");
+        nice.args(["-n", "19"]).arg(command.get_program()).args(command.get_args());
+        for (name, value) in command.get_envs() {
+            match value {
+                Some(value) => nice.env(name, value),
+                None => nice.env_remove(name),
+            };
+        }
+        self.0 = Some(nice.current_dir(root()?).spawn().context("nice does not start")?);
+        Ok(())
+    }
+
+    /// False when the command fails.
+    fn wait(&mut self) -> Result<bool> {
+        Ok(self.0.as_mut().context("the command was not started")?.wait()?.success())
+    }
+}
+
+impl Drop for Background {
+    fn drop(&mut self) {
+        if let Some(child) = &mut self.0 {
+            // Both calls do nothing if the command has ended.
+            let _ = child.kill();
+            let _ = child.wait();
+        }
+    }
 }
 
 /// The other workspaces of the repository, which are built only when they are used.
@@ -67,34 +120,29 @@ fn clippy() -> Result<Command> {
     Ok(command)
 }
 
-fn tests() -> Result<bool> {
+/// Runs the Rust tests. `unlocked` is called at their first output, when cargo has released the build directory.
+fn tests(unlocked: impl FnOnce() -> Result<()>) -> Result<bool> {
     let what = ["--quiet", "--", "--test-threads", THREADS];
-    succeeds(cargo()?.arg("test").args(build::WHAT).args(what))
+    let mut command = cargo()?;
+    let mut child =
+        command.arg("test").args(build::WHAT).args(what).stdout(Stdio::piped()).spawn()?;
+    let mut output = BufReader::new(child.stdout.take().context("stdout is piped")?);
+    output.fill_buf()?;
+    let started = unlocked();
+    std::io::copy(&mut output, &mut std::io::stdout())?;
+    let passed = child.wait()?.success();
+    started.map(|()| passed)
 }
 
-fn program(name: &str, arguments: &[&str]) -> Result<bool> {
-    succeeds(Command::new(build::program(name)?).args(arguments))
+fn transcripts() -> Result<bool> {
+    // `cargo xtask golden` would wait for the lints to release the build directory.
+    let golden = build::program("golden")?;
+    succeeds(script("tests/golden/run.sh")?.arg("region").env("GOLDEN", golden))
 }
 
-/// Runs the tests that need real processes and clients. They mostly wait for timers, so the lints run beside them at a
-/// low priority, and the step `lints` shows only the time that remains.
-fn processes(steps: &mut Steps, with_lints: bool) -> Result<()> {
-    let meridian = build::program("meridian")?;
-    let script = |path: &str, arguments: &[&str]| -> Result<bool> {
-        succeeds(Command::new(root()?.join(path)).arg(&meridian).args(arguments))
-    };
-    steps.run("transcripts over HTTP", || script("tests/golden/run.sh", &["region"]));
-    // Not earlier: the transcripts need cargo, whose lock clippy holds, and an idle machine.
-    let with_lints = with_lints && steps.passed();
-    let lints = with_lints.then(|| anyhow::Ok(clippy()?.env("RUSTC_WRAPPER", "nice").spawn()?));
-    let mut lints = lints.transpose()?;
-    let pytest = ["-m", "ci", "--exitfirst", "--verbose", "--durations=0", "--durations-min=0.5"];
-    steps.run("end-to-end tests", || script("tests/pytest.sh", &pytest));
-    steps.run("unmodified clients", || script("tests/sdk/run.sh", &[]));
-    if let Some(lints) = &mut lints {
-        steps.run("lints", || Ok(lints.wait()?.success()));
-        // After a failure the step is skipped, but the process must not outlive this one.
-        lints.wait()?;
-    }
-    Ok(())
+/// A script of the repository, with the binary as its first argument.
+fn script(path: &str) -> Result<Command> {
+    let mut command = Command::new(root()?.join(path));
+    command.arg(build::program("meridian")?);
+    Ok(command)
 }

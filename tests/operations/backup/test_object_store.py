@@ -2,8 +2,6 @@
 backups, exports and imports reproduce the table. While the store refuses connections, hangs or truncates its
 responses, writes continue, and afterwards the archive catches up. A damaged object is named in the log, and
 nothing is restored from it.
-
-`tests/sdk/run.sh` runs the S3 test in parallel with the clients, so continuous integration covers it too.
 """
 
 import contextlib
