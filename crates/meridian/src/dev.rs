@@ -80,6 +80,7 @@ pub fn config(args: &DevArgs) -> anyhow::Result<NodeConfig> {
         require_access_keys: args.require_access_keys || args.credentials.is_some(),
         require_s3_permissions: false,
         allow_faults: false,
+        auto_join: false,
         latency: Duration::ZERO,
         disk_free_bytes_min: meridian_server::config::DISK_FREE_BYTES_MIN_DEFAULT,
         region_failure_policy: FailurePolicy::Manual,

@@ -174,6 +174,7 @@ impl Shape {
             require_access_keys: false,
             require_s3_permissions: false,
             allow_faults: true,
+            auto_join: false,
             latency,
             disk_free_bytes_min: DISK_FREE_BYTES_MIN_DEFAULT,
             region_failure_policy: FailurePolicy::Auto,

@@ -12,7 +12,7 @@ use crate::audit::AuditConfig;
 use crate::credentials::Credentials;
 use crate::load_shedding::REQUEST_MEMORY_BYTES_MIN;
 use meridian_client::Secret;
-use meridian_client::tls::{Holder, Part};
+use meridian_client::tls::{Holder, Part, TlsMode};
 use serde::Deserialize;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -34,6 +34,7 @@ struct RawNodeConfig {
     advertise_admin: Field<String>,
     advertise_peer: Field<String>,
     seeds: Field<Vec<String>>,
+    auto_join: Field<bool>,
     data_dir: Field<PathBuf>,
     engine: Field<String>,
     engine_memory_bytes: Field<u64>,
@@ -167,6 +168,8 @@ pub struct NodeConfig {
     pub advertise_peer: Address,
     /// Peer addresses of nodes to ask for the others.
     pub seeds: Vec<Address>,
+    /// Whether the node joins its cluster, or rejoins it with an empty directory, without `node add`.
+    pub auto_join: bool,
     /// Where the data is.
     pub data_dir: PathBuf,
     /// What keeps the data.
@@ -318,6 +321,9 @@ impl NodeConfig {
         if self.require_s3_permissions {
             lines.push("require_s3_permissions = true".to_owned());
         }
+        if self.auto_join {
+            lines.push("auto_join = true".to_owned());
+        }
         if self.allow_faults {
             lines.push("allow_faults = true".to_owned());
         }
@@ -366,6 +372,8 @@ fn validate(raw: RawNodeConfig, kinds: &dyn StoreKinds) -> Result<NodeConfig, Co
     let region = name(&mut r, "region", raw.region);
     let zone = match raw.zone {
         Field::Absent => "a".to_owned(),
+        // A template may fill the zone in from a label that is not set.
+        Field::Given(zone) if zone.is_empty() => "a".to_owned(),
         given => name(&mut r, "zone", given),
     };
     let client = listener(
@@ -466,6 +474,14 @@ fn validate(raw: RawNodeConfig, kinds: &dyn StoreKinds) -> Result<NodeConfig, Co
     });
     let require_s3_permissions = r.or("require_s3_permissions", raw.require_s3_permissions, false);
     let allow_faults = r.or("allow_faults", raw.allow_faults, false);
+    let auto_join = r.or("auto_join", raw.auto_join, false);
+    let is_authenticated = cluster_secret_file.is_some() || tls.nodes == TlsMode::Required;
+    if auto_join && !is_authenticated && r.is_clean("cluster_secret_file") {
+        r.problem(
+            "auto_join",
+            "needs authenticated peers: set cluster_secret_file, or `peers = \"required\"` under [tls]",
+        );
+    }
     let audit = audit::audit(&mut r, raw.audit);
     let complete = client.zip(admin).zip(peer).zip(engine).zip(policy.zip(log_format));
     let config =
@@ -480,6 +496,7 @@ fn validate(raw: RawNodeConfig, kinds: &dyn StoreKinds) -> Result<NodeConfig, Co
             advertise_admin: admin.advertise,
             advertise_peer: peer.advertise,
             seeds,
+            auto_join,
             data_dir,
             engine,
             encryption,

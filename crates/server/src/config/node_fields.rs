@@ -17,7 +17,7 @@ pub const NODE_FIELDS: &[FieldDoc] = &[
         "zone",
         "a name of letters, digits and dashes",
         "`\"a\"`",
-        "Failure domain within the region. Replicas are spread across zones.",
+        "Failure domain within the region. Replicas are spread across zones. An empty name means the default.",
     ),
     doc("listen_client", "an `ip:port`", "", "Listen address of the DynamoDB API."),
     doc(
@@ -50,6 +50,12 @@ pub const NODE_FIELDS: &[FieldDoc] = &[
         "an array of `host:port` (peer addresses)",
         "`[]`",
         "Nodes through which this node discovers the cluster; may include itself. A host name expands to all its addresses.",
+    ),
+    doc(
+        "auto_join",
+        "`true` or `false`",
+        "`false`",
+        "Whether this node joins its cluster without `meridian admin node add`, and [rejoins](../operations/lost-node.md) it after losing its data directory. Requires `cluster_secret_file`, or `tls.peers = \"required\"`.",
     ),
     doc("data_dir", "a path", "", "Data directory. It cannot be reused by another node."),
     doc("engine", "`\"lsm\"` or `\"sled\"`", "`\"lsm\"`", "Storage engine."),

@@ -80,6 +80,22 @@ fn what_must_be_there_is_named() {
 }
 
 #[test]
+fn auto_join_needs_authenticated_peers() {
+    let text = PLAIN.to_owned() + "auto_join = true\n";
+    assert_eq!(errors(&text).0, ["auto_join"]);
+    let secret = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&secret, "0123456789abcdef0123456789abcdef").unwrap();
+    let config = node(&format!("{text}cluster_secret_file = {:?}", secret.path())).unwrap();
+    assert!(config.auto_join);
+    assert_eq!(node(&config.to_toml()).unwrap(), config);
+}
+
+#[test]
+fn an_empty_zone_is_the_default_zone() {
+    assert_eq!(node(&format!("{PLAIN}zone = ''")).unwrap(), node(PLAIN).unwrap());
+}
+
+#[test]
 fn addresses_beyond_this_machine_need_a_secret() {
     let exposed = PLAIN.replace("127.0.0.1:8200", "10.0.0.1:8200");
     let NodeErrors(fields, text) = errors(&exposed);
