@@ -18,6 +18,9 @@ use crate::Secret;
 pub struct Cluster {
     /// URL of the router.
     pub router: String,
+    /// URL of the router's listener that routes by the signed region.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub router_regional: Option<String>,
     /// Admin URL of the router.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub router_admin: Option<String>,

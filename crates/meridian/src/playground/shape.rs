@@ -204,6 +204,7 @@ impl Shape {
         };
         RouterConfig {
             listen: local(self.router_port()),
+            listen_regional: None,
             listen_admin: super::free_or_any(self.base_port + 190),
             regions: self.regions.iter().map(region).collect(),
             probe_interval: Duration::from_millis(100),

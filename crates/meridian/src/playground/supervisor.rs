@@ -245,6 +245,7 @@ impl Supervisor {
         });
         let cluster = Cluster {
             router,
+            router_regional: None,
             router_admin: Some(router_admin),
             control: Some(control),
             regions: regions.collect(),

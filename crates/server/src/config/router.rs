@@ -17,6 +17,12 @@ const LEAVE_AFTER_MS_DEFAULT: u64 = 1_000;
 pub const ROUTER_FIELDS: &[FieldDoc] = &[
     doc("listen", "an `ip:port`", "", "Listen address of the DynamoDB API."),
     doc(
+        "listen_regional",
+        "an `ip:port` other than `listen` and `listen_admin`",
+        "none",
+        "Second listen address of the DynamoDB API, which routes each request to the region that it is signed for and never fails over. Terraform needs it for global tables.",
+    ),
+    doc(
         "listen_admin",
         "an `ip:port`",
         "",
@@ -92,6 +98,7 @@ pub const ROUTER_FIELDS: &[FieldDoc] = &[
 #[serde(default)]
 struct RawRouterConfig {
     listen: Field<String>,
+    listen_regional: Field<String>,
     listen_admin: Field<String>,
     regions: Field<Vec<RawRegion>>,
     preferred: Field<String>,
@@ -132,6 +139,8 @@ pub struct RouterRegion {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RouterConfig {
     pub listen: SocketAddr,
+    /// The listener that routes by the signed region, if there is one.
+    pub listen_regional: Option<SocketAddr>,
     pub listen_admin: SocketAddr,
     /// Regions in order of preference, the preferred one first.
     pub regions: Vec<RouterRegion>,
@@ -199,6 +208,7 @@ impl RouterConfig {
             format!("log_format = \"{format}\""),
             format!("log_level = {}", quoted(&self.log_level)),
         ];
+        lines.extend(self.listen_regional.map(|at| format!("listen_regional = \"{at}\"")));
         lines.extend(self.state_file.iter().map(|f| format!("state_file = {}", path(f))));
         let secret = self.cluster_secret_file.iter();
         lines.extend(secret.map(|f| format!("cluster_secret_file = {}", path(f))));
@@ -215,8 +225,10 @@ impl RouterConfig {
 
     /// Logs what about it is not safe.
     pub fn warn(&self) {
-        let clients = ("listen", self.listen, self.tls.clients);
-        self.tls.warn(&[clients, ("listen_admin", self.listen_admin, self.tls.admin)]);
+        let mut listeners = vec![("listen", self.listen, self.tls.clients)];
+        listeners.extend(self.listen_regional.map(|at| ("listen_regional", at, self.tls.clients)));
+        listeners.push(("listen_admin", self.listen_admin, self.tls.admin));
+        self.tls.warn(&listeners);
     }
 
     /// The configuration for a person to read, `<hidden>` in place of the secret.
@@ -231,6 +243,11 @@ fn validate(raw: RawRouterConfig) -> Result<RouterConfig, ConfigErrors> {
     r.unknown(raw.unknown.keys());
     let listen = socket(&mut r, "listen", raw.listen);
     let listen_admin = socket(&mut r, "listen_admin", raw.listen_admin);
+    let listen_regional: Option<SocketAddr> = r.parsed("listen_regional", raw.listen_regional);
+    let is_taken = |at: &SocketAddr| at.port() != 0 && [listen, listen_admin].contains(&Some(*at));
+    if let Some(taken) = listen_regional.filter(is_taken) {
+        r.refused("listen_regional", &format!("\"{taken}\""));
+    }
     let mut regions = regions(&mut r, raw.regions);
     if let Some(preferred) = r.maybe("preferred", raw.preferred) {
         match regions.iter().position(|region| region.name == preferred) {
@@ -254,7 +271,7 @@ fn validate(raw: RawRouterConfig) -> Result<RouterConfig, ConfigErrors> {
     };
     let log_level = super::log_level(&mut r, raw.log_level);
     let addresses = regions.iter().flat_map(|r| r.endpoints.iter().chain(&r.admin_endpoints));
-    let exposed = [listen, listen_admin].into_iter().flatten();
+    let exposed = [listen, listen_regional, listen_admin].into_iter().flatten();
     let exposed = exposed.filter(|l| !l.ip().is_loopback()).map(|l| l.to_string());
     let remote = addresses.filter(|a| !a.is_loopback()).map(Address::to_string);
     let exposed: Vec<String> = exposed.chain(remote).collect();
@@ -269,6 +286,7 @@ fn validate(raw: RawRouterConfig) -> Result<RouterConfig, ConfigErrors> {
     let complete = listen.zip(listen_admin).zip(log_format);
     let config = complete.map(|((listen, listen_admin), log_format)| RouterConfig {
         listen,
+        listen_regional,
         listen_admin,
         regions,
         probe_interval: Duration::from_millis(probe_ms),
