@@ -1,17 +1,15 @@
 # shellcheck shell=bash
-# Ten hosts in network namespaces: the nine nodes of deploy/config at their addresses, and one for
+# Ten hosts in network namespaces: the nine nodes of deploy/topology.toml at their addresses, and one for
 # clients, with the router. Sourced by run.sh and start_node.sh; needs root and iproute2.
 #
-# FIELD is the folder of the run, PROGRAM the program, CONFIGS the folder of the nine files.
+# FIELD is the folder of the run, PROGRAM the program, CONFIGS the rendered folder of the hosts.
 
 HUB=meridian-hub
 CLIENTS=meridian-clients
-NODES=(us-east-1-a us-east-1-b us-east-1-c eu-west-1-a eu-west-1-b eu-west-1-c
-  ap-northeast-1-a ap-northeast-1-b ap-northeast-1-c)
+NODES=(10.{1,2,3}.0.{11,12,13})
 
 host_of() { echo "meridian-$1"; }
-setting() { sed -n "s/^$2 = \"\{0,1\}\([^\"]*\)\"\{0,1\}$/\1/p" "$1"; }
-address_of() { setting "$1" listen_client | cut -d: -f1; }
+id_of() { sed -n 's/^node_id = //p' "$CONFIGS/$1/node.toml"; }
 
 # Makes a host with an address and a cable to the hub.
 make_host() {
@@ -31,7 +29,7 @@ make_hosts() {
   local n=0
   for node in "${NODES[@]}"; do
     n=$((n + 1))
-    make_host "$(host_of "$node")" "$(address_of "$CONFIGS/$node.toml")" "node$n"
+    make_host "$(host_of "$node")" "$node" "node$n"
   done
   make_host "$CLIENTS" 10.9.0.1 clients
 }
@@ -44,10 +42,10 @@ remove_hosts() {
 
 # Starts a node with its file as it is, but for where data and secret are; notes its process.
 start_node() {
-  local name=$1 config=$2 id
-  id=$(setting "$config" node_id)
+  local address=$1 id
+  id=$(id_of "$address")
   MERIDIAN_DATA_DIR="$FIELD/data-$id" MERIDIAN_CLUSTER_SECRET_FILE="$FIELD/cluster.secret" \
-    setsid ip netns exec "$(host_of "$name")" "$PROGRAM" serve --config "$config" \
+    setsid ip netns exec "$(host_of "$address")" "$PROGRAM" serve --config "$CONFIGS/$address/node.toml" \
     >>"$FIELD/node-$id.out" 2>>"$FIELD/node-$id.err" </dev/null &
   echo $! >"$FIELD/node-$id.pid"
 }

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs the nine configuration files of deploy/, unchanged except for paths, on nine hosts in network
+# Renders deploy/topology.toml with the security features off, and runs it on nine hosts in network
 # namespaces. It initializes the cluster, runs unmodified clients in every region, kills and stops a leader's
 # node, drops the packets of a region, and replaces a node with an empty one. All replicas must be equal at
 # the end. test_field.py runs this script, and sets FIELD to an empty folder. SDK_CLIENTS may name a folder
@@ -9,8 +9,8 @@ set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
 export PROGRAM CONFIGS FIELD
 PROGRAM=$(realpath "$1")
-CONFIGS=$(realpath "$here/../../deploy/config")
 : "${FIELD:?must name an empty folder}"
+CONFIGS=$FIELD/out/hosts
 sdk=${SDK_CLIENTS:-$FIELD/clients}
 node_trials=$2
 region_trials=$3
@@ -30,6 +30,10 @@ step() { printf '\n-- %s\n' "$*"; }
 clients() { ip netns exec "$CLIENTS" "$@"; }
 C=(--cluster "$FIELD/cluster.json" --cluster-secret-file "$FIELD/cluster.secret")
 meridian() { clients "$PROGRAM" "$@" "${C[@]}"; }
+render() {
+  "$PROGRAM" deploy render "$FIELD/topology.toml" --out "$FIELD/out"
+  cp "$FIELD/out/cluster.json" "$FIELD"
+}
 
 step "the units"
 systemd-analyze verify "$here"/../../deploy/systemd/*.service
@@ -38,17 +42,20 @@ step "the clients are installed"
 if [[ ! -d $sdk ]]; then "$here/../sdk/prepare.sh" "$sdk"; fi
 
 step "nine hosts, nine nodes"
+{
+  printf '%s = false\n' tls access_keys encryption_at_rest archive node_settings.auto_join
+  echo 'routers = ["127.0.0.1"]'
+  grep -v '^archive\|^routers' "$here/../../deploy/topology.toml"
+} >"$FIELD/topology.toml"
+render
 make_hosts
-head -c 32 /dev/urandom | base64 | tr -d '\n' >"$FIELD/cluster.secret"
-cp "$CONFIGS/cluster.json" "$FIELD/cluster.json"
-for name in "${NODES[@]}"; do start_node "$name" "$CONFIGS/$name.toml"; done
+cp "$FIELD/out/secrets/cluster.secret" "$FIELD"
+for address in "${NODES[@]}"; do start_node "$address"; done
 note_processes
 await 30 meridian admin cluster init --nodes 9
-for name in "${NODES[@]}"; do
-  await 30 clients curl -sf "http://$(setting "$CONFIGS/$name.toml" listen_admin)/health/ready"
-done
+for address in "${NODES[@]}"; do await 30 clients curl -sf "http://$address:8100/health/ready"; done
 MERIDIAN_STATE_FILE="$FIELD/router.json" MERIDIAN_CLUSTER_SECRET_FILE="$FIELD/cluster.secret" \
-  setsid ip netns exec "$CLIENTS" "$PROGRAM" router --config "$CONFIGS/router.toml" \
+  setsid ip netns exec "$CLIENTS" "$PROGRAM" router --config "$CONFIGS/127.0.0.1/router.toml" \
   >"$FIELD/router.out" 2>"$FIELD/router.err" </dev/null &
 echo $! >"$FIELD/router.pid"
 await 30 clients curl -sf http://127.0.0.1:8100/health/ready
@@ -78,9 +85,9 @@ await 10 ended
 rm -r "$FIELD/node-2.pid" "$FIELD/data-2"
 one=(--endpoint http://10.1.0.11:8100 --cluster-secret-file "$FIELD/cluster.secret")
 clients "$PROGRAM" admin node remove 2 "${one[@]}"
-sed 's/^node_id = 2$/node_id = 10/' "$CONFIGS/us-east-1-b.toml" >"$FIELD/new.toml"
-start_node us-east-1-b "$FIELD/new.toml"
-sed -i 's/"id": 2,/"id": 10,/' "$FIELD/cluster.json"
+sed -i 's/"10.1.0.12",/& id = 10,/' "$FIELD/topology.toml"
+render
+start_node 10.1.0.12
 note_processes
 await 30 clients "$PROGRAM" admin node add 10 "${one[@]}"
 whole() {

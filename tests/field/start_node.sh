@@ -2,9 +2,9 @@
 # Starts the node NODE_ID of a field again, as an init system does: what drills call.
 set -euo pipefail
 source "$(dirname "$0")/hosts.sh"
-for name in "${NODES[@]}"; do
-  if [[ "$(setting "$CONFIGS/$name.toml" node_id)" == "$NODE_ID" ]]; then
-    start_node "$name" "$CONFIGS/$name.toml"
+for address in "${NODES[@]}"; do
+  if [[ "$(id_of "$address")" == "$NODE_ID" ]]; then
+    start_node "$address"
     note_processes
     exit
   fi

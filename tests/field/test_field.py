@@ -1,4 +1,4 @@
-"""Runs the shipped configuration on nine hosts in network namespaces; `run.sh` describes the steps."""
+"""Runs the shipped topology on nine hosts in network namespaces; `run.sh` describes the steps."""
 
 import os
 import pathlib

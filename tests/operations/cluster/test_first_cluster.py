@@ -1,8 +1,8 @@
-"""Runs the commands of `docs/operations/first-cluster.md` for nine nodes and a router, with other addresses
-and folders. Unmodified clients then use the cluster through its router, over TLS and with an access key, and
-are refused with a wrong secret. Finally `drill region-loss` runs against the cluster.
+"""Runs the commands of `docs/reference/manual-deployment.md` for nine nodes and a router, with other
+addresses and folders. Unmodified clients then use the cluster through its router, over TLS and with an access
+key, and are refused with a wrong secret. Finally `drill region-loss` runs against the cluster.
 
-Requires Linux, where all of 127.0.0.0/8 is loopback; ports 8000, 8100 and 8200 must be free there.
+Requires Linux, where all of 127.0.0.0/8 is loopback; ports 8000, 8001, 8100 and 8200 must be free there.
 """
 
 import contextlib
@@ -23,11 +23,11 @@ import pytest
 
 from support.meridian import ROOT, until
 
-PAGE = ROOT / "docs/operations/first-cluster.md"
+PAGE = ROOT / "docs/reference/manual-deployment.md"
 REGIONS = ("us-east-1", "eu-west-1", "ap-northeast-1")
 # By id: the number of the region in addresses, its name, and the zone.
 NODES = {
-    10 * at + zone + 1: (at + 1, name, "abc"[zone]) for at, name in enumerate(REGIONS) for zone in range(3)
+    3 * at + zone + 1: (at + 1, name, "abc"[zone]) for at, name in enumerate(REGIONS) for zone in range(3)
 }
 ROUTER = "127.9.0.1"
 
@@ -40,13 +40,13 @@ def commands():
 
 def addressed(text):
     """With addresses of this machine."""
-    text = re.sub(r"\b(127\.0\.0\.1|0\.0\.0\.0)\b", ROUTER, text)
+    text = re.sub(r"\b(127\.0\.0\.1|0\.0\.0\.0|10\.0\.0\.1[01])\b", ROUTER, text)
     return re.sub(r"\b10\.(\d)\.0\.", r"127.\1.0.", text)
 
 
 def placed(text, machine):
     """With a folder in place of a machine, on which there is nobody but who runs this."""
-    text = re.sub(r"(?<![\w.])(/etc/|/var/|/usr/bin/(?=meridian\b))", rf"{machine}\1", text)
+    text = re.sub(r"(?<![\w.])(/etc/|/var/|/mnt/|/usr/bin/(?=meridian\b))", rf"{machine}\1", text)
     return text.replace(" -g meridian", "").replace("useradd --system meridian\n", "")
 
 
@@ -164,7 +164,8 @@ def install(shell, machine, text, configuration):
     shutil.copy(shutil.which("meridian", path=shell.variables["PATH"]), shell.folder / "meridian")
     shell.run(placed(text, machine))
     file = machine / "etc/meridian" / configuration
-    file.write_text(placed(file.read_text(), machine))
+    # All machines share the archive.
+    file.write_text(placed(file.read_text(), machine).replace(f"{machine}/mnt", f"{machine.parent}/mnt"))
 
 
 def use(shell, clients):
@@ -192,7 +193,8 @@ def use(shell, clients):
 def lose_regions(shell, folder, trials):
     again = shlex.join(["env", f"PYTHONPATH={ROOT}/tests", sys.executable, __file__, str(folder)])
     words = shlex.join(["--trials", str(trials), "--report", f"{folder}/report", "--start-node", again])
-    print(shell.run(f"meridian drill region-loss $C {words}"), flush=True)
+    cluster = "--cluster $MERIDIAN_CLUSTER --cluster-secret-file $MERIDIAN_ADMIN_SECRET_FILE"
+    print(shell.run(f"meridian drill region-loss {cluster} {words}"), flush=True)
 
 
 @pytest.mark.soak(minutes=6)
@@ -223,7 +225,7 @@ def test_first_cluster(program, folder, clients="", trials=3):
         until("the cluster is initialized", lambda: print(shell.run(founded), flush=True) or True)
 
         def is_whole():
-            seen = json.loads(shell.run("meridian admin status $C --output json"))
+            seen = json.loads(shell.run("meridian admin status --output json"))
             return len(seen["regions"]) == len(REGIONS) and len(seen["nodes"]) == len(NODES)
 
         until("the status shows all regions and nodes", is_whole)
@@ -246,7 +248,7 @@ def test_first_cluster(program, folder, clients="", trials=3):
         print("the page is right: a table in three regions, read in another one", flush=True)
 
         use(shell, clients)
-        print(shell.run("meridian verify music $C"), flush=True)
+        print(shell.run("meridian verify music"), flush=True)
         lose_regions(shell, folder, trials)
 
 

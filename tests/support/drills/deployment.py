@@ -1,6 +1,6 @@
 """Deploys nine nodes and a router in network namespaces (see `network.py`), with the files of `deploy/config`
-and with TLS, access keys and encryption at rest as in `docs/operations/first-cluster.md`. Requires root,
-iproute2 and nftables.
+but without their archive. It does not use `deploy render`, so that it can also deploy an older release.
+Requires root, iproute2 and nftables.
 """
 
 import argparse
@@ -28,6 +28,8 @@ from support.meridian import ROOT, playground, until
 # Passes the folder of a command to its run inside the namespaces.
 FOLDER_VARIABLE = "MERIDIAN_DRILLS_FOLDER"
 CONFIG = ROOT / "deploy/config"
+# The shipped settings that release 0.2.0 does not know.
+NEWER_SETTINGS = ("auto_join", "listen_regional", "require_s3_permissions")
 POLICY = {"Version": "2012-10-17", "Statement": {"Effect": "Allow", "Action": "dynamodb:*", "Resource": "*"}}
 
 
@@ -100,7 +102,8 @@ def prepare(program: str, folder: pathlib.Path, nodes_per_region: int) -> Cluste
     for name in ("cluster.secret", "data.key"):
         (folder / name).touch(0o600)
         (folder / name).write_bytes(base64.encodebytes(os.urandom(32)))
-    layout = json.loads((CONFIG / "cluster.json").read_text().replace("http://", "https://"))
+    layout = json.loads((CONFIG / "cluster.json").read_text().replace("10.0.0.10", "127.0.0.1"))
+    del layout["ca"], layout["router_admins"]
     for region in layout["regions"]:
         del region["nodes"][nodes_per_region:], region["endpoints"][nodes_per_region:]
     (folder / "cluster.json").write_text(json.dumps(layout, indent=2))
@@ -124,20 +127,25 @@ def make_certificate(cluster: Cluster, *words: object) -> None:
     subprocess.check_output([cluster.program, "cert", *map(str, words), "--dir", cluster.folder / "certs"])
 
 
-def write_config(cluster: Cluster, name: str, text: str) -> pathlib.Path:
-    """Writes a configuration with the paths of this machine and a section for TLS."""
-    folder = cluster.folder
+def write_config(cluster: Cluster, name: str, text: str, command: str) -> list[str]:
+    """Adapts a shipped configuration to this machine, and returns the command that runs it."""
+    folder, hosts = cluster.folder, json.dumps(cluster.nodes())
     (folder / "data" / name).mkdir(parents=True)
+    text = re.sub(r', "(10\.[\d.]+:)\d+"', lambda address: address[0] if address[1] in hosts else "", text)
+    text = re.sub(r"(?m)^archive_.*\n", "", text)
     text = re.sub(r"/var/lib/meridian(-router)?", f"{folder}/data/{name}", text)
+    text = re.sub(r"/etc/meridian/(tls|router)\.", f"/etc/meridian/certs/{name}.", text)
+    text = text.replace("/etc/meridian/ca.crt", str(cluster.authority)).replace("/etc/meridian", str(folder))
     file = folder / f"{name}.toml"
-    file.write_text(f"""{text.replace("/etc/meridian", str(folder))}
-[tls]
-mode = "required"
-certificate_file = "{folder}/certs/{name}.crt"
-key_file = "{folder}/certs/{name}.key"
-authority_file = "{cluster.authority}"
-""")
-    return file
+    file.write_text(text)
+    words = [cluster.program, command, "--config", str(file)]
+    mistakes = subprocess.run([*words, "--check-config"], capture_output=True, text=True).stderr
+    for setting in NEWER_SETTINGS:
+        if f"{setting}: no such setting" in mistakes:
+            file.write_text(re.sub(rf"(?m)^{setting} = .*\n", "", file.read_text()))
+    if subprocess.run([*words, "--check-config"]).returncode != 0:
+        raise AssertionError(f"{file} is not accepted; a release without allow_faults needs --no-faults")
+    return words
 
 
 def install_node(
@@ -146,16 +154,8 @@ def install_node(
     """Gives a node its host, certificate, configuration and start script."""
     address, name = urllib.parse.urlparse(node["admin"]).netloc.split(":")[0], f"node-{node['id']}"
     make_certificate(cluster, "node", node["id"], "--host", address)
-    settings = 'require_access_keys = true\nencryption_key_file = "/etc/meridian/data.key"\n'
-    settings += "allow_faults = true\n" if allow_faults else ""
-    text = shipped.read_text() + settings
-    config = write_config(cluster, name, text)
-    serve = [cluster.program, "serve", "--config", str(config)]
-    if b"require_s3_permissions" in subprocess.run([*serve, "--check-config"], capture_output=True).stderr:
-        # An older release does not know this setting.
-        write_config(cluster, name, text.replace("require_s3_permissions = true\n", ""))
-    if subprocess.run([*serve, "--check-config"]).returncode != 0:
-        raise AssertionError(f"{config} is not accepted; a release without allow_faults needs --no-faults")
+    settings = "allow_faults = true\n" if allow_faults else ""
+    serve = write_config(cluster, name, settings + shipped.read_text(), "serve")
     path = shlex.quote(str(cluster.folder / name))
     # Like `systemctl start`, the script does nothing if the node is running.
     (cluster.folder / f"{name}.start").write_text(f"""
@@ -167,9 +167,7 @@ echo $! >{path}.pid
 
 def start_router(cluster: Cluster) -> None:
     make_certificate(cluster, "client", "router", "--host", "127.0.0.1")
-    text, nodes = (CONFIG / "router.toml").read_text(), json.dumps(cluster.nodes())
-    text = re.sub(r', "(10\.[\d.:]+)"', lambda address: address[0] if address[1] in nodes else "", text)
-    command = [cluster.program, "router", "--config", write_config(cluster, "router", text)]
+    command = write_config(cluster, "router", (CONFIG / "router.toml").read_text(), "router")
     with open(cluster.folder / "router.log", "a") as log:
         # Linux shares the processors between sessions, so each server has its own, as under systemd.
         router = subprocess.Popen(["setsid", *command], stdin=subprocess.DEVNULL, stdout=log, stderr=log)

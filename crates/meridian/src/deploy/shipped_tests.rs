@@ -33,11 +33,11 @@ fn the_configuration_files_are_the_output_of_the_topology() {
     let sources = of_nodes.chain(others.map(|(name, source)| (name.to_owned(), source.to_owned())));
     let config = deploy().join("config");
     for (name, source) in sources {
-        if std::env::var_os("BLESS").is_some() {
+        if std::env::var_os("MERIDIAN_REWRITE").is_some() {
             std::fs::write(config.join(&name), site.read(&source)).unwrap();
         }
         let shipped = std::fs::read_to_string(config.join(&name)).unwrap();
-        assert_eq!(shipped, site.read(&source), "{name} is stale; run this test with BLESS=1");
+        assert_eq!(shipped, site.read(&source), "{name} is stale; set MERIDIAN_REWRITE=1");
     }
     assert_eq!(std::fs::read_dir(config).unwrap().count(), 11);
 }

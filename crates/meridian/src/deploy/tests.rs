@@ -119,7 +119,7 @@ fn the_default_is_secure_and_private() {
         names(&site.path("hosts/10.0.0.10")),
         "ca.crt cluster.secret router.crt router.key router.toml"
     );
-    for path in site.files().keys().flat_map(|file| [file, file.parent().unwrap()]) {
+    for path in site.files().keys().flat_map(|file| [file.as_path(), file.parent().unwrap()]) {
         assert_eq!(fs::metadata(path).unwrap().permissions().mode() & 0o077, 0, "{path:?}");
     }
     let targets: Value = serde_json::from_str(&site.read("prometheus/targets.json")).unwrap();

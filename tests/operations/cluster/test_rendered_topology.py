@@ -1,0 +1,47 @@
+"""Runs the output of `meridian deploy render` through the programs that read it."""
+
+import json
+import re
+import subprocess
+
+import pytest
+
+from support.meridian import ROOT
+
+COMMANDS = {"node.toml": "serve", "router.toml": "router"}
+
+
+def render(program, folder, settings=""):
+    """Renders the example of the reference page, and returns the command's result."""
+    example = re.search(r"```toml\n(.*?)```", (ROOT / "docs/reference/topology.md").read_text(), re.S)[1]
+    file = folder / "topology.toml"
+    file.write_text(example.replace("[node_settings]\n", f"[node_settings]\n{settings}\n"))
+    words = [program, "deploy", "render", file, "--out", folder / "out", "--output", "json"]
+    return subprocess.run(words, capture_output=True, text=True)
+
+
+def check_configurations(program, folder, tree):
+    files = sorted((folder / "out" / tree).glob("*/*.toml"))
+    assert len(files) == 9
+    for file in files:
+        installed, etc = folder / file.name, folder / "out/hosts" / file.parent.name
+        installed.write_text(file.read_text().replace("/etc/meridian", str(etc)))
+        subprocess.run([program, COMMANDS[file.name], "--config", installed, "--check-config"], check=True)
+
+
+@pytest.mark.ci
+def test_the_documented_example(program, folder):
+    refused = render(program, folder, "partitons = 4")
+    assert refused.returncode == 1 and "partitons" in json.loads(refused.stdout)["error"]
+    assert not (folder / "out").exists()
+    first = json.loads(render(program, folder).stdout)
+    assert first["added_nodes"] == list(range(1, 8)) and first["warnings"] == []
+    assert json.loads(render(program, folder).stdout)["written"] == []
+    check_configurations(program, folder, "hosts")
+
+
+@pytest.mark.soak(minutes=1)
+def test_the_released_binary_accepts_its_variants(program, released, folder):
+    newer = "allow_faults = true\nrepair_delay_ms = 60000\nbackup_memory_bytes = 100_000_000"
+    render(program, folder, newer).check_returncode()
+    check_configurations(released, folder, "hosts-0.2.0")
