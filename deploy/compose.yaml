@@ -1,32 +1,53 @@
-# Three regions of three nodes and a router on one machine, with the configuration files of
-# deploy/config unchanged. From the top of the repository:
+# The cluster of topology.toml on one machine: three regions of three nodes and two routers, with
+# TLS, access keys and encryption at rest. It requires Docker Engine 26 or later, for `subpath`.
+# docs/operations/install.md continues from these commands, which you run in this directory:
 #
-#   head -c 32 /dev/urandom | base64 | tr -d '\n' > deploy/cluster.secret
-#   docker compose -f deploy/compose.yaml up --build --detach
-#   docker compose -f deploy/compose.yaml run --rm admin cluster init --nodes 9
-#   docker compose -f deploy/compose.yaml run --rm admin status
+#   docker compose run --build --rm render
+#   docker compose up --detach
+#   docker compose run --rm admin cluster init --nodes 9
+#   docker compose run --rm admin status
 name: meridian
 
-x-node: &node
+x-image: &image
   image: meridian
-  build:
-    context: ..
-    dockerfile: deploy/Containerfile
+  # Only `render` builds the image. A registry's image of the same name would be unrelated.
+  pull_policy: never
+
+x-node: &node
+  <<: *image
   command: ["serve", "--config", "/etc/meridian/node.toml"]
   restart: unless-stopped
   stop_grace_period: 30s
-  secrets:
-    - source: cluster_secret
-      target: /etc/meridian/cluster.secret
   ulimits:
     nofile: 65536
 
+# A host's configuration, certificates and secrets.
+x-host-files: &host-files
+  type: volume
+  source: rendered
+  target: /etc/meridian
+  read_only: true
+
 services:
+  render:
+    image: meridian
+    build:
+      context: ..
+      dockerfile: deploy/Containerfile
+    profiles: ["tools"]
+    command: ["deploy", "render", "/etc/meridian/topology.toml", "--out", "prod"]
+    network_mode: none
+    volumes:
+      - ./topology.toml:/etc/meridian/topology.toml:ro
+      - rendered:/var/lib/meridian
+
   us-east-1-a:
     <<: *node
     volumes:
-      - ./config/us-east-1-a.toml:/etc/meridian/node.toml:ro
+      - <<: *host-files
+        volume: { subpath: prod/hosts/10.1.0.11, nocopy: true }
       - us-east-1-a:/var/lib/meridian
+      - us-east-1-archive:/mnt/archive
     networks:
       cluster:
         ipv4_address: 10.1.0.11
@@ -34,8 +55,10 @@ services:
   us-east-1-b:
     <<: *node
     volumes:
-      - ./config/us-east-1-b.toml:/etc/meridian/node.toml:ro
+      - <<: *host-files
+        volume: { subpath: prod/hosts/10.1.0.12, nocopy: true }
       - us-east-1-b:/var/lib/meridian
+      - us-east-1-archive:/mnt/archive
     networks:
       cluster:
         ipv4_address: 10.1.0.12
@@ -43,8 +66,10 @@ services:
   us-east-1-c:
     <<: *node
     volumes:
-      - ./config/us-east-1-c.toml:/etc/meridian/node.toml:ro
+      - <<: *host-files
+        volume: { subpath: prod/hosts/10.1.0.13, nocopy: true }
       - us-east-1-c:/var/lib/meridian
+      - us-east-1-archive:/mnt/archive
     networks:
       cluster:
         ipv4_address: 10.1.0.13
@@ -52,8 +77,10 @@ services:
   eu-west-1-a:
     <<: *node
     volumes:
-      - ./config/eu-west-1-a.toml:/etc/meridian/node.toml:ro
+      - <<: *host-files
+        volume: { subpath: prod/hosts/10.2.0.11, nocopy: true }
       - eu-west-1-a:/var/lib/meridian
+      - eu-west-1-archive:/mnt/archive
     networks:
       cluster:
         ipv4_address: 10.2.0.11
@@ -61,8 +88,10 @@ services:
   eu-west-1-b:
     <<: *node
     volumes:
-      - ./config/eu-west-1-b.toml:/etc/meridian/node.toml:ro
+      - <<: *host-files
+        volume: { subpath: prod/hosts/10.2.0.12, nocopy: true }
       - eu-west-1-b:/var/lib/meridian
+      - eu-west-1-archive:/mnt/archive
     networks:
       cluster:
         ipv4_address: 10.2.0.12
@@ -70,8 +99,10 @@ services:
   eu-west-1-c:
     <<: *node
     volumes:
-      - ./config/eu-west-1-c.toml:/etc/meridian/node.toml:ro
+      - <<: *host-files
+        volume: { subpath: prod/hosts/10.2.0.13, nocopy: true }
       - eu-west-1-c:/var/lib/meridian
+      - eu-west-1-archive:/mnt/archive
     networks:
       cluster:
         ipv4_address: 10.2.0.13
@@ -79,8 +110,10 @@ services:
   ap-northeast-1-a:
     <<: *node
     volumes:
-      - ./config/ap-northeast-1-a.toml:/etc/meridian/node.toml:ro
+      - <<: *host-files
+        volume: { subpath: prod/hosts/10.3.0.11, nocopy: true }
       - ap-northeast-1-a:/var/lib/meridian
+      - ap-northeast-1-archive:/mnt/archive
     networks:
       cluster:
         ipv4_address: 10.3.0.11
@@ -88,8 +121,10 @@ services:
   ap-northeast-1-b:
     <<: *node
     volumes:
-      - ./config/ap-northeast-1-b.toml:/etc/meridian/node.toml:ro
+      - <<: *host-files
+        volume: { subpath: prod/hosts/10.3.0.12, nocopy: true }
       - ap-northeast-1-b:/var/lib/meridian
+      - ap-northeast-1-archive:/mnt/archive
     networks:
       cluster:
         ipv4_address: 10.3.0.12
@@ -97,40 +132,51 @@ services:
   ap-northeast-1-c:
     <<: *node
     volumes:
-      - ./config/ap-northeast-1-c.toml:/etc/meridian/node.toml:ro
+      - <<: *host-files
+        volume: { subpath: prod/hosts/10.3.0.13, nocopy: true }
       - ap-northeast-1-c:/var/lib/meridian
+      - ap-northeast-1-archive:/mnt/archive
     networks:
       cluster:
         ipv4_address: 10.3.0.13
 
   router:
     <<: *node
-    command: ["router", "--config", "/etc/meridian/router.toml", "--set", "state_file=/var/lib/meridian/router.json"]
+    command: &router ["router", "--config", "/etc/meridian/router.toml", "--set", "state_file=/var/lib/meridian/router.json"]
     volumes:
-      - ./config/router.toml:/etc/meridian/router.toml:ro
+      - <<: *host-files
+        volume: { subpath: prod/hosts/10.0.0.10, nocopy: true }
       - router:/var/lib/meridian
     ports:
       - "127.0.0.1:8000:8000"
+      - "127.0.0.1:8001:8001"
     networks:
       cluster:
         ipv4_address: 10.0.0.10
 
+  router-2:
+    <<: *node
+    command: *router
+    volumes:
+      - <<: *host-files
+        volume: { subpath: prod/hosts/10.0.0.11, nocopy: true }
+      - router-2:/var/lib/meridian
+    networks:
+      cluster:
+        ipv4_address: 10.0.0.11
+
   # `docker compose run --rm admin status`: the command line, inside the network of the nodes.
   admin:
-    <<: *node
+    <<: *image
     profiles: ["tools"]
-    restart: "no"
-    entrypoint:
-      - /usr/bin/meridian
-      - admin
-      - --cluster
-      - /etc/meridian/cluster.json
-      - --cluster-secret-file
-      - /etc/meridian/cluster.secret
+    entrypoint: ["/usr/bin/meridian", "admin"]
     command: ["status"]
+    environment:
+      MERIDIAN_CLUSTER: /var/lib/meridian/prod/cluster.json
+      MERIDIAN_ADMIN_SECRET_FILE: /var/lib/meridian/prod/secrets/cluster.secret
     network_mode: service:router
     volumes:
-      - ./config/cluster.json:/etc/meridian/cluster.json:ro
+      - rendered:/var/lib/meridian
 
 networks:
   cluster:
@@ -139,17 +185,18 @@ networks:
         - subnet: 10.0.0.0/14
 
 volumes:
+  rendered:
   us-east-1-a:
   us-east-1-b:
   us-east-1-c:
+  us-east-1-archive:
   eu-west-1-a:
   eu-west-1-b:
   eu-west-1-c:
+  eu-west-1-archive:
   ap-northeast-1-a:
   ap-northeast-1-b:
   ap-northeast-1-c:
+  ap-northeast-1-archive:
   router:
-
-secrets:
-  cluster_secret:
-    file: ./cluster.secret
+  router-2:

@@ -1,10 +1,11 @@
-//! The single entry point for the project's checks. It depends on no product crate, so it builds in
-//! seconds. Checks that need one are programs in `xtask/programs`, which it builds and starts.
+//! The single entry point for the project's checks and packages. It depends on no product crate, so it
+//! builds in seconds. Checks that need one are programs in `xtask/programs`, which it builds and starts.
 //!
 //! Tested by running it: `cargo xtask ci` is what continuous integration calls.
 
 mod build;
 mod ci;
+mod dist;
 mod proto;
 mod soak;
 mod steps;
@@ -15,7 +16,7 @@ use clap::{Parser, Subcommand};
 use std::path::PathBuf;
 use std::process::{Command, ExitCode};
 
-/// Checks of the project.
+/// Checks and packages of the project.
 #[derive(Parser)]
 #[command(name = "cargo xtask", disable_version_flag = true)]
 struct Arguments {
@@ -39,6 +40,8 @@ enum Task {
     Sim(Passed),
     /// Regenerates the code for `proto/peer.proto`.
     Proto,
+    /// Builds the packages: a tarball, a Debian package, an OCI image and a Python wheel.
+    Dist(dist::Arguments),
 }
 
 /// What a program of `xtask/programs` is told.
@@ -60,6 +63,7 @@ fn main() -> ExitCode {
         Task::Golden(passed) => program("golden", passed),
         Task::Sim(passed) => program("sim", passed),
         Task::Proto => proto::make(),
+        Task::Dist(arguments) => dist::run(&arguments).map(|()| true),
     };
     match done {
         Ok(true) => ExitCode::SUCCESS,

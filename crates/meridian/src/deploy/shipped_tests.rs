@@ -97,16 +97,17 @@ fn the_compose_file_runs_every_node_at_its_address() {
         let service = &compose["services"][name.trim_end_matches(".toml")];
         let ip = service["networks"]["cluster"]["ipv4_address"].as_str().unwrap();
         assert_eq!(ip, node.listen_client.ip().to_string(), "{name}");
-        let mount = service["volumes"][0].as_str().unwrap();
-        assert_eq!(mount, format!("./config/{name}:/etc/meridian/node.toml:ro"));
+        let files = service["volumes"][0]["volume"]["subpath"].as_str().unwrap();
+        assert_eq!(files, format!("prod/hosts/{ip}"));
         let data = service["volumes"][1].as_str().unwrap();
         assert!(data.ends_with(&format!(":{}", node.data_dir.display())), "{data}");
-        assert_eq!(service["build"]["dockerfile"].as_str(), Some("deploy/Containerfile"));
         assert_eq!(command(service)[..2], ["serve", "--config"], "{name}");
-        assert_eq!(service["secrets"][0]["target"].as_str(), Some("/etc/meridian/cluster.secret"));
     }
     assert_eq!(command(&compose["services"]["router"])[..2], ["router", "--config"]);
-    for service in compose["services"].as_mapping().unwrap().values() {
+    let services = compose["services"].as_mapping().unwrap();
+    let builds = services.values().filter_map(|service| service["build"]["dockerfile"].as_str());
+    assert_eq!(builds.collect::<Vec<_>>(), ["deploy/Containerfile"]);
+    for service in services.values() {
         let volumes = service["volumes"].as_sequence().unwrap().iter().filter_map(Value::as_str);
         for source in volumes.filter_map(|v| v.split(':').next()) {
             let there = match source.strip_prefix("./") {
