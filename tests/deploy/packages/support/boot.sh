@@ -17,13 +17,18 @@ mount -t cgroup2 cgroup2 sys/fs/cgroup
 for directory in dev run tmp; do mount -t tmpfs tmpfs $directory; done
 chmod 755 dev run
 cp -a /dev/{null,zero,full,random,urandom,tty,fd,stdin,stdout,stderr} dev/
-mkdir old
+mkdir dev/pts old
+mount -t devpts -o newinstance,ptmxmode=666 devpts dev/pts
+ln -s pts/ptmx dev/ptmx
 pivot_root . old
 umount --lazy /old
+mount --make-rshared /
 
 # Only the units that the test starts will run.
 rm -rf {/etc,/lib,/usr/lib}/systemd/system/*.wants {/lib,/usr/lib}/systemd/system-generators
 : >/etc/fstab
+rm -rf /var/log/journal
+printf '[Journal]\nReadKMsg=no\n' >/etc/systemd/journald.conf
 # Container images forbid packages to control services, and omit documentation.
 rm -f /usr/sbin/policy-rc.d /etc/dpkg/dpkg.cfg.d/*
 # Rebuilding the index of the man pages is slow.

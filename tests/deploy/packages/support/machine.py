@@ -76,7 +76,11 @@ def booted(folder: pathlib.Path) -> Iterator[Machine]:
 
         try:
             until("systemd is running", is_running)
-            yield machine
+            machine.run("systemctl", "start", "systemd-journald")
+            try:
+                yield machine
+            finally:
+                (folder / "journal.log").write_text(machine.run("journalctl", "--no-pager"))
         finally:
             process.kill()
             process.wait()
