@@ -262,6 +262,8 @@ fn by_global(refusal: global::Refusal, table: &str) -> ApiError {
         | Refusal::NodeLostLog
         | Refusal::NodeElsewhere { .. }
         | Refusal::Unconfirmed { .. }
+        | Refusal::NodeTaken
+        | Refusal::NotFinalized
         | Refusal::Identities(_) => unavailable(),
     }
 }

@@ -53,6 +53,8 @@ pub enum Feature {
     ExtendedPolicies,
     /// Records of `ClientRequestToken` that are replicated between regions.
     TokenRecords,
+    /// Claims to node ids, and incarnations of nodes.
+    AutoJoin,
 }
 
 impl Feature {
@@ -60,6 +62,7 @@ impl Feature {
         match self {
             Feature::ExtendedPolicies => FeatureLevel(2),
             Feature::TokenRecords => FeatureLevel(2),
+            Feature::AutoJoin => FeatureLevel(2),
         }
     }
 
@@ -68,6 +71,7 @@ impl Feature {
         match self {
             Feature::ExtendedPolicies => "a policy with statements about other services",
             Feature::TokenRecords => "recognizing a ClientRequestToken in another region",
+            Feature::AutoJoin => "`auto_join`",
         }
     }
 }

@@ -406,6 +406,23 @@ fn a_raised_feature_level_is_stored_in_version_3() {
 }
 
 #[test]
+fn claims_to_node_ids_match_their_samples() {
+    let (node, claim) = (NodeId(1), global::Claim { process: 9, incarnation: 2 });
+    let (region, zone) = ("a".to_owned(), "z".to_owned());
+    let addresses = NodeAddresses { peer: "p".into(), client: "c".into(), admin: "m".into() };
+    let command = global::Command::ClaimNode { node, claim, region, zone, addresses };
+    let mut cluster = global::tests::Cluster::of(&["a"], 1);
+    let (level, confirmed) = (FeatureLevel(2), vec![node]);
+    cluster.done(global::Command::RaiseFeatureLevel { level, confirmed });
+    cluster.done(command.clone());
+    check("claim-command-1", include_bytes!("../samples/claim-command-1.bin"), &[command]);
+    check("claim-state-3", include_bytes!("../samples/claim-state-3.bin"), &[cluster.state]);
+    let results: [global::CommandResult; 2] =
+        [Err(global::Refusal::NodeTaken), Err(global::Refusal::NotFinalized)];
+    check("claim-results-1", include_bytes!("../samples/claim-results-1.bin"), &results);
+}
+
+#[test]
 fn a_replaced_global_group_round_trips() {
     let mut next = global::tests::Cluster::of(&["a", "b"], 1).state.for_successor();
     assert_eq!(GlobalState::decode(&next.encode()), Ok(next.clone()));

@@ -84,6 +84,8 @@ async fn options(config: &NodeConfig, kind: Kind, switch: Switch) -> anyhow::Res
         },
         seeds: config.seeds.iter().map(ToString::to_string).collect(),
         resolver: system_resolver(),
+        auto_join: config.auto_join,
+        predecessor_silence: meridian_replica::options::PREDECESSOR_SILENCE,
         data,
         engine,
         cipher: None,

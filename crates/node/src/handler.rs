@@ -122,6 +122,8 @@ impl Node {
                 if cluster.is_none() && !is_founder {
                     callers.insert(node, founder);
                 }
+                let is_claimant = self.options.auto_join && founding.is_none();
+                let claimant = is_claimant.then(|| self.starts.tag());
                 Ok(ControlAnswer::Hello {
                     node: self.id().0,
                     founder: self.founder(),
@@ -131,10 +133,17 @@ impl Node {
                     rebuilds: true,
                     members: self.identity_file.members(),
                     directory: Some(self.starts.directory()),
+                    claimant,
+                    expected_by: self.expected_by(),
                 })
             }
             ControlRequest::Found(founding) => {
-                let idle = self.is_init_unfinished.try_lock();
+                // `node add` and `auto_join` may both invite the node.
+                let idle = if founding.joined {
+                    Ok(self.is_init_unfinished.lock().await)
+                } else {
+                    self.is_init_unfinished.try_lock()
+                };
                 let _idle = idle.map_err(|_| "another `cluster init` is running on this node")?;
                 self.found(&founding).await?;
                 Ok(ControlAnswer::Done)
@@ -181,6 +190,9 @@ impl Node {
             ControlRequest::Version => Ok(ControlAnswer::Version(feature_level::own_version())),
             ControlRequest::StoreFeatureLevel(level) => {
                 self.store_feature_level(level).map(|()| ControlAnswer::Done)
+            }
+            ControlRequest::Join { node, founder, claim } => {
+                self.answer_join(NodeId(node), &founder, claim).await.map(ControlAnswer::Join)
             }
             ControlRequest::Return { node, loss } => {
                 let waits_for = self.answer_return(node, loss).await?;

@@ -64,6 +64,8 @@ pub struct Node {
     pub(crate) moving: Mutex<BTreeSet<PartitionId>>,
     /// What a node that lost its log waits for.
     pub(crate) waits_for: Mutex<Option<String>>,
+    /// Why a node with `auto_join` has not joined yet.
+    pub(crate) join_obstacle: Mutex<Option<String>>,
     pub(crate) region_freshness: FreshnessCell,
     pub(crate) global_freshness: FreshnessCell,
     /// Set when another process turns out to run as this node: why this one ends.

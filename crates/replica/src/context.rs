@@ -52,7 +52,7 @@ pub struct NodeContext {
     pub log: NodeLog,
     pub disk_space: Arc<DiskSpace>,
     pub replica_health: Arc<ReplicaHealth>,
-    pub identity_file: IdentityFile,
+    pub identity_file: Arc<IdentityFile>,
     /// The result of the last liveness round for sleeping partitions.
     pub liveness_round: watch::Sender<Arc<LivenessRound>>,
     /// The background tasks that belong to no single partition.

@@ -39,6 +39,10 @@ pub struct Options {
     /// Peer addresses of other nodes, asked for the cluster until one is known.
     pub seeds: Vec<String>,
     pub resolver: Resolver,
+    /// Joins the cluster of its seeds without `node add`, and rejoins it with an empty data directory.
+    pub auto_join: bool,
+    /// How long the previous process with this id must be silent before an empty data directory replaces it.
+    pub predecessor_silence: Duration,
     /// Where its data is.
     pub data: DataDir,
     /// Which engine holds the items.
@@ -80,6 +84,9 @@ pub struct Options {
 
 /// The value of [`Options::rollback_check_timeout`]. Nodes that start together all wait for this long.
 pub const ROLLBACK_CHECK_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The value of [`Options::predecessor_silence`]. Safety does not depend on it: it only spares a node that restarts.
+pub const PREDECESSOR_SILENCE: Duration = Duration::from_secs(10);
 
 /// The system's wall clock.
 pub struct SystemClock;

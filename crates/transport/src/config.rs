@@ -15,6 +15,7 @@ use meridian_base::NodeId;
 use meridian_client::tls::Encryption;
 use tokio::sync::watch;
 
+use crate::incarnations::Incarnations;
 use crate::protocol::Protocols;
 use crate::{Secret, Switch};
 
@@ -53,18 +54,22 @@ pub(crate) struct NodeInfo {
 
 /// Who this node is, shared by everything that speaks for it.
 #[derive(Clone)]
-pub struct Identity(Arc<watch::Sender<NodeInfo>>);
+pub struct Identity {
+    info: Arc<watch::Sender<NodeInfo>>,
+    pub(crate) incarnations: Arc<Incarnations>,
+}
 
 impl Identity {
     /// A node of a region; `NodeId(0)` when its id is not known yet.
     pub fn new(node: NodeId, region: impl Into<String>) -> Identity {
         let (region, protocols) = (region.into(), Protocols::OURS);
-        Identity(Arc::new(watch::Sender::new(NodeInfo { node, cluster: None, region, protocols })))
+        let info = watch::Sender::new(NodeInfo { node, cluster: None, region, protocols });
+        Identity { info: Arc::new(info), incarnations: Arc::default() }
     }
 
     /// Sets the id once it is known; existing sessions are dialled again under it.
     pub fn set_node(&self, node: NodeId) {
-        self.0.send_if_modified(|who| {
+        self.info.send_if_modified(|who| {
             let unknown = who.node == NodeId(0) && node != NodeId(0);
             if unknown {
                 who.node = node;
@@ -75,7 +80,7 @@ impl Identity {
 
     /// Sets the cluster once it is known; from then on nodes of other clusters are refused.
     pub fn set_cluster(&self, cluster: ClusterId) {
-        self.0.send_if_modified(|who| {
+        self.info.send_if_modified(|who| {
             let unknown = who.cluster.is_none();
             if unknown {
                 who.cluster = Some(cluster);
@@ -86,22 +91,22 @@ impl Identity {
 
     /// This node, 0 while unknown.
     pub fn node(&self) -> NodeId {
-        self.0.borrow().node
+        self.info.borrow().node
     }
 
     /// The cluster, once known.
     pub fn cluster(&self) -> Option<ClusterId> {
-        self.0.borrow().cluster
+        self.info.borrow().cluster
     }
 
     pub fn region(&self) -> String {
-        self.0.borrow().region.clone()
+        self.info.borrow().region.clone()
     }
 
     /// Refuses connections from peers that support only protocol versions below this one. Existing
     /// connections stay open.
     pub fn require_protocol(&self, oldest: u32) {
-        self.0.send_if_modified(|who| {
+        self.info.send_if_modified(|who| {
             who.protocols.oldest = who.protocols.oldest.max(oldest);
             false
         });
@@ -110,15 +115,15 @@ impl Identity {
     /// Makes this a node of another release.
     #[cfg(test)]
     pub(crate) fn speak(&self, oldest: u32, newest: u32) {
-        self.0.send_modify(|who| who.protocols = Protocols { oldest, newest });
+        self.info.send_modify(|who| who.protocols = Protocols { oldest, newest });
     }
 
     pub(crate) fn who(&self) -> NodeInfo {
-        self.0.borrow().clone()
+        self.info.borrow().clone()
     }
 
     pub(crate) fn watch(&self) -> watch::Receiver<NodeInfo> {
-        self.0.subscribe()
+        self.info.subscribe()
     }
 }
 
@@ -214,7 +219,7 @@ impl PeerConfig {
 
     /// The delay from this node to a node of another region.
     pub(crate) fn delay_to(&self, region: &str) -> Duration {
-        self.delays.one_way(&self.identity.0.borrow().region, region)
+        self.delays.one_way(&self.identity.info.borrow().region, region)
     }
 
     /// For how long a peer of a region may say nothing.
@@ -225,7 +230,7 @@ impl PeerConfig {
     /// How much longer than within a region this node waits for a peer of a region; an empty one is not
     /// known.
     pub(crate) fn extra_timeout_for(&self, region: &str) -> Duration {
-        if region == self.identity.0.borrow().region {
+        if region == self.identity.info.borrow().region {
             return Duration::ZERO;
         }
         // The handshake takes two round trips, and the delay may be known to the peer only.

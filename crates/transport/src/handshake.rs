@@ -8,6 +8,7 @@
 //! - Both sides prove that they know the secret. Without a secret, only loopback peers are
 //!   accepted.
 //! - A peer that claims this node's id, or belongs to another cluster, is refused.
+//! - Incarnations are exchanged and checked only after the peer has proved the secret.
 //!
 //! It authenticates peers but does not encrypt their traffic. If TLS is used, the certificate must
 //! belong to the node that performs the handshake.
@@ -24,9 +25,10 @@ use tonic::Streaming;
 
 use crate::config::NodeInfo;
 use crate::connection::encryption::{Shown, check};
+use crate::incarnations::Fence;
 use crate::injection::faults::{Party, Path};
 use crate::proto::greeting::Step;
-use crate::proto::{Challenge, Frame, Greeting, Hello, Proof, Refusal, Welcome};
+use crate::proto::{Challenge, Frame, Greeting, Hello, Incarnations, Proof, Refusal, Welcome};
 use crate::protocol::{NONCE_BYTES, Protocols};
 use crate::{PeerConfig, Secret, secret};
 
@@ -34,13 +36,13 @@ const DIALLER: &[u8] = b"meridian peer dialler";
 const ACCEPTOR: &[u8] = b"meridian peer acceptor";
 
 /// Who is at the other end.
-#[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Peer {
     /// 0: it does not know its id yet.
     pub(crate) node: NodeId,
     pub(crate) region: String,
     /// The version of the peer protocol that this connection speaks.
     pub(crate) protocol: u32,
+    pub(crate) fence: Fence,
 }
 
 /// Why a handshake failed.
@@ -85,10 +87,16 @@ pub(crate) async fn introduce(
     let secret = config.secret.as_ref();
     let secret = secret.and_then(|known| secret::proved(known, &accepted, &challenge.proof));
     let proof = prove(secret, DIALLER, &hello, &challenge);
-    send(sender, Step::Proof(Proof { proof })).await?;
-    match receive(inbound).await? {
+    let identity = &config.identity;
+    send_with(sender, Step::Proof(Proof { proof }), identity.announcement()).await?;
+    let mut fence = Fence::new(identity, (challenge.node, challenge.cluster), &hello, &challenge);
+    let (step, announced) = receive_with(inbound).await?;
+    // A refusal carries the incarnations too: that is how a superseded process learns it.
+    let checked = fence.check(announced);
+    match step {
         Step::Welcome(Welcome {}) => {
-            Ok(Peer { node: NodeId(challenge.node), region: challenge.region, protocol })
+            checked.map_err(HandshakeError::Refused)?;
+            Ok(Peer { node: NodeId(challenge.node), region: challenge.region, protocol, fence })
         }
         step => Err(unexpected(step)),
     }
@@ -117,17 +125,24 @@ pub(crate) async fn admit(
     };
     let challenge = challenge(config, who, &hello);
     send(sender, Step::Challenge(challenge.clone())).await?;
-    let proof = match receive(inbound).await? {
-        Step::Proof(proof) => proof.proof,
-        step => return Err(unexpected(step)),
+    let (proof, announced) = match receive_with(inbound).await? {
+        (Step::Proof(proof), announced) => (proof.proof, announced),
+        (step, _) => return Err(unexpected(step)),
     };
     if let Some(secret) = &config.secret
         && secret::proved(secret, &transcript(DIALLER, &hello, &challenge), &proof).is_none()
     {
         return refuse(sender, "the cluster secret is wrong or missing".to_owned()).await;
     }
-    send(sender, Step::Welcome(Welcome {})).await?;
-    Ok(Peer { node: NodeId(hello.from), region: hello.region, protocol })
+    let mut fence = Fence::new(&config.identity, (hello.from, hello.cluster), &hello, &challenge);
+    let checked = fence.check(announced);
+    let step = match checked.clone() {
+        Ok(()) => Step::Welcome(Welcome {}),
+        Err(reason) => Step::Refusal(Refusal { reason }),
+    };
+    send_with(sender, step, config.identity.announcement()).await?;
+    checked.map_err(HandshakeError::Refused)?;
+    Ok(Peer { node: NodeId(hello.from), region: hello.region, protocol, fence })
 }
 
 fn hello(who: &NodeInfo, to: NodeId) -> Hello {
@@ -275,7 +290,16 @@ fn put_field(out: &mut Vec<u8>, field: &[u8]) {
 }
 
 async fn send(sender: &mpsc::Sender<Frame>, step: Step) -> Result<(), HandshakeError> {
-    let frame = Frame { greeting: Some(Greeting { step: Some(step) }), ..Frame::default() };
+    send_with(sender, step, None).await
+}
+
+async fn send_with(
+    sender: &mpsc::Sender<Frame>,
+    step: Step,
+    incarnations: Option<Incarnations>,
+) -> Result<(), HandshakeError> {
+    let greeting = Some(Greeting { step: Some(step) });
+    let frame = Frame { greeting, incarnations, ..Frame::default() };
     sender.send(frame).await.map_err(|_| HandshakeError::Broken("nobody sends".to_owned()))
 }
 
@@ -285,10 +309,17 @@ async fn refuse<T>(sender: &mpsc::Sender<Frame>, reason: String) -> Result<T, Ha
 }
 
 async fn receive(inbound: &mut Streaming<Frame>) -> Result<Step, HandshakeError> {
+    Ok(receive_with(inbound).await?.0)
+}
+
+async fn receive_with(
+    inbound: &mut Streaming<Frame>,
+) -> Result<(Step, Option<Incarnations>), HandshakeError> {
     match inbound.message().await {
-        Ok(Some(frame)) => frame.greeting.and_then(|greeting| greeting.step).ok_or_else(|| {
-            HandshakeError::Broken("the peer did not send its handshake".to_owned())
-        }),
+        Ok(Some(frame)) => match frame.greeting.and_then(|greeting| greeting.step) {
+            Some(step) => Ok((step, frame.incarnations)),
+            None => Err(HandshakeError::Broken("the peer did not send its handshake".to_owned())),
+        },
         Ok(None) => Err(HandshakeError::Broken("the peer closed it".to_owned())),
         Err(status) => Err(HandshakeError::Broken(status.message().to_owned())),
     }

@@ -11,6 +11,7 @@
 //! - Every queue is bounded in messages and in bytes. A message that does not fit waits briefly and
 //!   then fails.
 //! - Nodes of different releases use the newest protocol version that both support.
+//! - No message is accepted from or by a superseded incarnation of a node.
 //! - Types generated from the proto stay in this crate.
 //! - If TLS is required, only a refusal is ever sent without it.
 //! - While the [`Switch`] is on, nothing is read, written, accepted, dialled or closed.
@@ -23,6 +24,7 @@ mod client;
 mod config;
 mod connection;
 mod handshake;
+mod incarnations;
 mod injection;
 mod kind;
 mod meter;
@@ -41,6 +43,7 @@ pub use client::link::{LinkState, PeerAddress};
 pub use client::peers::Peers;
 pub use config::{ClusterId, Delays, Identity, PeerConfig, Timing};
 pub use connection::accept::Acceptor;
+pub use incarnations::{IncarnationTable, Superseded};
 pub use injection::delay::DelayLine;
 pub use injection::delayed_io::DelayedIo;
 pub use injection::faults::{Effect, FaultRules, Impairment};

@@ -16,6 +16,28 @@ pub struct Frame {
     /// The acceptor stops: it still answers what it received, and takes nothing new.
     #[prost(bool, tag = "4")]
     pub closing: bool,
+    /// From Proof on, and only once some node has had several incarnations.
+    #[prost(message, optional, tag = "5")]
+    pub incarnations: ::core::option::Option<Incarnations>,
+}
+/// The receiver stores it before it reads the rest of the frame.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Incarnations {
+    #[prost(uint64, tag = "1")]
+    pub cluster: u64,
+    /// The incarnation of the sender.
+    #[prost(uint64, tag = "2")]
+    pub own: u64,
+    /// Earlier incarnations of these nodes are refused.
+    #[prost(message, repeated, tag = "3")]
+    pub latest: ::prost::alloc::vec::Vec<Incarnation>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Incarnation {
+    #[prost(uint64, tag = "1")]
+    pub node: u64,
+    #[prost(uint64, tag = "2")]
+    pub number: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Message {

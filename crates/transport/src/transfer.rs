@@ -59,9 +59,10 @@ where
         return Err(CallError::Unknown);
     }
     let frames = frames(kind, header, chunks, meter);
+    let body =
+        outbound::body(frames, timing.keepalive, dialled.delay, dialled.path, &dialled.peer.fence);
     // If nobody takes it the connection is broken, which reading finds out.
-    let _ =
-        dialled.body.send(outbound::body(frames, timing.keepalive, dialled.delay, dialled.path));
+    let _ = dialled.body.send(body);
     let mut ear = dialled.ear;
     let _line = dialled.line;
     loop {

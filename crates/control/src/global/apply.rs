@@ -45,6 +45,9 @@ impl GlobalState {
             Command::UpsertNode { node, region, zone, addresses } => {
                 self.upsert_node(*node, region, zone, addresses)
             }
+            Command::ClaimNode { node, claim, region, zone, addresses } => {
+                self.claim_node(*node, *claim, (region, zone), addresses)
+            }
             Command::DrainNode { node, drain } => self.drain_node(*node, *drain),
             Command::LoseNodeLog { node, loss } => self.lose_node_log(*node, *loss),
             Command::ReturnNode { node, loss } => self.return_node(*node, *loss),
@@ -205,7 +208,7 @@ impl GlobalState {
         Ok(Done::Changed)
     }
 
-    fn upsert_node(
+    pub(super) fn upsert_node(
         &mut self,
         id: NodeId,
         region: &str,
@@ -215,17 +218,17 @@ impl GlobalState {
         if !self.regions.contains_key(region) {
             return Err(Refusal::RegionNotFound);
         }
-        let (state, returned) = match self.nodes.get(&id) {
-            None => (NodeState::Active, None),
+        let (state, returned, claim) = match self.nodes.get(&id) {
+            None => (NodeState::Active, None, None),
             Some(node) if node.state.is_removed() => return Err(Refusal::NodeRemoved),
             Some(node) if node.region != region => {
                 return Err(Refusal::NodeElsewhere { region: node.region.clone() });
             }
-            Some(node) => (node.state, node.returned),
+            Some(node) => (node.state, node.returned, node.claim),
         };
         let (region, zone) = (region.to_owned(), zone.to_owned());
         let addresses = addresses.clone();
-        self.nodes.insert(id, NodeRecord { region, zone, addresses, state, returned });
+        self.nodes.insert(id, NodeRecord { region, zone, addresses, state, returned, claim });
         Ok(Done::Changed)
     }
 

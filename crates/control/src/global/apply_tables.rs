@@ -41,6 +41,7 @@ impl GlobalState {
             | Command::SetRegionState { .. }
             | Command::ReportSilence { .. }
             | Command::UpsertNode { .. }
+            | Command::ClaimNode { .. }
             | Command::DrainNode { .. }
             | Command::ChangeIdentities(_)
             | Command::RaiseFeatureLevel { .. }

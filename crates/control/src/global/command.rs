@@ -6,7 +6,7 @@
 //!
 //! Tested by `global/tests.rs`; sample bytes in `samples/`.
 
-use super::{GlobalState, RegionStatus};
+use super::{Claim, GlobalState, RegionStatus};
 use crate::feature_level::FeatureLevel;
 use crate::identities;
 use crate::node::NodeAddresses;
@@ -131,6 +131,15 @@ pub enum Command {
         #[serde(with = "stored::id_list")]
         confirmed: Vec<NodeId>,
     },
+    /// Grants a node id to a process with an empty data directory: a new id, or a later incarnation of a known one.
+    ClaimNode {
+        #[serde(with = "stored::id")]
+        node: NodeId,
+        claim: Claim,
+        region: String,
+        zone: String,
+        addresses: NodeAddresses,
+    },
 }
 
 stored::stored!(Command);
@@ -242,6 +251,12 @@ pub enum Refusal {
         #[serde(with = "stored::id")]
         node: NodeId,
     },
+    /// The incarnation was granted to another process.
+    #[error("another process has this node id")]
+    NodeTaken,
+    /// The command is above the cluster's feature level.
+    #[error("the cluster's feature level is too low: run `meridian admin upgrade finalize`")]
+    NotFinalized,
 }
 
 /// The answer to a command.

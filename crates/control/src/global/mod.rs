@@ -14,6 +14,7 @@
 
 mod apply;
 mod apply_tables;
+mod claims;
 mod command;
 mod refound;
 mod silence;
@@ -21,6 +22,7 @@ mod status;
 #[cfg(test)]
 pub(crate) mod tests;
 
+pub use claims::Claim;
 pub use command::{Command, CommandResult, Done, Refusal};
 use refound::Predecessors;
 pub use silence::{AutoPolicy, Silence};
@@ -70,6 +72,16 @@ pub struct NodeRecord {
     /// The last loss of its log from which it came back.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub returned: Option<u64>,
+    /// The last claim to its id that was granted; none if it never joined with `auto_join`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub claim: Option<Claim>,
+}
+
+impl NodeRecord {
+    /// Increases whenever the node rejoins with an empty data directory.
+    pub fn incarnation(&self) -> u64 {
+        self.claim.map_or(0, |claim| claim.incarnation)
+    }
 }
 
 /// One region's copy of a global table.

@@ -38,7 +38,7 @@ impl Cluster {
         self.answer(&command).unwrap_or_else(|refusal| panic!("{command:?}: {refusal}"))
     }
 
-    fn refused(&mut self, command: Command) -> Refusal {
+    pub(crate) fn refused(&mut self, command: Command) -> Refusal {
         let before = self.state.clone();
         let refusal = self.answer(&command).unwrap_err();
         let applied = self.state.applied;

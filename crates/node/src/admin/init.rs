@@ -8,6 +8,7 @@
 //!   attempts conflict before they have divided the nodes. The node that runs the command stores it last.
 //! - The record is sent only to the data directories for which it was made. An initial member that
 //!   lost its directory has forgotten its votes and must not become a voter again.
+//! - No cluster is bootstrapped while a queried node belongs to one, or is being dialled by a member of one.
 //!
 //! Tested by `cluster_tests/membership/init.rs`.
 
@@ -21,6 +22,7 @@ use meridian_api::admin::AdminError;
 use meridian_raft::rt;
 use meridian_replica::errors::unavailable;
 use meridian_replica::identity::{Bootstrap, Members};
+use meridian_replica::messages::control::Contact;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Weak;
@@ -83,6 +85,7 @@ impl Node {
         if let Some((founding, members)) = earlier {
             return self.resume(founding, members).await;
         }
+        check_no_cluster(&survey, (self.id().0, self.expected_by()))?;
 
         let optional = optional_addresses(&seeds, &survey, expected.is_some());
         let mut nodes = Members::from([(self.id().0, self.founder())]);
@@ -170,12 +173,30 @@ fn optional_addresses(seeds: &Seeds, survey: &Survey<'_>, is_counted: bool) -> B
     seeds.addresses.iter().filter(is_complete).flatten().cloned().collect()
 }
 
+/// Fails if there is a sign of an existing cluster. Empty data directories may be what is left of its nodes.
+fn check_no_cluster(survey: &Survey<'_>, own: (u64, Option<Contact>)) -> Result<(), AdminError> {
+    let members = survey.heard().filter_map(|(address, heard)| {
+        Some(format!("{address}: node {} belongs to cluster {:016x}", heard.node, heard.cluster()?))
+    });
+    let contacts = survey.heard().map(|(_, heard)| (heard.node, heard.expected_by)).chain([own]);
+    let expected = contacts.filter_map(|(id, contact)| {
+        let Contact { node, cluster } = contact?;
+        Some(format!(
+            "node {node} belongs to cluster {cluster:016x} and counts node {id} as a member"
+        ))
+    });
+    match members.chain(expected).next() {
+        None => Ok(()),
+        Some(sign) => Err(AdminError::Refused(format!(
+            "{sign}, so no new cluster is bootstrapped. Empty nodes join that cluster with `auto_join` or \
+             `meridian admin node add`; if nodes have lost their data, see docs/operations/lost-node.md"
+        ))),
+    }
+}
+
 /// Adds a node that responded; returns why it cannot be an initial member.
 fn enter(nodes: &mut Members, address: &str, heard: &Heard) -> Option<String> {
     let id = heard.node;
-    if let Some(cluster) = heard.cluster() {
-        return Some(format!("{address}: node {id} belongs to cluster {cluster:016x}"));
-    }
     let known = nodes.entry(id).or_insert_with(|| heard.founder.clone());
     (known.addresses.peer != heard.founder.addresses.peer)
         .then(|| format!("{address}: node id {id} is taken"))
@@ -208,8 +229,9 @@ fn check_directory(founding: &Bootstrap, id: u64, directory: Option<u64>) -> Res
     }
     Err(format!(
         "node {id} is an initial member of cluster {:016x}, but its data directory is empty and \
-         is not known to be the original one: run `meridian admin node remove {id}` and add the \
-         node under a new node_id, or, if the cluster has never stored data, empty the data \
+         is not known to be the original one. With `auto_join` it rejoins by itself, and its \
+         /health/ready shows what it waits for. Otherwise run `meridian admin node remove {id}` and \
+         add the node under a new node_id, or, if the cluster has never stored data, empty the data \
          directories of all nodes and {REPEAT}",
         founding.cluster
     ))

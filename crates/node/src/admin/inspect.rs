@@ -43,6 +43,7 @@ impl Node {
                     "region": known.region,
                     "zone": known.zone,
                     "state": names::node_state(known.state),
+                    "incarnation": known.incarnation(),
                     "version": version.map(|known| &known.version),
                     "feature_level_max": version.map(|known| known.feature_level_max),
                     "alive": self.answers(*id) && silent.is_some_and(|ms| ms <= ALIVE_MS_MAX),

@@ -1,12 +1,14 @@
 //! Adding and removing nodes.
 
-use crate::membership::{bootstrap, members};
+use crate::membership::bootstrap::{self, Heard};
+use crate::membership::members;
 use crate::node::Node;
 use bytes::Bytes;
 use meridian_api::admin::AdminError;
 use meridian_base::{GroupId, NodeId};
 use meridian_control::NodeState;
-use meridian_control::global::{Command as GlobalCommand, RegionRecord};
+use meridian_control::feature_level::Feature;
+use meridian_control::global::{Claim, Command as GlobalCommand, Refusal, RegionRecord};
 use meridian_control::region::Command as RegionCommand;
 use meridian_raft::{Group, rt};
 use meridian_replica::errors::{refused, unavailable};
@@ -27,7 +29,10 @@ impl Node {
     /// Takes a node that has called into the cluster.
     pub(crate) async fn node_add(&self, id: u64) -> Result<Value, AdminError> {
         let called = self.callers.lock().expect("no holder panics").get(&id).cloned();
-        let Some(founder) = called else {
+        // A node that joined by itself may never have called this one, or may have moved since.
+        let record = self.control.global_state().nodes().get(&NodeId(id)).cloned();
+        let joined = record.filter(|known| known.claim.is_some() && !known.state.is_removed());
+        let Some(founder) = joined.as_ref().map(members::member).or(called) else {
             return Err(AdminError::NotFound(format!(
                 "node {id} has not called this node: is it running, and is this node's peer \
                  address among its seeds? Its log shows whether it was refused, for example for its version"
@@ -42,29 +47,83 @@ impl Node {
                 founder.region
             )));
         }
-        self.check_joining(NodeId(id), &founder, founded.cluster).await?;
-        refused(self.control.global(&bootstrap::upsert_command(NodeId(id), &founder)).await)?;
-        let join = RegionCommand::JoinNode {
-            node: NodeId(id),
-            zone: founder.zone.clone(),
-            addresses: founder.addresses.clone(),
-        };
-        refused(self.control.region(&join).await)?;
-        self.invite(&founder, &founded, None).await?;
+        self.add(NodeId(id), &founder, &founded).await?;
         Ok(json!({"node": id, "region": founder.region, "added": true}))
     }
 
-    /// Refuses a node that must not be registered. Its version and its data may have changed since it called.
-    pub(super) async fn check_joining(
+    /// Adds a node of this region to both control groups, and invites it.
+    pub(crate) async fn add(
+        &self,
+        node: NodeId,
+        founder: &BootstrapNode,
+        founded: &Bootstrap,
+    ) -> Result<(), AdminError> {
+        self.register(node, founder, founded.cluster).await?;
+        let (zone, addresses) = (founder.zone.clone(), founder.addresses.clone());
+        refused(self.control.region(&RegionCommand::JoinNode { node, zone, addresses }).await)?;
+        self.invite(founder, founded, None).await
+    }
+
+    /// Records a node in the global group. A process with an empty data directory never gets the id of a voter: it does
+    /// not know the votes that the voter has cast.
+    pub(super) async fn register(
         &self,
         node: NodeId,
         caller: &BootstrapNode,
         cluster: u64,
     ) -> Result<(), AdminError> {
+        let heard = self.check_joining(node, caller, cluster).await?;
+        let taken = |advice: String| {
+            Err(AdminError::Refused(format!(
+                "node {node} is a member already, and the process at {} has its id but an empty data directory: {advice}",
+                caller.addresses.peer
+            )))
+        };
+        let claimant = heard.claimant.filter(|_| self.feature_level().allows(Feature::AutoJoin));
+        let command = match claimant {
+            Some(process) => {
+                bootstrap::claim_command(node, caller, Claim { process, incarnation: 0 })
+            }
+            None if heard.founding.is_none() && self.needs_its_data(node) => {
+                return taken(format!(
+                    "give that process a new node_id, and run `meridian admin node remove {node}` if the member is gone"
+                ));
+            }
+            None => bootstrap::upsert_command(node, caller),
+        };
+        match self.control.global(&command).await {
+            Ok(Err(Refusal::NodeTaken)) => taken(
+                "it has `auto_join` and rejoins by itself; its /health/ready shows what it waits for".to_owned(),
+            ),
+            done => refused(done).map(drop),
+        }
+    }
+
+    /// Whether a node votes in a group, or has an incarnation that an empty data directory lacks.
+    fn needs_its_data(&self, node: NodeId) -> bool {
+        let state = self.control.region_state();
+        state.partitions().values().any(|one| one.replicas.voters.contains(&node))
+            || self.voted_group(node).is_some()
+            || self.identity.latest_incarnation(node) > 0
+    }
+
+    /// Refuses a node that must not be registered. Its version and its data may have changed since it called.
+    pub(crate) async fn check_joining(
+        &self,
+        node: NodeId,
+        caller: &BootstrapNode,
+        cluster: u64,
+    ) -> Result<Heard, AdminError> {
         // The handshake itself refuses a version below the feature level.
         let (addr, own) = (&caller.addresses.peer, self.founder());
         let heard = bootstrap::hello(&self.peers, addr, self.id(), &own, Some(cluster)).await;
         let heard = heard.map_err(unavailable)?;
+        if heard.node != node.0 {
+            return Err(unavailable(format!(
+                "node {} responds at {addr}, not node {node}",
+                heard.node
+            )));
+        }
         let global = self.control.global_state();
         let is_rebuilt = |region: &RegionRecord| region.id.incarnation > 0;
         if global.regions().get(&caller.region).is_some_and(is_rebuilt) && !heard.rebuilds {
@@ -80,39 +139,39 @@ impl Node {
                  not support them: upgrade it first"
             )));
         }
-        // An empty node under the id of a voter does not know the votes that the voter has cast.
-        let state = self.control.region_state();
-        let votes = state.partitions().values().any(|one| one.replicas.voters.contains(&node));
-        if heard.founding.is_none() && (votes || self.voted_group(node).is_some()) {
-            return Err(AdminError::Refused(format!(
-                "node {node} is a member already, and the process at {addr} has its id but an empty data directory: \
-                 give that process a new node_id, and run `meridian admin node remove {node}` if the member is gone"
-            )));
-        }
-        Ok(())
+        Ok(heard)
     }
 
-    /// Notifies a node that it belongs to the cluster. If it is to bootstrap its region's group,
-    /// the invitation includes its id.
-    pub(super) async fn invite(
+    /// The bootstrap record for a node that joins. If it is to bootstrap its region's group, the record includes its id.
+    pub(crate) fn invitation(
         &self,
         founder: &BootstrapNode,
         founded: &Bootstrap,
         founds_region: Option<u64>,
-    ) -> Result<(), AdminError> {
+    ) -> Bootstrap {
         let global = self.control.global_state();
         let staying = global.nodes().iter().filter(|(_, known)| !known.state.is_removed());
         let nodes = staying.map(|(id, known)| (id.0, members::member(known)));
         let mut region_voters = founded.region_voters.clone();
         region_voters.extend(founds_region.map(|id| (founder.region.clone(), vec![id])));
-        let invitation = Bootstrap {
+        Bootstrap {
             nodes: nodes.collect(),
             region_voters,
             joined: true,
             founds_region: founds_region.is_some(),
             feature_level: global.feature_level(),
             ..founded.clone()
-        };
+        }
+    }
+
+    /// Notifies a node that it belongs to the cluster.
+    pub(super) async fn invite(
+        &self,
+        founder: &BootstrapNode,
+        founded: &Bootstrap,
+        founds_region: Option<u64>,
+    ) -> Result<(), AdminError> {
+        let invitation = self.invitation(founder, founded, founds_region);
         let message = Bytes::from(encode(&ControlRequest::Found(Box::new(invitation))));
         let addr = &founder.addresses.peer;
         let answer = self.peers.call_addr(addr, Kind::Control, message, CALL_TIMEOUT).await;

@@ -59,9 +59,7 @@ impl Node {
             if gives_up { self.region_remove(region, false).await? } else { Value::Null };
         self.open_region(region).await?;
         for (id, founder) in &self.callers_of(region).await {
-            self.check_joining(NodeId(*id), founder, founded.cluster).await?;
-            let command = bootstrap::upsert_command(NodeId(*id), founder);
-            refused(self.control.global(&command).await)?;
+            self.register(NodeId(*id), founder, founded.cluster).await?;
             let global = self.control.global_state();
             let is_first = global.nodes_of(region).all(|(known, _)| known.0 == *id);
             self.invite(founder, &founded, is_first.then_some(*id)).await?;
@@ -99,7 +97,7 @@ impl Node {
                     "a node that called does not answer, and is left out"
                 );
             }
-            heard.is_ok().then(|| (*id, one.clone()))
+            heard.is_ok_and(|heard| heard.node == *id).then(|| (*id, one.clone()))
         });
         join_all(asked).await.into_iter().flatten().collect()
     }

@@ -9,10 +9,10 @@
 use bytes::Bytes;
 use meridian_base::{LogIndex, NodeId};
 use meridian_control::feature_level::FeatureLevel;
-use meridian_control::global::{Command, GlobalState};
+use meridian_control::global::{Claim, Command, GlobalState};
 use meridian_control::planner::{Limits, global_members};
 use meridian_replica::identity::{Bootstrap, BootstrapNode, Members};
-use meridian_replica::messages::control::{ControlAnswer, ControlRequest, decode, encode};
+use meridian_replica::messages::control::{Contact, ControlAnswer, ControlRequest, decode, encode};
 use meridian_transport::{Kind, Peers};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -40,6 +40,10 @@ pub struct Heard {
     pub rebuilds: bool,
     /// The version of the peer protocol that it speaks with this node.
     pub protocol: u32,
+    /// The tag of the process, if it has `auto_join` and no cluster.
+    pub claimant: Option<u64>,
+    /// If it has no cluster: a node that takes it for a member of one.
+    pub expected_by: Option<Contact>,
 }
 
 impl Heard {
@@ -75,6 +79,8 @@ pub async fn hello(
             rebuilds,
             members,
             directory,
+            claimant,
+            expected_by,
         }) => Ok(Heard {
             node,
             founder,
@@ -85,6 +91,8 @@ pub async fn hello(
             moved,
             rebuilds,
             protocol,
+            claimant,
+            expected_by,
         }),
         Ok(_) | Err(_) => Err(format!("{addr}: not a Meridian node")),
     }
@@ -153,6 +161,12 @@ pub fn upsert_command(node: NodeId, founder: &BootstrapNode) -> Command {
         zone: founder.zone.clone(),
         addresses: founder.addresses.clone(),
     }
+}
+
+/// Asks the global group for a node id on behalf of a process with an empty data directory.
+pub fn claim_command(node: NodeId, founder: &BootstrapNode, claim: Claim) -> Command {
+    let BootstrapNode { region, zone, addresses } = founder.clone();
+    Command::ClaimNode { node, claim, region, zone, addresses }
 }
 
 /// Sends the bootstrap record to `nodes`, in the order of their ids.

@@ -15,7 +15,7 @@
 
 use crate::node::Node;
 use bytes::Bytes;
-use futures_util::future::try_join_all;
+use futures_util::future::{join_all, try_join_all};
 use meridian_base::NodeId;
 use meridian_raft::{Group, rt};
 use meridian_replica::identity::IdentityFile;
@@ -118,6 +118,16 @@ impl Node {
             Err(CallError::Refused(_)) => Some(Process { tag: None, address }),
             Err(CallError::NotSent | CallError::Unknown) => None,
         }
+    }
+
+    /// The address of a process, other than the one with `tag`, that responds as `node` to this node or its peers.
+    pub(crate) async fn find_other_process(&self, node: NodeId, tag: u64) -> Option<String> {
+        let ask = |peer| self.peers.call(peer, Kind::Control, request(node), PEER_TIMEOUT);
+        let asked = join_all(self.witnesses().into_iter().map(ask));
+        let (own, responses) = tokio::join!(self.find_process(node), asked);
+        let mut others = responses.into_iter().filter_map(|one| compare(one, node, tag).err());
+        let own = own.filter(|process| process.tag != Some(tag)).map(|process| process.address);
+        own.or_else(|| others.next().map(|duplicate| duplicate.address))
     }
 
     /// The connected peers that know `FindProcess`.

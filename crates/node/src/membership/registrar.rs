@@ -1,6 +1,6 @@
 //! Keeps this node's registration in the control groups up to date.
 
-use crate::membership::{addresses, bootstrap, feature_level, members};
+use crate::membership::{addresses, bootstrap, feature_level, incarnations, members};
 use crate::node::Node;
 use meridian_base::{GroupId, NodeId};
 use meridian_control::global::{Command, GlobalState};
@@ -44,7 +44,7 @@ async fn reconcile(node: &Node, report: &Report) -> bool {
     if let Err(why) = &stored {
         tracing::warn!(why, "the cluster's feature level was not stored");
     }
-    report.outcome(stored);
+    report.outcome(stored.and(incarnations::follow(node, &node.control.global_state())));
     let in_cluster = register_globally(node, &founded).await;
     let in_region = register_in_region(node).await;
     in_cluster && in_region

@@ -5,6 +5,7 @@
 //! - Only the leader of a control group plans for it. Steps are idempotent, so a deposed leader
 //!   does no harm.
 
+use crate::membership::incarnations;
 use crate::node::Node;
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -219,6 +220,10 @@ async fn plan_global(node: &Arc<Node>) {
     let said = to_observed(node.id(), said);
     let (state, silent_ms) = (node.control.global_state(), silent_ms(node));
     if state.is_predecessor() || !all_known(&said, |id| state.nodes().contains_key(&id)) {
+        return;
+    }
+    // A superseded process must not count towards the majority that removes its node.
+    if incarnations::follow(node, &state).is_err() {
         return;
     }
     let limits = planner_limits(node);

@@ -17,6 +17,7 @@
 
 use crate::membership::discovery;
 use crate::node::Node;
+use crate::recovery::rollback;
 use bytes::Bytes;
 use meridian_api::backend::Backend;
 use meridian_base::{GroupId, NodeId};
@@ -28,6 +29,7 @@ use meridian_replica::control::control_client::ControlError;
 use meridian_replica::messages::control::{ControlAnswer, ControlRequest, decode, encode};
 use meridian_replica::tasks::task_board::Report;
 use meridian_transport::Kind;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -38,8 +40,16 @@ const HELLO_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a peer may take to respond. The peer has to propose to both control groups.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 
+/// Begins the return of a node whose identity file records `loss`.
+pub fn start(node: &Arc<Node>, loss: u64) {
+    node.know_cluster();
+    let asking = "its region peers are being queried".to_owned();
+    *node.waits_for.lock().expect("no holder panics") = Some(asking);
+    node.spawn_critical("rejoin", node, |node, report| run(node, loss, report));
+}
+
 /// Polls the region peers until the node may rejoin, then opens its control groups.
-pub async fn run(node: Arc<Node>, loss: u64, report: Arc<Report>) {
+async fn run(node: Arc<Node>, loss: u64, report: Arc<Report>) {
     let mut told = String::new();
     loop {
         let Some(waits_for) = node.until_stopped(ask_region_peers(&node, loss)).await else {
@@ -55,6 +65,13 @@ pub async fn run(node: Arc<Node>, loss: u64, report: Arc<Report>) {
         }
         *node.waits_for.lock().expect("no holder panics") = Some(told.clone());
         let Some(()) = node.until_stopped(rt::sleep(BACKOFF)).await else { return };
+    }
+    // An empty directory counts its starts from 1, so its next start would look like a rollback.
+    if let Some(own) = node.starts.own() {
+        let mut told = BTreeSet::new();
+        let Some(()) = node.until_stopped(rollback::report_to(&node, own, &mut told)).await else {
+            return;
+        };
     }
     if let Err(why) = node.identity_file.forget_loss() {
         tracing::error!(%why, "the return cannot be noted: the node stays out of its groups");

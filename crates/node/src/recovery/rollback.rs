@@ -112,20 +112,25 @@ pub async fn report_start(node: Arc<Node>) {
     let mut told = BTreeSet::new();
     let Some(own) = node.starts.own() else { return };
     loop {
-        let (mut waiting, _) = members::others(&node);
-        waiting.retain(|peer| !told.contains(peer));
-        for peer in waiting {
-            if !node.is_known_to(peer).await {
-                continue;
-            }
-            let timeout = node.options.rollback_check_timeout;
-            let answer = node.peers.call(peer, Kind::Control, started(node.id(), own), timeout);
-            if let Some(remembered) = remembered(answer.await) {
-                node.starts.go_on_above(remembered.start);
-                told.insert(peer);
-            }
-        }
+        report_to(&node, own, &mut told).await;
         rt::sleep(REPORT_INTERVAL).await;
+    }
+}
+
+/// Reports this start once to the region peers that are not in `told`, and adds those that respond.
+pub async fn report_to(node: &Node, own: (u64, u64), told: &mut BTreeSet<NodeId>) {
+    let (mut waiting, _) = members::others(node);
+    waiting.retain(|peer| !told.contains(peer));
+    for peer in waiting {
+        if !node.is_known_to(peer).await {
+            continue;
+        }
+        let timeout = node.options.rollback_check_timeout;
+        let answer = node.peers.call(peer, Kind::Control, started(node.id(), own), timeout);
+        if let Some(remembered) = remembered(answer.await) {
+            node.starts.go_on_above(remembered.start);
+            told.insert(peer);
+        }
     }
 }
 

@@ -4,7 +4,7 @@
 
 use crate::auth::identities;
 use crate::encryption::rewrite;
-use crate::membership::{addresses, discovery, duplicate, registrar};
+use crate::membership::{addresses, auto_join, discovery, duplicate, registrar};
 use crate::monitors::{clocks, disk_watch, health_watch, hot_partitions, log_limit};
 use crate::node::Node;
 use crate::placement::{partitions, planner};
@@ -22,6 +22,9 @@ pub fn start(node: &Arc<Node>) {
     let (context, archive) = (&node.context, &node.archive);
     // Membership.
     node.spawn_restartable("discovery", node, |node, _| discovery::announce(node));
+    if node.options.auto_join {
+        node.spawn_restartable("auto join", node, |node, _| auto_join::run(node));
+    }
     node.spawn_restartable("duplicate check", node, |node, _| duplicate::watch(node));
     node.spawn_restartable("registration", node, registrar::run);
     node.spawn_restartable("peer addresses", node, |node, _| addresses::discover_moved_nodes(node));

@@ -53,7 +53,7 @@ async fn confirm(node: Arc<Node>, control: Control, has_lost_log: bool) {
             }
             // The group has no quorum, so the replica has all that it can get. But a node that lost its log replays
             // a history that names it from the beginning, with access keys that were deleted since.
-            if !has_lost_log {
+            if !has_lost_log && node.identity.incarnation() == 0 {
                 control.raise(&node, Freshness::Stored);
             }
         }
@@ -108,9 +108,11 @@ impl Node {
         }
         let id = self.id();
         Some(if self.identity_file.founding().is_none() {
-            format!(
-                "the node belongs to no cluster: run `meridian admin cluster init`, or `meridian admin node add {id}`"
-            )
+            let obstacle = self.join_obstacle.lock().expect("no holder panics").clone();
+            let why = obstacle.unwrap_or_else(|| {
+                format!("run `meridian admin cluster init`, or `meridian admin node add {id}`")
+            });
+            format!("the node belongs to no cluster: {why}")
         } else {
             format!(
                 "node {id} is joining its cluster and does not know its tables and access keys yet"

@@ -80,7 +80,13 @@ impl Node {
     /// Why this process is no longer part of its cluster.
     pub(crate) fn excluded(&self) -> Option<String> {
         let removed = self.replica_health.is_removed().then(|| REMOVED.to_owned());
-        removed.or_else(|| self.duplicate.get().cloned())
+        removed.or_else(|| self.displaced())
+    }
+
+    /// Why this process must exit in favour of another one with its id.
+    pub(crate) fn displaced(&self) -> Option<String> {
+        let superseded = self.identity.check_incarnation().err().map(|error| error.to_string());
+        superseded.or_else(|| self.duplicate.get().cloned())
     }
 
     /// A replica names its last leader for as long as no other is elected, even when too few voters

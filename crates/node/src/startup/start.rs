@@ -11,7 +11,7 @@ use crate::encryption::data_keys::NodeKeys;
 use crate::encryption::table_keys::TableKeys;
 use crate::handler;
 use crate::membership::feature_level::refuse_older_peers;
-use crate::membership::{addresses, bootstrap, members};
+use crate::membership::{addresses, bootstrap, incarnations, members};
 use crate::monitors::clocks;
 use crate::node::{Behind, Node, Unopened};
 use crate::recovery::snapshot_arrivals::Rebuilds;
@@ -120,10 +120,13 @@ impl Node {
         let clock = Arc::new(NodeClock::new(Arc::clone(&options.clock)));
         options.clock = Arc::clone(&clock) as Arc<dyn Clock>;
         let identity_file = IdentityFile::open(&options.data, options.node, &options.region)?;
+        let identity_file = Arc::new(identity_file);
         options.cipher = keys.open(&identity_file)?;
         let starts = StartCounter::open(&options.data).map_err(StartError::File)?;
         let identity = Identity::new(options.node, options.region.clone());
         refuse_older_peers(&identity, &identity_file);
+        incarnations::load(&identity, &identity_file);
+        identity.check_incarnation()?;
         let config = PeerConfig {
             identity: identity.clone(),
             secret: options.secret.clone(),
@@ -139,8 +142,10 @@ impl Node {
         let mut log = stores::open_log(&options, &identity_file)?;
         stores::remove_snapshots(&options);
         let forgotten =
-            rollback::forgotten(&options, &identity_file, &peers, &starts, &log.1).await?;
-        if let Some(why) = forgotten {
+            rollback::forgotten(&options, &identity_file, &peers, &starts, &log.1).await;
+        // The peers that were just asked have reported any later incarnation.
+        identity.check_incarnation()?;
+        if let Some(why) = forgotten? {
             log = stores::forget(&options, &identity_file, log, &why)?;
         }
         let has_peers = stores::has_region_peers(&options, &identity_file);
@@ -207,6 +212,7 @@ impl Node {
             rebuilds: Rebuilds::default(),
             moving: Mutex::default(),
             waits_for: Mutex::default(),
+            join_obstacle: Mutex::default(),
             region_freshness: FreshnessCell::default(),
             global_freshness: FreshnessCell::default(),
             duplicate: OnceLock::new(),
@@ -245,10 +251,7 @@ impl Node {
                 .await
                 .map_err(|why| StartError::Group { group: GroupId::Region, why })?;
         } else if let Some(loss) = loss {
-            self.know_cluster();
-            let asking = "its region peers are being queried".to_owned();
-            *self.waits_for.lock().expect("no holder panics") = Some(asking);
-            self.spawn_critical("rejoin", self, |node, report| lost_log::run(node, loss, report));
+            lost_log::start(self, loss);
         } else {
             self.open_control_groups().await?;
         }
@@ -268,7 +271,7 @@ impl Node {
     }
 
     /// Adopts the cluster's bootstrap record once it is known.
-    fn know_cluster(&self) -> Option<Bootstrap> {
+    pub(crate) fn know_cluster(&self) -> Option<Bootstrap> {
         let founding = self.identity_file.founding()?;
         self.identity.set_cluster(ClusterId(founding.cluster));
         self.follow_global_group();
@@ -281,6 +284,10 @@ impl Node {
     /// for [`rebuild_control`].
     pub(crate) async fn open_control_groups(&self) -> Result<(), StartError> {
         let Some(founding) = self.know_cluster() else { return Ok(()) };
+        // A bootstrap record may be delivered again while the node waits to return.
+        if self.identity_file.loss().is_some() {
+            return Ok(());
+        }
         let _entering = self.entering.lock().await;
         let Some(machines) = self.unopened.lock().expect("no holder panics").take() else {
             return Ok(());
@@ -369,8 +376,8 @@ impl Node {
     /// goes on serving what it can read of a damaged engine.
     pub async fn broken(&self) -> String {
         loop {
-            if let Some(why) = self.duplicate.get() {
-                return why.clone();
+            if let Some(why) = self.displaced() {
+                return why;
             }
             if let Some(why) = self.engine.damage()
                 && stores::has_region_peers(&self.options, &self.identity_file)

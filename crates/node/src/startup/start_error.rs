@@ -5,6 +5,7 @@ use crate::membership::duplicate::Duplicate;
 use meridian_base::GroupId;
 use meridian_replica::identity::IdentityError;
 use meridian_storage::StorageError;
+use meridian_transport::Superseded;
 
 /// Why a node did not start.
 #[derive(Debug, thiserror::Error)]
@@ -27,6 +28,9 @@ pub enum StartError {
     /// Another process runs as this node.
     #[error(transparent)]
     Duplicate(#[from] Duplicate),
+    /// A later incarnation of this node has joined.
+    #[error(transparent)]
+    Superseded(#[from] Superseded),
     /// A control group cannot be opened.
     #[error("the {group} group cannot be opened: {why}")]
     Group { group: GroupId, why: String },

@@ -8,6 +8,7 @@
 //! - A node enters a global group only if that group replaces its current one.
 //! - The loss of the log is recorded before the damaged log is quarantined, and cleared only when
 //!   this node is no longer a member of any group. In between, the node participates in no group.
+//! - A later incarnation is stored in one write with the cluster and the loss of the log.
 
 mod members;
 
@@ -17,7 +18,9 @@ use crate::options::{DataDir, Options};
 use members::MemberList;
 use meridian_base::{GroupId, NodeId};
 use meridian_control::feature_level::FeatureLevel;
+use meridian_control::global::Claim;
 use meridian_storage::StorageError;
+use meridian_transport::IncarnationTable;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
@@ -148,6 +151,12 @@ struct Stored {
     #[serde(rename = "older versions of Meridian cannot run a node at this feature level")]
     #[serde(default, skip_serializing_if = "FeatureLevel::is_baseline")]
     feature_level: FeatureLevel,
+    /// The incarnation of the node that this directory belongs to, unless it is the first.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    incarnation: Option<u64>,
+    /// Earlier incarnations of these nodes are refused.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    latest_incarnations: IncarnationTable,
 }
 
 impl Stored {
@@ -210,6 +219,8 @@ impl IdentityFile {
             encrypted: false,
             global_group: GlobalGroup::default(),
             feature_level: FeatureLevel::BASELINE,
+            incarnation: None,
+            latest_incarnations: IncarnationTable::new(),
         };
         let DataDir::Path(dir) = data else {
             return Ok(IdentityFile { dir: None, stored: fresh.into(), members: None.into() });
@@ -265,6 +276,37 @@ impl IdentityFile {
         let feature_level = stored.feature_level.max(founding.feature_level);
         let next = Stored { founding: Some(founding.clone()), feature_level, ..stored.clone() };
         self.store(&mut stored, next)
+    }
+
+    /// Makes an empty directory a later incarnation of its node, which has lost its log.
+    ///
+    /// # Errors
+    ///
+    /// The node belongs to a cluster, or the file cannot be written.
+    pub fn rejoin(&self, invitation: &Bootstrap, claim: Claim) -> Result<(), String> {
+        let mut stored = self.stored.lock().expect("no holder panics");
+        if stored.founding.is_some() {
+            return Err(format!("node {} has joined a cluster in the meantime", stored.node));
+        }
+        let next = Stored {
+            founding: Some(Bootstrap { joined: true, founds_region: false, ..invitation.clone() }),
+            loss: Some(claim.process),
+            feature_level: stored.feature_level.max(invitation.feature_level),
+            incarnation: Some(claim.incarnation),
+            latest_incarnations: [(stored.node, claim.incarnation)].into(),
+            ..stored.clone()
+        };
+        self.store(&mut stored, next)
+    }
+
+    /// The incarnation of this directory, and the latest known ones of all nodes.
+    pub fn incarnations(&self) -> (u64, IncarnationTable) {
+        let stored = self.stored.lock().expect("no holder panics");
+        (stored.incarnation.unwrap_or(0), stored.latest_incarnations.clone())
+    }
+
+    pub fn store_incarnations(&self, latest: &IncarnationTable) -> Result<(), String> {
+        self.change(|stored| stored.latest_incarnations.clone_from(latest))
     }
 
     fn store(&self, stored: &mut Stored, next: Stored) -> Result<(), String> {
@@ -379,6 +421,7 @@ mod tests {
         let open = || IdentityFile::open(&DataDir::Path(dir.path().into()), NodeId(1), "r");
         let stored = || std::fs::read_to_string(dir.path().join(FILE)).unwrap();
         open().unwrap().make_log().unwrap();
+        assert!(!stored().contains("incarnation"), "older versions must open it: {}", stored());
         assert!(!stored().contains("level"), "older versions must open it: {}", stored());
 
         open().unwrap().raise_feature_level(FeatureLevel::LATEST).unwrap();

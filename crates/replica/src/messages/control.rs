@@ -5,6 +5,7 @@ use crate::identity::{Bootstrap, BootstrapNode, GlobalGroup};
 use crate::messages::regions::{RegionsAnswer, RegionsRequest};
 use meridian_base::codec::DecodeError;
 use meridian_control::feature_level::FeatureLevel;
+use meridian_control::global::Claim;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -82,6 +83,31 @@ pub enum ControlRequest {
     Version,
     /// Makes the node refuse versions that do not support this level. From peer protocol 4 on.
     StoreFeatureLevel(FeatureLevel),
+    /// A process with `auto_join` and an empty data directory asks for its node id. From peer protocol 4 on.
+    Join {
+        node: u64,
+        founder: BootstrapNode,
+        /// Its incarnation is 0 until the process has waited for the one that [`Admission::Vacant`] names.
+        claim: Claim,
+    },
+}
+
+/// The response to `Join`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Admission {
+    /// The id was new, and the node has been sent `Found`.
+    Added,
+    /// The id is known and no process responds under it. The next incarnation has this number.
+    Vacant { incarnation: u64 },
+    /// The claim to a later incarnation is committed.
+    Granted { claim: Claim, invitation: Box<Bootstrap> },
+}
+
+/// A member of a cluster that connects to a process without a cluster as to another member.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Contact {
+    pub node: u64,
+    pub cluster: u64,
 }
 
 /// The release that a node runs.
@@ -175,6 +201,11 @@ pub enum ControlAnswer {
         /// The id of its data directory; none from older versions.
         #[serde(default)]
         directory: Option<u64>,
+        /// The tag of the process, if it has `auto_join` and no cluster.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        claimant: Option<u64>,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        expected_by: Option<Contact>,
     },
     Done,
     /// To `Propose`: the log index and the encoded answer.
@@ -226,6 +257,8 @@ pub enum ControlAnswer {
         /// What the node must wait for; none when it may return.
         waits_for: Option<String>,
     },
+    /// To `Join`.
+    Join(Admission),
 }
 
 pub fn encode<T: Serialize>(message: &T) -> Vec<u8> {

@@ -61,9 +61,10 @@ pub(crate) fn start(dialled: Dialled, timing: &Timing, meter: &Meter) -> (Sessio
     let pending = Arc::new(Pending::default());
     let (outbox, packer) = Outbox::new(Some(pending.clone()), meter.clone());
     let (faults, round_trips) = (dialled.path.faults.clone(), RoundTrips::default());
+    let body =
+        outbound::body(packer, timing.keepalive, dialled.delay, dialled.path, &dialled.peer.fence);
     // If nobody takes it the connection is broken, which the reader finds out.
-    let _ =
-        dialled.body.send(outbound::body(packer, timing.keepalive, dialled.delay, dialled.path));
+    let _ = dialled.body.send(body);
     let grace = timing.connect_grace;
     let protocol = dialled.peer.protocol;
     let session = Session {

@@ -250,7 +250,8 @@ async fn handshake_over(
     let peer =
         handshake::introduce(config, (to, &shown), &path, &sender.handshake, &mut inbound).await?;
     let delay = config.delay_to(&peer.region);
-    let ear = FrameReader::new(inbound, heard, config.silence_max(&peer.region));
+    let ear =
+        FrameReader::new(inbound, heard, config.silence_max(&peer.region), peer.fence.clone());
     Ok(Dialled { peer, delay, path, ear, body: sender.body, line, secrecy })
 }
 

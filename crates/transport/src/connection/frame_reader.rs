@@ -19,6 +19,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep};
 use tonic::Streaming;
 
+use crate::incarnations::Fence;
 use crate::proto::Frame;
 
 /// When a peer was last heard.
@@ -115,6 +116,7 @@ pub(crate) struct FrameReader {
     inbound: Streaming<Frame>,
     heard: Arc<Heard>,
     silence_max: Duration,
+    fence: Fence,
     /// Moved only when it rings, so that a frame costs no timer.
     alarm: Pin<Box<Sleep>>,
 }
@@ -125,8 +127,9 @@ impl FrameReader {
         inbound: Streaming<Frame>,
         heard: Arc<Heard>,
         silence_max: Duration,
+        fence: Fence,
     ) -> FrameReader {
-        FrameReader { inbound, heard, silence_max, alarm: Box::pin(sleep(silence_max)) }
+        FrameReader { inbound, heard, silence_max, fence, alarm: Box::pin(sleep(silence_max)) }
     }
 
     /// The next frame, or why there will be none. May be dropped and called again.
@@ -137,7 +140,7 @@ impl FrameReader {
                 // A process that stood still reads what came meanwhile before it calls it silence.
                 biased;
                 frame = self.inbound.message() => return match frame {
-                    Ok(Some(frame)) => Ok(frame),
+                    Ok(Some(mut frame)) => self.fence.check(frame.incarnations.take()).map(|()| frame),
                     Ok(None) => Err("the peer closed it".to_owned()),
                     Err(status) => Err(status.message().to_owned()),
                 },

@@ -12,11 +12,12 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use futures_util::Stream;
+use futures_util::{Stream, StreamExt as _};
 use prost::Message as _;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, Sleep, sleep};
 
+use crate::incarnations::Fence;
 use crate::injection::delay::Delayed;
 use crate::injection::faults::{ImpairedFrames, Path};
 use crate::proto::Frame;
@@ -27,12 +28,18 @@ const HANDSHAKE_FRAMES_MAX: usize = 4;
 /// The body of one side: a session's or a transfer's frames.
 pub(crate) type Body = Pin<Box<dyn Stream<Item = Frame> + Send>>;
 
-/// Puts signs of life and delay around frames.
-pub(crate) fn body<S>(frames: S, keepalive: Duration, delay: Duration, path: Path) -> Body
+/// Adds keepalives, incarnations and delay to frames.
+pub(crate) fn body<S>(
+    frames: S,
+    keepalive: Duration,
+    delay: Duration,
+    path: Path,
+    fence: &Fence,
+) -> Body
 where
     S: Stream<Item = Frame> + Send + Unpin + 'static,
 {
-    let alive = ImpairedFrames::new(Alive::new(frames, keepalive), path);
+    let alive = ImpairedFrames::new(Alive::new(frames, keepalive).map(fence.announcer()), path);
     if delay.is_zero() {
         Box::pin(alive)
     } else {

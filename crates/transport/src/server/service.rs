@@ -157,12 +157,13 @@ impl Shared {
         let delay = self.config.delay_to(&peer.region);
         let timing = &self.config.timing;
         let (outbox, packer) = Outbox::new(None, self.meter.clone());
-        if sender.body.send(outbound::body(packer, timing.keepalive, delay, remote.path)).is_err() {
+        let body = outbound::body(packer, timing.keepalive, delay, remote.path, &peer.fence);
+        if sender.body.send(body).is_err() {
             return;
         }
         drop(sender.handshake);
-        let mut ear =
-            FrameReader::new(inbound, remote.heard, self.config.silence_max(&peer.region));
+        let silence_max = self.config.silence_max(&peer.region);
+        let mut ear = FrameReader::new(inbound, remote.heard, silence_max, peer.fence.clone());
         let busy = Arc::new(Semaphore::new(IN_FLIGHT_MAX));
         let mut stage = self.stage.clone();
         let mut draining = false;
@@ -231,15 +232,17 @@ impl Shared {
         let timing = &self.config.timing;
         let (answer, answered) = oneshot::channel();
         let frames = Box::pin(stream::once(answered).filter_map(|frame| async { frame.ok() }));
-        if sender.body.send(outbound::body(frames, timing.keepalive, delay, remote.path)).is_err() {
+        let body = outbound::body(frames, timing.keepalive, delay, remote.path, &peer.fence);
+        if sender.body.send(body).is_err() {
             return;
         }
         drop(sender.handshake);
-        let ear = FrameReader::new(inbound, remote.heard, self.config.silence_max(&peer.region));
+        let silence_max = self.config.silence_max(&peer.region);
+        let ear = FrameReader::new(inbound, remote.heard, silence_max, peer.fence);
         let result = match Chunks::start(ear, self.meter.clone()).await {
             Ok((header, chunks)) if self.config.switch.faults().drops(chunks.kind(), &header) => {
                 // The sender gets no response, for as long as it would wait for a silent peer.
-                return sleep(self.config.silence_max(&peer.region)).await;
+                return sleep(silence_max).await;
             }
             Ok((header, chunks)) => {
                 self.handler.receive(peer.node, chunks.kind(), header, chunks).await

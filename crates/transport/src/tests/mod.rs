@@ -5,6 +5,7 @@ mod delay;
 mod encryption;
 mod faults;
 mod handshake;
+mod incarnations;
 mod links;
 mod meter;
 mod samples;

@@ -7,7 +7,8 @@ use prost::Message as _;
 use crate::Kind;
 use crate::proto::greeting::Step;
 use crate::proto::{
-    Challenge, Frame, Greeting, Hello, Message, Part, PartStep, Proof, Refusal, Role, Welcome,
+    Challenge, Frame, Greeting, Hello, Incarnation, Incarnations, Message, Part, PartStep, Proof,
+    Refusal, Role, Welcome,
 };
 
 fn handshake_steps() -> Vec<Step> {
@@ -57,6 +58,9 @@ fn frames() -> Vec<Frame> {
         let part = Part { step: step.into(), kind: 1, payload: Bytes::from(step.as_str_name()) };
         frames.push(Frame { part: Some(part), ..Frame::default() });
     }
+    let latest = vec![Incarnation { node: 65, number: 66 }];
+    let incarnations = Some(Incarnations { cluster: 77, own: 1, latest });
+    frames.push(Frame { incarnations, ..Frame::default() });
     frames
 }
 

@@ -55,6 +55,14 @@ impl Fleet {
         self.try_start(id, |options| options.seeds = seeds).await.unwrap();
     }
 
+    /// The same with `auto_join`.
+    pub async fn start_auto(&mut self, id: u64, seeds: &[u64]) {
+        let seeds = seeds.iter().map(|seed| self.addresses[seed].clone()).collect();
+        let joining =
+            |options: &mut NodeOptions| (options.auto_join, options.seeds) = (true, seeds);
+        self.try_start(id, joining).await.unwrap();
+    }
+
     pub async fn try_start(
         &mut self,
         id: u64,
@@ -85,6 +93,15 @@ impl Fleet {
         }
     }
 
+    /// Waits until a node is not ready for a reason that contains `text`.
+    pub async fn waits_for(&self, id: u64, text: &str) {
+        answered(async || match self.node(id).ready() {
+            Err(why) if why.contains(text) => Ok(()),
+            other => Err(format!("node {id} does not wait for {text:?}: {other:?}")),
+        })
+        .await;
+    }
+
     /// Waits until the control groups and all partitions of `region-1` have three voters there, for all its nodes.
     pub async fn has_three_voters(&self) {
         let has_three = |node: &Arc<Node>| {
@@ -104,6 +121,12 @@ impl Fleet {
         node.stop().await;
         drop(node);
         closed(&self.data(id)).await;
+    }
+
+    /// Stops a node and deletes its data directory.
+    pub async fn wipe(&mut self, id: u64) {
+        self.stop_node(id).await;
+        std::fs::remove_dir_all(self.data(id)).unwrap();
     }
 
     pub async fn stop(self) {

@@ -40,6 +40,8 @@ pub fn options(id: u64, peer: String) -> NodeOptions {
         addresses: NodeAddresses { peer, client: String::new(), admin: String::new() },
         seeds: Vec::new(),
         resolver: system_resolver(),
+        auto_join: false,
+        predecessor_silence: Duration::ZERO,
         data: DataDir::Memory,
         engine: EngineKind::Memory,
         cipher: None,

@@ -105,8 +105,7 @@ async fn an_empty_node_is_not_added_under_the_id_of_a_voter() {
         fleet.node(1).call(add.clone()).await.is_ok()
     })
     .await;
-    fleet.stop_node(3).await;
-    std::fs::remove_dir_all(fleet.data(3)).unwrap();
+    fleet.wipe(3).await;
     fleet.start(3, &[1]).await;
     eventually("it is refused", async || {
         let refusal = fleet.node(1).call(add.clone()).await.unwrap_err();

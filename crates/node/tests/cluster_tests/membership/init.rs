@@ -141,8 +141,7 @@ async fn a_repeated_init_keeps_the_feature_level_of_the_first_attempt() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn init_does_not_make_a_founder_that_lost_its_directory_a_voter_again() {
     let mut fleet = Fleet::bootstrap(&[1, 2, 3]).await;
-    fleet.stop_node(3).await;
-    std::fs::remove_dir_all(fleet.data(3)).unwrap();
+    fleet.wipe(3).await;
     fleet.start(3, &[1]).await;
     for at in [1, 3] {
         eventually("it is refused", async || {

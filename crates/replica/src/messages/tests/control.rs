@@ -2,7 +2,9 @@
 //! Each sample is the JSON that follows the format byte.
 
 use super::read_samples;
-use crate::messages::control::{ControlAnswer, ControlRequest, GroupChange, decode, encode};
+use crate::messages::control::{
+    Admission, ControlAnswer, ControlRequest, GroupChange, decode, encode,
+};
 use crate::messages::regions::{Findings, RegionsAnswer, RegionsRequest};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -41,6 +43,7 @@ fn control_requests_match_their_samples() {
         ControlRequest::EnterGlobalGroup(_),
         ControlRequest::Version,
         ControlRequest::StoreFeatureLevel(_),
+        ControlRequest::Join { .. },
     );
     let changes = requests.iter().filter_map(|request| match request {
         ControlRequest::Step(step) => Some(&step.change),
@@ -94,6 +97,9 @@ fn control_responses_match_their_samples() {
         ControlAnswer::GlobalGroup { .. },
         ControlAnswer::Version(_),
         ControlAnswer::Return { .. },
+        ControlAnswer::Join(Admission::Added),
+        ControlAnswer::Join(Admission::Vacant { .. }),
+        ControlAnswer::Join(Admission::Granted { .. }),
     );
     let about_regions = responses.iter().filter_map(|response| match response {
         ControlAnswer::Regions(response) => Some(response),

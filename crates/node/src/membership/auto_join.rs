@@ -1,0 +1,171 @@
+//! How a process with `auto_join` and an empty data directory gets into its cluster. The members' side is in
+//! `admission.rs`.
+//!
+//! # Invariants
+//!
+//! - It never bootstraps a cluster, and never chooses between two.
+//! - It stores nothing until its claim is committed. A process that restarts before that makes a new claim.
+//! - A later incarnation begins with a lost log, so it opens no group until its node has left all of them.
+//!
+//! Tested by `cluster_tests/membership/auto_join.rs` and `cluster_tests/membership/rejoin.rs`.
+
+use crate::membership::bootstrap::Heard;
+use crate::membership::discovery::Survey;
+use crate::membership::incarnations;
+use crate::membership::seeds::Seeds;
+use crate::node::Node;
+use crate::recovery::lost_log;
+use bytes::Bytes;
+use meridian_control::feature_level::{Feature, FeatureLevel};
+use meridian_control::global::Claim;
+use meridian_raft::rt;
+use meridian_replica::identity::Bootstrap;
+use meridian_replica::messages::control::{
+    Admission, Contact, ControlAnswer, ControlRequest, decode, encode,
+};
+use meridian_transport::{CallError, FEATURE_LEVELS, Kind};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Interval between attempts.
+const INTERVAL: Duration = Duration::from_millis(500);
+/// How long a node may take to say who it is.
+const HELLO_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a member may take to respond. It queries its peers and proposes to both control groups.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// An incarnation that is free, and since when every attempt has found it so.
+#[derive(Clone, Copy)]
+struct Vacancy {
+    incarnation: u64,
+    since: rt::Instant,
+}
+
+/// Runs until the node belongs to a cluster.
+pub async fn run(node: Arc<Node>) {
+    let mut vacancy = None;
+    while node.identity_file.founding().is_none() {
+        if let Err(why) = attempt(&node, &mut vacancy).await {
+            let mut obstacle = node.join_obstacle.lock().expect("no holder panics");
+            if obstacle.as_ref() != Some(&why) {
+                tracing::info!(why, "waiting to join the cluster");
+                *obstacle = Some(why);
+            }
+        }
+        rt::sleep(INTERVAL).await;
+    }
+}
+
+/// Asks for admission once; fails with what the node waits for.
+async fn attempt(node: &Arc<Node>, vacancy: &mut Option<Vacancy>) -> Result<(), String> {
+    let (before, silence) = (vacancy.take(), node.options.predecessor_silence);
+    let members = find_members(node).await?;
+    if !node.log.known().is_empty() {
+        return Err(
+            "its data directory holds a Raft log, but node.json names no cluster: restore \
+                    node.json, or empty the directory"
+                .into(),
+        );
+    }
+    let waited = before.filter(|vacancy| vacancy.since.elapsed() >= silence);
+    let incarnation = waited.map_or(0, |vacancy| vacancy.incarnation);
+    match ask(node, &members, Claim { process: node.starts.tag(), incarnation }).await? {
+        Admission::Added => Ok(()),
+        Admission::Vacant { incarnation } => {
+            let same = before.filter(|vacancy| vacancy.incarnation == incarnation);
+            *vacancy = same.or(Some(Vacancy { incarnation, since: rt::now() }));
+            Err(format!(
+                "node {} is a member, and this data directory is empty: it rejoins once the previous process has \
+                 been silent for {} s",
+                node.id(),
+                silence.as_secs()
+            ))
+        }
+        Admission::Granted { claim, invitation } => rejoin(node, &invitation, claim).await,
+    }
+}
+
+/// The addresses of the members to ask: those of this region, or if none responds any other, which can say why.
+async fn find_members(node: &Node) -> Result<Vec<String>, String> {
+    let (options, seeds) = (&node.options, Seeds::resolve(&node.options).await);
+    let mut survey = Survey::new((&node.peers, options), None, &seeds.own, HELLO_TIMEOUT);
+    let region_peers = |heard: &Heard| {
+        let others = heard.members.iter().filter(|(id, _)| **id != options.node.0);
+        let near = others.filter(|(_, member)| member.region == options.region);
+        near.map(|(_, member)| member.addresses.peer.clone()).collect()
+    };
+    survey.ask(seeds.others().into_iter().collect(), region_peers).await;
+
+    let clusters: BTreeSet<u64> = survey.heard().filter_map(|(_, heard)| heard.cluster()).collect();
+    if clusters.len() > 1 {
+        let ids: Vec<String> = clusters.iter().map(|id| format!("{id:016x}")).collect();
+        return Err(format!(
+            "its seeds belong to the clusters {}: correct `seeds`",
+            ids.join(", ")
+        ));
+    }
+    // One address for each node.
+    let members = survey.heard().filter(|(_, heard)| heard.founding.is_some());
+    let members: BTreeMap<u64, _> = members.map(|member| (member.1.node, member)).collect();
+    if members.is_empty() {
+        return Err(no_member(node, &survey));
+    }
+    if members.values().any(|(_, heard)| heard.protocol < FEATURE_LEVELS) {
+        FeatureLevel::BASELINE.require(Feature::AutoJoin).map_err(|error| error.to_string())?;
+    }
+    let (near, far): (Vec<_>, Vec<_>) =
+        members.into_values().partition(|(_, heard)| heard.founder.region == options.region);
+    let chosen = if near.is_empty() { far } else { near };
+    Ok(chosen.into_iter().map(|(address, _)| address.clone()).collect())
+}
+
+fn no_member(node: &Node, survey: &Survey<'_>) -> String {
+    let advice = match node.expected_by() {
+        Some(Contact { node, cluster }) => format!(
+            "node {node} of cluster {cluster:016x} counts it as a member, but no seed belongs to that cluster: add a \
+             running member to `seeds`"
+        ),
+        None => "no seed belongs to one. For a new cluster, run `meridian admin cluster init`"
+            .to_owned(),
+    };
+    let failures = survey.responses.values().filter_map(|response| response.as_ref().err());
+    failures.fold(advice, |text, failure| format!("{text}; {failure}"))
+}
+
+/// The first admission that a member grants, or else the first refusal.
+async fn ask(node: &Node, members: &[String], claim: Claim) -> Result<Admission, String> {
+    let request = ControlRequest::Join { node: node.id().0, founder: node.founder(), claim };
+    let request = Bytes::from(encode(&request));
+    let (mut refusal, mut failure) = (None, String::new());
+    for address in members {
+        let called = node.peers.call_addr(address, Kind::Control, request.clone(), JOIN_TIMEOUT);
+        match called.await.map(|bytes| decode(&bytes)) {
+            Ok(Ok(ControlAnswer::Join(admission))) => return Ok(admission),
+            Ok(_) => failure = format!("{address}: an unexpected response"),
+            Err(CallError::Refused(why)) => refusal = refusal.or(Some(why)),
+            Err(error) => failure = format!("{address}: {error}"),
+        }
+    }
+    Err(refusal.unwrap_or(failure))
+}
+
+/// Becomes the incarnation that was granted.
+async fn rejoin(node: &Arc<Node>, invitation: &Bootstrap, claim: Claim) -> Result<(), String> {
+    // No bootstrap record may be adopted between the next two steps: peers would be told the first incarnation.
+    let _idle = node.is_init_unfinished.lock().await;
+    node.identity_file.rejoin(invitation, claim)?;
+    incarnations::load(&node.identity, &node.identity_file);
+    let incarnation = claim.incarnation;
+    tracing::warn!(incarnation, "the data directory is empty: rejoining as a new incarnation");
+    lost_log::start(node, claim.process);
+    Ok(())
+}
+
+impl Node {
+    /// If this process has no cluster: a node that takes it for a member of one.
+    pub(crate) fn expected_by(&self) -> Option<Contact> {
+        let (node, cluster) = self.identity.expected_by()?;
+        Some(Contact { node: node.0, cluster: cluster.0 })
+    }
+}

@@ -1,0 +1,91 @@
+//! New nodes that join without `node add`.
+
+use crate::cluster_tests::harness::fleet::{FAR, Fleet};
+use crate::cluster_tests::harness::testing::{Cluster, answered, eventually};
+use crate::startup::options::NodeOptions;
+use meridian_api::admin::{AdminBackend, AdminCall};
+use meridian_base::NodeId;
+use meridian_control::feature_level::FeatureLevel;
+use meridian_control::global::RegionStatus;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn nodes_wait_for_init_and_later_ones_join_together() {
+    let mut fleet = Fleet::new();
+    fleet.start_auto(1, &[]).await;
+    fleet.start_auto(2, &[1]).await;
+    fleet.waits_for(2, "cluster init").await;
+    answered(async || fleet.node(1).cluster_init(Some(2)).await).await;
+    for id in 3..=5 {
+        fleet.start_auto(id, &[1]).await;
+    }
+    // A script adds one of them while it joins, and one afterwards through a node that is not its seed.
+    answered(async || fleet.node(1).node_add(5).await).await;
+    fleet.is_ready().await;
+    fleet.node(2).callers.lock().unwrap().clear();
+    assert_eq!(answered(async || fleet.node(2).node_add(3).await).await["added"], true);
+    assert!(fleet.nodes.values().all(|node| node.identity.incarnation() == 0));
+    fleet.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_waits_for_a_quorum_and_a_removed_id_stays_refused() {
+    let mut fleet = Fleet::bootstrap(&[1, 2]).await;
+    fleet.stop_node(2).await;
+    fleet.start_auto(3, &[1]).await;
+    fleet.waits_for(3, "the global group has no quorum").await;
+    fleet.start(2, &[]).await;
+    fleet.is_ready().await;
+
+    fleet.wipe(3).await;
+    answered(async || fleet.node(1).node_remove(3, true).await).await;
+    fleet.start_auto(3, &[1]).await;
+    fleet.waits_for(3, "node 3 was removed").await;
+    fleet.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_region_needs_region_add_and_an_evacuated_one_does_not() {
+    let mut fleet = Fleet::bootstrap(&[1]).await;
+    fleet.start_auto(FAR, &[1]).await;
+    fleet.waits_for(FAR, "region add region-9").await;
+    answered(async || fleet.node(1).region_add("region-9", false).await).await;
+    fleet.is_ready().await;
+
+    let status = || fleet.node(1).control.global_state().regions()["region-1"].status.clone();
+    let evacuate =
+        AdminCall::RegionEvacuate { region: "region-1".into(), target: None, abort: false };
+    eventually("the region is evacuated", async || {
+        fleet.node(1).call(evacuate.clone()).await.is_ok() || status() == RegionStatus::Evacuated
+    })
+    .await;
+    // Its only seed is in the other region.
+    fleet.start_auto(2, &[FAR]).await;
+    fleet.is_ready().await;
+    fleet.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_does_not_choose_between_clusters_or_join_one_that_is_not_finalized() {
+    let (old, other) = tokio::join!(
+        Cluster::start_at(FeatureLevel::BASELINE, 1, |_| ()),
+        Fleet::bootstrap(&[FAR])
+    );
+    let (mut fleet, seed) = (Fleet::new(), old.node(1).options.addresses.peer.clone());
+    let with_seeds = |seeds: Vec<String>| {
+        |options: &mut NodeOptions| (options.auto_join, options.seeds) = (true, seeds)
+    };
+    let both = vec![seed.clone(), other.addresses[&FAR].clone()];
+    fleet.try_start(2, with_seeds(both)).await.unwrap();
+    fleet.waits_for(2, "its seeds belong to the clusters").await;
+
+    for id in [3, 4] {
+        fleet.try_start(id, with_seeds(vec![seed.clone()])).await.unwrap();
+        fleet.waits_for(id, "upgrade finalize").await;
+    }
+    fleet.stop_node(2).await;
+    answered(async || old.node(1).node_add(3).await).await;
+    assert_eq!(old.node(1).control.global_state().nodes()[&NodeId(3)].claim, None);
+    answered(async || old.node(1).finalize_upgrade().await).await;
+    fleet.is_ready().await;
+    tokio::join!(fleet.stop(), other.stop(), old.stop());
+}
