@@ -29,7 +29,7 @@ use crate::proto::{self, Frame};
 use crate::{ClusterId, Identity};
 
 /// For how long the last frame of a cluster's member shows that the cluster still exists.
-const CONTACT_AGE_MAX: Duration = Duration::from_secs(5);
+const CONTACT_AGE_MAX: Duration = Duration::from_secs(15);
 
 /// The latest incarnation of each node that has had several, by node id.
 pub type IncarnationTable = BTreeMap<u64, u64>;

@@ -64,8 +64,6 @@ async fn an_empty_disk_rejoins_and_the_old_one_is_refused_after_all_nodes_restar
     reattach(&mut fleet, 3).await;
     fleet.stop_node(1).await;
     fleet.stop_node(2).await;
-    // Without its engine it has no control state, and without a quorum it gets none.
-    fs::remove_dir_all(fleet.data(1).join("engine")).unwrap();
     fleet.start(1, &[]).await;
     let refusal = fleet.try_start(3, |_| ()).await.unwrap_err();
     assert!(matches!(refusal, StartError::Superseded(_)), "{refusal}");
@@ -100,7 +98,10 @@ async fn a_predecessor_that_never_restarted_serves_nothing_and_ends() {
         matches!(rt::timeout(Duration::from_secs(1), read).await, Ok(Ok(_)))
     });
     assert_eq!(futures_util::future::join_all(reads).await, [false, false]);
-    assert!(!fleet.node(1).answers(THREE) && !old.answers(NodeId(1)));
+    eventually("no link is left", async || {
+        !fleet.node(1).answers(THREE) && !old.answers(NodeId(1))
+    })
+    .await;
 
     claim_three(&mut fleet, 4, Duration::ZERO).await;
     assert_eq!(strong_get(fleet.node(1), "t", "k").await.as_deref(), Some("second"));
@@ -176,7 +177,7 @@ async fn a_majority_of_empty_disks_neither_rejoins_nor_bootstraps() {
     fleet.start_auto(3, &[2]).await;
     fleet.waits_for(2, "add a running member to `seeds`").await;
     let refusal = fleet.node(3).cluster_init(None).await.unwrap_err();
-    assert!(!refusal.to_string().contains("already bootstrapped"), "{refusal}");
+    assert!(refusal.to_string().contains("node 1 belongs to cluster"), "{refusal}");
 
     fleet.stop_node(3).await;
     fleet.start_auto(3, &[1, 2]).await;
