@@ -77,6 +77,11 @@ impl User {
         &self.arn
     }
 
+    /// The value of `aws:userid`.
+    pub fn id(&self) -> &str {
+        self.facts.get(&Key::UserId).first().map_or("", String::as_str)
+    }
+
     /// Whether a resource's policy means it by an ARN: its own, or that of its role.
     pub(crate) fn goes_by(&self, arn: &str) -> bool {
         arn == self.arn || self.role.as_deref() == Some(arn)

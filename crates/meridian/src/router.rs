@@ -29,7 +29,8 @@ pub async fn run(args: &ConfigArgs) -> anyhow::Result<()> {
         Some(clients) => Router::start_handed_over(clients, config).await?,
         None => Router::start(config).await?,
     };
-    tracing::info!(clients = %router.local(), admin = %router.local_admin(), "router serves");
+    let regional = router.local_regional().map(tracing::field::display);
+    tracing::info!(clients = %router.local(), regional, admin = %router.local_admin(), "router serves");
     let signal = tokio::select! {
         signal = process::asked_to_stop() => signal?,
         never = at_hangups(hangups, read, |new| running.renew(new)) => match never {},

@@ -123,10 +123,7 @@ async fn play(
     let router = Router::start(config).await?;
     ready::router(&router).await?;
     let control = control(&shape, supervisor.clone(), &tls).await?;
-    let url = |address: SocketAddr| supervisor.url(address);
-    let cluster = supervisor
-        .publish(url(router.local()), url(router.local_admin()), url(control.local()))
-        .await?;
+    let cluster = supervisor.publish(&router, control.local()).await?;
     announce(shell, &supervisor, &cluster, tls.authority_file.as_deref())?;
     let result = watch(&supervisor, ended).await;
     router.stop(ROUTER_STOP_TIMEOUT).await;

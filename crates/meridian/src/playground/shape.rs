@@ -204,7 +204,7 @@ impl Shape {
         };
         RouterConfig {
             listen: local(self.router_port()),
-            listen_regional: None,
+            listen_regional: Some(super::free_or_any(self.base_port + 91)),
             listen_admin: super::free_or_any(self.base_port + 190),
             regions: self.regions.iter().map(region).collect(),
             probe_interval: Duration::from_millis(100),
@@ -302,7 +302,7 @@ mod tests {
         };
         shape.check().unwrap();
         let of_nodes = shape.nodes().flat_map(|s| [s.ports.client, s.ports.admin, s.ports.peer]);
-        let ports: Vec<u16> = of_nodes.chain([8090, 8190, 8290]).collect();
+        let ports: Vec<u16> = of_nodes.chain([8090, 8091, 8190, 8290]).collect();
         let distinct: BTreeSet<u16> = ports.iter().copied().collect();
         assert_eq!(distinct.len(), ports.len());
     }

@@ -16,6 +16,7 @@ use meridian_client::cluster_file::{Cluster, Node, Region};
 use meridian_client::tls::{Part, Tls, TlsMode};
 use meridian_server::config::TlsConfig;
 use meridian_server::process::replace_file;
+use meridian_server::router::Router;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -222,9 +223,8 @@ impl Supervisor {
     /// Describes the cluster in `cluster.json`.
     pub(super) async fn publish(
         &self,
-        router: String,
-        router_admin: String,
-        control: String,
+        router: &Router,
+        control: SocketAddr,
     ) -> anyhow::Result<Cluster> {
         let mut inner = self.inner.lock().await;
         let regions = self.shape.regions.iter().map(|name| {
@@ -244,10 +244,10 @@ impl Supervisor {
             Region { name: name.clone(), endpoints, nodes }
         });
         let cluster = Cluster {
-            router,
-            router_regional: None,
-            router_admin: Some(router_admin),
-            control: Some(control),
+            router: self.url(router.local()),
+            router_regional: router.local_regional().map(|address| self.url(address)),
+            router_admin: Some(self.url(router.local_admin())),
+            control: Some(self.url(control)),
             regions: regions.collect(),
             secret: None,
         };

@@ -237,13 +237,14 @@ impl AdminEdge {
         standing: &Standing,
         call: &mut Option<Call>,
     ) -> Result<HttpResponse, HttpResponse> {
-        let claim = match signatures.map(|known| known.claim(head)).transpose() {
-            Ok(claim) => claim,
-            Err(refused) => {
-                let response = wrongly_signed(refused, call);
-                return Err(if forget_body(body).await { response } else { closing(response) });
-            }
-        };
+        let claim =
+            match signatures.map(|known| known.claim(head, meridian_client::SERVICE)).transpose() {
+                Ok(claim) => claim,
+                Err(refused) => {
+                    let response = wrongly_signed(refused, call);
+                    return Err(if forget_body(body).await { response } else { closing(response) });
+                }
+            };
         let bytes = read_bytes(body).await?;
         let signed = claim.map(|claim| claim.prove(head, &bytes)).transpose();
         let signed = signed.map_err(|refused| wrongly_signed(refused, call))?;

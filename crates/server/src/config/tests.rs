@@ -190,6 +190,25 @@ fn fast_failover_is_off_by_default_where_the_router_is_told_to_wait_longer() {
 }
 
 #[test]
+fn the_regional_listener_is_optional_and_needs_an_address_of_its_own() {
+    let with = |address: &str| {
+        RouterConfig::from_table(table(&format!("listen_regional = \"{address}\"{ROUTER}")))
+    };
+    assert_eq!(RouterConfig::from_table(table(ROUTER)).unwrap().listen_regional, None);
+    let config = with("127.0.0.1:8091").unwrap();
+    assert_eq!(config.listen_regional, "127.0.0.1:8091".parse().ok());
+    assert_eq!(RouterConfig::from_table(table(&config.printed())).unwrap(), config);
+    for (address, setting) in [
+        ("8091", "listen_regional"),
+        ("127.0.0.1:8090", "listen_regional"),
+        ("0.0.0.0:8091", "cluster_secret_file"),
+    ] {
+        let errors = with(address).unwrap_err().to_string();
+        assert!(errors.contains(setting), "{errors}");
+    }
+}
+
+#[test]
 fn a_router_file_reports_every_mistake() {
     let text = ROUTER.replace("\"b\"\n[[", "\"d\"\n[[").replace("name = \"c\"", "name = \"a\"")
         + "\n[other]\nx = 1\n";

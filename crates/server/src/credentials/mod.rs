@@ -12,7 +12,6 @@ mod file;
 
 use http::request::Parts;
 use meridian_api::identities::KnownKey;
-use meridian_client::SERVICE as OPERATORS;
 use meridian_wire::ApiError;
 use meridian_wire::sigv4::{Expected, Presented, SignedRequest, check_claims, parse, verify};
 use std::collections::BTreeMap;
@@ -20,9 +19,6 @@ use std::fmt;
 use std::path::Path;
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::{SystemTime, UNIX_EPOCH};
-
-/// The service that a signature's scope must name.
-const SERVICE: &str = "dynamodb";
 
 /// Access keys by their id.
 type Keys = BTreeMap<String, Arc<KnownKey>>;
@@ -83,7 +79,6 @@ pub struct Signatures {
     credentials: Option<Credentials>,
     /// Those of the cluster.
     kept: FindKey,
-    service: &'static str,
     region: String,
     is_region: IsRegion,
 }
@@ -98,13 +93,13 @@ impl Signatures {
         region: &str,
         is_region: IsRegion,
     ) -> Self {
-        Signatures { credentials, kept, service: SERVICE, region: region.to_owned(), is_region }
+        Signatures { credentials, kept, region: region.to_owned(), is_region }
     }
 
     /// Checks requests of operators, which are signed for any region, against the access keys of the cluster.
     pub fn of_operators(kept: FindKey) -> Self {
         let is_region: IsRegion = Arc::new(|_| true);
-        Signatures { credentials: None, kept, service: OPERATORS, region: String::new(), is_region }
+        Signatures { credentials: None, kept, region: String::new(), is_region }
     }
 
     /// A key of the file needs nothing of the cluster, unless the request names a region that the node does not know.
@@ -115,22 +110,18 @@ impl Signatures {
         }
     }
 
-    /// Refuses a request that cannot be rightly signed, whatever its body is.
-    pub fn claim(&self, head: &Parts) -> Result<Claim, Refused> {
+    /// Refuses a request that cannot be rightly signed, whatever its body is. The scope must name `service`.
+    pub fn claim(&self, head: &Parts, service: &'static str) -> Result<Claim, Refused> {
         let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        self.claim_at(head, u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
+        self.claim_at(head, service, u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
     }
 
-    fn claim_at(&self, head: &Parts, now_ms: u64) -> Result<Claim, Refused> {
-        let headers = head.headers.iter();
-        let headers: Vec<(String, String)> = headers
-            .map(|(name, value)| (name.as_str().to_owned(), text_of(value.as_bytes())))
-            .collect();
+    fn claim_at(&self, head: &Parts, service: &'static str, now_ms: u64) -> Result<Claim, Refused> {
+        let headers = headers_of(head);
         let presented = parse(&signed_request(head, &headers, &[]))
             .map_err(|error| Refused { error, access_key: None })?;
         let named = &presented.scope.region;
         let region = if (self.is_region)(named) { named.clone() } else { self.region.clone() };
-        let service = self.service;
         // Looked up once: the keys may be exchanged meanwhile.
         let known = self.find(&presented.access_key, region == *named).map_err(|why| {
             let access_key = Some(shown(&presented.access_key, false));
@@ -155,6 +146,16 @@ impl Signatures {
             }
         }
     }
+}
+
+/// The signature that a request presents, unverified.
+pub(crate) fn presented(head: &Parts) -> Result<Presented, ApiError> {
+    parse(&signed_request(head, &headers_of(head), &[]))
+}
+
+fn headers_of(head: &Parts) -> Vec<(String, String)> {
+    let headers = head.headers.iter();
+    headers.map(|(name, value)| (name.as_str().to_owned(), text_of(value.as_bytes()))).collect()
 }
 
 /// As `from_utf8_lossy`, which is slower for valid text.
@@ -228,9 +229,11 @@ impl Claim {
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
+    use http::request::Builder;
     use meridian_wire::sigv4::{Scope, canonical_request, format_time, sign};
 
     const FILE: &str = "[[credential]]\naccess_key_id = \"AKID\"\nsecret_access_key = \"hush\"\n";
+    const SERVICE: &str = "dynamodb";
     const NOW_S: u64 = 1_440_938_160;
 
     /// Knows one access key.
@@ -244,49 +247,56 @@ pub(crate) mod tests {
         Signatures::new(credentials, kept, "us-east-1", is_region)
     }
 
-    /// A request that is signed now.
+    fn of_operation(operation: &str) -> Builder {
+        http::Request::post("/").header("x-amz-target", format!("DynamoDB_20120810.{operation}"))
+    }
+
+    /// A request of DynamoDB that is signed now.
     pub(crate) fn signed_for(operation: &str, secret: &str, body: &str) -> http::Request<()> {
+        signed_now(of_operation(operation), secret, SERVICE, body).body(()).unwrap()
+    }
+
+    /// Signs a request with the headers that it has so far.
+    pub(crate) fn signed_now(request: Builder, secret: &str, service: &str, body: &str) -> Builder {
         let now_s = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs();
-        sign_request(operation, (secret, "us-east-1"), body, now_s)
+        sign_request(request, (secret, "us-east-1", service), body, now_s)
     }
 
     /// A signed request for ListTables.
     fn signed(secret: &str, region: &str, body: &str, at_s: u64) -> http::Request<()> {
-        sign_request("ListTables", (secret, region), body, at_s)
+        sign_request(of_operation("ListTables"), (secret, region, SERVICE), body, at_s)
+            .body(())
+            .unwrap()
     }
 
     fn sign_request(
-        operation: &str,
-        (secret, region): (&str, &str),
+        request: Builder,
+        (secret, region, service): (&str, &str, &str),
         body: &str,
         at_s: u64,
-    ) -> http::Request<()> {
+    ) -> Builder {
         let time = format_time(at_s);
         let scope = Scope {
             day: time[..8].to_owned(),
             region: region.to_owned(),
-            service: SERVICE.to_owned(),
+            service: service.to_owned(),
             terminator: "aws4_request".to_owned(),
         };
-        let names = ["host", "x-amz-date", "x-amz-target"];
-        let target = format!("DynamoDB_20120810.{operation}");
-        let values = ["db.test", time.as_str(), target.as_str()];
-        let pairs = names.iter().zip(values).map(|(n, v)| ((*n).to_owned(), v.to_owned()));
-        let headers: Vec<(String, String)> = pairs.collect();
-        let body = body.as_bytes();
-        let unsigned =
-            SignedRequest { method: "POST", path: "/", query: "", headers: &headers, body };
-        let canonical = canonical_request(&unsigned, &names.map(str::to_owned));
+        let request = request.header("host", "db.test").header("x-amz-date", &time);
+        let (head, ()) = request.body(()).unwrap().into_parts();
+        let headers = headers_of(&head);
+        let mut names: Vec<String> = headers.iter().map(|(name, _)| name.clone()).collect();
+        names.sort();
+        let canonical =
+            canonical_request(&signed_request(&head, &headers, body.as_bytes()), &names);
         let signature = sign(&canonical, secret, &time, &scope);
         let authorization = format!(
             "AWS4-HMAC-SHA256 Credential=AKID/{scope}, SignedHeaders={}, Signature={signature}",
             names.join(";")
         );
-        let mut request = http::Request::post("/").header("authorization", authorization);
-        for (name, value) in &headers {
-            request = request.header(name, value);
-        }
-        request.body(()).unwrap()
+        let request = Builder::new().method(head.method).uri(head.uri);
+        let request = headers.iter().fold(request, |it, (name, value)| it.header(name, value));
+        request.header("authorization", authorization)
     }
 
     fn check(request: http::Request<()>, body: &str) -> Result<(), ApiError> {
@@ -300,7 +310,7 @@ pub(crate) mod tests {
         body: &str,
         now_ms: u64,
     ) -> Result<(), ApiError> {
-        let claim = signatures.claim_at(head, now_ms);
+        let claim = signatures.claim_at(head, SERVICE, now_ms);
         let signed = claim.and_then(|claim| claim.prove(head, body.as_bytes()));
         signed.map(drop).map_err(|refused| refused.error)
     }
@@ -359,7 +369,10 @@ pub(crate) mod tests {
     fn what_needs_no_body_is_refused_without_it() {
         let refused = |request: http::Request<()>| {
             let (head, ()) = request.into_parts();
-            signatures().claim_at(&head, NOW_S * 1000).err().map(|refused| refused.access_key)
+            signatures()
+                .claim_at(&head, SERVICE, NOW_S * 1000)
+                .err()
+                .map(|refused| refused.access_key)
         };
         assert_eq!(refused(signed("hash", "us-east-1", "{}", NOW_S)), None);
         let late = signed("hush", "us-east-1", "{}", NOW_S - 1000);

@@ -1,4 +1,4 @@
-//! The DynamoDB endpoint: JSON 1.0 over HTTP/1.1.
+//! The DynamoDB endpoint: JSON 1.0 over HTTP/1.1. It also serves one action of STS (`sts`).
 //!
 //! # Invariants
 //!
@@ -7,11 +7,14 @@
 //! - A body is read whole, within [`limits::BODY_BYTES_MAX`], [`EdgeLimits::body`] and the memory of all requests.
 //! - If credentials are configured, the signature is verified before the body is parsed. A request
 //!   that is invalid regardless of its body is rejected before the body is read.
+//! - A signature is valid only for the service whose protocol the request uses.
 //! - A handler that panics produces DynamoDB's response for an internal error.
 //!
 //! Tested by `http/tests.rs` over sockets.
 
 mod meters;
+mod protocol;
+mod sts;
 #[cfg(test)]
 mod tests;
 
@@ -38,6 +41,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::net::TcpListener;
+
+pub(crate) use protocol::Protocol;
 
 /// What a client is answered.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -97,12 +102,10 @@ pub struct DynamoEdge {
 static CRC32: HeaderName = HeaderName::from_static("x-amz-crc32");
 static TARGET: HeaderName = HeaderName::from_static("x-amz-target");
 pub(crate) const JSON_1_0: &str = "application/x-amz-json-1.0";
-const JSON_1_1: &str = "application/x-amz-json-1.1";
-const JSON_PLAIN: &str = "application/json";
 /// The error for a caller who lacks a required permission.
 const ACCESS_DENIED: &str = "AccessDeniedException";
 /// How much of a refused signature's canonical request is told, characters.
-const REFUSAL_CHARACTERS_MAX: usize = 8192;
+pub(crate) const REFUSAL_CHARACTERS_MAX: usize = 8192;
 /// What the service's answers say of their server.
 const SERVER: &str = "Server";
 
@@ -154,29 +157,28 @@ impl DynamoEdge {
         id: &HeaderValue,
     ) -> HttpResponse {
         let begin = Instant::now();
-        let Some(kind) = content_type(&head.headers) else { return unknown_operation() };
+        let Some(protocol) = Protocol::of(head) else { return unknown_operation() };
         let target = target(head);
         let mut call = self.audit.as_ref().map(|log| noted(log, id, target, origin));
-        let done = self.carry_out(head, target, body, origin, standing, &mut call).await;
+        let done = self.carry_out(head, (protocol, id), body, origin, standing, &mut call).await;
         let (answer, is_read) = match done {
             Ok(answer) => (answer, true),
-            Err(Unheard::Body(error)) => return refused(error, kind),
+            Err(Unheard::Body(error)) => return protocol.refused(error, id),
             Err(Unheard::Signature(Refused { error, access_key }, is_read)) => {
                 tracing::debug!(?origin, error = error.row().name, "a signature was refused");
                 if let Some(call) = &mut call {
                     (call.is_noted, call.entry.access_key_id) = (true, access_key);
                 }
-                (HttpAnswer::of(&error.with_short_text(REFUSAL_CHARACTERS_MAX)), is_read)
+                (protocol.failure(&error.with_short_text(REFUSAL_CHARACTERS_MAX), id), is_read)
             }
         };
         if let Some(call) = &mut call {
             call.is_noted |= answer.error == Some(ACCESS_DENIED);
             call.entry.answered(answer.status, answer.error.unwrap_or("ok"));
         }
-        let status = StatusCode::from_u16(answer.status);
-        let status = status.unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-        self.meters.note(target, status, begin.elapsed());
-        let response = dynamo(status, kind, self.memory.answer(answer.body));
+        let body = self.memory.answer(answer.body);
+        let response = protocol.response(HttpAnswer { body, ..answer });
+        self.meters.note(target, response.status(), begin.elapsed());
         if is_read { response } else { closing(response) }
     }
 
@@ -184,13 +186,14 @@ impl DynamoEdge {
     async fn carry_out(
         &self,
         head: &Parts,
-        target: &str,
+        (protocol, id): (Protocol, &HeaderValue),
         body: Incoming,
         origin: Origin,
         standing: &Standing,
         call: &mut Option<Call>,
     ) -> Result<HttpAnswer, Unheard> {
-        let claim = match self.signatures.as_ref().map(|known| known.claim(head)).transpose() {
+        let claim = self.signatures.as_ref().map(|known| known.claim(head, protocol.service()));
+        let claim = match claim.transpose() {
             Ok(claim) => claim,
             Err(refused) => return Err(Unheard::Signature(refused, forget_body(body).await)),
         };
@@ -202,6 +205,16 @@ impl DynamoEdge {
         let signed = signed.map_err(|refused| Unheard::Signature(refused, true))?;
         standing.become_known();
         share.carry_out().map_err(|exhausted| Unheard::Body(exhausted.into()))?;
+        if protocol == Protocol::Sts {
+            let caller = signed.as_ref().map(|signed| &signed.key.identity.user);
+            let answer = sts::respond(head, &body, caller, id);
+            if let Some(call) = call {
+                begun(call, signed.as_ref());
+                call.is_noted = answer.error.is_none();
+                call.entry.operation = call.is_noted.then(|| sts::GET_CALLER_IDENTITY.to_owned());
+            }
+            return Ok(answer);
+        }
         let resources = call.as_mut().map(|call| begun(call, signed.as_ref()));
         let Origin { address, is_encrypted } = origin;
         let sender = signed.map(|signed| Sender {
@@ -209,7 +222,7 @@ impl DynamoEdge {
             address,
             is_encrypted,
         });
-        Ok(self.handler.handle(target, body, sender, resources).await)
+        Ok(self.handler.handle(target(head), body, sender, resources).await)
     }
 
     /// Puts the headers on an answer that every one has.
@@ -252,8 +265,9 @@ impl Answer for DynamoEdge {
         let id = self.ids.next();
         let from_browser = request.headers().contains_key(header::ORIGIN);
         let (head, body) = request.into_parts();
+        let is_api_call = head.method == Method::POST || sts::is_request(&head);
         let mut response = match head.method {
-            Method::POST => self.operation(&head, body, origin, standing, &id).await,
+            _ if is_api_call => self.operation(&head, body, origin, standing, &id).await,
             Method::GET | Method::HEAD => self.get(&head).await,
             Method::OPTIONS => preflight(&head.headers),
             _ => unknown_operation(),
@@ -303,7 +317,8 @@ fn begun<'c>(call: &'c mut Call, signed: Option<&Signed>) -> &'c mut BTreeSet<St
     &mut entry.resources
 }
 
-fn target(head: &Parts) -> &str {
+/// The value of `X-Amz-Target`; empty if there is none.
+pub(crate) fn target(head: &Parts) -> &str {
     head.headers.get(&TARGET).and_then(|value| value.to_str().ok()).unwrap_or_default()
 }
 
@@ -335,17 +350,6 @@ pub(crate) fn status_of(error: &ApiError) -> u16 {
     }
 }
 
-/// The content type of the answer: that of the request where it is one of DynamoDB's. None for the
-/// one of AWS's other JSON services, to which DynamoDB does not answer.
-fn content_type(headers: &HeaderMap) -> Option<&'static str> {
-    let asked = headers.get(header::CONTENT_TYPE).and_then(|v| v.to_str().ok()).unwrap_or_default();
-    let asked = asked.trim_start();
-    if asked.starts_with(JSON_1_1) {
-        return None;
-    }
-    Some(if asked.starts_with(JSON_PLAIN) { JSON_PLAIN } else { JSON_1_0 })
-}
-
 /// An answer with a checksum.
 pub(crate) fn dynamo(status: StatusCode, kind: &'static str, body: Bytes) -> HttpResponse {
     let checksum = crc32fast::hash(&body);
@@ -362,7 +366,7 @@ pub(crate) fn set_checksum(headers: &mut HeaderMap, checksum: u32) {
     headers.insert(CRC32.clone(), HeaderValue::from(checksum));
 }
 
-pub(crate) fn refused(error: BodyError, kind: &'static str) -> HttpResponse {
+fn refused(error: BodyError, kind: &'static str) -> HttpResponse {
     let response = match error {
         BodyError::TooLarge => dynamo(StatusCode::PAYLOAD_TOO_LARGE, kind, Bytes::new()),
         BodyError::Broken => api_error(&ApiError::Serialization(None), kind),

@@ -1,5 +1,7 @@
 //! Tests of `http`.
 
+mod sts;
+
 use super::*;
 use crate::listener::{HttpServer, ListenLimits};
 use http_body_util::Full;

@@ -43,7 +43,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, oneshot, watch};
-use tokio::task::JoinHandle;
+use tokio::task::JoinSet;
 use unauthenticated::ConnectionTracker;
 
 pub use deferred_writes::note_idle_thread;
@@ -162,7 +162,8 @@ pub struct HttpServer {
     local: SocketAddr,
     stage: watch::Sender<Stage>,
     connections: mpsc::Receiver<()>,
-    accepting: JoinHandle<()>,
+    /// Dropped with the server, which ends the tasks.
+    _accepting: JoinSet<()>,
 }
 
 impl HttpServer {
@@ -184,18 +185,34 @@ impl HttpServer {
         limits: ListenLimits,
         answer: Arc<A>,
     ) -> std::io::Result<Self> {
-        let local = listener.local_addr()?;
+        Self::start_pair((listener, answer), None, encryption, switch, limits)
+    }
+
+    /// The same, with an optional second listener. The limits apply to both together, and both stop together.
+    pub fn start_pair<A: Answer>(
+        first: (TcpListener, Arc<A>),
+        second: Option<(TcpListener, Arc<A>)>,
+        encryption: Option<Encryption>,
+        switch: Switch,
+        limits: ListenLimits,
+    ) -> std::io::Result<Self> {
+        let local = first.0.local_addr()?;
         // Prometheus sees an increase only of what it has read before.
         metrics::counter!("meridian_http_panics_total").increment(0);
         let (stage, seen) = watch::channel(Stage::Serving);
         let (alive, connections) = mpsc::channel(1);
-        let acceptor = Acceptor::new(listener, switch);
-        let serving = Serving { answer, encryption, limits, stage: seen, alive };
-        let accepting = tokio::spawn(accept(acceptor, serving));
-        Ok(HttpServer { local, stage, connections, accepting })
+        let tracker = ConnectionTracker::new(limits);
+        let mut accepting = JoinSet::new();
+        for (listener, answer) in std::iter::once(first).chain(second) {
+            let (encryption, stage, alive) = (encryption.clone(), seen.clone(), alive.clone());
+            let serving = Serving { answer, encryption, limits, stage, alive };
+            let acceptor = Acceptor::new(listener, switch.clone());
+            accepting.spawn(accept(acceptor, tracker.clone(), serving));
+        }
+        Ok(HttpServer { local, stage, connections, _accepting: accepting })
     }
 
-    /// The address that it listens on.
+    /// The address of its first listener.
     pub fn local(&self) -> SocketAddr {
         self.local
     }
@@ -222,7 +239,6 @@ impl HttpServer {
 impl Drop for HttpServer {
     fn drop(&mut self) {
         self.stage.send_replace(Stage::Dropping);
-        self.accepting.abort();
     }
 }
 
@@ -247,8 +263,11 @@ impl<A> Clone for Serving<A> {
     }
 }
 
-async fn accept<A: Answer>(acceptor: Acceptor, mut serving: Serving<A>) {
-    let tracker = ConnectionTracker::new(serving.limits);
+async fn accept<A: Answer>(
+    acceptor: Acceptor,
+    tracker: Arc<ConnectionTracker>,
+    mut serving: Serving<A>,
+) {
     let at_limit = metrics::counter!("meridian_http_connection_limit_reached_total");
     loop {
         at_limit.increment(u64::from(tracker.connections() >= serving.limits.connections_max));

@@ -164,6 +164,31 @@ async fn only_unauthenticated_connections_are_evicted() {
 }
 
 #[tokio::test]
+async fn a_pair_of_listeners_shares_its_limits_and_stops_together() {
+    let unauthenticated_grace = Duration::from_millis(10);
+    let limits =
+        ListenLimits { unauthenticated_max: 2, unauthenticated_grace, ..ListenLimits::default() };
+    let paths = Arc::new(Paths::default());
+    let bind = async || (TcpListener::bind("127.0.0.1:0").await.unwrap(), paths.clone());
+    let (first, second) = (bind().await, bind().await);
+    let addresses = [&first, &second].map(|(listener, _)| listener.local_addr().unwrap());
+    let server = HttpServer::start_pair(first, Some(second), None, Switch::new(), limits).unwrap();
+    let mut older = TcpStream::connect(addresses[0]).await.unwrap();
+    older.write_all(get("/one").as_bytes()).await.unwrap();
+    read_until(&mut older, "/one").await;
+    let mut busy = TcpStream::connect(addresses[1]).await.unwrap();
+    busy.write_all(get("/wait").as_bytes()).await.unwrap();
+    paths.arrived.notified().await;
+    assert_eq!(read_until(&mut older, "never").await, "", "the two connections reach the limit");
+    let mut stopping = pin!(server.stop(Duration::from_secs(60)));
+    let early = tokio::time::timeout(Duration::from_millis(50), &mut stopping).await;
+    assert!(early.is_err(), "it waits for the request of the second listener");
+    paths.go_on.notify_one();
+    assert!(read_until(&mut busy, "waited").await.ends_with("waited"));
+    stopping.await;
+}
+
+#[tokio::test]
 async fn too_large_a_head_is_refused() {
     let (server, _) = plain().await;
     let mut stream = TcpStream::connect(server.local()).await.unwrap();

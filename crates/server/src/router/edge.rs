@@ -1,10 +1,11 @@
-//! Handles client requests at the global endpoint.
+//! Handles client requests at the global and the regional listener.
 
 use super::Shared;
 use super::forward::{NoAnswer, forward};
+use super::regional::{self, Mismatches, Route};
 use super::tables::TableUnavailable;
-use crate::answers::{BodyError, REQUEST_ID, RequestIds, read_body, text};
-use crate::http::{JSON_1_0, api_error, needs_tls, refused};
+use crate::answers::{REQUEST_ID, RequestIds, read_body, text};
+use crate::http::{JSON_1_0, Protocol, needs_tls};
 use crate::listener::{Answer, Caller, HttpResponse, Standing, closing};
 use crate::load_shedding::{self, RequestMemory};
 use crate::origin::Origin;
@@ -23,6 +24,9 @@ use std::time::{Duration, Instant};
 /// Timeout for reading a request body.
 const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 
+const UNAVAILABLE: &str = "The service is currently unavailable or busy.";
+const DYNAMODB: Protocol = Protocol::DynamoDb(JSON_1_0);
+
 static REGION: HeaderName = HeaderName::from_static(REGION_HEADER);
 
 /// Headers that are hop-by-hop (RFC 9110, section 7.6.1) or are regenerated.
@@ -35,7 +39,14 @@ static OF_ONE_CONNECTION: [HeaderName; 6] = [
     header::EXPECT,
 ];
 
-/// The answers of the global endpoint.
+/// One of the two client listeners.
+pub(super) struct ClientListener {
+    pub(super) edge: Arc<RouterEdge>,
+    /// Whether it routes by the signed region instead of failing over.
+    pub(super) is_regional: bool,
+}
+
+/// What the client listeners share.
 pub(super) struct RouterEdge {
     shared: Arc<Shared>,
     /// The name of each region, unless a header cannot hold it.
@@ -46,6 +57,8 @@ pub(super) struct RouterEdge {
     unsent: Counter,
     unknown: Counter,
     table_unavailable: Counter,
+    region_refused: Counter,
+    mismatches: Mismatches,
     seconds: Histogram,
 }
 
@@ -61,6 +74,8 @@ impl RouterEdge {
             unsent: count("not_sent"),
             unknown: count("unknown"),
             table_unavailable: count("table_unavailable"),
+            region_refused: count("region_refused"),
+            mismatches: Mismatches::new(),
             seconds: histogram!("meridian_router_request_seconds"),
         }
     }
@@ -70,16 +85,18 @@ impl RouterEdge {
         request: Request<Incoming>,
         caller: Caller,
         standing: &Standing,
+        is_regional: bool,
     ) -> HttpResponse {
         let begin = Instant::now();
         let (mut head, body) = request.into_parts();
+        let protocol = Protocol::of(&head).filter(|it| *it == Protocol::Sts).unwrap_or(DYNAMODB);
         let is_known = standing.is_known();
         let unauthenticated_from = (!is_known).then(|| Origin::from(caller).address);
         let mut share = self.memory.begin(unauthenticated_from);
         let take = |bytes| share.grow(bytes);
         let body = match read_body(body, limits::BODY_BYTES_MAX, BODY_TIMEOUT, take).await {
             Ok(body) => share.held_by(body),
-            Err(error) => return self.refuse(error),
+            Err(error) => return self.with_id(|id| protocol.refused(error, id)),
         };
         // A node has to say whether it is; until then nobody may end its connection.
         standing.become_known();
@@ -87,11 +104,20 @@ impl RouterEdge {
         if self.shared.config.tls.for_nodes().is_some() {
             Origin::from(caller).announce(&mut head.headers);
         }
-        let answer = forward(&self.shared, &head, body).await;
+        let shared = &*self.shared;
+        let route =
+            if is_regional { regional::route(shared, &head, protocol) } else { Ok(Route::Current) };
+        let answer = match &route {
+            Ok(route) => forward(shared, *route, protocol, &head, body).await,
+            Err(error) => Err(NoAnswer::Region(error.clone())),
+        };
         self.seconds.record(begin.elapsed().as_secs_f64());
         match answer {
             Ok((region, answer)) => {
                 self.ok.increment(1);
+                if !is_regional {
+                    self.mismatches.check(shared, &head, region, shared.since_begin());
+                }
                 let is_doubtful = !is_known && !answer.status().is_success();
                 let mut answer = passed_back(answer.map(|body| self.memory.answer(body)));
                 if let Some(Some(name)) = self.regions.get(region) {
@@ -101,31 +127,38 @@ impl RouterEdge {
             }
             Err(NoAnswer::NotSent) => {
                 self.unsent.increment(1);
-                let text = "The service is currently unavailable or busy.".to_owned();
-                self.failed(&ApiError::ServiceUnavailable(text))
+                let error = match route {
+                    Ok(Route::Pinned(region)) => regional::unreachable(shared, region),
+                    _ => ApiError::ServiceUnavailable(UNAVAILABLE.to_owned()),
+                };
+                self.failed(protocol, &error)
             }
             Err(NoAnswer::Table(TableUnavailable(text))) => {
                 self.table_unavailable.increment(1);
-                let response = self.failed(&ApiError::ServiceUnavailable(text));
+                let response = self.failed(protocol, &ApiError::ServiceUnavailable(text));
+                if is_known { response } else { closing(response) }
+            }
+            Err(NoAnswer::Region(error)) => {
+                self.region_refused.increment(1);
+                let response = self.failed(protocol, &error);
                 if is_known { response } else { closing(response) }
             }
             Err(NoAnswer::Unknown) => {
                 self.unknown.increment(1);
-                self.failed(&ApiError::InternalServerError)
+                self.failed(protocol, &ApiError::InternalServerError)
             }
         }
     }
 
-    fn refuse(&self, error: BodyError) -> HttpResponse {
-        self.with_id(refused(error, JSON_1_0))
+    fn failed(&self, protocol: Protocol, error: &ApiError) -> HttpResponse {
+        self.with_id(|id| protocol.response(protocol.failure(error, id)))
     }
 
-    fn failed(&self, error: &ApiError) -> HttpResponse {
-        self.with_id(api_error(error, JSON_1_0))
-    }
-
-    fn with_id(&self, mut response: HttpResponse) -> HttpResponse {
-        response.headers_mut().insert(REQUEST_ID.clone(), self.ids.next());
+    /// A response of the router itself, under a new request id.
+    fn with_id(&self, respond: impl FnOnce(&HeaderValue) -> HttpResponse) -> HttpResponse {
+        let id = self.ids.next();
+        let mut response = respond(&id);
+        response.headers_mut().insert(REQUEST_ID.clone(), id);
         response
     }
 }
@@ -152,7 +185,7 @@ fn passed_back(answer: Response<Bytes>) -> HttpResponse {
     response
 }
 
-impl Answer for RouterEdge {
+impl Answer for ClientListener {
     async fn answer(
         &self,
         request: Request<Incoming>,
@@ -163,23 +196,23 @@ impl Answer for RouterEdge {
         match request.uri().path() {
             "/health/live" if read => text(StatusCode::OK, "live"),
             "/health/ready" if read => {
-                let region = self.shared.course.borrow().region;
-                match self.shared.pick(region, &[]) {
+                let region = self.edge.shared.course.borrow().region;
+                match self.edge.shared.pick(region, &[]) {
                     Some(_) => text(StatusCode::OK, "ready"),
                     None => text(StatusCode::SERVICE_UNAVAILABLE, "no node answers"),
                 }
             }
-            _ => self.pass_on(request, caller, standing).await,
+            _ => self.edge.pass_on(request, caller, standing, self.is_regional).await,
         }
     }
 
     fn panicked(&self) -> HttpResponse {
-        let mut response = self.failed(&ApiError::InternalServerError);
+        let mut response = self.edge.failed(DYNAMODB, &ApiError::InternalServerError);
         response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
         response
     }
 
     fn needs_tls(&self, text: &'static str) -> HttpResponse {
-        self.with_id(needs_tls(text))
+        self.edge.with_id(|_| needs_tls(text))
     }
 }

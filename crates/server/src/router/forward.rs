@@ -4,15 +4,18 @@
 //!
 //! - A write is sent at most once: after [`SendError::Unknown`] or a timeout it is not repeated.
 //! - While no node is reachable, a request waits for one until its deadline.
+//! - A pinned request reaches no other region than its own.
 
 use super::node::Node;
+use super::regional::{self, Route};
 use super::tables::{self, TableUnavailable};
 use super::{Course, Shared};
+use crate::http::{Protocol, target};
 use bytes::Bytes;
 use http::request::Parts;
 use http::{Method, Response};
 use meridian_client::http::NoAnswer as SendError;
-use meridian_wire::Operation;
+use meridian_wire::{ApiError, Operation};
 use std::io::ErrorKind;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -26,7 +29,7 @@ const READ_ATTEMPT_TIMEOUT: Duration = Duration::from_millis(1500);
 const ROUND_BACKOFF: Duration = Duration::from_millis(20);
 
 /// Why a request has no answer.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug)]
 pub(super) enum NoAnswer {
     /// It was never sent: no node could be reached in time.
     NotSent,
@@ -34,6 +37,8 @@ pub(super) enum NoAnswer {
     Unknown,
     /// It changed nothing, because it names a table that exists only in an unavailable region.
     Table(TableUnavailable),
+    /// It is not signed for a region that is in service.
+    Region(ApiError),
 }
 
 /// Whether an operation changes nothing, so that it may be sent twice.
@@ -52,15 +57,17 @@ enum Attempt {
     Silent,
 }
 
-/// Passes a request on to the region that takes the traffic, within its time. Returns the position of the
+/// Passes a request on to the region of its route, within its time. Returns the position of the
 /// region that responded, and its response.
 pub(super) async fn forward(
     shared: &Shared,
+    route: Route,
+    protocol: Protocol,
     head: &Parts,
     body: Bytes,
 ) -> Result<(usize, Response<Bytes>), NoAnswer> {
-    let target = head.headers.get("x-amz-target").and_then(|v| v.to_str().ok()).unwrap_or_default();
-    let read = head.method != Method::POST || is_read(target);
+    let target = target(head);
+    let read = head.method != Method::POST || protocol == Protocol::Sts || is_read(target);
     let operation = Operation::from_target(target);
     let deadline = Instant::now() + shared.config.request_timeout;
     let mut course = shared.course.subscribe();
@@ -68,7 +75,14 @@ pub(super) async fn forward(
     let mut tried: Vec<Arc<Node>> = Vec::new();
     let mut sent = false;
     loop {
-        let region = course.borrow_and_update().region;
+        let current = course.borrow_and_update().region;
+        let region = match route {
+            Route::Current => current,
+            Route::Pinned(region) => {
+                regional::check_in_service(shared, region).map_err(NoAnswer::Region)?;
+                region
+            }
+        };
         risen.mark_unchanged();
         let Some(node) = shared.pick(region, &tried) else {
             let again = !tried.is_empty();
@@ -84,10 +98,13 @@ pub(super) async fn forward(
             timeout_at(deadline, change).await.map_err(|_| given)?;
             continue;
         };
-        tables::check_request(shared, region, operation, &body).map_err(NoAnswer::Table)?;
-        match attempt(shared, &node, head, body.clone(), (read, deadline)).await {
+        // A pinned request is about its own region, so the tables of other regions do not matter.
+        let guarded = operation.filter(|_| route == Route::Current);
+        tables::check_request(shared, region, guarded, &body).map_err(NoAnswer::Table)?;
+        match attempt(shared, &node, route, head, body.clone(), (read, deadline)).await {
             Attempt::Answer(mut answer) => {
-                let checked = tables::check_response(shared, region, operation, &body, &mut answer);
+                tables::record(shared, region, operation, &body, answer.status());
+                let checked = tables::check_response(shared, region, guarded, &body, &mut answer);
                 return checked.map(|()| (region, answer)).map_err(NoAnswer::Table);
             }
             Attempt::NotSent => {}
@@ -104,6 +121,7 @@ pub(super) async fn forward(
 async fn attempt(
     shared: &Shared,
     node: &Arc<Node>,
+    route: Route,
     head: &Parts,
     body: Bytes,
     (read, deadline): (bool, Instant),
@@ -127,7 +145,8 @@ async fn attempt(
             }
             Ok(Err(SendError::Unknown(_))) | Err(_) => Attempt::Silent,
         },
-        _ = region_gone => Attempt::Silent,
+        // `gone` stays set after the region has come back, which a pinned request may already use.
+        _ = region_gone, if route == Route::Current => Attempt::Silent,
         () = node.fell.notified(), if read => Attempt::Silent,
     };
     match ended {

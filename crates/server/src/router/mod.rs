@@ -1,13 +1,14 @@
 //! The global endpoint: forwards each request to a healthy node of one region, and fails over to
-//! the next region when that one is unavailable.
+//! the next region when that one is unavailable. An optional second listener routes by the region
+//! that a request is signed for, and never fails over (`regional`).
 //!
 //! # Invariants
 //!
 //! - A write that may have been received is never sent again; its outcome is unknown.
 //! - A write goes to another node or region only when no byte of it was sent.
 //! - The router needs no control group: its own probes are enough to leave a region.
-//! - An abandoned region takes no traffic before it is restored, also after a restart of the
-//!   router when it has a state file.
+//! - An abandoned region takes no traffic of the global listener before it is restored, also
+//!   after a restart of the router when it has a state file.
 //!
 //! `region_selector` and `liveness` make the decisions as pure functions, and `probe` monitors the
 //! nodes. `membership` tracks the nodes and `tables` the tables. `node` holds connections and
@@ -23,6 +24,7 @@ mod node;
 mod node_admin;
 mod probe;
 mod region_selector;
+mod regional;
 mod standby;
 mod state_file;
 mod tables;
@@ -40,6 +42,8 @@ use meridian_client::open_files::Budget;
 use meridian_transport::Switch;
 use node::Node;
 use region_selector::{Move, Reason, RegionSelector};
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard};
 use std::time::Duration;
@@ -65,6 +69,8 @@ struct Shared {
     nodes: RwLock<Vec<Arc<Node>>>,
     /// The admin addresses of the nodes that the cluster named, each with its region.
     named_admins: Mutex<Vec<(usize, Address)>>,
+    /// The names of the configured regions and of all others that the cluster has reported.
+    cluster_regions: Mutex<BTreeSet<String>>,
     choice: Mutex<RegionSelector>,
     tables: Mutex<Inventory>,
     /// Held while the state file is written, so that the newest state is written last.
@@ -79,7 +85,7 @@ struct Shared {
 impl Shared {
     fn new(config: RouterConfig) -> Self {
         let names = config.regions.iter().map(|r| r.name.clone());
-        let mut choice = RegionSelector::new(names, config.leave_after);
+        let mut choice = RegionSelector::new(names.clone(), config.leave_after);
         let mut state = config.state_file.as_deref().map(state_file::read).unwrap_or_default();
         state.abandoned.iter().for_each(|(name, restored)| choice.abandon(name, *restored));
         let mut tables = Inventory::default();
@@ -95,6 +101,7 @@ impl Shared {
         let shared = Shared {
             nodes: RwLock::new(nodes.collect()),
             named_admins: Mutex::default(),
+            cluster_regions: Mutex::new(names.collect()),
             choice: Mutex::new(choice),
             tables: Mutex::new(tables),
             saving: Mutex::default(),
@@ -115,6 +122,10 @@ impl Shared {
 
     fn tables(&self) -> MutexGuard<'_, Inventory> {
         self.tables.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn cluster_regions(&self) -> MutexGuard<'_, BTreeSet<String>> {
+        self.cluster_regions.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn name(&self, region: usize) -> &str {
@@ -189,7 +200,9 @@ impl Shared {
 /// A running router.
 pub struct Router {
     shared: Arc<Shared>,
+    /// Both client listeners.
     clients: HttpServer,
+    local_regional: Option<SocketAddr>,
     admin: HttpServer,
     /// Whether connections wait for the next process when this one has ended.
     is_followed: bool,
@@ -227,12 +240,17 @@ impl Router {
     async fn start_on(clients: TcpListener, config: RouterConfig) -> std::io::Result<Self> {
         let metrics = MetricsPage::install();
         let admin = crate::process::bind(config.listen_admin).await?;
-        Self::serve(config, clients, admin, metrics)
+        let regional = match config.listen_regional {
+            Some(address) => Some(crate::process::bind(address).await?),
+            None => None,
+        };
+        Self::serve(config, clients, regional, admin, metrics)
     }
 
     fn serve(
         config: RouterConfig,
         clients: TcpListener,
+        regional: Option<TcpListener>,
         admin: TcpListener,
         metrics: MetricsPage,
     ) -> std::io::Result<Self> {
@@ -243,8 +261,13 @@ impl Router {
         let shared = Arc::new(Shared::new(config));
         let limits = ListenLimits::for_clients(Budget::current().router_clients);
         let edge = Arc::new(edge::RouterEdge::new(shared.clone()));
+        let serving = |listener, is_regional| {
+            (listener, Arc::new(edge::ClientListener { edge: edge.clone(), is_regional }))
+        };
+        let local_regional = regional.as_ref().map(TcpListener::local_addr).transpose()?;
+        let (global, regional) = (serving(clients, false), regional.map(|it| serving(it, true)));
         let clients =
-            HttpServer::start_with(clients, tls.for_clients(), Switch::new(), limits, edge)?;
+            HttpServer::start_pair(global, regional, tls.for_clients(), Switch::new(), limits)?;
         let edge = Arc::new(admin::RouterAdmin::new(shared.clone(), guard, metrics));
         let limits = ListenLimits::for_admin();
         let admin = HttpServer::start_with(admin, tls.for_admin(), Switch::new(), limits, edge)?;
@@ -261,16 +284,21 @@ impl Router {
         tasks.spawn(probe::decide(shared.clone()));
         tasks.spawn(standby::keep_warm(shared.clone()));
         tasks.spawn(probe::learn(shared.clone()));
-        Ok(Router { shared, clients, admin, is_followed: false, _tasks: tasks })
+        Ok(Router { shared, clients, local_regional, admin, is_followed: false, _tasks: tasks })
     }
 
     /// The address that clients use.
-    pub fn local(&self) -> std::net::SocketAddr {
+    pub fn local(&self) -> SocketAddr {
         self.clients.local()
     }
 
+    /// The address of the regional listener, if there is one.
+    pub fn local_regional(&self) -> Option<SocketAddr> {
+        self.local_regional
+    }
+
     /// The address that operators use.
-    pub fn local_admin(&self) -> std::net::SocketAddr {
+    pub fn local_admin(&self) -> SocketAddr {
         self.admin.local()
     }
 

@@ -154,7 +154,10 @@ pub(super) async fn learn(shared: Arc<Shared>) {
         let Ok(answer) = client.get("/admin/regions").await else { continue };
         membership.follow(&shared, &answer);
         let before = shared.choice().abandoned();
-        records(&answer).into_iter().for_each(|(name, r)| shared.choice().recorded(&name, r));
+        for (name, record) in records(&answer) {
+            shared.choice().recorded(&name, record);
+            shared.cluster_regions().insert(name);
+        }
         if shared.choice().abandoned() != before {
             shared.remember();
         }

@@ -279,7 +279,8 @@ impl RegionSelector {
         })
     }
 
-    fn refuses(&self, at: usize) -> Option<Status> {
+    /// The recorded status of a region, if it is one in which the region takes no traffic.
+    pub(crate) fn refuses(&self, at: usize) -> Option<Status> {
         let status = self.regions.get(at)?.record.as_ref()?.status;
         (!status.takes_traffic()).then_some(status)
     }

@@ -1,6 +1,7 @@
 //! Tests of `router`.
 
 mod fast_failover;
+mod regional;
 mod unavailable_tables;
 
 use super::*;
@@ -15,7 +16,6 @@ use hyper::body::Incoming;
 use meridian_client::admin::AdminClient;
 use meridian_client::http::{Endpoint, REGION_HEADER};
 use serde_json::{Value, json};
-use std::net::SocketAddr;
 use std::sync::atomic::AtomicU64;
 
 const TIME: Duration = Duration::from_secs(30);

@@ -75,8 +75,8 @@ fn canonical_query(query: &str) -> String {
     joined.join("&")
 }
 
-/// Splits a query into decoded names and values.
-pub(super) fn query_parameters(query: &str) -> Vec<(Vec<u8>, Vec<u8>)> {
+/// Splits a query or a form into decoded names and values.
+pub fn query_parameters(query: &str) -> Vec<(Vec<u8>, Vec<u8>)> {
     query
         .split('&')
         .filter(|part| !part.is_empty())

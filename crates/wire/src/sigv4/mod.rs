@@ -20,7 +20,7 @@ mod tests;
 mod time;
 mod verify;
 
-pub use canonical::canonical_request;
+pub use canonical::{canonical_request, query_parameters};
 pub use parse::parse;
 pub use time::{format_time, parse_time};
 pub use verify::{check_claims, sign, verify};

@@ -45,7 +45,25 @@ pub(super) fn check_request(
     }
 }
 
-/// Checks the response of `region` to a request, and records the tables that it created or deleted.
+/// Records the table that a request created or deleted in `region`.
+pub(super) fn record(
+    shared: &Shared,
+    region: usize,
+    operation: Option<Operation>,
+    body: &[u8],
+    status: StatusCode,
+) {
+    if let Some(operation @ (Operation::CreateTable | Operation::DeleteTable)) = operation
+        && status == StatusCode::OK
+    {
+        let exists = operation == Operation::CreateTable;
+        for table in named_tables(operation, body) {
+            shared.tables().observed(region, &table, exists, shared.since_begin());
+        }
+    }
+}
+
+/// Checks the response of `region` to a request.
 pub(super) fn check_response(
     shared: &Shared,
     region: usize,
@@ -55,12 +73,6 @@ pub(super) fn check_response(
 ) -> Result<(), TableUnavailable> {
     let Some(operation) = operation else { return Ok(()) };
     match (response.status(), operation) {
-        (StatusCode::OK, Operation::CreateTable | Operation::DeleteTable) => {
-            let exists = operation == Operation::CreateTable;
-            for table in named_tables(operation, body) {
-                shared.tables().observed(region, &table, exists, shared.since_begin());
-            }
-        }
         (StatusCode::OK, Operation::BatchExecuteStatement) => {
             if let Some(outage) = Outage::seen_from(shared, region) {
                 outage.rewrite_statement_errors(response);

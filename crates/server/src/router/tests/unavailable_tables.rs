@@ -25,7 +25,7 @@ pub(super) fn without_tables(operation: Operation) -> HttpResponse {
 }
 
 /// Region `a` has the tables `local` and `global`, region `b` only `global`.
-async fn world(change: impl FnOnce(&mut RouterConfig)) -> World {
+pub(super) async fn world(change: impl FnOnce(&mut RouterConfig)) -> World {
     let world = World::start(change).await;
     for node in &world.nodes {
         let mut tables = vec![json!({"name": "global"})];

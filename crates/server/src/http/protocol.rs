@@ -1,0 +1,70 @@
+//! The two protocols of a client port, and the form that errors take in each.
+
+use super::{HttpAnswer, JSON_1_0, NO_MEMORY, dynamo, refused, sts};
+use crate::answers::BodyError;
+use crate::listener::{HttpResponse, closing};
+use http::request::Parts;
+use http::{HeaderValue, StatusCode, header};
+use meridian_wire::ApiError;
+
+const JSON_1_1: &str = "application/x-amz-json-1.1";
+const JSON_PLAIN: &str = "application/json";
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Protocol {
+    /// With the content type of the response.
+    DynamoDb(&'static str),
+    Sts,
+}
+
+impl Protocol {
+    /// None for the content type of AWS's other JSON services, which DynamoDB does not accept.
+    pub(crate) fn of(head: &Parts) -> Option<Self> {
+        if sts::is_request(head) {
+            return Some(Protocol::Sts);
+        }
+        let asked = head.headers.get(header::CONTENT_TYPE).and_then(|kind| kind.to_str().ok());
+        let asked = asked.unwrap_or_default().trim_start();
+        let kind = if asked.starts_with(JSON_PLAIN) { JSON_PLAIN } else { JSON_1_0 };
+        (!asked.starts_with(JSON_1_1)).then_some(Protocol::DynamoDb(kind))
+    }
+
+    /// The service that the scope of a signature must name.
+    pub(super) fn service(self) -> &'static str {
+        match self {
+            Protocol::DynamoDb(_) => "dynamodb",
+            Protocol::Sts => sts::SERVICE,
+        }
+    }
+
+    /// An error of the request `id`.
+    pub(crate) fn failure(self, error: &ApiError, id: &HeaderValue) -> HttpAnswer {
+        match self {
+            Protocol::DynamoDb(_) => HttpAnswer::of(error),
+            Protocol::Sts => sts::failure(error, id),
+        }
+    }
+
+    pub(crate) fn response(self, answer: HttpAnswer) -> HttpResponse {
+        let status = StatusCode::from_u16(answer.status);
+        let kind = match self {
+            Protocol::DynamoDb(kind) => kind,
+            Protocol::Sts => sts::CONTENT_TYPE,
+        };
+        dynamo(status.unwrap_or(StatusCode::INTERNAL_SERVER_ERROR), kind, answer.body)
+    }
+
+    /// The response to a request whose body was not read. It closes the connection.
+    pub(crate) fn refused(self, error: BodyError, id: &HeaderValue) -> HttpResponse {
+        if let Protocol::DynamoDb(kind) = self {
+            return refused(error, kind);
+        }
+        let (status, code, message) = match error {
+            BodyError::TooLarge => (413, "RequestEntityTooLarge", "The request body is too large."),
+            BodyError::Broken => (400, "MalformedQueryString", "The request body is incomplete."),
+            BodyError::NoMemory => (400, "Throttling", NO_MEMORY),
+            BodyError::Slow => (408, "RequestTimeout", "The request body did not arrive in time."),
+        };
+        closing(self.response(sts::error(status, code, message, id)))
+    }
+}
