@@ -16,26 +16,27 @@ use std::time::Duration;
 pub use meridian_drill::cli::args::span;
 pub use meridian_drill::{Output, Shell};
 
-/// A DynamoDB-compatible database in several regions.
+const GLOBAL: &str = "Global options";
+
+/// A DynamoDB-compatible, multi-region database.
 #[derive(Debug, Parser)]
 #[command(name = "meridian", version, propagate_version = true)]
 #[command(long_version = env!("MERIDIAN_LONG_VERSION"))]
 pub struct Cli {
-    /// The cluster.json of the cluster to talk to, as `playground` writes it.
-    #[arg(long, global = true, value_name = "FILE")]
+    /// The cluster.json of an existing cluster [default for admin, verify and monitor: $MERIDIAN_CLUSTER].
+    #[arg(long, global = true, help_heading = GLOBAL, value_name = "FILE")]
     pub cluster: Option<PathBuf>,
-    /// The authorities to trust at https:// addresses; those of AWS_CA_BUNDLE, or of this machine, when absent.
-    #[arg(long, global = true, value_name = "FILE")]
+    /// The certificate authorities to trust [default: `ca` in the cluster file, $AWS_CA_BUNDLE, or the system's].
+    #[arg(long, global = true, help_heading = GLOBAL, value_name = "FILE")]
     pub ca: Option<PathBuf>,
-    /// The client certificate to present there; one with the role `admin` makes admin calls without
-    /// the cluster's secret.
-    #[arg(long, global = true, value_name = "FILE", requires = "key")]
+    /// The client certificate to present; one with the role `admin` replaces the cluster secret.
+    #[arg(long, global = true, help_heading = GLOBAL, value_name = "FILE", requires = "key")]
     pub cert: Option<PathBuf>,
-    /// The key of that certificate.
-    #[arg(long, global = true, value_name = "FILE", requires = "cert")]
+    /// The private key of the client certificate.
+    #[arg(long, global = true, help_heading = GLOBAL, value_name = "FILE", requires = "cert")]
     pub key: Option<PathBuf>,
-    /// How results are printed on stdout.
-    #[arg(long, global = true, value_enum, default_value_t = Output::Text)]
+    /// The format of results on stdout.
+    #[arg(long, global = true, help_heading = GLOBAL, value_enum, default_value_t = Output::Text)]
     pub output: Output,
     /// What to do.
     #[command(subcommand)]
@@ -59,7 +60,7 @@ pub enum Command {
     Cert(CertArgs),
     /// Generate the files of a cluster from a topology file.
     Deploy(DeployArgs),
-    /// Rehearse the loss of a region or a node, and measure what it costs.
+    /// Rehearse the loss of a region or a node, and measure RTO and RPO.
     Drill(DrillArgs),
     /// Watch a cluster with a light, continuous load, and report every outage.
     Monitor(MonitorArgs),
@@ -67,18 +68,30 @@ pub enum Command {
     Verify(VerifyArgs),
     /// Measure an endpoint under load.
     Bench(BenchArgs),
+    /// Print the completion script for a shell.
+    Completion {
+        /// The shell that loads the script.
+        shell: clap_complete::Shell,
+    },
+    /// Write a man page for each command.
+    #[command(hide = true)]
+    Man {
+        /// The directory for the pages, which is created if necessary.
+        #[arg(long, value_name = "DIR")]
+        out: PathBuf,
+    },
 }
 
 /// Arguments of `dev`.
 #[derive(Debug, Args)]
 pub struct DevArgs {
-    /// Where clients are served; port 0 takes a free one.
+    /// Listen address for clients; port 0 selects a free port.
     #[arg(long, default_value = "127.0.0.1:8000")]
     pub listen: SocketAddr,
-    /// Where /health, /metrics and /admin are served; a free port when absent.
+    /// Listen address for /health, /metrics and /admin [default: a free port].
     #[arg(long)]
     pub listen_admin: Option<SocketAddr>,
-    /// Where the data is kept.
+    /// The data directory.
     #[arg(long, default_value = "meridian-data", conflicts_with = "in_memory")]
     pub data_dir: PathBuf,
     /// Keep the data in memory only.
@@ -103,7 +116,7 @@ pub struct DevArgs {
     /// Serve HTTPS in addition to HTTP, with a generated certificate.
     #[arg(long)]
     pub tls: bool,
-    /// What is logged.
+    /// Log level or filter.
     #[arg(long, default_value = "warn")]
     pub log_level: String,
 }
@@ -121,10 +134,10 @@ pub struct PlaygroundArgs {
     /// the router is 90 higher.
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=65_000))]
     pub base_port: Option<u16>,
-    /// Where the data is kept; a temporary folder, removed at the end, when absent.
+    /// The data directory [default: a temporary directory that is deleted on exit].
     #[arg(long)]
     pub data_dir: Option<PathBuf>,
-    /// Round trip between regions; half of it each way.
+    /// Round-trip time between regions.
     #[arg(long, default_value = "60ms", value_parser = span)]
     pub latency: Duration,
     /// Storage engine: lsm or sled.
@@ -154,7 +167,7 @@ pub struct ConfigArgs {
     /// The configuration file.
     #[arg(long, value_name = "FILE")]
     pub config: PathBuf,
-    /// Overrides one setting of the file, over the environment's MERIDIAN_<SETTING>.
+    /// Override a setting of the file and of `MERIDIAN_<SETTING>`; may be repeated.
     #[arg(long = "set", value_name = "SETTING=VALUE")]
     pub set: Vec<String>,
     /// Read the configuration, report every error, and exit.
@@ -214,6 +227,8 @@ mod tests {
             "admin cluster init --nodes 9",
             "admin conflicts t",
             "admin lag",
+            "admin status --watch --output json",
+            "man --out pages",
             "admin fault start crash --region us-east-1 --zone a --for 30s",
             "admin fault list",
             "admin fault stop",
@@ -311,6 +326,8 @@ mod tests {
             "playground --latency 60",
             "serve",
             "admin region fail",
+            "admin status --watch 0",
+            "completion csh",
             "admin status --cert admin.crt",
             "admin user add alice --admin root",
             "admin policy attach reads --group readers --user alice",

@@ -2,7 +2,7 @@
 //!
 //! # Invariants
 //!
-//! - Logs go to stderr only. With `--output json` stdout holds exactly one line of JSON.
+//! - Logs go to stderr only. With `--output json` stdout holds one line of JSON for each result.
 //! - The exit status is 0 only if the command succeeded.
 //!
 //! Tested beside the code; the commands themselves by the integration tests.
@@ -12,8 +12,11 @@ mod archive;
 mod buckets;
 mod cert;
 mod cli;
+mod cluster_extras;
 mod deploy;
 mod dev;
+mod environment;
+mod help;
 mod launch;
 mod output;
 mod playground;
@@ -22,7 +25,7 @@ mod run;
 mod serve;
 mod stores;
 
-use clap::Parser;
+use clap::FromArgMatches;
 use cli::{Cli, Command, Shell};
 use meridian_client::tls::Trust;
 use meridian_server::panics::FailFast;
@@ -40,12 +43,12 @@ fn main() -> ExitCode {
     run::restore_process_name();
     meridian_client::open_files::raise_limit();
     meridian_server::panics::install_hook();
-    let cli = Cli::parse();
+    let cli = Cli::from_arg_matches(&help::command().get_matches()).unwrap_or_else(|e| e.exit());
     let output = cli.output;
     let code = match run(cli) {
         Ok(code) => code,
         Err(error) => {
-            output::failed(output, &error);
+            output::failed(output, &environment::explain_denial(error));
             ExitCode::FAILURE
         }
     };
@@ -53,7 +56,8 @@ fn main() -> ExitCode {
     code
 }
 
-fn run(cli: Cli) -> anyhow::Result<ExitCode> {
+fn run(mut cli: Cli) -> anyhow::Result<ExitCode> {
+    environment::complete(&mut cli)?;
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .on_thread_park(meridian_server::listener::note_idle_thread)
         .enable_all()
@@ -93,6 +97,8 @@ async fn perform(command: Command, shell: Shell) -> anyhow::Result<ExitCode> {
         Command::Monitor(args) => return meridian_drill::monitor::run(args, shell).await,
         Command::Verify(args) => return meridian_drill::verify::run(args, shell).await,
         Command::Bench(args) => return meridian_drill::bench::run(args, shell).await,
+        Command::Completion { shell } => help::print_completion(shell),
+        Command::Man { out } => help::write_pages(&out)?,
     }
     Ok(ExitCode::SUCCESS)
 }

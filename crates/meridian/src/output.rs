@@ -28,6 +28,12 @@ pub fn result(output: Output, value: &Value, text: impl FnOnce(&Value) -> String
     let _ = writeln!(std::io::stdout().lock(), "{}", line.trim_end());
 }
 
+/// Prints one of a series of results, which is already formatted. Fails when the reader has gone away.
+pub fn refresh(output: Output, text: &str) -> std::io::Result<()> {
+    PRINTED.store(output == Output::Json, Ordering::Relaxed);
+    writeln!(std::io::stdout().lock(), "{text}")
+}
+
 /// Prints a line for people.
 pub fn line(text: &str) {
     let _ = writeln!(std::io::stdout().lock(), "{text}");

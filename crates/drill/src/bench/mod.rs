@@ -53,7 +53,7 @@ pub enum Operation {
 /// Arguments of `meridian bench`.
 #[derive(Debug, Clone, Args)]
 pub struct BenchArgs {
-    /// Where the load goes: `http://host:port` or `https://host:port`.
+    /// The endpoint to measure: `http://host:port` or `https://host:port`.
     #[arg(long)]
     pub endpoint: String,
     /// The operation to benchmark.

@@ -10,12 +10,17 @@ use serde::Deserialize;
 
 use crate::report::Objectives;
 
+/// The default of `--cluster` for `admin`, `verify` and `monitor`. Drills and their child processes ignore it.
+pub const CLUSTER_VARIABLE: &str = "MERIDIAN_CLUSTER";
+/// The default of `--cluster-secret-file` for that cluster. `MERIDIAN_CLUSTER_SECRET_FILE` is a setting of servers.
+pub const SECRET_FILE_VARIABLE: &str = "MERIDIAN_ADMIN_SECRET_FILE";
+
 /// How results are printed on stdout.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Output {
     /// Human-readable tables.
     Text,
-    /// Exactly one line of JSON.
+    /// One line of JSON for each result.
     Json,
 }
 
@@ -204,7 +209,7 @@ impl LoadArgs {
 /// How a drill reaches a cluster and restores it.
 #[derive(Debug, Clone, Args)]
 pub struct AccessArgs {
-    /// The file of the cluster secret, where the cluster has one.
+    /// The file that contains the cluster secret, if the cluster has one.
     #[arg(long, value_name = "FILE")]
     pub cluster_secret_file: Option<PathBuf>,
     /// Shell command that restarts the node NODE_ID, if no playground does.

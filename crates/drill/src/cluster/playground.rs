@@ -129,7 +129,7 @@ impl Ground {
 }
 
 fn command(shape: &Shape, port: u16, data_dir: &Path, log: &Path) -> anyhow::Result<Command> {
-    let mut command = Command::new(std::env::current_exe()?);
+    let mut command = process::command_without_cluster(std::env::current_exe()?);
     command
         .args(["playground", "--output", "json"])
         .args(["--regions", &shape.regions.join(",")])

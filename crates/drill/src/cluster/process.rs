@@ -8,6 +8,7 @@
 //!
 //! Tested below.
 
+use std::ffi::OsStr;
 use std::fs;
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
@@ -22,6 +23,7 @@ pub use rustix::process::Signal;
 use serde::{Deserialize, Serialize};
 use tokio::net::TcpStream;
 
+use crate::cli::args::{CLUSTER_VARIABLE, SECRET_FILE_VARIABLE};
 use crate::workload::load::eventually;
 
 /// Longest wait for a node to accept a connection.
@@ -135,6 +137,13 @@ pub fn signal(pid: u32, signal: Signal) -> anyhow::Result<()> {
         .with_context(|| format!("cannot send {signal:?} to process {pid:?}"))
 }
 
+/// A child process that does not inherit the variables that name a cluster, so it reaches only the one that it is given.
+pub fn command_without_cluster(program: impl AsRef<OsStr>) -> tokio::process::Command {
+    let mut command = tokio::process::Command::new(program);
+    command.env_remove(CLUSTER_VARIABLE).env_remove(SECRET_FILE_VARIABLE);
+    command
+}
+
 /// Runs a command of the operator's with the node's id as `NODE_ID`. One that `ignores_ctrl_c` gets its own process group.
 pub async fn shell(
     command: &str,
@@ -142,7 +151,7 @@ pub async fn shell(
     timeout: Duration,
     ignores_ctrl_c: bool,
 ) -> anyhow::Result<()> {
-    let mut shell = tokio::process::Command::new("sh");
+    let mut shell = command_without_cluster("sh");
     shell
         .args(["-c", command])
         .envs(node.map(|node| ("NODE_ID", node.to_string())))
@@ -162,7 +171,7 @@ pub async fn shell(
 
 /// Runs this binary with `--cluster FILE --output json` and returns its one line of JSON.
 pub async fn own_command(cluster: &Path, words: &[&str]) -> anyhow::Result<serde_json::Value> {
-    let output = tokio::process::Command::new(std::env::current_exe()?)
+    let output = command_without_cluster(std::env::current_exe()?)
         .args(words)
         .arg("--cluster")
         .arg(cluster)

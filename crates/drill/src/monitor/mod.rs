@@ -72,7 +72,8 @@ pub struct MonitorArgs {
     /// Exit with status 3 at the end if an outage had a longer RPO.
     #[arg(long, value_name = "DURATION", value_parser = span)]
     pub rpo_max: Option<Duration>,
-    /// The file of the cluster secret. Optional: it adds versions and round trips to reports.
+    /// The file that contains the cluster secret, which adds versions and round-trip times to reports
+    /// [default: $MERIDIAN_ADMIN_SECRET_FILE].
     #[arg(long, value_name = "FILE")]
     pub cluster_secret_file: Option<PathBuf>,
 }
@@ -84,7 +85,7 @@ fn window(text: &str) -> Result<Duration, String> {
 
 /// Monitors the cluster until `--for` has passed or a signal arrives.
 pub async fn run(args: MonitorArgs, shell: Shell) -> anyhow::Result<ExitCode> {
-    let file = shell.cluster.context("monitor needs --cluster FILE, the cluster.json to watch")?;
+    let file = shell.cluster.context("monitor needs --cluster FILE or MERIDIAN_CLUSTER")?;
     let cluster = Cluster::read_whole(&file, args.cluster_secret_file.as_deref())?;
     let cluster = meridian_client::members::refreshed(cluster).await;
     std::fs::create_dir_all(&args.report)

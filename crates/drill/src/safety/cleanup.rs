@@ -36,7 +36,9 @@ pub async fn journals_of(cluster: &Cluster, directory: &Path) -> (Vec<Journal>, 
 }
 
 pub async fn run(args: AccessArgs, shell: Shell) -> anyhow::Result<ExitCode> {
-    let file = shell.cluster.context("drill cleanup needs --cluster FILE")?;
+    let file = shell
+        .cluster
+        .context("drill cleanup needs --cluster FILE; drills ignore MERIDIAN_CLUSTER")?;
     let access = Access::new(file, &args);
     let directory = journal::directory(args.state_dir.as_deref());
     let (journals, mut errors) = journals_of(&access.cluster()?, &directory).await;

@@ -50,7 +50,7 @@ pub struct VerifyArgs {
     /// The table; all tables when absent. `indexes TABLE` compares its global indexes alone.
     #[arg(value_name = "[indexes] TABLE", num_args = 0..=2)]
     pub table: Vec<String>,
-    /// The file of the cluster secret, where the cluster has one.
+    /// The file that contains the cluster secret [default: $MERIDIAN_ADMIN_SECRET_FILE].
     #[arg(long, value_name = "FILE")]
     pub cluster_secret_file: Option<PathBuf>,
 }
@@ -74,7 +74,7 @@ pub struct Comparison {
 
 /// Compares and prints; success only if everything is equal.
 pub async fn run(args: VerifyArgs, shell: Shell) -> anyhow::Result<ExitCode> {
-    let file = shell.cluster.context("verify needs --cluster FILE")?;
+    let file = shell.cluster.context("verify needs --cluster FILE or MERIDIAN_CLUSTER")?;
     let cluster = Cluster::read_whole(&file, args.cluster_secret_file.as_deref())?;
     let cluster = meridian_client::members::refreshed(cluster).await;
     let (tables, scope) = match args.table.as_slice() {

@@ -8,26 +8,31 @@ use clap::{Args, Subcommand};
 use std::path::PathBuf;
 use std::time::Duration;
 
+const ADMIN: &str = "Admin options";
+/// The shortest interval of `status --watch`, because each refresh queries every node.
+const WATCH_INTERVAL_MIN: Duration = Duration::from_millis(100);
+
 /// Arguments of `admin`.
 #[derive(Debug, Args)]
 pub struct AdminArgs {
-    /// Admin URL of a node, where there is no --cluster FILE.
-    #[arg(long, global = true, value_name = "URL", conflicts_with = "cluster")]
+    /// Admin URL of a node, instead of a cluster file; may be repeated. MERIDIAN_CLUSTER and
+    /// MERIDIAN_ADMIN_SECRET_FILE are then ignored.
+    #[arg(long, global = true, help_heading = ADMIN, value_name = "URL", conflicts_with = "cluster")]
     pub endpoint: Vec<String>,
-    /// Ask only the nodes of this region; needed for archives, backups and tables where the cluster file names several.
-    #[arg(long = "in", global = true, value_name = "REGION")]
+    /// Contact only this region; required by archive, restore, backup and table if there are several.
+    #[arg(long = "in", global = true, help_heading = ADMIN, value_name = "REGION")]
     pub in_region: Option<String>,
-    /// The file of the cluster secret.
-    #[arg(long, global = true, value_name = "FILE")]
+    /// The file that contains the cluster secret [default: $MERIDIAN_ADMIN_SECRET_FILE].
+    #[arg(long, global = true, help_heading = ADMIN, value_name = "FILE")]
     pub cluster_secret_file: Option<PathBuf>,
-    /// Sign with an access key instead: a file with what `admin key add --output json` printed.
-    #[arg(long, global = true, value_name = "FILE", conflicts_with = "cluster_secret_file")]
+    /// Authenticate with an access key instead, as printed by `admin key add --output json`.
+    #[arg(long, global = true, help_heading = ADMIN, value_name = "FILE", conflicts_with = "cluster_secret_file")]
     pub access_key_file: Option<PathBuf>,
-    /// Admin URL of a router, instead of the one in the cluster file; may be repeated.
-    #[arg(long, global = true, value_name = "URL")]
+    /// Admin URL of a router, instead of those in the cluster file; may be repeated.
+    #[arg(long, global = true, help_heading = ADMIN, value_name = "URL")]
     pub router: Vec<String>,
-    /// Timeout for a change.
-    #[arg(long, global = true, default_value = "10m", value_parser = span)]
+    /// Timeout for a change, and for `status --watch --check`.
+    #[arg(long, global = true, help_heading = ADMIN, default_value = "10m", value_parser = span)]
     pub timeout: Duration,
     /// What to do.
     #[command(subcommand)]
@@ -37,68 +42,84 @@ pub struct AdminArgs {
 /// What to do.
 #[derive(Debug, Subcommand)]
 pub enum AdminCommand {
-    /// Problems and what to do about them; routers, regions, nodes, groups and tables.
+    /// Show the cluster's health and problems, and its routers, regions, nodes and tables.
     Status {
-        /// Exit with status 1 if the cluster is not healthy.
+        /// Exit with status 1 if the cluster is not healthy. With --watch, wait until it is healthy, for at most --timeout.
         #[arg(long)]
         check: bool,
+        /// Refresh at this interval until interrupted [default: 2s].
+        #[arg(long, value_name = "INTERVAL", num_args = 0..=1, default_missing_value = "2s", value_parser = interval)]
+        watch: Option<Duration>,
     },
-    /// Tables with their partitions and replicas.
+    /// Collect status, tasks, metrics and configuration from all nodes and routers into one archive.
+    ///
+    /// The archive contains no secrets and no items. It does contain addresses, file paths and table names.
+    DebugBundle {
+        /// The file to create, which must not exist [default: meridian-debug-TIME.tar.gz].
+        #[arg(long, value_name = "FILE")]
+        out: Option<PathBuf>,
+    },
+    /// Show the tables with their partitions and replicas.
     Tables,
-    /// Regions and their states.
+    /// Show the regions and their states.
     Regions,
-    /// Recorded conflicts of a table.
+    /// Show the recorded conflicts of a table.
     Conflicts {
         /// Name of the table.
         table: String,
     },
-    /// Replication lag between regions.
+    /// Show the replication lag between regions.
     Lag,
-    /// Background tasks of nodes and partitions: which fail, and why.
+    /// Show the background tasks of nodes and partitions, and their errors.
     Tasks,
     /// Print the cluster file for the cluster's current nodes.
     ClusterFile,
-    /// The cluster as a whole.
+    /// Bootstrap the cluster.
     #[command(subcommand)]
     Cluster(ClusterCommand),
-    /// Upgrades of the cluster.
+    /// Finalize an upgrade.
     #[command(subcommand)]
     Upgrade(UpgradeCommand),
-    /// One region.
+    /// Add, evacuate, fail, fail back, rebuild or remove a region.
     #[command(subcommand)]
     Region(RegionCommand),
-    /// One node.
+    /// Add, drain, remove or restart a node.
     #[command(subcommand)]
     Node(NodeCommand),
-    /// Injected faults.
+    /// Inject, list and stop faults.
     #[command(subcommand)]
     Fault(FaultCommand),
-    /// What the archive's object store holds, of whichever clusters and regions.
+    /// List the archive, rewrap its keys, or rebuild a region from it.
     #[command(subcommand)]
     Archive(ArchiveCommand),
     /// Restore a new table from the archive, and wait until it serves requests.
     Restore(RestoreArgs),
-    /// Backups and the archive of tables.
+    /// Verify that a backup or a table's archive can be restored.
     #[command(subcommand)]
     Backup(BackupCommand),
-    /// Tables.
+    /// Swap two tables, or drop an unfinished restore.
     #[command(subcommand)]
     Table(TableCommand),
-    /// Users, who sign requests.
+    /// Manage users.
     #[command(subcommand)]
     User(HolderCommand),
-    /// Groups of users.
+    /// Manage groups of users.
     #[command(subcommand)]
     Group(GroupCommand),
-    /// Roles, for temporary access keys.
+    /// Manage roles, and issue temporary access keys.
     #[command(subcommand)]
     Role(RoleCommand),
-    /// Policies of users, groups and roles.
+    /// Manage the policies of users, groups and roles.
     #[command(subcommand)]
     Policy(PolicyCommand),
-    /// Access keys.
+    /// Manage access keys.
     #[command(subcommand)]
     Key(KeyCommand),
+}
+
+fn interval(text: &str) -> Result<Duration, String> {
+    let interval = Some(span(text)?).filter(|interval| *interval >= WATCH_INTERVAL_MIN);
+    interval.ok_or_else(|| format!("the interval must be at least {WATCH_INTERVAL_MIN:?}"))
 }
 
 impl AdminCommand {
@@ -111,6 +132,7 @@ impl AdminCommand {
             Archive(_) | Restore(_) | Backup(_) | Table(_) => true,
             Node(command) => !matches!(command, NodeCommand::Start { .. }),
             ClusterFile | Cluster(_) | Upgrade(_) | Region(_) | Fault(_) => false,
+            DebugBundle { .. } => false,
             User(_) | Group(_) | Role(_) | Policy(_) | Key(_) => false,
         }
     }
@@ -124,6 +146,10 @@ pub enum ClusterCommand {
         /// Refuse unless exactly this many nodes are known.
         #[arg(long)]
         nodes: Option<u64>,
+        /// Succeed if the cluster is already bootstrapped, and wait for nodes that are still starting, for at most
+        /// --timeout.
+        #[arg(long)]
+        if_needed: bool,
     },
 }
 

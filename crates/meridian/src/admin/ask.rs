@@ -3,6 +3,7 @@
 use super::AdminArgs;
 use super::args::AdminCommand;
 use crate::cli::Shell;
+use crate::cluster_extras::ClusterExtras;
 use anyhow::{Context, bail};
 use meridian_client::admin::{AdminClient, CallError};
 use meridian_client::{AccessKey, Secret, cluster_file, members};
@@ -55,6 +56,7 @@ impl Cluster {
         };
         match (&shell.cluster, args.endpoint.is_empty()) {
             (Some(file), _) => {
+                let other_routers = ClusterExtras::read(file)?.router_admins;
                 let mut file = cluster_file::Cluster::read(file)?;
                 if args.command.needs_members() {
                     file = cluster.with_members(file, &args.command).await;
@@ -65,12 +67,15 @@ impl Cluster {
                 cluster.regions = file.regions.iter().map(admin).collect();
                 cluster.ids = file.nodes().map(|(_, node)| (node.admin.clone(), node.id)).collect();
                 if cluster.routers.is_empty() {
-                    cluster.routers.extend(file.router_admin);
+                    let first = file.router_admin.filter(|url| !other_routers.contains(url));
+                    cluster.routers.extend(first.into_iter().chain(other_routers));
                 }
                 cluster.control = file.control;
             }
             (None, false) => cluster.regions.push((String::new(), args.endpoint.clone())),
-            (None, true) => bail!("which cluster? give --cluster FILE or --endpoint URL"),
+            (None, true) => bail!(
+                "which cluster? give --cluster FILE or --endpoint URL, or set MERIDIAN_CLUSTER"
+            ),
         }
         if let Some(region) = &args.in_region {
             cluster.narrow(region)?;
@@ -147,6 +152,11 @@ impl Cluster {
     /// Whether a request to this URL keeps the cluster secret off the network, or encrypts it.
     pub(super) fn protects_secret(&self, url: &str) -> bool {
         self.key.is_some() || is_confidential(url)
+    }
+
+    /// The admin URLs of the known routers.
+    pub(super) fn routers(&self) -> &[String] {
+        &self.routers
     }
 
     /// The admin URL and the status of each known router.
@@ -340,6 +350,11 @@ impl Cluster {
 /// True when a node answered that there is no such thing.
 pub(super) fn is_not_found(error: &anyhow::Error) -> bool {
     matches!(error.downcast_ref(), Some(CallError::Refused { status: 404, .. }))
+}
+
+/// True when a node rejected the credentials.
+pub(super) fn is_denied(error: &anyhow::Error) -> bool {
+    matches!(error.downcast_ref(), Some(CallError::Refused { status: 403, .. }))
 }
 
 /// Whether a request to this URL is encrypted or stays on this machine.

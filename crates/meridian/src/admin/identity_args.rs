@@ -10,16 +10,16 @@ use std::time::Duration;
 /// What users, groups and roles have in common.
 #[derive(Debug, Subcommand)]
 pub enum HolderCommand {
-    /// Add one. It has no access until it has a policy.
+    /// Create a user, group or role. It has no access until it has a policy.
     Add {
         name: String,
         /// Its permissions for `meridian admin`.
         #[arg(long, value_name = "RIGHTS", value_delimiter = ',', value_parser = permission_parser())]
         admin: Vec<String>,
     },
-    /// Show all.
+    /// List the users, groups or roles.
     List,
-    /// Remove one, with its access keys.
+    /// Remove a user, group or role, with its access keys.
     Remove { name: String },
     /// Set the permissions for `meridian admin`; naming none removes them all.
     Rights {
@@ -77,7 +77,7 @@ pub enum KeyCommand {
         #[arg(long = "for", value_name = "SPAN", value_parser = span)]
         span: Option<Duration>,
     },
-    /// Show all, without secrets.
+    /// List the access keys, without their secrets.
     List,
     /// Deactivate a key: requests signed with it are rejected.
     Off { id: String },

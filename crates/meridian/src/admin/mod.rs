@@ -7,15 +7,17 @@
 //! - The exit status is 0 only if the cluster confirms that the command is complete.
 //!
 //! `args`, `archive_args` and `identity_args` are the command line, `ask` finds a responsive node,
-//! `show` formats tables; `faults`, `regions`, `restore`, `verify` and `tables` are commands that
+//! `show` formats tables; `debug_bundle`, `faults`, `regions`, `restore`, `verify` and `tables` are commands that
 //! take several calls.
 
 mod archive_args;
 mod args;
 mod ask;
+mod debug_bundle;
 mod faults;
 mod identities;
 mod identity_args;
+mod init;
 mod regions;
 mod restore;
 mod show;
@@ -26,6 +28,7 @@ mod verify;
 pub use args::AdminArgs;
 
 use crate::cli::Shell;
+use crate::cluster_extras::ClusterExtras;
 use crate::output;
 use anyhow::bail;
 use archive_args::BackupCommand;
@@ -39,7 +42,15 @@ use std::collections::BTreeMap;
 pub async fn run(args: &AdminArgs, shell: &Shell) -> anyhow::Result<()> {
     let cluster = Cluster::find(args, shell).await?;
     let answer = match &args.command {
-        AdminCommand::Status { check } => return status::run(&cluster, *check, shell).await,
+        AdminCommand::Status { check, watch: None } => {
+            return status::run(&cluster, *check, shell).await;
+        }
+        AdminCommand::Status { check, watch: Some(interval) } => {
+            return status::watch::run(cluster, args, shell, *interval, *check).await;
+        }
+        AdminCommand::DebugBundle { out } => {
+            return debug_bundle::run(&cluster, out.as_deref(), shell).await;
+        }
         AdminCommand::Tables => cluster.everywhere("/admin/tables").await?,
         AdminCommand::Lag => cluster.everywhere("/admin/lag").await?,
         AdminCommand::Tasks => tasks(&cluster).await?,
@@ -54,14 +65,19 @@ pub async fn run(args: &AdminArgs, shell: &Shell) -> anyhow::Result<()> {
             let like = args.endpoint.first().map(String::as_str).unwrap_or_default();
             let current =
                 meridian_client::members::current(known.transpose()?.as_ref(), &answer, like)?;
-            output::line(&serde_json::to_string_pretty(&current)?);
+            let extras = shell.cluster.as_deref().map(ClusterExtras::read).transpose()?;
+            let file = joined(vec![json!(current), json!(extras.unwrap_or_default())])?;
+            output::line(&serde_json::to_string_pretty(&file)?);
             return Ok(());
         }
         AdminCommand::Conflicts { table } => {
             cluster.everywhere(&format!("/admin/conflicts/{}", escaped(table))).await?
         }
-        AdminCommand::Cluster(ClusterCommand::Init { nodes }) => {
-            cluster.change("/admin/cluster/init", &json!({ "nodes": nodes }), None).await?
+        AdminCommand::Cluster(ClusterCommand::Init { nodes, if_needed: false }) => {
+            init::run(&cluster, *nodes).await?
+        }
+        AdminCommand::Cluster(ClusterCommand::Init { nodes, .. }) => {
+            init::if_needed(&cluster, *nodes).await?
         }
         AdminCommand::Upgrade(UpgradeCommand::Finalize) => finalize_upgrade(&cluster).await?,
         AdminCommand::Region(command) => regions::run(&cluster, command).await?,

@@ -6,6 +6,7 @@ mod problems;
 mod replicas;
 mod report;
 mod routers;
+pub(super) mod watch;
 
 use super::ask::Cluster;
 use super::faults::{self, Survey};
@@ -16,51 +17,78 @@ use report::{Report, list};
 use serde_json::{Map, Value, json};
 
 pub(super) async fn run(cluster: &Cluster, check: bool, shell: &Shell) -> anyhow::Result<()> {
-    let (heard, survey, routers, unready) = tokio::join!(
-        cluster.heard("/admin/status"),
-        Survey::for_status(cluster),
-        cluster.router_statuses(),
-        cluster.unready_nodes()
-    );
-    let active = survey.faults();
-    let mut report =
-        Report { problems: active.iter().map(faults::to_problem).collect(), ..Report::default() };
-    let answer = match heard {
-        Ok((answer, silent)) => {
-            silent.iter().for_each(|region| problems::silent_region(region, &mut report));
-            let is_wanted =
-                |region: &str| cluster.includes(region) && !silent.iter().any(|one| one == region);
-            problems::unchecked_regions(&answer, is_wanted, &mut report);
-            problems::unready_nodes(&answer, &unready, &mut report);
-            answer
-        }
-        // Crashed nodes report their faults and nothing else.
-        Err(error) if !active.is_empty() => {
-            let what = format!("no node reports the cluster's status: {error}");
-            report.problem(what, "to end all faults: meridian admin fault stop");
-            json!({})
-        }
-        Err(error) => return Err(error),
-    };
-    let routers =
-        routers.iter().map(|(url, status)| routers::row(url, status, &answer, &mut report));
-    let routers = routers.collect();
-    let summary = summarised(answer, report, routers);
-    let problems = list(&summary, "problems").len();
-    let mut whole = Map::new();
-    whole.insert("faults".to_owned(), active.iter().map(faults::to_json).collect());
-    let unknown = survey.unreached_json();
-    whole.insert("faults_unknown".to_owned(), json!(unknown));
-    whole.extend(summary.as_object().cloned().unwrap_or_default());
-    output::result(shell.output, &Value::Object(whole), |_| {
-        let rows: Vec<Value> = active.iter().map(faults::to_row).collect();
-        let table = (!rows.is_empty()).then(|| show::text(&json!({"faults": rows})) + "\n\n");
-        let unknown =
-            (!unknown.is_empty()).then(|| show::text(&json!({"faults_unknown": unknown})) + "\n\n");
-        table.into_iter().chain(unknown).chain([show::text(&shortened(summary))]).collect()
-    });
-    anyhow::ensure!(!check || problems == 0, "the cluster is not healthy");
+    let status = Status::collect(cluster).await?;
+    output::result(shell.output, &status.json(), |_| status.text());
+    anyhow::ensure!(!check || status.is_healthy(), "the cluster is not healthy");
     Ok(())
+}
+
+/// The state of the cluster at one moment.
+pub(super) struct Status {
+    survey: Survey,
+    summary: Value,
+}
+
+impl Status {
+    /// Fails if no node responds.
+    pub(super) async fn collect(cluster: &Cluster) -> anyhow::Result<Status> {
+        let (heard, survey, routers, unready) = tokio::join!(
+            cluster.heard("/admin/status"),
+            Survey::for_status(cluster),
+            cluster.router_statuses(),
+            cluster.unready_nodes()
+        );
+        let active = survey.faults();
+        let mut report = Report {
+            problems: active.iter().map(faults::to_problem).collect(),
+            ..Report::default()
+        };
+        let answer = match heard {
+            Ok((answer, silent)) => {
+                silent.iter().for_each(|region| problems::silent_region(region, &mut report));
+                let is_wanted = |region: &str| {
+                    cluster.includes(region) && !silent.iter().any(|one| one == region)
+                };
+                problems::unchecked_regions(&answer, is_wanted, &mut report);
+                problems::unready_nodes(&answer, &unready, &mut report);
+                answer
+            }
+            // Crashed nodes report their faults and nothing else.
+            Err(error) if !active.is_empty() => {
+                let what = format!("no node reports the cluster's status: {error}");
+                report.problem(what, "to end all faults: meridian admin fault stop");
+                json!({})
+            }
+            Err(error) => return Err(error),
+        };
+        let routers =
+            routers.iter().map(|(url, status)| routers::row(url, status, &answer, &mut report));
+        let routers = routers.collect();
+        Ok(Status { survey, summary: summarised(answer, report, routers) })
+    }
+
+    fn is_healthy(&self) -> bool {
+        list(&self.summary, "problems").is_empty()
+    }
+
+    pub(super) fn json(&self) -> Value {
+        let mut whole = Map::new();
+        whole.insert(
+            "faults".to_owned(),
+            self.survey.faults().iter().map(faults::to_json).collect(),
+        );
+        whole.insert("faults_unknown".to_owned(), json!(self.survey.unreached_json()));
+        whole.extend(self.summary.as_object().cloned().unwrap_or_default());
+        Value::Object(whole)
+    }
+
+    pub(super) fn text(&self) -> String {
+        let active = self.survey.faults().iter().map(faults::to_row).collect();
+        let tables = [("faults", active), ("faults_unknown", self.survey.unreached_json())];
+        let tables = tables.into_iter().filter(|(_, rows)| !rows.is_empty());
+        let tables = tables.map(|(name, rows)| show::text(&json!({name: rows})) + "\n\n");
+        tables.chain([show::text(&shortened(self.summary.clone()))]).collect()
+    }
 }
 
 /// The answer of the nodes behind what is wrong, if anything is; `report` has the findings that it does not show.

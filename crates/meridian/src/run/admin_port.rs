@@ -117,6 +117,7 @@ impl AdminPort {
                     AdminEdge::new(backend, guard, self.metrics.clone(), self.switch.clone())
                         .with_signatures(Signatures::of_operators(Arc::new(move |id| keys.key(id))))
                         .with_audit(self.audit.clone())
+                        .with_config(config.redacted())
                         .with_faults(self.faults.clone());
                 let (tls, limits) = (config.tls.for_admin(), ListenLimits::for_admin());
                 let server =

@@ -128,6 +128,8 @@ pub struct AdminEdge {
     audit: Option<AuditLog>,
     /// None at the listener of a playground, which is not a node.
     faults: Option<Arc<Faults>>,
+    /// The redacted configuration; none at the listener of a playground.
+    config: Option<Value>,
 }
 
 /// Whether a request is signed with an access key.
@@ -167,6 +169,7 @@ impl AdminEdge {
             ids,
             audit: None,
             faults: None,
+            config: None,
         }
     }
 
@@ -183,6 +186,11 @@ impl AdminEdge {
     /// Serves `/admin/faults`. The registry must have the same switch as this listener.
     pub fn with_faults(self, faults: Arc<Faults>) -> Self {
         AdminEdge { faults: Some(faults), ..self }
+    }
+
+    /// Serves `/admin/config`. The value must not contain secrets.
+    pub fn with_config(self, config: Value) -> Self {
+        AdminEdge { config: Some(config), ..self }
     }
 
     async fn ready(&self) -> HttpResponse {
@@ -282,6 +290,10 @@ impl AdminEdge {
             Ok(Action::Call(call)) => respond(self.call(call).await),
             Ok(Action::Faults(call)) => match &self.faults {
                 Some(faults) => respond(call.run(faults).await),
+                None => error(StatusCode::NOT_FOUND, "no such admin call"),
+            },
+            Ok(Action::Config) => match &self.config {
+                Some(config) => json(StatusCode::OK, config),
                 None => error(StatusCode::NOT_FOUND, "no such admin call"),
             },
             Err(Unroutable::NotFound) => error(StatusCode::NOT_FOUND, "no such admin call"),

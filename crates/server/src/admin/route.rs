@@ -15,6 +15,7 @@ pub enum Action {
     Call(AdminCall),
     BlackHole(bool),
     Faults(FaultCall),
+    Config,
 }
 
 impl Action {
@@ -24,6 +25,7 @@ impl Action {
             Action::Call(call) => call.needs(),
             Action::BlackHole(_) => AdminPermission::Operate,
             Action::Faults(call) => call.needs(),
+            Action::Config => AdminPermission::Read,
         }
     }
 }
@@ -45,6 +47,7 @@ pub fn action(method: &Method, uri: &Uri, body: &Value) -> Result<Action, Unrout
         return call.map(Action::Faults).map_err(|e| invalid(&format!("invalid request: {e}")));
     }
     match *method {
+        Method::GET if path == ["admin", "config"] => Ok(Action::Config),
         Method::GET => reading(&path, &query).map(Action::Call),
         Method::POST => match path[..] {
             ["admin", "blackhole"] => {

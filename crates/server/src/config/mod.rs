@@ -18,6 +18,7 @@ mod named_keys;
 mod node;
 mod node_fields;
 mod overrides;
+mod redacted;
 mod renewal;
 mod router;
 mod stores;

@@ -87,6 +87,9 @@ impl Answer for RouterAdmin {
                 }
                 match (method, path) {
                     (&Method::GET, "/admin/router/status") => json(StatusCode::OK, &self.status()),
+                    (&Method::GET, "/admin/config") => {
+                        json(StatusCode::OK, &self.shared.config.redacted())
+                    }
                     (&Method::POST, "/admin/router/return") => self.readmit(request).await,
                     _ => error(StatusCode::NOT_FOUND, "no such admin call"),
                 }

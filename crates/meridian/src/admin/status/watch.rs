@@ -1,0 +1,83 @@
+//! `admin status --watch`.
+//!
+//! Tested by `tests/operations/cluster/test_command_line.py`.
+
+use super::Status;
+use crate::admin::AdminArgs;
+use crate::admin::ask::{self, Cluster};
+use crate::cli::{Output, Shell};
+use crate::output;
+use anyhow::{bail, ensure};
+use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
+use serde_json::json;
+use std::time::{Duration, Instant, SystemTime};
+
+/// Refreshes the status until the reader of stdout goes away or, with `check`, until the cluster is healthy.
+pub(in crate::admin) async fn run(
+    mut cluster: Cluster,
+    args: &AdminArgs,
+    shell: &Shell,
+    interval: Duration,
+    check: bool,
+) -> anyhow::Result<()> {
+    let (screen, started) = (screen(shell.output)?, Instant::now());
+    let mut status = Status::collect(&cluster).await;
+    // Waiting does not repair wrong credentials.
+    if status.as_ref().is_err_and(ask::is_denied) {
+        return status.map(drop);
+    }
+    loop {
+        let is_healthy = status.as_ref().is_ok_and(Status::is_healthy);
+        let remaining =
+            if check { args.timeout.saturating_sub(started.elapsed()) } else { interval };
+        let is_last = check && (is_healthy || remaining.is_zero());
+        let frame = frame(&status, shell.output);
+        let has_reader = match &screen {
+            Some(screen) if !is_last => {
+                screen.set_message(frame);
+                true
+            }
+            _ => {
+                screen.iter().for_each(ProgressBar::finish_and_clear);
+                output::refresh(shell.output, &frame).is_ok()
+            }
+        };
+        if is_last && !is_healthy {
+            bail!("the cluster is not healthy after {}", humantime::format_duration(args.timeout));
+        }
+        if is_last || !has_reader {
+            ensure!(!check || is_healthy, "the cluster is not healthy");
+            return Ok(());
+        }
+        tokio::time::sleep(interval.min(remaining)).await;
+        // Nodes may have joined or left. The cluster file may be unreadable while it is being replaced.
+        cluster = Cluster::find(args, shell).await.unwrap_or(cluster);
+        status = Status::collect(&cluster).await;
+    }
+}
+
+/// The area of a terminal that is redrawn, which shows as many lines as fit. None if the output is appended.
+fn screen(output: Output) -> anyhow::Result<Option<ProgressBar>> {
+    let target = ProgressDrawTarget::stdout();
+    if output == Output::Json || target.is_hidden() {
+        return Ok(None);
+    }
+    let style = ProgressStyle::with_template("{msg}")?;
+    Ok(Some(ProgressBar::with_draw_target(None, target).with_style(style)))
+}
+
+fn frame(status: &anyhow::Result<Status>, output: Output) -> String {
+    let time = humantime::format_rfc3339_seconds(SystemTime::now()).to_string();
+    match (output, status) {
+        (Output::Text, Ok(status)) => format!("Status at {time}\n\n{}\n", status.text()),
+        (Output::Text, Err(error)) => format!("Status at {time}\n\nerror: {error:#}\n"),
+        (Output::Json, Ok(status)) => {
+            let mut line = status.json();
+            line["time"] = json!(time);
+            line.to_string()
+        }
+        (Output::Json, Err(error)) => {
+            json!({"healthy": false, "error": format!("{error:#}"), "time": time}).to_string()
+        }
+    }
+}

@@ -1,0 +1,30 @@
+//! The optional fields of `cluster.json` that only the command line uses.
+
+use anyhow::Context;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use std::path::{Path, PathBuf};
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct ClusterExtras {
+    /// The certificate of the cluster's authority, relative to the directory of the cluster file.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ca: Option<PathBuf>,
+    /// The admin URLs of all routers.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub router_admins: Vec<String>,
+}
+
+impl ClusterExtras {
+    /// A pipe has none, because it can be read only once. Neither has a file that is unreadable or not JSON, which
+    /// the reader of the cluster reports.
+    pub fn read(file: &Path) -> anyhow::Result<ClusterExtras> {
+        let text =
+            file.is_file().then(|| meridian_client::operator_file::read(file).ok()).flatten();
+        match text.and_then(|text| serde_json::from_str(&text).ok()) {
+            Some(fields @ Value::Object(_)) => serde_json::from_value(fields)
+                .with_context(|| format!("{}: `ca` or `router_admins` is invalid", file.display())),
+            _ => Ok(ClusterExtras::default()),
+        }
+    }
+}

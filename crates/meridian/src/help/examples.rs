@@ -1,0 +1,41 @@
+//! The examples of the commands. In `examples.txt`, each paragraph begins with the name of a command in brackets.
+
+fn paragraphs() -> impl Iterator<Item = (&'static str, &'static str)> {
+    let paragraphs = include_str!("examples.txt").split("\n\n");
+    paragraphs.filter_map(|paragraph| paragraph.strip_prefix('[')?.split_once("]\n"))
+}
+
+/// The lines of shell input for a command such as `meridian admin status`.
+pub(super) fn of(command: &str) -> Option<&'static str> {
+    paragraphs().find(|(name, _)| *name == command).map(|(_, examples)| examples)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::help::command;
+
+    #[test]
+    fn every_example_parses_and_is_shown_by_its_command() {
+        for (name, examples) in paragraphs() {
+            let help = command().try_get_matches_from(name.split(' ').chain(["--help"]));
+            let help = help.unwrap_err().to_string();
+            for line in examples.lines() {
+                assert!(help.contains(line), "{name}: {help}");
+                if line.starts_with("# ") || line.starts_with("export ") {
+                    continue;
+                }
+                assert!(line.starts_with(name), "{line} is not an example of {name}");
+                let words = line.split(' ').take_while(|word| *word != ">");
+                command().try_get_matches_from(words).unwrap_or_else(|e| panic!("{line}: {e}"));
+            }
+        }
+    }
+
+    #[test]
+    fn every_top_level_command_has_examples() {
+        for one in command().get_subcommands().filter(|one| !one.is_hide_set()) {
+            assert!(of(&format!("meridian {}", one.get_name())).is_some(), "{}", one.get_name());
+        }
+    }
+}
