@@ -131,7 +131,7 @@ pub struct PlaygroundArgs {
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=10))]
     pub nodes_per_region: Option<u16>,
     /// Node j of region i serves clients on this + 10 i + j, admin 100 higher, peers 200 higher;
-    /// the router is 90 higher.
+    /// the router is 90 higher, and its regional listener 91.
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=65_000))]
     pub base_port: Option<u16>,
     /// The data directory [default: a temporary directory that is deleted on exit].

@@ -15,7 +15,7 @@ use anyhow::{Context, anyhow, ensure};
 use meridian_client::Secret;
 use meridian_client::admin::CallError;
 use meridian_client::cluster_file::Cluster;
-use meridian_drill::cli::args::{CLUSTER_VARIABLE, SECRET_FILE_VARIABLE};
+use meridian_drill::cluster::process::{CLUSTER_VARIABLE, SECRET_FILE_VARIABLE};
 use std::path::{Path, PathBuf};
 
 /// Fills in `--cluster`, `--cluster-secret-file` and `--ca` where they are absent.

@@ -1,4 +1,4 @@
-"""The variables that name a cluster, `status --watch`, `cluster init --if-needed`, completion and man pages."""
+"""The variables that name a cluster, `status --watch`, `init --if-needed`, completion and man pages."""
 
 import contextlib
 import http.server

@@ -1,7 +1,7 @@
 """A debug bundle of a secured cluster contains none of its secrets and no item, searched as bytes.
 
-Two regions of one node each, and a router, have TLS, access keys, encryption at rest, a conflict, and an archive whose
-object store rejects every request with a response that quotes it.
+Two regions of one node each, and a router, have TLS, access keys, encryption at rest, a conflict, and an
+archive whose object store rejects every request with a response that quotes it.
 """
 
 import base64

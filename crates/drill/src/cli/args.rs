@@ -10,11 +10,6 @@ use serde::Deserialize;
 
 use crate::report::Objectives;
 
-/// The default of `--cluster` for `admin`, `verify` and `monitor`. Drills and their child processes ignore it.
-pub const CLUSTER_VARIABLE: &str = "MERIDIAN_CLUSTER";
-/// The default of `--cluster-secret-file` for that cluster. `MERIDIAN_CLUSTER_SECRET_FILE` is a setting of servers.
-pub const SECRET_FILE_VARIABLE: &str = "MERIDIAN_ADMIN_SECRET_FILE";
-
 /// How results are printed on stdout.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Output {

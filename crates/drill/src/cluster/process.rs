@@ -23,8 +23,12 @@ pub use rustix::process::Signal;
 use serde::{Deserialize, Serialize};
 use tokio::net::TcpStream;
 
-use crate::cli::args::{CLUSTER_VARIABLE, SECRET_FILE_VARIABLE};
 use crate::workload::load::eventually;
+
+/// The default of `--cluster` for `admin`, `verify` and `monitor`. Drills and their child processes ignore it.
+pub const CLUSTER_VARIABLE: &str = "MERIDIAN_CLUSTER";
+/// The default of `--cluster-secret-file` for that cluster. `MERIDIAN_CLUSTER_SECRET_FILE` is a setting of servers.
+pub const SECRET_FILE_VARIABLE: &str = "MERIDIAN_ADMIN_SECRET_FILE";
 
 /// Longest wait for a node to accept a connection.
 const ACCEPT_TIMEOUT: Duration = Duration::from_secs(3);
