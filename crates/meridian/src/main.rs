@@ -8,6 +8,7 @@
 //! Tested beside the code; the commands themselves by the integration tests.
 
 mod admin;
+mod allocator;
 mod archive;
 mod buckets;
 mod cert;
@@ -31,10 +32,8 @@ use meridian_client::tls::Trust;
 use meridian_server::panics::FailFast;
 use std::process::ExitCode;
 
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
-
 fn main() -> ExitCode {
+    allocator::configure();
     meridian_server::process::use_small_pages();
     if let Err(error) = meridian_server::process::end_with_parent() {
         eprintln!("error: {error}");
