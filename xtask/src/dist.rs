@@ -104,6 +104,7 @@ impl Drop for Staging {
 /// Builds the packages, and prints their paths.
 pub fn run(arguments: &Arguments) -> Result<()> {
     ensure!(cfg!(target_os = "linux"), "packages can be built only on Linux");
+    binary::architecture()?;
     let mut kinds = Kind::value_variants().to_vec();
     kinds.retain(|kind| arguments.image_files.is_none() && arguments.only.contains(kind));
     tools::require(tools::ALWAYS.iter().chain(kinds.iter().flat_map(|kind| kind.tools())))?;

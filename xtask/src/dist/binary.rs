@@ -15,8 +15,6 @@ pub struct Binary {
     pub path: PathBuf,
     pub version: String,
     pub commit: Option<String>,
-    /// The name that Debian and the OCI use for the architecture.
-    pub architecture: &'static str,
     /// The binary requires at least this minor version of glibc 2.
     pub glibc_minor: u32,
 }
@@ -36,12 +34,7 @@ impl Binary {
             let line = printed.lines().next().unwrap_or_default();
             format!("its --version prints `{line}` instead of `meridian X.Y.Z`")
         })?;
-        let architecture = match std::env::consts::ARCH {
-            "x86_64" => "amd64",
-            "aarch64" => "arm64",
-            other => bail!("packages can be built for x86_64 and aarch64, but not for {other}"),
-        };
-        Ok(Self { path, version, commit, architecture, glibc_minor })
+        Ok(Self { path, version, commit, glibc_minor })
     }
 
     /// The name of the tarball and of the image's archive, without a suffix.
@@ -52,6 +45,15 @@ impl Binary {
     /// Whether the binary has a subcommand; those of releases before 0.3.0 have fewer.
     pub fn has_command(&self, name: &str) -> bool {
         tools::output(Command::new(&self.path).args([name, "--help"])).is_ok()
+    }
+}
+
+/// Debian's name for the architecture of this machine.
+pub fn architecture() -> Result<&'static str> {
+    match std::env::consts::ARCH {
+        "x86_64" => Ok("amd64"),
+        "aarch64" => Ok("arm64"),
+        other => bail!("packages can be built for x86_64 and aarch64, but not for {other}"),
     }
 }
 

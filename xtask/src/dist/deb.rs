@@ -1,7 +1,7 @@
 //! The Debian package. Its control file and maintainer scripts are in `deploy/packages/debian`.
 
 use super::payload::{DOCUMENTS, Payload, ZSH_COMPLETIONS};
-use super::{files, source, tools};
+use super::{binary, files, source, tools};
 use anyhow::Result;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -23,7 +23,7 @@ pub fn build(payload: &Payload, work: &Path) -> Result<PathBuf> {
     lay_out(payload, &tree)?;
     let mut date = Command::new("date");
     date.args(["--utc", "--rfc-email"]).arg(format!("--date=@{}", payload.timestamp));
-    let (version, architecture) = (&payload.binary.version, payload.binary.architecture);
+    let (version, architecture) = (&payload.binary.version, binary::architecture()?);
     let values = [
         ("@VERSION@", version.clone()),
         ("@ARCHITECTURE@", architecture.to_owned()),

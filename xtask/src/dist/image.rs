@@ -6,6 +6,7 @@
 //! - The shared libraries and CA certificates come from this machine's Debian packages. Certificates
 //!   that were added to this machine locally are not included.
 
+use super::binary::architecture;
 use super::payload::{DOCUMENTS, Payload};
 use super::{files, licenses, source, tools};
 use crate::root;
@@ -80,8 +81,11 @@ pub fn write_files(payload: &Payload, directory: &Path) -> Result<()> {
 
 /// The name and dpkg status of each system package; fails if one is not installed.
 pub fn system_packages() -> Result<Vec<(&'static str, String)>> {
-    let status = |package| {
-        let status = tools::output(Command::new("dpkg-query").args(["--status", package]));
+    let status = |package: &'static str| {
+        // A library can be installed for several architectures.
+        let is_library = package.starts_with("lib");
+        let name = format!("{package}:{}", if is_library { architecture()? } else { "all" });
+        let status = tools::output(Command::new("dpkg-query").args(["--status", &name]));
         let remedy = || format!("the image requires {package}; run `apt-get install {package}`");
         Ok((package, status.with_context(remedy)?))
     };

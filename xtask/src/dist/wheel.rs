@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 pub fn build(payload: &Payload, work: &Path) -> Result<PathBuf> {
-    // No architecture has a tag below 2.17 that installers recognize, except x86.
+    // This is the oldest version that installers recognize on every architecture.
     let glibc_minor = payload.binary.glibc_minor.max(17);
     let mut python = Command::new("python3");
     python.arg(source("build_wheel.py")?).arg("--program").arg(payload.program());
