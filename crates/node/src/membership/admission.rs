@@ -12,6 +12,7 @@
 use crate::membership::{bootstrap, incarnations};
 use crate::node::Node;
 use futures_util::future::join_all;
+use meridian_api::backend::Backend;
 use meridian_base::{GroupId, NodeId};
 use meridian_control::feature_level::Feature;
 use meridian_control::global::{Claim, GlobalState};

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures_util::stream;
 use meridian_base::NodeId;
 
-use super::{Pair, TIMEOUT, TWO, address_of, config, connected, pair, server, until};
+use super::{Pair, TIMEOUT, TWO, address_of, config, pair, server, until};
 use crate::{CallError, ClusterId, IncarnationTable, Kind, PeerConfig, Peers};
 
 const ONE: NodeId = NodeId(1);
@@ -22,14 +22,19 @@ async fn echo(peers: &Peers) -> Result<Bytes, CallError> {
     peers.call(TWO, Kind::Item, Bytes::new(), TIMEOUT).await
 }
 
+/// Waits until a call succeeds: its lane may connect later than the first one.
+async fn served(peers: &Peers) {
+    let calls = async { while echo(peers).await.is_err() {} };
+    tokio::time::timeout(TIMEOUT, calls).await.unwrap();
+}
+
 #[tokio::test]
 async fn an_open_connection_ends_whichever_side_is_superseded_and_whichever_learns_it() {
     for (learner, superseded) in [(0, TWO), (1, ONE), (0, ONE), (1, TWO)] {
         let configs = [member(1), member(2)];
         let Pair { peers, server: _server, .. } =
             pair(configs[0].clone(), configs[1].clone()).await;
-        connected(&peers).await;
-        assert!(echo(&peers).await.is_ok());
+        served(&peers).await;
         configs[learner].identity.learn_incarnations([(superseded, 1)]).unwrap();
         assert!(echo(&peers).await.is_err(), "{learner} {superseded}");
         let old = configs.iter().find(|one| one.identity.node() == superseded).unwrap();
@@ -53,12 +58,11 @@ async fn a_table_is_stored_before_the_next_message_is_handled_or_the_message_is_
     });
     one.identity.learn_incarnations([(THREE, 1)]).unwrap();
     let Pair { peers, server: _server, .. } = pair(one.clone(), two.clone()).await;
-    connected(&peers).await;
-    assert!(echo(&peers).await.is_ok());
+    served(&peers).await;
     assert!(stored.lock().unwrap().is_empty(), "it has no cluster yet");
 
     two.identity.set_cluster(ClusterId(7));
-    assert!(echo(&peers).await.is_ok());
+    served(&peers).await;
     assert_eq!(*stored.lock().unwrap(), [(3, 1)].into());
     one.identity.learn_incarnations([(THREE, 2)]).unwrap();
     assert!(echo(&peers).await.is_err());
