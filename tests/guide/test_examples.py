@@ -32,6 +32,8 @@ BLOCKS = {
     "keys": "python python",
     "migration": "python python python python",
     "sdks": "sh python js java go toml rust",
+    # tests/deploy/terraform runs the example from which these blocks are taken.
+    "terraform": "sh hcl",
     "testing": "python",
 }
 # Where Debian installs the sources of Go libraries.

@@ -4,9 +4,10 @@ to change it again for ever.
 
 Usage: boto3_declared_table.py ENDPOINT REPLICA_REGION=ENDPOINT ...
 
-The order of calls is the one of Terraform's provider for AWS: the table, its time to live and
-its recovery, then one replica after the other; settings, each kind in a call of its own;
-replicas before the table when it goes.
+The order of calls is the one of Terraform's provider for AWS: the caller's identity; the table, its time
+to live and its recovery, then one replica after the other; settings, each kind in a call of its own;
+replicas before the table when it goes. The settings of a replica are signed for its region, so
+all endpoints may be the router's regional listener.
 """
 
 import sys
@@ -21,9 +22,9 @@ BUSY = ("ResourceInUseException", "LimitExceededException", "ThrottlingException
 
 
 class Table:
-    def __init__(self, endpoint):
-        self.client = boto3.client("dynamodb", endpoint_url=endpoint, region_name="us-east-1")
-        self.name = f"declared-{time.time_ns()}"
+    def __init__(self, name, endpoint, region):
+        self.client = boto3.client("dynamodb", endpoint_url=endpoint, region_name=region)
+        self.name = name
 
     def retried(self, call, **arguments):
         """Calls again while the table is busy."""
@@ -45,7 +46,10 @@ class Table:
         """Waits as the provider does: for the table, its indexes and its replicas."""
 
         def done():
-            table = self.client.describe_table(TableName=self.name)["Table"]
+            try:
+                table = self.client.describe_table(TableName=self.name)["Table"]
+            except self.client.exceptions.ResourceNotFoundException:
+                return False
             states = [table["TableStatus"]]
             states += [one["IndexStatus"] for one in table.get("GlobalSecondaryIndexes", [])]
             states += [one["ReplicaStatus"] for one in table.get("Replicas", [])]
@@ -124,9 +128,31 @@ def stated(throughput):
     return (throughput["ReadCapacityUnits"], throughput["WriteCapacityUnits"])
 
 
+def change_one_replica(table, endpoints):
+    """A replica's own settings are changed in its region, and no other replica changes."""
+    changed, *others = [Table(table.name, endpoints[region], region) for region in sorted(endpoints)]
+    for replica in (changed, *others):
+        replica.settled()
+
+    def own_settings():
+        shown = [replica.shown() for replica in (changed, table, *others)]
+        return [(one["recovery"], one["protected"]) for one in shown]
+
+    before = own_settings()
+    assert before[0] == (False, False), before
+    changed.recover({"recovery": True})
+    changed.change(DeletionProtectionEnabled=True)
+    after = own_settings()
+    assert after == [(True, True), *before[1:]], (before, after)
+    changed.change(DeletionProtectionEnabled=False)
+
+
 def main():
-    replicas = sorted(argument.partition("=")[0] for argument in sys.argv[2:])
-    table = Table(sys.argv[1])
+    endpoints = dict(argument.split("=", 1) for argument in sys.argv[2:])
+    replicas = sorted(endpoints)
+    caller = boto3.client("sts", endpoint_url=sys.argv[1], region_name="us-east-1").get_caller_identity()
+    assert caller["Account"] == "000000000000", caller
+    table = Table(f"declared-{time.time_ns()}", sys.argv[1], "us-east-1")
     wanted = {
         "units": (5, 6),
         "index_units": (7, 8),
@@ -147,6 +173,8 @@ def main():
 
     table.create(wanted)
     same()
+    change_one_replica(table, endpoints)
+    same()
     table.change(DeletionProtectionEnabled=True)
     same(protected=True)
     table.change(DeletionProtectionEnabled=False)
@@ -162,6 +190,8 @@ def main():
     table.client.untag_resource(ResourceArn=arn, TagKeys=["cost"])
     table.client.tag_resource(ResourceArn=arn, Tags=[{"Key": "team", "Value": "c"}])
     same(tags={"team": "c"})
+    table.recover({"recovery": False})
+    same(recovery=False)
     table.replica("Delete", replicas[0])
     same(replicas=replicas[1:])
     for region in replicas[1:]:
