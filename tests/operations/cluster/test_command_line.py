@@ -93,18 +93,18 @@ def test_variables_name_the_cluster(program, folder, node):
 
 @pytest.mark.ci
 def test_a_drill_ignores_the_variables(program, folder):
-    """The drill starts its own playground, and then stops because its `--abort-unless` command fails."""
+    """The drill starts its own playground, and `--abort-unless` stops it when that is ready."""
     with recorder() as (url, requests):
         region = {"name": "r", "endpoints": [url], "nodes": [{"id": 1, "endpoint": url, "admin": url}]}
         (folder / "cluster.json").write_text(json.dumps({"router": url, "regions": [region]}))
         variables = {CLUSTER: f"{folder}/cluster.json", SECRET_FILE: f"{folder}/absent"}
         assert "needs --cluster" in fails(program, "drill cleanup", **variables)
         check = folder / "check"
-        check.write_text(f"#!/bin/sh\nenv >{folder}/environment\nexit 1\n")
+        check.write_text(f"#!/bin/sh\nenv >{folder}/environment\ntest ! -e {folder}/own/cluster.json\n")
         check.chmod(0o700)
         line = f"drill node-loss --trials 1 --report {folder}/report --state-dir {folder}/state"
-        done = run(program, f"{line} --abort-unless {check}", **variables)
-        assert (folder / "environment").exists(), done
+        done = run(program, f"{line} --data-dir {folder}/own --abort-unless {check}", **variables)
+        assert (folder / "own/cluster.json").exists() and str(check) in done.stdout + done.stderr, done
         names = [line.split("=")[0] for line in (folder / "environment").read_text().splitlines()]
         assert "PATH" in names and CLUSTER not in names and SECRET_FILE not in names
         assert not requests

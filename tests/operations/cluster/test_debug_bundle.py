@@ -264,6 +264,9 @@ def test_a_bundle_has_no_secret_and_no_item(program, folder, monkeypatch):
         denied = cluster.attempt(f"admin debug-bundle --out {folder}/denied.tar.gz {anonymous}")
         assert "secret is missing" in denied.stderr and not (folder / "denied.tar.gz").exists()
 
+        files = bundle(cluster, "discovered", f"{anonymous} --cluster-secret-file {folder}/cluster.secret")
+        assert files_of(files, "node-1") == files_of(files, "node-2") == NODE_FILES
+
         cluster.servers[2].process.kill()
         cluster.servers[2].process.wait()
         files = bundle(cluster, "partial", f"--access-key-file {folder}/support.json")

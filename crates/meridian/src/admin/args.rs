@@ -129,10 +129,9 @@ impl AdminCommand {
         use AdminCommand::*;
         match self {
             Status { .. } | Tables | Regions | Conflicts { .. } | Lag | Tasks => true,
-            Archive(_) | Restore(_) | Backup(_) | Table(_) => true,
+            Archive(_) | Restore(_) | Backup(_) | Table(_) | DebugBundle { .. } => true,
             Node(command) => !matches!(command, NodeCommand::Start { .. }),
             ClusterFile | Cluster(_) | Upgrade(_) | Region(_) | Fault(_) => false,
-            DebugBundle { .. } => false,
             User(_) | Group(_) | Role(_) | Policy(_) | Key(_) => false,
         }
     }

@@ -90,8 +90,8 @@ impl Cluster {
     ) -> cluster_file::Cluster {
         let client = |url: &str| self.client(url, MEMBERS_TIMEOUT);
         let mut current = members::refreshed_by(file.clone(), client).await;
-        // `admin status` does not send the secret in clear text to an address that the user did not name.
-        if matches!(command, AdminCommand::Status { .. }) {
+        // These commands do not send the secret in clear text to an address that the user did not name.
+        if matches!(command, AdminCommand::Status { .. } | AdminCommand::DebugBundle { .. }) {
             for region in &mut current.regions {
                 region
                     .nodes
