@@ -178,6 +178,7 @@ pub struct LearnerProgress {
 
 /// An answer.
 #[derive(Debug, Clone, Serialize, Deserialize)]
+#[expect(clippy::large_enum_variant, reason = "a response exists only while it is sent or read")]
 pub enum ControlAnswer {
     /// To `Hello`.
     Hello {
