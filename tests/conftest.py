@@ -19,6 +19,10 @@ LOG_LINES = 15
 # After a failure, larger files other than logs are deleted, so that a soak cannot fill the disk.
 KEPT_BYTES_MAX = 4 << 20
 
+# A test must never reach the cluster that the developer's shell names.
+for variable in "MERIDIAN_CLUSTER", "MERIDIAN_ADMIN_SECRET_FILE":
+    os.environ.pop(variable, None)
+
 
 def binary(config, option):
     path = config.getoption(option)
