@@ -56,6 +56,7 @@ def test_the_services_form_a_secure_cluster(program, folder):
         return [*enter, *entry_point, *(words or service["command"])]
 
     run(*command("render"))
+    assert (folder / "volumes/rendered/prod/cluster.json").exists()
     for number, (name, service) in enumerate(services.items()):
         if "profiles" not in service:
             connect(name, number, service["networks"]["cluster"]["ipv4_address"])

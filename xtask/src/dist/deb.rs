@@ -47,7 +47,8 @@ pub fn build(payload: &Payload, work: &Path) -> Result<PathBuf> {
     let mut dpkg = Command::new("dpkg-deb");
     dpkg.env("SOURCE_DATE_EPOCH", payload.timestamp.to_string());
     // The default, xz, takes several times as long.
-    tools::output(dpkg.args(["--root-owner-group", "-Zgzip", "--build"]).arg(tree).arg(&package))?;
+    dpkg.args(["-Zgzip", "-z6", "--root-owner-group"]);
+    tools::output(dpkg.arg("--build").arg(tree).arg(&package))?;
     Ok(package)
 }
 

@@ -65,7 +65,9 @@ pub fn list(directory: &Path) -> Result<Vec<PathBuf>> {
 
 /// Replaces a file with its compressed form, and returns the new path.
 pub fn compress(file: &Path) -> Result<PathBuf> {
-    tools::output(Command::new("gzip").args(["--best", "--no-name"]).arg(file))?;
+    // Debian requires the best compression for documents. For a binary it is several times slower.
+    let level = if file.extension().is_some_and(|suffix| suffix == "tar") { "-6" } else { "-9" };
+    tools::output(Command::new("gzip").args([level, "--no-name"]).arg(file))?;
     let mut compressed = file.as_os_str().to_owned();
     compressed.push(".gz");
     Ok(compressed.into())

@@ -18,6 +18,8 @@ class Image:
         name = f"localhost/meridian:{version_of(program)}"
         self.container = run(*self.buildah, "from", "--pull-never", name).strip()
         self.settings = json.loads(run(*self.buildah, "inspect", self.container))["OCIv1"]["config"]
+        # buildah would mount an anonymous volume instead of the one that a test names.
+        run(*self.buildah, "config", "--volume=/var/lib/meridian-", self.container)
         # The container's files, as the test sees them.
         self.root = pathlib.Path(run(*self.buildah, "mount", self.container).strip())
 
