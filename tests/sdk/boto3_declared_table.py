@@ -145,6 +145,7 @@ def change_one_replica(table, endpoints):
     after = own_settings()
     assert after == [(True, True), *before[1:]], (before, after)
     changed.change(DeletionProtectionEnabled=False)
+    changed.recover({"recovery": False})
 
 
 def main():
