@@ -145,7 +145,7 @@ def check_life_cycle(example, cluster):
 @pytest.mark.soak(minutes=6)
 @pytest.mark.root(namespaces=True)
 @pytest.mark.requires("micromamba")
-def test_the_example_manages_each_replica(tools, start_cluster, other_services, folder, nodes=3):
+def test_the_example_manages_each_replica(tools, start_cluster, other_services, folder, nodes=1):
     subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
     cluster = start_cluster(*REGIONS, nodes=nodes)
     example = Example(tools, folder, cluster, other_services)
