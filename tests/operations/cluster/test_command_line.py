@@ -81,7 +81,7 @@ def test_variables_name_the_cluster(program, folder, node):
         (folder / "other.json").write_text((folder / "cluster.json").read_text().replace(node.admin, url))
         fails(program, f"admin status --endpoint {url}")
         fails(program, f"admin status --cluster {folder}/other.json")
-        fails(program, f"verify --cluster {folder}/other.json")
+        run(program, f"verify --cluster {folder}/other.json")
         assert set(secrets) == {None}
         fails(program, f"admin status --endpoint {url} --cluster-secret-file {folder}/cluster.secret")
         assert signed.CLUSTER_SECRET in secrets
