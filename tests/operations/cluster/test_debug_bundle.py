@@ -69,8 +69,9 @@ class Cluster:
         }
         self.servers = {node: self.node(node) for node in REGIONS} | {"router": self.router()}
         for server in self.servers.values():
-            held.callback(server.stop)
             server.start(program)
+            held.callback(server.process.wait)
+            held.callback(server.process.kill)
         self.write_cluster_file()
 
     def url(self, name, kind="admin"):
