@@ -53,6 +53,7 @@ node:
   # Settings of docs/reference/config.md, except those that the chart derives from other values.
   settings:
     require_access_keys: true
+    require_s3_permissions: true
     log_format: json
   # Neither can be changed. An empty className selects the default StorageClass.
   storage:
@@ -68,8 +69,9 @@ node:
   # With `required`, each node has its own machine, and zones differ by at most one node. Use `preferred` if the
   # machines have no zone label, or if there are fewer machines than nodes.
   spread: required
-  # How long a restarted node must be ready before a rolling update continues.
-  minReadySeconds: 10
+  # How long a restarted node must be ready before a rolling update continues. Routers may have its previous address
+  # for as long as DNS caches it.
+  minReadySeconds: 30
   # An existing ServiceAccount, for example one with access to the archive's object store.
   serviceAccountName: ""
   env: []

@@ -89,7 +89,11 @@ admin_endpoints = [{{ range .nodes }}"{{ .host }}:8100", {{ end }}]
 {{- if .Values.router.count }}
   {{- $_ := set $file "router" (printf "https://%s-router.%s:8000" $name $domain) }}
   {{- $_ = set $file "router_regional" (printf "https://%s-router.%s:8001" $name $domain) }}
-  {{- $_ = set $file "router_admin" (printf "https://%s-router-0.%s-routers.%s:8100" $name $name $domain) }}
+  {{- $admins := list }}
+  {{- range until (int .Values.router.count) }}
+    {{- $admins = append $admins (printf "https://%s-router-%d.%s-routers.%s:8100" $name . $name $domain) }}
+  {{- end }}
+  {{- $_ = merge $file (dict "router_admin" (first $admins) "router_admins" $admins) }}
 {{- end }}
 {{- toPrettyJson $file }}
 {{- end }}

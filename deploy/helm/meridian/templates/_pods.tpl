@@ -81,15 +81,25 @@ affinity:
     {{- end }}
 {{- end }}
 
-{{/* The specification of a volume claim. Takes the `storage` values. */}}
-{{- define "meridian.claim" -}}
-accessModes: [ReadWriteOnce]
-{{- with .className }}
-storageClassName: {{ quote . }}
-{{- end }}
-resources:
-  requests:
-    storage: {{ .size }}
+{{/* The claim templates of a StatefulSet. Takes (list $ NAME STORAGE). */}}
+{{- define "meridian.claimTemplates" -}}
+volumeClaimTemplates:
+  - apiVersion: v1
+    kind: PersistentVolumeClaim
+    metadata:
+      name: {{ index . 1 }}
+      # The API server refuses every change of a claim template. This fixes both values, whichever tool applies them.
+      annotations:
+        meridian/region: {{ quote (first .).Values.region }}
+        meridian/secret-name: {{ quote (first .).Values.secretName }}
+    spec:
+      accessModes: [ReadWriteOnce]
+      {{- with (last .).className }}
+      storageClassName: {{ quote . }}
+      {{- end }}
+      resources:
+        requests:
+          storage: {{ (last .).size }}
 {{- end }}
 
 {{/* The volume `secrets` for pods other than nodes, which do not get the master key. */}}

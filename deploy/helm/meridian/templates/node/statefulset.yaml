@@ -116,16 +116,6 @@ spec:
         {{- with .Values.node.volumes }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
-  volumeClaimTemplates:
-    - apiVersion: v1
-      kind: PersistentVolumeClaim
-      metadata:
-        name: data
-        # The API server refuses every change of a claim template. This fixes both values, whichever tool applies them.
-        annotations:
-          meridian/region: {{ quote .Values.region }}
-          meridian/secret-name: {{ quote .Values.secretName }}
-      spec:
-        {{- include "meridian.claim" .Values.node.storage | nindent 8 }}
+  {{- include "meridian.claimTemplates" (list . "data" .Values.node.storage) | nindent 2 }}
 ---
 {{ include "meridian.disruptionBudget" (list . "" "node") }}

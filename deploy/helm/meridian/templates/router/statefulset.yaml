@@ -67,13 +67,7 @@ spec:
               - {key: ca.crt, path: ca.crt}
               - {key: {{ $key }}.crt, path: router.crt}
               - {key: {{ $key }}.key, path: router.key}
-  volumeClaimTemplates:
-    - apiVersion: v1
-      kind: PersistentVolumeClaim
-      metadata:
-        name: state
-      spec:
-        {{- include "meridian.claim" .Values.router.storage | nindent 8 }}
+  {{- include "meridian.claimTemplates" (list . "state" .Values.router.storage) | nindent 2 }}
 ---
 {{ include "meridian.disruptionBudget" (list . "-router" "router") }}
 {{- end }}

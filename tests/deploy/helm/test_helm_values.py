@@ -1,0 +1,81 @@
+"""The chart without a cluster: its lint, its package, and the values that it refuses."""
+
+import re
+import shutil
+import tarfile
+
+import pytest
+
+from deploy.helm.support.control_plane import run
+from deploy.helm.support.release import CHART, flags
+from support.meridian import ROOT
+
+pytestmark = [pytest.mark.soak, pytest.mark.requires("helm")]
+
+EU = {"name": "eu", "service": "meridian.eu.svc.cluster.local", "firstId": 1001, "count": 3}
+MONITORING = {"monitoring.serviceMonitor": True, "monitoring.alerts": True, "monitoring.dashboard": True}
+REFUSED = [
+    ({"region": ""}, "set the value `region`"),
+    ({"region": "us east"}, "region"),
+    ({"replicas": 5}, "replicas"),
+    ({"node.count": 0}, "count"),
+    ({"node.firstId": 0}, "firstId"),
+    ({"node.storage.size": "100"}, "size"),
+    ({"tls.certManager.issuerRef": {"kind": "Issuer"}}, "name"),
+    ({"otherRegions": [{"name": "eu"}]}, "service"),
+    ({"otherRegions": [EU | {"firstId": 3}]}, "the node ids of regions us and eu overlap"),
+    ({"otherRegions": [EU | {"name": "us"}]}, "repeats the name or service of region us"),
+    ({"node.settings.encryption_key_file": "/key"}, "node.settings.encryption_key_file cannot be set"),
+    ({"node.settings.node_id": 7}, "node.settings.node_id cannot be set"),
+    ({"router.settings.tls.mode": "off"}, "router.settings.tls cannot be set"),
+]
+
+
+def template(values, *arguments, name="meridian", chart=CHART, check=True):
+    return run("helm", "template", name, chart, *flags({"region": "us"} | values), *arguments, check=check)
+
+
+def test_lint():
+    everything = MONITORING | {"otherRegions": [EU], "tls.certManager.issuerRef.name": "ca", "userId": None}
+    for values in ({}, everything, {"router.count": 0, "node.spread": "preferred"}):
+        run("helm", "lint", "--strict", CHART, *flags({"region": "us"} | values))
+
+
+def test_bad_values_are_refused():
+    for values, message in REFUSED:
+        done = template(values, check=False)
+        assert done.returncode != 0 and message in done.stderr, (values, done.stderr)
+    assert "choose another release name" in template({}, name="x" * 32, check=False).stderr
+
+
+def test_the_package_has_this_version_and_the_files_of_prometheus(folder):
+    version = re.search(r'^version = "(.*)"', (ROOT / "Cargo.toml").read_text(), re.MULTILINE)[1]
+    run("helm", "package", CHART, "--destination", folder)
+    package = folder / f"meridian-{version}.tgz"
+    assert f'image: "meridian:{version}"' in template(MONITORING, chart=package).stdout
+    with tarfile.open(package) as archive:
+        for name in ("alerts.yaml", "dashboard.json"):
+            packaged = archive.extractfile(f"meridian/files/{name}").read()
+            assert packaged == (ROOT / "deploy/prometheus" / name).read_bytes()
+
+
+def test_a_checkout_without_symbolic_links_is_refused(folder):
+    chart = shutil.copytree(CHART, folder / "meridian")
+    (chart / "files/dashboard.json").write_text("../../../prometheus/dashboard.json")
+    assert "must be a symbolic link" in template(MONITORING, chart=chart, check=False).stderr
+
+
+def test_settings_keep_their_types(folder):
+    values = folder / "values.yaml"
+    values.write_text(
+        "node: {firstId: 900000, settings: {engine_cache_bytes: 4294967296, buckets: {a.b: /c}}}"
+    )
+    manifest = template({}, "--values", values).stdout
+    for line in ("engine_cache_bytes = 4294967296", 'buckets."a.b" = "/c"', "start: 900000"):
+        assert f" {line}\n" in manifest
+
+
+def test_an_upgrade_does_not_bootstrap():
+    assert "kind: Job" in template({}).stdout
+    assert "kind: Job" not in template({}, "--is-upgrade").stdout
+    assert "kind: Job" not in template({"bootstrap.enabled": False}).stdout
