@@ -213,7 +213,7 @@ def test_two_releases_form_one_cluster_with_issued_certificates(folder, program)
 
 def uninstall(release):
     release.helm("uninstall")
-    until("the pods are gone", lambda: not release.plane.items(f"{release.api}/pods"), TIMEOUT_S)
+    until("the pods are gone", lambda: not any(map(release.pods, ("node", "router", "bootstrap"))), TIMEOUT_S)
     until(
         "the routers' claims are gone",
         lambda: "state-" not in release.kubectl("get", "pvc").stdout,
