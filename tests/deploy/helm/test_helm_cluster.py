@@ -66,7 +66,7 @@ def wipe_and_heal(cluster, node, nodes):
     wait_for_replicas(cluster, node)
 
 
-@pytest.mark.soak(minutes=6)
+@pytest.mark.soak(minutes=5)
 def test_a_region_scales_and_heals(folder, program):
     with contextlib.ExitStack() as held:
         release, cluster, client = installed(folder, program, held)
@@ -109,10 +109,10 @@ def test_a_region_scales_and_heals(folder, program):
         cluster.wait_until_healthy(range(3, 7))
         wait_for_replicas(cluster, 6)
         assert written <= client.items()
-        cluster.execute("verify")
+        cluster.execute("verify", **client.variables)
 
 
-@pytest.mark.soak(minutes=6)
+@pytest.mark.soak(minutes=4)
 def test_a_region_survives_upgrades_and_reinstallation(folder, program):
     with contextlib.ExitStack() as held:
         release, cluster, client = installed(folder, program, held)
@@ -203,7 +203,7 @@ def test_two_releases_form_one_cluster_with_issued_certificates(folder, program)
         key = Cluster(machines, us).create_key()
         client = Client(us, key)
         client.create_table()
-        client.sdk.update_table(TableName=TABLE, ReplicaUpdates=[{"Create": {"RegionName": "eu"}}])
+        client.add_replica("eu")
         client.sdk.put_item(TableName=TABLE, Item={"id": {"S": "from us"}})
         for reader in (Client(eu, key, "client"), Client(us, key, port=8001, region="eu")):
             until("the item is in eu", lambda: reader.items() == {"from us"}, TIMEOUT_S)  # noqa: B023

@@ -1,5 +1,6 @@
 """The view that an operator and an application have of a release whose pods run."""
 
+import contextlib
 import json
 
 import boto3
@@ -22,6 +23,11 @@ class Client:
     def __init__(
         self, release: Release, key: dict, service: str = "router", port: int = 8000, region: str = ""
     ):
+        self.variables = {
+            "AWS_ACCESS_KEY_ID": key["access_key_id"],
+            "AWS_SECRET_ACCESS_KEY": key["secret_access_key"],
+            "AWS_REGION": release.region,
+        }
         self.sdk = boto3.client(
             "dynamodb",
             endpoint_url=f"https://{NAME}-{service}.{release.domain}:{port}",
@@ -46,8 +52,15 @@ class Client:
     def create_table(self) -> None:
         until("the access key is accepted", lambda: self.ask(None, "ListTables", {}), TIMEOUT_S)
         keys = [{"AttributeName": "id", "KeyType": "HASH"}]
-        self.sdk.create_table(TableName=TABLE, BillingMode="PAY_PER_REQUEST", KeySchema=keys, **INDEX)
+        # The SDK may have retried a request that succeeded.
+        with contextlib.suppress(self.sdk.exceptions.ResourceInUseException):
+            self.sdk.create_table(TableName=TABLE, BillingMode="PAY_PER_REQUEST", KeySchema=keys, **INDEX)
         until("the table is active", lambda: self.describe()["TableStatus"] == "ACTIVE", TIMEOUT_S)
+
+    def add_replica(self, region: str) -> None:
+        update = {"TableName": TABLE, "ReplicaUpdates": [{"Create": {"RegionName": region}}]}
+        is_listed = lambda: any(one["RegionName"] == region for one in self.describe().get("Replicas", []))
+        until("the replica exists", lambda: is_listed() or self.ask(None, "UpdateTable", update), TIMEOUT_S)
 
     def items(self) -> set[str]:
         return all_items(None, self.ask)
@@ -61,12 +74,12 @@ class Cluster:
         """The pods that a node or router has had, oldest first."""
         return self.machines.history(self.release.region, f"{NAME}-{suffix}")
 
-    def execute(self, *arguments: object, stdin: str = "") -> dict:
+    def execute(self, *arguments: object, stdin: str = "", **variables: str) -> dict:
         """Runs `meridian` in the pod of the highest ready node; raises `Failed` unless it succeeds."""
         if not (ready := self.release.ready_nodes()):
             raise Failed(503, "no node is ready")
         container = self.pods(max(ready))[-1].container
-        done = container.execute("meridian", "--output=json", *map(str, arguments), stdin=stdin)
+        done = container.execute("meridian", "--output=json", *map(str, arguments), stdin=stdin, **variables)
         if done.returncode:
             raise Failed(done.returncode, done.stdout + done.stderr)
         return json.loads(done.stdout)

@@ -109,7 +109,7 @@ class Container:
                         os.kill(pid, number)
                 self.process.wait(timeout)
 
-    def execute(self, *command: str, stdin: str = "") -> subprocess.CompletedProcess:
+    def execute(self, *command: str, stdin: str = "", **variables: str) -> subprocess.CompletedProcess:
         """What `kubectl exec -i` does. As in a container runtime, the user owns the standard input."""
         (pid,) = self.pids()
         reader, writer = os.pipe()
@@ -120,5 +120,9 @@ class Container:
         enter += [f"--setuid={self.user[0]}", f"--setgid={self.user[1]}"]
         with open(reader) as file:
             return subprocess.run(
-                [*enter, *command], env=self.environment, stdin=file, text=True, capture_output=True
+                [*enter, *command],
+                env=self.environment | variables,
+                stdin=file,
+                text=True,
+                capture_output=True,
             )

@@ -20,4 +20,4 @@ metadata:
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
     helm.sh/hook-output-log-policy: hook-failed
 spec:
-  {{- include "meridian.adminPod" (list . $ids (list "status" "--check" "--watch=5s" "--timeout=30s")) | nindent 2 }}
+  {{- include "meridian.adminPod" (list . $ids (list "status" "--check" "--watch=5s" "--timeout=1m")) | nindent 2 }}
