@@ -15,7 +15,7 @@ use crate::report::Objectives;
 pub enum Output {
     /// Human-readable tables.
     Text,
-    /// Exactly one line of JSON.
+    /// One line of JSON for each result.
     Json,
 }
 
@@ -204,7 +204,7 @@ impl LoadArgs {
 /// How a drill reaches a cluster and restores it.
 #[derive(Debug, Clone, Args)]
 pub struct AccessArgs {
-    /// The file of the cluster secret, where the cluster has one.
+    /// The file that contains the cluster secret, if the cluster has one.
     #[arg(long, value_name = "FILE")]
     pub cluster_secret_file: Option<PathBuf>,
     /// Shell command that restarts the node NODE_ID, if no playground does.
