@@ -1,0 +1,56 @@
+# Values that are derived from the inventory and from `meridian_host`, the result of inspecting each host.
+
+meridian_is_node: "{{ 'meridian_nodes' in group_names }}"
+meridian_is_router: "{{ 'meridian_routers' in group_names }}"
+meridian_services: "{{ (['node'] if meridian_is_node else []) + (['router'] if meridian_is_router else []) }}"
+meridian_units: {node: meridian.service, router: meridian-router.service}
+meridian_clock_skew_ms_max: 250
+meridian_delay_s: 2
+meridian_retries: "{{ meridian_timeout_s | int // meridian_delay_s }}"
+meridian_cluster_id_file: "{{ inventory_dir }}/cluster.id"
+# A relative path starts at the directory in which `ansible-playbook` was run.
+meridian_package_path: "{{ meridian_package | expanduser | realpath }}"
+meridian_package_digest: "{{ meridian_package_path | meridian_file_digest }}"
+
+meridian_admin: >-
+  {{ [meridian_program, 'admin', '--cluster-secret-file', inventory_dir ~ '/secrets/cluster.secret']
+     + ([] if meridian_tls == 'off' else ['--ca', inventory_dir ~ '/secrets/ca.crt']) }}
+meridian_cluster_admin: "{{ meridian_admin + ['--cluster', inventory_dir ~ '/cluster.json'] }}"
+
+# A node must reach the peer port of every node, and a router their client and admin ports.
+meridian_peers: >-
+  {% for name in groups.meridian_nodes %}
+  {% for port in hostvars[name].meridian_node_ports[(2 if meridian_is_node else 0):(3 if meridian_is_node else 2)] %}
+  {{ hostvars[name].meridian_address }}:{{ port }}
+  {% endfor %}
+  {% endfor %}
+
+# Until an upgrade from release 0.2.0 is finalized, the hosts receive only the settings that it knows, so that they
+# can be rolled back. That release reports its version as 0.1.0.
+meridian_uses_old_settings: >-
+  {{ meridian_cluster.feature_level < 2 if meridian_cluster.ids else '0.1.0' in meridian_cluster.versions }}
+meridian_rendered_directories: >-
+  {{ [inventory_dir ~ '/hosts/' ~ inventory_hostname]
+     + ([inventory_dir ~ '/hosts-0.2.0/' ~ inventory_hostname] if meridian_uses_old_settings else []) }}
+meridian_rendered_files: "{{ meridian_rendered_directories | meridian_directory_files }}"
+
+meridian_drop_ins:
+  node: |
+    # Written by the Meridian playbooks.
+    [Unit]
+    RequiresMountsFor={{ ([meridian_data_dir | default('')] + meridian_writable_paths | default([]))
+      | unique | map('to_json') | join(' ') }}
+    [Service]
+    {% for path in meridian_writable_paths | default([]) %}
+    ReadWritePaths={{ path | to_json }}
+    {% endfor %}
+  router: |
+    # Written by the Meridian playbooks.
+    [Socket]
+    ListenStream=
+    ListenStream={{ meridian_router_listen | default('') }}
+
+# The nodes that have left the topology but are still members, according to `meridian_status`.
+meridian_leaving_nodes: >-
+  {{ (meridian_status.stdout | from_json).nodes | rejectattr('state', 'eq', 'Removed')
+     | selectattr('id', 'in', groups.meridian_removed_nodes | map('extract', hostvars, 'meridian_node_id') | list) | list }}
