@@ -20,7 +20,8 @@ meridian_cluster_admin: "{{ meridian_admin + ['--cluster', inventory_dir ~ '/clu
 # A node must reach the peer port of every node, and a router their client and admin ports.
 meridian_peers: >-
   {% for name in groups.meridian_nodes %}
-  {% for port in hostvars[name].meridian_node_ports[(2 if meridian_is_node else 0):(3 if meridian_is_node else 2)] %}
+  {% set ports = hostvars[name].meridian_node_ports %}
+  {% for port in (ports[2:] if meridian_is_node else ports[:2]) %}
   {{ hostvars[name].meridian_address }}:{{ port }}
   {% endfor %}
   {% endfor %}
