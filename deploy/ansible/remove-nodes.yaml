@@ -37,10 +37,13 @@
     - name: Add the nodes and start the routers
       ansible.builtin.import_role: {name: meridian, tasks_from: join.yaml}
 
-    - name: Remove the running nodes, one at a time
+    - name: Read the cluster's members again
+      ansible.builtin.import_role: {name: meridian, tasks_from: status.yaml}
+
+    - name: Remove the remaining nodes, one at a time
       when: inventory_hostname == ansible_play_hosts[0]
       ansible.builtin.include_role: {name: meridian, tasks_from: remove.yaml}
-      loop: "{{ meridian_leaving_nodes | selectattr('alive') | list }}"
+      loop: "{{ meridian_leaving_nodes }}"
       loop_control: {loop_var: meridian_leaving, label: "node {{ meridian_leaving.id }}"}
 
 - name: Stop the removed nodes and routers, whose data and secrets stay on their hosts

@@ -1,7 +1,7 @@
 """Installs Ansible and builds the packages.
 
-These fixtures first run outside a test's namespaces, where the network is available. The second pytest process, inside
-them, finds the results.
+These fixtures first run outside a test's namespaces, where the network is available. The second pytest
+process, inside them, finds the results.
 """
 
 import os

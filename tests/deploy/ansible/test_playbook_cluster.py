@@ -26,7 +26,10 @@ def expect_security(operator):
         assert host.run("grep -c '\"encrypted\": *true' /var/lib/meridian/node.json") == "1"
         modes = host.run("cd /etc/meridian; stat -c '%a %U %G' *.key *.toml cluster.secret | sort -u")
         assert modes == "640 root meridian"
-        assert host.run("systemctl is-enabled meridian; ls /etc/meridian/ca.*") == "enabled\n/etc/meridian/ca.crt"
+        assert (
+            host.run("systemctl is-enabled meridian; ls /etc/meridian/ca.*")
+            == "enabled\n/etc/meridian/ca.crt"
+        )
     assert operator.hosts[ROUTER].run("ls /etc/meridian/*.key") == "/etc/meridian/router.key"
 
 
@@ -62,12 +65,11 @@ def test_deploy_and_maintain_a_cluster(program, ansible_bin, deb, folder, region
         operator.render()
         operator.expect_no_change("site.yaml")
 
-        operator.add_access_key()
+        operator.prepare_application()
         if regions > 1:
             with Drill(operator.cluster, "region-loss", *SHORT) as drill:
                 drill.finish("passed")
             operator.cluster.healthy_state()
-        operator.cluster.create_table()
         application = Application(operator.cluster)
         pids = operator.pids()
 
@@ -83,7 +85,9 @@ def test_deploy_and_maintain_a_cluster(program, ansible_bin, deb, folder, region
             operator.refused("site.yaml", "Run remove-nodes.yaml")
             operator.play("remove-nodes.yaml")
             expect_members(operator)
-            states = operator.hosts["10.1.0.12"].run("systemctl show --value -p ActiveState,UnitFileState meridian")
+            states = operator.hosts["10.1.0.12"].run(
+                "systemctl show --value -p ActiveState,UnitFileState meridian"
+            )
             assert states.split() == ["inactive", "disabled"]
 
         # This host is a seed, and the first entry of cluster.json and of the router's configuration.

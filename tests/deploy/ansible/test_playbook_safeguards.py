@@ -1,8 +1,10 @@
-"""What the playbooks refuse, and that a refusal changes no host. One region, with the router on a node's host."""
+"""What the playbooks refuse, and that a refusal changes no host. The router shares a node's host."""
 
 import contextlib
+import os
 import secrets
 import subprocess
+import time
 
 import pytest
 
@@ -35,10 +37,14 @@ def test_unfit_hosts_and_a_second_bootstrap(program, ansible_bin, tarball, folde
     with small(program, ansible_bin, folder) as operator:
         last = operator.hosts[LAST]
         operator.refused("site.yaml", "-e meridian_package=FILE")
-        operator.variables["meridian_package"] = tarball
+        operator.variables["meridian_package"] = os.path.relpath(tarball, folder)
         operator.refused("add-nodes.yaml", "Run site.yaml first")
         operator.refused("site.yaml", "without --limit", "--limit", LAST)
 
+        # The hosts share one clock, so the administration machine's reading of it is replaced.
+        operator.refused(
+            "check.yaml", "The clock differs", meridian_started_ms=int(time.time() + 3600) * 1000
+        )
         last.run("mkdir /var/lib/meridian; mount -t tmpfs -o size=8m small /var/lib/meridian")
         last.run(f"ip route add prohibit {SECOND}")
         output = operator.refused("site.yaml", "/var/lib/meridian has 8 MiB free").output
@@ -79,8 +85,7 @@ def test_unfit_hosts_and_a_second_bootstrap(program, ansible_bin, tarball, folde
 def test_secrets_and_configuration_changes(program, ansible_bin, deb, folder):
     with small(program, ansible_bin, folder) as operator:
         operator.play("site.yaml", meridian_package=deb)
-        operator.add_access_key()
-        operator.cluster.create_table()
+        operator.prepare_application()
         application, last = Application(operator.cluster), operator.hosts[LAST]
 
         # From here on, a run that passed the checks would change every node.
@@ -100,15 +105,23 @@ def test_secrets_and_configuration_changes(program, ansible_bin, deb, folder):
         config = operator.rendered / "hosts" / LAST / "node.toml"
         config.write_text(f"no_such_setting = 1\n{config.read_text()}")
         operator.refused("site.yaml", "no_such_setting")
+        operator.settings["data_dir"] = "/srv/meridian"
+        operator.render()
+        operator.refused("site.yaml", "move its data first")
+        del operator.settings["data_dir"]
         operator.render()
 
         last.run("systemctl stop meridian")
         operator.refused("configure.yaml", "does not answer", meridian_timeout_s=4)
         last.run("systemctl start meridian")
 
-        before, pids = operator.host_states(), operator.pids()
-        assert '+log_level = "info,meridian_raft=warn"' in operator.play("site.yaml", "--check").output
+        before, pids, credential = operator.host_states(), operator.pids(), secrets.token_hex(16)
+        operator.settings["bucket_options.aws_secret_access_key"] = credential
+        operator.render()
+        output = operator.play("site.yaml", "--check").output
+        assert '+log_level = "info,meridian_raft=warn"' in output and credential not in output
         assert operator.host_states() == before
+        del operator.settings["bucket_options.aws_secret_access_key"]
 
         with application.running("rotating the master key"):
             (operator.rendered / "secrets/data-2.key").write_text(secrets.token_hex(32))

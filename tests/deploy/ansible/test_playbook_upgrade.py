@@ -35,8 +35,7 @@ def test_upgrade_from_the_released_package(
         operator.render()
         operator.play("site.yaml", meridian_package=released_deb)
         old = running_versions(operator)
-        operator.add_access_key()
-        operator.cluster.create_table()
+        operator.prepare_application()
         application = Application(operator.cluster)
 
         with application.running("adding a host to the old release"):

@@ -77,6 +77,8 @@ class Client:
 
         self.call("CreateTable", table | schema)
         until(f"{name} is active", lambda: is_active([]))
+        if not other_regions:
+            return
         updates = [{"Create": {"RegionName": region}} for region in other_regions]
         self.call("UpdateTable", table | {"ReplicaUpdates": updates})
         until(f"the replicas of {name} are active", lambda: is_active(other_regions), 120)

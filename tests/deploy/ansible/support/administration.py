@@ -51,11 +51,16 @@ class Operator:
 
     def render(self, *options: str) -> None:
         def inline(hosts: list[dict[str, Any]]) -> str:
-            tables = (", ".join(f"{name} = {json.dumps(value)}" for name, value in one.items()) for one in hosts)
+            tables = (
+                ", ".join(f"{name} = {json.dumps(value)}" for name, value in one.items()) for one in hosts
+            )
             return "[\n" + "".join(f"  {{ {table} }},\n" for table in tables) + "]"
 
         lines = ['name = "prod"', 'archive = "/mnt/shared/archive"', f"routers = {inline(self.routers)}"]
-        lines += ["[node_settings]", *(f"{name} = {json.dumps(value)}" for name, value in self.settings.items())]
+        lines += [
+            "[node_settings]",
+            *(f"{name} = {json.dumps(value)}" for name, value in self.settings.items()),
+        ]
         for name, nodes in self.regions.items():
             lines += ["[[regions]]", f'name = "{name}"', f"nodes = {inline(nodes)}"]
         topology = self.folder / "topology.toml"
@@ -81,7 +86,9 @@ class Operator:
         command = [self.ansible_bin / tool, "-i", self.rendered / "inventory.yaml", *map(str, words)]
         with open(log, "w") as file:
             pipes = {"stdin": subprocess.DEVNULL, "stdout": file, "stderr": file}
-            status = subprocess.run(command, cwd=self.folder, env=environment, timeout=TIMEOUT_S, **pipes).returncode
+            status = subprocess.run(
+                command, cwd=self.folder, env=environment, timeout=TIMEOUT_S, **pipes
+            ).returncode
         output = log.read_text()
         for name, text in self.secrets():
             assert text not in output, f"{log} contains {name}"
@@ -97,7 +104,9 @@ class Operator:
     def attempt(self, playbook: str, *options: str, **variables: object) -> tuple[int, Run]:
         started = time.monotonic()
         extra = json.dumps(self.variables | variables, default=str)
-        status, output = self.ansible("ansible-playbook", PLAYBOOKS / playbook, "--diff", "-e", extra, *options)
+        status, output = self.ansible(
+            "ansible-playbook", PLAYBOOKS / playbook, "--diff", "-e", extra, *options
+        )
         changed = {host for host, count in RECAP.findall(output) if int(count)}
         seconds = time.monotonic() - started
         print(f"{playbook:<24} exit {status}  {seconds:4.0f} s  {len(changed)} hosts changed", flush=True)
@@ -112,7 +121,7 @@ class Operator:
         """The playbook must fail with the reason, and leave every host as it was."""
         before = self.host_states()
         status, run = self.attempt(playbook, *options, **variables)
-        assert status != 0 and reason in run.output, f"{playbook} did not report {reason!r}:\n{run.output[-4000:]}"
+        assert status != 0 and reason in run.output, f"{playbook} lacks {reason!r}:\n{run.output[-4000:]}"
         assert self.host_states() == before
         return run
 
@@ -141,10 +150,12 @@ class Operator:
         file = self.rendered / "cluster.json"
         return Cluster(self.program, self.folder, file, "false", "false", "false", *files, *self.credentials)
 
-    def add_access_key(self) -> None:
+    def prepare_application(self) -> None:
+        """Creates an access key, and a table with a replica in every region."""
         cluster = self.cluster
         add_access_key(cluster)
         self.credentials = cluster.key_id, cluster.secret_key
+        cluster.create_table()
 
     def members(self) -> dict[int, dict[str, Any]]:
         """The nodes that were not removed. Raises `OSError` unless the cluster is healthy."""
@@ -162,6 +173,8 @@ def operating(
         operator.routers = [{"address": ROUTER}]
         for number, name in enumerate(REGIONS[:regions], 1):
             zones = enumerate("abcdef"[:nodes], 11)
-            operator.regions[name] = [{"address": f"10.{number}.0.{host}", "zone": zone} for host, zone in zones]
+            operator.regions[name] = [
+                {"address": f"10.{number}.0.{host}", "zone": zone} for host, zone in zones
+            ]
         hosts.boot(ROUTER, *operator.nodes)
         yield operator

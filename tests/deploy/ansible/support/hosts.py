@@ -1,6 +1,6 @@
 """Hosts that run systemd as process 1 and a real sshd, each in its own namespaces; see `boot.sh`.
 
-The caller must itself run in namespaces (`support.namespaces`). It is the administration machine, in region 1.
+The caller must itself run in namespaces (`support.namespaces`). It is a machine in region 1.
 """
 
 import contextlib
@@ -70,7 +70,7 @@ class Host:
             return
         with contextlib.suppress(OSError, ValueError, subprocess.SubprocessError):
             with open(self.hosts.folder / f"{self.address}.log", "a") as log:
-                journal = self.command("journalctl --no-pager --unit 'meridian*'")
+                journal = self.command("journalctl --no-pager --unit meridian --unit meridian-router")
                 subprocess.run(journal, stdout=log, stderr=log, timeout=60)
         with contextlib.suppress(OSError, ValueError):
             os.kill(int(self.init_pid()), signal.SIGKILL)
@@ -86,7 +86,9 @@ class Hosts(dict[str, Host]):
         for name in ("mount", "ssh", "shared/archive"):
             (folder / name).mkdir(parents=True)
         for name in ("host", "operator"):
-            subprocess.run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", folder / "ssh" / name], check=True)
+            subprocess.run(
+                ["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", folder / "ssh" / name], check=True
+            )
         (folder / "ssh/known_hosts").write_text(f"10.* {(folder / 'ssh/host.pub').read_text()}")
         (folder / "ssh/config").write_text(
             f"User {USER}\nIdentityFile {folder}/ssh/operator\nUserKnownHostsFile {folder}/ssh/known_hosts\n"

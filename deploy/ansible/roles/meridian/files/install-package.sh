@@ -3,6 +3,7 @@
 # refused unless its binary runs here and accepts the host's configuration.
 # Usage: install-package.sh PACKAGE FEATURE_LEVEL
 set -eu
+PATH=$PATH:/usr/sbin:/sbin
 package=$1
 feature_level=$2
 cache=/var/cache/meridian

@@ -1,4 +1,4 @@
-"""Filters that read files on the administration machine. Unlike the `file` lookup, they accept binary files."""
+"""Filters that read files on the administration machine. The `file` lookup reads only text."""
 
 from __future__ import annotations
 

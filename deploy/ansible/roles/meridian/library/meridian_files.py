@@ -45,6 +45,8 @@ SERVICES = {
 }
 KEY_SETTING = re.compile(r'^((?:encryption|archive)_key|cluster_secret)_(?:file|command) *= *(".*")', re.M)
 LISTEN_SETTING = re.compile(r'^(listen\w*) *= *"(.*):(\d+)"', re.M)
+DATA_DIR_SETTING = re.compile(r'^data_dir *= *"(.*)"', re.M)
+MULTILINE_STRING = re.compile(r"(\"{3}|'{3}).*?\1", re.S)
 CERTIFICATE = re.compile(rb"-----BEGIN CERTIFICATE-----(.*?)-----END", re.S)
 
 
@@ -69,7 +71,7 @@ def effective_lines(config: str) -> list[str]:
 def without_credentials(config: str) -> str:
     """Hides every value that can hold a credential: store options, key commands and passwords in URLs."""
     lines, is_in_options = [], False
-    for line in config.splitlines(keepends=True):
+    for line in MULTILINE_STRING.sub("<hidden>", config).splitlines(keepends=True):
         if line.startswith("["):
             is_in_options = "_options" in line
         elif is_in_options or re.search(r"_options|command|://[^/]*@|://.*\?", line):
@@ -124,6 +126,17 @@ class Service:
                 )
         return problems
 
+    def data_problems(self) -> list[str]:
+        old, new = (DATA_DIR_SETTING.findall(config) for config in (self.old_config, self.new_config))
+        if (
+            old
+            and new
+            and os.path.exists(f"{old[0]}/node.json")
+            and not os.path.exists(f"{new[0]}/node.json")
+        ):
+            return [f"The node's data is in {old[0]}, not in {new[0]}. Stop it and move its data first."]
+        return []
+
     def port_problems(self) -> list[str]:
         is_listening = self.pid or self.property(self.drop_in_unit, "ActiveState") == "active"
         own_ports = [port for _, _, port in LISTEN_SETTING.findall(self.old_config)] if is_listening else []
@@ -152,8 +165,9 @@ class Service:
             pathlib.Path(staging, self.config.name).write_text(config, encoding="utf-8")
             for file in pathlib.Path(staging).iterdir():
                 shutil.chown(file, USER)
-            check = [self.program, self.command, "--config", f"{staging}/{self.config.name}", "--check-config"]
-            status, _, errors = self.module.run_command(["runuser", "-u", USER, "--", *check], cwd="/")
+            check = [self.module.get_bin_path("runuser", required=True), "-u", USER, "--", self.program]
+            check += [self.command, "--config", f"{staging}/{self.config.name}", "--check-config"]
+            status, _, errors = self.module.run_command(check, cwd="/")
         return [errors.replace(staging, str(ETC)).strip()] if status else []
 
     def needs_restart_for(self, path: pathlib.Path) -> bool:
@@ -213,7 +227,7 @@ class Service:
 
 def run(module: AnsibleModule) -> dict[str, Any]:
     service = Service(module)
-    problems = service.secret_problems() + service.port_problems()
+    problems = service.secret_problems() + service.data_problems() + service.port_problems()
     if service.changed and service.program and not problems:
         problems = service.config_problems()
     if problems:

@@ -107,8 +107,6 @@ def problems(parameters: dict[str, Any], found: dict[str, Any]) -> list[str]:
         for path in parameters["directories"]
         if not os.path.isdir(path)
     ]
-    if not os.path.isdir("/run/systemd/system"):
-        lines.append("This host does not run systemd, which the playbooks require.")
     if node_id and found["node_id"] not in (None, node_id):
         lines.append(
             f"{data_dir} holds the data of node {found['node_id']}, but the topology makes this host node "
@@ -131,8 +129,11 @@ def main() -> None:
         "peers": {"type": "list", "elements": "str"},
     }
     module = AnsibleModule(options, supports_check_mode=True)
+    if not os.path.isdir("/run/systemd/system"):
+        module.fail_json(msg="This host does not run systemd, which the playbooks require.")
     try:
         found = {**installation(module), **identity(module.params["data_dir"])}
+        found["machine"] = f"{socket.gethostname()} {pathlib.Path('/etc/machine-id').read_text().strip()}"
         found["problems"] = problems(module.params, found)
     except (OSError, ValueError) as error:
         module.fail_json(msg=f"The host cannot be inspected: {error}")

@@ -1,10 +1,10 @@
 # Changes nothing. Every playbook begins here, so a problem on one host stops the run before any host is changed.
-- name: Check the administration machine's binary
+- name: Check that the administration machine has the current binary
   run_once: true
   delegate_to: localhost
   vars: {ansible_become: false}
   ansible.builtin.command:
-    argv: ["{{ meridian_program }}", admin, status, --check, --help]
+    argv: ["{{ meridian_program }}", admin, cluster, init, --if-needed, --help]
   check_mode: false
   changed_when: false
 

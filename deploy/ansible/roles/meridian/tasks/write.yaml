@@ -1,3 +1,16 @@
+# Installs the rendered files of `meridian_service`, and restarts nothing.
+- name: Create the directories that the node writes to
+  when: meridian_service == 'node' and meridian_only_certificates is not defined
+  become: true
+  # A directory that already has an owner, such as a shared archive, keeps it.
+  ansible.builtin.shell:
+    cmd: >-
+      [ -d {{ item | quote }} ] && [ "$(stat -L -c %u {{ item | quote }})" != 0 ] ||
+      { mkdir -p {{ item | quote }} && chown meridian: {{ item | quote }} && echo changed; }
+  loop: "{{ meridian_writable_paths | default([]) }}"
+  register: meridian_directory
+  changed_when: meridian_directory.stdout | default('') == 'changed'
+
 - name: Validate and install the files of the {{ meridian_service }}
   become: true
   meridian_files:
