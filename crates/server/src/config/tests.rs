@@ -80,6 +80,22 @@ fn what_must_be_there_is_named() {
 }
 
 #[test]
+fn auto_join_needs_authenticated_peers() {
+    let text = PLAIN.to_owned() + "auto_join = true\n";
+    assert_eq!(errors(&text).0, ["auto_join"]);
+    let secret = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&secret, "0123456789abcdef0123456789abcdef").unwrap();
+    let config = node(&format!("{text}cluster_secret_file = {:?}", secret.path())).unwrap();
+    assert!(config.auto_join);
+    assert_eq!(node(&config.to_toml()).unwrap(), config);
+}
+
+#[test]
+fn an_empty_zone_is_the_default_zone() {
+    assert_eq!(node(&format!("{PLAIN}zone = ''")).unwrap(), node(PLAIN).unwrap());
+}
+
+#[test]
 fn addresses_beyond_this_machine_need_a_secret() {
     let exposed = PLAIN.replace("127.0.0.1:8200", "10.0.0.1:8200");
     let NodeErrors(fields, text) = errors(&exposed);
@@ -187,6 +203,25 @@ fn fast_failover_is_off_by_default_where_the_router_is_told_to_wait_longer() {
     assert_eq!(ms("leave_after_ms = 5000\nleave_refused_after_ms = 250"), Some(250));
     assert_eq!(ms("leave_refused_after_ms = 0"), Some(0));
     assert_eq!(ms("leave_refused_after_ms = 600001"), None);
+}
+
+#[test]
+fn the_regional_listener_is_optional_and_needs_an_address_of_its_own() {
+    let with = |address: &str| {
+        RouterConfig::from_table(table(&format!("listen_regional = \"{address}\"{ROUTER}")))
+    };
+    assert_eq!(RouterConfig::from_table(table(ROUTER)).unwrap().listen_regional, None);
+    let config = with("127.0.0.1:8091").unwrap();
+    assert_eq!(config.listen_regional, "127.0.0.1:8091".parse().ok());
+    assert_eq!(RouterConfig::from_table(table(&config.printed())).unwrap(), config);
+    for (address, setting) in [
+        ("8091", "listen_regional"),
+        ("127.0.0.1:8090", "listen_regional"),
+        ("0.0.0.0:8091", "cluster_secret_file"),
+    ] {
+        let errors = with(address).unwrap_err().to_string();
+        assert!(errors.contains(setting), "{errors}");
+    }
 }
 
 #[test]
