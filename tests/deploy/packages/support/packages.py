@@ -8,7 +8,6 @@ import signal
 import subprocess
 from collections.abc import Iterator
 
-from support.drills.drill import SHORT
 from support.meridian import ROOT, create_table, free_ports, get, has, put, until
 
 LICENSES = "THIRD-PARTY-LICENSES.txt"
@@ -64,7 +63,8 @@ def check_dev_and_drill(command: list, folder: pathlib.Path) -> None:
         create_table(endpoint, "notes")
         put(endpoint, "notes", "first", timeout=60)
         assert has(endpoint, "notes", "first")
-    drill = ["drill", "region-loss", "--trials=1", "--nodes-per-region=1", *SHORT, "--output=json"]
-    # The drill exits with an error if it finds a violation. Its latency is not the subject here.
-    report = json.loads(run(*command, *drill, "--p99-limit=5s", cwd=folder, timeout=600))
+    drill = ["drill", "region-loss", "--trials=1", "--nodes-per-region=1", "--output=json"]
+    # The drill fails if it finds a violation. Its figures are not the subject, so the load is light.
+    drill += ["--rate=10", "--clients=4", "--window=3s", "--p99-limit=5s", "--recovery-timeout=120s"]
+    report = json.loads(run(*command, *drill, cwd=folder, timeout=600))
     assert len(report["trials"]) == 1, report
