@@ -79,8 +79,10 @@ def test_a_region_scales_and_heals(folder, program):
             # The new nodes avoid the zone of node 1, so that scaling down will leave that zone empty.
             release.kubectl("cordon", f"--selector={ZONE}={first[1]}")
             release.put_certificates(range(1, 6))
-            release.upgrade({"node.count": 5}, *WAIT)
+            release.upgrade({"node.count": 5})
+            until("the new pods are placed", lambda: cluster.pods(4) and cluster.pods(5), TIMEOUT_S)
             release.kubectl("uncordon", f"--selector={ZONE}={first[1]}")
+            release.wait_for_rollout("meridian-router")
             cluster.wait_until_healthy(range(1, 6))
             wait_for_replicas(cluster, 4)
             wait_for_replicas(cluster, 5)
@@ -150,7 +152,7 @@ def test_a_region_survives_upgrades_and_reinstallation(folder, program):
         assert "master key" in cluster.pods(3)[-1].log.read_text().splitlines()[-1]
         assert release.ready_nodes() == {1, 2} and len(cluster.pods(2)) == 2
         release.put_secrets()
-        release.kubectl("rollout", "status", "statefulset/meridian", f"--timeout={TIMEOUT_S}s")
+        release.wait_for_rollout("meridian")
 
         # All addresses change at once, and the Job finds the cluster.
         uninstall(release)

@@ -126,6 +126,9 @@ class Release:
             if (condition["type"], condition["status"]) == ("Ready", "True")
         }
 
+    def wait_for_rollout(self, name: str) -> None:
+        self.kubectl("rollout", "status", f"statefulset/{name}", f"--timeout={TIMEOUT_S}s")
+
     def wipe(self, *nodes: int) -> None:
         self.kubectl("delete", "pvc", "--wait=false", *(f"data-{NAME}-{node}" for node in nodes))
         self.kubectl("delete", "pod", *(f"{NAME}-{node}" for node in nodes))
