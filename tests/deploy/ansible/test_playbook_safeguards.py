@@ -2,6 +2,7 @@
 
 import contextlib
 import os
+import re
 import secrets
 import subprocess
 import time
@@ -15,6 +16,7 @@ from support.meridian import until
 
 pytestmark = [pytest.mark.root(namespaces=True), pytest.mark.requires(*PROGRAMS)]
 FIRST, SECOND, LAST = "10.1.0.11", "10.1.0.12", "10.1.0.13"
+HEALTH_CHECK = r"is healthy\] \*+\nok"
 
 
 @contextlib.contextmanager
@@ -128,11 +130,12 @@ def test_secrets_and_configuration_changes(program, ansible_bin, deb, folder):
             operator.settings["encryption_key_file"] = "/etc/meridian/data-2.key"
             operator.settings["encryption_old_key_files"] = ["/etc/meridian/data.key"]
             operator.render()
-            operator.play("site.yaml")
+            assert re.search(HEALTH_CHECK, operator.play("site.yaml").output)
             assert not operator.pids().items() & pids.items()
             del operator.settings["encryption_old_key_files"]
             operator.render()
-            operator.play("configure.yaml")
+            run = operator.play("configure.yaml", meridian_require_health=False)
+            assert not re.search(HEALTH_CHECK, run.output)
             assert "/etc/meridian/data.key" not in last.run("cat /etc/meridian/node.toml")
 
         with application.running("rotating the cluster secret"):

@@ -75,6 +75,7 @@ class Operator:
         environment = {name: value for name, value in os.environ.items() if not name.startswith("ANSIBLE_")}
         environment |= {
             "ANSIBLE_HOME": str(home),
+            "ANSIBLE_SSH_CONTROL_PATH_DIR": str(home / "ssh"),
             "ANSIBLE_REMOTE_TMP": str(home / "remote"),
             "ANSIBLE_SSH_COMMON_ARGS": f"-F {self.folder}/ssh/config",
             "ANSIBLE_PYTHON_INTERPRETER": "auto_silent",

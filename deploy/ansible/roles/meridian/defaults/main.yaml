@@ -6,6 +6,8 @@ meridian_package: ""
 meridian_program: meridian
 # How long to wait for a node to become ready, or for the cluster to become healthy.
 meridian_timeout_s: 600
+# Set this to false only to repair an unhealthy cluster. Restarts then wait only for the previous node to be ready.
+meridian_require_health: true
 # The free space that a new node needs for its data directory.
 meridian_free_bytes_min: 1073741824
 # Set this to false if the clocks are synchronized by a means that the kernel does not report.

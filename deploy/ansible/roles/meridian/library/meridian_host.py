@@ -110,7 +110,8 @@ def problems(parameters: dict[str, Any], found: dict[str, Any]) -> list[str]:
     if node_id and found["node_id"] not in (None, node_id):
         lines.append(
             f"{data_dir} holds the data of node {found['node_id']}, but the topology makes this host node "
-            f"{node_id}. Correct the topology or, to replace the node, stop it and empty the directory."
+            f"{node_id}. To keep the node, restore its id in the rendered state.json. To replace it, stop it "
+            "and empty the directory."
         )
     if node_id and not found["cluster_id"]:
         lines += disk_problems(data_dir, parameters["free_bytes_min"])

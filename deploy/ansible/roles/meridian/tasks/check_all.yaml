@@ -14,6 +14,8 @@
   ansible.builtin.assert:
     that: meridian_cluster.ids | length > 0 or not meridian_cluster.recorded_id
     fail_msg: >-
-      Cluster {{ meridian_cluster.recorded_id }} was bootstrapped from this directory, but no host has its data. Check
-      that the data volumes are mounted. To bootstrap a new, empty cluster, delete {{ meridian_cluster_id_file }}.
+      Cluster {{ meridian_cluster.recorded_id }} was bootstrapped from this directory, but no host in the topology has its
+      data. To move the cluster to new hosts, first add them and then remove the old ones. Otherwise check that the data
+      volumes are mounted. Only if the cluster is permanently lost, delete {{ meridian_cluster_id_file }} to bootstrap
+      an empty one.
     quiet: true

@@ -48,6 +48,8 @@ meridian_drop_ins:
   router: |
     # Written by the Meridian playbooks.
     [Socket]
+    # At boot, the socket is opened before the host has its addresses.
+    FreeBind=yes
     ListenStream=
     ListenStream={{ meridian_router_listen | default('') }}
 
