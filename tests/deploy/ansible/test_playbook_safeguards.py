@@ -83,12 +83,11 @@ def test_unfit_hosts_and_a_second_bootstrap(program, ansible_bin, tarball, folde
         operator.refused("site.yaml", f"Cluster {identity} was bootstrapped from this directory")
 
 
-@pytest.mark.soak(minutes=6)
-def test_secrets_and_configuration_changes(program, ansible_bin, deb, folder):
+@pytest.mark.soak(minutes=3)
+def test_unsafe_changes_are_refused(program, ansible_bin, deb, folder):
     with small(program, ansible_bin, folder) as operator:
         operator.play("site.yaml", meridian_package=deb)
-        operator.prepare_application()
-        application, last = Application(operator.cluster), operator.hosts[LAST]
+        last = operator.hosts[LAST]
 
         # From here on, a run that passed the checks would change every node.
         operator.settings["log_level"] = "info,meridian_raft=warn"
@@ -115,15 +114,28 @@ def test_secrets_and_configuration_changes(program, ansible_bin, deb, folder):
 
         last.run("systemctl stop meridian")
         operator.refused("configure.yaml", "does not answer", meridian_timeout_s=4)
-        last.run("systemctl start meridian")
+
+
+@pytest.mark.soak(minutes=6)
+def test_secrets_are_rotated(program, ansible_bin, deb, folder):
+    with small(program, ansible_bin, folder) as operator:
+        operator.play("site.yaml", meridian_package=deb)
+        operator.prepare_application()
+        application, last = Application(operator.cluster), operator.hosts[LAST]
 
         before, pids, credential = operator.host_states(), operator.pids(), secrets.token_hex(16)
-        operator.settings["bucket_options.aws_secret_access_key"] = credential
+        settings = operator.settings
+        operator.settings = settings | {
+            "buckets.exports": "s3://exports",
+            "bucket_options.aws_endpoint": "https://127.0.0.1:9000",
+            "bucket_options.aws_access_key_id": "exporter",
+            "bucket_options.aws_secret_access_key": credential,
+        }
         operator.render()
         output = operator.play("site.yaml", "--check").output
-        assert '+log_level = "info,meridian_raft=warn"' in output and credential not in output
+        assert '+exports = "s3://exports"' in output and credential not in output
         assert operator.host_states() == before
-        del operator.settings["bucket_options.aws_secret_access_key"]
+        operator.settings = settings
 
         with application.running("rotating the master key"):
             (operator.rendered / "secrets/data-2.key").write_text(secrets.token_hex(32))
