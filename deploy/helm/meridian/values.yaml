@@ -113,7 +113,7 @@ bootstrap:
   timeout: 1h
 
 # The user, group and volume group of all pods. Set it to null if the platform assigns them.
-userId: 65532
+userId: 999
 
 monitoring:
   # These two require the Prometheus operator.

@@ -24,7 +24,7 @@ AUTHORITIES = "etc/ssl/certs/ca-certificates.crt"
 def test_the_image_runs_without_root_or_a_shell(program, folder):
     image = Image(program, folder)
     settings = image.settings
-    assert (settings["User"], settings["Entrypoint"]) == ("65532:65532", ["/usr/bin/meridian"])
+    assert (settings["User"], settings["Entrypoint"]) == ("999:999", ["/usr/bin/meridian"])
     assert settings["Labels"]["org.opencontainers.image.version"] == version_of(program)
     files = list(image.root.rglob("*"))
     assert [file.name for file in files if file.parent.name in ("bin", "sbin")] == ["meridian"]
@@ -38,7 +38,7 @@ def test_the_image_runs_without_root_or_a_shell(program, folder):
     volume = folder / "volume"
     check_dev_and_drill(image.command(image.new_volume(volume, "/var/lib/meridian")), folder)
     for written in ("meridian-data", "drill-report/report.html"):
-        assert (volume / written).stat().st_uid == 65532
+        assert (volume / written).stat().st_uid == 999
 
 
 def serve_dns(listener):
