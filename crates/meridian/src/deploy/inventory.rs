@@ -7,6 +7,7 @@
 //! Tested by `tests.rs`.
 
 use super::address::{Address, Ssh};
+use super::report::Report;
 use super::settings::{DATA_DIR, Kind, Process};
 use super::state::State;
 use super::topology::Topology;
@@ -16,6 +17,8 @@ use std::path::{Path, PathBuf};
 
 /// The directories in which `meridian.service` may write.
 const WRITABLE: [&str; 2] = [DATA_DIR, "/var/log/meridian"];
+/// The directories that `meridian.service` hides, or replaces with temporary ones.
+const HIDDEN: [&str; 4] = ["/home", "/root", "/tmp", "/var/tmp"];
 
 pub fn inventory(topology: &Topology, state: &State, processes: &[Process]) -> String {
     let (mut nodes, mut routers) = (Map::new(), Map::new());
@@ -93,6 +96,19 @@ fn variables(process: &Process, state: &State) -> Value {
             "meridian_router_admin_url": process.admin_url(),
             "meridian_router_ports": router.ports(),
         }),
+    }
+}
+
+/// Reports the paths that Ansible or systemd would treat differently from the node.
+pub fn check_paths(process: &Process, report: &mut Report) {
+    for path in writable_paths(process) {
+        let name = path.display();
+        if path.to_string_lossy().contains(['{', '%']) {
+            report.mistake(name, "Ansible expands `{` and systemd expands `%`; use another path");
+        } else if let Some(parent) = HIDDEN.iter().find(|parent| path.starts_with(parent)) {
+            report
+                .warn(format!("{name} is not available to meridian.service, which hides {parent}"));
+        }
     }
 }
 

@@ -47,11 +47,13 @@ pub fn render(file: &Path, out: &Path, renews_all: bool) -> anyhow::Result<Summa
     let previous = read_state(&directory)?;
     let mut state = previous.next(&topology, &mut report);
     let processes = settings::processes(&topology, &state, &mut report);
+    processes.iter().for_each(|process| inventory::check_paths(process, &mut report));
     let mut secrets = Secrets::new(&directory, &previous);
     let needed = validation::validate(&processes, &mut secrets, &mut report)?;
     let name = topology.name.as_ref().filter(|_| topology.tls != TlsMode::Off);
     let authority = name.and_then(|name| certificates::authority(name, &mut secrets, &mut report));
     warn_about_secrets(&topology, &secrets, &mut report);
+    secrets.check_master_keys(&mut report);
     report.check(file.display())?;
 
     let Secrets { used: secrets, created, .. } = secrets;
@@ -133,7 +135,7 @@ fn warn_about_secrets(topology: &Topology, secrets: &Secrets, report: &mut Repor
         for name in &secrets.created {
             report.warn(format!(
                 "a cluster secret was supplied, but {name} was not and is new; if the running \
-                 cluster has its own, copy that to secrets/ and render again"
+                 cluster has its own, copy that to secrets/, delete hosts/ and render again"
             ));
         }
     }
@@ -178,6 +180,7 @@ fn write(
         }
         Ok(())
     };
+    write(".gitignore", format!("/secrets/\n/{HOSTS}/\n/{HOSTS_0_2_0}/\n").as_bytes())?;
     for (name, contents) in secrets {
         write(&format!("secrets/{name}"), contents)?;
     }

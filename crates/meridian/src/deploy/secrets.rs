@@ -6,7 +6,7 @@
 //!
 //! Tested by `tests.rs`.
 
-use super::directory::{Directory, Files};
+use super::directory::{Directory, Files, HOSTS, host_file};
 use super::report::Report;
 use super::settings::{ARCHIVE_KEY, CLUSTER_SECRET, DATA_KEY};
 use super::state::State;
@@ -60,6 +60,25 @@ impl<'a> Secrets<'a> {
                       may depend on it";
         report.mistake(self.path(name).display(), format_args!("{problem}; {advice}"));
         Found::Lost
+    }
+
+    /// Reports a master key that differs from a host's copy, which may be the last one of the key in use.
+    pub fn check_master_keys(&self, report: &mut Report) {
+        for name in [DATA_KEY, ARCHIVE_KEY] {
+            let Some(key) = self.used.get(name) else { continue };
+            let mut copies = self.previous.nodes.iter().map(|node| host_file(&node.address, name));
+            let differs = |copy: &String| {
+                let found = self.directory.read(copy).ok().flatten();
+                found.is_some_and(|found| found.trim_ascii() != key.trim_ascii())
+            };
+            if let Some(copy) = copies.find(differs) {
+                let text = format!(
+                    "differs from {copy}; restore it from there, because a key is rotated by adding a file. If no \
+                     host has received the previous key, delete {HOSTS}/ instead"
+                );
+                report.mistake(self.path(name).display(), text);
+            }
+        }
     }
 
     pub fn create(&mut self, name: &str, text: String) {

@@ -55,6 +55,7 @@ pub struct Process<'a> {
     pub host: &'a Host,
     pub kind: Kind<'a>,
     pub config: Table,
+    prefers_https: bool,
 }
 
 #[derive(Clone, Copy)]
@@ -69,13 +70,19 @@ pub fn processes<'a>(
     state: &State,
     report: &mut Report,
 ) -> Vec<Process<'a>> {
+    let prefers_https = state.prefers_https;
     let nodes = topology.nodes().zip(&state.nodes).map(|((region, node), record)| {
         let config = node_config(topology, state, record.id, region, node);
-        Process { host: &node.host, kind: Kind::Node { id: record.id, region, node }, config }
+        Process {
+            host: &node.host,
+            kind: Kind::Node { id: record.id, region, node },
+            config,
+            prefers_https,
+        }
     });
     let routers = topology.routers.iter().map(|router| {
         let config = router_config(topology, router);
-        Process { host: &router.host, kind: Kind::Router(router), config }
+        Process { host: &router.host, kind: Kind::Router(router), config, prefers_https }
     });
     let mut processes: Vec<Process> = nodes.chain(routers).collect();
     for process in &mut processes {
@@ -225,11 +232,14 @@ impl Process<'_> {
         self.config.get(key)?.as_str()
     }
 
-    /// `listener` is `clients` or `admin`. An `optional` listener gets `http`, which also works on
-    /// the hosts that a rolling change from `off` has not reached yet.
+    /// `listener` is `clients` or `admin`.
     pub fn scheme(&self, listener: &str) -> &'static str {
         let mode = self.config.get("tls").and_then(|tls| tls.get(listener).or(tls.get("mode")));
-        if mode.and_then(Value::as_str) == Some("required") { "https" } else { "http" }
+        match mode.and_then(Value::as_str) {
+            Some("required") => "https",
+            Some("optional") if self.prefers_https => "https",
+            _ => "http",
+        }
     }
 
     pub fn client_url(&self) -> String {

@@ -12,6 +12,7 @@ use super::address::{Address, Ssh};
 use super::report::Report;
 use super::topology::{Node, Topology};
 use anyhow::{Context, ensure};
+use meridian_client::tls::TlsMode;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
@@ -19,12 +20,17 @@ pub const FILE: &str = "state.json";
 const FORMAT: u32 = 1;
 /// With two, a node that replaces a seed still finds a live node of its own region.
 const SEEDS_PER_REGION: usize = 2;
+const UNDO_REMOVAL: &str = "If that node is still a member and its entry was changed by mistake, delete it from \
+                            `removed_nodes` in state.json and set its `id`";
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct State {
     format: u32,
     pub cluster: String,
     tls: String,
+    /// Whether an `optional` listener is addressed with `https`. This follows the last mode that was not `optional`,
+    /// because the hosts that a rolling change has not reached yet accept only that scheme.
+    pub prefers_https: bool,
     /// In the order of [`Topology::nodes`].
     pub nodes: Vec<NodeRecord>,
     pub removed_nodes: Vec<NodeRecord>,
@@ -74,6 +80,11 @@ impl State {
             format: FORMAT,
             cluster: topology.name.as_ref().map_or(self.cluster.clone(), ToString::to_string),
             tls: topology.tls.name().to_owned(),
+            prefers_https: match topology.tls {
+                TlsMode::Required => true,
+                TlsMode::Optional => self.prefers_https,
+                TlsMode::Off => false,
+            },
             nodes: self.assign_ids(topology, report),
             seeds: self.choose_seeds(topology),
             is_creating_authority: false,
@@ -106,6 +117,12 @@ impl State {
             );
             report.mistake("name", text);
         }
+        if !self.nodes.is_empty() && !self.nodes.iter().any(|node| next.has_node(node.id)) {
+            report.warn(
+                "no previous node remains, so the new nodes cannot join a running cluster; to move one, \
+                 add the new hosts first and remove the old ones in a second step",
+            );
+        }
         if matches!((&*self.tls, &*next.tls), ("off", "required") | ("required", "off")) {
             report.warn(
                 "nodes with TLS \"off\" and \"required\" cannot communicate; if the cluster is \
@@ -124,6 +141,12 @@ impl State {
             let known =
                 self.nodes.iter().find(|n| n.address == address && !explicit.contains(&n.id));
             let id = node.id.or(known.map(|known| known.id)).unwrap_or_else(|| {
+                if let Some(removed) = self.removed_nodes.iter().rfind(|n| n.address == address) {
+                    report.warn(format!(
+                        "{address} becomes a new, empty node in place of node {}. {UNDO_REMOVAL}",
+                        removed.id
+                    ));
+                }
                 last += 1;
                 last
             });
@@ -132,7 +155,7 @@ impl State {
         }
         for NodeRecord { id, address, region, .. } in &records {
             let text = if self.removed_nodes.iter().any(|removed| removed.id == *id) {
-                format!("id {id} belongs to a removed node and cannot be reused")
+                format!("id {id} belongs to a removed node and cannot be reused. {UNDO_REMOVAL}")
             } else if let Some(old) = self.nodes.iter().find(|n| n.id == *id && n.region != *region)
             {
                 format!(
@@ -150,12 +173,14 @@ impl State {
         records
     }
 
-    /// Keeps the current seeds, and adds missing ones.
+    /// Keeps the current seeds, and adds missing ones. It prefers existing nodes, through which new ones can join.
     fn choose_seeds(&self, topology: &Topology) -> Vec<String> {
         let mut seeds = self.seeds.clone();
         seeds.retain(|seed| topology.nodes().any(|(_, node)| node.peer_address() == *seed));
         for region in &topology.regions {
-            let addresses = region.nodes.iter().map(Node::peer_address);
+            let mut nodes: Vec<&Node> = region.nodes.iter().collect();
+            nodes.sort_by_key(|node| self.nodes.iter().all(|old| old.address != node.host.address));
+            let addresses = nodes.into_iter().map(Node::peer_address);
             let (current, others): (Vec<_>, Vec<_>) = addresses.partition(|a| seeds.contains(a));
             seeds.extend(others.into_iter().take(SEEDS_PER_REGION.saturating_sub(current.len())));
         }

@@ -180,6 +180,58 @@ fn a_node_keeps_its_region_and_a_directory_its_cluster() {
 }
 
 #[test]
+fn undoing_a_removal_names_the_remedy() {
+    let site = Site::shipped();
+    site.render(&SHIPPED.replace(SECOND, ""));
+    let warnings = site.render(SHIPPED).warnings.concat();
+    assert!(
+        warnings.contains("in place of node 2") && warnings.contains("state.json"),
+        "{warnings}"
+    );
+}
+
+#[test]
+fn a_member_remains_among_the_seeds() {
+    let site = Site::new();
+    let with = |nodes: &str| SMALL.replace("'10.1.0.11'", nodes);
+    site.render(&with("'a', 'b', 'c'"));
+    site.render(&with("'d', 'e', 'c'"));
+    assert_eq!(site.node("e").seeds, ["c:8200", "d:8200"]);
+    assert!(site.render(&with("'f'")).warnings.concat().contains("no previous node remains"));
+}
+
+#[test]
+fn optional_tls_keeps_the_scheme_of_the_running_nodes() {
+    let site = Site::new();
+    let steps = "required=https optional=https off=http optional=http required=https";
+    for (mode, scheme) in steps.split(' ').filter_map(|step| step.split_once('=')) {
+        site.render(&format!("tls = '{mode}'\n{SMALL}"));
+        let cluster = Cluster::read(&site.path("cluster.json")).unwrap();
+        assert_eq!(cluster.router, format!("{scheme}://10.1.0.11:8000"), "{mode}");
+    }
+}
+
+#[test]
+fn a_master_key_is_never_replaced() {
+    let site = Site::shipped();
+    assert!(site.read(".gitignore").contains("/secrets/"));
+    for name in ["data.key", "archive.key"] {
+        let key = site.read(&format!("secrets/{name}"));
+        site.put(&format!("secrets/{name}"), &"ab".repeat(32));
+        site.refuses(SHIPPED, &[&format!("differs from hosts/10.1.0.11/{name}")]);
+        site.put(&format!("secrets/{name}"), &key);
+    }
+}
+
+#[test]
+fn paths_that_the_unit_cannot_use_are_reported() {
+    let site = Site::new();
+    site.refuses(&format!("archive = '/mnt/a%b'\n{SMALL}"), &["systemd expands"]);
+    let warnings = site.render(&format!("archive = '/home/a'\n{SMALL}")).warnings;
+    assert!(warnings.concat().contains("hides /home"), "{warnings:?}");
+}
+
+#[test]
 fn a_lost_secret_or_state_is_an_error() {
     let site = Site::new();
     let topology = format!("archive = '/mnt/a'\n{SMALL}");
