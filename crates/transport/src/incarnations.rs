@@ -16,7 +16,7 @@
 //! Tested by `tests/incarnations.rs`.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError, RwLock, RwLockReadGuard};
 use std::time::Duration;
 
@@ -65,6 +65,8 @@ pub(crate) struct Incarnations {
     store: Mutex<Option<Store>>,
     /// The last member of a cluster that dialled this process by its id while it had no cluster.
     contact: Mutex<Option<(NodeId, ClusterId, Instant)>>,
+    /// True if such members are refused.
+    refuses_members: AtomicBool,
 }
 
 impl Incarnations {
@@ -143,6 +145,12 @@ impl Identity {
         (self.cluster().is_none() && at.elapsed() <= CONTACT_AGE_MAX).then_some((node, cluster))
     }
 
+    /// Until this process has a cluster, refuses the members that dial it by its id. They would otherwise take the
+    /// node for alive, and never recreate its replicas.
+    pub fn refuse_members(&self) {
+        self.incarnations.refuses_members.store(true, Ordering::Relaxed);
+    }
+
     /// What peers are told; none while no node has had several incarnations.
     pub(crate) fn announcement(&self) -> Option<proto::Incarnations> {
         let cluster = self.cluster()?.0;
@@ -212,6 +220,12 @@ impl Fence {
             if let Some(cluster) = self.cluster {
                 let contact = (self.peer, cluster, Instant::now());
                 *lock(&self.identity.incarnations.contact) = Some(contact);
+                if self.identity.incarnations.refuses_members.load(Ordering::Relaxed) {
+                    let node = self.identity.node();
+                    return Err(format!(
+                        "node {node} has an empty data directory, and waits to join"
+                    ));
+                }
             }
             return Ok(());
         };

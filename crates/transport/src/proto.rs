@@ -591,4 +591,4 @@ pub mod peer_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
-// fingerprint 5071d5ea6b0dffc8
+// fingerprint d0372bd923215173

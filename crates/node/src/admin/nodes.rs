@@ -58,7 +58,7 @@ impl Node {
         founder: &BootstrapNode,
         founded: &Bootstrap,
     ) -> Result<(), AdminError> {
-        self.register(node, founder, founded.cluster).await?;
+        self.register(node, founder, founded.cluster, false).await?;
         let (zone, addresses) = (founder.zone.clone(), founder.addresses.clone());
         refused(self.control.region(&RegionCommand::JoinNode { node, zone, addresses }).await)?;
         self.invite(founder, founded, None).await
@@ -71,6 +71,7 @@ impl Node {
         node: NodeId,
         caller: &BootstrapNode,
         cluster: u64,
+        founds_region: bool,
     ) -> Result<(), AdminError> {
         let heard = self.check_joining(node, caller, cluster).await?;
         let taken = |advice: String| {
@@ -79,8 +80,9 @@ impl Node {
                 caller.addresses.peer
             )))
         };
-        let claimant = heard.claimant.filter(|_| self.feature_level().allows(Feature::AutoJoin));
-        let command = match claimant {
+        // The first node of a region has no peer through which it could rejoin if it restarted before its invitation.
+        let claims = !founds_region && self.feature_level().allows(Feature::AutoJoin);
+        let command = match heard.claimant.filter(|_| claims) {
             Some(process) => {
                 bootstrap::claim_command(node, caller, Claim { process, incarnation: 0 })
             }

@@ -59,9 +59,9 @@ impl Node {
             if gives_up { self.region_remove(region, false).await? } else { Value::Null };
         self.open_region(region).await?;
         for (id, founder) in &self.callers_of(region).await {
-            self.register(NodeId(*id), founder, founded.cluster).await?;
             let global = self.control.global_state();
             let is_first = global.nodes_of(region).all(|(known, _)| known.0 == *id);
+            self.register(NodeId(*id), founder, founded.cluster, is_first).await?;
             self.invite(founder, &founded, is_first.then_some(*id)).await?;
         }
         self.await_region(region).await?;

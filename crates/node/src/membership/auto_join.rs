@@ -4,6 +4,7 @@
 //! # Invariants
 //!
 //! - It never bootstraps a cluster, and never chooses between two.
+//! - The original directory of an initial member makes no claim: it waits for `cluster init` to complete.
 //! - It stores nothing until its claim is committed. A process that restarts before that makes a new claim.
 //! - A later incarnation begins with a lost log, so it opens no group until its node has left all of them.
 //!
@@ -70,7 +71,10 @@ async fn attempt(node: &Arc<Node>, vacancy: &mut Option<Vacancy>) -> Result<(), 
     }
     let waited = before.filter(|vacancy| vacancy.since.elapsed() >= silence);
     let incarnation = waited.map_or(0, |vacancy| vacancy.incarnation);
-    match ask(node, &members, Claim { process: node.starts.tag(), incarnation }).await? {
+    let admission = ask(node, &members, Claim { process: node.starts.tag(), incarnation }).await;
+    // This has no effect once the node has been admitted.
+    node.identity.refuse_members();
+    match admission? {
         Admission::Added => Ok(()),
         Admission::Vacant { incarnation } => {
             let same = before.filter(|vacancy| vacancy.incarnation == incarnation);
@@ -110,6 +114,13 @@ async fn find_members(node: &Node) -> Result<Vec<String>, String> {
     let members: BTreeMap<u64, _> = members.map(|member| (member.1.node, member)).collect();
     if members.is_empty() {
         return Err(no_member(node, &survey));
+    }
+    let records = members.values().filter_map(|(_, heard)| heard.founding.as_deref());
+    let mut directories = records.filter_map(|record| record.directories.get(&options.node.0));
+    if directories.any(|directory| *directory == node.starts.directory()) {
+        return Err("it is an initial member, and the bootstrap is not complete: if `meridian admin cluster init` \
+                    was interrupted, run it again"
+            .into());
     }
     if members.values().any(|(_, heard)| heard.protocol < FEATURE_LEVELS) {
         FeatureLevel::BASELINE.require(Feature::AutoJoin).map_err(|error| error.to_string())?;

@@ -7,6 +7,7 @@ use crate::node::Node;
 use meridian_base::{GroupId, NodeId};
 use meridian_control::table::TableStatus;
 use meridian_raft::Group;
+use meridian_replica::health::observe::planner_limits;
 use std::sync::atomic::Ordering;
 
 /// What a removed node tells its clients and its operators.
@@ -54,7 +55,24 @@ impl Node {
         if !self.replica_health.has_caught_up() {
             return Err("the node catches up with its region".into());
         }
-        for record in state.partitions().values().filter(|p| p.replicas.holds(self.id())) {
+        // Until a node that replaced its disk votes again, the loss of another node would cost groups their majority.
+        let is_refilling = self.identity.incarnation() > 0
+            && state.nodes().get(&self.id()).is_some_and(|own| own.state.takes_replicas());
+        let replicas = planner_limits(self).replicas;
+        let is_missed = |voters: &[NodeId]| {
+            is_refilling
+                && voters.len() < replicas
+                && !voters.contains(&self.id())
+                && self.majority_answers(voters)
+        };
+        if is_missed(&region.status().voters) {
+            return Err("the node has rejoined, and does not vote in the region group yet".into());
+        }
+        for record in state.partitions().values() {
+            let is_missed = is_missed(&record.replicas.voters);
+            if !is_missed && !record.replicas.holds(self.id()) {
+                continue;
+            }
             // A key that this node lacks, or most others, must not keep it from serving other tables.
             if state
                 .table_by_id(record.table)
@@ -62,6 +80,10 @@ impl Node {
                 || self.table_keys.refuses(&self.log, &self.catalog(), record)
             {
                 continue;
+            }
+            if is_missed {
+                let group = self.describe_group(GroupId::Partition(record.id));
+                return Err(format!("the node has rejoined, and is still copying {group}"));
             }
             let hosted = self.hosting.partition(record.id);
             let has_leader = hosted.is_some_and(|hosted| hosted.group.leader().is_some());

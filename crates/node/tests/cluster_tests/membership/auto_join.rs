@@ -2,11 +2,13 @@
 
 use crate::cluster_tests::harness::fleet::{FAR, Fleet};
 use crate::cluster_tests::harness::testing::{Cluster, answered, eventually};
+use crate::membership::bootstrap;
 use crate::startup::options::NodeOptions;
 use meridian_api::admin::{AdminBackend, AdminCall};
 use meridian_base::NodeId;
 use meridian_control::feature_level::FeatureLevel;
 use meridian_control::global::RegionStatus;
+use meridian_replica::identity::Bootstrap;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_wait_for_init_and_later_ones_join_together() {
@@ -88,4 +90,23 @@ async fn a_node_does_not_choose_between_clusters_or_join_one_that_is_not_finaliz
     answered(async || old.node(1).finalize_upgrade().await).await;
     fleet.is_ready().await;
     tokio::join!(fleet.stop(), other.stop(), old.stop());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_initial_member_waits_for_an_interrupted_init_to_be_repeated() {
+    let mut fleet = Fleet::new();
+    fleet.start(1, &[]).await;
+    fleet.start(2, &[1]).await;
+    fleet.start_auto(3, &[1]).await;
+    let nodes = fleet.nodes.iter().map(|(id, node)| (*id, node.founder())).collect();
+    let directories = [(3, fleet.node(3).starts.directory())].into();
+    let record = Bootstrap { directories, ..bootstrap::plan(nodes, 7, 1) };
+    for id in [1, 2] {
+        fleet.node(id).found(&record).await.unwrap();
+    }
+    fleet.waits_for(3, "the bootstrap is not complete").await;
+    answered(async || fleet.node(3).cluster_init(Some(3)).await).await;
+    fleet.is_ready().await;
+    assert_eq!(fleet.node(3).identity.incarnation(), 0);
+    fleet.stop().await;
 }

@@ -53,6 +53,8 @@ async fn an_empty_disk_rejoins_and_the_old_one_is_refused_after_all_nodes_restar
     detach(&mut fleet, 3).await;
     fleet.start_auto(3, &[1]).await;
     fleet.is_ready().await;
+    let state = fleet.node(3).control.region_state();
+    assert!(state.partitions().values().all(|one| one.replicas.voters.contains(&THREE)));
     fleet.stop_node(3).await;
     fleet.start_auto(3, &[1]).await;
     assert_eq!(quarantined_at(&fleet.data(3), "log"), None, "mistaken for a rollback");
@@ -87,17 +89,24 @@ async fn a_predecessor_that_never_restarted_serves_nothing_and_ends() {
     // The new incarnation is down, so node 1 has a majority only if it counts the old one.
     fleet.stop_node(4).await;
     fleet.stop_node(2).await;
+    let key = Key { partition: AttributeValue::S("k".to_owned()), sort: None };
+    let reads_fail = async || {
+        let reads = [&old, fleet.node(1)].map(async |node| {
+            let table = node.table("t").unwrap();
+            let read = node.get(&table, key.clone(), Consistency::Strong);
+            matches!(rt::timeout(Duration::from_secs(1), read).await, Ok(Ok(_)))
+        });
+        assert_eq!(futures_util::future::join_all(reads).await, [false, false]);
+    };
     old.options.switch.set(false);
+    eventually("the old process is out of service", async || {
+        reads_fail().await;
+        old.out_of_service().is_some()
+    })
+    .await;
+    reads_fail().await;
     let why = rt::timeout(TIMEOUT, old.broken()).await.unwrap();
     assert!(why.contains("node 3 was replaced by incarnation 1"), "{why}");
-    assert_eq!(old.out_of_service(), Some(why));
-    let key = Key { partition: AttributeValue::S("k".to_owned()), sort: None };
-    let reads = [&old, fleet.node(1)].map(async |node| {
-        let table = node.table("t").unwrap();
-        let read = node.get(&table, key.clone(), Consistency::Strong);
-        matches!(rt::timeout(Duration::from_secs(1), read).await, Ok(Ok(_)))
-    });
-    assert_eq!(futures_util::future::join_all(reads).await, [false, false]);
     eventually("no link is left", async || {
         !fleet.node(1).answers(THREE) && !old.answers(NodeId(1))
     })
@@ -216,6 +225,7 @@ async fn an_old_disk_that_a_partition_needs_is_not_superseded() {
     for id in [first, second] {
         fleet.waits_for(id, &format!("has no majority without node {id}")).await;
         assert_eq!(fleet.node(survivor).identity.latest_incarnation(NodeId(id)), 0);
+        eventually("it counts as down", async || !fleet.node(survivor).answers(NodeId(id))).await;
     }
     fleet.stop().await;
 }
