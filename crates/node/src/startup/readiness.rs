@@ -60,10 +60,7 @@ impl Node {
             && state.nodes().get(&self.id()).is_some_and(|own| own.state.takes_replicas());
         let replicas = planner_limits(self).replicas;
         let is_missed = |voters: &[NodeId]| {
-            is_refilling
-                && voters.len() < replicas
-                && !voters.contains(&self.id())
-                && self.majority_answers(voters)
+            is_refilling && voters.len() < replicas && !voters.contains(&self.id())
         };
         if is_missed(&region.status().voters) {
             return Err("the node has rejoined, and does not vote in the region group yet".into());
