@@ -229,10 +229,12 @@ impl Fence {
             }
             return Ok(());
         };
-        if let Some(proto::Incarnations { cluster, latest, .. }) = &self.unlearned {
-            if *cluster != own.0 {
-                return Err(format!("node {} belongs to cluster {cluster:016x}", self.peer));
-            }
+        // The handshake could not compare the clusters if one side had none yet.
+        let theirs = self.unlearned.as_ref().map(|announced| ClusterId(announced.cluster));
+        if let Some(cluster) = theirs.or(self.cluster).filter(|cluster| *cluster != own) {
+            return Err(format!("node {} belongs to cluster {cluster}", self.peer));
+        }
+        if let Some(proto::Incarnations { latest, .. }) = &self.unlearned {
             let latest = latest.iter().map(|one| (NodeId(one.node), one.number));
             self.identity.learn_incarnations(latest)?;
             self.unlearned = None;

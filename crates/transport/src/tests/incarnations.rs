@@ -85,3 +85,13 @@ async fn a_peer_learns_from_the_new_incarnation_and_still_accepts_an_empty_proce
     assert!(matches!(&refusal, Err(CallError::Refused(why)) if why.contains("incarnation 1")));
     assert!(call(empty).await.is_ok());
 }
+
+#[tokio::test]
+async fn an_open_connection_ends_when_an_empty_process_joins_another_cluster() {
+    let two = config(2, "a");
+    let Pair { peers, server: _server, .. } = pair(member(1), two.clone()).await;
+    served(&peers).await;
+    assert_eq!(two.identity.expected_by(), Some((ONE, ClusterId(7))));
+    two.identity.set_cluster(ClusterId(8));
+    assert!(echo(&peers).await.is_err());
+}
