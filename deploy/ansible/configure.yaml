@@ -7,6 +7,12 @@
     - name: Check the hosts
       ansible.builtin.import_role: {name: meridian, tasks_from: check_cluster.yaml}
 
+    - name: Install the files that need no restart
+      when: meridian_pending[meridian_service].paths | length > 0 and meridian_pending[meridian_service].restart | length == 0
+      ansible.builtin.include_role: {name: meridian, tasks_from: write.yaml}
+      loop: "{{ meridian_services }}"
+      loop_control: {loop_var: meridian_service}
+
 - name: Reconfigure the nodes, one at a time
   hosts: meridian_nodes
   serial: 1
@@ -15,7 +21,7 @@
   vars: {meridian_service: node}
   tasks:
     - name: Reconfigure the node
-      when: meridian_pending.node.paths | length > 0 or meridian_pending.node.restart | length > 0
+      when: meridian_pending.node.restart | length > 0
       ansible.builtin.include_role: {name: meridian, tasks_from: reconfigure.yaml}
 
 - name: Reconfigure the routers, one at a time
@@ -26,7 +32,7 @@
   vars: {meridian_service: router}
   tasks:
     - name: Reconfigure the router
-      when: meridian_pending.router.paths | length > 0 or meridian_pending.router.restart | length > 0
+      when: meridian_pending.router.restart | length > 0
       ansible.builtin.include_role: {name: meridian, tasks_from: reconfigure.yaml}
 
 - name: Confirm the result

@@ -1,6 +1,5 @@
-# Brings the files of `meridian_service` on one host up to date, and restarts it if that is necessary.
+# Brings the files of `meridian_service` on one host up to date, and restarts it.
 - name: Check the cluster's health before a restart
-  when: meridian_pending[meridian_service].restart | length > 0
   ansible.builtin.import_tasks: wait_healthy.yaml
 
 - name: Write the files

@@ -1,6 +1,8 @@
 # Installs the rendered files of `meridian_service`, and restarts nothing.
 - name: Create the directories that the node writes to
-  when: meridian_service == 'node' and meridian_only_certificates is not defined
+  when:
+    - meridian_service == 'node' and meridian_only_certificates is not defined
+    - not meridian_pending.node.is_running or meridian_pending.node.restart | length > 0
   become: true
   # A directory that already has an owner, such as a shared archive, keeps it.
   ansible.builtin.shell:
