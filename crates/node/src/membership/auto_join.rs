@@ -24,13 +24,15 @@ use meridian_replica::identity::Bootstrap;
 use meridian_replica::messages::control::{
     Admission, Contact, ControlAnswer, ControlRequest, decode, encode,
 };
+use meridian_replica::tasks::backoff::Backoff;
 use meridian_transport::{CallError, FEATURE_LEVELS, Kind};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Interval between attempts.
-const INTERVAL: Duration = Duration::from_millis(500);
+/// The backoff between attempts, each of which makes a handshake with every seed.
+const BACKOFF_MIN: Duration = Duration::from_millis(500);
+const BACKOFF_MAX: Duration = Duration::from_secs(4);
 /// How long a node may take to say who it is.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a member may take to respond. It queries its peers and proposes to both control groups.
@@ -45,7 +47,7 @@ struct Vacancy {
 
 /// Runs until the node belongs to a cluster.
 pub async fn run(node: Arc<Node>) {
-    let mut vacancy = None;
+    let (mut vacancy, mut backoff) = (None, Backoff::new(BACKOFF_MIN, BACKOFF_MAX));
     while node.identity_file.founding().is_none() {
         if let Err(why) = attempt(&node, &mut vacancy).await {
             let mut obstacle = node.join_obstacle.lock().expect("no holder panics");
@@ -54,7 +56,11 @@ pub async fn run(node: Arc<Node>) {
                 *obstacle = Some(why);
             }
         }
-        rt::sleep(INTERVAL).await;
+        // The predecessor's silence is verified at short intervals.
+        if vacancy.is_some() {
+            backoff.reset();
+        }
+        backoff.wait().await;
     }
 }
 
