@@ -3,14 +3,15 @@
 import contextlib
 import socket
 import ssl
+import time
 
 import pytest
 
 from deploy.helm.support.cluster import Client, Cluster
-from deploy.helm.support.control_plane import PROGRAMS, TIMEOUT_S, ControlPlane
+from deploy.helm.support.control_plane import PROGRAMS, ControlPlane, wait_until
 from deploy.helm.support.machines import ZONE, ZONES, Machines
 from deploy.helm.support.release import WAIT, Release, install_crds, random_secret
-from support.meridian import Failed, until
+from support.meridian import Failed
 from support.servers import TABLE, Load
 
 pytestmark = [pytest.mark.root(namespaces=True), pytest.mark.requires(*PROGRAMS, "pgrep")]
@@ -35,9 +36,10 @@ def installed(folder, program, held, has_zones=True):
 @contextlib.contextmanager
 def under_load(client, name):
     """No request fails, and every acknowledged write is there afterwards."""
-    load = Load(None, name, client.ask)
+    # Ten writes per second, because the SDK shares this process with the kubelets.
+    load = Load(None, name, lambda *request: time.sleep(0.5) or client.ask(*request))
     try:
-        load.go_on()
+        wait_until("the load runs", lambda: load.check() or len(load.acknowledged) >= 30)
         yield
     finally:
         load.over.set()
@@ -52,15 +54,13 @@ def zones(cluster):
 
 def wait_for_replicas(cluster, node):
     partitions = lambda: cluster.execute("admin", "status")["partitions"]
-    until(
-        f"node {node} has replicas", lambda: any(node in one["replicas"] for one in partitions()), TIMEOUT_S
-    )
+    wait_until(f"node {node} has replicas", lambda: any(node in one["replicas"] for one in partitions()))
 
 
 def wipe_and_heal(cluster, node, nodes):
     count = len(cluster.pods(node))
     cluster.release.wipe(node)
-    until("the pod has been replaced", lambda: len(cluster.pods(node)) > count, TIMEOUT_S)
+    wait_until("the pod has been replaced", lambda: len(cluster.pods(node)) > count)
     status = cluster.wait_until_healthy(nodes)
     assert [one["incarnation"] for one in status["nodes"] if one["id"] == node] == [1]
     wait_for_replicas(cluster, node)
@@ -80,7 +80,7 @@ def test_a_region_scales_and_heals(folder, program):
             release.kubectl("cordon", f"--selector={ZONE}={first[1]}")
             release.put_certificates(range(1, 6))
             release.upgrade({"node.count": 5})
-            until("the new pods are placed", lambda: cluster.pods(4) and cluster.pods(5), TIMEOUT_S)
+            wait_until("the new pods are placed", lambda: cluster.pods(4) and cluster.pods(5))
             release.kubectl("uncordon", f"--selector={ZONE}={first[1]}")
             release.wait_for_rollout("meridian-router")
             cluster.wait_until_healthy(range(1, 6))
@@ -99,7 +99,7 @@ def test_a_region_scales_and_heals(folder, program):
         with under_load(client, "down"):
             for node in (1, 2):
                 cluster.execute("admin", "node", "remove", node)
-            until("the removed nodes are not ready", lambda: release.ready_nodes() == {3, 4, 5}, TIMEOUT_S)
+            wait_until("the removed nodes are not ready", lambda: release.ready_nodes() == {3, 4, 5})
             release.upgrade(smaller, "--no-hooks", *WAIT)
             release.kubectl("delete", "pvc", "data-meridian-1", "data-meridian-2")
             assert len(set(zones(cluster).values())) == 2
@@ -148,7 +148,7 @@ def test_a_region_survives_upgrades_and_reinstallation(folder, program):
         # If the chart cannot see a different master key, the first node refuses it, which stops the update.
         release.put_secrets({"data.key": random_secret()})
         release.kubectl("rollout", "restart", "statefulset/meridian")
-        until("node 3 has failed twice", lambda: len(cluster.pods(3)[-1].exits) >= 2, TIMEOUT_S)
+        wait_until("node 3 has failed twice", lambda: len(cluster.pods(3)[-1].exits) >= 2)
         assert "master key" in cluster.pods(3)[-1].log.read_text().splitlines()[-1]
         assert release.ready_nodes() == {1, 2} and len(cluster.pods(2)) == 2
         release.put_secrets()
@@ -175,7 +175,7 @@ def test_a_majority_of_empty_volumes_is_no_new_cluster(folder, program):
             logs = [pod.log.read_text() for history in pods for pod in history if pod.exits]
             return any("data directory is empty" in log or "belongs to cluster" in log for log in logs)
 
-        until("the Job has been refused until its timeout", was_refused, TIMEOUT_S)
+        wait_until("the Job has been refused until its timeout", was_refused)
         assert not release.jobs()[0]["status"].get("succeeded")
         assert not release.ready_nodes()
 
@@ -208,19 +208,15 @@ def test_two_releases_form_one_cluster_with_issued_certificates(folder, program)
         client.add_replica("eu")
         client.sdk.put_item(TableName=TABLE, Item={"id": {"S": "from us"}})
         for reader in (Client(eu, key, "client"), Client(us, key, port=8001, region="eu")):
-            until("the item is in eu", lambda: reader.items() == {"from us"}, TIMEOUT_S)  # noqa: B023
+            wait_until("the item is in eu", lambda: reader.items() == {"from us"})  # noqa: B023
             assert ":eu:" in reader.describe()["TableArn"]
         assert [scrape(us, name) for name in ("node", "router")] == [3, 2]
 
 
 def uninstall(release):
     release.helm("uninstall")
-    until("the pods are gone", lambda: not any(map(release.pods, ("node", "router", "bootstrap"))), TIMEOUT_S)
-    until(
-        "the routers' claims are gone",
-        lambda: "state-" not in release.kubectl("get", "pvc").stdout,
-        TIMEOUT_S,
-    )
+    wait_until("the pods are gone", lambda: not any(map(release.pods, ("node", "router", "bootstrap"))))
+    wait_until("the routers' claims are gone", lambda: "state-" not in release.kubectl("get", "pvc").stdout)
 
 
 def scrape(release, component):

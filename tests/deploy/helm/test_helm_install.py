@@ -5,9 +5,9 @@ import json
 
 import pytest
 
-from deploy.helm.support.control_plane import PROGRAMS, TIMEOUT_S, ControlPlane
+from deploy.helm.support.control_plane import PROGRAMS, ControlPlane, wait_until
 from deploy.helm.support.release import Release, install_crds, random_secret
-from support.meridian import ROOT, until
+from support.meridian import ROOT
 
 pytestmark = [pytest.mark.root(namespaces=True), pytest.mark.requires(*PROGRAMS)]
 
@@ -64,7 +64,7 @@ def test_every_object_is_valid_and_every_pod_is_admitted(folder, program):
             release.upgrade({"node.count": 5, "image.tag": "next"})
             wait_for_pods(release, node=5)
             # The first Job has not succeeded, so one with the new values takes its place.
-            until("one Job is left", lambda: len(release.jobs()) == 1, TIMEOUT_S)  # noqa: B023
+            wait_until("one Job is left", lambda: len(release.jobs()) == 1)  # noqa: B023
             (container,) = release.jobs()[0]["spec"]["template"]["spec"]["containers"]
             assert f"--nodes={8 if values else 5}" in container["args"]
 
@@ -143,4 +143,4 @@ def test_rendered_manifests_cannot_name_another_secret(folder, program):
 
 def wait_for_pods(release, **counts):
     found = lambda: {component: len(release.pods(component)) for component in counts}
-    until(f"the controllers have created {counts}", lambda: found() == counts, TIMEOUT_S)
+    wait_until(f"the controllers have created {counts}", lambda: found() == counts)

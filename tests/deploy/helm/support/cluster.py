@@ -7,11 +7,11 @@ import boto3
 import botocore.config
 import botocore.exceptions
 
-from deploy.helm.support.control_plane import TIMEOUT_S
+from deploy.helm.support.control_plane import wait_until
 from deploy.helm.support.machines import Machines
 from deploy.helm.support.pod import Pod
 from deploy.helm.support.release import NAME, Release
-from support.meridian import Failed, until
+from support.meridian import Failed
 from support.servers import INDEX, TABLE, all_items
 
 POLICY = {"Version": "2012-10-17", "Statement": {"Effect": "Allow", "Action": "dynamodb:*", "Resource": "*"}}
@@ -50,17 +50,17 @@ class Client:
         return self.ask(None, "DescribeTable", {"TableName": TABLE})["Table"]
 
     def create_table(self) -> None:
-        until("the access key is accepted", lambda: self.ask(None, "ListTables", {}), TIMEOUT_S)
+        wait_until("the access key is accepted", lambda: self.ask(None, "ListTables", {}))
         keys = [{"AttributeName": "id", "KeyType": "HASH"}]
         # The SDK may have retried a request that succeeded.
         with contextlib.suppress(self.sdk.exceptions.ResourceInUseException):
             self.sdk.create_table(TableName=TABLE, BillingMode="PAY_PER_REQUEST", KeySchema=keys, **INDEX)
-        until("the table is active", lambda: self.describe()["TableStatus"] == "ACTIVE", TIMEOUT_S)
+        wait_until("the table is active", lambda: self.describe()["TableStatus"] == "ACTIVE")
 
     def add_replica(self, region: str) -> None:
         update = {"TableName": TABLE, "ReplicaUpdates": [{"Create": {"RegionName": region}}]}
         is_listed = lambda: any(one["RegionName"] == region for one in self.describe().get("Replicas", []))
-        until("the replica exists", lambda: is_listed() or self.ask(None, "UpdateTable", update), TIMEOUT_S)
+        wait_until("the replica exists", lambda: is_listed() or self.ask(None, "UpdateTable", update))
 
     def items(self) -> set[str]:
         return all_items(None, self.ask)
@@ -86,7 +86,7 @@ class Cluster:
 
     def wait_until_healthy(self, nodes: range) -> dict:
         """Returns the status, in which the region has exactly these nodes."""
-        until(f"{nodes} are ready", lambda: self.release.ready_nodes() == set(nodes), TIMEOUT_S)
+        wait_until(f"{nodes} are ready", lambda: self.release.ready_nodes() == set(nodes))
         status = {}
 
         def is_healthy() -> bool:
@@ -94,7 +94,7 @@ class Cluster:
             return status["healthy"]
 
         try:
-            until("the cluster is healthy", is_healthy, TIMEOUT_S)
+            wait_until("the cluster is healthy", is_healthy)
         except AssertionError as error:
             raise AssertionError(status.get("problems")) from error
         own = [node for node in status["nodes"] if node["region"] == self.release.region]

@@ -3,6 +3,7 @@
 It listens on fixed loopback ports, so it must run in a network namespace of its own.
 """
 
+import collections.abc
 import contextlib
 import http.client
 import json
@@ -11,6 +12,7 @@ import pathlib
 import secrets
 import ssl
 import subprocess
+import time
 
 from support.meridian import Failed, until
 
@@ -29,13 +31,19 @@ CONTROLLERS = (
     "statefulset,job,endpointslice,disruption,garbagecollector,serviceaccount,"
     "persistentvolume-binder,pvc-protection,pv-protection"
 )
-TIMEOUT_S = 300
+TIMEOUT_S = 600
+POLL_S = 1
 
 
 def run(*command: object, stdin: str | None = None, check: bool = True) -> subprocess.CompletedProcess:
     done = subprocess.run(list(map(str, command)), input=stdin, text=True, capture_output=True)
     assert not check or done.returncode == 0, f"{command} failed:\n{done.stdout}{done.stderr}"
     return done
+
+
+def wait_until(what: str, holds: collections.abc.Callable[[], object]) -> None:
+    """Polls slowly, because most conditions cost a TLS handshake or a process."""
+    until(what, lambda: time.sleep(POLL_S) or holds(), TIMEOUT_S)
 
 
 class ControlPlane:
@@ -75,7 +83,7 @@ class ControlPlane:
             # Copies the zone of a machine to its pods. It is the default from Kubernetes 1.35 on.
             "--feature-gates=PodTopologyLabelsAdmission=true",
         )
-        until("the API server is ready", lambda: self.request("GET", "/readyz"), TIMEOUT_S)
+        wait_until("the API server is ready", lambda: self.request("GET", "/readyz"))
         shared = [f"--kubeconfig={config}", "--leader-elect=false", "--secure-port=0"]
         self.start("kube-controller-manager", *shared, f"--controllers={CONTROLLERS}")
         self.start("kube-scheduler", *shared)
@@ -109,4 +117,4 @@ class ControlPlane:
         labels = {f"pod-security.kubernetes.io/{mode}": "restricted" for mode in ("enforce", "warn")}
         self.request("POST", "/api/v1/namespaces", {"metadata": {"name": name, "labels": labels}})
         account = f"/api/v1/namespaces/{name}/serviceaccounts/default"
-        until("the controllers run", lambda: self.get(account), TIMEOUT_S)
+        wait_until("the controllers run", lambda: self.get(account))

@@ -19,7 +19,7 @@ from deploy.helm.support.container import Container, Sandbox
 from deploy.helm.support.control_plane import ControlPlane
 from support.meridian import Failed
 
-TICK_S = 0.25
+TICK_S = 1
 RESTART_DELAY_S = 3
 
 
