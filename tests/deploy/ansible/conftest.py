@@ -4,6 +4,7 @@ These fixtures first run outside a test's namespaces, where the network is avail
 process, inside them, finds the results.
 """
 
+import contextlib
 import os
 import pathlib
 import subprocess
@@ -12,6 +13,7 @@ import zlib
 
 import pytest
 
+from deploy.ansible.support.hosts import CGROUP_VARIABLE, parent_cgroup
 from support import namespaces
 from support.meridian import ROOT
 
@@ -30,6 +32,14 @@ def ansible_bin():
         subprocess.run([venv / "bin/pip", "install", "--quiet", "--requirement", REQUIREMENTS], check=True)
         (venv / "installed").touch()
     return venv / "bin"
+
+
+@pytest.fixture(autouse=True)
+def cgroup(request, monkeypatch):
+    with contextlib.ExitStack() as stack:
+        if request.node.get_closest_marker("root") and not namespaces.is_inside():
+            monkeypatch.setenv(CGROUP_VARIABLE, str(stack.enter_context(parent_cgroup())))
+        yield
 
 
 def build(name, program, kind, folder, monkeypatch):

@@ -21,6 +21,8 @@ BOOT = pathlib.Path(__file__).with_name("boot.sh")
 PROGRAMS = ("sshd", "ssh", "ssh-keygen", "sudo", "systemd", "apt-get")
 # The user as whom Ansible logs in. It becomes root with sudo.
 USER = "deployer"
+# Names the result of `parent_cgroup` inside the namespaces.
+CGROUP_VARIABLE = "TEST_HOSTS_CGROUP"
 
 
 class Host:
@@ -124,12 +126,22 @@ def remove_cgroup(cgroup: pathlib.Path) -> bool:
 
 
 @contextlib.contextmanager
-def data_center(folder: pathlib.Path, regions: int) -> Iterator[Hosts]:
-    """A network without hosts yet. At the end, the hosts and their cgroups are removed."""
-    assert namespaces.is_inside(), "the hosts would change the network of this machine"
+def parent_cgroup() -> Iterator[pathlib.Path]:
+    """Use this outside the namespaces, so that the cgroups are removed even if the test is killed."""
     cgroup = pathlib.Path(tempfile.mkdtemp(prefix="meridian-test-", dir=own_cgroup()))
-    with contextlib.ExitStack() as cleanup:
-        cleanup.callback(until, "the hosts' cgroups are empty", lambda: remove_cgroup(cgroup))
-        hosts = Hosts(folder, regions, cgroup)
-        cleanup.callback(lambda: [host.destroy() for host in hosts.values()])
+    try:
+        yield cgroup
+    finally:
+        until("the hosts' cgroups are empty", lambda: remove_cgroup(cgroup))
+
+
+@contextlib.contextmanager
+def data_center(folder: pathlib.Path, regions: int) -> Iterator[Hosts]:
+    """A network without hosts yet. At the end, the hosts are destroyed."""
+    assert namespaces.is_inside(), "the hosts would change the network of this machine"
+    hosts = Hosts(folder, regions, pathlib.Path(os.environ[CGROUP_VARIABLE]))
+    try:
         yield hosts
+    finally:
+        for host in hosts.values():
+            host.destroy()
