@@ -68,7 +68,12 @@ pub async fn run(node: Arc<Node>) {
 async fn attempt(node: &Arc<Node>, vacancy: &mut Option<Vacancy>) -> Result<(), String> {
     let (before, silence) = (vacancy.take(), node.options.predecessor_silence);
     let members = find_members(node).await?;
-    if !node.log.known().is_empty() {
+    let has_log = !node.log.known().is_empty();
+    // `cluster init` may have reached the node in the meantime. It stores the cluster before the first log entry.
+    if node.identity_file.founding().is_some() {
+        return Ok(());
+    }
+    if has_log {
         return Err(
             "its data directory holds a Raft log, but node.json names no cluster: restore \
                     node.json, or empty the directory"
