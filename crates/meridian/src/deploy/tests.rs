@@ -196,7 +196,8 @@ fn a_member_remains_among_the_seeds() {
     let with = |nodes: &str| SMALL.replace("'10.1.0.11'", nodes);
     site.render(&with("'a', 'b', 'c'"));
     site.render(&with("'d', 'e', 'c'"));
-    assert_eq!(site.node("e").seeds, ["c:8200", "d:8200"]);
+    let seeds: Vec<String> = site.node("e").seeds.iter().map(ToString::to_string).collect();
+    assert_eq!(seeds, ["c:8200", "d:8200"]);
     assert!(site.render(&with("'f'")).warnings.concat().contains("no previous node remains"));
 }
 
