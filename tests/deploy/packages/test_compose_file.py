@@ -73,6 +73,7 @@ def test_the_services_form_a_secure_cluster(program, folder):
         "Statement": {"Effect": "Allow", "Action": "dynamodb:*", "Resource": "*"},
     }
     run(*command("admin", "user", "add", "demo"))
-    put_policy = command("admin", "policy", "put", "all", "/dev/stdin", "--user", "demo")
-    subprocess.run(put_policy, input=json.dumps(policy), text=True, check=True)
+    # Unlike Docker, buildah does not let the container's user open /dev/stdin.
+    (image.root / "tmp/all.json").write_text(json.dumps(policy))
+    run(*command("admin", "policy", "put", "all", "/tmp/all.json", "--user", "demo"))
     run(*command("admin", "key", "add", "demo"))
