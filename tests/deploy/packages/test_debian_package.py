@@ -32,7 +32,6 @@ data_dir = "/var/lib/meridian"
 cluster_secret_file = "/etc/meridian/cluster.secret"
 encryption_key_file = "/etc/meridian/data.key"
 partitions = 1
-allow_faults = true
 """,
     "router.toml": """
 listen = "0.0.0.0:8000"
@@ -56,11 +55,11 @@ def start(machine):
     until("the node is live", lambda: get(f"{NODE_ADMIN}/health/live"))
 
 
-def deploy(machine, package):
+def deploy(machine, package, node_settings=""):
     """Installs a cluster of one node that has one item."""
     machine.install(package)
     for name, text in CONFIGURATION.items():
-        (machine.root / "etc/meridian" / name).write_text(text)
+        (machine.root / "etc/meridian" / name).write_text(text + (node_settings if name == "node.toml" else ""))
     machine.run("chmod", "-R", "a+r", "/etc/meridian")
     start(machine)
     machine.run(*ADMIN, "cluster", "init", "--nodes=1")
@@ -119,16 +118,18 @@ def check_upgrade(old, new, folder):
     package = build(new, folder / "new", "deb")
     old_package = package if old == new else build(old, folder / "old", "deb")
     with booted(folder) as machine:
-        deploy(machine, old_package)
+        has_faults = old == new  # Release 0.2.0 cannot inject faults.
+        deploy(machine, old_package, "allow_faults = true\n" if has_faults else "")
         pids = [machine.unit(unit, "MainPID") for unit in UNITS[:2]]
         machine.install(package)
         assert machine.run("meridian", "--version").split()[1] == version_of(new)
         put(ROUTER, "notes", "second", ask=insist)
 
-        # This fault makes the node execute its binary again, although dpkg has deleted the file.
-        machine.run(*ADMIN, "fault", "start", "crash", "--node=1", "--for=1s")
-        environment = machine.root / f"proc/{pids[0]}/environ"
-        until("the node has re-executed", lambda: b"MERIDIAN_RESTARTED" in environment.read_bytes())
+        if has_faults:
+            # This fault makes the node execute its binary again, although dpkg has deleted the file.
+            machine.run(*ADMIN, "fault", "start", "crash", "--node=1", "--for=1s")
+            environment = machine.root / f"proc/{pids[0]}/environ"
+            until("the node has re-executed", lambda: b"MERIDIAN_RESTARTED" in environment.read_bytes())
         wait_for_item()
         assert [machine.unit(unit, "MainPID") for unit in UNITS[:2]] == pids
         for pid in pids:
