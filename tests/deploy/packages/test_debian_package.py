@@ -59,7 +59,8 @@ def deploy(machine, package, node_settings=""):
     """Installs a cluster of one node that has one item."""
     machine.install(package)
     for name, text in CONFIGURATION.items():
-        (machine.root / "etc/meridian" / name).write_text(text + (node_settings if name == "node.toml" else ""))
+        more = node_settings if name == "node.toml" else ""
+        (machine.root / "etc/meridian" / name).write_text(text + more)
     machine.run("chmod", "-R", "a+r", "/etc/meridian")
     start(machine)
     machine.run(*ADMIN, "cluster", "init", "--nodes=1")
