@@ -14,3 +14,6 @@ meridian_free_bytes_min: 1073741824
 meridian_require_ntp: true
 
 ansible_pipelining: true
+# Without keepalives, a task on a shared SSH connection to a host that has died waits for TCP's timeout of 15 minutes.
+# This replaces `ssh_extra_args` of ansible.cfg, but not `ssh_args` or `ssh_common_args`.
+ansible_ssh_extra_args: -o ServerAliveInterval=5 -o ServerAliveCountMax=6
