@@ -5,6 +5,7 @@ Like systemd, the test holds the listening socket and passes it to each router a
 
 import http.client
 import json
+import os
 import signal
 import socket
 import subprocess
@@ -59,6 +60,13 @@ class Client(threading.Thread):
             self.failure = f"client {self.number}, request {self.done}: {error!r}"
 
 
+def configure(folder, port, admin, node):
+    Path(folder, "router.toml").write_text(
+        f'listen = "127.0.0.1:{port}"\nlisten_admin = "127.0.0.1:{admin}"\n'
+        f'[[regions]]\nname = "us-east-1"\nendpoints = ["{node}"]\nadmin_endpoints = []\n'
+    )
+
+
 def start(program, folder, listener, admin):
     words = [program, "router", "--config", f"{folder}/router.toml"]
     process = subprocess.Popen(words, stdin=listener)
@@ -74,10 +82,7 @@ def test_router_restart(program, folder):
         port = listener.getsockname()[1]
         with Running(program, "dev", "--in-memory", "--listen", "127.0.0.1:0") as dev:
             node = dev.line.split("//")[1].strip()
-            Path(folder, "router.toml").write_text(
-                f'listen = "127.0.0.1:{port}"\nlisten_admin = "127.0.0.1:{admin}"\n'
-                f'[[regions]]\nname = "us-east-1"\nendpoints = ["{node}"]\nadmin_endpoints = []\n'
-            )
+            configure(folder, port, admin, node)
             create_table(f"http://{node}", "orders")
             router = start(program, folder, listener, admin)
             clients = [Client(number, port) for number in range(CLIENTS)]
@@ -114,3 +119,19 @@ def test_router_restart(program, folder):
     print(f"{RESTARTS} restarts, {2 * done} requests, {len(failures)} failed; slowest pair {slowest:.0f} ms")
     if failures:
         raise AssertionError("\n".join(failures))
+
+
+@pytest.mark.ci
+def test_connections_are_served_after_systemd_has_reloaded_the_router(program, folder):
+    (admin,) = free_ports(1)
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        port = listener.getsockname()[1]
+        with Running(program, "dev", "--in-memory", "--listen", "127.0.0.1:0") as dev:
+            configure(folder, port, admin, dev.line.split("//")[1].strip())
+            router = start(program, folder, listener, admin)
+            # systemd does this to the standard input of every command of the unit, including `ExecReload`.
+            os.set_blocking(listener.fileno(), True)
+            for _ in range(5):
+                call(f"http://127.0.0.1:{port}", "ListTables", {}, timeout=30)
+            router.send_signal(signal.SIGHUP)
+            until("the socket is non-blocking again", lambda: not os.get_blocking(listener.fileno()))

@@ -5,14 +5,17 @@ mod memory_limit;
 
 pub use memory_limit::memory_bytes;
 
-use rustix::net::sockopt::socket_acceptconn;
+use rustix::net::sockopt::{Timeout, set_socket_timeout, socket_acceptconn};
 use rustix::process::{Pid, Signal, getppid, set_parent_process_death_signal};
 use std::io::{self, Write};
 use std::net::SocketAddr;
 use std::os::fd::AsFd;
 use std::path::Path;
+use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::signal::unix::{self, SignalKind, signal};
+
+const BLOCKED_ACCEPT_TIMEOUT: Duration = Duration::from_millis(10);
 
 /// Names the parent whose end ends this process; set by whoever starts it as a child.
 pub const PARENT_VARIABLE: &str = "MERIDIAN_PARENT_PID";
@@ -76,6 +79,17 @@ pub fn handed_over() -> io::Result<Option<TcpListener>> {
     }
     let listener = std::net::TcpListener::from(input.as_fd().try_clone_to_owned()?);
     listener.set_nonblocking(true)?;
+    // systemd makes the shared socket blocking when it runs `ExecReload`, which then sends SIGHUP. Until that is
+    // undone, the timeout keeps `accept` from holding a thread, and with it the last connection, indefinitely.
+    set_socket_timeout(&listener, Timeout::Recv, Some(BLOCKED_ACCEPT_TIMEOUT))?;
+    let mut reloads = hangups()?;
+    tokio::spawn(async move {
+        while reloads.recv().await.is_some() {
+            if let Err(error) = rustix::io::ioctl_fionbio(&input, true) {
+                tracing::warn!(%error, "the listening socket remains blocking");
+            }
+        }
+    });
     TcpListener::from_std(listener).map(Some)
 }
 
