@@ -58,6 +58,11 @@ pub enum AdminCall {
     Lag,
     /// What the tasks of this node's leaders do, and which of them fail.
     Tasks,
+    /// The size and the request count of each replica that this node holds of a table.
+    Replicas {
+        /// Name of the table.
+        table: String,
+    },
     /// A digest of each replica that this node holds of a table, or of one partition.
     Digest {
         /// Name of the table.
@@ -229,6 +234,7 @@ impl AdminCall {
             | AdminCall::Regions { .. }
             | AdminCall::Lag
             | AdminCall::Tasks
+            | AdminCall::Replicas { .. }
             | AdminCall::Digest { .. }
             | AdminCall::Archived
             | AdminCall::Restoring { .. } => AdminPermission::Read,

@@ -16,6 +16,7 @@ pub mod bench;
 pub mod cli;
 pub mod cluster;
 mod faults;
+pub mod health;
 pub mod measure;
 pub mod monitor;
 #[cfg(test)]
@@ -32,3 +33,4 @@ pub mod workload;
 pub use cli::args::{Output, Shell};
 pub use cli::command::DrillArgs;
 pub use run::run;
+pub use scenario::file::description as scenario_description;

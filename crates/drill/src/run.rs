@@ -100,7 +100,8 @@ async fn perform(
         partitions: None,
         restore_bytes_per_s_max: 0,
     };
-    let progress = Progress::new(u64::from(load.trials) * STEPS_PER_TRIAL + 2);
+    let progress =
+        Progress::new(u64::from(load.trials) * STEPS_PER_TRIAL + 2).verbose(common.verbose);
     progress.say(&format!("seed {seed}"));
     let drill = async |session: &Session, report: &mut Report| {
         if let Some(length) = scenario.chaos {

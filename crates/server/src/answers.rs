@@ -17,11 +17,7 @@ use std::time::Duration;
 pub(crate) static REQUEST_ID: HeaderName = HeaderName::from_static("x-amzn-requestid");
 
 /// An answer of one content type.
-pub(crate) fn answer(
-    status: StatusCode,
-    kind: &'static str,
-    body: impl Into<Bytes>,
-) -> HttpResponse {
+pub fn answer(status: StatusCode, kind: &'static str, body: impl Into<Bytes>) -> HttpResponse {
     let mut response = HttpResponse::new(Full::new(body.into()));
     *response.status_mut() = status;
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(kind));
@@ -33,13 +29,13 @@ pub(crate) fn json(status: StatusCode, value: &serde_json::Value) -> HttpRespons
 }
 
 /// A plain text answer.
-pub(crate) fn text(status: StatusCode, body: impl Into<Bytes>) -> HttpResponse {
+pub fn text(status: StatusCode, body: impl Into<Bytes>) -> HttpResponse {
     answer(status, "text/plain; charset=utf-8", body)
 }
 
 /// Why a request body was not read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum BodyError {
+pub enum BodyError {
     /// Larger than the limit.
     TooLarge,
     /// Not there in time.
@@ -57,7 +53,7 @@ impl From<Exhausted> for BodyError {
 }
 
 /// Reads a whole body of at most `bytes_max`, within `time`; `take` is asked for the memory of each part of it.
-pub(crate) async fn read_body(
+pub async fn read_body(
     body: Incoming,
     bytes_max: usize,
     time: Duration,

@@ -9,7 +9,7 @@
 //! Tested beside the code over real sockets on free ports.
 
 pub mod admin;
-mod answers;
+pub mod answers;
 pub mod audit;
 pub mod certificate_watch;
 pub mod config;

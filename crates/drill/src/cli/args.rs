@@ -207,6 +207,10 @@ pub struct AccessArgs {
     /// The file that contains the cluster secret, if the cluster has one.
     #[arg(long, value_name = "FILE")]
     pub cluster_secret_file: Option<PathBuf>,
+    /// Sign all calls with this access key instead, as printed by `admin key add --output json`. It needs the
+    /// permission `operate`. Faults are then injected through the admin API, never by signals.
+    #[arg(long, value_name = "FILE", conflicts_with = "cluster_secret_file")]
+    pub access_key_file: Option<PathBuf>,
     /// Shell command that restarts the node NODE_ID, if no playground does.
     #[arg(long, value_name = "COMMAND")]
     pub start_node: Option<String>,
@@ -250,6 +254,9 @@ pub struct Common {
     /// Do not ask for confirmation.
     #[arg(long)]
     pub yes: bool,
+    /// Print each phase and event on stderr when it begins.
+    #[arg(long)]
+    pub verbose: bool,
     /// Round trip between the regions of the playground.
     #[arg(long, default_value = "60ms", value_parser = span)]
     pub latency: Duration,

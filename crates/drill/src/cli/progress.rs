@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressStyle};
 
+/// Begins the lines of `--verbose` that are events of the timeline.
+pub const EVENT_PREFIX: &str = "event: ";
 const TICK: Duration = Duration::from_millis(200);
 
 /// Progress of a drill.
@@ -12,6 +14,7 @@ const TICK: Duration = Duration::from_millis(200);
 pub struct Progress {
     bar: ProgressBar,
     prefix: String,
+    is_verbose: bool,
 }
 
 impl Progress {
@@ -23,7 +26,19 @@ impl Progress {
             bar.set_style(style.progress_chars("=> "));
         }
         bar.enable_steady_tick(TICK);
-        Progress { bar, prefix: String::new() }
+        Progress { bar, prefix: String::new(), is_verbose: false }
+    }
+
+    /// Also prints each step and each event as a line.
+    pub fn verbose(self, is_verbose: bool) -> Progress {
+        Progress { is_verbose, ..self }
+    }
+
+    /// Reports something that has just happened to the cluster.
+    pub fn event(&self, what: &str) {
+        if self.is_verbose {
+            self.say(&format!("{EVENT_PREFIX}{what}"));
+        }
     }
 
     /// Begins a part whose steps are told with this name.
@@ -35,6 +50,9 @@ impl Progress {
     pub fn step(&self, what: &str) {
         self.bar.inc(1);
         self.status(what);
+        if self.is_verbose {
+            self.say(what);
+        }
     }
 
     /// Shows what is being done now, within the present step.

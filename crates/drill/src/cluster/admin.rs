@@ -21,6 +21,9 @@ use meridian_client::fault::{FaultClient, FaultKind, Location, Responses};
 use meridian_client::http::authority;
 use serde_json::{Value, json};
 
+use crate::cluster::operator_key;
+use crate::health::routers::status_of_metrics;
+
 /// Longest wait for an answer that a node has at hand.
 const QUICK_TIMEOUT: Duration = Duration::from_secs(5);
 /// Longest wait for an operation that moves data.
@@ -106,7 +109,11 @@ pub struct Admin(AdminClient);
 impl Admin {
     /// Names the endpoint; connects to nothing yet.
     pub fn new(url: &str, secret: Option<&Secret>) -> anyhow::Result<Admin> {
-        Ok(Admin(AdminClient::new(&authority(url)?, secret.cloned(), QUICK_TIMEOUT)))
+        let client = AdminClient::new(&authority(url)?, secret.cloned(), QUICK_TIMEOUT);
+        Ok(Admin(match operator_key::get() {
+            Some(key) => client.signing(key.clone()),
+            None => client,
+        }))
     }
 
     /// The endpoint of a node.
@@ -155,7 +162,11 @@ impl Admin {
 
     /// Of a router: where it sends the traffic.
     pub async fn router_status(&self) -> anyhow::Result<RouterView> {
-        let status = self.get("/admin/router/status").await?;
+        let status = match operator_key::get() {
+            Some(_) => status_of_metrics(&self.text("/metrics").await?)
+                .context("its release does not report its state without the cluster secret")?,
+            None => self.get("/admin/router/status").await?,
+        };
         let abandoned = list(&status, "regions").filter(|region| region["abandoned"] == true);
         Ok(RouterView {
             region: text(&status, "region"),
@@ -165,6 +176,13 @@ impl Admin {
 
     /// Of a router: lets it return to a region that it had left.
     pub async fn return_to(&self, region: &str) -> anyhow::Result<()> {
+        // Routers accept no access keys. They return by themselves when they see the failback.
+        if operator_key::get().is_some() {
+            let has_returned =
+                self.router_status().await?.abandoned.iter().all(|left| left != region);
+            anyhow::ensure!(has_returned, "the router has not returned to {region}");
+            return Ok(());
+        }
         let body = json!({ "region": region });
         self.send(Method::POST, "/admin/router/return", Some(body), QUICK_TIMEOUT).await.map(|_| ())
     }

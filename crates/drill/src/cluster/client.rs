@@ -16,6 +16,8 @@ use meridian_client::http::{Endpoint, NoAnswer, REGION_HEADER, authority};
 use meridian_client::{AccessKey, region_of_environment};
 use serde_json::{Value, json};
 
+use crate::cluster::operator_key;
+
 /// How long a client waits for an answer, connecting included.
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -41,7 +43,8 @@ impl Signer {
     /// None where the environment has no access key.
     pub(crate) fn of_environment() -> Option<Signer> {
         let region = region_of_environment().unwrap_or_else(|| "us-east-1".to_owned());
-        Some(Signer { key: AccessKey::of_environment()?, region })
+        let key = operator_key::get().cloned().or_else(AccessKey::of_environment)?;
+        Some(Signer { key, region })
     }
 
     #[cfg(test)]
@@ -105,6 +108,11 @@ impl Client {
     pub fn with_timeout(url: &str, timeout: Duration) -> anyhow::Result<Client> {
         let endpoint = Endpoint::new(authority(url)?);
         Ok(Client { endpoint, signer: Signer::of_environment(), timeout })
+    }
+
+    /// Signs with this key for a region, or not at all, whatever the environment says.
+    pub fn signing(self, key: Option<AccessKey>, region: &str) -> Client {
+        Client { signer: key.map(|key| Signer { key, region: region.to_owned() }), ..self }
     }
 
     /// Performs one operation, `PutItem` for example.
@@ -173,7 +181,7 @@ fn failed(code: &str, body: Value) -> Outcome {
 }
 
 /// Whether who asked may not do that, so that asking again does not help.
-pub(crate) fn is_refusal(code: &str) -> bool {
+pub fn is_refusal(code: &str) -> bool {
     REFUSALS.contains(&code)
 }
 

@@ -18,6 +18,7 @@ use futures_util::future::try_join_all;
 use meridian_client::fault::{Fault, FaultKind, Location, StartFault, Target, Traffic};
 
 use crate::cluster::admin::{self, Admin};
+use crate::cluster::operator_key;
 use crate::cluster::process::{Process, Signal};
 use crate::faults::netns;
 use crate::safety::journal::Undo;
@@ -270,6 +271,9 @@ fn choose(
         !stage.survey.local.contains(id) && cluster.node(**id).is_ok_and(|node| node.pid.is_some())
     });
     let why_no_signal = match foreign {
+        _ if operator_key::get().is_some() => {
+            "a drill with an access key sends no signals".to_owned()
+        }
         Some(node) => format!(
             "the pid of node {node} in the cluster file is not that node's process on this host"
         ),

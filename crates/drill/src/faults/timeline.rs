@@ -108,6 +108,7 @@ impl<'a> Timeline<'a> {
     }
 
     pub fn mark(&self, at: Nanos, label: String) {
+        self.stage.progress.event(&label);
         self.course.borrow_mut().marks.push((at, label));
     }
 

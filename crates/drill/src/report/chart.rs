@@ -1,4 +1,4 @@
-//! Charts as inline SVG. They know nothing of reports.
+//! Charts as inline SVG. Reports and the console share them.
 //!
 //! # Invariants
 //!
@@ -9,8 +9,11 @@
 
 use std::fmt::Write as _;
 
-/// Width of a chart and the margins that hold its scales, in user units.
-const WIDTH: f64 = 920.0;
+/// The rules for the classes of charts. The page defines the colours that they use.
+pub const STYLE: &str = include_str!("chart.css");
+
+/// The usual width of a chart and the margins that hold its scales, in user units.
+pub const WIDTH: f64 = 920.0;
 const LEFT: f64 = 52.0;
 const RIGHT: f64 = 20.0;
 const TOP: f64 = 10.0;
@@ -22,29 +25,32 @@ const CHARACTER: f64 = 7.0;
 const ROWS_MAX: usize = 10;
 
 /// A line of a chart; a missing value breaks it.
-pub(super) struct Line {
-    pub(super) name: &'static str,
+pub struct Line<'a> {
+    pub name: &'a str,
     /// CSS class that gives the colour.
-    pub(super) class: &'static str,
-    pub(super) points: Vec<(f64, Option<f64>)>,
+    pub class: &'static str,
+    pub points: Vec<(f64, Option<f64>)>,
 }
 
 /// Lines over seconds.
 #[derive(Clone, Copy)]
-pub(super) struct TimeChart<'a> {
-    pub(super) title: &'a str,
-    pub(super) unit: &'a str,
+pub struct TimeChart<'a> {
+    pub title: &'a str,
+    pub unit: &'a str,
     /// The seconds that are shown.
-    pub(super) span: (f64, f64),
+    pub span: (f64, f64),
+    /// Whether 0 is the present, so that the axis shows ages.
+    pub ends_now: bool,
+    pub width: f64,
     /// Height of the plot, in user units.
-    pub(super) height: f64,
+    pub height: f64,
     /// Values above this are cut off, so that a spike does not flatten everything else.
-    pub(super) ceiling: f64,
+    pub ceiling: f64,
     /// Events in order of time; they are numbered from 1.
-    pub(super) events: &'a [(f64, &'a str)],
-    pub(super) labelled: bool,
+    pub events: &'a [(f64, &'a str)],
+    pub labelled: bool,
     /// Seconds that are shaded, and what the shade means.
-    pub(super) band: Option<(f64, f64, &'a str)>,
+    pub band: Option<(f64, f64, &'a str)>,
 }
 
 /// The text of an event above the plot.
@@ -60,14 +66,14 @@ struct Label {
 
 impl TimeChart<'_> {
     fn x(&self, at: f64) -> f64 {
-        LEFT + (at - self.span.0) / (self.span.1 - self.span.0) * (WIDTH - LEFT - RIGHT)
+        LEFT + (at - self.span.0) / (self.span.1 - self.span.0) * (self.width - LEFT - RIGHT)
     }
 
     fn shows(&self, at: f64) -> bool {
         (self.span.0..=self.span.1).contains(&at)
     }
 
-    pub(super) fn draw(&self, lines: &[Line]) -> String {
+    pub fn draw(&self, lines: &[Line]) -> String {
         let shown = |line: &Line| -> Vec<_> {
             line.points.iter().copied().filter(|point| self.shows(point.0)).collect()
         };
@@ -82,16 +88,13 @@ impl TimeChart<'_> {
         let mut keys: Vec<(&str, &str)> =
             lines.iter().map(|line| (line.class, line.name)).collect();
         keys.extend(self.band.map(|band| ("band", band.2)));
-        let mut svg = open(self.title, &format!("{}{cut}", self.unit), &keys, floor);
+        let mut svg = open(self.title, &format!("{}{cut}", self.unit), &keys, (self.width, floor));
         if let Some((from, to, _)) = self.band {
             let (from, to) = (self.x(from.max(self.span.0)), self.x(to.min(self.span.1)));
             rectangle(&mut svg, "band", (from, head), (to - from, self.height), "");
         }
-        scale(&mut svg, top, y);
-        let step = nice((self.span.1 - self.span.0) / 12.0);
-        for tick in (self.span.0 / step).ceil() as i64..=(self.span.1 / step).floor() as i64 {
-            let at = tick as f64 * step;
-            let label = format!("{at:.0$} s", usize::from(step < 1.0));
+        scale(&mut svg, self.width, top, y);
+        for (at, label) in self.ticks() {
             text(&mut svg, "middle", (self.x(at), floor + 17.0), &label);
         }
         for (at, _) in self.events.iter().filter(|event| self.shows(event.0)) {
@@ -114,13 +117,28 @@ impl TimeChart<'_> {
         svg + "</svg></figure>"
     }
 
+    fn ticks(&self) -> impl Iterator<Item = (f64, String)> {
+        let spacing = (self.span.1 - self.span.0) / (12.0 * self.width / WIDTH);
+        let (seconds, unit) =
+            if self.ends_now && spacing > 30.0 { (60.0, "min") } else { (1.0, "s") };
+        let step = nice(spacing / seconds) * seconds;
+        let ticks = (self.span.0 / step).ceil() as i64..=(self.span.1 / step).floor() as i64;
+        ticks.map(move |tick| {
+            let at = tick as f64 * step;
+            match tick {
+                0 if self.ends_now => (at, "now".to_owned()),
+                _ => (at, format!("{:.1$} {unit}", at / seconds, usize::from(step < seconds))),
+            }
+        })
+    }
+
     /// The events by name, as a staircase so that no line crosses a later text; or by number.
     fn labels(&self) -> Vec<Label> {
         let shown = || (1..).zip(self.events).filter(|(_, event)| self.shows(event.0));
         let mut labels: Vec<Label> = Vec::new();
         for (_, (at, name)) in shown() {
             let (x, width) = (self.x(*at), CHARACTER * name.chars().count() as f64 + 8.0);
-            let extent = if x + width <= WIDTH { (x, x + width) } else { (x - width, x) };
+            let extent = if x + width <= self.width { (x, x + width) } else { (x - width, x) };
             let overlapping = labels.iter().filter(|other| other.extent.1 > extent.0);
             let row = overlapping.map(|other| other.row + 1).max().unwrap_or(0);
             labels.push(Label { x, extent, row, text: (*name).to_owned() });
@@ -133,7 +151,10 @@ impl TimeChart<'_> {
         for (number, (at, _)) in shown() {
             let x = self.x(*at);
             // The last label absorbs the events that have no room before the right edge.
-            if labels.last().is_none_or(|last| x >= last.extent.1 && x < WIDTH - 8.0 * CHARACTER) {
+            if labels
+                .last()
+                .is_none_or(|last| x >= last.extent.1 && x < self.width - 8.0 * CHARACTER)
+            {
                 first = number;
                 labels.push(Label { x, extent: (x, x), row: 0, text: String::new() });
             }
@@ -150,8 +171,8 @@ impl TimeChart<'_> {
     }
 }
 
-/// One bar a trial, with a line at the limit; an infinite value is a full bar.
-pub(super) fn bars(title: &str, unit: &str, values: &[f64], limit: Option<f64>) -> String {
+/// One bar for each `item`, such as a trial, with a line at the limit; an infinite value is a full bar.
+pub fn bars(title: &str, unit: &str, item: &str, values: &[f64], limit: Option<f64>) -> String {
     const HEIGHT: f64 = 110.0;
     let finite = values.iter().copied().chain(limit).filter(|value| value.is_finite());
     let top = nice(finite.fold(0.0, f64::max));
@@ -159,14 +180,14 @@ pub(super) fn bars(title: &str, unit: &str, values: &[f64], limit: Option<f64>) 
     let floor = TOP + HEIGHT;
     let y = |value: f64| floor - value.min(top) / top * HEIGHT;
     let keys: Vec<(&str, &str)> = limit.map(|_| ("failed", "objective")).into_iter().collect();
-    let mut svg = open(title, unit, &keys, floor);
-    scale(&mut svg, top, y);
+    let mut svg = open(title, unit, &keys, (WIDTH, floor));
+    scale(&mut svg, WIDTH, top, y);
     let every = nice(4.0 * CHARACTER / width).max(1.0) as usize;
     for (number, value) in (1..).zip(values) {
         let (middle, bar) = (LEFT + width * (number as f64 - 0.5), (width * 0.7).min(60.0));
         let class = if *value > limit.unwrap_or(f64::MAX) { "failed" } else { "served" };
         let size = (bar, (floor - y(*value)).max(1.0));
-        let hint = format!("trial {number}: {value:.0} {unit}");
+        let hint = format!("{item} {number}: {value:.0} {unit}");
         rectangle(&mut svg, class, (middle - bar / 2.0, y(*value)), size, &hint);
         if number % every == 0 {
             text(&mut svg, "middle", (middle, floor + 17.0), &number.to_string());
@@ -178,22 +199,22 @@ pub(super) fn bars(title: &str, unit: &str, values: &[f64], limit: Option<f64>) 
     svg + "</svg></figure>"
 }
 
-fn open(title: &str, unit: &str, keys: &[(&str, &str)], floor: f64) -> String {
+fn open(title: &str, unit: &str, keys: &[(&str, &str)], (width, floor): (f64, f64)) -> String {
     let key = |(class, name): &(&str, &str)| {
         format!(" <span class=\"key {class}\">{}</span>", escape(name))
     };
     let (title, unit, keys) = (escape(title), escape(unit), keys.iter().map(key));
     format!(
         "<figure><figcaption>{title} <small>{unit}</small>{}</figcaption>\
-         <svg viewBox=\"0 0 {WIDTH} {}\" role=\"img\" aria-label=\"{title}\">",
+         <svg viewBox=\"0 0 {width} {}\" role=\"img\" aria-label=\"{title}\">",
         keys.collect::<String>(),
         floor + BOTTOM
     )
 }
 
-fn scale(svg: &mut String, top: f64, y: impl Fn(f64) -> f64) {
+fn scale(svg: &mut String, width: f64, top: f64, y: impl Fn(f64) -> f64) {
     for value in [0.0, top / 2.0, top] {
-        segment(svg, "grid", (LEFT, y(value)), (WIDTH - RIGHT, y(value)));
+        segment(svg, "grid", (LEFT, y(value)), (width - RIGHT, y(value)));
         let label = format!("{value:.0$}", usize::from(value.fract() != 0.0));
         text(svg, "end", (LEFT - 6.0, y(value) + 4.0), &label);
     }
@@ -276,6 +297,24 @@ mod tests {
     }
 
     #[test]
+    fn an_axis_that_ends_now_counts_minutes() {
+        let chart = TimeChart {
+            title: "",
+            unit: "",
+            span: (-3600.0, 0.0),
+            ends_now: true,
+            width: WIDTH / 2.0,
+            height: 9.0,
+            ceiling: 1.0,
+            events: &[],
+            labelled: false,
+            band: None,
+        };
+        let labels: Vec<String> = chart.ticks().map(|tick| tick.1).collect();
+        assert_eq!((labels.len(), &*labels[0], &*labels[6]), (7, "-60 min", "now"));
+    }
+
+    #[test]
     fn labels_stay_inside_and_do_not_overlap() {
         for (count, step, named) in [(4, 0.1, true), (4, 10.0, true), (300, 0.1, false)] {
             let events: Vec<(f64, &str)> =
@@ -285,6 +324,8 @@ mod tests {
                 title: "",
                 unit: "",
                 span,
+                ends_now: false,
+                width: WIDTH,
                 height: 9.0,
                 ceiling: 1.0,
                 events,

@@ -8,7 +8,7 @@
 
 use std::fmt::Write as _;
 
-use super::chart::{bars, escape};
+use super::chart::{STYLE as CHART_STYLE, bars, escape};
 use super::figures::{Rows, duration};
 use super::timeline::timeline;
 use super::{Kind, Report, TrialReport};
@@ -21,7 +21,7 @@ pub(super) fn page(report: &Report) -> String {
     let mut html = format!(
         "<!doctype html>\n<html lang=\"en\">\n<head>\n<meta charset=\"utf-8\">\n\
          <meta name=\"viewport\" content=\"width=device-width, initial-scale=1\">\n\
-         <title>{product} {title}: {label}</title>\n<style>\n{STYLE}</style>\n</head>\n<body>\n\
+         <title>{product} {title}: {label}</title>\n<style>\n{STYLE}{CHART_STYLE}</style>\n</head>\n<body>\n\
          <h1>{product} {title}</h1>\n\
          <header class=\"{tone}\" data-verdict=\"{name}\"><strong>{label}</strong>\
          <p>{statement}</p>{reasons}</header>\n\
@@ -94,7 +94,7 @@ fn overview(report: &Report) -> String {
         let limit = checks.iter().find(|check| check.name == name).map(|check| check.limit);
         let values = report.values(name);
         let informative = values.len() > 1 && values.iter().any(|value| *value > 0.0);
-        informative.then(|| bars(title, "ms", &values, limit))
+        informative.then(|| bars(title, "ms", "trial", &values, limit))
     };
     [("rto_ms", "RTO per trial"), ("rpo_ms", "RPO per trial")]
         .into_iter()

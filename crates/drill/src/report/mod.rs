@@ -10,7 +10,7 @@
 //!
 //! Tested by `report/tests.rs` on recorded histories, without a cluster.
 
-mod chart;
+pub mod chart;
 mod definitions;
 mod environment;
 mod figures;

@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use super::chart::{Line, TimeChart, escape};
+use super::chart::{Line, TimeChart, WIDTH, escape};
 use super::{Bucket, TrialReport};
 use crate::measure::rpo_rto::percentile;
 
@@ -60,8 +60,18 @@ fn charts(one: &TrialReport, events: &[(f64, &str)], from_t0: bool) -> String {
         .collect();
     let ceiling = 1.5 * percentile(&totals, 50.0).unwrap_or(0.0);
     let (title, unit) = ("Throughput", "requests/s, by completion time");
-    let whole =
-        TimeChart { title, unit, span, height: 130.0, ceiling, events, labelled: true, band };
+    let whole = TimeChart {
+        title,
+        unit,
+        span,
+        ends_now: false,
+        width: WIDTH,
+        height: 130.0,
+        ceiling,
+        events,
+        labelled: true,
+        band,
+    };
     let mut html = whole.draw(&requests);
     let close = (span.0.max(-MARGIN_S), rto_s + MARGIN_S);
     if from_t0 && 3.0 * (close.1 - close.0) < span.1 - span.0 {
@@ -96,7 +106,7 @@ fn charts(one: &TrialReport, events: &[(f64, &str)], from_t0: bool) -> String {
 }
 
 /// The line with each value held for the length of its bucket.
-fn steps(line: &Line) -> Line {
+fn steps<'a>(line: &Line<'a>) -> Line<'a> {
     let half = line.points.windows(2).next().map_or(0.0, |pair| (pair[1].0 - pair[0].0) / 2.0);
     let points =
         line.points.iter().flat_map(|(at, value)| [(at - half, *value), (at + half, *value)]);

@@ -20,6 +20,7 @@ use super::moment::wall;
 use super::site::Site;
 use crate::cluster::admin::{self, Admin};
 use crate::cluster::client::Client;
+use crate::cluster::metrics::series;
 use crate::workload::record::{Clock, Nanos};
 
 /// Polling interval.
@@ -102,16 +103,13 @@ type Counts = BTreeMap<u64, u64>;
 
 /// Adds the buckets of a table on one page of metrics.
 fn add_counts(page: &str, table: &str, counts: &mut Counts) {
-    let table = format!("table=\"{table}\"");
-    for line in page.lines().filter(|line| line.starts_with(METRIC) && line.contains(&table)) {
-        let Some((labels, count)) = line.rsplit_once(' ') else { continue };
-        let bound = labels.split_once(",le=\"").and_then(|(_, rest)| rest.split_once('"'));
-        let (Some((bound, _)), Ok(count)) = (bound, count.parse::<u64>()) else { continue };
+    for one in series(page, METRIC).filter(|one| one.label("table") == Some(table)) {
+        let Some(bound) = one.label("le") else { continue };
         let micros = match bound.parse::<f64>() {
             Ok(bound) if bound.is_finite() => (bound * 1e6).round() as u64,
             Ok(_) | Err(_) => u64::MAX,
         };
-        *counts.entry(micros).or_default() += count;
+        *counts.entry(micros).or_default() += one.value as u64;
     }
 }
 

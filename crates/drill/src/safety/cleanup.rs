@@ -10,7 +10,7 @@ use serde_json::json;
 use super::journal::{self, Journal};
 use super::operator::{Access, Operator};
 use crate::cli::args::{AccessArgs, Output, Shell};
-use crate::cluster::admin;
+use crate::cluster::{admin, operator_key};
 
 /// The journals of killed drills of this cluster, and errors for the journals that cannot be read.
 pub async fn journals_of(cluster: &Cluster, directory: &Path) -> (Vec<Journal>, Vec<String>) {
@@ -39,6 +39,7 @@ pub async fn run(args: AccessArgs, shell: Shell) -> anyhow::Result<ExitCode> {
     let file = shell
         .cluster
         .context("drill cleanup needs --cluster FILE; drills ignore MERIDIAN_CLUSTER")?;
+    operator_key::install(args.access_key_file.as_deref())?;
     let access = Access::new(file, &args);
     let directory = journal::directory(args.state_dir.as_deref());
     let (journals, mut errors) = journals_of(&access.cluster()?, &directory).await;

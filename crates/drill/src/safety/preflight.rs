@@ -16,6 +16,7 @@ use meridian_client::cluster_file::{Cluster, Node};
 use meridian_client::fault::Location;
 
 use crate::cluster::admin::{self, Admin, StatusView};
+use crate::cluster::operator_key;
 use crate::cluster::process::Process;
 use crate::workload::load::retry;
 
@@ -80,6 +81,10 @@ async fn survey_once(cluster: &Cluster) -> anyhow::Result<Survey> {
             );
         }
         survey.routed = Some(status.region);
+    }
+    // A signal would use the permissions of this process, not those of the access key.
+    if operator_key::get().is_some() {
+        return Ok(survey);
     }
     let is_local = async |(_, node): (&str, &Node)| Process::verify(node).await.map(|_| node.id);
     survey.local = join_all(cluster.nodes().map(is_local)).await.into_iter().flatten().collect();

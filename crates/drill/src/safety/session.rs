@@ -22,7 +22,7 @@ use crate::cli::args::AccessArgs;
 use crate::cli::interrupts::Interrupts;
 use crate::cli::progress::Progress;
 use crate::cluster::playground::{Ground, Shape};
-use crate::cluster::process;
+use crate::cluster::{operator_key, process};
 use crate::report::{Ending, Environment, Report};
 
 /// Time between two runs of the stop condition.
@@ -50,6 +50,7 @@ impl Session {
         report: &mut Report,
         drill: impl AsyncFnOnce(&Session, &mut Report) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
+        operator_key::install(access.access_key_file.as_deref())?;
         let mut interrupts = Interrupts::install()?;
         let (mut ground, mut session) = (None, None);
         progress.step("checking the cluster");

@@ -84,6 +84,11 @@ pub fn read(path: &Path) -> anyhow::Result<Scenario> {
     parse(&text, &name).with_context(|| format!("invalid scenario file {}", path.display()))
 }
 
+/// Validates the text of a scenario file, and returns its description.
+pub fn description(text: &str) -> anyhow::Result<String> {
+    Ok(parse(text, "scenario")?.description)
+}
+
 fn parse(text: &str, default_name: &str) -> anyhow::Result<Scenario> {
     let file: File = toml::from_str(text)?;
     file.load.check().context("[load]")?;

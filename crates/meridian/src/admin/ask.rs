@@ -7,9 +7,9 @@ use crate::cluster_extras::ClusterExtras;
 use anyhow::{Context, bail};
 use meridian_client::admin::{AdminClient, CallError};
 use meridian_client::{AccessKey, Secret, cluster_file, members};
+use meridian_drill::cluster::url::is_confidential;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
 use std::time::Duration;
 
 /// Timeout for a read-only call to a node.
@@ -151,7 +151,11 @@ impl Cluster {
 
     /// Whether a request to this URL keeps the cluster secret off the network, or encrypts it.
     pub(super) fn protects_secret(&self, url: &str) -> bool {
-        self.key.is_some() || is_confidential(url)
+        self.uses_access_key() || is_confidential(url)
+    }
+
+    pub(super) fn uses_access_key(&self) -> bool {
+        self.key.is_some()
     }
 
     /// The admin URLs of the known routers.
@@ -355,26 +359,4 @@ pub(super) fn is_not_found(error: &anyhow::Error) -> bool {
 /// True when a node rejected the credentials.
 pub(super) fn is_denied(error: &anyhow::Error) -> bool {
     matches!(error.downcast_ref(), Some(CallError::Refused { status: 403, .. }))
-}
-
-/// Whether a request to this URL is encrypted or stays on this machine.
-fn is_confidential(url: &str) -> bool {
-    let Some(address) = url.strip_prefix("http://") else { return url.starts_with("https://") };
-    address.starts_with("localhost:")
-        || address.parse::<SocketAddr>().is_ok_and(|address| address.ip().is_loopback())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_tls_and_loopback_are_confidential() {
-        for url in ["https://db1:1", "http://127.7.0.1:1", "http://[::1]:1", "http://localhost:1"] {
-            assert!(is_confidential(url), "{url}");
-        }
-        for url in ["http://db1:1", "http://192.0.2.1:1", "http://localhost.example:1"] {
-            assert!(!is_confidential(url), "{url}");
-        }
-    }
 }

@@ -1,7 +1,7 @@
 //! `admin region`.
 
 use super::args::RegionCommand;
-use super::ask::Cluster;
+use super::ask::{Cluster, is_denied};
 use super::escaped;
 use anyhow::{Context, bail};
 use serde_json::{Map, Value, json};
@@ -63,9 +63,14 @@ pub(super) async fn run(cluster: &Cluster, command: &RegionCommand) -> anyhow::R
         RegionCommand::Failback { region } => {
             let body = Value::Object(Map::new());
             let answer = cluster.change(&path(region, "restore"), &body, Some(region)).await?;
-            cluster.return_at_router(region).await.with_context(|| {
-                format!("{region} is restored, but the router was not told to return to it")
-            })?;
+            match cluster.return_at_router(region).await {
+                Err(error) if cluster.uses_access_key() && is_denied(&error) => eprintln!(
+                    "routers do not accept access keys, so they return to {region} when they see that it is Active"
+                ),
+                told => told.with_context(|| {
+                    format!("{region} is restored, but the router was not told to return to it")
+                })?,
+            }
             let made = answer["made_meanwhile"].as_array().into_iter().flatten();
             let made: Vec<&str> = made.filter_map(Value::as_str).collect();
             if !made.is_empty() {

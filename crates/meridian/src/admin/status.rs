@@ -2,10 +2,6 @@
 //!
 //! Tested below, with injected faults by `tests/faults.rs`, and with routers by `tests/operations/cluster/test_status.py`.
 
-mod problems;
-mod replicas;
-mod report;
-mod routers;
 pub(super) mod watch;
 
 use super::ask::Cluster;
@@ -13,7 +9,7 @@ use super::faults::{self, Survey};
 use super::show;
 use crate::cli::Shell;
 use crate::output;
-use report::{Report, list};
+use meridian_drill::health::{Finding, Report, Runbook, list, problems, replicas, routers};
 use serde_json::{Map, Value, json};
 
 pub(super) async fn run(cluster: &Cluster, check: bool, shell: &Shell) -> anyhow::Result<()> {
@@ -39,10 +35,8 @@ impl Status {
             cluster.unready_nodes()
         );
         let active = survey.faults();
-        let mut report = Report {
-            problems: active.iter().map(faults::to_problem).collect(),
-            ..Report::default()
-        };
+        let mut report = Report::default();
+        active.iter().for_each(|(fault, _)| problems::injected_fault(fault, &mut report));
         let answer = match heard {
             Ok((answer, silent)) => {
                 silent.iter().for_each(|region| problems::silent_region(region, &mut report));
@@ -56,7 +50,11 @@ impl Status {
             // Crashed nodes report their faults and nothing else.
             Err(error) if !active.is_empty() => {
                 let what = format!("no node reports the cluster's status: {error}");
-                report.problem(what, "to end all faults: meridian admin fault stop");
+                report.problem(
+                    Runbook::Drills,
+                    what,
+                    "to end all faults: meridian admin fault stop",
+                );
                 json!({})
             }
             Err(error) => return Err(error),
@@ -96,10 +94,11 @@ fn summarised(mut answer: Value, mut report: Report, routers: Vec<Value>) -> Val
     replicas::annotate(&mut answer);
     problems::find(&answer, &mut report);
     replicas::find(&answer, &mut report);
+    let lines = |findings: &[Finding]| findings.iter().map(Finding::to_string).collect();
     let mut whole = Map::new();
     whole.insert("healthy".to_owned(), json!(report.problems.is_empty()));
-    whole.insert("problems".to_owned(), json!(report.problems));
-    whole.insert("warnings".to_owned(), json!(report.warnings));
+    whole.insert("problems".to_owned(), lines(&report.problems));
+    whole.insert("warnings".to_owned(), lines(&report.warnings));
     whole.insert("routers".to_owned(), json!(routers));
     if let Value::Object(fields) = answer {
         whole.extend(fields);

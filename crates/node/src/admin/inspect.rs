@@ -14,6 +14,7 @@ use meridian_storage::{Control, Range, View};
 use serde_json::{Value, json};
 use std::ops::Bound;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 /// A node that is connected and was heard within this time is alive, ms.
 const ALIVE_MS_MAX: u64 = 2_000;
@@ -135,6 +136,20 @@ impl Node {
             })
             .collect();
         json!({"region": self.options.region, "tables": tables})
+    }
+
+    /// The size of this node's replicas of a table, and the requests that each has had since it was opened. This wakes
+    /// no partition.
+    pub(crate) fn replicas_json(&self, table: &str) -> Result<Value, AdminError> {
+        let catalog = self.catalog();
+        let unknown = || AdminError::NotFound(format!("there is no table {table}"));
+        let replicas = catalog.table(table).ok_or_else(unknown)?.partitions.iter().filter_map(|id| {
+            let (items, bytes) = *self.hosting.contents(*id)?.sizes.first()?;
+            let open = self.hosting.partition(*id);
+            let requests = open.map_or(0, |open| open.uses.load(Ordering::Relaxed));
+            Some(json!({"partition": id.0, "items": items, "bytes": bytes, "requests": requests}))
+        });
+        Ok(json!({"node": self.id().0, "replicas": replicas.collect::<Vec<_>>()}))
     }
 
     async fn hosted_of(

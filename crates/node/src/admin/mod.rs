@@ -48,6 +48,7 @@ impl AdminBackend for Node {
             AdminCall::Conflicts { table } => self.conflicts_json(&table).await,
             AdminCall::Lag => Ok(self.lag_json().await),
             AdminCall::Tasks => Ok(self.tasks_json()),
+            AdminCall::Replicas { table } => self.replicas_json(&table),
             AdminCall::Digest { table, partition } => self.digest_json(&table, partition).await,
             AdminCall::Dump { table, partition, after } => {
                 self.dump_json(&table, partition, after.as_deref()).await

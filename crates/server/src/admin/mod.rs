@@ -102,7 +102,7 @@ impl Guard {
 }
 
 /// Compares in a time that does not depend on where the difference is.
-fn same(given: &[u8], secret: &[u8]) -> bool {
+pub fn same(given: &[u8], secret: &[u8]) -> bool {
     let length = u8::from(given.len() != secret.len());
     let differing = (0..secret.len()).fold(length, |differing, at| {
         let byte = given.get(at).copied().unwrap_or_default();

@@ -69,6 +69,7 @@ fn reading(path: &[&str], query: &Query<'_>) -> Result<AdminCall, Unroutable> {
         }
         ["admin", "lag"] => AdminCall::Lag,
         ["admin", "tasks"] => AdminCall::Tasks,
+        ["admin", "replicas", table] => AdminCall::Replicas { table: table.to_owned() },
         ["admin", "archive"] => AdminCall::Archived,
         ["admin", "identities"] => AdminCall::Identities(IdentityCall::List),
         ["admin", "restoring", table] => AdminCall::Restoring { table: table.to_owned() },

@@ -123,6 +123,7 @@ async fn calls_reach_the_backend() {
         ("/admin/tables", AdminCall::Tables),
         ("/admin/regions", AdminCall::Regions { survivors: false }),
         ("/admin/regions?survivors=true", AdminCall::Regions { survivors: true }),
+        ("/admin/replicas/t", AdminCall::Replicas { table: "t".to_owned() }),
         ("/admin/archive", AdminCall::Archived),
         ("/admin/restoring/t", AdminCall::Restoring { table: "t".to_owned() }),
         ("/admin/conflicts/a%2Eb", AdminCall::Conflicts { table: "a.b".to_owned() }),

@@ -50,6 +50,22 @@ impl RouterAdmin {
         status
     }
 
+    /// The metrics, with the state of each region as of now.
+    fn metrics(&self) -> String {
+        let status = self.shared.choice().status(self.shared.since_begin());
+        for region in status["regions"].as_array().into_iter().flatten() {
+            let labels = [("region", region["name"].as_str().unwrap_or_default().to_owned())];
+            for (metric, field) in [
+                ("meridian_router_region_current", "current"),
+                ("meridian_router_region_healthy", "healthy"),
+                ("meridian_router_region_abandoned", "abandoned"),
+            ] {
+                metrics::gauge!(metric, &labels).set(f64::from(region[field] == true));
+            }
+        }
+        self.metrics.render()
+    }
+
     async fn readmit(&self, request: Request<Incoming>) -> HttpResponse {
         let body = match read_json(request.into_body()).await {
             Ok(body) => body,
@@ -79,7 +95,7 @@ impl Answer for RouterAdmin {
             (&Method::GET, "/health/live") => text(StatusCode::OK, "live"),
             (&Method::GET, "/health/ready") => self.ready(),
             (&Method::GET, "/metrics") => {
-                answer(StatusCode::OK, MetricsPage::CONTENT_TYPE, self.metrics.render())
+                answer(StatusCode::OK, MetricsPage::CONTENT_TYPE, self.metrics())
             }
             (method, path) => {
                 if let Err(refusal) = self.guard.admit(&request, caller, standing) {

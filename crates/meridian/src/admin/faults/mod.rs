@@ -21,6 +21,7 @@ use args::StartArgs;
 use meridian_client::fault::{
     ActiveFault, Fault, FaultClient, FaultKind, Location, Responses, StartFault, StopFault,
 };
+use meridian_drill::health::problems::remaining;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -62,20 +63,6 @@ pub(super) fn to_row((active, nodes): &(ActiveFault, Vec<u64>)) -> Value {
         "nodes": nodes,
         "remaining": remaining(active).unwrap_or_else(|| "no deadline".to_owned()),
     })
-}
-
-/// A fault as a problem of `admin status`.
-pub(super) fn to_problem((active, _): &(ActiveFault, Vec<u64>)) -> String {
-    let Fault { id, kind, target } = &active.fault;
-    let end = remaining(active).map_or("has no deadline".to_owned(), |it| format!("ends in {it}"));
-    format!(
-        "injected fault: {kind} on {target} {end}; to end it now: meridian admin fault stop {id}"
-    )
-}
-
-fn remaining(active: &ActiveFault) -> Option<String> {
-    let seconds = Duration::from_secs(active.remaining_ms?.div_ceil(1000));
-    Some(humantime::format_duration(seconds).to_string())
 }
 
 fn print(shell: &Shell, name: &str, faults: &[(ActiveFault, Vec<u64>)], unreached: Vec<Value>) {

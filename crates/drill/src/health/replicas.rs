@@ -5,7 +5,7 @@
 //!
 //! Tested below.
 
-use super::report::{Report, list, members, text};
+use super::report::{Report, Runbook, list, members, text};
 use meridian_control::planner::Limits;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,7 +24,7 @@ fn is_live(node: &Value) -> bool {
 }
 
 /// Adds `live_replicas` and `shares_a_zone` to every partition.
-pub(super) fn annotate(status: &mut Value) {
+pub fn annotate(status: &mut Value) {
     let nodes = list(status, "nodes").to_vec();
     let partitions = status.get_mut("partitions").and_then(Value::as_array_mut);
     for partition in partitions.into_iter().flatten().filter(|one| one.is_object()) {
@@ -38,7 +38,7 @@ pub(super) fn annotate(status: &mut Value) {
 }
 
 /// A leader without a majority still reports itself. A partition that sleeps elects a leader when it is asked for.
-fn lacks_leader(partition: &Value) -> bool {
+pub fn lacks_leader(partition: &Value) -> bool {
     match partition["has_majority"].as_bool() {
         Some(false) => true,
         Some(true) if partition["asleep"] == true => false,
@@ -51,7 +51,7 @@ fn live_replicas(partition: &Value) -> usize {
 }
 
 /// One row for each table of each region, from annotated partitions.
-pub(super) fn tables(partitions: &[Value]) -> Vec<Value> {
+pub fn tables(partitions: &[Value]) -> Vec<Value> {
     let mut tables: BTreeMap<(&str, &str), Vec<&Value>> = BTreeMap::new();
     for partition in partitions {
         let name = (text(partition, "region"), text(partition, "table"));
@@ -71,7 +71,7 @@ pub(super) fn tables(partitions: &[Value]) -> Vec<Value> {
 }
 
 /// The findings about the partitions of an annotated status.
-pub(super) fn find(status: &Value, report: &mut Report) {
+pub fn find(status: &Value, report: &mut Report) {
     let mut regions: BTreeMap<&str, Vec<&Value>> = BTreeMap::new();
     for partition in list(status, "partitions") {
         regions.entry(text(partition, "region")).or_default().push(partition);
@@ -107,7 +107,7 @@ impl Region<'_> {
 
     fn check_leaders(&self, report: &mut Report) {
         let Some((count, place)) = self.affected(lacks_leader) else { return };
-        report.problem(
+        report.problem(Runbook::LostNode,
             format!("{count} of {} partitions have no leader, {place}", self.partitions.len()),
             "start the nodes that hold their replicas; to list those: meridian admin status --output json",
         );
@@ -118,6 +118,7 @@ impl Region<'_> {
         let wanted = full.min(self.nodes.len());
         if wanted < full {
             report.warning(
+                Runbook::FirstCluster,
                 format!(
                     "region {} has fewer than {full} nodes and does not survive the loss of one",
                     self.name
@@ -144,6 +145,7 @@ impl Region<'_> {
             (None, false) => "start another node, then: meridian admin node add ID".to_owned(),
         };
         report.problem(
+            Runbook::LostNode,
             format!("{count} partitions {place} have fewer than {wanted} live replicas"),
             next,
         );
@@ -158,9 +160,16 @@ impl Region<'_> {
         let add = "start a node in another zone, then: meridian admin node add ID";
         match zones.len() {
             // Such a region was not meant to survive the loss of a zone.
-            0 | 1 => report.warning(what, format!("all of its nodes have the same `zone`; {add}")),
-            zones if zones < Limits::default().replicas => report.problem(what, add),
+            0 | 1 => report.warning(
+                Runbook::FirstCluster,
+                what,
+                format!("all of its nodes have the same `zone`; {add}"),
+            ),
+            zones if zones < Limits::default().replicas => {
+                report.problem(Runbook::LostNode, what, add)
+            }
             _ => report.problem(
+                Runbook::LostNode,
                 what,
                 format!(
                     "they move when every zone has a live node with free space; otherwise {add}"
@@ -194,19 +203,21 @@ mod tests {
         assert_eq!(row["fewest_replicas"], 3);
         let (report, row) = check("abca", 3);
         assert_eq!(row["fewest_replicas"], 2);
-        assert!(report.problems[0].ends_with("meridian admin node remove 3"), "{report:?}");
-        assert!(check("abc", 3).0.problems[0].ends_with("meridian admin node add ID"));
+        assert!(report.problems[0].next.ends_with("meridian admin node remove 3"), "{report:?}");
+        assert!(check("abc", 3).0.problems[0].next.ends_with("meridian admin node add ID"));
     }
 
     #[test]
     fn a_shared_zone_is_a_problem_unless_the_region_has_only_one() {
         for zones in ["aab", "aabc"] {
             let (report, row) = check(zones, 0);
-            assert!(report.problems[0].contains("(table t) have two or more replicas in one zone"));
+            assert!(
+                report.problems[0].what.contains("(table t) have two or more replicas in one zone")
+            );
             assert_eq!(row["sharing_a_zone"], 1);
         }
         let (report, _) = check("aaa", 0);
-        assert!(report.problems.is_empty() && report.warnings[0].contains("in one zone"));
+        assert!(report.problems.is_empty() && report.warnings[0].what.contains("in one zone"));
     }
 
     #[test]

@@ -1,23 +1,25 @@
 //! Problems of control groups, regions, nodes and identities, each with the command to run next.
 //!
-//! Tested below and in `status.rs`.
+//! Tested below, and by the tests of `admin status`.
 
-use super::report::{Report, list, members, text};
+use super::report::{Report, Runbook, list, members, text};
+use meridian_client::fault::{ActiveFault, Fault};
 use serde_json::Value;
+use std::time::Duration;
 
 /// Identities older than this are reported as a problem. Nodes check the age of theirs every 2 s.
 const AGE_MS_MAX: u64 = 20_000;
 const IF_UNREADY: &str = "if that lasts, see its log and: meridian admin tasks";
 
-pub(super) fn find(status: &Value, report: &mut Report) {
+pub fn find(status: &Value, report: &mut Report) {
     if let Some(why) = status["ready"].as_str() {
         let what = format!("node {} is not ready: {why}", status["node"]);
         match status.get("cluster_id") {
-            Some(Value::Null) => report.problem(
+            Some(Value::Null) => report.problem(Runbook::FirstCluster,
                 what,
                 "for a new cluster: meridian admin cluster init, or at a member: meridian admin node add ID",
             ),
-            _ => report.problem(what, IF_UNREADY),
+            _ => report.problem(Runbook::LostNode, what, IF_UNREADY),
         }
     }
     list(status, "groups").iter().for_each(|group| of_group(group, report));
@@ -28,22 +30,38 @@ pub(super) fn find(status: &Value, report: &mut Report) {
 }
 
 /// Reports the nodes that are not ready, except for the reason that [`find`] takes from `status` itself.
-pub(super) fn unready_nodes(status: &Value, unready: &[(String, String)], report: &mut Report) {
+pub fn unready_nodes(status: &Value, unready: &[(String, String)], report: &mut Report) {
     for (node, why) in unready.iter().filter(|(_, why)| status["ready"] != *why) {
-        report.problem(format!("node {node} is not ready: {why}"), IF_UNREADY);
+        report.problem(Runbook::LostNode, format!("node {node} is not ready: {why}"), IF_UNREADY);
     }
 }
 
-pub(super) fn silent_region(region: &str, report: &mut Report) {
-    report.problem(format!("no node of region {region} answers"), start_or_fail(region));
+pub fn injected_fault(active: &ActiveFault, report: &mut Report) {
+    let Fault { id, kind, target } = &active.fault;
+    let end = remaining(active).map_or("has no deadline".to_owned(), |it| format!("ends in {it}"));
+    report.problem(
+        Runbook::Drills,
+        format!("injected fault: {kind} on {target} {end}"),
+        format!("to end it now: meridian admin fault stop {id}"),
+    );
+}
+
+/// The time until a fault ends by itself, in words.
+pub fn remaining(active: &ActiveFault) -> Option<String> {
+    let seconds = Duration::from_secs(active.remaining_ms?.div_ceil(1000));
+    Some(humantime::format_duration(seconds).to_string())
+}
+
+pub fn silent_region(region: &str, report: &mut Report) {
+    report.problem(
+        Runbook::LostRegion,
+        format!("no node of region {region} answers"),
+        start_or_fail(region),
+    );
 }
 
 /// Only a region's own nodes report its partitions.
-pub(super) fn unchecked_regions(
-    status: &Value,
-    is_wanted: impl Fn(&str) -> bool,
-    report: &mut Report,
-) {
+pub fn unchecked_regions(status: &Value, is_wanted: impl Fn(&str) -> bool, report: &mut Report) {
     let is_checked =
         |name: &str| list(status, "groups").iter().any(|group| group["region"] == name);
     let names = list(status, "regions").iter().map(|region| text(region, "name"));
@@ -51,6 +69,7 @@ pub(super) fn unchecked_regions(
     let names: Vec<&str> = names.filter(|name| !members(status, name).is_empty()).collect();
     if !names.is_empty() {
         report.warning(
+            Runbook::FirstCluster,
             format!("the partitions of {} were not checked", names.join(", ")),
             "use --cluster with a file that lists all regions: meridian admin cluster-file",
         );
@@ -68,8 +87,8 @@ fn of_group(group: &Value, report: &mut Report) {
         return;
     }
     match group["region"].as_str() {
-        Some(region) => report.problem(format!("the region group {region} has no leader"), start_or_fail(region)),
-        None => report.problem(
+        Some(region) => report.problem(Runbook::LostRegion, format!("the region group {region} has no leader"), start_or_fail(region)),
+        None => report.problem(Runbook::LostRegion,
             "the global group has no leader",
             "start the nodes that are down, or if most of its votes are lost with a region: meridian admin region \
              fail REGION --without-majority",
@@ -89,18 +108,25 @@ fn of_region(status: &Value, region: &Value, report: &mut Report) {
         "Recovering" => format!("to complete its return: meridian admin region failback {name}"),
         _ => format!("when its nodes run, bring it back: meridian admin region failback {name}"),
     };
-    report.problem(format!("region {name} is {state}"), next);
+    let runbook = if state == "Draining" { Runbook::Evacuation } else { Runbook::Failback };
+    report.problem(runbook, format!("region {name} is {state}"), next);
 }
 
 fn of_node(status: &Value, node: &Value, report: &mut Report) {
     let (id, region) = (&node["id"], text(node, "region"));
-    let mut problem =
-        |what: &str, next: String| report.problem(format!("node {id} of {region} {what}"), next);
+    let mut problem = |runbook, what: &str, next: String| {
+        report.problem(runbook, format!("node {id} of {region} {what}"), next)
+    };
     let remove = format!("meridian admin node remove {id}");
     match text(node, "state") {
         "Active" => {}
-        "Draining" => problem("is Draining", format!("when it holds no replicas: {remove}")),
+        "Draining" => problem(
+            Runbook::LostNode,
+            "is Draining",
+            format!("when it holds no replicas: {remove}"),
+        ),
         state => problem(
+            Runbook::LostNode,
             &format!("is {state}"),
             format!("it rejoins by itself while it runs; otherwise: {remove}"),
         ),
@@ -118,26 +144,31 @@ fn of_node(status: &Value, node: &Value, report: &mut Report) {
                 "start it, or replace the region's nodes: meridian admin region rebuild {region}"
             ),
         };
-        problem("does not answer", next);
+        problem(
+            if has_live_peer { Runbook::LostNode } else { Runbook::LostRegion },
+            "does not answer",
+            next,
+        );
     }
     let drain = format!("or move its replicas away: meridian admin node drain {id}");
     if node["short_of_disk"] == true {
-        problem("is short of disk space", format!("free or add space, {drain}"));
+        problem(Runbook::DiskFull, "is short of disk space", format!("free or add space, {drain}"));
     }
     if node["wrong_clock"] == true {
-        problem("has a wrong clock", format!("synchronize it by NTP, {drain}"));
+        problem(Runbook::LostNode, "has a wrong clock", format!("synchronize it by NTP, {drain}"));
     }
 }
 
 fn of_identities(known: &Value, report: &mut Report) {
     if let Some(why) = known["problem"].as_str() {
-        report.problem(
+        report.problem(Runbook::RefusedAccessKeys,
             format!("node {} cannot use the access keys of the cluster: {why}", known["node"]),
             "add the former cluster secret as the second line of its cluster_secret_file, then on its host: systemctl restart meridian",
         );
     }
     if let Some(ms) = known["age_ms"].as_u64().filter(|ms| *ms > AGE_MS_MAX) {
         report.problem(
+            Runbook::RefusedAccessKeys,
             format!(
                 "region {} decides by identities of {} s ago",
                 text(known, "region"),
@@ -167,10 +198,13 @@ mod tests {
         let mut report = Report::default();
         find(&status, &mut report);
         let commands =
-            report.problems.iter().map(|line| line.rsplit("meridian admin ").next().unwrap());
+            report.problems.iter().map(|one| one.next.rsplit("meridian admin ").next().unwrap());
         let expected = ["region failback lost", "region fail down", "region rebuild lost"];
         assert_eq!(commands.collect::<Vec<_>>(), expected);
         unchecked_regions(&status, |_| true, &mut report);
-        assert!(report.warnings[0].starts_with("the partitions of lost were not"), "{report:?}");
+        assert!(
+            report.warnings[0].what.starts_with("the partitions of lost were not"),
+            "{report:?}"
+        );
     }
 }

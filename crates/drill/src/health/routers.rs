@@ -1,11 +1,33 @@
 //! Where each router sends traffic.
 
-use super::report::{Report, list, text};
+use super::report::{Report, Runbook, list, text};
+use crate::cluster::metrics::series;
 use meridian_client::admin::CallError;
 use serde_json::{Value, json};
 
+/// The part of `/admin/router/status` that a router's metrics show. Unlike that route, they need no credentials.
+/// None for a release that lacks these metrics.
+pub fn status_of_metrics(page: &str) -> Option<Value> {
+    let is_set = |metric: &str, name: &str| {
+        series(page, metric).any(|one| one.label("region") == Some(name) && one.value > 0.0)
+    };
+    let current = series(page, "meridian_router_region_current");
+    let regions = current.filter_map(|one| {
+        let name = one.label("region")?;
+        Some(json!({
+            "name": name,
+            "current": one.value > 0.0,
+            "healthy": is_set("meridian_router_region_healthy", name),
+            "abandoned": is_set("meridian_router_region_abandoned", name),
+        }))
+    });
+    let regions: Vec<Value> = regions.collect();
+    let current = regions.iter().find(|region| region["current"] == true)?["name"].clone();
+    Some(json!({"region": current, "regions": regions}))
+}
+
 /// The row of the router at `url`. `status` is the cluster's.
-pub(super) fn row(
+pub fn row(
     url: &str,
     response: &Result<Value, CallError>,
     status: &Value,
@@ -18,11 +40,13 @@ pub(super) fn row(
             match error {
                 CallError::Refused { .. } => {
                     report.warning(
+                        Runbook::FirstCluster,
                         what,
                         "use the cluster secret: meridian admin status --cluster-secret-file FILE",
                     );
                 }
                 _ => report.problem(
+                    Runbook::LostRegion,
                     what,
                     "correct its URL, or on its host: systemctl start meridian-router",
                 ),
@@ -37,11 +61,12 @@ pub(super) fn row(
         let name = text(region, "name");
         if region["abandoned"] == true && is_active(name) {
             report.problem(
+                Runbook::Failback,
                 format!("the router has abandoned region {name}, which is Active"),
                 format!("to return to it: meridian admin region failback {name} --router {url}"),
             );
         } else if region["current"] == true && region["healthy"] == false {
-            report.problem(
+            report.problem(Runbook::LostRegion,
                 format!("the router at {url} sends traffic to region {name}, where it reaches no healthy node"),
                 "check the router's network and configuration, and the regions: meridian admin regions",
             );
@@ -58,6 +83,20 @@ pub(super) fn row(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_metrics_show_where_traffic_goes() {
+        let page = "meridian_router_region_current{region=\"us\"} 0\n\
+                    meridian_router_region_current{region=\"eu\"} 1\n\
+                    meridian_router_region_healthy{region=\"eu\"} 1\n\
+                    meridian_router_region_abandoned{region=\"us\"} 1\n";
+        let expected = json!({"region": "eu", "regions": [
+            {"name": "us", "current": false, "healthy": false, "abandoned": true},
+            {"name": "eu", "current": true, "healthy": true, "abandoned": false},
+        ]});
+        assert_eq!(status_of_metrics(page), Some(expected));
+        assert_eq!(status_of_metrics("meridian_router_moves_total 0\n"), None);
+    }
 
     #[test]
     fn an_active_region_that_the_router_has_abandoned_is_a_problem() {
@@ -79,7 +118,7 @@ mod tests {
         );
         let [problem] = &report.problems[..] else { panic!("{report:?}") };
         assert!(
-            problem.ends_with("meridian admin region failback us --router http://r"),
+            problem.next.ends_with("meridian admin region failback us --router http://r"),
             "{problem}"
         );
     }
