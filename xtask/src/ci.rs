@@ -19,7 +19,7 @@ pub struct Arguments {
     #[arg(long, default_value_t = 200)]
     seeds: u64,
     /// Also run the tests with real processes and unmodified clients, as continuous integration does.
-    /// Requires Python 3 with venv, and Node.js with npm.
+    /// Requires Python 3 with venv, Node.js with npm, and Chromium.
     #[arg(long)]
     all: bool,
     /// Skip the tidy, format and lint checks.

@@ -2,6 +2,7 @@
 
 use crate::admin::AdminArgs;
 use crate::cert::CertArgs;
+use crate::console::{ConsoleArgs, EmbeddedArgs};
 use crate::deploy::DeployArgs;
 use clap::{Args, Parser, Subcommand};
 use meridian_drill::DrillArgs;
@@ -23,7 +24,7 @@ const GLOBAL: &str = "Global options";
 #[command(name = "meridian", version, propagate_version = true)]
 #[command(long_version = env!("MERIDIAN_LONG_VERSION"))]
 pub struct Cli {
-    /// The cluster.json of an existing cluster [default for admin, verify and monitor: $MERIDIAN_CLUSTER].
+    /// The cluster.json of an existing cluster [default for admin, console, verify and monitor: $MERIDIAN_CLUSTER].
     #[arg(long, global = true, help_heading = GLOBAL, value_name = "FILE")]
     pub cluster: Option<PathBuf>,
     /// The certificate authorities to trust [default: `ca` in the cluster file, $AWS_CA_BUNDLE, or the system's].
@@ -56,6 +57,8 @@ pub enum Command {
     Router(ConfigArgs),
     /// Administer a cluster.
     Admin(AdminArgs),
+    /// Serve the web console of a cluster.
+    Console(ConsoleArgs),
     /// Generate the certificates of a cluster.
     Cert(CertArgs),
     /// Generate the files of a cluster from a topology file.
@@ -119,6 +122,8 @@ pub struct DevArgs {
     /// Log level or filter.
     #[arg(long, default_value = "warn")]
     pub log_level: String,
+    #[command(flatten)]
+    pub console: EmbeddedArgs,
 }
 
 /// Arguments of `playground`.
@@ -159,6 +164,8 @@ pub struct PlaygroundArgs {
     /// Encrypt all traffic, including between nodes, with generated certificates.
     #[arg(long)]
     pub tls: bool,
+    #[command(flatten)]
+    pub console: EmbeddedArgs,
 }
 
 /// Arguments of `serve` and `router`.
@@ -272,6 +279,8 @@ mod tests {
             "verify t --cluster c.json --ca ca.crt",
             "--ca ca.crt --cert admin.crt --key admin.key admin status --endpoint https://db:8100",
             "dev --tls",
+            "dev --no-console",
+            "playground --listen-console 127.0.0.1:9000",
             "playground --tls",
             "--cluster c.json verify",
             "bench --endpoint http://127.0.0.1:8000 --op put --closed",
@@ -321,6 +330,8 @@ mod tests {
             "dev --in-memory --data-dir d",
             "dev --in-memory --engine sled",
             "dev --engine rocksdb",
+            "dev --listen-console 0.0.0.0:9000",
+            "console --host https://console.example",
             "playground --nodes-per-region 11",
             "playground --regions us_east",
             "playground --latency 60",

@@ -1,6 +1,7 @@
 //! `meridian dev`: one node of one region in this process.
 
 use crate::cli::DevArgs;
+use crate::console::Embedded;
 use crate::run::{self, Kind};
 use crate::{archive, buckets, cert};
 use anyhow::Context;
@@ -23,11 +24,12 @@ pub async fn run(args: &DevArgs) -> anyhow::Result<()> {
     let mut config = config(args)?;
     // Dropped when the node has stopped.
     let temporary = args.in_memory.then(tempfile::tempdir).transpose()?;
+    let folder = temporary.as_ref().map_or(&*config.data_dir, |folder| folder.path()).to_owned();
     if args.tls {
-        let folder = temporary.as_ref().map_or(&*config.data_dir, |folder| folder.path());
         config.tls = tls(&folder.join("tls"))?;
     }
-    run::node(config, Kind::Dev, None).await
+    let console = Embedded::bind(&args.console, config.require_access_keys, &folder).await?;
+    run::node(config, Kind::Dev, None, console).await
 }
 
 /// HTTPS beside HTTP, with a certificate for this machine.

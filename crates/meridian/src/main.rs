@@ -14,6 +14,7 @@ mod buckets;
 mod cert;
 mod cli;
 mod cluster_extras;
+mod console;
 mod deploy;
 mod dev;
 mod environment;
@@ -30,6 +31,7 @@ use clap::FromArgMatches;
 use cli::{Cli, Command, Shell};
 use meridian_client::tls::Trust;
 use meridian_server::panics::FailFast;
+use std::path::PathBuf;
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
@@ -66,13 +68,17 @@ fn run(mut cli: Cli) -> anyhow::Result<ExitCode> {
         Trust::install(cli.ca.as_deref(), certificate).map_err(anyhow::Error::msg)?;
     }
     let shell = Shell { cluster: cli.cluster, output: cli.output };
-    let done = runtime.block_on(perform(cli.command, shell));
+    let done = runtime.block_on(perform(cli.command, shell, cli.cert.zip(cli.key)));
     // Blocking work that is left over (a disk that hangs) must not hold the process.
     runtime.shutdown_background();
     done
 }
 
-async fn perform(command: Command, shell: Shell) -> anyhow::Result<ExitCode> {
+async fn perform(
+    command: Command,
+    shell: Shell,
+    certificate: Option<(PathBuf, PathBuf)>,
+) -> anyhow::Result<ExitCode> {
     meridian_server::process::survive_file_size_limit()?;
     // The other commands end by themselves, and a drill must undo its faults after a panic.
     let is_server = matches!(
@@ -81,6 +87,7 @@ async fn perform(command: Command, shell: Shell) -> anyhow::Result<ExitCode> {
             | Command::Serve(_)
             | Command::Router(_)
             | Command::Playground(_)
+            | Command::Console(_)
             | Command::Monitor(_)
     );
     let _fail_fast = is_server.then(FailFast::enable);
@@ -90,6 +97,7 @@ async fn perform(command: Command, shell: Shell) -> anyhow::Result<ExitCode> {
         Command::Router(args) => router::run(&args).await?,
         Command::Playground(args) => playground::run(&args, &shell).await?,
         Command::Admin(args) => admin::run(&args, &shell).await?,
+        Command::Console(args) => console::run(args, &shell, certificate).await?,
         Command::Cert(args) => cert::run(&args, &shell)?,
         Command::Deploy(args) => deploy::run(&args, &shell)?,
         Command::Drill(args) => return meridian_drill::run(args, shell).await,

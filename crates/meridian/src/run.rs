@@ -16,11 +16,13 @@ mod tests;
 
 pub use restart::restore_process_name;
 
+use crate::console::{Embedded, local_url};
 use crate::launch::{self, Launched};
 use crate::output;
 use admin_port::AdminPort;
 use anyhow::Context;
 use meridian_client::open_files::Budget;
+use meridian_console::Source;
 use meridian_node::Node;
 use meridian_server::config::NodeConfig;
 use meridian_server::credentials::{FindKey, IsRegion, Signatures};
@@ -60,7 +62,9 @@ pub async fn node(
     config: NodeConfig,
     kind: Kind,
     check_config: Option<ConfigCheck>,
+    console: Option<Embedded>,
 ) -> anyhow::Result<()> {
+    let region = config.region.clone();
     let authority =
         config.tls.authority_file.clone().filter(|_| config.tls.for_clients().is_some());
     let admin = Arc::new(AdminPort::open(&config, check_config).await?);
@@ -77,6 +81,15 @@ pub async fn node(
         }
     } else {
         Running::launch(config, kind, &admin).await?
+    };
+    let source = Source::Node {
+        region,
+        endpoint: local_url(running.clients.local()),
+        admin: local_url(admin.local()),
+    };
+    let _console = match console {
+        Some(console) => Some(console.start(source).await?),
+        None => None,
     };
     if kind == Kind::Dev {
         running.ready().await;

@@ -34,7 +34,7 @@ pub async fn run(args: &ConfigArgs) -> anyhow::Result<()> {
         })
     };
     tokio::select! {
-        ended = run::node(config, Kind::Cluster, Some(check)) => ended,
+        ended = run::node(config, Kind::Cluster, Some(check), None) => ended,
         never = at_hangups(hangups, read, |new| running.renew(new)) => match never {},
     }
 }

@@ -31,8 +31,6 @@ const PORT_BLOCKS: [u16; 3] = [0, 100, 200];
 const ROUTER_OFFSET: u16 = 90;
 /// What the playground and its nodes log, in its data folder.
 const LOG_FILE: &str = "playground.log";
-/// Names the parent process. The child exits when the parent does, for whatever reason.
-const PARENT_VARIABLE: &str = "MERIDIAN_PARENT_PID";
 /// Ports between the first nodes of two regions.
 const REGION_STRIDE: u16 = 10;
 
@@ -131,14 +129,14 @@ impl Ground {
 fn command(shape: &Shape, port: u16, data_dir: &Path, log: &Path) -> anyhow::Result<Command> {
     let mut command = process::command_without_cluster(std::env::current_exe()?);
     command
-        .args(["playground", "--output", "json"])
+        .args(["playground", "--no-console", "--output", "json"])
         .args(["--regions", &shape.regions.join(",")])
         .args(["--nodes-per-region", &shape.nodes_per_region.to_string()])
         .args(["--base-port", &port.to_string()])
         .args(["--latency", &format!("{}ms", shape.latency_ms)])
         .arg("--data-dir")
         .arg(data_dir)
-        .env(PARENT_VARIABLE, std::process::id().to_string())
+        .env(process::PARENT_VARIABLE, std::process::id().to_string())
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
         .stderr(std::fs::File::create(log)?)

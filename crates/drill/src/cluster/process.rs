@@ -25,10 +25,12 @@ use tokio::net::TcpStream;
 
 use crate::workload::load::eventually;
 
-/// The default of `--cluster` for `admin`, `verify` and `monitor`. Drills and their child processes ignore it.
+/// The default of `--cluster` for `admin`, `console`, `verify` and `monitor`. Drills and their child processes ignore it.
 pub const CLUSTER_VARIABLE: &str = "MERIDIAN_CLUSTER";
 /// The default of `--cluster-secret-file` for that cluster. `MERIDIAN_CLUSTER_SECRET_FILE` is a setting of servers.
 pub const SECRET_FILE_VARIABLE: &str = "MERIDIAN_ADMIN_SECRET_FILE";
+/// Names the parent process. The child exits when the parent does, for whatever reason.
+pub const PARENT_VARIABLE: &str = "MERIDIAN_PARENT_PID";
 
 /// Longest wait for a node to accept a connection.
 const ACCEPT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -144,7 +146,10 @@ pub fn signal(pid: u32, signal: Signal) -> anyhow::Result<()> {
 /// A child process that does not inherit the variables that name a cluster, so it reaches only the one that it is given.
 pub fn command_without_cluster(program: impl AsRef<OsStr>) -> tokio::process::Command {
     let mut command = tokio::process::Command::new(program);
-    command.env_remove(CLUSTER_VARIABLE).env_remove(SECRET_FILE_VARIABLE);
+    command
+        .env_remove(CLUSTER_VARIABLE)
+        .env_remove(SECRET_FILE_VARIABLE)
+        .env_remove(PARENT_VARIABLE);
     command
 }
 

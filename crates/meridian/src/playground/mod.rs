@@ -15,12 +15,14 @@ mod shape;
 mod supervisor;
 
 use crate::cli::{PlaygroundArgs, Shell};
+use crate::console::Embedded;
 use crate::dev;
 use crate::output;
 use anyhow::Context;
 use child::Kept;
 use meridian_client::cluster_file::Cluster;
 use meridian_client::tls::{Part, Role, Trust};
+use meridian_console::Source;
 use meridian_server::admin::{AdminEdge, Guard};
 use meridian_server::config::{LogFormat, TlsConfig};
 use meridian_server::listener::{HttpServer, ListenLimits};
@@ -109,6 +111,9 @@ async fn play(
     ended: mpsc::Receiver<(u64, Kept)>,
 ) -> anyhow::Result<()> {
     let shape = supervisor.shape().clone();
+    let is_protected = args.require_access_keys || args.credentials.is_some();
+    let folder = supervisor.cluster_file().with_file_name("");
+    let console = Embedded::bind(&args.console, is_protected, &folder).await?;
     ports_are_free(&shape)?;
     let tls = supervisor.tls(Role::Router.name(), Part::Role(Role::Router))?;
     if let Some(authority) = &tls.authority_file {
@@ -117,14 +122,17 @@ async fn play(
     supervisor.start_all().await?;
     ready::found(&supervisor).await?;
     ready::wait(&supervisor).await?;
-    let mut config =
-        shape.router_config(&supervisor.cluster_file().with_file_name(""), args.latency);
+    let mut config = shape.router_config(&folder, args.latency);
     config.tls = tls.clone();
     let router = Router::start(config).await?;
     ready::router(&router).await?;
     let control = control(&shape, supervisor.clone(), &tls).await?;
     let cluster = supervisor.publish(&router, control.local()).await?;
     announce(shell, &supervisor, &cluster, tls.authority_file.as_deref())?;
+    let _console = match console {
+        Some(console) => Some(console.start(Source::File(supervisor.cluster_file())).await?),
+        None => None,
+    };
     let result = watch(&supervisor, ended).await;
     router.stop(ROUTER_STOP_TIMEOUT).await;
     result

@@ -275,6 +275,7 @@ mod tests {
             credentials: None,
             require_access_keys: false,
             tls: false,
+            console: Default::default(),
         }
     }
 

@@ -1,0 +1,121 @@
+// Refreshes the live elements of a page while it is visible, and switches the theme. Pages work without it.
+"use strict";
+
+const REFRESH_TIMEOUT_MS = 5000;
+const FOCUSABLE = "a[href], button, input, select, textarea, summary, [tabindex]";
+const root = document.documentElement;
+
+/**
+ * The markup that each live element last received, by id.
+ * @type {Map<string, string>}
+ */
+const received = new Map();
+let lastRefresh = Date.now();
+let isPointerDown = false;
+
+/**
+ * Replaces the content of a live element, and keeps its focus, scroll positions and open details.
+ * @param {Element} element
+ * @param {Element} fresh
+ */
+function replace(element, fresh) {
+  const focused = [...element.querySelectorAll(FOCUSABLE)].find((one) => one === document.activeElement);
+  // Focus must not move to another control that now has the same position.
+  const describe = (/** @type {Element} */ one) =>
+    one.getAttribute("href") ?? one.getAttribute("aria-label") ?? one.textContent?.replace(/\d+/g, "");
+  const twins = (/** @type {Element} */ one) =>
+    [...element.querySelectorAll(FOCUSABLE)].filter((other) => describe(other) === describe(one));
+  const position = focused ? twins(focused).indexOf(focused) : -1;
+  const scrolling = () => [...element.querySelectorAll(".scroll, figure, pre")];
+  const offsets = scrolling().map((one) => [one.scrollLeft, one.scrollTop]);
+  const open = [...element.querySelectorAll("details")].map((one) => one.open);
+
+  element.replaceChildren(...fresh.childNodes);
+
+  element.querySelectorAll("details").forEach((one, at) => (one.open = open[at] ?? one.open));
+  scrolling().forEach((one, at) => one.scrollTo(offsets[at]?.[0] ?? 0, offsets[at]?.[1] ?? 0));
+  const successor = focused && twins(focused)[position];
+  if (successor instanceof HTMLElement) successor.focus({ preventScroll: true });
+}
+
+/** @param {Document} page */
+function update(page) {
+  const selection = getSelection();
+  for (const element of document.querySelectorAll("[data-live]")) {
+    const fresh = page.getElementById(element.id);
+    if (!fresh || received.get(element.id) === fresh.innerHTML) continue;
+    // Replacing an element would lose a click or a selection that is in progress.
+    const isSelected = selection && !selection.isCollapsed && element.contains(selection.anchorNode);
+    const isInUse = isSelected || (isPointerDown && element.matches(":hover"));
+    element.classList.toggle("paused", Boolean(isSelected));
+    if (isInUse) continue;
+    received.set(element.id, fresh.innerHTML);
+    replace(element, fresh);
+  }
+}
+
+/** @param {string | null} reason Why the page is out of date, or null if it is current. */
+function showOffline(reason) {
+  const notice = document.getElementById("offline");
+  const text = notice?.querySelector("p");
+  if (!notice || !text) return;
+  notice.hidden = reason === null;
+  document.body.classList.toggle("offline", reason !== null);
+  text.textContent = `${reason} This page is stale, ${Math.round((Date.now() - lastRefresh) / 1000)} s old.`;
+}
+
+/** @param {string} url */
+async function refresh(url) {
+  try {
+    const response = await fetch(url, { redirect: "error", signal: AbortSignal.timeout(REFRESH_TIMEOUT_MS) });
+    if (!response.ok) return showOffline("The console no longer serves this page. Reload it.");
+    update(new DOMParser().parseFromString(await response.text(), "text/html"));
+    lastRefresh = Date.now();
+    showOffline(null);
+  } catch {
+    showOffline("The console does not respond.");
+  }
+}
+
+async function keepCurrent() {
+  const { refresh: url, interval } = document.body.dataset;
+  while (url) {
+    await new Promise((resolve) => setTimeout(resolve, Number(interval) * 1000));
+    if (document.hidden) {
+      await new Promise((resolve) => document.addEventListener("visibilitychange", resolve, { once: true }));
+      showOffline("Refreshing.");
+    }
+    await refresh(url);
+  }
+}
+
+function offerThemes() {
+  const button = document.getElementById("theme");
+  if (!button) return;
+  const isDark = () => (root.dataset.theme ?? (matchMedia("(prefers-color-scheme: dark)").matches && "dark")) === "dark";
+  const relabel = () => (button.textContent = isDark() ? "Light theme" : "Dark theme");
+  relabel();
+  button.hidden = false;
+  button.addEventListener("click", () => {
+    root.dataset.theme = isDark() ? "light" : "dark";
+    localStorage.setItem("theme", root.dataset.theme);
+    relabel();
+  });
+}
+
+addEventListener("pointerdown", () => (isPointerDown = true));
+for (const type of ["pointerup", "pointercancel", "contextmenu"]) addEventListener(type, () => (isPointerDown = false));
+addEventListener("click", (event) => {
+  if (event.target instanceof Element && event.target.closest("[data-back]") && history.length > 1) {
+    event.preventDefault();
+    history.back();
+  }
+});
+addEventListener("DOMContentLoaded", () => {
+  void keepCurrent();
+  offerThemes();
+});
+
+// This runs before the first paint, and last, because a browser that blocks storage throws here.
+const savedTheme = localStorage.getItem("theme");
+if (savedTheme) root.dataset.theme = savedTheme;

@@ -1,0 +1,139 @@
+//! Asks the cluster what some credentials may do. The console evaluates no policies itself.
+//!
+//! Each question goes to all nodes at once, so that a region that is down causes no delay.
+//!
+//! Tested by `tests/console/test_console_access.py`.
+
+use super::credentials::Credentials;
+use anyhow::{bail, ensure};
+use futures_util::StreamExt as _;
+use futures_util::future::join_all;
+use futures_util::stream::FuturesUnordered;
+use meridian_client::admin::CallError;
+use meridian_client::cluster_file::{Cluster, Node};
+use meridian_drill::cluster::client::{Outcome, is_refusal};
+use serde_json::json;
+use std::time::Duration;
+use tokio::time::timeout;
+
+/// Timeout for a question that a page waits for.
+const PAGE_TIMEOUT: Duration = Duration::from_millis(700);
+/// Timeout for a question at startup or sign-in.
+const SIGN_IN_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A permission of the admin API.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Permission {
+    Read,
+    Operate,
+}
+
+impl Permission {
+    pub fn name(self) -> &'static str {
+        match self {
+            Permission::Read => "read",
+            Permission::Operate => "operate",
+        }
+    }
+
+    /// A call that needs the permission and changes nothing. No table can have this name.
+    fn path(self) -> &'static str {
+        match self {
+            Permission::Read => "/admin/regions",
+            Permission::Operate => "/admin/conflicts/-",
+        }
+    }
+}
+
+/// The first conclusive result, if there is one in time.
+pub async fn first<T>(
+    questions: impl IntoIterator<Item = impl Future<Output = Option<T>>>,
+    time: Duration,
+) -> Option<T> {
+    let mut pending: FuturesUnordered<_> = questions.into_iter().collect();
+    let conclusive = async {
+        loop {
+            if let Some(result) = pending.next().await? {
+                return Some(result);
+            }
+        }
+    };
+    timeout(time, conclusive).await.ok()?
+}
+
+/// None if no node responds.
+pub async fn has_permission(
+    credentials: &Credentials,
+    cluster: &Cluster,
+    permission: Permission,
+) -> Option<bool> {
+    let questions: Vec<_> =
+        cluster.nodes().map(|(_, node)| node_permits(credentials, node, permission)).collect();
+    first(questions, if permission == Permission::Read { PAGE_TIMEOUT } else { SIGN_IN_TIMEOUT })
+        .await
+}
+
+async fn node_permits(
+    credentials: &Credentials,
+    node: &Node,
+    permission: Permission,
+) -> Option<bool> {
+    match credentials.admin(&node.admin).get(permission.path()).await {
+        Ok(_) => Some(true),
+        Err(CallError::Refused { status: 404, text }) if text.contains("no table") => Some(true),
+        Err(CallError::Refused { status: 403, .. }) => Some(false),
+        Err(_) => None,
+    }
+}
+
+/// Whether the node's DynamoDB API accepts the signature, whatever the policies allow.
+async fn api_accepts(credentials: &Credentials, region: &str, node: &Node) -> Option<bool> {
+    let client = credentials.api(&node.endpoint, region).ok()?;
+    match client.call("ListTables", &json!({"Limit": 1})).await {
+        Outcome::Ok(_) => Some(true),
+        Outcome::Failed { code, .. } if is_refusal(&code) => Some(code == "AccessDeniedException"),
+        Outcome::Failed { .. } | Outcome::Unknown(_) => None,
+    }
+}
+
+async fn requires_keys(region: &str, node: &Node) -> Option<bool> {
+    api_accepts(&Credentials::default(), region, node).await.map(|accepts| !accepts)
+}
+
+/// Whether the cluster has a secret or requires access keys; none if no node responds.
+pub async fn is_protected(cluster: &Cluster) -> Option<bool> {
+    async fn ask(region: &str, node: &Node) -> Option<bool> {
+        let is_open = node_permits(&Credentials::default(), node, Permission::Read).await?;
+        Some(!is_open || requires_keys(region, node).await?)
+    }
+    let questions: Vec<_> = cluster.nodes().map(|(region, node)| ask(region, node)).collect();
+    first(questions, PAGE_TIMEOUT).await
+}
+
+/// Fails unless a node responds, and all that respond refuse unsigned requests.
+pub async fn all_require_keys(cluster: &Cluster) -> anyhow::Result<()> {
+    let ask = |(region, node)| timeout(SIGN_IN_TIMEOUT, requires_keys(region, node));
+    let answers = join_all(cluster.nodes().map(ask).collect::<Vec<_>>()).await;
+    for ((_, node), answer) in cluster.nodes().zip(&answers) {
+        if *answer == Ok(Some(false)) {
+            bail!("node {} accepts unsigned requests; set require_access_keys = true", node.id);
+        }
+    }
+    ensure!(answers.contains(&Ok(Some(true))), "no node responds, so this cannot be checked");
+    Ok(())
+}
+
+/// Whether a node has verified the signature of an access key; none if no node responds.
+pub async fn is_authentic(credentials: &Credentials, cluster: &Cluster) -> Option<bool> {
+    async fn ask(credentials: &Credentials, region: &str, node: &Node) -> Option<bool> {
+        // The admin API does not know the keys of a credentials file, and the DynamoDB API may check no keys at all.
+        Some(
+            node_permits(credentials, node, Permission::Read).await?
+                || (requires_keys(region, node).await?
+                    && api_accepts(credentials, region, node).await?),
+        )
+    }
+    let questions: Vec<_> =
+        cluster.nodes().map(|(region, node)| ask(credentials, region, node)).collect();
+    first(questions, SIGN_IN_TIMEOUT).await
+}

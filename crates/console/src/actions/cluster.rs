@@ -1,0 +1,89 @@
+//! Plans the actions on regions, nodes and faults. Every argument is one that the cluster itself has reported.
+
+use super::plan::{Plan, Work};
+use crate::scenarios::REGION_LOSS;
+use crate::visit::{Refusal, Visit};
+use meridian_drill::health::list;
+
+fn admin(words: &[&str]) -> Work {
+    Work::Admin(words.iter().map(|word| (*word).to_owned()).collect())
+}
+
+pub fn evacuate(visit: &Visit) -> Result<Plan, Refusal> {
+    let region = visit.region("region")?;
+    let explanation = "The region sends its last writes to the others and then stops accepting requests. The router \
+                       moves to another region. No write is lost.";
+    let work = admin(&["region", "evacuate", region]);
+    Ok(Plan::new(format!("Evacuate {region}"), explanation, work).confirmed_by(region))
+}
+
+pub fn fail_back(visit: &Visit) -> Result<Plan, Refusal> {
+    let region = visit.region("region")?;
+    let explanation =
+        "The region catches up, sends the writes that only it holds, and takes traffic again.";
+    Ok(Plan::new(
+        format!("Fail back to {region}"),
+        explanation,
+        admin(&["region", "failback", region]),
+    ))
+}
+
+fn node(visit: &Visit) -> Result<String, Refusal> {
+    let views = visit.snapshot.regions.values().filter_map(|region| region.latest());
+    let members =
+        views.flat_map(|view| list(&view.status, "nodes")).filter_map(|node| node["id"].as_u64());
+    let mut ids = visit.snapshot.nodes.keys().copied().chain(members).map(|id| id.to_string());
+    ids.find(|id| id == visit.parameters.text("node"))
+        .ok_or_else(|| Refusal::not_found("The cluster has no such node."))
+}
+
+pub fn drain(visit: &Visit) -> Result<Plan, Refusal> {
+    let id = node(visit)?;
+    let explanation = "Every replica moves from this node to the other nodes of its region. The region must have \
+                       enough nodes left for them.";
+    let plan = Plan::new(format!("Drain node {id}"), explanation, admin(&["node", "drain", &id]));
+    Ok(plan.confirmed_by(&format!("node {id}")))
+}
+
+pub fn remove(visit: &Visit) -> Result<Plan, Refusal> {
+    let id = node(visit)?;
+    let explanation = "The node leaves the cluster permanently, and its id cannot be used again. A running node is \
+                       drained first.";
+    let plan = Plan::new(format!("Remove node {id}"), explanation, admin(&["node", "remove", &id]));
+    Ok(plan.confirmed_by(&format!("node {id}")))
+}
+
+pub fn stop_fault(visit: &Visit) -> Result<Plan, Refusal> {
+    let mut faults = visit.snapshot.faults().into_iter().map(|active| &active.fault);
+    let fault = faults.find(|fault| fault.id == visit.parameters.text("fault"));
+    let fault = fault.ok_or_else(|| Refusal::not_found("This fault is no longer active."))?;
+    // The id was chosen by whoever started the fault.
+    if fault.id.starts_with('-') {
+        return Err("This fault's id resembles a flag. Run \"meridian admin fault stop\"."
+            .to_owned()
+            .into());
+    }
+    let title = format!("Stop the {} fault on {}", fault.kind, fault.target);
+    Ok(Plan::new(
+        title,
+        "The fault ends now instead of at its deadline.",
+        admin(&["fault", "stop", &fault.id]),
+    ))
+}
+
+pub fn drill(visit: &Visit) -> Result<Plan, Refusal> {
+    if visit.snapshot.cluster.router.is_empty() {
+        return Err("Drills need a cluster with a router. Start one with \"meridian playground\"."
+            .to_owned()
+            .into());
+    }
+    let (name, region) = (visit.parameters.text("scenario"), visit.region("region")?);
+    let scenario = visit.app.scenarios.iter().position(|scenario| scenario.name == name);
+    let scenario = scenario.ok_or_else(|| Refusal::not_found("No such scenario is installed."))?;
+    let explanation = "The drill creates a table of its own, applies load through the router, injects real faults, \
+                       and then undoes its changes and accounts for every write. Other clients are affected too.";
+    let work = Work::Drill { scenario, region: region.to_owned() };
+    let plan = Plan::new(format!("Drill {name} in {region}"), explanation, work);
+    let is_one_click = visit.app.options.is_playground && name == REGION_LOSS;
+    Ok(if is_one_click { plan } else { plan.confirmed_by(region) })
+}

@@ -1,0 +1,154 @@
+//! Plans the actions on tables, backups and items.
+//!
+//! Tested by `tests/console`.
+
+use super::plan::{Plan, Work};
+use crate::api::{fingerprint, key_names, key_of, parse_object};
+use crate::parameters::link;
+use crate::visit::{Refusal, Visit};
+use serde_json::{Value, json};
+use std::time::SystemTime;
+
+/// A request in the chosen region, whose result the page at `path` shows for a table.
+fn request(
+    visit: &Visit,
+    operation: &'static str,
+    request: Value,
+    (path, table): (&str, &str),
+) -> Result<Work, Refusal> {
+    let region = visit.region("region")?.to_owned();
+    let next = link(path, &[("region", &region), ("table", table)]);
+    Ok(Work::Request { region, operation, request, next })
+}
+
+pub fn create_table(visit: &Visit) -> Result<Plan, Refusal> {
+    let (form, table) = (&visit.parameters, visit.parameters.text("table").trim());
+    let keys = [("partition_key", "HASH"), ("sort_key", "RANGE")];
+    let (definitions, schema): (Vec<Value>, Vec<Value>) = keys
+        .into_iter()
+        .filter_map(|(field, role)| {
+            let (name, kind) = (form.get(field)?, form.text(&format!("{field}_type")));
+            Some((
+                json!({"AttributeName": name, "AttributeType": kind}),
+                json!({"AttributeName": name, "KeyType": role}),
+            ))
+        })
+        .unzip();
+    let body = json!({
+        "TableName": table,
+        "AttributeDefinitions": definitions,
+        "KeySchema": schema,
+        "BillingMode": "PAY_PER_REQUEST",
+    });
+    let work = request(visit, "CreateTable", body, ("/table", table))?;
+    Ok(Plan::new(format!("Create table {table}"), "The table is created in one region.", work))
+}
+
+pub fn add_replica(visit: &Visit) -> Result<Plan, Refusal> {
+    let (table, replica) = (visit.parameters.text("table"), visit.region("replica")?);
+    let body = json!({"TableName": table, "ReplicaUpdates": [{"Create": {"RegionName": replica}}]});
+    let work = request(visit, "UpdateTable", body, ("/table", table))?;
+    Ok(Plan::new(
+        format!("Add a replica of {table} in {replica}"),
+        "The region receives a copy of all items.",
+        work,
+    ))
+}
+
+pub fn enable_recovery(visit: &Visit) -> Result<Plan, Refusal> {
+    let table = visit.parameters.text("table");
+    let body = json!({"TableName": table, "PointInTimeRecoverySpecification": {"PointInTimeRecoveryEnabled": true}});
+    let work = request(visit, "UpdateContinuousBackups", body, ("/backups", table))?;
+    let explanation = "From now on, the table's changes are written to the archive.";
+    Ok(Plan::new(format!("Enable point-in-time recovery for {table}"), explanation, work))
+}
+
+pub fn create_backup(visit: &Visit) -> Result<Plan, Refusal> {
+    let table = visit.parameters.text("table");
+    let body = json!({"TableName": table, "BackupName": visit.parameters.text("name").trim()});
+    let work = request(visit, "CreateBackup", body, ("/backups", table))?;
+    Ok(Plan::new(format!("Back up {table}"), "The backup is kept until it is deleted.", work))
+}
+
+/// From a backup, or else from a table's archive.
+pub fn restore(visit: &Visit) -> Result<Plan, Refusal> {
+    let (form, target) = (&visit.parameters, visit.parameters.text("target").trim());
+    let mut body = json!({"TargetTableName": target});
+    let operation = if let Some(backup) = form.get("backup") {
+        body["BackupArn"] = json!(backup);
+        "RestoreTableFromBackup"
+    } else {
+        body["SourceTableName"] = json!(form.text("table"));
+        match form.get("time") {
+            Some(time) => body["RestoreDateTime"] = json!(seconds(time)?),
+            None => body["UseLatestRestorableTime"] = json!(true),
+        }
+        "RestoreTableToPointInTime"
+    };
+    let work = request(visit, operation, body, ("/table", target))?;
+    Ok(Plan::new(
+        format!("Restore to the new table {target}"),
+        "No existing table is changed.",
+        work,
+    ))
+}
+
+/// Parses a time in UTC. Browsers omit the seconds if they are zero.
+fn seconds(time: &str) -> Result<u64, String> {
+    let whole = if time.matches(':').count() == 1 { format!("{time}:00") } else { time.to_owned() };
+    let parsed = humantime::parse_rfc3339_weak(&whole).ok();
+    let since_epoch = parsed.and_then(|time| time.duration_since(SystemTime::UNIX_EPOCH).ok());
+    since_epoch
+        .map(|time| time.as_secs())
+        .ok_or_else(|| format!("{time} is not a time such as 2026-11-28T07:30:59."))
+}
+
+/// Replaces the item that the editor was opened with, unless it has changed. Any other key must be new.
+pub async fn save_item(visit: &Visit<'_>) -> Result<Plan, Refusal> {
+    let (form, table) = (&visit.parameters, visit.parameters.text("table"));
+    let (api, item) =
+        (visit.api(visit.region("region")?).await?, parse_object("item", form.text("item"))?);
+    let description = api.describe(table).await?;
+    let names = key_names(&description);
+    let key = key_of(&description, &item)
+        .ok_or_else(|| format!("The item needs the key attributes: {}.", names.join(", ")))?;
+    let opened = form.get("key").map(|key| parse_object("key", key)).transpose()?;
+    let mut body = json!({"TableName": table, "Item": item});
+    if opened.as_ref() != Some(&key) {
+        body["ConditionExpression"] = json!("attribute_not_exists(#key)");
+        body["ExpressionAttributeNames"] = json!({"#key": names.first()});
+    } else if api
+        .item(table, &key)
+        .await?
+        .is_none_or(|now| fingerprint(&now) != form.text("fingerprint"))
+    {
+        let message = "The item was changed or deleted after you opened it, so nothing was saved. Copy your text, \
+                       and open the item again.";
+        return Err(message.to_owned().into());
+    }
+    let next =
+        link("/item", &[("region", api.region), ("table", table), ("key", &key.to_string())]);
+    let work =
+        Work::Request { region: api.region.to_owned(), operation: "PutItem", request: body, next };
+    Ok(Plan::new(format!("Save an item in {table}"), "The item is written as a whole.", work))
+}
+
+pub fn delete_item(visit: &Visit) -> Result<Plan, Refusal> {
+    let table = visit.parameters.text("table");
+    let body =
+        json!({"TableName": table, "Key": parse_object("key", visit.parameters.text("key"))?});
+    let work = request(visit, "DeleteItem", body, ("/items", table))?;
+    let explanation = "The item is deleted in every region of the table.";
+    Ok(Plan::new(format!("Delete an item from {table}"), explanation, work).confirmed_by(table))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_time_may_lack_its_seconds() {
+        assert_eq!((seconds("1970-01-01T00:01"), seconds("1970-01-01T00:01:05")), (Ok(60), Ok(65)));
+        assert!(seconds("yesterday").is_err());
+    }
+}

@@ -1,0 +1,118 @@
+//! The web console. It renders pages on the server, from the admin and DynamoDB APIs of a cluster.
+//!
+//! # Invariants
+//!
+//! - Every call that a browser causes carries the credentials of that browser's session. Polled data is shared, and
+//!   is shown only to sessions that have the permission `read`.
+//! - A GET request changes nothing in the cluster.
+//! - The cluster is polled only while a page is being viewed, and no page waits for a node that is known to be down.
+//!
+//! `web` checks and routes requests, `access` holds sessions and permissions, `monitor` polls the cluster, `pages`
+//! renders, and `actions` makes changes. Tested beside the code, and with a browser by `tests/console`.
+
+mod access;
+mod actions;
+mod api;
+mod app;
+mod command_line;
+mod jobs;
+mod monitor;
+mod options;
+mod pages;
+mod parameters;
+mod reports;
+mod scenarios;
+mod visit;
+mod web;
+
+pub use options::{Options, Owner, Source};
+
+use anyhow::{Context as _, ensure};
+use app::App;
+use meridian_client::tls::Encryption;
+use meridian_server::certificate_watch;
+use meridian_server::listener::{HttpServer, ListenLimits};
+use meridian_transport::Switch;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::net::TcpListener;
+use tokio::task::JoinSet;
+
+/// Longest wait for running commands when the console stops.
+const STOP_TIMEOUT: Duration = Duration::from_secs(180);
+
+/// A running console.
+pub struct Console {
+    app: Arc<App>,
+    url: String,
+    server: HttpServer,
+    /// Dropped with the console, which ends them.
+    _tasks: JoinSet<()>,
+}
+
+impl Console {
+    /// Fails if the options are unsafe for the address of the listener.
+    pub async fn start(listener: TcpListener, options: Options) -> anyhow::Result<Console> {
+        let address = listener.local_addr()?;
+        let app = Arc::new(App::new(options, address)?);
+        if !address.ip().is_loopback() {
+            check_exposure(&app, address).await?;
+        }
+        let mut tasks = JoinSet::new();
+        tasks.spawn(Arc::clone(&app.monitor).run());
+        let encryption = app.options.tls.clone().map(|tls| {
+            tasks.spawn(certificate_watch::follow(tls.clone()));
+            Encryption { tls, is_required: true }
+        });
+        let (site, limits) = (Arc::new(web::Site(Arc::clone(&app))), ListenLimits::for_admin());
+        let server = HttpServer::start_with(listener, encryption, Switch::new(), limits, site)
+            .context("the console cannot be served")?;
+        let host = match app.options.hosts.first() {
+            Some(name) => format!("{name}:{}", address.port()),
+            None => address.to_string(),
+        };
+        let mut url = format!("{}://{host}/", app.scheme());
+        if let Some(token) = app.sessions.issue_token(&app.monitor.cluster()).await {
+            url += &format!("?token={token}");
+        }
+        Ok(Console { app, url, server, _tasks: tasks })
+    }
+
+    /// Contains the one-time token if the cluster needs credentials.
+    pub fn url(&self) -> &str {
+        &self.url
+    }
+
+    /// Interrupts a running drill, and waits until all commands have ended or `hurry` completes.
+    pub async fn stop(self, hurry: impl Future<Output = ()>) {
+        self.server.stop(Duration::ZERO).await;
+        if let Some(drill) = self.app.jobs.running_drill() {
+            drill.interrupt();
+        }
+        let finished = async {
+            for job in self.app.jobs.list().into_iter().filter(|job| job.is_running()) {
+                meridian_client::stderr::line(format_args!("waiting for: {}", job.about.title));
+                job.wait().await;
+            }
+        };
+        tokio::select! {
+            _ = tokio::time::timeout(STOP_TIMEOUT, finished) => {}
+            () = hurry => {}
+        }
+    }
+}
+
+async fn check_exposure(app: &App, address: SocketAddr) -> anyhow::Result<()> {
+    ensure!(
+        app.options.tls.is_some(),
+        "{address} is not a loopback address, so the console requires TLS: give --tls-cert and --tls-key"
+    );
+    ensure!(
+        !address.ip().is_unspecified() || !app.options.hosts.is_empty(),
+        "give --host with each name or address that browsers use to reach {address}"
+    );
+    access::probes::all_require_keys(&app.monitor.cluster()).await.with_context(|| {
+        format!("{address} is not a loopback address, so the cluster must require access keys")
+    })
+}

@@ -1,0 +1,132 @@
+//! The problems of `admin status`, from a snapshot.
+//!
+//! # Invariants
+//!
+//! - Stale data contributes no findings, and a cluster with stale data is not healthy.
+//!
+//! Tested below.
+
+use super::snapshot::{Poll, Snapshot};
+use meridian_client::admin::CallError;
+use meridian_drill::health::{Report, Runbook, joined, problems, routers, text};
+use serde_json::Value;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Verdict {
+    Healthy,
+    /// There is no known problem, but some sources have not responded yet.
+    Checking,
+    Unhealthy,
+}
+
+pub fn judge(snapshot: &Snapshot) -> (Verdict, Report) {
+    let mut report = Report::default();
+    snapshot.faults().into_iter().for_each(|fault| problems::injected_fault(fault, &mut report));
+    let (mut statuses, mut silent) = (Vec::new(), Vec::new());
+    for (name, observed) in &snapshot.regions {
+        if let Some(view) = snapshot.region(name) {
+            statuses.push(view.status.clone());
+        } else if snapshot.is_down(name) {
+            problems::silent_region(name, &mut report);
+            silent.push(name.as_str());
+        } else if observed.poll != Poll::Pending {
+            report.problem(
+                Runbook::LostNode,
+                format!(
+                    "the status of region {name} cannot be read ({})",
+                    observed.error().unwrap_or("it is slow")
+                ),
+                "compare with the command line: meridian admin status",
+            );
+        }
+    }
+    let mut status = joined(statuses).unwrap_or_default();
+    // One problem stands for all nodes of a silent region.
+    for node in status.get_mut("nodes").and_then(Value::as_array_mut).into_iter().flatten() {
+        if silent.contains(&text(node, "region")) && node.is_object() {
+            node["alive"] = Value::Null;
+        }
+    }
+    problems::find(&status, &mut report);
+    find_in_nodes(snapshot, &status, &silent, &mut report);
+    for view in snapshot.regions.keys().filter_map(|name| snapshot.region(name)) {
+        report.problems.extend(view.findings.problems.iter().cloned());
+        report.warnings.extend(view.findings.warnings.iter().cloned());
+    }
+    for (url, router) in &snapshot.routers {
+        let response = match (router.current(), router.error()) {
+            (Some(view), _) => view.status.clone().map(Ok),
+            (None, error) => error.map(|error| {
+                Err(CallError::Unreachable {
+                    address: url.clone(),
+                    source: std::io::Error::other(error),
+                })
+            }),
+        };
+        response.map(|response| routers::row(url, &response, &status, &mut report));
+    }
+    let is_current = snapshot.nodes.values().all(|node| node.current().is_some())
+        && snapshot.routers.values().all(|router| router.current().is_some());
+    let verdict = match report.problems.is_empty() {
+        true if is_current && !snapshot.is_pending() => Verdict::Healthy,
+        true => Verdict::Checking,
+        false => Verdict::Unhealthy,
+    };
+    (verdict, report)
+}
+
+/// The problems that the console sees at a node, unless the node's peers report it as dead anyway.
+fn find_in_nodes(snapshot: &Snapshot, status: &Value, silent: &[&str], report: &mut Report) {
+    let members = meridian_drill::health::list(status, "nodes");
+    for (region, node) in snapshot.cluster.nodes().filter(|(region, _)| !silent.contains(region)) {
+        let is_reported = members.iter().any(|one| one["id"] == node.id && one["alive"] == false);
+        let Some(observed) = snapshot.nodes.get(&node.id).filter(|_| !is_reported) else {
+            continue;
+        };
+        if let Some(why) = observed.current().and_then(|view| view.unready.clone()) {
+            problems::unready_nodes(status, &[(node.id.to_string(), why)], report);
+        } else if let Some(error) = observed.error() {
+            report.problem(
+                Runbook::LostNode,
+                format!(
+                    "the console cannot reach node {} of {region} at {} ({error})",
+                    node.id, node.admin
+                ),
+                "check the node and the network, and compare: meridian admin status",
+            );
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::monitor::snapshot::{NodeView, RegionView};
+    use crate::options::Source;
+    use serde_json::json;
+
+    #[test]
+    fn only_current_data_is_healthy() {
+        let source =
+            Source::Node { region: "eu".to_owned(), endpoint: String::new(), admin: String::new() };
+        let mut snapshot = Snapshot::of(source.read().unwrap().into());
+        assert_eq!(judge(&snapshot).0, Verdict::Checking);
+
+        let status =
+            json!({"nodes": [{"id": 1, "region": "eu", "state": "Active", "alive": true}]});
+        snapshot
+            .regions
+            .get_mut("eu")
+            .unwrap()
+            .record(Ok(RegionView { status, ..RegionView::default() }));
+        snapshot.nodes.get_mut(&1).unwrap().record(Ok(NodeView::default()));
+        assert_eq!(judge(&snapshot).0, Verdict::Healthy);
+
+        // The region's own poll has not timed out yet.
+        snapshot.nodes.get_mut(&1).unwrap().record(Err("timed out".to_owned()));
+        let (verdict, report) = judge(&snapshot);
+        assert_eq!((verdict, report.problems.len()), (Verdict::Unhealthy, 1));
+        assert_eq!(report.problems[0].runbook, Runbook::LostRegion);
+        assert!(snapshot.region("eu").is_none() && snapshot.latest_region("eu").is_some());
+    }
+}

@@ -1,0 +1,166 @@
+//! One poll of a node, a region or a router.
+//!
+//! Tested by `tests/console`.
+
+use super::rates::Requests;
+use super::snapshot::{NodeView, Observed, Partition, RegionView, RouterView};
+use crate::access::credentials::Credentials;
+use bytes::Bytes;
+use http::Method;
+use meridian_client::admin::{AdminClient, CallError};
+use meridian_client::fault::NodeFaults;
+use meridian_drill::cluster::metrics::series;
+use meridian_drill::health::{list, replicas, routers, text};
+use serde_json::Value;
+use std::time::Duration;
+
+/// A node or router that takes longer is unreachable.
+const TIMEOUT: Duration = Duration::from_secs(3);
+/// Counters that are further apart give no rate, because it would hide what happened in between.
+const RATE_INTERVAL_MAX: Duration = Duration::from_secs(10);
+
+pub struct Failure {
+    pub message: String,
+    /// The credentials were refused, which says nothing about the source's health.
+    pub is_denied: bool,
+}
+
+impl From<String> for Failure {
+    fn from(message: String) -> Failure {
+        Failure { message, is_denied: false }
+    }
+}
+
+impl From<CallError> for Failure {
+    fn from(error: CallError) -> Failure {
+        Failure {
+            is_denied: matches!(error, CallError::Refused { status: 403, .. }),
+            message: error.to_string(),
+        }
+    }
+}
+
+/// The status and the body of a route that needs no credentials.
+async fn open_route(client: &AdminClient, path: &str) -> Result<(bool, String), Failure> {
+    let response = client.call(Method::GET, path, Bytes::new(), TIMEOUT).await;
+    let response = response.map_err(|error| error.to_string())?;
+    Ok((response.status().is_success(), String::from_utf8_lossy(response.body()).into_owned()))
+}
+
+async fn metrics(client: &AdminClient) -> Result<String, Failure> {
+    let (is_success, page) = open_route(client, "/metrics").await?;
+    if is_success { Ok(page) } else { Err(page.into()) }
+}
+
+fn rates<T>(
+    now: &Requests,
+    previous: &Observed<T>,
+    counters: fn(&T) -> &Requests,
+) -> Option<Requests> {
+    let age = previous.age().filter(|age| *age < RATE_INTERVAL_MAX)?;
+    now.rates_since(counters(previous.latest()?), age.as_secs_f64())
+}
+
+pub async fn node(
+    client: &AdminClient,
+    previous: &Observed<NodeView>,
+) -> Result<NodeView, Failure> {
+    let (page, (is_ready, reason), faults, tasks) = tokio::try_join!(
+        metrics(client),
+        open_route(client, "/health/ready"),
+        optional_route(client, "/admin/faults"),
+        optional_route(client, "/admin/tasks"),
+    )?;
+    let gauge = |name| series(&page, name).next().map(|one| one.value);
+    let counters = Requests::of_node(&page);
+    Ok(NodeView {
+        unready: (!is_ready).then_some(reason),
+        disk_free_bytes: gauge("meridian_disk_free_bytes"),
+        clock_ahead_ms: gauge("meridian_clock_ahead_ms"),
+        conflicts: gauge("meridian_replication_conflicts_total").unwrap_or(0.0),
+        rates: rates(&counters, previous, |view| &view.counters).filter(|_| is_ready),
+        counters,
+        faults: serde_json::from_value(faults)
+            .map(|all: NodeFaults| all.faults)
+            .unwrap_or_default(),
+        tasks,
+    })
+}
+
+/// Null from a node that is too old for the route, or that a fault keeps down.
+async fn optional_route(client: &AdminClient, path: &str) -> Result<Value, Failure> {
+    match client.get(path).await {
+        Err(CallError::Refused { status: 404 | 503, .. }) => Ok(Value::Null),
+        other => Ok(other?),
+    }
+}
+
+pub async fn router(
+    client: &AdminClient,
+    previous: &Observed<RouterView>,
+) -> Result<RouterView, Failure> {
+    let page = metrics(client).await?;
+    let counters = Requests::of_router(&page);
+    let rates = rates(&counters, previous, |view| &view.counters);
+    Ok(RouterView { status: routers::status_of_metrics(&page), counters, rates })
+}
+
+/// Asks the nodes at these admin URLs in turn.
+pub async fn region(credentials: &Credentials, urls: &[String]) -> Result<RegionView, Failure> {
+    let mut failure = Failure::from("no node is ready".to_owned());
+    for url in urls {
+        let client = credentials.admin(url);
+        let [status, tables, lag] =
+            ["/admin/status", "/admin/tables", "/admin/lag"].map(|path| client.get(path));
+        match tokio::try_join!(status, tables, lag) {
+            Ok((status, tables, lag)) => {
+                // With thousands of tables this takes long enough to delay pages.
+                let digested = tokio::task::spawn_blocking(move || digest(status, &tables, &lag));
+                return digested.await.map_err(|error| error.to_string().into());
+            }
+            Err(error) => failure = error.into(),
+        }
+    }
+    Err(failure)
+}
+
+fn digest(mut status: Value, tables: &Value, lag: &Value) -> RegionView {
+    let mut view = RegionView::default();
+    replicas::annotate(&mut status);
+    replicas::find(&status, &mut view.findings);
+    for listed in list(tables, "tables") {
+        let table = view.tables.entry(text(listed, "name").to_owned()).or_default();
+        table.status = text(listed, "status").to_owned();
+        table.replicas =
+            list(listed, "replicas").iter().map(|one| text(one, "region").to_owned()).collect();
+    }
+    for listed in list(&status, "partitions") {
+        let partition = Partition {
+            id: listed["partition"].as_u64().unwrap_or(0),
+            leader: listed["leader"].as_u64(),
+            replicas: list(listed, "replicas").iter().filter_map(Value::as_u64).collect(),
+            is_asleep: listed["asleep"] == true,
+            lacks_leader: replicas::lacks_leader(listed),
+        };
+        for node in &partition.replicas {
+            let (held, led) = view.placement.entry(*node).or_default();
+            *held += 1;
+            *led += usize::from(partition.leader == Some(*node));
+        }
+        if let Some(table) = view.tables.get_mut(text(listed, "table")) {
+            table.partitions.push(partition);
+        }
+    }
+    for listed in list(lag, "lag") {
+        let (origin, lag_ms) = (text(listed, "origin").to_owned(), listed["lag_ms"].as_f64());
+        if let Some(table) = view.tables.get_mut(text(listed, "table")) {
+            table.lag_ms.insert(origin.clone(), lag_ms);
+        }
+        let worst = view.lag_ms.entry(origin).or_insert(lag_ms);
+        *worst = worst.zip(lag_ms).map(|(one, other)| one.max(other));
+    }
+    if let Some(fields) = status.as_object_mut() {
+        fields.remove("partitions");
+    }
+    RegionView { status, ..view }
+}

@@ -1,0 +1,64 @@
+//! What a console is started with.
+
+use meridian_client::cluster_file::{Cluster, Node, Region};
+use meridian_client::tls::Tls;
+use std::path::PathBuf;
+
+pub struct Options {
+    pub source: Source,
+    /// The admin URLs of routers, in addition to `router_admin` of the cluster file.
+    pub routers: Vec<String>,
+    pub owner: Owner,
+    /// Whether the cluster has a secret or requires access keys. The console asks the cluster if this is absent.
+    pub is_protected: Option<bool>,
+    /// A playground, in which a region can be killed without confirmation.
+    pub is_playground: bool,
+    /// The directory of drill reports.
+    pub reports: PathBuf,
+    /// A directory of scenario files, which are offered in addition to the shipped ones.
+    pub scenarios: Option<PathBuf>,
+    /// The names that browsers use for the console, in addition to its listen address.
+    pub hosts: Vec<String>,
+    pub tls: Option<Tls>,
+}
+
+/// Where the nodes are.
+#[derive(Clone)]
+pub enum Source {
+    File(PathBuf),
+    /// The only node of `meridian dev`, with its client and admin URLs.
+    Node {
+        region: String,
+        endpoint: String,
+        admin: String,
+    },
+}
+
+/// The credentials of whoever started the console. The one-time token grants them.
+#[derive(Default)]
+pub struct Owner {
+    pub secret_file: Option<PathBuf>,
+    pub access_key_file: Option<PathBuf>,
+    /// The client certificate of this process, and its key.
+    pub certificate: Option<(PathBuf, PathBuf)>,
+}
+
+impl Source {
+    pub(crate) fn read(&self) -> anyhow::Result<Cluster> {
+        match self.clone() {
+            Source::File(file) => Cluster::read_whole(&file, None),
+            Source::Node { region, endpoint, admin } => {
+                let endpoints = vec![endpoint.clone()];
+                let node = Node { id: 1, pid: None, endpoint, admin, data_dir: String::new() };
+                Ok(Cluster {
+                    router: String::new(),
+                    router_regional: None,
+                    router_admin: None,
+                    control: None,
+                    regions: vec![Region { name: region, endpoints, nodes: vec![node] }],
+                    secret: None,
+                })
+            }
+        }
+    }
+}

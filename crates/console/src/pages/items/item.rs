@@ -1,0 +1,67 @@
+//! One item, side by side in every region.
+
+use crate::api::{get_item, parse_object};
+use crate::pages::format;
+use crate::pages::layout::{Page, Section};
+use crate::pages::widgets::{self, Tone, badge, command, review_button};
+use crate::parameters::link;
+use crate::visit::{Refusal, Visit};
+use futures_util::future::join_all;
+use maud::{Markup, html};
+use serde_json::Value;
+
+type Read = Result<Option<Value>, String>;
+
+pub async fn page(visit: &Visit<'_>) -> Result<Page, Refusal> {
+    let (own, table) = (visit.chosen_region()?, visit.parameters.text("table"));
+    let key = parse_object("key", visit.parameters.text("key"))?;
+    let names = visit.snapshot.region_names();
+    let reads =
+        join_all(names.iter().map(|region| read(visit, region, table, &key)).collect::<Vec<_>>())
+            .await;
+    let mut reads: Vec<(&str, Read)> = names.into_iter().zip(reads).collect();
+    let lacks_table = |read: &Read| {
+        read.as_ref().is_err_and(|message| message.starts_with("ResourceNotFoundException"))
+    };
+    reads.retain(|(region, read)| *region == own || !lacks_table(read));
+    let found: Vec<&Option<Value>> =
+        reads.iter().filter_map(|(_, read)| read.as_ref().ok()).collect();
+    let line = visit.api(own).await.map(|api| api.command("GetItem", &get_item(table, &key)));
+    let body = html! {
+        p.row {
+            span.value { a href=(link("/items", &[("region", own), ("table", table)])) { (table) } " › " (format::key(&key)) }
+            @if found.windows(2).any(|pair| pair[0] != pair[1]) { (badge(Tone::Doubtful, "The regions differ")) }
+            @else if found.len() > 1 { (badge(Tone::Good, &format!("Equal in {} regions", found.len()))) }
+        }
+        div.side-by-side { @for (region, read) in &reads { (panel(region, table, &key, read)) } }
+        @if let Ok(line) = line { (command(&line)) }
+    };
+    Ok(Page::new(Section::Items, "Item", body))
+}
+
+async fn read(visit: &Visit<'_>, region: &str, table: &str, key: &Value) -> Read {
+    visit.api(region).await?.item(table, key).await
+}
+
+fn panel(region: &str, table: &str, key: &Value, read: &Read) -> Markup {
+    let key = key.to_string();
+    let fields = [("region", region), ("table", table), ("key", &key)];
+    html! {
+        section.card data-region=(region) {
+            div.title {
+                h2 { (region) }
+                @if let Ok(item) = read {
+                    div.row {
+                        a.button href=(link("/item/edit", &fields)) { (if item.is_some() { "Edit" } else { "Create" }) span.unseen { " in " (region) } }
+                        @if item.is_some() { (review_button("delete-item", &fields, "Delete", &format!("in {region}"))) }
+                    }
+                }
+            }
+            @match read {
+                Ok(Some(item)) => pre.json tabindex="0" { (format::item(item)) },
+                Ok(None) => (widgets::empty("The item does not exist in this region.")),
+                Err(message) => (widgets::error(message)),
+            }
+        }
+    }
+}

@@ -1,0 +1,144 @@
+//! Scans and queries of a table or an index, one page at a time.
+//!
+//! Tested by `tests/console`.
+
+pub mod editor;
+pub mod item;
+pub mod partiql;
+mod results;
+
+use super::layout::{Page, Section};
+use super::listing;
+use super::widgets::{self, command, hidden, region_tabs, table_field, tabs};
+use crate::api::{indexes, key_type, parse_object};
+use crate::parameters::{Parameters, link};
+use crate::visit::{Refusal, Visit};
+use maud::{Markup, html};
+use meridian_drill::health::{list, text};
+use serde_json::{Value, json};
+
+const COMPARISONS: [&str; 6] = ["=", "<", "<=", ">", ">=", "begins_with"];
+
+pub async fn page(visit: &Visit<'_>) -> Result<Page, Refusal> {
+    let region = visit.chosen_region()?;
+    let table = visit
+        .parameters
+        .get("table")
+        .or_else(|| listing::polled(visit, region).next())
+        .unwrap_or_default();
+    let content = match table {
+        "" => widgets::empty("Enter the name of a table."),
+        _ => browse(visit, region, table).await.unwrap_or_else(|message| widgets::error(&message)),
+    };
+    let fields = [("region", region), ("table", table)];
+    let body = html! {
+        (region_tabs(visit, "/items", region, &[("table", table)]))
+        section.card {
+            form.row { (hidden(&[("region", region)])) (table_field(table, listing::polled(visit, region))) button { "Open" } }
+        }
+        section.card { (content) }
+    };
+    let controls = html! {
+        a.button href=(link("/partiql", &fields)) { "PartiQL" }
+        @if !table.is_empty() { a.button.primary href=(link("/item/edit", &fields)) { "New item" } }
+    };
+    Ok(Page::new(Section::Items, "Items", body).with_controls(controls))
+}
+
+async fn browse(visit: &Visit<'_>, region: &str, name: &str) -> Result<Markup, String> {
+    let (api, form) = (visit.api(region).await?, &visit.parameters);
+    let table = api.describe(name).await?;
+    let index = indexes(&table)
+        .map(|(_, index)| index)
+        .find(|index| index["IndexName"] == form.text("index"));
+    let schema = list(index.unwrap_or(&table), "KeySchema");
+    let (operation, request) = request(form, &table, index)?;
+    let response = api.call(operation, &request).await;
+    let index_tab = |label: &str, index: &str| {
+        (
+            label.to_owned(),
+            link("/items", &[("region", region), ("table", name), ("index", index)]),
+            form.text("index") == index,
+        )
+    };
+    let index_tabs = indexes(&table)
+        .map(|(_, index)| text(index, "IndexName"))
+        .map(|index| index_tab(index, index));
+    let from = |start: &str| {
+        form.link_with("/items", &[("region", region), ("table", name), ("start", start)])
+    };
+    Ok(html! {
+        @if indexes(&table).next().is_some() { (tabs("Index", [index_tab("Table", "")].into_iter().chain(index_tabs))) }
+        form.row {
+            (hidden(&[("region", region), ("table", name), ("index", form.text("index"))]))
+            @for (at, part) in schema.iter().enumerate() { (key_field(form, &table, at, part)) }
+            button.primary { "Query" }
+            a.button href=(link("/items", &[("region", region), ("table", name), ("index", form.text("index"))])) { "Scan" }
+        }
+        @match &response {
+            Err(message) => (widgets::error(message)),
+            Ok(response) => {
+                (results::table(region, &table, list(response, "Items")))
+                nav.row aria-label="Pages" {
+                    @if form.get("start").is_some() { a.button href=(from("")) { "First page" } }
+                    @if let Some(last) = response.get("LastEvaluatedKey") { a.button href=(from(&last.to_string())) { "Next page" } }
+                }
+            }
+        }
+        (command(&api.command(operation, &request)))
+    })
+}
+
+fn key_field(form: &Parameters, table: &Value, at: usize, part: &Value) -> Markup {
+    let (name, field, comparison) =
+        (text(part, "AttributeName"), format!("key{at}"), format!("comparison{at}"));
+    let kind = match key_type(table, name) {
+        "N" => "number",
+        "B" => "base64",
+        _ => "string",
+    };
+    html! {
+        @if part["KeyType"] == "RANGE" {
+            label { "Comparison" select name=(comparison) {
+                @for option in COMPARISONS { option selected[form.text(&comparison) == option] { (option) } }
+            } }
+        }
+        label { span.value { (name) " (" (kind) ")" } input name=(field) value=(form.text(&field)) required[part["KeyType"] == "HASH"] spellcheck="false"; }
+    }
+}
+
+/// A query if a key field is filled in, and otherwise a scan.
+fn request(
+    form: &Parameters,
+    table: &Value,
+    index: Option<&Value>,
+) -> Result<(&'static str, Value), String> {
+    let mut request = json!({"TableName": table["TableName"], "Limit": results::ITEMS_PER_PAGE});
+    if let Some(index) = index {
+        request["IndexName"] = index["IndexName"].clone();
+    }
+    if let Some(start) = form.get("start") {
+        request["ExclusiveStartKey"] = parse_object("start key", start)?;
+    }
+    let mut conditions = Vec::new();
+    for (at, part) in list(index.unwrap_or(table), "KeySchema").iter().enumerate() {
+        let (name, Some(value)) = (text(part, "AttributeName"), form.get(&format!("key{at}")))
+        else {
+            continue;
+        };
+        request["ExpressionAttributeNames"][format!("#k{at}")] = json!(name);
+        request["ExpressionAttributeValues"][format!(":k{at}")] =
+            json!({key_type(table, name): value});
+        let chosen =
+            COMPARISONS.into_iter().find(|one| *one == form.text(&format!("comparison{at}")));
+        conditions.push(match chosen.unwrap_or("=") {
+            "begins_with" => format!("begins_with(#k{at}, :k{at})"),
+            operator => format!("#k{at} {operator} :k{at}"),
+        });
+    }
+    if conditions.is_empty() {
+        return Ok(("Scan", request));
+    }
+    request["KeyConditionExpression"] = json!(conditions.join(" AND "));
+    Ok(("Query", request))
+}

@@ -1,0 +1,86 @@
+//! Runs a PartiQL statement. One that updates or deletes needs the name of its table typed.
+
+use super::results::{self, ITEMS_PER_PAGE};
+use crate::pages::layout::{Page, Section};
+use crate::pages::widgets::{Tone, action_form, command, notice, region_tabs};
+use crate::visit::{Refusal, Visit};
+use maud::{Markup, html};
+use meridian_drill::health::list;
+use meridian_expression::partiql::Statement;
+use serde_json::json;
+
+pub fn form(visit: &Visit) -> Result<Page, Refusal> {
+    let example = format!("SELECT * FROM \"{}\"", visit.parameters.get("table").unwrap_or("table"));
+    page(visit, &example, None, html! {})
+}
+
+pub async fn run(visit: &Visit<'_>) -> Result<Page, Refusal> {
+    // Browsers send CRLF for every line break.
+    let text = visit.parameters.text("statement").replace("\r\n", "\n");
+    let statement = match Statement::parse(&text, &[]) {
+        Ok(statement) => statement,
+        Err(error) => {
+            return Ok(page(visit, &text, None, html! {})?.with_error(error.to_string().into()));
+        }
+    };
+    let is_destructive = matches!(statement, Statement::Update(_) | Statement::Delete(_));
+    if is_destructive && visit.parameters.text("confirm").trim() != statement.table() {
+        return page(visit, &text, Some(statement.table()), html! {});
+    }
+    match execute(visit, &text, &statement).await {
+        Ok(result) => page(visit, &text, None, result),
+        Err(refusal) => Ok(page(visit, &text, None, html! {})?.with_error(refusal)),
+    }
+}
+
+async fn execute(visit: &Visit<'_>, text: &str, statement: &Statement) -> Result<Markup, Refusal> {
+    let (region, mut request) = (visit.region("region")?, json!({"Statement": text}));
+    if statement.reads() {
+        request["Limit"] = json!(ITEMS_PER_PAGE);
+    }
+    if let Some(token) = visit.parameters.get("next") {
+        request["NextToken"] = json!(token);
+    }
+    let api = visit.api(region).await?;
+    let (response, description) =
+        tokio::join!(api.call("ExecuteStatement", &request), api.describe(statement.table()));
+    let response = response?;
+    let items = list(&response, "Items");
+    Ok(html! {
+        section.card {
+            @if !statement.reads() { (notice(Tone::Good, html! { p { "The statement was executed." } })) }
+            @if statement.reads() || !items.is_empty() { (results::table(region, &description.unwrap_or_default(), items)) }
+            @if let Some(token) = response["NextToken"].as_str() {
+                (action_form(visit, "statement", &[("region", region), ("statement", text), ("next", token)], html! { button { "Next page" } }))
+            }
+            (command(&api.command("ExecuteStatement", &request)))
+        }
+    })
+}
+
+fn page(
+    visit: &Visit,
+    statement: &str,
+    confirmation: Option<&str>,
+    result: Markup,
+) -> Result<Page, Refusal> {
+    let (region, table) = (visit.chosen_region()?, visit.parameters.text("table"));
+    let content = html! {
+        div.card.stack {
+            label.wide { "Statement" textarea name="statement" rows="4" required spellcheck="false" { (statement) } }
+            @if let Some(name) = confirmation {
+                label {
+                    span.value { "This changes or deletes an item. To confirm, type " strong { (name) } }
+                    input name="confirm" required autofocus autocomplete="off" spellcheck="false";
+                }
+            }
+            div.row { button.(if confirmation.is_some() { "danger" } else { "primary" }) { "Run" } }
+        }
+    };
+    let body = html! {
+        (region_tabs(visit, "/partiql", region, &[("table", table)]))
+        (action_form(visit, "statement", &[("region", region), ("table", table)], content))
+        (result)
+    };
+    Ok(Page::new(Section::Items, "PartiQL", body))
+}

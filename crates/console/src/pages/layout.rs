@@ -1,0 +1,158 @@
+//! The frame of every page: navigation, the cluster's health, and the result of the last action.
+//!
+//! The script replaces each element that has `data-live` with its counterpart from the page's refresh URL.
+//!
+//! Tested by `tests/console`.
+
+use super::format::plural;
+use super::widgets::{Tone, badge, command, error, hidden, notice};
+use crate::access::credentials::Principal;
+use crate::monitor::health::{self, Verdict};
+use crate::visit::{Refusal, Visit};
+use http::StatusCode;
+use maud::{DOCTYPE, Markup, html};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Section {
+    Overview,
+    Nodes,
+    Tables,
+    Items,
+    Replication,
+    Backups,
+    Drills,
+    Other,
+}
+
+const NAVIGATION: [(Section, &str, &str); 7] = [
+    (Section::Overview, "Overview", "/"),
+    (Section::Nodes, "Nodes", "/nodes"),
+    (Section::Tables, "Tables", "/tables"),
+    (Section::Items, "Items", "/items"),
+    (Section::Replication, "Replication", "/replication"),
+    (Section::Backups, "Backups", "/backups"),
+    (Section::Drills, "Drills", "/drills"),
+];
+
+pub struct Page {
+    section: Section,
+    title: String,
+    /// What stands beside the title.
+    controls: Markup,
+    body: Markup,
+    /// The URL of the live elements, and the interval in seconds.
+    refresh: (String, u8),
+    error: Option<Refusal>,
+}
+
+impl Page {
+    pub fn new(section: Section, title: impl Into<String>, body: Markup) -> Page {
+        Page {
+            section,
+            title: title.into(),
+            controls: html! {},
+            body,
+            refresh: ("/badge".to_owned(), 2),
+            error: None,
+        }
+    }
+
+    pub fn of_refusal(refusal: Refusal) -> Page {
+        let title = match refusal.status {
+            StatusCode::FORBIDDEN => "Not permitted",
+            StatusCode::NOT_FOUND => "Not found",
+            _ => "The request failed",
+        };
+        Page::new(Section::Other, title, html! {}).with_error(refusal)
+    }
+
+    pub fn with_controls(self, controls: Markup) -> Page {
+        Page { controls, ..self }
+    }
+
+    pub fn with_error(self, refusal: Refusal) -> Page {
+        Page { error: Some(refusal), ..self }
+    }
+
+    /// Refreshes its live elements from its own URL, with `extra` fields.
+    pub fn live(self, visit: &Visit, interval_s: u8, extra: &[(&str, &str)]) -> Page {
+        Page { refresh: (visit.parameters.link_with(visit.path, extra), interval_s), ..self }
+    }
+
+    pub fn status(&self) -> StatusCode {
+        self.error.as_ref().map_or(StatusCode::OK, |refusal| refusal.status)
+    }
+}
+
+pub fn head(title: &str) -> Markup {
+    html! {
+        head {
+            meta charset="utf-8";
+            meta name="viewport" content="width=device-width, initial-scale=1";
+            title { (title) " · Meridian" }
+            link rel="icon" href="/icon.svg";
+            link rel="stylesheet" href="/chart.css";
+            link rel="stylesheet" href="/console.css";
+            script src="/console.js" {}
+        }
+    }
+}
+
+pub fn render(visit: &Visit, page: &Page) -> Markup {
+    html! {
+        (DOCTYPE)
+        html lang="en" {
+            (head(&page.title))
+            body data-refresh=(page.refresh.0) data-interval=(page.refresh.1) {
+                a.skip href="#main" { "Skip to the content" }
+                (header(visit, page.section))
+                main #main {
+                    div #offline hidden { (notice(Tone::Bad, html! { p {} })) }
+                    div.title { h1 { (page.title) } div.row { (page.controls) } }
+                    @if let Some(refusal) = &page.error { (error(&refusal.message)) }
+                    @if let Some(job) = visit.job("done") {
+                        (notice(Tone::Good, html! { p { "Done: " (job.about.title) } (command(&job.about.command)) }))
+                    }
+                    (page.body)
+                }
+            }
+        }
+    }
+}
+
+fn header(visit: &Visit, current: Section) -> Markup {
+    html! {
+        header {
+            a.brand href="/" { img src="/icon.svg" alt="" width="22" height="22"; "Meridian" }
+            nav aria-label="Sections" {
+                @for (section, name, href) in NAVIGATION {
+                    a href=(href) aria-current=[(section == current).then_some("page")] { (name) }
+                }
+            }
+            div.row {
+                (health_badge(visit))
+                button #theme type="button" hidden { "Theme" }
+                @if let Principal::Key(id) = &visit.credentials().principal {
+                    form method="post" action="/sign-out" {
+                        (hidden(&[("csrf", &visit.session.csrf_token)]))
+                        button title=(id) { "Sign out" }
+                    }
+                }
+            }
+        }
+    }
+}
+
+pub fn health_badge(visit: &Visit) -> Markup {
+    let (verdict, report) = health::judge(&visit.snapshot);
+    html! {
+        a #health data-live href="/" {
+            @match verdict {
+                _ if !visit.may_read => {}
+                Verdict::Healthy => (badge(Tone::Good, "Healthy")),
+                Verdict::Checking => (badge(Tone::Neutral, "Checking")),
+                Verdict::Unhealthy => (badge(Tone::Bad, &plural(report.problems.len(), "problem"))),
+            }
+        }
+    }
+}

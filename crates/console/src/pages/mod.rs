@@ -1,0 +1,17 @@
+//! The pages. `maud` escapes every value; the only markup from elsewhere is that of charts and runbooks.
+
+pub mod backups;
+mod charts;
+pub mod drills;
+mod format;
+pub mod items;
+pub mod layout;
+mod listing;
+pub mod nodes;
+pub mod overview;
+pub mod replication;
+pub mod review;
+pub mod runbook;
+pub mod sign_in;
+pub mod tables;
+mod widgets;

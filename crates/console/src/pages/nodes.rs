@@ -1,0 +1,146 @@
+//! The nodes of each region, and their background tasks.
+//!
+//! Tested by `tests/console`.
+
+use super::format::{self, UNKNOWN, count, known};
+use super::layout::{Page, Section};
+use super::widgets::{self, Tone, badge, review_button, staleness};
+use crate::monitor::snapshot::{NodeView, Observed, Poll, Snapshot};
+use crate::visit::{Refusal, Visit};
+use maud::{Markup, html};
+use meridian_drill::health::{list, members, text};
+use serde_json::Value;
+use std::collections::BTreeSet;
+
+const HEADINGS: [&str; 11] = [
+    "Node",
+    "State",
+    "Zone",
+    "Version",
+    "#Free disk",
+    "#Clock offset",
+    "#Replicas",
+    "#Leaders",
+    "#Requests/s",
+    "Tasks",
+    "",
+];
+
+pub fn page(visit: &Visit) -> Result<Page, Refusal> {
+    visit.require_read()?;
+    let snapshot = &visit.snapshot;
+    let rows = html! {
+        @for region in snapshot.region_names() {
+            tr.group { th colspan=(HEADINGS.len()) scope="rowgroup" { (region) (widgets::if_stale(visit, region)) } }
+            @for id in ids(snapshot, region) { (row(snapshot, region, id)) }
+        }
+    };
+    let body = html! {
+        section.card #nodes data-live { (widgets::table("Nodes", &HEADINGS, rows)) }
+        section.card #tasks data-live { (failing_tasks(snapshot)) }
+    };
+    Ok(Page::new(Section::Nodes, "Nodes", body).live(visit, 2, &[]))
+}
+
+/// The region's members, including those that the console does not poll.
+fn ids(snapshot: &Snapshot, region: &str) -> BTreeSet<u64> {
+    let listed = snapshot
+        .latest_region(region)
+        .map(|view| members(&view.status, region))
+        .unwrap_or_default();
+    let listed = listed.into_iter().filter_map(|node| node["id"].as_u64());
+    snapshot.nodes_of(region).iter().map(|node| node.id).chain(listed).collect()
+}
+
+fn row(snapshot: &Snapshot, region: &str, id: u64) -> Markup {
+    // Other regions know the zone and the version of a node whose own region has never responded.
+    let others = snapshot.regions.values().filter_map(Observed::latest);
+    let mut records = snapshot
+        .latest_region(region)
+        .into_iter()
+        .chain(others)
+        .flat_map(|view| list(&view.status, "nodes"));
+    let record = records.find(|node| node["id"] == id).unwrap_or(&Value::Null);
+    let observed = snapshot.nodes.get(&id);
+    let (view, current) =
+        (observed.and_then(Observed::latest), observed.and_then(Observed::current));
+    let placement = snapshot
+        .latest_region(region)
+        .map(|view| view.placement.get(&id).copied().unwrap_or_default());
+    let (fields, name) = (id.to_string(), format!("node {id}"));
+    html! {
+        tr.stale[current.is_none()] data-node=(id) {
+            th scope="row" title=(text(record, "admin")) { (id) }
+            td { (state(observed, record)) }
+            td { (record["zone"].as_str().unwrap_or(UNKNOWN)) }
+            td { (record["version"].as_str().unwrap_or(UNKNOWN)) }
+            td.number { (known(view.and_then(|view| view.disk_free_bytes), format::bytes)) }
+            td.number { (known(view.and_then(|view| view.clock_ahead_ms), format::milliseconds)) }
+            td.number { (known(placement, |(held, _)| count(held as f64))) }
+            td.number { (known(placement, |(_, led)| count(led as f64))) }
+            td.number { (known(current.and_then(|view| view.rates.as_ref()), |rates| count(rates.all))) }
+            td { (tasks(current)) }
+            td.actions {
+                @if record["state"] == "Active" { (review_button("drain", &[("node", &fields)], "Drain", &name)) " " }
+                (review_button("remove", &[("node", &fields)], "Remove", &name))
+            }
+        }
+    }
+}
+
+fn state(observed: Option<&Observed<NodeView>>, record: &Value) -> Markup {
+    let Some(observed) = observed else { return badge(Tone::Neutral, "Not in the cluster file") };
+    let Some(view) = observed.current() else {
+        let (tone, word) = if observed.poll == Poll::Pending {
+            (Tone::Neutral, "Unknown")
+        } else {
+            (Tone::Bad, "Unreachable")
+        };
+        return html! { span title=[observed.error()] { (badge(tone, word)) } " " small { (staleness(observed.age())) } };
+    };
+    match (&view.unready, record["state"].as_str().unwrap_or("Active")) {
+        (Some(why), _) => html! { (badge(Tone::Bad, "Not ready")) small.reason { (why) } },
+        _ if record["short_of_disk"] == true => badge(Tone::Bad, "Low disk space"),
+        _ if record["wrong_clock"] == true => badge(Tone::Bad, "Wrong clock"),
+        _ if record["alive"] == false => badge(Tone::Bad, "Unreachable from its peers"),
+        (None, "Active") => badge(Tone::Good, "Ready"),
+        (None, state) => badge(Tone::Doubtful, state),
+    }
+}
+
+fn tasks(view: Option<&NodeView>) -> Markup {
+    let Some(tasks) = view.map(|view| &view.tasks).filter(|tasks| !tasks.is_null()) else {
+        return html! { (UNKNOWN) };
+    };
+    let total = |field: &str| {
+        list(tasks, "tasks").iter().filter_map(|task| task[field].as_f64()).sum::<f64>()
+    };
+    html! {
+        (count(total("working"))) " running"
+        @if total("failing") > 0.0 { " " (badge(Tone::Bad, &format!("{} failing", count(total("failing"))))) }
+    }
+}
+
+fn failing_tasks(snapshot: &Snapshot) -> Markup {
+    let views = snapshot.nodes.values().filter_map(Observed::current);
+    let failing: Vec<&Value> = views.flat_map(|view| list(&view.tasks, "failing")).collect();
+    let rows = html! {
+        @for task in &failing {
+            tr {
+                td { (task["node"]) }
+                td { (text(task, "task")) " " (text(task, "about")) }
+                td { (task["table"].as_str().unwrap_or(UNKNOWN)) }
+                td.number { (known(task["since_s"].as_f64(), |seconds| format::milliseconds(seconds * 1e3))) }
+                td.value { (text(task, "error")) }
+            }
+        }
+    };
+    html! {
+        h2 { "Failing tasks" }
+        @if failing.is_empty() {
+            (widgets::empty("No background task is failing on a reachable node."))
+        } @else {
+            (widgets::table("Failing tasks", &["Node", "Task", "Table", "#Failing for", "Last error"], rows))
+        }
+    }
+}

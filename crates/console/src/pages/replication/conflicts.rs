@@ -1,0 +1,122 @@
+//! The conflicts that the regions have recorded, each with its winner and its loser.
+
+use crate::command_line;
+use crate::pages::format::{self, known, plural};
+use crate::pages::widgets::{self, command, table_field};
+use crate::parameters::link;
+use crate::visit::Visit;
+use futures_util::future::join_all;
+use maud::{Markup, html};
+use meridian_client::admin::CallError;
+use meridian_drill::cluster::url::escaped;
+use meridian_drill::health::{list, text};
+use serde_json::Value;
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+/// With at most this many global tables, the conflicts of all are shown until one is chosen.
+const TABLES_MAX: usize = 5;
+const ROWS_MAX: usize = 100;
+/// Timeouts for a table that the user has chosen, and for the others.
+const CHOSEN_TIMEOUT: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_millis(600);
+
+pub async fn section(visit: &Visit<'_>) -> Markup {
+    let views = visit.snapshot.regions.values().filter_map(|region| region.latest());
+    let global =
+        views.flat_map(|view| &view.tables).filter(|(_, table)| !table.replicas.is_empty());
+    let global: BTreeSet<&str> = global.map(|(name, _)| name.as_str()).collect();
+    let (tables, timeout) = match visit.parameters.get("table") {
+        Some(table) => (vec![table], CHOSEN_TIMEOUT),
+        None => (global.iter().copied().filter(|_| global.len() <= TABLES_MAX).collect(), TIMEOUT),
+    };
+    let regions = visit.snapshot.region_names();
+    let reads = tables
+        .iter()
+        .flat_map(|table| regions.iter().map(move |region| read(visit, region, table, timeout)));
+    let (mut conflicts, mut errors, mut has_response) = (Vec::new(), BTreeSet::new(), false);
+    for result in join_all(reads.collect::<Vec<_>>()).await {
+        match result {
+            Ok(response) => {
+                has_response |= !response.is_null();
+                conflicts.extend(list(&response, "conflicts").iter().cloned());
+            }
+            Err(message) => drop(errors.insert(message)),
+        }
+    }
+    conflicts.sort_by_key(|conflict| Reverse(conflict["found_ms"].as_u64()));
+    // Several regions record the same conflict.
+    let mut seen = BTreeSet::new();
+    conflicts.retain(|one| {
+        seen.insert(["table", "key", "kept", "lost"].map(|field| one[field].to_string()))
+    });
+    let recorded: f64 = visit
+        .snapshot
+        .nodes
+        .values()
+        .filter_map(|node| node.latest())
+        .map(|view| view.conflicts)
+        .sum();
+    html! {
+        section.card #conflicts {
+            h2 { "Conflicts" }
+            p.dim {
+                "Two regions wrote an item before either had seen the other's write, and the later write won. The nodes have counted "
+                (plural(recorded as usize, "conflicting change")) " since they started."
+            }
+            form.row action="/replication" { (table_field(visit.parameters.text("table"), global.iter().copied())) button { "Show conflicts" } }
+            @for message in &errors { (widgets::error(message)) }
+            @if !conflicts.is_empty() { (rows(&conflicts)) }
+            @else if has_response { (widgets::empty(&format!("No conflict was found in {}.", tables.join(", ")))) }
+            @else if !tables.is_empty() { (widgets::empty("No region that responds has this table.")) }
+            @if let [table] = tables[..] { (command(&format!("meridian admin conflicts {} {}", command_line::join(&[table]), visit.displayed_flags()))) }
+        }
+    }
+}
+
+async fn read(
+    visit: &Visit<'_>,
+    region: &str,
+    table: &str,
+    timeout: Duration,
+) -> Result<Value, String> {
+    let failed =
+        |why: &str| format!("The conflicts that {region} has recorded are not included. {why}");
+    let nodes = visit.nodes_in(region).await.map_err(|why| failed(&why))?;
+    let (client, path) = (
+        visit.credentials().admin(&nodes[0].admin),
+        format!("/admin/conflicts/{}", escaped(table)),
+    );
+    match tokio::time::timeout(timeout, client.get(&path)).await {
+        Ok(Ok(response)) => Ok(response),
+        Ok(Err(CallError::Refused { status: 404, .. })) => Ok(Value::Null),
+        Ok(Err(error)) => Err(failed(&format!("The node reports: {error}."))),
+        Err(_) => Err(failed("It did not respond in time.")),
+    }
+}
+
+fn rows(conflicts: &[Value]) -> Markup {
+    let side = |side: &Value| {
+        // A version begins with its time in milliseconds.
+        let ms = text(side, "version").split(':').next().and_then(|ms| ms.parse::<u64>().ok());
+        html! {
+            (if side["deleted"] == true { "Delete" } else { "Write" }) " in " (text(side, "region"))
+            small.reason { (known(ms, |ms| format::time_of_seconds(ms as f64 / 1e3).replace(" UTC", &format!(".{:03} UTC", ms % 1000)))) }
+        }
+    };
+    let rows = html! {
+        @for conflict in conflicts.iter().take(ROWS_MAX) {
+            tr {
+                td.value { (text(conflict, "table")) }
+                td.value { a href=(link("/item", &[("table", text(conflict, "table")), ("key", &conflict["key"].to_string())])) { (format::key(&conflict["key"])) } }
+                td data-side="winner" { (side(&conflict["kept"])) }
+                td data-side="loser" { (side(&conflict["lost"])) }
+            }
+        }
+    };
+    html! {
+        (widgets::table("Conflicts", &["Table", "Key", "Winner", "Loser"], rows))
+        @if conflicts.len() > ROWS_MAX { p.dim { "These are the newest " (ROWS_MAX) " of " (conflicts.len()) "." } }
+    }
+}

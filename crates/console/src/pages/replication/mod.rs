@@ -1,0 +1,82 @@
+//! Replication lag, conflicts and stranded writes.
+//!
+//! Tested by `tests/console`.
+
+mod conflicts;
+mod stranded;
+
+use super::charts::{self, WIDE};
+use super::format::{self, known};
+use super::layout::{Page, Section};
+use super::widgets;
+use crate::monitor::history::Series;
+use crate::parameters::link;
+use crate::visit::{Refusal, Visit};
+use maud::{Markup, html};
+
+pub async fn page(visit: &Visit<'_>) -> Result<Page, Refusal> {
+    visit.require_read()?;
+    // Reading conflicts is recorded in the audit log, so a refresh omits them.
+    let is_refresh = visit.parameters.get("refresh").is_some();
+    let details = match is_refresh {
+        true => html! {},
+        false => match visit.require_operate().await {
+            Ok(()) => {
+                let (conflicts, stranded) =
+                    tokio::join!(conflicts::section(visit), stranded::section(visit));
+                html! { (conflicts) (stranded) }
+            }
+            Err(refusal) => {
+                html! { section.card { h2 { "Conflicts and stranded writes" } (widgets::empty(&refusal.message)) } }
+            }
+        },
+    };
+    let body = html! {
+        section.card {
+            div.title { h2 { "Lag" } (charts::span_tabs(visit)) }
+            div #lag data-live { (lag(visit)) }
+        }
+        (details)
+    };
+    Ok(Page::new(Section::Replication, "Replication", body).live(visit, 2, &[("refresh", "lag")]))
+}
+
+fn lag(visit: &Visit) -> Markup {
+    let named = |series: &Series| match series {
+        Series::Lag { origin, target } => Some((format!("{origin} → {target}"), series.clone())),
+        _ => None,
+    };
+    let lines =
+        visit.app.monitor.with_history(|history| history.series().filter_map(named).collect());
+    let links = visit
+        .snapshot
+        .region_names()
+        .into_iter()
+        .filter_map(|target| Some((target, visit.snapshot.latest_region(target)?)));
+    let links: Vec<_> = links
+        .flat_map(|(target, view)| view.lag_ms.iter().map(move |lag| (target, view, lag)))
+        .collect();
+    if links.is_empty() && visit.snapshot.regions.values().any(|region| region.latest().is_none()) {
+        return widgets::empty("The lag is unknown, because a region has not responded.");
+    } else if links.is_empty() {
+        return widgets::empty(
+            "No table has a replica in another region. Add one on the page of a table.",
+        );
+    }
+    let rows = html! {
+        @for (target, view, (origin, lag_ms)) in links {
+            @let slowest = view.tables.iter().find(|(_, table)| table.lag_ms.get(origin) == Some(lag_ms));
+            tr.stale[visit.snapshot.region(target).is_none()] {
+                td { (origin) }
+                td { (target) (widgets::if_stale(visit, target)) }
+                td.number { (known(*lag_ms, format::milliseconds)) }
+                td.value { @if let Some((name, _)) = slowest { a href=(link("/table", &[("region", target), ("table", name)])) { (name) } } }
+            }
+        }
+    };
+    html! {
+        p.dim { "Every write that is older than the lag has arrived. The lag grows while the origin is silent." }
+        (charts::recent(visit, ("Lag of the slowest table", "ms"), WIDE, &lines))
+        (widgets::table("Lag", &["From", "To", "#Lag", "Slowest table"], rows))
+    }
+}

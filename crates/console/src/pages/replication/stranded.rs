@@ -1,0 +1,47 @@
+//! The stranded writes that failbacks have listed.
+
+use crate::pages::format::{self, plural};
+use crate::pages::widgets::{self, Tone, badge};
+use crate::parameters::link;
+use crate::reports::{self, Saved};
+use crate::visit::Visit;
+use maud::{Markup, html};
+use meridian_drill::health::{list, text};
+
+const ROWS_MAX: usize = 100;
+
+pub async fn section(visit: &Visit<'_>) -> Markup {
+    let root = visit.app.options.reports.clone();
+    let failbacks =
+        tokio::task::spawn_blocking(move || reports::failbacks(&root)).await.unwrap_or_default();
+    html! {
+        section.card #stranded {
+            h2 { "Stranded writes" }
+            p.dim {
+                "These writes were acknowledged by a region that failed before it had replicated them. Its failback "
+                "merges each, unless a later write has overwritten the item. A drill's failback is listed only if it concerns your tables."
+            }
+            @if failbacks.is_empty() { (widgets::empty("No failback through this console has listed any.")) }
+            @for (at, saved) in failbacks.iter().enumerate() { details open[at == 0] { (failback(visit, saved)) } }
+        }
+    }
+}
+
+fn failback(visit: &Visit, saved: &Saved) -> Markup {
+    let writes = list(&saved.content, "stranded");
+    let rows = html! {
+        @for write in writes.iter().take(ROWS_MAX) {
+            tr {
+                td.value { (text(write, "table")) }
+                td.value { a href=(link("/item", &[("table", text(write, "table")), ("key", &write["key"].to_string())])) { (format::key(&write["key"])) } }
+                td { (if write["deleted"] == true { "Delete" } else { "Write" }) }
+                td { @if write["outcome"] == "merged" { (badge(Tone::Good, "Merged")) } @else { (badge(Tone::Doubtful, "Overwritten")) } }
+            }
+        }
+    };
+    html! {
+        summary { "Failback of " (text(&saved.content, "region")) " at " (format::time(saved.written)) ": " (plural(writes.len(), "stranded write")) }
+        @if !writes.is_empty() { (widgets::table("Stranded writes", &["Table", "Key", "Change", "Outcome"], rows)) }
+        @if writes.len() > ROWS_MAX { p.dim { "The whole list is in " code { (visit.app.options.reports.join(&saved.directory).display()) } "." } }
+    }
+}

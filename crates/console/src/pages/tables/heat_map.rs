@@ -1,0 +1,76 @@
+//! The partitions of a table: their leaders, their size, and the request rate of each replica.
+
+use crate::monitor::partition_load::TableLoad;
+use crate::monitor::snapshot::Partition;
+use crate::pages::format::{self, count, known};
+use crate::pages::widgets::{self, Tone, badge};
+use crate::visit::Visit;
+use maud::{Markup, html};
+use std::collections::BTreeSet;
+
+/// The number of shades above zero.
+const SHADES: f64 = 4.0;
+/// The darkest shade stands for at least this rate, so that an idle table does not look hot.
+const HOT_PER_S_MIN: f64 = 20.0;
+
+/// Empty if the session may not see the partitions.
+pub async fn section(visit: &Visit<'_>, region: &str, table: &str) -> Markup {
+    let Some(view) = visit.snapshot.latest_region(region).and_then(|view| view.tables.get(table))
+    else {
+        return html! {};
+    };
+    let load = visit
+        .app
+        .monitor
+        .partition_loads
+        .read(visit.credentials(), &visit.snapshot, region, table)
+        .await;
+    let nodes: BTreeSet<u64> =
+        view.partitions.iter().flat_map(|one| one.replicas.iter().copied()).collect();
+    let hottest =
+        load.values().filter_map(|replica| replica.requests_per_s).fold(HOT_PER_S_MIN, f64::max);
+    let is_current = visit.snapshot.region(region).is_some();
+    let node_headings: Vec<String> = nodes.iter().map(|node| format!("#Node {node}")).collect();
+    let headings = ["Partition", "Leader", "#Items", "#Size"]
+        .into_iter()
+        .chain(node_headings.iter().map(String::as_str));
+    let rows = html! {
+        @for partition in &view.partitions {
+            @let largest = partition.replicas.iter().filter_map(|node| load.get(&(partition.id, *node))).max_by_key(|one| one.bytes);
+            tr.stale[!is_current] {
+                th scope="row" { (partition.id) }
+                td { (leader(partition)) }
+                td.number { (known(largest, |replica| count(replica.items as f64))) }
+                td.number { (known(largest, |replica| format::bytes(replica.bytes as f64))) }
+                @for node in &nodes { (cell(partition, *node, &load, hottest)) }
+            }
+        }
+    };
+    html! {
+        section.card {
+            h2 { "Partitions" (widgets::if_stale(visit, region)) }
+            p.dim { "Each cell shows a replica's requests per second, shaded relative to the busiest. ★ marks the leader." }
+            (widgets::table("Partitions", &headings.collect::<Vec<_>>(), rows))
+        }
+    }
+}
+
+fn leader(partition: &Partition) -> Markup {
+    match partition.leader {
+        _ if partition.lacks_leader => badge(Tone::Bad, "No leader"),
+        _ if partition.is_asleep => badge(Tone::Neutral, "Asleep"),
+        leader => html! { (known(leader, |node| format!("node {node}"))) },
+    }
+}
+
+fn cell(partition: &Partition, node: u64, load: &TableLoad, hottest: f64) -> Markup {
+    let rate = load.get(&(partition.id, node)).and_then(|replica| replica.requests_per_s);
+    let shade = (rate.unwrap_or(0.0) / hottest * SHADES).ceil();
+    html! {
+        @if partition.replicas.contains(&node) {
+            td class={ "number heat heat" (shade) } { @if partition.leader == Some(node) { "★ " } (known(rate, count)) }
+        } @else {
+            td {}
+        }
+    }
+}

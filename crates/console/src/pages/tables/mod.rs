@@ -1,0 +1,101 @@
+//! The list of tables, and the form that creates one.
+//!
+//! Tested by `tests/console`.
+
+pub mod detail;
+mod heat_map;
+
+use super::format::{self, UNKNOWN, count, known, plural};
+use super::layout::{Page, Section};
+use super::listing;
+use super::widgets::{self, Tone, action_form, badge, paged, region_tabs, status_badge};
+use crate::api::key_names;
+use crate::parameters::link;
+use crate::visit::{Refusal, Visit};
+use maud::{Markup, html};
+use meridian_drill::health::{list, text};
+use serde_json::Value;
+
+pub async fn page(visit: &Visit<'_>) -> Result<Page, Refusal> {
+    let region = visit.chosen_region()?;
+    let names = listing::matching(visit, region).await;
+    let (shown, pages) = paged(visit, names.as_deref().unwrap_or_default());
+    let descriptions = listing::ask_each(visit, region, shown, "DescribeTable").await;
+    let rows = html! { @for (name, response) in shown.iter().zip(&descriptions) { (row(visit, region, name, response)) } };
+    let body = html! {
+        (region_tabs(visit, "/tables", region, &[]))
+        section.card {
+            (listing::filter_form(visit, region))
+            @match &names {
+                Err(message) => (widgets::error(message)),
+                Ok(names) if names.is_empty() => (widgets::empty("No tables were found in this region.")),
+                Ok(names) => {
+                    p.dim { (plural(names.len(), "table")) @if visit.may_read { (widgets::if_stale(visit, region)) } }
+                    (widgets::table("Tables", &["Name", "Status", "Key", "#Items", "#Size", "Other regions", ""], rows))
+                    (pages)
+                }
+            }
+        }
+    };
+    let create = html! { a.button.primary href=(link("/tables/new", &[("region", region)])) { "Create table" } };
+    Ok(Page::new(Section::Tables, "Tables", body).with_controls(create))
+}
+
+fn row(visit: &Visit, region: &str, name: &str, response: &Result<Value, String>) -> Markup {
+    let table = response.as_ref().map_or(&Value::Null, |response| &response["Table"]);
+    let replicas = list(table, "Replicas").iter().map(|replica| text(replica, "RegionName"));
+    let polled = visit.snapshot.latest_region(region).and_then(|view| view.tables.get(name));
+    let mut replicas: Vec<&str> = match polled.filter(|_| table.is_null()) {
+        Some(polled) => polled.replicas.iter().map(String::as_str).collect(),
+        None => replicas.collect(),
+    };
+    replicas.retain(|other| *other != region);
+    let fields = [("region", region), ("table", name)];
+    html! {
+        tr.stale[table.is_null()] {
+            th.value scope="row" { a href=(link("/table", &fields)) { (name) } }
+            td {
+                @match response {
+                    Ok(_) => (status_badge(text(table, "TableStatus"))),
+                    Err(message) => span title=(message) { (badge(Tone::Neutral, "Unknown")) },
+                }
+            }
+            td.value { (key_names(table).join(", ")) }
+            td.number { (known(table["ItemCount"].as_f64(), count)) }
+            td.number { (known(table["TableSizeBytes"].as_f64(), format::bytes)) }
+            td { @if replicas.is_empty() { (UNKNOWN) } @else { (replicas.join(", ")) } }
+            td.actions { a.button href=(link("/items", &fields)) { "Items" span.unseen { " of " (name) } } }
+        }
+    }
+}
+
+pub fn create_form(visit: &Visit) -> Result<Page, Refusal> {
+    let (region, form) = (visit.chosen_region()?, &visit.parameters);
+    let key = |field: &str, label: &str, is_required: bool| {
+        let kind = format!("{field}_type");
+        html! {
+            div.row {
+                label { (label) input name=(field) value=(form.text(field)) required[is_required] spellcheck="false"; }
+                label { span { "Type" span.unseen { " of the " (field.replace('_', " ")) } } select name=(kind) {
+                    @for (value, name) in [("S", "String"), ("N", "Number"), ("B", "Binary")] {
+                        option value=(value) selected[form.text(&kind) == value] { (name) }
+                    }
+                } }
+            }
+        }
+    };
+    let fields = html! {
+        div.card.stack {
+            label { "Name" input name="table" value=(form.text("table")) required autofocus spellcheck="false"; }
+            (key("partition_key", "Partition key", true))
+            (key("sort_key", "Sort key (optional)", false))
+            p.dim { "The table is created in " (region) " with on-demand capacity. Replicas can be added afterwards." }
+            div.row { button.primary { "Create table" } }
+        }
+    };
+    Ok(Page::new(
+        Section::Tables,
+        "New table",
+        action_form(visit, "create-table", &[("region", region)], fields),
+    ))
+}

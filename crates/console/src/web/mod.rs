@@ -1,0 +1,195 @@
+//! The HTTP front of the console: checks each request, and signs browsers in and out.
+//!
+//! # Invariants
+//!
+//! - Nothing is served for a foreign `Host`.
+//! - A POST request is handled only if it comes from the console's own origin and has the session's CSRF token.
+//! - Without a session, only the sign-in page and the embedded files are served.
+//!
+//! Tested by `tests/console/test_console_access.py`.
+
+mod guard;
+mod response;
+mod routes;
+
+use crate::access::credentials::Credentials;
+use crate::access::probes;
+use crate::access::sessions::Session;
+use crate::app::App;
+use crate::pages::sign_in;
+use crate::parameters::Parameters;
+use crate::visit::Visit;
+use http::request::Parts;
+use http::{HeaderValue, Method, Request, StatusCode, header};
+use hyper::body::Incoming;
+use meridian_client::AccessKey;
+use meridian_server::admin::same;
+use meridian_server::answers::{read_body, text};
+use meridian_server::listener::{Answer, Caller, HttpResponse, Standing};
+use response::{html, redirect};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Largest form. An item of 400 KB grows by its JSON syntax and the form's encoding.
+const FORM_BYTES_MAX: usize = 16 << 20;
+const SIGN_IN_BYTES_MAX: usize = 16 << 10;
+const FORM_TIMEOUT: Duration = Duration::from_secs(30);
+
+pub struct Site(pub Arc<App>);
+
+impl Answer for Site {
+    async fn answer(
+        &self,
+        request: Request<Incoming>,
+        _: Caller,
+        standing: &Standing,
+    ) -> HttpResponse {
+        let mut response = Box::pin(self.handle(request, standing)).await;
+        guard::protect(response.headers_mut());
+        response
+    }
+
+    fn panicked(&self) -> HttpResponse {
+        text(StatusCode::INTERNAL_SERVER_ERROR, "The request panicked. See the console's log.")
+    }
+}
+
+impl Site {
+    async fn handle(&self, request: Request<Incoming>, standing: &Standing) -> HttpResponse {
+        let (app, (head, body)) = (&*self.0, request.into_parts());
+        if !guard::is_own_host(&head.headers, app.address.ip(), &app.options.hosts) {
+            let message = "The console is not served under this name. To allow the name, start it with --host.";
+            return text(StatusCode::MISDIRECTED_REQUEST, message);
+        }
+        let is_post = head.method == Method::POST;
+        if guard::is_embedded(&head.headers)
+            || (is_post && !guard::is_same_origin(&head.headers, app.scheme()))
+        {
+            return text(StatusCode::FORBIDDEN, "Requests from other origins are refused.");
+        }
+        if !is_post && head.method != Method::GET {
+            return text(StatusCode::METHOD_NOT_ALLOWED, "Only GET and POST are supported.");
+        }
+        if let Some(asset) = response::asset(head.uri.path()) {
+            return asset;
+        }
+        let cookie = guard::cookie(&head.headers, &self.cookie_name());
+        let session = app.sessions.find(cookie, &app.monitor.cluster()).await;
+        if session.is_some() {
+            standing.become_known();
+        }
+        if is_post { self.post(&head, body, session).await } else { self.get(&head, session).await }
+    }
+
+    async fn get(&self, head: &Parts, session: Option<Arc<Session>>) -> HttpResponse {
+        let query = Parameters::parse(head.uri.query().unwrap_or_default().as_bytes());
+        if let Some(token) = query.get("token") {
+            return match (self.0.sessions.redeem_token(token), session) {
+                (Some(owner), _) => self.enter(&owner.id),
+                (None, Some(_)) => redirect("/"),
+                (None, None) => {
+                    self.sign_in_page(Some("This token is wrong or has already been used."))
+                }
+            };
+        }
+        match session {
+            Some(session) if head.uri.path() != "/sign-in" => {
+                routes::get(&Visit::begin(&self.0, session, head.uri.path(), query).await).await
+            }
+            _ => self.sign_in_page(None),
+        }
+    }
+
+    async fn post(
+        &self,
+        head: &Parts,
+        body: Incoming,
+        session: Option<Arc<Session>>,
+    ) -> HttpResponse {
+        let path = head.uri.path();
+        let session = session.filter(|_| path != "/sign-in");
+        let (expected, bytes_max) = match &session {
+            Some(session) => (session.csrf_token.as_str(), FORM_BYTES_MAX),
+            None if path == "/sign-in" => (self.0.sessions.sign_in_token(), SIGN_IN_BYTES_MAX),
+            None => {
+                return self
+                    .sign_in_page(Some("Nothing was changed, because you are not signed in."));
+            }
+        };
+        let Ok(bytes) = read_body(body, bytes_max, FORM_TIMEOUT, |_| Ok(())).await else {
+            return text(
+                StatusCode::PAYLOAD_TOO_LARGE,
+                "The form is too large, or did not arrive in time.",
+            );
+        };
+        let form = Parameters::parse(&bytes);
+        if !same(form.text("csrf").as_bytes(), expected.as_bytes()) {
+            return text(
+                StatusCode::FORBIDDEN,
+                "Nothing was changed, because the form has expired. Reload its page.",
+            );
+        }
+        match session {
+            None => self.sign_in(&form).await,
+            Some(session) if path == "/sign-out" => {
+                self.0.sessions.close(&session);
+                self.enter("")
+            }
+            Some(session) => routes::post(&Visit::begin(&self.0, session, path, form).await).await,
+        }
+    }
+
+    async fn sign_in(&self, form: &Parameters) -> HttpResponse {
+        let field = |name| form.text(name).trim().to_owned();
+        let token = Some(field("session_token")).filter(|token| !token.is_empty());
+        let key = AccessKey { id: field("key_id"), secret: field("secret"), token };
+        // Anything else could not be sent in a header.
+        let is_printable = key
+            .token
+            .iter()
+            .chain([&key.id])
+            .flat_map(|text| text.chars())
+            .all(|c| c.is_ascii_graphic());
+        let credentials = Credentials::of_key(key);
+        let is_authentic = match is_printable {
+            true => probes::is_authentic(&credentials, &self.0.monitor.cluster()).await,
+            false => Some(false),
+        };
+        match is_authentic {
+            Some(true) => self.enter(&self.0.sessions.open(Arc::new(credentials)).id),
+            Some(false) => self.sign_in_page(Some("The cluster does not accept this access key.")),
+            None => {
+                self.sign_in_page(Some("No node responds, so the access key cannot be checked."))
+            }
+        }
+    }
+
+    fn sign_in_page(&self, error: Option<&str>) -> HttpResponse {
+        let page = sign_in::page(
+            self.0.sessions.sign_in_token(),
+            self.0.address.ip().is_loopback(),
+            error,
+        );
+        html(StatusCode::FORBIDDEN, page.into_string())
+    }
+
+    /// Browsers share the cookies of a host among its ports.
+    fn cookie_name(&self) -> String {
+        let prefix = if self.0.options.tls.is_some() { "__Host-" } else { "" };
+        format!("{prefix}meridian-console-{}", self.0.address.port())
+    }
+
+    /// Sets the session cookie and goes to the overview.
+    fn enter(&self, session_id: &str) -> HttpResponse {
+        let secure = if self.0.options.tls.is_some() { "; Secure" } else { "" };
+        let cookie = format!(
+            "{}={session_id}; Path=/; HttpOnly; SameSite=Strict{secure}",
+            self.cookie_name()
+        );
+        let mut response = redirect("/");
+        response
+            .headers_mut()
+            .extend(HeaderValue::from_str(&cookie).map(|value| (header::SET_COOKIE, value)));
+        response
+    }
+}

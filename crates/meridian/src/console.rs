@@ -1,0 +1,184 @@
+//! `meridian console`, and the console that `dev` and `playground` start.
+//!
+//! Tested by `tests/console`.
+
+use crate::cli::Shell;
+use crate::cluster_extras::ClusterExtras;
+use anyhow::{Context as _, ensure};
+use clap::Args;
+use meridian_client::stderr;
+use meridian_client::tls::{Tls, TlsFiles};
+use meridian_console::{Console, Options, Owner, Source};
+use meridian_server::config::LogFormat;
+use meridian_server::{logging, process};
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::{Path, PathBuf};
+use tokio::net::TcpListener;
+
+/// Arguments of `console`.
+#[derive(Debug, Args)]
+pub struct ConsoleArgs {
+    /// Listen address; port 0 selects a free port. Any but a loopback address requires TLS and access keys.
+    #[arg(long, default_value = "127.0.0.1:0")]
+    listen: SocketAddr,
+    /// A name or address that browsers use for the console, besides the listen address; may be repeated.
+    #[arg(long, value_name = "NAME", value_parser = host_name)]
+    host: Vec<String>,
+    /// Serve HTTPS with this certificate.
+    #[arg(long, value_name = "FILE", requires = "tls_key")]
+    tls_cert: Option<PathBuf>,
+    /// The private key of that certificate.
+    #[arg(long, value_name = "FILE", requires = "tls_cert")]
+    tls_key: Option<PathBuf>,
+    /// The cluster secret, which the one-time token grants [default: $MERIDIAN_ADMIN_SECRET_FILE].
+    #[arg(long, value_name = "FILE")]
+    pub cluster_secret_file: Option<PathBuf>,
+    /// An access key that the one-time token grants instead, as printed by `admin key add --output json`.
+    #[arg(long, value_name = "FILE", conflicts_with = "cluster_secret_file")]
+    pub access_key_file: Option<PathBuf>,
+    /// The directory in which the reports of drills are kept.
+    #[arg(long, value_name = "DIR", default_value = "drill-reports")]
+    reports: PathBuf,
+    /// A directory of scenario files to offer in addition to the shipped ones.
+    #[arg(long, value_name = "DIR")]
+    scenarios: Option<PathBuf>,
+}
+
+/// The console of `dev` and `playground`.
+#[derive(Debug, Clone, Default, Args)]
+pub struct EmbeddedArgs {
+    /// Loopback address of the web console [default: a free port].
+    #[arg(long, value_name = "ADDRESS", value_parser = loopback)]
+    listen_console: Option<SocketAddr>,
+    /// Do not start the web console.
+    #[arg(long, conflicts_with = "listen_console")]
+    no_console: bool,
+}
+
+fn loopback(text: &str) -> Result<SocketAddr, String> {
+    let address = text.parse::<SocketAddr>().map_err(|error| error.to_string())?;
+    let advice = "it must be a loopback address; for others, use `meridian console` with TLS and access keys";
+    if address.ip().is_loopback() { Ok(address) } else { Err(advice.to_owned()) }
+}
+
+fn host_name(text: &str) -> Result<String, String> {
+    match text.parse::<std::net::Ipv6Addr>() {
+        Ok(address) => Ok(format!("[{address}]")),
+        Err(_)
+            if !text.is_empty()
+                && text.chars().all(|c| c.is_ascii_alphanumeric() || "-._".contains(c)) =>
+        {
+            Ok(text.to_owned())
+        }
+        Err(_) => Err("give a host name or an IP address, without a scheme or a port".to_owned()),
+    }
+}
+
+pub async fn run(
+    args: ConsoleArgs,
+    shell: &Shell,
+    certificate: Option<(PathBuf, PathBuf)>,
+) -> anyhow::Result<()> {
+    logging::start(LogFormat::Text, "warn");
+    let file = shell
+        .cluster
+        .clone()
+        .context("which cluster? give --cluster FILE, or set MERIDIAN_CLUSTER")?;
+    for file in [Some(&file), args.cluster_secret_file.as_ref(), args.access_key_file.as_ref()]
+        .into_iter()
+        .flatten()
+    {
+        ensure!(
+            file.is_file() || !file.exists(),
+            "{} must be a regular file, because it is read repeatedly",
+            file.display()
+        );
+    }
+    let read_tls = |(certificate, key)| Tls::read(TlsFiles { certificate, key, authority: None });
+    let options = Options {
+        routers: ClusterExtras::read(&file)?.router_admins,
+        source: Source::File(file),
+        owner: Owner {
+            secret_file: args.cluster_secret_file,
+            access_key_file: args.access_key_file,
+            certificate,
+        },
+        is_protected: None,
+        is_playground: false,
+        reports: args.reports,
+        scenarios: args.scenarios,
+        hosts: args.host,
+        tls: args.tls_cert.zip(args.tls_key).map(read_tls).transpose()?,
+    };
+    let console = start(process::bind(args.listen).await?, options).await?;
+    process::asked_to_stop().await?;
+    console.stop(async { drop(process::asked_to_stop().await) }).await;
+    Ok(())
+}
+
+async fn start(listener: TcpListener, options: Options) -> anyhow::Result<Console> {
+    let console = Console::start(listener, options).await?;
+    stderr::line(format_args!("console {}", console.url()));
+    Ok(console)
+}
+
+/// A console whose port is bound, and whose cluster is still starting.
+pub struct Embedded {
+    listener: TcpListener,
+    is_protected: bool,
+    reports: PathBuf,
+}
+
+impl Embedded {
+    /// None with `--no-console`. `is_protected` says whether the cluster requires access keys.
+    pub async fn bind(
+        args: &EmbeddedArgs,
+        is_protected: bool,
+        data_dir: &Path,
+    ) -> anyhow::Result<Option<Embedded>> {
+        if args.no_console {
+            return Ok(None);
+        }
+        let listener =
+            process::bind(args.listen_console.unwrap_or((Ipv4Addr::LOCALHOST, 0).into())).await?;
+        Ok(Some(Embedded { listener, is_protected, reports: data_dir.join("reports") }))
+    }
+
+    /// A cluster file is that of a playground.
+    pub async fn start(self, mut source: Source) -> anyhow::Result<Console> {
+        if let Source::File(file) = &mut source {
+            *file = shortened(file);
+        }
+        let options = Options {
+            is_playground: matches!(source, Source::File(_)),
+            source,
+            routers: Vec::new(),
+            owner: Owner::default(),
+            is_protected: Some(self.is_protected),
+            reports: shortened(&self.reports),
+            scenarios: None,
+            hosts: Vec::new(),
+            tls: None,
+        };
+        start(self.listener, options).await
+    }
+}
+
+/// A path below the working directory as a relative one, for the displayed commands.
+fn shortened(path: &Path) -> PathBuf {
+    let relative = std::env::current_dir().ok().and_then(|base| path.strip_prefix(base).ok());
+    relative.filter(|rest| !rest.to_string_lossy().starts_with('-')).unwrap_or(path).to_owned()
+}
+
+/// The URL at which this machine reaches a listener.
+pub fn local_url(mut address: SocketAddr) -> String {
+    if address.ip().is_unspecified() {
+        let is_v4 = address.is_ipv4();
+        address.set_ip(if is_v4 {
+            Ipv4Addr::LOCALHOST.into()
+        } else {
+            std::net::Ipv6Addr::LOCALHOST.into()
+        });
+    }
+    format!("http://{address}")
+}

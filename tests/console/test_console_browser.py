@@ -1,0 +1,289 @@
+"""What a user does in the console, in a real browser."""
+
+import base64
+import json
+import time
+
+import pytest
+from playwright.sync_api import expect
+
+from support.console import dev, playground
+from support.meridian import call, create_table, insist, put, until
+
+MARKUP = '<img src=x onerror=alert(1)></textarea><script>alert(2)</script> "it\'s" $(id) &amp; 😀'
+
+
+def click(page, name):
+    """Clicks a link or a button, and waits for the page that follows."""
+    link, button = (page.get_by_role(role, name=name, exact=True) for role in ("link", "button"))
+    with page.expect_navigation():
+        link.or_(button).first.click()
+
+
+def confirm(page, name, button):
+    page.get_by_label("To confirm").fill(name)
+    click(page, button)
+
+
+def save_item(page, item):
+    page.locator("textarea").fill(json.dumps(item))
+    click(page, "Save")
+    expect(page.get_by_role("status")).to_contain_text("aws dynamodb put-item")
+
+
+def stored(endpoint, table, identity):
+    request = {"TableName": table, "Key": {"id": {"S": identity}}, "ConsistentRead": True}
+    return insist(endpoint, "GetItem", request).get("Item")
+
+
+@pytest.mark.ci
+def test_create_a_table_add_a_replica_and_edit_an_item(program, folder, page):
+    with playground(program, folder, regions=2) as cluster:
+        page.goto(cluster.url)
+        expect(page.locator("#health")).to_contain_text("Healthy")
+        expect(page.locator("#diagram")).to_contain_text("all traffic")
+        click(page, "Tables")
+        click(page, "Create table")
+        page.get_by_label("Name").fill("<b>no</b>")
+        page.get_by_label("Partition key", exact=True).fill("id")
+        click(page, "Create table")
+        expect(page.get_by_role("alert")).to_contain_text("'<b>no</b>'")
+        page.get_by_label("Name").fill("music")
+        page.keyboard.press("Enter")
+        expect(page.get_by_role("status")).to_contain_text("aws dynamodb create-table --table-name music")
+        expect(page.locator(".terms")).to_contain_text("Active")
+        click(page, "Add replica in eu-west-1")
+        expect(page.locator("[data-replica=eu-west-1]")).to_contain_text("Active")
+        expect(page.locator("td.heat").first).to_contain_text("0")
+
+        item = {
+            "id": {"S": MARKUP},
+            MARKUP: {"M": {"lines": {"S": "\r\n\t\0\u0085\u2028 \\"}}},
+            "number": {"N": "-1234567890123456789012345678901234567.8"},
+            "binary": {"B": base64.b64encode(bytes(range(256))).decode()},
+            "large": {"S": (MARKUP * 5000)[:380_000]},
+        }
+        click(page, "Browse items")
+        click(page, "New item")
+        save_item(page, item)
+        assert stored(cluster.endpoint(), "music", MARKUP) == item
+
+        # The editor's own text is saved again, with one more attribute.
+        click(page, "music")
+        click(page, MARKUP)
+        click(page, "Edit in us-east-1")
+        text = page.locator("textarea").input_value()
+        page.locator("textarea").fill(text.replace("{", '{"plays": {"N": "1"},', 1))
+        click(page, "Save")
+        item["plays"] = {"N": "1"}
+        until("the edit is replicated", lambda: stored(cluster.endpoint(1), "music", MARKUP) == item)
+        page.reload()
+        for region in "us-east-1", "eu-west-1":
+            assert json.loads(page.locator(f"[data-region={region}] pre").text_content()) == item
+        assert page.locator("main img, main script").count() == 0
+
+        click(page, "Edit in us-east-1")
+        put(cluster.endpoint(), "music", MARKUP)
+        click(page, "Save")
+        expect(page.get_by_role("alert")).to_contain_text("changed or deleted after you opened it")
+        assert json.loads(page.locator("textarea").input_value()) == item
+        assert "large" not in stored(cluster.endpoint(), "music", MARKUP)
+
+
+@pytest.mark.soak
+def test_scan_query_and_partiql(program, folder, page):
+    with dev(program, folder) as node:
+        endpoint = node.line.split()[1]
+        names = [{"AttributeName": "id", "AttributeType": "S"}, {"AttributeName": "n", "AttributeType": "N"}]
+        keys = [{"AttributeName": "id", "KeyType": "HASH"}, {"AttributeName": "n", "KeyType": "RANGE"}]
+        create_table(endpoint, "plays", AttributeDefinitions=names, KeySchema=keys)
+        for n in range(60):
+            call(
+                endpoint, "PutItem", {"TableName": "plays", "Item": {"id": {"S": MARKUP}, "n": {"N": str(n)}}}
+            )
+        numbers = lambda: list(map(int, page.locator(".items td:nth-child(2)").all_inner_texts()))
+
+        def all_pages():
+            found = numbers()
+            while page.get_by_text("Next page").count():
+                click(page, "Next page")
+                found += numbers()
+            return found
+
+        page.goto(node.url + "items?table=plays")
+        assert all_pages() == list(range(60))
+        page.get_by_label("id (string)").fill(MARKUP)
+        page.get_by_label("Comparison").select_option(">=")
+        page.get_by_label("n (number)").fill("30")
+        click(page, "Query")
+        assert all_pages() == list(range(30, 60))
+
+        click(page, "PartiQL")
+        click(page, "Run")
+        assert all_pages() == list(range(60))
+        quoted = MARKUP.replace("'", "''")
+        page.get_by_label("Statement").fill(f"DELETE FROM plays WHERE id = '{quoted}' AND n = 0")
+        click(page, "Run")
+        confirm(page, "play", "Run")
+        assert call(endpoint, "Scan", {"TableName": "plays"})["Count"] == 60
+        confirm(page, "plays", "Run")
+
+        click(page, "Items")
+        click(page, "New item")
+        save_item(page, {"id": {"S": MARKUP}, "n": {"N": "000.0"}})
+        click(page, "Edit in us-east-1")
+        click(page, "Save")
+        expect(page.get_by_role("status")).to_contain_text("Done")
+        click(page, "Delete in us-east-1")
+        confirm(page, "plays", "Delete an item from plays")
+        assert all_pages() == list(range(1, 60))
+
+
+@pytest.mark.soak
+def test_cause_and_find_a_conflict(program, folder, page):
+    with playground(program, folder, regions=2) as cluster:
+        cluster.create_global_table("music")
+        cluster.admin("fault", "start", "pause-replication", "--region", "eu-west-1", "--for", "10m")
+        for region in "us-east-1", "eu-west-1":
+            page.goto(f"{cluster.url}item/edit?table=music&region={region}")
+            save_item(page, {"id": {"S": MARKUP}, "from": {"S": region}})
+        expect(page.locator("main")).to_contain_text("The regions differ")
+
+        click(page, "Overview")
+        expect(page.locator("#problems")).to_contain_text("injected fault: pause-replication")
+        with page.expect_navigation():
+            page.locator("#faults a").click()
+        click(page, "Stop the pause-replication fault on eu-west-1")
+        until("the conflict is recorded", lambda: cluster.admin("conflicts", "music")["conflicts"])
+        until(
+            "the regions agree",
+            lambda: stored(cluster.endpoint(), "music", MARKUP)["from"]["S"] != "us-east-1",
+        )
+        click(page, "Replication")
+        page.get_by_label("Table", exact=True).fill("music")
+        click(page, "Show conflicts")
+        expect(page.locator("[data-side=winner]")).to_contain_text("Write in eu-west-1")
+        expect(page.locator("[data-side=loser]")).to_contain_text("Write in us-east-1")
+        click(page, MARKUP)
+        expect(page.locator("main")).to_contain_text("Equal in 2 regions")
+
+
+@pytest.mark.soak
+def test_restore_a_point_in_time_and_a_backup(program, folder, page):
+    with dev(program, folder) as node:
+        endpoint = node.line.split()[1]
+        create_table(endpoint, "music")
+        page.goto(node.url + "backups?table=music")
+        click(page, "Enable recovery for music")
+
+        def window():
+            described = call(endpoint, "DescribeContinuousBackups", {"TableName": "music"})
+            return described["ContinuousBackupsDescription"]["PointInTimeRecoveryDescription"]
+
+        def await_restorable(moment):
+            until("the time can be restored", lambda: window().get("LatestRestorableDateTime", 0) > moment)
+
+        put(endpoint, "music", "before")
+        await_restorable(time.time())
+        moment = int(time.time()) + 1
+        await_restorable(moment + 1)
+        put(endpoint, "music", "after")
+
+        def restore(name):
+            page.get_by_label("Name of the new table").fill(name)
+            click(page, "Restore")
+            expect(page.locator("#restore")).to_contain_text("The restore is complete")
+            return {item["id"]["S"] for item in insist(endpoint, "Scan", {"TableName": name})["Items"]}
+
+        click(page, "Restore music")
+        entered = time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime(moment))
+        page.get_by_label("Time in UTC").fill(entered.removesuffix(":00"))
+        assert restore("earlier") == {"before"}
+
+        page.goto(node.url + "backups")
+        click(page, "Back up music")
+        click(page, "Create backup")
+        expect(page.locator("#backups")).to_contain_text("Available")
+        click(page, "Restore backup music")
+        assert restore("copy") == {"before", "after"}
+
+
+@pytest.mark.soak(minutes=3)
+def test_kill_a_region_with_one_click(program, folder, page, nodes=3):
+    with playground(program, folder, nodes=nodes) as cluster:
+        page.goto(cluster.url)
+        click(page, "Kill us-east-1")
+        region = page.locator("#diagram [data-region=us-east-1]")
+        expect(region).to_contain_text("Down")
+        expect(region).to_contain_text("stale")
+        expect(page.locator("#problems")).to_contain_text("region us-east-1")
+        expect(page.locator("#drill")).to_contain_text("router moved to eu-west-1")
+        click(page, "Open the report")
+        expect(page.locator("header")).to_have_attribute("data-verdict", "passed")
+
+        page.goto(cluster.url + "drills")
+        expect(page.locator("#reports")).to_contain_text("Passed")
+        expect(page.locator("#health")).to_contain_text("Healthy")
+
+
+@pytest.mark.soak(minutes=2)
+def test_a_stopped_drill_undoes_its_fault(program, folder, page):
+    with playground(program, folder) as cluster:
+        page.goto(cluster.url + "drills")
+        page.get_by_label("region-blackhole").check()
+        click(page, "Review and start")
+        confirm(page, "us-east-1", "Drill region-blackhole in us-east-1")
+        expect(page.locator(".events")).to_contain_text("router moved")
+        click(page, "Stop the drill")
+        expect(page.locator("#state")).to_contain_text("Interrupted")
+        until("the cluster is healthy", lambda: cluster.admin("status")["healthy"])
+
+
+@pytest.mark.soak(minutes=2)
+def test_evacuate_fail_back_and_list_stranded_writes(program, folder, page):
+    with playground(program, folder) as cluster:
+        cluster.create_global_table("music")
+        page.goto(cluster.url + "drills")
+        click(page, "Evacuate us-east-1")
+        expect(page.locator(".command")).to_contain_text("meridian admin region evacuate us-east-1 --cluster")
+        confirm(page, "eu-west-1", "Evacuate us-east-1")
+        expect(page.get_by_role("alert")).to_contain_text("Nothing was changed")
+        confirm(page, "us-east-1", "Evacuate us-east-1")
+        expect(page.locator("#state")).to_contain_text("Done")
+
+        def fail_back():
+            click(page, "Overview")
+            click(page, "Fail back to us-east-1")
+            click(page, "Fail back to us-east-1")
+            expect(page.locator("#state")).to_contain_text("Done")
+            expect(page.locator("#health")).to_contain_text("Healthy")
+
+        click(page, "Overview")
+        expect(page.locator("#problems")).to_contain_text("region us-east-1 is Evacuated")
+        click(page, "Runbook")
+        expect(page.locator("h1")).to_contain_text("Fail")
+        fail_back()
+
+        cluster.admin("fault", "start", "isolate", "--region", "us-east-1", "--for", "10m")
+        put(cluster.endpoint(), "music", MARKUP)
+        until("the region is Lost", lambda: cluster.admin("region", "fail", "us-east-1", "--force"))
+        cluster.admin("fault", "stop")
+        fail_back()
+        click(page, "See the stranded writes")
+        expect(page.locator("#stranded tbody")).to_contain_text(MARKUP)
+
+
+@pytest.mark.soak(minutes=2)
+def test_drain_and_remove_a_node(program, folder, page):
+    with playground(program, folder, regions=1, nodes=4) as cluster:
+        create_table(cluster.endpoint(), "music")
+        for verb, state in ("Drain", "Draining"), ("Remove", "Removed"):
+            page.goto(cluster.url + "nodes")
+            click(page, f"{verb} node 4")
+            confirm(page, "node 4", f"{verb} node 4")
+            expect(page.locator("#job")).to_contain_text(state)
+        click(page, "Nodes")
+        expect(page.locator("[data-node]")).to_have_count(3)
+        cluster.process.terminate()
+        expect(page.locator("#offline")).to_contain_text("stale")
+        expect(page.locator("#health")).to_be_hidden()
