@@ -64,7 +64,7 @@ pub enum Command {
     /// Generate the files of a cluster from a topology file.
     Deploy(DeployArgs),
     /// Rehearse the loss of a region or a node, and measure RTO and RPO.
-    Drill(DrillArgs),
+    Drill(Box<DrillArgs>),
     /// Watch a cluster with a light, continuous load, and report every outage.
     Monitor(MonitorArgs),
     /// Compare the replicas of each partition, and the regions of each global table.

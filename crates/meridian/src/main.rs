@@ -100,7 +100,7 @@ async fn perform(
         Command::Console(args) => console::run(args, &shell, certificate).await?,
         Command::Cert(args) => cert::run(&args, &shell)?,
         Command::Deploy(args) => deploy::run(&args, &shell)?,
-        Command::Drill(args) => return meridian_drill::run(args, shell).await,
+        Command::Drill(args) => return meridian_drill::run(*args, shell).await,
         Command::Monitor(args) => return meridian_drill::monitor::run(args, shell).await,
         Command::Verify(args) => return meridian_drill::verify::run(args, shell).await,
         Command::Bench(args) => return meridian_drill::bench::run(args, shell).await,
