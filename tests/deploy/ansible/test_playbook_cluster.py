@@ -47,7 +47,8 @@ def expect_members(operator):
 
 def expect_rendered_certificates(operator):
     for address, name in [(ROUTER, "router.crt"), *((one, "tls.crt") for one in operator.nodes)]:
-        rendered = (operator.rendered / "hosts" / address / name).read_text().split()
+        text = (operator.rendered / "hosts" / address / name).read_text()
+        rendered = text[text.index(ssl.PEM_HEADER) :].split()
         # Well below the interval at which a process would find the files without a reload.
         served = lambda address=address: ssl.get_server_certificate((address, 8000), timeout=5).split()
         until(f"{address} presents its new certificate", lambda s=served, r=rendered: s() == r, 20)
