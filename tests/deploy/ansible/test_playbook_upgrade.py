@@ -38,13 +38,13 @@ def test_upgrade_from_the_released_package(
         operator.prepare_application()
         application = Application(operator.cluster)
 
-        with application.running("adding a host to the old release"):
-            operator.hosts.boot("10.1.0.21")
-            operator.regions[REGIONS[0]].append({"address": "10.1.0.21", "zone": "a"})
-            operator.render()
-            operator.refused("site.yaml", "Use upgrade.yaml", meridian_package=deb)
-            operator.play("site.yaml", meridian_package=released_deb)
-            assert len(operator.members()) == len(operator.nodes)
+        # Without load, because a new node of release 0.2.0 can serve before it knows the access keys.
+        operator.hosts.boot("10.1.0.21")
+        operator.regions[REGIONS[0]].append({"address": "10.1.0.21", "zone": "a"})
+        operator.render()
+        operator.refused("site.yaml", "Use upgrade.yaml", meridian_package=deb)
+        operator.play("site.yaml", meridian_package=released_deb)
+        assert len(operator.members()) == len(operator.nodes)
 
         # The new binary's health check must also detect a problem among old nodes.
         operator.hosts[operator.nodes[-1]].run("systemctl stop meridian")
