@@ -112,8 +112,12 @@ def test_unsafe_changes_are_refused(program, ansible_bin, deb, folder):
         del operator.settings["data_dir"]
         operator.render()
 
+        # A stopped node receives its files, which it may need in order to start.
         last.run("systemctl stop meridian")
-        operator.refused("configure.yaml", "does not answer", meridian_timeout_s=4)
+        before = operator.host_states()
+        status, run = operator.attempt("configure.yaml", meridian_timeout_s=4)
+        assert status != 0 and "does not answer" in run.output and run.changed == {LAST}
+        assert operator.host_states() | {LAST: ""} == before | {LAST: ""}
 
 
 @pytest.mark.soak(minutes=6)
