@@ -62,7 +62,7 @@ def test_page_times_with_a_region_down(program, folder, tables=100, nodes=1, rou
         cluster.create_global_table("music")
         put(cluster.endpoint(), "music", "a")
         with concurrent.futures.ThreadPoolExecutor(4) as pool:
-            list(pool.map(lambda n: create_table(cluster.endpoint(1), f"table-{n:04}"), range(tables)))
+            list(pool.map(lambda n: create_table(cluster.endpoint(1), f"table-{n:04}"), range(1, tables)))
         # A stopped process neither responds nor refuses connections, which is the slowest kind of failure.
         stopped = [node["pid"] for node in cluster.cluster["regions"][0]["nodes"]]
         for pid in stopped:
@@ -72,7 +72,7 @@ def test_page_times_with_a_region_down(program, folder, tables=100, nodes=1, rou
         began = time.monotonic()
         visitor.get("/")
         print(f"\nfirst view: {(time.monotonic() - began) * 1000:.0f} ms")
-        until("all tables are listed", lambda: f"{tables + 1:,} tables" in visitor.get("/tables").text)
+        until("all tables are listed", lambda: f"{tables:,} tables" in visitor.get("/tables").text)
         for _ in range(rounds):
             for path, query in PAGES.items():
                 began = time.monotonic()
