@@ -65,7 +65,7 @@ impl Handler for PeerHandler {
         };
         let path = match &self.0.options.data {
             DataDir::Path(dir) => Some(dir.join(format!("snapshot-{}.part", rt::random()))),
-            DataDir::Memory => None,
+            DataDir::Memory | DataDir::Simulated(_) => None,
         };
         let cipher = self.0.options.cipher.as_ref().map(|all| all.of_group(group.to_u64()));
         let mut spool = Spool::open(path, cipher).map_err(|e| e.to_string())?;

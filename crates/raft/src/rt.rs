@@ -9,10 +9,13 @@
 //! Tested by the simulation's replay test: one seed, one history.
 
 mod background;
+mod knobs;
 mod simulation;
 
+pub use knobs::{Knobs, Planted, is_planted, knobs, set_knobs};
 pub use simulation::{
-    Panicked, Process, conduct, kill, pause, resume, simulate, simulating, stop_simulation,
+    Panicked, Process, conduct, current_process, kill, pause, resume, simulate, simulating,
+    stop_simulation, trace, trace_hash,
 };
 
 use openraft::OptionalSend;
@@ -55,6 +58,15 @@ where
     F::Output: Send + 'static,
 {
     start(None, Box::pin(future), tokio::spawn)
+}
+
+/// As [`spawn`], for a task of each request: outside of a simulation it saves an allocation.
+pub fn spawn_unboxed(future: impl Future<Output = ()> + Send + 'static) {
+    if simulating() {
+        spawn(future);
+    } else {
+        tokio::spawn(future);
+    }
 }
 
 /// Starts a background task. It runs on low-priority threads, as do the tasks that it spawns and

@@ -27,3 +27,4 @@ pub mod refused;
 pub mod sleep;
 pub mod tasks;
 pub mod throughput_buckets;
+pub mod volume;

@@ -6,6 +6,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use meridian_base::codec::Reader;
 use meridian_base::{GroupId, NodeId};
 use meridian_raft::network::{Network, NetworkFuture, SendError};
+use meridian_raft::rt;
 use meridian_raft::snapshot::Chunks;
 use meridian_transport::{CallError, Kind, Peers};
 use std::time::Duration;
@@ -59,6 +60,12 @@ impl Network for PeerNetwork {
         chunks: Chunks,
     ) -> NetworkFuture<'_, Bytes> {
         Box::pin(async move {
+            let header = envelope(group, &head);
+            let text = |chunk: std::io::Result<Bytes>| chunk.map_err(|e| e.to_string());
+            if rt::simulating() {
+                let stream = futures_util::stream::iter(chunks.map(text));
+                return self.0.transfer(to, Kind::Raft, header, stream).await.map_err(send_error);
+            }
             let (sender, mut receiver) = tokio::sync::mpsc::channel(CHUNKS_AHEAD);
             // Reading the view blocks, so it runs on its own thread, with backpressure from the
             // channel.
@@ -72,11 +79,10 @@ impl Network for PeerNetwork {
                 true
             });
             let next = move |cx: &mut std::task::Context<'_>| {
-                let text = |chunk: std::io::Result<Bytes>| chunk.map_err(|e| e.to_string());
                 receiver.poll_recv(cx).map(|chunk| chunk.map(text))
             };
             let stream = futures_util::stream::poll_fn(next);
-            let answer = self.0.transfer(to, Kind::Raft, envelope(group, &head), stream).await;
+            let answer = self.0.transfer(to, Kind::Raft, header, stream).await;
             if !reading.await.unwrap_or(false) {
                 return Err(SendError::NoAnswer("the snapshot's view broke off".into()));
             }

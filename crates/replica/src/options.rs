@@ -1,6 +1,7 @@
 //! The startup options of a node.
 
 use crate::health::disk_space::FreeBytes;
+use crate::volume::{Directory, Volume};
 use meridian_base::{Clock, NodeId};
 use meridian_control::NodeAddresses;
 use meridian_storage::{Cipher, EngineKind};
@@ -11,12 +12,25 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Where a node keeps its data.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Clone)]
 pub enum DataDir {
     /// In a directory: the log under `log`, the engine under `engine`.
     Path(PathBuf),
     /// In memory: gone with the process.
     Memory,
+    /// On the disks of a simulation.
+    Simulated(Arc<dyn Volume>),
+}
+
+impl DataDir {
+    /// None if nothing outlives the process.
+    pub fn volume(&self) -> Option<Arc<dyn Volume>> {
+        match self {
+            DataDir::Path(dir) => Some(Arc::new(Directory(dir.clone()))),
+            DataDir::Memory => None,
+            DataDir::Simulated(volume) => Some(Arc::clone(volume)),
+        }
+    }
 }
 
 /// Returns all addresses of a `host:port`. It may block.

@@ -151,6 +151,7 @@ impl Cleaner {
             let heard = received.stable(origin, range.0, range.1);
             // A replica region that announced nothing yet holds all of its own back.
             rule.may_go(version, is_replica.then(|| heard.unwrap_or(Hlc(0))))
+                || rt::is_planted(rt::Planted::EarlyTombstoneDrop)
         };
         let going: Vec<(Vec<u8>, Version)> = found
             .into_iter()

@@ -66,6 +66,7 @@ async fn keep_replicas(node: Arc<Replication>) {
         };
         let interval = if is_busy { BUSY_INTERVAL } else { IDLE_INTERVAL };
         tokio::select! {
+            biased;
             () = rt::sleep(interval) => {}
             _ = global.changed() => {}
             _ = region.changed() => {}
@@ -171,6 +172,7 @@ async fn note_received(node: Arc<Replication>) {
     loop {
         // A table that is gone may come back under its id, and has heard nothing then.
         tokio::select! {
+            biased;
             () = rt::sleep_until(show_at) => {}
             _ = region.changed() => {}
         }

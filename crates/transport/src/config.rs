@@ -17,6 +17,7 @@ use tokio::sync::watch;
 
 use crate::incarnations::Incarnations;
 use crate::protocol::Protocols;
+use crate::simulated::SimulatedNetwork;
 use crate::{Secret, Switch};
 
 /// Largest payload of a message, and largest chunk of a transfer.
@@ -202,6 +203,8 @@ pub struct PeerConfig {
     pub timing: Timing,
     /// The certificate to show, and whether peers have to show theirs; none where nothing is encrypted.
     pub encryption: Option<Encryption>,
+    /// Dials peers in a simulation; none uses sockets.
+    pub simulated: Option<Arc<dyn SimulatedNetwork>>,
 }
 
 impl PeerConfig {
@@ -214,6 +217,7 @@ impl PeerConfig {
             switch: Switch::new(),
             timing: Timing::default(),
             encryption: None,
+            simulated: None,
         }
     }
 

@@ -21,10 +21,10 @@ use bytes::{BufMut, Bytes};
 use meridian_base::NodeId;
 use thiserror::Error;
 use tokio::sync::mpsc;
-use tonic::Streaming;
 
 use crate::config::NodeInfo;
 use crate::connection::encryption::{Shown, check};
+use crate::connection::frame_reader::Inbound;
 use crate::incarnations::Fence;
 use crate::injection::faults::{Party, Path};
 use crate::proto::greeting::Step;
@@ -62,7 +62,7 @@ pub(crate) async fn introduce(
     (to, shown): (NodeId, &Shown),
     path: &Path,
     sender: &mpsc::Sender<Frame>,
-    inbound: &mut Streaming<Frame>,
+    inbound: &mut Inbound,
 ) -> Result<Peer, HandshakeError> {
     let who = config.identity.who();
     let hello = hello(&who, to);
@@ -108,7 +108,7 @@ pub(crate) async fn admit(
     (remote, shown): (IpAddr, &Shown),
     path: &Path,
     sender: &mpsc::Sender<Frame>,
-    inbound: &mut Streaming<Frame>,
+    inbound: &mut Inbound,
 ) -> Result<Peer, HandshakeError> {
     let hello = match receive(inbound).await? {
         Step::Hello(hello) => hello,
@@ -308,20 +308,17 @@ async fn refuse<T>(sender: &mpsc::Sender<Frame>, reason: String) -> Result<T, Ha
     Err(HandshakeError::Refused(reason))
 }
 
-async fn receive(inbound: &mut Streaming<Frame>) -> Result<Step, HandshakeError> {
+async fn receive(inbound: &mut Inbound) -> Result<Step, HandshakeError> {
     Ok(receive_with(inbound).await?.0)
 }
 
 async fn receive_with(
-    inbound: &mut Streaming<Frame>,
+    inbound: &mut Inbound,
 ) -> Result<(Step, Option<Incarnations>), HandshakeError> {
-    match inbound.message().await {
-        Ok(Some(frame)) => match frame.greeting.and_then(|greeting| greeting.step) {
-            Some(step) => Ok((step, frame.incarnations)),
-            None => Err(HandshakeError::Broken("the peer did not send its handshake".to_owned())),
-        },
-        Ok(None) => Err(HandshakeError::Broken("the peer closed it".to_owned())),
-        Err(status) => Err(HandshakeError::Broken(status.message().to_owned())),
+    let frame = inbound.next().await.map_err(HandshakeError::Broken)?;
+    match frame.greeting.and_then(|greeting| greeting.step) {
+        Some(step) => Ok((step, frame.incarnations)),
+        None => Err(HandshakeError::Broken("the peer did not send its handshake".to_owned())),
     }
 }
 

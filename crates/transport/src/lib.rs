@@ -34,6 +34,7 @@ mod proto;
 mod protocol;
 mod secret;
 mod server;
+mod simulated;
 mod transfer;
 
 #[cfg(test)]
@@ -55,5 +56,6 @@ pub use protocol::{
     FEATURE_LEVELS, GLOBAL_GROUP_REPLACED, IDENTITIES, LIVENESS_ROUNDS, Payload,
     SLEEPING_PARTITIONS,
 };
-pub use server::serve::{Handler, PeerServer, serve};
+pub use server::serve::{Handler, Listener, PeerServer, serve};
+pub use simulated::{Duplex, MessageSink, MessageStream, SimulatedNetwork};
 pub use transfer::{Chunks, TransferError};

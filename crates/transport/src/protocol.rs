@@ -17,6 +17,7 @@
 //! Tested below and by `tests/handshake.rs`.
 
 use bytes::{BufMut, Bytes, BytesMut};
+use meridian_raft::rt;
 
 /// Length of a nonce.
 pub(crate) const NONCE_BYTES: usize = 32;
@@ -60,7 +61,9 @@ impl Protocols {
         let mut nonce = BytesMut::with_capacity(NONCE_BYTES);
         nonce.put_slice(MARK);
         nonce.put_u32(self.newest);
-        nonce.put_slice(&rand::random::<[u8; RANDOM_BYTES]>());
+        let mut random = [0; RANDOM_BYTES];
+        rt::fill(&mut random);
+        nonce.put_slice(&random);
         nonce.freeze()
     }
 

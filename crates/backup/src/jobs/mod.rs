@@ -71,6 +71,7 @@ pub async fn run(node: Arc<Archive>) {
             None => running = Running::default(),
         }
         tokio::select! {
+            biased;
             changed = state.changed() => if changed.is_err() { return },
             () = rt::sleep(POLL_INTERVAL) => {}
         }

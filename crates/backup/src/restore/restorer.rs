@@ -150,6 +150,7 @@ impl Restorer {
         let meta = self.objects.meta(self.source.at_ms).await?.ok_or(Interrupted::Undescribed)?;
         *self.restored.lock().expect("no holder panics") = Restored::default();
         tokio::select! {
+            biased;
             filled = self.fill(meta.partitions) => filled?,
             never = self.report_progress() => match never {},
         }

@@ -62,6 +62,8 @@ impl IndexUpdater {
         let cursor = self.hosted.ensure_consumer(self.reader()).await.map_err(|e| e.to_string())?;
         if !self.is_filled() {
             self.fill(cursor).await?;
+        } else if rt::is_planted(rt::Planted::SkippedIndexUpdate) {
+            return self.follow(self.hosted.replica.end()).await;
         }
         self.follow(cursor).await
     }
@@ -126,6 +128,7 @@ impl IndexUpdater {
             });
             if cursor >= end {
                 tokio::select! {
+                    biased;
                     changed = position.changed() => changed.map_err(|_| "the replica is closed")?,
                     () = rt::sleep_until(save_at), if saved < cursor => {}
                 }

@@ -100,9 +100,16 @@ pub async fn region_peers(
         |heard: &Heard| heard.cluster() == Some(cluster) && heard.founder.region == options.region;
     let (members, seeds) = (identity.members(), Seeds::resolve(options).await);
     let mut survey = Survey::new((peers, options), Some(cluster), &seeds.own, timeout);
-    survey.ask(addresses(&members, true).into_iter().chain(seeds.others()).collect(), next).await;
-    if !survey.heard().any(|(_, heard)| is_region_peer(heard)) {
-        survey.ask(addresses(&members, false), next).await;
+    if rt::is_planted(rt::Planted::OnlyInitialPeers) {
+        let initial = identity.founding().map(|founding| founding.nodes).unwrap_or_default();
+        survey.ask(addresses(&initial, true), |_| Vec::new()).await;
+    } else {
+        survey
+            .ask(addresses(&members, true).into_iter().chain(seeds.others()).collect(), next)
+            .await;
+        if !survey.heard().any(|(_, heard)| is_region_peer(heard)) {
+            survey.ask(addresses(&members, false), next).await;
+        }
     }
     // One address for each node.
     let found: BTreeMap<u64, (&String, &Heard)> =

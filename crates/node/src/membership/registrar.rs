@@ -24,6 +24,7 @@ pub async fn run(node: Arc<Node>, report: Arc<Report>) {
         let complete = reconcile(&node, &report).await;
         let interval = rt::sleep(if complete { IDLE_INTERVAL } else { BUSY_INTERVAL });
         tokio::select! {
+            biased;
             () = interval => {}
             changed = global.changed() => {
                 if changed.is_err() {

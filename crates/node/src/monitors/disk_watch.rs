@@ -5,7 +5,6 @@
 use meridian_raft::rt;
 use meridian_replica::context::NodeContext;
 use meridian_replica::health::leaderships::hand_over;
-use meridian_replica::options::DataDir;
 use meridian_replica::tasks::task_board::Report;
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,10 +14,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Runs until the node stops; at once for a node in memory.
 pub async fn watch(node: Arc<NodeContext>, report: Arc<Report>) {
-    let DataDir::Path(dir) = node.options.data.clone() else { return };
+    let Some(volume) = node.options.data.volume() else { return };
     let least = node.options.disk_free_bytes_min;
     loop {
-        let (free_bytes, place) = (Arc::clone(&node.options.free_bytes), dir.clone());
+        let (free_bytes, place) = (Arc::clone(&node.options.free_bytes), volume.path().to_owned());
         match rt::blocking(move || free_bytes(&place)).await {
             Ok(free) => {
                 report.works(true);

@@ -82,6 +82,7 @@ pub async fn reconcile(node: Arc<Node>, report: Arc<Report>) {
         seen = complete.then_some(now);
         let is_open = async {
             tokio::select! {
+                biased;
                 changed = state.changed() => changed.is_ok(),
                 () = rt::sleep(RETRY), if !complete => true,
             }

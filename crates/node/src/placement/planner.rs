@@ -58,6 +58,7 @@ pub async fn run(node: Arc<Node>) {
         let interval =
             if is_pending(&node.control.region_state()) { BUSY_INTERVAL } else { IDLE_INTERVAL };
         tokio::select! {
+            biased;
             () = rt::sleep(interval) => {}
             changed = state.changed() => {
                 if changed.is_err() {

@@ -84,6 +84,7 @@ pub async fn watch_due(node: Arc<Node>) {
     let (mut before, mut all_at) = (Duties::now(&node), rt::now() + INTERVAL);
     loop {
         tokio::select! {
+            biased;
             () = rt::sleep_until(all_at) => {}
             Ok(()) = region.changed() => {}
             Ok(()) = global.changed() => {}

@@ -83,8 +83,9 @@ impl Idle {
 /// Runs until the node stops.
 pub async fn put_to_sleep(node: Arc<Node>) {
     let mut idle = Idle::default();
+    let idle_min = rt::knobs().idle_before_sleep.unwrap_or(IDLE);
     while node.until_stopped(rt::sleep(INTERVAL)).await.is_some() {
-        sleep_idle_partitions(&node, &mut idle, IDLE).await;
+        sleep_idle_partitions(&node, &mut idle, idle_min).await;
     }
 }
 

@@ -58,6 +58,7 @@ async fn confirm(node: Arc<Node>, control: Control, has_lost_log: bool) {
             }
         }
         tokio::select! {
+            biased;
             () = backoff.wait() => {}
             Ok(()) = region.changed() => backoff.reset(),
             Ok(()) = global.changed() => backoff.reset(),

@@ -44,7 +44,7 @@ use meridian_replica::tasks::task_board::Report;
 use meridian_replication::context::Replication;
 use meridian_replication::regions::Regions;
 use meridian_storage::Engine;
-use meridian_transport::{ClusterId, Identity, PeerConfig, Peers, Timing as PeerTiming};
+use meridian_transport::{ClusterId, Identity, Listener, PeerConfig, Peers, Timing as PeerTiming};
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
@@ -112,6 +112,14 @@ impl Node {
         options: NodeOptions,
         listener: TcpListener,
     ) -> Result<Arc<Node>, StartError> {
+        Node::start_on(options, Listener::Tcp(listener)).await
+    }
+
+    /// As [`Node::start`]. A node with a simulated listener also dials its peers through that network.
+    pub async fn start_on(
+        options: NodeOptions,
+        listener: Listener,
+    ) -> Result<Arc<Node>, StartError> {
         let NodeOptions { mut options, archive, buckets, master_key, named_keys } = options;
         let key_names = named_keys.keys().cloned().collect();
         stores::check_access(&options)?;
@@ -134,6 +142,10 @@ impl Node {
             switch: options.switch.clone(),
             timing: PeerTiming::default(),
             encryption: options.encryption.clone(),
+            simulated: match &listener {
+                Listener::Tcp(_) => None,
+                Listener::Simulated(network) => Some(Arc::clone(network)),
+            },
         };
         let peers = Peers::new(config.clone());
         if let Some(founding) = identity_file.founding() {
@@ -149,7 +161,10 @@ impl Node {
             log = stores::forget(&options, &identity_file, log, &why)?;
         }
         let has_peers = stores::has_region_peers(&options, &identity_file);
-        let listener = conversion::run(&options, has_peers, listener, &config).await?;
+        let listener = match listener {
+            Listener::Tcp(tcp) => conversion::run(&options, has_peers, tcp, &config).await?.into(),
+            simulated @ Listener::Simulated(_) => simulated,
+        };
         let Stores { log, engine } = stores::open(&options, &identity_file, log)?;
         let hosting = Arc::new(Hosting::default());
         let known_keys = KnownKeys::new(options.secret.as_ref());
@@ -235,7 +250,7 @@ impl Node {
 
     async fn begin(
         self: &Arc<Self>,
-        listener: TcpListener,
+        listener: Listener,
         config: PeerConfig,
     ) -> Result<(), StartError> {
         self.this.get_or_init(|| Arc::downgrade(self));

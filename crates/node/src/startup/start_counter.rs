@@ -1,14 +1,13 @@
 //! Start counters: this node's own, and the latest that it has seen from each region peer.
 
 use meridian_raft::rt;
-use meridian_replica::identity::replace_file;
 use meridian_replica::options::DataDir;
+use meridian_replica::volume::Volume;
 use meridian_storage::StorageError;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
-use std::path::PathBuf;
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 
 const FORMAT: u32 = 1;
 const FILE: &str = "starts.json";
@@ -40,7 +39,7 @@ struct Heard {
 
 /// Numbers of starts.
 pub struct StartCounter {
-    file: Option<PathBuf>,
+    volume: Option<Arc<dyn Volume>>,
     /// Unlike that of any other start.
     tag: u64,
     /// False where the number of this start is not on disk: the next one may have the same.
@@ -57,13 +56,13 @@ impl StartCounter {
             directory: rt::random(),
             region_peers: BTreeMap::new(),
         };
-        let DataDir::Path(dir) = data else {
+        let Some(volume) = data.volume() else {
             let stored = fresh.into();
-            return Ok(StartCounter { file: None, tag: rt::random(), is_counted: false, stored });
+            return Ok(StartCounter { volume: None, tag: rt::random(), is_counted: false, stored });
         };
-        let file = dir.join(FILE);
+        let file = volume.path().join(FILE);
         let failed = |why: String| format!("{}: {why}", file.display());
-        let mut stored: Stored = match std::fs::read(&file) {
+        let mut stored: Stored = match volume.read(FILE) {
             Ok(bytes) => serde_json::from_slice(&bytes).map_err(|e| failed(e.to_string()))?,
             Err(error) if error.kind() == ErrorKind::NotFound => fresh,
             Err(error) => return Err(StorageError::io("read", &file, error).to_string()),
@@ -72,7 +71,7 @@ impl StartCounter {
             return Err(failed(format!("format {} is not known", stored.format)));
         }
         stored.own += 1;
-        let is_counted = match replace_file(&file, &stored) {
+        let is_counted = match volume.replace_json(FILE, &stored) {
             Ok(()) => true,
             // It starts all the same, and says no number that it could say again.
             Err(error) if is_full(&error) => {
@@ -81,7 +80,12 @@ impl StartCounter {
             }
             Err(error) => return Err(StorageError::io("write", &file, error).to_string()),
         };
-        Ok(StartCounter { file: Some(file), tag: rt::random(), is_counted, stored: stored.into() })
+        Ok(StartCounter {
+            volume: Some(volume),
+            tag: rt::random(),
+            is_counted,
+            stored: stored.into(),
+        })
     }
 
     /// The number of this start, and what tells it from every other; none where it was not counted.
@@ -105,8 +109,7 @@ impl StartCounter {
     pub fn take_back(&self) {
         let mut stored = self.stored.lock().expect("no holder panics");
         stored.own = stored.own.saturating_sub(1);
-        let written = self.file.as_ref().map(|file| replace_file(file, &*stored));
-        if let Some(Err(error)) = written {
+        if let Err(error) = self.store(&stored) {
             tracing::warn!(%error, "the refused start stays counted");
         }
     }
@@ -119,8 +122,7 @@ impl StartCounter {
             return;
         }
         stored.own = remembered + 1;
-        let written = self.file.as_ref().map(|file| replace_file(file, &*stored));
-        if let Some(Err(error)) = written {
+        if let Err(error) = self.store(&stored) {
             tracing::warn!(%error, "the number of this start is not noted");
         }
     }
@@ -135,11 +137,14 @@ impl StartCounter {
         let heard = Heard { start: start.max(known.start), tag, before: known.start };
         stored.region_peers.insert(node, heard);
         // What is not on disk is not remembered, which only makes this node a worse witness.
-        let written = self.file.as_ref().map(|file| replace_file(file, &*stored));
-        if let Some(Err(error)) = written {
+        if let Err(error) = self.store(&stored) {
             tracing::warn!(%error, "a peer's start could not be recorded");
         }
         heard.before
+    }
+
+    fn store(&self, stored: &Stored) -> std::io::Result<()> {
+        self.volume.as_ref().map_or(Ok(()), |volume| volume.replace_json(FILE, stored))
     }
 }
 

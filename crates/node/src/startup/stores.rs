@@ -11,18 +11,16 @@
 //! Tested by `cluster_tests/recovery/damage.rs`.
 
 use crate::startup::start_error::StartError;
-use meridian_raft::log::{LogOptions as WriterOptions, NodeLog};
+use meridian_raft::log::NodeLog;
 use meridian_raft::rt;
 use meridian_replica::identity::IdentityFile;
 use meridian_replica::options::{DataDir, Options};
+use meridian_replica::volume::{OpenedLog, Volume, writer_thread};
 use meridian_storage::sim_disk::SimDisk;
 use meridian_storage::{
-    Engine, EngineOptions, LogOptions, MemoryEngine, RealDisk, RecoveredGroup, SegmentedLog,
-    StorageError, Store, open_engine,
+    Engine, EngineOptions, LogOptions, MemoryEngine, SegmentedLog, StorageError, Store,
 };
-use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt;
-use std::path::Path;
 use std::sync::{Arc, OnceLock};
 
 /// The log and the engine of a node.
@@ -32,9 +30,6 @@ pub struct Stores {
     /// The engine of all its replicas.
     pub engine: Arc<dyn Engine>,
 }
-
-/// A recovered log, and what it holds of each group.
-pub type Opened = (SegmentedLog, BTreeMap<u64, RecoveredGroup>);
 
 /// Fails unless the process can read and write the log and the engine. Changes nothing.
 pub fn check_access(options: &Options) -> Result<(), StartError> {
@@ -54,13 +49,13 @@ pub fn check_access(options: &Options) -> Result<(), StartError> {
 /// # Errors
 ///
 /// The directory cannot be used, or is damaged and there is no peer.
-pub fn open_log(options: &Options, identity: &IdentityFile) -> Result<Opened, StartError> {
-    let DataDir::Path(dir) = &options.data else {
+pub fn open_log(options: &Options, identity: &IdentityFile) -> Result<OpenedLog, StartError> {
+    let Some(volume) = options.data.volume() else {
         return Ok(SegmentedLog::open(Arc::new(SimDisk::new("log")), LogOptions::default())?);
     };
-    match read_log(options, dir, !identity.log_made()) {
+    match read_log(options, volume.as_ref(), !identity.log_made()) {
         Err(error @ StorageError::Corrupt { .. }) if has_region_peers(options, identity) => {
-            lose(options, identity, dir, &error.to_string())
+            lose(options, identity, volume.as_ref(), &error.to_string())
         }
         opened => Ok(opened?),
     }
@@ -84,61 +79,55 @@ pub fn remove_snapshots(options: &Options) {
 pub fn forget(
     options: &Options,
     identity: &IdentityFile,
-    opened: Opened,
+    opened: OpenedLog,
     why: &str,
-) -> Result<Opened, StartError> {
-    let DataDir::Path(dir) = &options.data else { return Ok(opened) };
+) -> Result<OpenedLog, StartError> {
+    let Some(volume) = options.data.volume() else { return Ok(opened) };
     // It holds the directory.
     drop(opened);
-    lose(options, identity, dir, why)
+    lose(options, identity, volume.as_ref(), why)
 }
 
 fn lose(
     options: &Options,
     identity: &IdentityFile,
-    dir: &Path,
+    volume: &dyn Volume,
     why: &str,
-) -> Result<Opened, StartError> {
+) -> Result<OpenedLog, StartError> {
     let loss = options.clock.now_ms();
     identity.lose_log(loss).map_err(StartError::Loss)?;
-    let engine = Store::Engine.quarantine(dir, loss)?.unwrap_or_default();
-    let log = Store::Log.quarantine(dir, loss)?.unwrap_or_default();
+    let engine = volume.quarantine(Store::Engine, loss)?.unwrap_or_default();
+    let log = volume.quarantine(Store::Log, loss)?.unwrap_or_default();
     tracing::warn!(why, log = %log.display(), engine = %engine.display(),
         "the log is lost: log and engine are quarantined, and the node leaves its groups to \
          rejoin as a learner");
-    Ok(read_log(options, dir, true)?)
+    Ok(read_log(options, volume, true)?)
 }
 
 /// Starts the log and opens the engine. A damaged engine is quarantined.
-pub fn open(options: &Options, identity: &IdentityFile, log: Opened) -> Result<Stores, StartError> {
-    let engine = match &options.data {
-        DataDir::Path(dir) => {
+pub fn open(
+    options: &Options,
+    identity: &IdentityFile,
+    log: OpenedLog,
+) -> Result<Stores, StartError> {
+    let (engine, writer) = match options.data.volume() {
+        Some(volume) => {
             identity.make_log().map_err(StartError::File)?;
-            open_or_replace_engine(options, identity, dir)?
+            (open_or_replace_engine(options, identity, volume.as_ref())?, volume.log_writer())
         }
-        DataDir::Memory => Arc::new(MemoryEngine::volatile()),
+        None => (Arc::new(MemoryEngine::volatile()) as Arc<dyn Engine>, writer_thread()),
     };
-    Ok(Stores { log: start(log), engine })
+    let (log, found) = log;
+    Ok(Stores { log: NodeLog::start(log, found, writer), engine })
 }
 
-fn read_log(options: &Options, dir: &Path, create: bool) -> Result<Opened, StorageError> {
-    let disk = RealDisk::open(&Store::Log.dir(dir))?;
+fn read_log(
+    options: &Options,
+    volume: &dyn Volume,
+    create: bool,
+) -> Result<OpenedLog, StorageError> {
     let cipher = options.cipher.clone();
-    SegmentedLog::open(Arc::new(disk), LogOptions { create, cipher, ..LogOptions::default() })
-}
-
-fn start((log, found): Opened) -> NodeLog {
-    NodeLog::start(
-        log,
-        found,
-        WriterOptions { fatal: Arc::new(stop_process), simulated_sync: None },
-    )
-}
-
-/// Stops the process: what the log holds is no longer known.
-fn stop_process(reason: String) {
-    tracing::error!(%reason, fatal = true, "the node stops at once");
-    std::process::abort();
+    volume.open_log(LogOptions { create, cipher, ..LogOptions::default() })
 }
 
 /// True when other nodes of the region hold what this one lost.
@@ -164,15 +153,15 @@ static STARTED: OnceLock<rt::Instant> = OnceLock::new();
 fn open_or_replace_engine(
     options: &Options,
     identity: &IdentityFile,
-    dir: &Path,
+    volume: &dyn Volume,
 ) -> Result<Arc<dyn Engine>, StorageError> {
     let has_peers = has_region_peers(options, identity);
     let engine_options = engine_options(options, has_peers);
-    let open = || open_engine(options.engine, &Store::Engine.dir(dir), &engine_options);
+    let open = || volume.open_engine(options.engine, &engine_options);
     match open() {
         Err(error @ StorageError::Corrupt { .. }) => {
             let quarantined =
-                Store::Engine.quarantine(dir, options.clock.now_ms())?.unwrap_or_default();
+                volume.quarantine(Store::Engine, options.clock.now_ms())?.unwrap_or_default();
             tracing::warn!(%error, aside = %quarantined.display(),
                 "the engine is damaged: it is quarantined and every replica is rebuilt");
             if !has_peers {

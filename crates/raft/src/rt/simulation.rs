@@ -58,6 +58,8 @@ struct Simulation {
     killed: BTreeSet<Process>,
     paused: BTreeSet<Process>,
     panics: Vec<Panicked>,
+    /// A hash of every decision, and of everything passed to [`trace`].
+    trace: u64,
 }
 
 struct Ready {
@@ -92,6 +94,7 @@ pub fn simulate(seed: u64) {
         killed: BTreeSet::new(),
         paused: BTreeSet::new(),
         panics: Vec::new(),
+        trace: 0,
     };
     SIMULATION.with(|s| *s.borrow_mut() = Some(simulation));
 }
@@ -105,6 +108,21 @@ pub fn stop_simulation() -> Vec<Panicked> {
 /// True on a thread that simulates.
 pub fn simulating() -> bool {
     with(|_| ()).is_some()
+}
+
+/// The process of the task that runs.
+pub fn current_process() -> Process {
+    with(|s| s.current).unwrap_or_default()
+}
+
+/// Adds an observation, such as the hash of a message, to [`trace_hash`].
+pub fn trace(value: u64) {
+    with(|s| s.record(value));
+}
+
+/// A hash of all scheduling decisions and observations so far. Two runs of a seed must agree on it.
+pub fn trace_hash() -> u64 {
+    with(|s| s.trace).unwrap_or_default()
 }
 
 /// The next random number of this thread's seed; none outside of a simulation.
@@ -152,6 +170,10 @@ pub async fn conduct() {
 }
 
 impl Simulation {
+    fn record(&mut self, value: u64) {
+        self.trace = (self.trace.rotate_left(23) ^ value).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    }
+
     /// Picks the next task once nothing is reported any more; returns its waker.
     fn decide(&mut self, own: &Waker) -> Option<Waker> {
         if self.granted.is_some() || std::mem::take(&mut self.news) {
@@ -168,6 +190,7 @@ impl Simulation {
         let picked = self.ready.iter().filter(|(_, ready)| eligible(ready)).nth(at);
         let id = picked.map(|(id, _)| *id)?;
         self.granted = Some(id);
+        self.record(id);
         own.wake_by_ref();
         self.ready.remove(&id).map(|ready| ready.waker)
     }
@@ -233,7 +256,7 @@ impl<F: Future> Future for Gated<F> {
         match turn {
             Turn::Wait => Poll::Pending,
             Turn::Dead => {
-                self.inner = None;
+                self.drop_inner();
                 Poll::Pending
             }
             Turn::Run => {
@@ -249,8 +272,18 @@ impl<F: Future> Future for Gated<F> {
     }
 }
 
+impl<F> Gated<F> {
+    /// A task that a destructor spawns belongs to the process of the dropped task.
+    fn drop_inner(&mut self) {
+        let before = with(|s| std::mem::replace(&mut s.current, self.process));
+        self.inner = None;
+        with(|s| s.current = before.unwrap_or_default());
+    }
+}
+
 impl<F> Drop for Gated<F> {
     fn drop(&mut self) {
+        self.drop_inner();
         with(|s| s.forget(self.id, self.process));
     }
 }

@@ -10,11 +10,11 @@
 //!
 //! Tested below, and by `cluster_tests/membership/replaced_founders.rs` of `meridian-node`.
 
-use super::{BootstrapNode, IdentityFile, replace_file};
+use super::{BootstrapNode, IdentityFile};
+use crate::volume::Volume;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
-use std::path::Path;
 
 pub(super) const FILE: &str = "members.json";
 const FORMAT: u32 = 1;
@@ -35,13 +35,14 @@ pub(super) struct MemberList {
 
 impl MemberList {
     /// None if the file is missing or cannot be parsed.
-    pub(super) fn read(file: &Path) -> io::Result<Option<Self>> {
-        let bytes = match std::fs::read(file) {
+    pub(super) fn read(volume: &dyn Volume) -> io::Result<Option<Self>> {
+        let bytes = match volume.read(FILE) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
             read => read?,
         };
         let list = serde_json::from_slice::<Self>(&bytes).ok().filter(|list| list.format == FORMAT);
         if list.is_none() {
+            let file = volume.path().join(FILE);
             tracing::warn!(file = %file.display(), "the member list cannot be parsed and is ignored");
         }
         Ok(list)
@@ -65,8 +66,10 @@ impl IdentityFile {
         let list = list.get_or_insert(first);
         let before = list.members.clone();
         change(&mut list.members);
-        if let Some(dir) = self.dir.as_ref().filter(|_| list.is_unsaved || list.members != before) {
-            let written = replace_file(&dir.join(FILE), list);
+        if let Some(volume) =
+            self.volume.as_ref().filter(|_| list.is_unsaved || list.members != before)
+        {
+            let written = volume.replace_json(FILE, list);
             if let Some(error) = written.as_ref().err().filter(|_| !list.is_unsaved) {
                 tracing::warn!(%error, "the member list was not saved; the write is retried");
             }

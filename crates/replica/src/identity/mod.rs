@@ -15,6 +15,7 @@ mod members;
 pub use members::Members;
 
 use crate::options::{DataDir, Options};
+use crate::volume::Volume;
 use members::MemberList;
 use meridian_base::{GroupId, NodeId};
 use meridian_control::feature_level::FeatureLevel;
@@ -23,8 +24,8 @@ use meridian_storage::StorageError;
 use meridian_transport::IncarnationTable;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::Write;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
+use std::sync::Arc;
 
 const FORMAT: u32 = 1;
 const FILE: &str = "node.json";
@@ -201,7 +202,7 @@ pub enum IdentityError {
 
 /// The identity of a node, and where it is stored.
 pub struct IdentityFile {
-    dir: Option<PathBuf>,
+    volume: Option<Arc<dyn Volume>>,
     stored: std::sync::Mutex<Stored>,
     members: std::sync::Mutex<Option<MemberList>>,
 }
@@ -222,16 +223,21 @@ impl IdentityFile {
             incarnation: None,
             latest_incarnations: IncarnationTable::new(),
         };
-        let DataDir::Path(dir) = data else {
-            return Ok(IdentityFile { dir: None, stored: fresh.into(), members: None.into() });
+        let Some(volume) = data.volume() else {
+            return Ok(IdentityFile { volume: None, stored: fresh.into(), members: None.into() });
         };
+        let dir = volume.path();
         let file = dir.join(FILE);
         let failed = |why: String| IdentityError::File { file: file.clone(), why };
-        meridian_storage::ensure_dir(dir)?;
-        let stored = match std::fs::read(&file) {
+        if let DataDir::Path(dir) = data {
+            meridian_storage::ensure_dir(dir)?;
+        }
+        let stored = match volume.read(FILE) {
             Ok(bytes) => Stored::decode(&bytes).map_err(failed)?,
             Err(e) if e.kind() == std::io::ErrorKind::NotFound => {
-                replace_file(&file, &fresh).map_err(|e| StorageError::io("write", &file, e))?;
+                volume
+                    .replace_json(FILE, &fresh)
+                    .map_err(|e| StorageError::io("write", &file, e))?;
                 fresh
             }
             Err(e) => return Err(StorageError::io("read", &file, e).into()),
@@ -241,7 +247,7 @@ impl IdentityFile {
         }
         if (stored.node, stored.region.as_str()) != (node.0, region) {
             return Err(IdentityError::Elsewhere {
-                dir: dir.clone(),
+                dir: dir.to_owned(),
                 found_node: stored.node,
                 found_region: stored.region,
                 node: node.0,
@@ -249,9 +255,9 @@ impl IdentityFile {
             });
         }
         let file = dir.join(members::FILE);
-        let members =
-            MemberList::read(&file).map_err(|error| StorageError::io("read", &file, error))?;
-        Ok(IdentityFile { dir: Some(dir.clone()), stored: stored.into(), members: members.into() })
+        let members = MemberList::read(volume.as_ref())
+            .map_err(|error| StorageError::io("read", &file, error))?;
+        Ok(IdentityFile { volume: Some(volume), stored: stored.into(), members: members.into() })
     }
 
     /// The cluster's bootstrap record; `None` before bootstrap.
@@ -310,10 +316,9 @@ impl IdentityFile {
     }
 
     fn store(&self, stored: &mut Stored, next: Stored) -> Result<(), String> {
-        if let Some(dir) = &self.dir {
-            let file = dir.join(FILE);
-            replace_file(&file, &next)
-                .map_err(|e| StorageError::io("write", &file, e).to_string())?;
+        if let Some(volume) = &self.volume {
+            let failed = |e| StorageError::io("write", &volume.path().join(FILE), e).to_string();
+            volume.replace_json(FILE, &next).map_err(failed)?;
         }
         *stored = next;
         Ok(())
@@ -389,25 +394,6 @@ impl IdentityFile {
     /// Notes that the node is a member of no group any more.
     pub fn forget_loss(&self) -> Result<(), String> {
         self.change(|stored| stored.loss = None)
-    }
-}
-
-/// Replaces a file by a synced one, so that a crash leaves the old or the new content.
-pub fn replace_file(file: &Path, stored: &impl Serialize) -> std::io::Result<()> {
-    replace_bytes(file, &serde_json::to_vec_pretty(stored).map_err(std::io::Error::other)?)
-}
-
-/// The same with any bytes.
-pub fn replace_bytes(file: &Path, bytes: &[u8]) -> std::io::Result<()> {
-    let mut temporary = file.as_os_str().to_owned();
-    temporary.push(".new");
-    let mut out = std::fs::File::create(&temporary)?;
-    out.write_all(bytes)?;
-    out.sync_all()?;
-    std::fs::rename(&temporary, file)?;
-    match file.parent() {
-        Some(dir) => std::fs::File::open(dir)?.sync_all(),
-        None => Ok(()),
     }
 }
 

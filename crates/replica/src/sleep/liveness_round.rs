@@ -101,7 +101,9 @@ impl Caller {
                 node.hosting.next_edition();
             }
             let all_slept = one.all_slept.load(Ordering::Relaxed);
-            match speaker(voters.len(), &asleep, one.status.leader, all_slept) {
+            let is_planted = rt::is_planted(rt::Planted::EarlySleepingTimestamp);
+            let counted = if is_planted { asleep.len() } else { voters.len() };
+            match speaker(counted, &asleep, one.status.leader, all_slept) {
                 Some(speaker) if speaker == own => partitions.push(one),
                 None if node.majority_answers(voters) => {
                     self.doubts.insert(id, before.get(&id).map_or(1, |calls| calls + 1));

@@ -107,6 +107,7 @@ async fn follow(
         let is_settled = *told.borrow() == hosted.group.leading();
         let is_open = async {
             tokio::select! {
+                biased;
                 changed = leadership.changed() => changed.is_ok(),
                 () = rt::sleep(BACKOFF_MIN), if !is_settled => true,
             }
@@ -155,6 +156,7 @@ async fn run(
         };
         let follows_state = task.follows_state();
         tokio::select! {
+            biased;
             changed = term.changed() => if changed.is_err() { return },
             changed = news.changed(), if follows_state => if changed.is_err() { return },
             () = task.woken(), if works => {}

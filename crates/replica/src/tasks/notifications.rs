@@ -17,6 +17,7 @@ pub async fn follow(node: Arc<NodeContext>) {
     loop {
         let changed = async {
             tokio::select! {
+                biased;
                 changed = region.changed() => changed,
                 changed = global.changed() => changed,
             }

@@ -229,6 +229,9 @@ impl Replication {
             let replication_status = self.standing_of(region).await;
             let missing = match proof(self, &replication_status, &active_others(&global, region)) {
                 Ok(proof) => return Ok(proof),
+                Err(_) if rt::is_planted(rt::Planted::EvacuationWithoutProof) => {
+                    return Ok(Value::Null);
+                }
                 Err(missing) => missing,
             };
             let status = &record(&global, region)?.status;

@@ -407,6 +407,9 @@ impl<'f> Stream<'f> {
         self.next += 1;
         self.send_at = rt::now() + BATCH_INTERVAL_MIN;
         self.sender.sent(upto, payload.len(), closed);
+        if rt::is_planted(rt::Planted::EarlyCursor) {
+            self.sender.acked(upto, closed.unwrap_or_default());
+        }
         self.in_flight.push_back(Box::pin(call(&feed.node, to, payload)));
         Ok(())
     }

@@ -13,6 +13,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use meridian_base::NodeId;
+use meridian_raft::rt;
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -96,7 +97,7 @@ impl Link {
             changes,
         });
         shared.meter_connected(false);
-        let task = tokio::spawn(shared.clone().run()).abort_handle();
+        let task = rt::spawn(shared.clone().run()).abort_handle();
         Link { shared, task }
     }
 
@@ -167,8 +168,9 @@ impl Shared {
             let heard = Heard::new();
             let dialling = dial(&self.config, &address, self.to, Purpose::Session, heard.clone());
             let dialled = tokio::select! {
-                dialled = dialling => dialled,
+                biased;
                 () = self.moved(&address, node) => continue,
+                dialled = dialling => dialled,
             };
             if !matches!(dialled, Err(DialError::Unreachable { .. })) && heard.ago().is_some() {
                 *lock(&self.heard) = heard;
@@ -196,8 +198,9 @@ impl Shared {
                 Err(error) => self.failed(&error),
             }
             tokio::select! {
-                () = sleep(backoff) => {}
+                biased;
                 () = self.moved(&address, node) => backoff = timing.backoff_min,
+                () = sleep(backoff) => {}
             }
             backoff = (backoff * 2).min(timing.backoff_max);
         }
@@ -217,6 +220,7 @@ impl Shared {
         let mut identity = self.config.identity.watch();
         // Neither sender can be gone: both are held by `self`.
         tokio::select! {
+            biased;
             _ = addresses.wait_for(|current| current != address) => {}
             _ = identity.wait_for(|who| who.node != node) => {}
         }
@@ -233,13 +237,14 @@ impl Shared {
         self.connected(Some(Arc::new(session)));
         *lock(&self.problem) = None;
         let end = tokio::select! {
-            end = reader.run() => end,
+            biased;
             () = self.moved(address, node) => End::Closing,
+            end = reader.run() => end,
         };
         self.connected(None);
         match end {
             End::Closing => {
-                tokio::spawn(reader.drain());
+                rt::spawn(reader.drain());
             }
             End::Lost(reason) => {
                 let lane = self.lane;

@@ -110,6 +110,7 @@ impl Peers {
         };
         let (session, reader) = session::start(dialled, &config.timing, &self.0.meter);
         tokio::select! {
+            biased;
             result = session.call(kind, payload, deadline) => result,
             never = listen(reader) => match never {},
         }

@@ -17,10 +17,12 @@ use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use bytes::Bytes;
 use hyper_util::rt::TokioIo;
 use meridian_base::NodeId;
 use meridian_client::tcp;
 use meridian_client::tls::{self, ClientConfig, MaybeTls, ServerName};
+use meridian_raft::rt;
 use thiserror::Error;
 use tokio::net::TcpStream;
 use tokio::sync::oneshot;
@@ -33,12 +35,13 @@ use crate::config::{
     CONNECTION_WINDOW_BYTES, FRAME_BYTES_MAX, H2_FRAME_BYTES, STREAM_WINDOW_BYTES,
 };
 use crate::connection::encryption::Shown;
-use crate::connection::frame_reader::{FrameReader, Heard, HeardIo};
-use crate::connection::outbound::{Body, Outbound};
+use crate::connection::frame_reader::{FrameReader, Heard, HeardIo, Inbound};
+use crate::connection::outbound::{Body, FrameWriter, Outbound};
 use crate::handshake::{self, HandshakeError, Peer};
-use crate::injection::faults::Path;
+use crate::injection::faults::{Party, Path};
 use crate::poison::lock;
 use crate::proto::peer_client::PeerClient;
+use crate::simulated::{Duplex, send_frames};
 use crate::{PeerAddress, PeerConfig, SwitchedIo};
 
 /// What a connection is for.
@@ -46,6 +49,16 @@ use crate::{PeerAddress, PeerConfig, SwitchedIo};
 pub(crate) enum Purpose {
     Session,
     Transfer,
+}
+
+impl Purpose {
+    /// The first message of a simulated connection.
+    pub(crate) fn name(self) -> Bytes {
+        Bytes::from_static(match self {
+            Purpose::Session => b"session",
+            Purpose::Transfer => b"transfer",
+        })
+    }
 }
 
 /// A connection that has completed the handshake.
@@ -74,7 +87,8 @@ pub(crate) enum Secrecy {
 
 /// A connection's tasks; they end with it.
 pub(crate) struct Line {
-    client: PeerClient<Channel>,
+    /// None for a simulated connection.
+    client: Option<PeerClient<Channel>>,
     tasks: Tasks,
 }
 
@@ -100,6 +114,20 @@ pub(crate) enum DialError {
 enum Way {
     Plain,
     Tls(Arc<ClientConfig>, ServerName<'static>),
+}
+
+/// A connection before any handshake.
+enum Socket {
+    Tcp(TcpStream),
+    Simulated(Duplex),
+}
+
+/// A connection that carries frames, before the peer handshake.
+struct Opened {
+    line: Line,
+    sender: FrameWriter,
+    inbound: Inbound,
+    shown: Shown,
 }
 
 /// Dials an address. `to` is 0 when it is not known who answers there; what comes in is noted in
@@ -170,9 +198,13 @@ async fn attempt(
 }
 
 /// Connects to the first address that answers.
-async fn connect(config: &PeerConfig, address: &str) -> Result<TcpStream, DialError> {
+async fn connect(config: &PeerConfig, address: &str) -> Result<Socket, DialError> {
     let unreachable =
         |reason: String| DialError::Unreachable { address: address.to_owned(), reason };
+    if let Some(network) = &config.simulated {
+        let connected = network.connect(address).await;
+        return connected.map(Socket::Simulated).map_err(|error| unreachable(error.to_string()));
+    }
     let found = tokio::net::lookup_host(address).await;
     let mut found: Vec<SocketAddr> =
         found.map_err(|error| unreachable(error.to_string()))?.collect();
@@ -186,17 +218,25 @@ async fn connect(config: &PeerConfig, address: &str) -> Result<TcpStream, DialEr
     let socket = tcp::connect_any(found).await.map_err(|error| unreachable(error.to_string()))?;
     // A socket that is gone already says so at the first write.
     let _ = socket.set_nodelay(true);
-    Ok(socket)
+    Ok(Socket::Tcp(socket))
 }
 
 /// Encrypts the connection, opens the stream and performs the peer handshake.
 async fn handshake(
     config: &PeerConfig,
-    socket: TcpStream,
+    socket: Socket,
     (to, purpose): (NodeId, Purpose),
     heard: Arc<Heard>,
     way: Way,
 ) -> Result<Dialled, HandshakeError> {
+    let socket = match socket {
+        Socket::Tcp(socket) => socket,
+        Socket::Simulated(duplex) => {
+            let path = Path::new(config.switch.faults().clone(), Party::Unidentified);
+            let opened = open_simulated(duplex, purpose, heard.clone());
+            return introduce(config, opened, to, heard, path).await;
+        }
+    };
     let socket = SwitchedIo::new(socket, config.switch.clone());
     let path = socket.peer_path();
     let socket = HeardIo::new(socket, heard.clone());
@@ -207,28 +247,20 @@ async fn handshake(
             .map_err(|error| HandshakeError::Refused(tls::explain(&error)))?,
     };
     let failure = socket.failure();
-    let established = handshake_over(config, socket, (to, purpose), heard, path).await;
-    established.map_err(|error| match (error, failure.reason()) {
+    let established =
+        async { introduce(config, open_grpc(socket, purpose).await?, to, heard, path).await };
+    established.await.map_err(|error| match (error, failure.reason()) {
         // The peer refused the certificate of this node.
         (HandshakeError::Broken(_), Some(reason)) => HandshakeError::Refused(reason.to_owned()),
         (error, _) => error,
     })
 }
 
-async fn handshake_over(
-    config: &PeerConfig,
-    socket: PeerIo,
-    (to, purpose): (NodeId, Purpose),
-    heard: Arc<Heard>,
-    path: Path,
-) -> Result<Dialled, HandshakeError> {
+async fn open_grpc(socket: PeerIo, purpose: Purpose) -> Result<Opened, HandshakeError> {
     let broken = |error: &dyn std::error::Error| HandshakeError::Broken(error.to_string());
     let tasks = Tasks::default();
-    let (shown, secrecy) = if socket.is_encrypted() {
-        (Shown::Certificate(socket.holder()), Secrecy::Encrypted)
-    } else {
-        (Shown::Nothing, Secrecy::Off)
-    };
+    let shown =
+        if socket.is_encrypted() { Shown::Certificate(socket.holder()) } else { Shown::Nothing };
     let channel = Endpoint::from_static("http://meridian.peer")
         .executor(tasks.clone())
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
@@ -240,13 +272,38 @@ async fn handshake_over(
     let client = PeerClient::new(channel)
         .max_decoding_message_size(FRAME_BYTES_MAX)
         .max_encoding_message_size(FRAME_BYTES_MAX);
-    let mut line = Line { client, tasks };
+    let mut line = Line { client: None, tasks };
+    let client = line.client.insert(client);
     let (sender, outbound) = Outbound::new();
     let opened = match purpose {
-        Purpose::Session => line.client.session(outbound).await,
-        Purpose::Transfer => line.client.transfer(outbound).await,
+        Purpose::Session => client.session(outbound).await,
+        Purpose::Transfer => client.transfer(outbound).await,
     };
-    let mut inbound = opened.map_err(|status| broken(&status))?.into_inner();
+    let inbound = Inbound::Grpc(Box::new(opened.map_err(|status| broken(&status))?.into_inner()));
+    Ok(Opened { line, sender, inbound, shown })
+}
+
+fn open_simulated(
+    Duplex { mut sink, stream }: Duplex,
+    purpose: Purpose,
+    heard: Arc<Heard>,
+) -> Opened {
+    sink(purpose.name());
+    let (sender, outbound) = Outbound::new();
+    let line = Line { client: None, tasks: Tasks::default() };
+    line.tasks.spawn(send_frames(outbound, sink));
+    Opened { line, sender, inbound: Inbound::Simulated(stream, heard), shown: Shown::Nothing }
+}
+
+/// Performs the peer handshake.
+async fn introduce(
+    config: &PeerConfig,
+    Opened { line, sender, mut inbound, shown }: Opened,
+    to: NodeId,
+    heard: Arc<Heard>,
+    path: Path,
+) -> Result<Dialled, HandshakeError> {
+    let secrecy = if shown == Shown::Nothing { Secrecy::Off } else { Secrecy::Encrypted };
     let peer =
         handshake::introduce(config, (to, &shown), &path, &sender.handshake, &mut inbound).await?;
     let delay = config.delay_to(&peer.region);
@@ -259,9 +316,15 @@ async fn handshake_over(
 #[derive(Clone, Default)]
 struct Tasks(Arc<Mutex<Vec<AbortHandle>>>);
 
+impl Tasks {
+    fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        lock(&self.0).push(rt::spawn(task).abort_handle());
+    }
+}
+
 impl hyper::rt::Executor<Pin<Box<dyn Future<Output = ()> + Send>>> for Tasks {
     fn execute(&self, task: Pin<Box<dyn Future<Output = ()> + Send>>) {
-        lock(&self.0).push(tokio::spawn(task).abort_handle());
+        self.spawn(task);
     }
 }
 

@@ -15,12 +15,15 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use futures_util::StreamExt as _;
+use prost::Message as _;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep};
 use tonic::Streaming;
 
 use crate::incarnations::Fence;
 use crate::proto::Frame;
+use crate::simulated::MessageStream;
 
 /// When a peer was last heard.
 pub(crate) struct Heard {
@@ -111,9 +114,30 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for HeardIo<T> {
     }
 }
 
+/// The frames that arrive on a connection.
+pub(crate) enum Inbound {
+    Grpc(Box<Streaming<Frame>>),
+    /// It has no socket to observe, so each frame is noted as heard when it is read.
+    Simulated(MessageStream, Arc<Heard>),
+}
+
+impl Inbound {
+    /// The next frame, or why there will be none. May be dropped and called again.
+    pub(crate) async fn next(&mut self) -> Result<Frame, String> {
+        let frame = match self {
+            Inbound::Grpc(frames) => frames.message().await.map_err(|e| e.message().to_owned())?,
+            Inbound::Simulated(messages, heard) => {
+                let message = messages.next().await.inspect(|_| heard.note());
+                message.map(Frame::decode).transpose().map_err(|e| e.to_string())?
+            }
+        };
+        frame.ok_or_else(|| "the peer closed it".to_owned())
+    }
+}
+
 /// What a peer says on one stream.
 pub(crate) struct FrameReader {
-    inbound: Streaming<Frame>,
+    inbound: Inbound,
     heard: Arc<Heard>,
     silence_max: Duration,
     fence: Fence,
@@ -124,7 +148,7 @@ pub(crate) struct FrameReader {
 impl FrameReader {
     /// Listens to a stream of a connection whose bytes are noted in `heard`.
     pub(crate) fn new(
-        inbound: Streaming<Frame>,
+        inbound: Inbound,
         heard: Arc<Heard>,
         silence_max: Duration,
         fence: Fence,
@@ -139,11 +163,10 @@ impl FrameReader {
             tokio::select! {
                 // A process that stood still reads what came meanwhile before it calls it silence.
                 biased;
-                frame = self.inbound.message() => return match frame {
-                    Ok(Some(mut frame)) => self.fence.check(frame.incarnations.take()).map(|()| frame),
-                    Ok(None) => Err("the peer closed it".to_owned()),
-                    Err(status) => Err(status.message().to_owned()),
-                },
+                frame = self.inbound.next() => {
+                    let mut frame = frame?;
+                    return self.fence.check(frame.incarnations.take()).map(|()| frame);
+                }
                 () = &mut self.alarm => {
                     let last = self.heard.last().map_or(begin, |last| last.max(begin));
                     if last + self.silence_max <= self.alarm.deadline() {

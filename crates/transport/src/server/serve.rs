@@ -14,9 +14,11 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use futures_util::StreamExt as _;
 use meridian_base::NodeId;
+use meridian_raft::rt;
 use tokio::net::TcpListener;
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use tonic::transport::Server;
@@ -24,10 +26,14 @@ use tonic::transport::Server;
 use crate::config::{
     CONNECTION_WINDOW_BYTES, FRAME_BYTES_MAX, H2_FRAME_BYTES, STREAM_WINDOW_BYTES,
 };
-use crate::connection::encryption::Refusals;
-use crate::connection::incoming::incoming;
+use crate::connection::dial::Purpose;
+use crate::connection::encryption::{Refusals, Shown};
+use crate::connection::frame_reader::{Heard, Inbound};
+use crate::connection::incoming::{Remote, incoming};
+use crate::injection::faults::{Party, Path};
 use crate::proto::peer_server;
 use crate::server::service::{Service, Stage};
+use crate::simulated::{Duplex, SimulatedNetwork, send_frames};
 use crate::{Acceptor, Chunks, Kind, PeerConfig};
 
 /// Calls of one connection. Peers open one.
@@ -86,40 +92,109 @@ impl Drop for PeerServer {
     }
 }
 
+/// Where a node accepts its peers.
+pub enum Listener {
+    Tcp(TcpListener),
+    Simulated(Arc<dyn SimulatedNetwork>),
+}
+
+impl From<TcpListener> for Listener {
+    fn from(listener: TcpListener) -> Listener {
+        Listener::Tcp(listener)
+    }
+}
+
 /// Serves peers on a listener until the server is stopped or dropped.
 pub fn serve(
-    listener: TcpListener,
+    listener: impl Into<Listener>,
     handler: Arc<dyn Handler>,
     config: PeerConfig,
 ) -> io::Result<PeerServer> {
-    let local = listener.local_addr()?;
+    start(listener.into(), handler, config)
+}
+
+fn start(
+    listener: Listener,
+    handler: Arc<dyn Handler>,
+    config: PeerConfig,
+) -> io::Result<PeerServer> {
     let stage = Arc::new(watch::Sender::new(Stage::Serving));
-    let acceptor = Acceptor::new(listener, config.switch.clone());
     let refusals = Arc::new(Refusals::default());
-    let incoming = incoming(acceptor, config.clone(), refusals.clone());
-    let service = Service::new(handler, config, stage.subscribe(), refusals);
+    let service = Service::new(handler, config.clone(), stage.subscribe(), refusals.clone());
+    let mut stopping = stage.subscribe();
+    let stopped = async move {
+        // An error means that the server was dropped.
+        let _ = stopping.wait_for(|stage| *stage != Stage::Serving).await;
+    };
+    let (local, task) = match listener {
+        Listener::Tcp(listener) => (
+            listener.local_addr()?,
+            rt::spawn(serve_grpc(listener, service, config, refusals, stopped)),
+        ),
+        Listener::Simulated(network) => {
+            (network.local_addr(), rt::spawn(serve_simulated(network, service, config, stopped)))
+        }
+    };
+    Ok(PeerServer { local, stage, task })
+}
+
+async fn serve_grpc(
+    listener: TcpListener,
+    service: Service,
+    config: PeerConfig,
+    refusals: Arc<Refusals>,
+    stopped: impl Future<Output = ()>,
+) {
+    let incoming = incoming(Acceptor::new(listener, config.switch.clone()), config, refusals);
     let service = peer_server::PeerServer::new(service)
         .max_decoding_message_size(FRAME_BYTES_MAX)
         .max_encoding_message_size(FRAME_BYTES_MAX);
-    let mut stopping = stage.subscribe();
-    let task = tokio::spawn(async move {
-        let stopped = async move {
-            // An error means that the server was dropped.
-            let _ = stopping.wait_for(|stage| *stage != Stage::Serving).await;
+    let served = Server::builder()
+        .initial_stream_window_size(STREAM_WINDOW_BYTES)
+        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+        .max_frame_size(H2_FRAME_BYTES)
+        .max_concurrent_streams(STREAMS_MAX)
+        .http2_keepalive_interval(Some(H2_PING))
+        .http2_keepalive_timeout(Some(H2_PING))
+        .add_service(service)
+        .serve_with_incoming_shutdown(incoming, stopped)
+        .await;
+    if let Err(error) = served {
+        tracing::error!(%error, "peers are no longer served");
+    }
+}
+
+/// Accepts connections until `stopped`, and then waits for them to end, as tonic does.
+async fn serve_simulated(
+    network: Arc<dyn SimulatedNetwork>,
+    service: Service,
+    config: PeerConfig,
+    stopped: impl Future<Output = ()>,
+) {
+    let (is_open, mut all_closed) = mpsc::channel::<()>(1);
+    let mut stopped = std::pin::pin!(stopped);
+    loop {
+        let Duplex { sink, mut stream } = tokio::select! {
+            biased;
+            () = &mut stopped => break,
+            accepted = network.accept() => accepted,
         };
-        let served = Server::builder()
-            .initial_stream_window_size(STREAM_WINDOW_BYTES)
-            .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-            .max_frame_size(H2_FRAME_BYTES)
-            .max_concurrent_streams(STREAMS_MAX)
-            .http2_keepalive_interval(Some(H2_PING))
-            .http2_keepalive_timeout(Some(H2_PING))
-            .add_service(service)
-            .serve_with_incoming_shutdown(incoming, stopped)
-            .await;
-        if let Err(error) = served {
-            tracing::error!(%error, "peers are no longer served");
-        }
-    });
-    Ok(PeerServer { local, stage, task })
+        let remote = Remote {
+            address: network.local_addr().ip(),
+            heard: Heard::new(),
+            shown: Shown::Nothing,
+            path: Path::new(config.switch.faults().clone(), Party::Unidentified),
+        };
+        let (service, is_open) = (service.clone(), is_open.clone());
+        rt::spawn(async move {
+            let Some(name) = stream.next().await else { return };
+            let is_transfer = name == Purpose::Transfer.name();
+            let purpose = if is_transfer { Purpose::Transfer } else { Purpose::Session };
+            let inbound = Inbound::Simulated(stream, remote.heard.clone());
+            send_frames(service.open(purpose, remote, inbound), sink).await;
+            drop(is_open);
+        });
+    }
+    drop(is_open);
+    all_closed.recv().await;
 }

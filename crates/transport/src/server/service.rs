@@ -17,13 +17,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use meridian_base::panics;
+use meridian_raft::rt;
 use tokio::sync::{Semaphore, oneshot, watch};
 use tokio::time::{sleep, timeout};
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::config::{IN_FLIGHT_MAX, PAYLOAD_BYTES_MAX};
+use crate::connection::dial::Purpose;
 use crate::connection::encryption::Refusals;
-use crate::connection::frame_reader::FrameReader;
+use crate::connection::frame_reader::{FrameReader, Inbound};
 use crate::connection::incoming::Remote;
 use crate::connection::outbound::{self, FrameWriter, Outbound};
 use crate::connection::outbox::{Outbox, Outgoing, WeakOutbox};
@@ -69,6 +71,34 @@ impl Service {
     ) -> Service {
         Service(Arc::new(Shared { handler, config, meter: Meter::new(), stage, refusals }))
     }
+
+    /// Serves a connection in a task of its own, and returns the frames to send on it.
+    pub(crate) fn open(&self, purpose: Purpose, remote: Remote, inbound: Inbound) -> Outbound {
+        let (sender, outbound) = Outbound::new();
+        let shared = self.0.clone();
+        rt::spawn(async move {
+            match purpose {
+                Purpose::Session => {
+                    shared.until_ended(shared.session(remote, sender, inbound)).await
+                }
+                Purpose::Transfer => {
+                    shared.until_ended(shared.transfer(remote, sender, inbound)).await
+                }
+            }
+        });
+        outbound
+    }
+
+    fn open_grpc(
+        &self,
+        purpose: Purpose,
+        request: Request<Streaming<Frame>>,
+    ) -> Result<Response<Frames>, Status> {
+        let remote = request.extensions().get::<Remote>().cloned();
+        let remote = remote.ok_or_else(|| Status::internal("no remote address"))?;
+        let inbound = Inbound::Grpc(Box::new(request.into_inner()));
+        Ok(Response::new(self.open(purpose, remote, inbound).map(Ok)))
+    }
 }
 
 #[tonic::async_trait]
@@ -80,34 +110,15 @@ impl peer_server::Peer for Service {
         &self,
         request: Request<Streaming<Frame>>,
     ) -> Result<Response<Frames>, Status> {
-        let remote = remote(&request)?;
-        let (sender, outbound) = Outbound::new();
-        let shared = self.0.clone();
-        tokio::spawn(async move {
-            let inbound = request.into_inner();
-            shared.until_ended(shared.session(remote, sender, inbound)).await;
-        });
-        Ok(Response::new(outbound.map(Ok)))
+        self.open_grpc(Purpose::Session, request)
     }
 
     async fn transfer(
         &self,
         request: Request<Streaming<Frame>>,
     ) -> Result<Response<Frames>, Status> {
-        let remote = remote(&request)?;
-        let (sender, outbound) = Outbound::new();
-        let shared = self.0.clone();
-        tokio::spawn(async move {
-            let inbound = request.into_inner();
-            shared.until_ended(shared.transfer(remote, sender, inbound)).await;
-        });
-        Ok(Response::new(outbound.map(Ok)))
+        self.open_grpc(Purpose::Transfer, request)
     }
-}
-
-fn remote(request: &Request<Streaming<Frame>>) -> Result<Remote, Status> {
-    let remote = request.extensions().get::<Remote>();
-    remote.cloned().ok_or_else(|| Status::internal("no remote address"))
 }
 
 /// What a session met next.
@@ -122,9 +133,10 @@ impl Shared {
     async fn until_ended(&self, running: impl Future<Output = ()>) {
         let mut stage = self.stage.clone();
         tokio::select! {
-            () = running => {}
+            biased;
             // A server that is gone has ended, too.
             _ = stage.wait_for(|stage| *stage == Stage::Ended) => {}
+            () = running => {}
         }
     }
 
@@ -133,7 +145,7 @@ impl Shared {
         &self,
         from: &Remote,
         sender: &FrameWriter,
-        inbound: &mut Streaming<Frame>,
+        inbound: &mut Inbound,
     ) -> Option<Peer> {
         // The caller's location is known only after the handshake.
         let max = self.config.timing.handshake_timeout + self.config.extra_timeout_for("");
@@ -152,7 +164,7 @@ impl Shared {
         None
     }
 
-    async fn session(&self, remote: Remote, sender: FrameWriter, mut inbound: Streaming<Frame>) {
+    async fn session(&self, remote: Remote, sender: FrameWriter, mut inbound: Inbound) {
         let Some(peer) = self.handshake(&remote, &sender, &mut inbound).await else { return };
         let delay = self.config.delay_to(&peer.region);
         let timing = &self.config.timing;
@@ -206,7 +218,7 @@ impl Shared {
         let handler = self.handler.clone();
         let outbox = outbox.downgrade();
         let from = peer.node;
-        tokio::spawn(async move {
+        rt::spawn_unboxed(async move {
             let id = message.id;
             let handling = pin!(async {
                 match Kind::from_wire(message.kind) {
@@ -226,7 +238,7 @@ impl Shared {
         });
     }
 
-    async fn transfer(&self, remote: Remote, sender: FrameWriter, mut inbound: Streaming<Frame>) {
+    async fn transfer(&self, remote: Remote, sender: FrameWriter, mut inbound: Inbound) {
         let Some(peer) = self.handshake(&remote, &sender, &mut inbound).await else { return };
         let delay = self.config.delay_to(&peer.region);
         let timing = &self.config.timing;

@@ -1,0 +1,68 @@
+//! What a simulation can change in the behaviour of production code: planted bugs and shortened
+//! limits.
+//!
+//! A build without debug assertions, such as a release, compiles every use of a knob away. Other
+//! builds have knobs only on a thread that simulates.
+
+use std::cell::Cell;
+use std::time::Duration;
+
+/// A deliberate bug, which shows that the simulation of a cluster detects its consequences.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Planted {
+    /// A replicator counts a batch as acknowledged when it sends it.
+    EarlyCursor,
+    /// A partition drops tombstones without waiting for the other regions.
+    EarlyTombstoneDrop,
+    /// A region becomes Evacuated without proof that the others have its writes.
+    EvacuationWithoutProof,
+    /// A node closes timestamps for a sleeping partition without hearing from a majority.
+    EarlySleepingTimestamp,
+    /// A new leader updates an index from the end of the change log instead of from the cursor.
+    SkippedIndexUpdate,
+    /// A node looks for its peers only among the nodes of its bootstrap record.
+    OnlyInitialPeers,
+}
+
+/// The default changes nothing.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Knobs {
+    pub planted: Option<Planted>,
+    /// Replaces the time for which a partition must be idle before it sleeps.
+    pub idle_before_sleep: Option<Duration>,
+}
+
+thread_local! {
+    static KNOBS: Cell<Knobs> = Cell::default();
+}
+
+/// Sets the knobs for the simulation of this thread.
+pub fn set_knobs(knobs: Knobs) {
+    KNOBS.set(knobs);
+}
+
+#[inline]
+pub fn knobs() -> Knobs {
+    if cfg!(debug_assertions) && super::simulating() { KNOBS.get() } else { Knobs::default() }
+}
+
+#[inline]
+pub fn is_planted(bug: Planted) -> bool {
+    knobs().planted == Some(bug)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::rt::{simulate, stop_simulation};
+
+    #[test]
+    fn a_bug_is_planted_only_during_a_simulation_with_debug_assertions() {
+        set_knobs(Knobs { planted: Some(Planted::EarlyCursor), ..Knobs::default() });
+        assert!(!is_planted(Planted::EarlyCursor));
+        simulate(1);
+        assert_eq!(is_planted(Planted::EarlyCursor), cfg!(debug_assertions));
+        assert!(!is_planted(Planted::OnlyInitialPeers));
+        stop_simulation();
+    }
+}
