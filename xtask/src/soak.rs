@@ -125,13 +125,21 @@ impl Soak {
         self.execute(name, &mut pytest, test.usual)
     }
 
+    /// Spends a quarter of the time on one partition, and the rest on whole clusters.
     fn simulate(&mut self, time: Duration) -> Result<()> {
-        let mut command = Command::new(build::program("sim")?);
-        command.args(["--seconds", &time.as_secs().to_string()]);
-        command.args(["--from", &self.next_seed.to_string()]);
-        // No machine runs this many seeds in one call.
-        self.next_seed += 1_000_000;
-        self.execute("simulation", &mut command, time)
+        let kinds = [
+            ("simulation", None, time / 4),
+            ("cluster simulation", Some("--cluster"), time * 3 / 4),
+        ];
+        for (name, flag, time) in kinds {
+            let mut command = Command::new(build::program("sim")?);
+            command.args(flag).args(["--seconds", &time.as_secs().to_string()]);
+            command.args(["--from", &self.next_seed.to_string()]);
+            // No machine runs this many seeds in one call.
+            self.next_seed += 1_000_000;
+            self.execute(name, &mut command, time)?;
+        }
+        Ok(())
     }
 
     /// Runs a command that usually takes `usual`, and records the outcome.

@@ -7,6 +7,7 @@
 //! Tested beside each rule, and by the repository itself.
 
 mod cycles;
+mod determinism;
 mod documents;
 mod file_names;
 mod layers;
@@ -48,6 +49,7 @@ pub fn run() -> Result<bool> {
     for path in files(&root, "rs")? {
         let text = std::fs::read_to_string(&path)?;
         sources::check(&shown(&root, &path), &text, &mut findings);
+        determinism::check(&shown(&root, &path), &text, &mut findings);
         modules.add(&shown(&root, &path), &text);
     }
     modules.check(&mut findings);

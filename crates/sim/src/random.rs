@@ -5,6 +5,7 @@
 
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
+use std::time::Duration;
 
 /// Seeded dice.
 #[derive(Clone)]
@@ -30,6 +31,16 @@ impl Dice {
         low + self.below(high.saturating_sub(low).saturating_add(1))
     }
 
+    /// A number in `-bound..=bound`.
+    pub fn around_zero(&mut self, bound: u64) -> i64 {
+        self.below(2 * bound + 1).cast_signed() - bound.cast_signed()
+    }
+
+    /// A duration of `low..=high` ms.
+    pub fn millis(&mut self, low: u64, high: u64) -> Duration {
+        Duration::from_millis(self.between(low, high))
+    }
+
     /// True so many times of a thousand.
     pub fn chance(&mut self, permille: u64) -> bool {
         self.below(1000) < permille
@@ -40,7 +51,7 @@ impl Dice {
         usize::try_from(self.below(len as u64)).unwrap_or(0)
     }
 
-    pub fn pick<T: Copy>(&mut self, of: &[T]) -> Option<T> {
-        of.get(self.place(of.len())).copied()
+    pub fn pick<T: Clone>(&mut self, of: &[T]) -> Option<T> {
+        of.get(self.place(of.len())).cloned()
     }
 }

@@ -36,7 +36,7 @@ const ACCEPTED: [(&str, &str, &str); 14] = [
     ("model", "key", "a schema says what a key looks like, and a key is checked against it"),
     ("partition", "command", "a header holds what the last command left, and a command changes it"),
     ("server", "config", "how to log is a setting, and mistakes in settings are logged"),
-    ("sim", "cluster", "a simulated node knows its cluster"),
+    ("sim", "partition::cluster", "a simulated node knows its cluster"),
     ("transport", "client::link", "a link has lanes, which tell it that they broke"),
     ("wire", "value", "shapes have values, values have shapes, and both have errors"),
 ];

@@ -48,7 +48,7 @@ pub fn check(path: &str, text: &str, findings: &mut Findings) {
     }
 }
 
-fn is_test(path: &str) -> bool {
+pub fn is_test(path: &str) -> bool {
     path.split('/').any(|part| {
         part == "tests" || part == "tests.rs" || part == "testing.rs" || part.ends_with("_tests.rs")
     })

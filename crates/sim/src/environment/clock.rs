@@ -16,7 +16,12 @@ pub struct SimClock {
 impl SimClock {
     /// A clock that is off by so much.
     pub fn new(offset_ms: i64) -> SimClock {
-        SimClock { started: rt::now(), offset_ms: AtomicI64::new(offset_ms) }
+        SimClock::since(rt::now(), offset_ms)
+    }
+
+    /// The same for a simulation that began at `started`.
+    pub fn since(started: rt::Instant, offset_ms: i64) -> SimClock {
+        SimClock { started, offset_ms: AtomicI64::new(offset_ms) }
     }
 
     /// Makes it jump to another offset.

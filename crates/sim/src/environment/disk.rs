@@ -1,7 +1,9 @@
-//! The log's disk: sync latency, and a disk that acknowledges syncs without persisting.
+//! Disks: sync latency, crashes, and a disk that acknowledges syncs without persisting.
 
+use crate::random::Dice;
 use meridian_raft::rt;
-use meridian_storage::{Disk, DiskFile};
+use meridian_storage::sim_disk::SimDisk;
+use meridian_storage::{Disk, DiskFile, StorageError};
 use std::cell::Cell;
 use std::io;
 use std::path::Path;
@@ -11,6 +13,7 @@ use std::time::Duration;
 
 thread_local! {
     static SYNC_MS_MAX: Cell<u64> = const { Cell::new(2) };
+    static STALLS: Cell<bool> = const { Cell::new(true) };
 }
 
 /// One sync in so many stalls.
@@ -23,10 +26,33 @@ pub fn set_sync_ms_max(ms: u64) {
     SYNC_MS_MAX.set(ms);
 }
 
+/// Sets whether syncs occasionally stall in this thread's simulation.
+pub fn set_stalls(stalls: bool) {
+    STALLS.set(stalls);
+}
+
 /// How long the next sync takes.
 pub fn sync_duration() -> Duration {
-    let limit = if rt::random_below(STALL_ONE_IN) == 0 { STALL_MS_MAX } else { SYNC_MS_MAX.get() };
+    let stalls = rt::random_below(STALL_ONE_IN) == 0 && STALLS.get();
+    let limit = if stalls { STALL_MS_MAX } else { SYNC_MS_MAX.get() };
     Duration::from_millis(rt::random_below(limit + 1))
+}
+
+/// What remains of a disk after a power loss: of the unsynced data either a prefix with a torn last
+/// write, or any set of sectors.
+pub fn lose_power(disk: &SimDisk, by_sector: bool, dice: &mut Dice) -> SimDisk {
+    let keep = |unsynced: usize| match dice.below(3) {
+        0 => 0,
+        1 => unsynced,
+        _ => dice.place(unsynced + 1),
+    };
+    if by_sector { disk.crash_by_sector(keep) } else { disk.crash(keep) }
+}
+
+/// Durably removes all files.
+pub fn erase(disk: &SimDisk) -> Result<(), StorageError> {
+    let erased = disk.list().and_then(|names| names.iter().try_for_each(|name| disk.remove(name)));
+    erased.and_then(|()| disk.sync_dir()).map_err(|e| StorageError::io("erase", disk.path(), e))
 }
 
 /// A disk whose files, after their first sync, only say that they synced: a planted bug.

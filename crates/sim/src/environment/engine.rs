@@ -5,29 +5,18 @@
 //! # Invariants
 //!
 //! - A process that crashed in the middle of its work writes nothing more.
-//! - Damage that was not injected is a violation. Injected damage leads to quarantine, as in
-//!   production.
+//! - Damage that was not injected is a violation.
 
-use crate::bug::Bug;
-use crate::lifeline::Lifeline;
+use crate::environment::disk::erase;
+use crate::environment::lifeline::Lifeline;
+use crate::environment::living_disk::LivingDisk;
 use crate::random::Dice;
-use crate::recorder::Recorder;
-use meridian_storage::engine::lsm_tree::{Sizes, Tree, TreeView};
+use meridian_storage::engine::lsm_tree::{Planted, Sizes, Tree, TreeView};
 use meridian_storage::sim_disk::SimDisk;
-use meridian_storage::{
-    Batch, Cipher, Control, Disk, DiskFile, Engine, Load, Range, StorageError, View,
-};
-use std::io;
-use std::path::Path;
+use meridian_storage::{Batch, Cipher, Control, Disk, Engine, Load, Range, StorageError, View};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use xxhash_rust::xxh64::Xxh64;
-
-/// Small enough that a simulation run flushes and compacts many files.
-const SIZES: Sizes =
-    Sizes { memory_table: 6 * 1024, table: 16 * 1024, block: 256, cache: 64 * 1024 };
-/// After each write there is more work so many times of a thousand.
-const WORK: u64 = 500;
 
 /// What survives an engine's processes.
 #[derive(Clone)]
@@ -35,14 +24,51 @@ pub struct EngineDisk {
     pub disk: SimDisk,
     /// True while something in them may be damaged on purpose.
     pub is_damaged: Arc<AtomicBool>,
-    /// True from their quarantine until the replica is rebuilt.
-    pub is_lost: Arc<AtomicBool>,
 }
 
-/// What an engine is opened with.
-pub struct EngineFiles {
-    pub disk: EngineDisk,
+impl EngineDisk {
+    pub fn new(path: String) -> EngineDisk {
+        EngineDisk { disk: SimDisk::new(path), is_damaged: Arc::default() }
+    }
+
+    /// Flips a bit in about half of the files.
+    pub fn damage(&self, dice: &mut Dice) {
+        self.is_damaged.store(true, Ordering::Relaxed);
+        for name in self.disk.list().unwrap_or_default() {
+            let len = self.disk.contents(&name).map_or(0, |bytes| bytes.len());
+            if dice.chance(500) {
+                self.disk.flip_bit(&name, dice.place(len), 0);
+            }
+        }
+    }
+
+    /// Removes all files, as a quarantine does.
+    pub fn discard(&self) -> Result<(), StorageError> {
+        erase(&self.disk)?;
+        self.is_damaged.store(false, Ordering::Relaxed);
+        Ok(())
+    }
+}
+
+/// Receives what an engine does.
+pub trait EngineObserver: Send + Sync {
+    /// The engine broke one of its guarantees.
+    fn violated(&self, detail: String);
+
+    /// A batch is about to be written.
+    fn writes(&self, _batch: &Batch) {}
+}
+
+/// How an engine runs.
+#[derive(Clone)]
+pub struct EngineSettings {
+    pub sizes: Sizes,
+    /// After each write, and after each step of background work, the chance of another step.
+    pub work_permille: u64,
     pub cipher: Option<Cipher>,
+    pub planted: Option<Planted>,
+    /// A planted bug: the manifest only claims to be synced.
+    pub skips_manifest_sync: bool,
 }
 
 /// The engine of one process.
@@ -51,7 +77,8 @@ pub struct SimEngine {
     files: EngineDisk,
     life: Arc<Lifeline>,
     dice: Mutex<Dice>,
-    recorder: Arc<Recorder>,
+    work_permille: u64,
+    observer: Arc<dyn EngineObserver>,
     /// True once a sync failed: the tree may take nothing more.
     has_failed: AtomicBool,
     /// A view that is open for long, and what it held at first.
@@ -78,39 +105,21 @@ impl SimEngine {
     ///
     /// Why the process does not start.
     pub fn open(
-        EngineFiles { disk: files, cipher }: EngineFiles,
+        files: EngineDisk,
+        settings: EngineSettings,
         life: Arc<Lifeline>,
         dice: Dice,
-        recorder: Arc<Recorder>,
-        bug: Option<Bug>,
+        observer: Arc<dyn EngineObserver>,
     ) -> Result<SimEngine, StorageError> {
-        let open = || {
-            let disk = LivingDisk { disk: files.disk.clone(), life: Arc::clone(&life), bug };
-            let mut tree = Tree::open(Arc::new(disk), SIZES, cipher.clone())?;
-            tree.plant(bug.and_then(Bug::of_tree));
-            Ok(Arc::new(tree))
-        };
-        let tree = match open() {
-            Err(StorageError::Corrupt { .. }) if files.is_damaged.load(Ordering::Relaxed) => {
-                for name in files.disk.list().unwrap_or_default() {
-                    // What stays is found damaged again.
-                    let _ = files.disk.remove(&name);
-                }
-                // Else some of them come back after a crash.
-                let removed = files.disk.sync_dir();
-                removed.map_err(|e| StorageError::Io {
-                    action: "sync",
-                    path: files.disk.path().to_path_buf(),
-                    cause: e,
-                })?;
-                files.is_damaged.store(false, Ordering::Relaxed);
-                files.is_lost.store(true, Ordering::Relaxed);
-                open()?
-            }
-            opened => opened?,
-        };
+        let EngineSettings { sizes, work_permille, cipher, planted, skips_manifest_sync } =
+            settings;
+        let disk =
+            LivingDisk { disk: files.disk.clone(), life: Arc::clone(&life), skips_manifest_sync };
+        let mut tree = Tree::open(Arc::new(disk), sizes, cipher)?;
+        tree.plant(planted);
         let (dice, kept, has_failed) = (Mutex::new(dice), Mutex::default(), AtomicBool::new(false));
-        Ok(SimEngine { tree, files, life, dice, recorder, has_failed, kept })
+        let tree = Arc::new(tree);
+        Ok(SimEngine { tree, files, life, dice, work_permille, observer, has_failed, kept })
     }
 
     /// Ends the process if its engine cannot continue, as in production.
@@ -123,7 +132,7 @@ impl SimEngine {
                 _ => self.files.disk.fails_syncs() || self.has_failed.load(Ordering::Relaxed),
             };
             if !is_expected {
-                self.recorder.violation("engine", e.to_string());
+                self.observer.violated(e.to_string());
             }
             self.life.die();
         }
@@ -132,7 +141,7 @@ impl SimEngine {
 
     fn work(&self) -> Result<(), StorageError> {
         let mut dice = self.dice.lock().expect("no holder panics");
-        while dice.chance(WORK) {
+        while dice.chance(self.work_permille) {
             let done = match dice.below(18) {
                 0..6 => self.tree.flush().map(drop),
                 6..13 => self.tree.compact().map(drop),
@@ -160,7 +169,7 @@ impl SimEngine {
         let mut kept = self.kept.lock().expect("no holder panics");
         match kept.take() {
             Some((view, held)) if hash(&view)? != held => {
-                self.recorder.violation("engine", "an open view has changed".to_owned());
+                self.observer.violated("an open view has changed".to_owned());
             }
             Some(_) => {}
             None => {
@@ -182,6 +191,7 @@ impl Engine for SimEngine {
         if !self.life.operation() {
             return Err(StorageError::Poisoned(None));
         }
+        self.observer.writes(&batch);
         self.checked(self.tree.write(batch))?;
         self.work()
     }
@@ -218,83 +228,8 @@ impl Engine for SimEngine {
     fn disk_bytes(&self) -> u64 {
         self.tree.disk_bytes()
     }
-}
 
-/// The disk as one process sees it: each operation may be its last.
-struct LivingDisk {
-    disk: SimDisk,
-    life: Arc<Lifeline>,
-    bug: Option<Bug>,
-}
-
-struct LivingFile {
-    file: Arc<dyn DiskFile>,
-    life: Arc<Lifeline>,
-    /// It only says that it syncs: a planted bug.
-    lies: bool,
-}
-
-fn alive(life: &Lifeline) -> io::Result<()> {
-    if life.operation() { Ok(()) } else { Err(io::Error::other("the process ended")) }
-}
-
-impl LivingDisk {
-    fn wrap(&self, name: &str, file: Arc<dyn DiskFile>) -> Arc<dyn DiskFile> {
-        let lies = self.bug == Some(Bug::ListNotSynced) && name.starts_with("list-");
-        Arc::new(LivingFile { file, life: Arc::clone(&self.life), lies })
-    }
-}
-
-impl Disk for LivingDisk {
-    fn path(&self) -> &Path {
-        self.disk.path()
-    }
-
-    fn list(&self) -> io::Result<Vec<String>> {
-        self.disk.list()
-    }
-
-    fn create(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
-        alive(&self.life)?;
-        Ok(self.wrap(name, self.disk.create(name)?))
-    }
-
-    fn open(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
-        Ok(self.wrap(name, self.disk.open(name)?))
-    }
-
-    fn remove(&self, name: &str) -> io::Result<()> {
-        alive(&self.life)?;
-        self.disk.remove(name)
-    }
-
-    fn sync_dir(&self) -> io::Result<()> {
-        alive(&self.life)?;
-        self.disk.sync_dir()
-    }
-}
-
-impl DiskFile for LivingFile {
-    fn len(&self) -> io::Result<u64> {
-        self.file.len()
-    }
-
-    fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        alive(&self.life)?;
-        self.file.write_at(offset, bytes)
-    }
-
-    fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
-        self.file.read_at(offset, buffer)
-    }
-
-    fn set_len(&self, len: u64) -> io::Result<()> {
-        alive(&self.life)?;
-        self.file.set_len(len)
-    }
-
-    fn sync(&self) -> io::Result<()> {
-        alive(&self.life)?;
-        if self.lies { Ok(()) } else { self.file.sync() }
+    fn damage(&self) -> Option<&str> {
+        self.tree.damage()
     }
 }

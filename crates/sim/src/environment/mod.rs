@@ -1,6 +1,8 @@
-//! The simulated clocks, disks, engine and network.
+//! What both simulations run on: the runtime, processes, clocks, disks and the engine.
 
 pub(crate) mod clock;
 pub(crate) mod disk;
 pub(crate) mod engine;
-pub(crate) mod network;
+pub(crate) mod lifeline;
+pub(crate) mod living_disk;
+pub(crate) mod runtime;

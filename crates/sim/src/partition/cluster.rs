@@ -4,22 +4,23 @@
 //!
 //! - A node has at most one process; the next one sees only what the crash of the last one left.
 
-use crate::bug::Bug;
 use crate::environment::clock::SimClock;
+use crate::environment::disk::lose_power;
 use crate::environment::engine::EngineDisk;
-use crate::environment::network::{Endpoint, Net};
-use crate::lifeline::Lifeline;
-use crate::node::Parts;
-use crate::plan::Plan;
+use crate::environment::lifeline::Lifeline;
+use crate::partition::bug::Bug;
+use crate::partition::network::{Endpoint, Net};
+use crate::partition::node::Parts;
+use crate::partition::plan::Plan;
+use crate::partition::recorder::Recorder;
 use crate::random::Dice;
-use crate::recorder::Recorder;
 use meridian_base::NodeId;
 use meridian_raft::rt;
 use meridian_raft::rt::Process;
 use meridian_storage::sim_disk::SimDisk;
-use meridian_storage::{Cipher, DataKey, Disk};
+use meridian_storage::{Cipher, DataKey};
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 /// The nodes of every simulation.
@@ -37,6 +38,7 @@ pub enum Crash {
 struct Node {
     disk: SimDisk,
     engine: EngineDisk,
+    is_engine_lost: Arc<AtomicBool>,
     /// True when its disks were made to fail in this life.
     has_bad_disk: bool,
     clock: Arc<SimClock>,
@@ -73,19 +75,15 @@ impl Cluster {
     /// Three nodes that are down and have nothing.
     pub fn new(seed: u64, plan: &Plan, bug: Option<Bug>) -> Arc<Cluster> {
         let mut dice = Dice::new(seed, 3);
-        let off = i64::try_from(plan.clock_off_ms_max).unwrap_or(0);
         let nodes = NODES.map(|node| {
             let life = Arc::new(Lifeline::new(process(node, 0)));
-            let offset = i64::try_from(dice.below(2 * plan.clock_off_ms_max + 1)).unwrap_or(0);
+            let offset = dice.around_zero(plan.clock_off_ms_max);
             let made = Node {
                 disk: SimDisk::new(format!("node-{node}")),
-                engine: EngineDisk {
-                    disk: SimDisk::new(format!("engine-{node}")),
-                    is_damaged: Arc::default(),
-                    is_lost: Arc::default(),
-                },
+                engine: EngineDisk::new(format!("engine-{node}")),
+                is_engine_lost: Arc::default(),
                 has_bad_disk: false,
-                clock: Arc::new(SimClock::new(offset - off)),
+                clock: Arc::new(SimClock::new(offset)),
                 life,
                 lives: 0,
                 started: false,
@@ -124,6 +122,7 @@ impl Cluster {
             life: Arc::clone(&life),
             disk: node.disk.clone(),
             engine: node.engine.clone(),
+            is_engine_lost: Arc::clone(&node.is_engine_lost),
             cipher: self.cipher(id, node.lives),
             clock: Arc::clone(&node.clock),
             net: Arc::clone(&self.net),
@@ -175,15 +174,7 @@ impl Cluster {
         self.crash(id, Crash::PowerLoss);
         let nodes = self.nodes();
         let Some(node) = nodes.get(&id).filter(|node| !node.started) else { return };
-        let (disk, mut dice) = (&node.engine.disk, self.dice());
-        node.engine.is_damaged.store(true, Ordering::Relaxed);
-        let names = disk.list().unwrap_or_default();
-        for name in names {
-            let len = disk.contents(&name).map_or(0, |bytes| bytes.len());
-            if dice.chance(500) {
-                disk.flip_bit(&name, dice.place(len), 0);
-            }
-        }
+        node.engine.damage(&mut self.dice());
         self.recorder.lock().counts.damages += 1;
     }
 
@@ -230,15 +221,9 @@ impl Cluster {
         // The log notices most losses of single sectors that it was told are durable; what a lying
         // disk loses unnoticed is a tail.
         let by_sector = dice.chance(500) && self.bug != Some(Bug::AckBeforeFsync);
-        let mut keep = |unsynced: usize| match dice.below(3) {
-            0 => 0,
-            1 => unsynced,
-            _ => usize::try_from(dice.below(unsynced as u64 + 1)).unwrap_or(0),
-        };
         let mut left = |disk: &SimDisk| match how {
             Crash::Kill => disk.kill(),
-            Crash::PowerLoss if by_sector => disk.crash_by_sector(&mut keep),
-            Crash::PowerLoss => disk.crash(&mut keep),
+            Crash::PowerLoss => lose_power(disk, by_sector, &mut dice),
         };
         (node.disk, node.engine.disk) = (left(&node.disk), left(&node.engine.disk));
         let mut record = self.recorder.lock();

@@ -1,8 +1,8 @@
 //! Fault injection: faults start one at a time, chosen by the seed, and may overlap.
 
-use crate::cluster::{Cluster, Crash, NODES};
-use crate::node::Site;
-use crate::plan::{NetworkPlan, Plan};
+use crate::partition::cluster::{Cluster, Crash, NODES};
+use crate::partition::node::Site;
+use crate::partition::plan::{NetworkPlan, Plan};
 use crate::random::Dice;
 use meridian_base::NodeId;
 use meridian_raft::rt;
@@ -182,10 +182,9 @@ impl Faults {
     }
 
     fn jump(&mut self, node: NodeId) {
-        let off = self.plan.clock_off_ms_max;
-        let offset = i64::try_from(self.dice.below(2 * off + 1)).unwrap_or(0);
+        let offset = self.dice.around_zero(self.plan.clock_off_ms_max);
         if let Some(clock) = self.cluster.clock(node) {
-            clock.jump(offset - i64::try_from(off).unwrap_or(0));
+            clock.jump(offset);
         }
     }
 

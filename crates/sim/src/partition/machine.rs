@@ -5,9 +5,9 @@
 //! - The recorder sees entries as they were committed; the planted bug changes only what the
 //!   replica is given.
 
-use crate::bug::Bug;
+use crate::partition::bug::Bug;
+use crate::partition::recorder::Recorder;
 use crate::random::Dice;
-use crate::recorder::Recorder;
 use bytes::Bytes;
 use meridian_base::{LogIndex, NodeId, Sequence};
 use meridian_partition::{ApplyOutcome, Command};

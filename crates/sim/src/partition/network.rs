@@ -9,10 +9,10 @@
 //! - Only the process that runs when a message arrives sees it.
 //! - A message's fate depends only on the network's random stream.
 
-use crate::bug::Bug;
-use crate::lifeline::Lifeline;
-use crate::node::Site;
-use crate::plan::NetworkPlan;
+use crate::environment::lifeline::Lifeline;
+use crate::partition::bug::Bug;
+use crate::partition::node::Site;
+use crate::partition::plan::NetworkPlan;
 use crate::random::Dice;
 use bytes::Bytes;
 use meridian_base::{GroupId, NodeId};

@@ -5,17 +5,17 @@
 //! - A process is opened exactly as `meridian-node` opens a partition replica, but for the disk,
 //!   the network, the clock and the recorder.
 
-use crate::bug::Bug;
-use crate::cluster::NODES;
 use crate::environment::clock::SimClock;
 use crate::environment::disk::{LyingDisk, sync_duration};
-use crate::environment::engine::{EngineDisk, EngineFiles, SimEngine};
-use crate::environment::network::{Endpoint, Net, NodeNetwork};
-use crate::lifeline::Lifeline;
-use crate::machine::RecordedMachine;
+use crate::environment::engine::{EngineDisk, EngineSettings, SimEngine};
+use crate::environment::lifeline::Lifeline;
+use crate::partition::bug::Bug;
+use crate::partition::cluster::NODES;
+use crate::partition::machine::RecordedMachine;
+use crate::partition::network::{Endpoint, Net, NodeNetwork};
+use crate::partition::recorder::Recorder;
+use crate::partition::workload::requests;
 use crate::random::Dice;
-use crate::recorder::Recorder;
-use crate::workload::requests;
 use meridian_base::{Clock, GroupId, NodeId, PartitionId, RegionId, TableId};
 use meridian_model::{KeyKind, KeyRange, KeySchema};
 use meridian_partition::{Evaluator, PartitionReplica, PartitionSpec};
@@ -28,14 +28,20 @@ use meridian_replica::partitions::hosting::{HostedPartition, SettingsSender};
 use meridian_replica::partitions::partition_machine::SharedReplica;
 use meridian_replica::partitions::pipeline;
 use meridian_replica::partitions::pipeline::PipelineOptions;
+use meridian_storage::engine::lsm_tree::Sizes;
 use meridian_storage::sim_disk::SimDisk;
-use meridian_storage::{Cipher, Disk, Engine, LogOptions as SegmentOptions, SegmentedLog};
+use meridian_storage::{
+    Cipher, Disk, Engine, LogOptions as SegmentOptions, SegmentedLog, StorageError,
+};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 const PARTITION: PartitionId = PartitionId(GroupId::FIRST_PARTITION);
 
+/// Small enough that a run flushes and compacts many files.
+const SIZES: Sizes =
+    Sizes { memory_table: 6 * 1024, table: 16 * 1024, block: 256, cache: 64 * 1024 };
 /// Small segments, so that a run fills and removes many.
 const SEGMENT_BYTES: u32 = 16 * 1024;
 /// The segment of a disk that lies: a lie about a whole segment is found as damage, which is not what
@@ -60,6 +66,8 @@ pub struct Parts {
     pub life: Arc<Lifeline>,
     pub disk: SimDisk,
     pub engine: EngineDisk,
+    /// True from the quarantine of the engine until the replica is rebuilt.
+    pub is_engine_lost: Arc<AtomicBool>,
     /// Encrypts both disks from now on.
     pub cipher: Option<Cipher>,
     pub clock: Arc<SimClock>,
@@ -88,12 +96,9 @@ impl Parts {
     /// Why the process does not serve.
     pub async fn open(self) -> Result<Endpoint, String> {
         let log = self.log()?;
-        let (life, recorder) = (Arc::clone(&self.life), Arc::clone(&self.recorder));
         let was_damaged = self.engine.is_damaged.load(Ordering::Relaxed);
-        let is_lost = Arc::clone(&self.engine.is_lost);
-        let files = EngineFiles { disk: self.engine, cipher: self.cipher.clone() };
-        let engine = SimEngine::open(files, life, self.dice.clone(), recorder, self.bug);
-        let engine: Arc<dyn Engine> = Arc::new(engine.map_err(broken)?);
+        let is_lost = Arc::clone(&self.is_engine_lost);
+        let engine: Arc<dyn Engine> = Arc::new(self.engine().map_err(broken)?);
         if !log.knows(GroupId::Partition(PARTITION).to_u64()) {
             PartitionReplica::for_install(Arc::clone(&engine), spec()).destroy().map_err(broken)?;
         }
@@ -122,6 +127,29 @@ impl Parts {
         let endpoint = site.serve().await?;
         is_lost.store(false, Ordering::Relaxed);
         Ok(endpoint)
+    }
+
+    /// Opens the engine. Injected damage leads to quarantine, as in production.
+    fn engine(&self) -> Result<SimEngine, StorageError> {
+        let open = || {
+            let settings = EngineSettings {
+                sizes: SIZES,
+                work_permille: 500,
+                cipher: self.cipher.clone(),
+                planted: self.bug.and_then(Bug::of_tree),
+                skips_manifest_sync: self.bug == Some(Bug::ListNotSynced),
+            };
+            let (life, recorder) = (Arc::clone(&self.life), Arc::clone(&self.recorder));
+            SimEngine::open(self.engine.clone(), settings, life, self.dice.clone(), recorder)
+        };
+        match open() {
+            Err(StorageError::Corrupt { .. }) if self.engine.is_damaged.load(Ordering::Relaxed) => {
+                self.engine.discard()?;
+                self.is_engine_lost.store(true, Ordering::Relaxed);
+                open()
+            }
+            opened => opened,
+        }
     }
 
     fn log(&self) -> Result<NodeLog, String> {

@@ -1,7 +1,8 @@
 //! What a run gives: violations, a hash of everything that was seen, and how much happened.
 
-use crate::bug::Bug;
-use crate::recorder::{Counts, Record, Violation};
+use crate::partition::bug::Bug;
+use crate::partition::recorder::{Counts, Record};
+use crate::violation::Violation;
 use meridian_checker::{Call, Reply};
 use meridian_partition::{ApplyOutcome, Command};
 use std::fmt;

@@ -1,6 +1,6 @@
 //! The parameters that a seed chooses in advance: network quality, client load and duration.
 
-use crate::bug::Bug;
+use crate::partition::bug::Bug;
 use crate::random::Dice;
 use std::time::Duration;
 

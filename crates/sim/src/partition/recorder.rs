@@ -5,19 +5,14 @@
 //! - Only committed entries are recorded. Two replicas that report different results for one log
 //!   index are an immediate violation.
 
-use crate::workload::history::Histories;
+use crate::environment::engine::EngineObserver;
+use crate::partition::workload::history::Histories;
+use crate::violation::Violation;
 use meridian_base::{LogIndex, NodeId};
 use meridian_partition::{ApplyOutcome, Command};
 use meridian_raft::machine::{Committed, Content};
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard};
-
-/// A guarantee that the system violated.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Violation {
-    pub property: &'static str,
-    pub detail: String,
-}
 
 /// An entry that some replica applied.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -97,6 +92,12 @@ impl Recorder {
                 format!("nodes {by} and {node} differ in their state at log index {index}");
             record.violation("replicas-agree", detail);
         }
+    }
+}
+
+impl EngineObserver for Recorder {
+    fn violated(&self, detail: String) {
+        self.violation("engine", detail);
     }
 }
 

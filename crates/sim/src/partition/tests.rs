@@ -1,6 +1,9 @@
 //! Good seeds pass, planted bugs are found, a seed replays.
 
-use super::*;
+use super::bug::Bug;
+use super::outcome::Activity;
+use super::recorder::Counts;
+use super::world::run;
 
 /// Seeds that it may take at most to find a planted bug or a rare event.
 const SEEDS_MAX: u64 = 300;

@@ -1,17 +1,18 @@
 //! One run: a cluster comes up, faults run while clients call, everything heals, and then it must
 //! serve again.
 
-use crate::bug::Bug;
-use crate::cluster::{Cluster, NODES};
 use crate::environment::disk;
-use crate::faults::Faults;
-use crate::outcome::Outcome;
-use crate::plan::Plan;
-use crate::properties;
-use crate::workload::clients::{Audience, Client};
-use crate::workload::history::Histories;
+use crate::environment::runtime::simulate;
+use crate::partition::bug::Bug;
+use crate::partition::cluster::{Cluster, NODES};
+use crate::partition::faults::Faults;
+use crate::partition::outcome::Outcome;
+use crate::partition::plan::Plan;
+use crate::partition::properties;
+use crate::partition::workload::clients::{Audience, Client};
+use crate::partition::workload::history::Histories;
 use meridian_raft::rt;
-use meridian_raft::rt::{Panicked, Process};
+use meridian_raft::rt::Process;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -28,27 +29,16 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 pub fn run(seed: u64, bug: Option<Bug>) -> Outcome {
     let plan = Plan::of(seed, bug);
     disk::set_sync_ms_max(plan.sync_ms_max);
-    rt::simulate(seed);
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_time()
-        .start_paused(true)
-        .build()
-        .expect("a runtime without threads and sockets can be made");
-    let cluster = runtime.block_on(async {
+    disk::set_stalls(true);
+    let (cluster, panics) = simulate(seed, async {
         let cluster = Cluster::new(seed, &plan, bug);
-        tokio::spawn(rt::conduct());
         let world = rt::spawn_in(Process::default(), world(Arc::clone(&cluster), plan, seed));
         // A panic of the world itself is among the panics.
         let _ = world.await;
         cluster
     });
-    drop(runtime);
-    let panics = rt::stop_simulation();
     let mut record = std::mem::take(&mut *cluster.recorder.lock());
-    for Panicked { process, message } in panics {
-        let detail = format!("process {}: {message}", process.0);
-        record.violation("no-panic", detail);
-    }
+    record.violations.extend(panics);
     properties::check(&mut record);
     Outcome::of(seed, bug, record)
 }

@@ -1,7 +1,7 @@
 //! Replicas agree at each position: that they apply the same entries with the same outcomes and
 //! reach the same states is compared as they apply them; here, that no position was left out.
 
-use crate::recorder::Record;
+use crate::partition::recorder::Record;
 use meridian_base::LogIndex;
 
 /// The property's name.

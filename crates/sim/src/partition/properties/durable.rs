@@ -2,8 +2,8 @@
 //! there twice, none of a write that failed is, and what a key holds in the end explains all
 //! acknowledged writes.
 
-use crate::recorder::Record;
-use crate::workload::requests::value_of;
+use crate::partition::recorder::Record;
+use crate::partition::workload::requests::value_of;
 use meridian_checker::{Reply, Value, check_durable};
 use meridian_model::decode_item;
 use meridian_partition::{ApplyOutcome, Command, Mutation};

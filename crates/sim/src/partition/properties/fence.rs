@@ -1,7 +1,7 @@
 //! The fence holds: no decision that was evaluated over a dropped one takes effect. An accepted
 //! batch is the successor of the last accepted one of the incarnation that began last.
 
-use crate::recorder::Record;
+use crate::partition::recorder::Record;
 use meridian_base::{Incarnation, Sequence};
 use meridian_partition::{ApplyOutcome, Command};
 

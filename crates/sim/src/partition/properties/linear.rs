@@ -1,6 +1,6 @@
 //! Strong reads, acknowledged writes and refused conditions are linearizable, key by key.
 
-use crate::recorder::Record;
+use crate::partition::recorder::Record;
 use meridian_checker::{SEARCH_STEPS_MAX, Verdict, check_register};
 
 /// The property's name.

@@ -1,6 +1,6 @@
 //! Once everything is healed, every key takes a write and answers a strong read in time.
 
-use crate::recorder::Record;
+use crate::partition::recorder::Record;
 use meridian_checker::{Operation, Reply};
 
 /// The property's name.

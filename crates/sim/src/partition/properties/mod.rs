@@ -7,7 +7,7 @@ pub mod linear;
 pub mod live;
 pub mod versions;
 
-use crate::recorder::Record;
+use crate::partition::recorder::Record;
 
 /// Checks what can be told only when a run is over. Replicas that disagree are found while it runs.
 pub fn check(record: &mut Record) {

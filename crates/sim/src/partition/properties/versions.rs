@@ -1,7 +1,7 @@
 //! Versions grow: every write of a partition has a greater version than all before it and than the
 //! floor of its incarnation, whatever the clocks say.
 
-use crate::recorder::Record;
+use crate::partition::recorder::Record;
 use meridian_base::Hlc;
 use meridian_partition::{ApplyOutcome, Command, Mutation};
 

@@ -5,7 +5,7 @@
 //! - `Down` means that the node certainly did nothing.
 //! - A client that gives up learns nothing more: its call is unknown.
 
-use crate::environment::network::{Endpoint, Net};
+use crate::partition::network::{Endpoint, Net};
 use meridian_base::NodeId;
 use meridian_raft::rt;
 use meridian_replica::partitions::hosting::HostedPartition;

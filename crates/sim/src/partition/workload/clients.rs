@@ -5,12 +5,12 @@
 //! - A call is retried only if the node certainly did nothing, or reported that it did nothing.
 //!   Every other failure has an unknown outcome.
 
-use crate::cluster::{Cluster, NODES};
-use crate::plan::Plan;
+use crate::partition::cluster::{Cluster, NODES};
+use crate::partition::plan::Plan;
+use crate::partition::workload::calls::{CallOutcome, call};
+use crate::partition::workload::requests;
+use crate::partition::workload::requests::Form;
 use crate::random::Dice;
-use crate::workload::calls::{CallOutcome, call};
-use crate::workload::requests;
-use crate::workload::requests::Form;
 use meridian_base::NodeId;
 use meridian_checker::{Call, Operation, Reply, State, Value};
 use meridian_model::{Item, LazyItem};

@@ -1,0 +1,71 @@
+//! Faults that end by themselves. They start at random intervals and may overlap, also with
+//! operator actions. Faults that destroy data need an operator, and are in `operator`.
+
+mod hosts;
+mod links;
+
+use crate::cluster::record::event::{Event, Kind};
+use crate::cluster::world::World;
+use crate::environment::disk;
+use crate::random::Dice;
+use futures_util::future::join_all;
+use meridian_raft::rt;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+pub use links::Partition;
+
+/// Starts faults until `end`, and returns when the last one has ended.
+pub async fn run(world: &Arc<World>, end: rt::Instant) {
+    let (plan, mut dice) =
+        (&world.plan, Dice::new(world.plan.seed, 3_000_000 + world.next_number()));
+    let faults: Vec<Event> =
+        Event::ALL.iter().copied().filter(|e| e.kind() == Kind::Fault).collect();
+    let one_wrong_clock = Arc::new(tokio::sync::Mutex::new(()));
+    let mut started = Vec::new();
+    disk::set_stalls(plan.has_sync_stalls);
+    while let Some(fault) = plan.choose(&faults, &mut dice) {
+        let next = rt::now() + dice.millis(0, plan.between_faults_ms_max);
+        rt::sleep_until(next.min(end)).await;
+        if next >= end {
+            break;
+        }
+        let (world, mut dice) = (Arc::clone(world), Dice::new(dice.any(), 0));
+        let one_wrong_clock = Arc::clone(&one_wrong_clock);
+        started.push(rt::spawn(async move {
+            let Ok(_not_calm) = world.calm.try_read() else { return };
+            let Some(host) = dice.pick(&world.hosts()) else { return };
+            match fault {
+                Event::NodeIsolated
+                | Event::OneWayPartition
+                | Event::PartialPartition
+                | Event::RegionsSeparated
+                | Event::Delay
+                | Event::ConnectionsReset => links::inject(&world, fault, &host, &mut dice).await,
+                Event::StoreFailing | Event::StoreSlow => {
+                    disturb_store(&world, fault, &mut dice).await
+                }
+                // The nodes follow the majority of clocks, so only a minority may be wrong.
+                Event::WrongClock => {
+                    let Ok(_only) = one_wrong_clock.try_lock() else { return };
+                    if world.plan.nodes[host.site.region] > 1 {
+                        hosts::inject(&world, fault, &host, &mut dice).await;
+                    }
+                }
+                _ => hosts::inject(&world, fault, &host, &mut dice).await,
+            }
+        }));
+    }
+    join_all(started).await;
+    disk::set_stalls(false);
+}
+
+async fn disturb_store(world: &World, fault: Event, dice: &mut Dice) {
+    let store = &world.store;
+    let faults = if fault == Event::StoreSlow { &store.slowdowns } else { &store.outages };
+    let duration = dice.millis(1_000, 10_000);
+    world.journal.event(fault, format_args!("for {duration:?}"));
+    faults.fetch_add(1, Relaxed);
+    rt::sleep(duration).await;
+    faults.fetch_sub(1, Relaxed);
+}

@@ -1,0 +1,8 @@
+//! What the nodes run on: hosts with their disks, the network and the object store.
+
+pub mod host;
+pub mod network;
+pub mod object_store;
+pub mod pipe;
+pub mod surroundings;
+pub mod volume;

@@ -1,0 +1,102 @@
+//! An object store in memory with seeded latency, which can be slow or fail.
+
+use async_trait::async_trait;
+use futures_util::stream::BoxStream;
+use futures_util::{StreamExt, TryFutureExt};
+use meridian_raft::rt;
+use object_store::memory::InMemory;
+use object_store::path::Path;
+use object_store::{self as store, ObjectMeta, ObjectStore, Result};
+use std::fmt;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
+
+const LATENCY_MS_MAX: u64 = 30;
+const SLOW_MS_MAX: u64 = 4_000;
+
+#[derive(Debug, Default)]
+pub struct SimStore {
+    objects: InMemory,
+    /// The number of faults that slow it down.
+    pub slowdowns: AtomicU64,
+    /// The number of faults that make half of all requests and responses fail.
+    pub outages: AtomicU64,
+}
+
+impl SimStore {
+    /// The way of a request to the store, or of its response back.
+    fn transit(&self) -> impl Future<Output = Result<()>> + Send + use<> {
+        let ms_max = if self.slowdowns.load(Relaxed) > 0 { SLOW_MS_MAX } else { LATENCY_MS_MAX };
+        let delay = Duration::from_millis(rt::random_below(ms_max));
+        let fails = self.outages.load(Relaxed) > 0 && rt::random_below(2) == 0;
+        async move {
+            rt::sleep(delay).await;
+            let error = || store::Error::Generic { store: "SimStore", source: "503".into() };
+            if fails { Err(error()) } else { Ok(()) }
+        }
+    }
+
+    /// A request can take effect although its caller gets an error.
+    async fn request<T>(&self, operation: impl Future<Output = Result<T>>) -> Result<T> {
+        self.transit().await?;
+        let response = operation.await;
+        self.transit().await?;
+        response
+    }
+
+    fn stream<T: 'static>(
+        &self,
+        items: BoxStream<'static, Result<T>>,
+    ) -> BoxStream<'static, Result<T>> {
+        self.transit().map_ok(|()| items).try_flatten_stream().boxed()
+    }
+}
+
+impl fmt::Display for SimStore {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("the simulated object store")
+    }
+}
+
+#[async_trait]
+impl ObjectStore for SimStore {
+    async fn put_opts(
+        &self,
+        path: &Path,
+        payload: store::PutPayload,
+        options: store::PutOptions,
+    ) -> Result<store::PutResult> {
+        self.request(self.objects.put_opts(path, payload, options)).await
+    }
+
+    async fn put_multipart_opts(
+        &self,
+        path: &Path,
+        options: store::PutMultipartOptions,
+    ) -> Result<Box<dyn store::MultipartUpload>> {
+        self.request(self.objects.put_multipart_opts(path, options)).await
+    }
+
+    async fn get_opts(&self, path: &Path, options: store::GetOptions) -> Result<store::GetResult> {
+        self.request(self.objects.get_opts(path, options)).await
+    }
+
+    fn delete_stream(
+        &self,
+        paths: BoxStream<'static, Result<Path>>,
+    ) -> BoxStream<'static, Result<Path>> {
+        self.stream(self.objects.delete_stream(paths))
+    }
+
+    fn list(&self, prefix: Option<&Path>) -> BoxStream<'static, Result<ObjectMeta>> {
+        self.stream(self.objects.list(prefix))
+    }
+
+    async fn list_with_delimiter(&self, prefix: Option<&Path>) -> Result<store::ListResult> {
+        self.request(self.objects.list_with_delimiter(prefix)).await
+    }
+
+    async fn copy_opts(&self, from: &Path, to: &Path, options: store::CopyOptions) -> Result<()> {
+        self.request(self.objects.copy_opts(from, to, options)).await
+    }
+}

@@ -1,0 +1,31 @@
+//! What all hosts of a run share.
+
+use crate::cluster::hosts::network::Network;
+use crate::cluster::hosts::object_store::SimStore;
+use crate::cluster::plan::Plan;
+use crate::cluster::record::changes::Changes;
+use crate::cluster::record::journal::Journal;
+use meridian_raft::rt;
+use std::sync::Arc;
+
+pub struct Surroundings {
+    pub plan: Plan,
+    pub started: rt::Instant,
+    pub journal: Arc<Journal>,
+    pub changes: Changes,
+    pub network: Arc<Network>,
+    pub store: Arc<SimStore>,
+}
+
+impl Surroundings {
+    pub fn new(plan: Plan, journal: Arc<Journal>) -> Surroundings {
+        Surroundings {
+            started: rt::now(),
+            changes: Changes::new(Arc::clone(&journal)),
+            network: Arc::new(Network::new(plan.far_ms)),
+            store: Arc::default(),
+            journal,
+            plan,
+        }
+    }
+}

@@ -1,0 +1,185 @@
+//! A node's data directory on simulated disks, with the production Raft log and LSM tree.
+//!
+//! # Invariants
+//!
+//! - A quarantine without injected damage violates `no-false-alarm`.
+
+use crate::cluster::hosts::surroundings::Surroundings;
+use crate::cluster::plan::Site;
+use crate::cluster::record::event::Event;
+use crate::environment::disk::{erase, lose_power, sync_duration};
+use crate::environment::engine::{EngineDisk, EngineObserver, EngineSettings, SimEngine};
+use crate::environment::lifeline::Lifeline;
+use crate::environment::living_disk::LivingDisk;
+use crate::random::Dice;
+use meridian_raft::log::LogOptions as WriterOptions;
+use meridian_replica::volume::{OpenedLog, Volume};
+use meridian_storage::lsm_tree::Sizes;
+use meridian_storage::sim_disk::SimDisk;
+use meridian_storage::{
+    Batch, Disk, Engine, EngineKind, EngineOptions, LogOptions, SegmentedLog, StorageError, Store,
+};
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+
+/// What outlives a host's processes. Clones share the files.
+#[derive(Clone)]
+pub struct Disks {
+    /// The small files, which are replaced atomically.
+    files: SimDisk,
+    pub log: SimDisk,
+    pub engine: EngineDisk,
+}
+
+impl Disks {
+    pub fn empty() -> Disks {
+        let engine = EngineDisk::new("data/engine".to_owned());
+        Disks { files: SimDisk::new("data"), log: SimDisk::new("data/log"), engine }
+    }
+
+    /// An independent copy, like a snapshot of the volume.
+    pub fn snapshot(&self) -> Disks {
+        let copy = Disks::empty();
+        copy.engine.is_damaged.store(self.engine.is_damaged.load(Relaxed), Relaxed);
+        for (from, to) in self.all().into_iter().zip(copy.all()) {
+            for name in from.list().unwrap_or_default() {
+                to.set_contents(&name, from.contents(&name).unwrap_or_default());
+            }
+        }
+        copy
+    }
+
+    fn all(&self) -> [&SimDisk; 3] {
+        [&self.files, &self.log, &self.engine.disk]
+    }
+
+    pub fn set_full(&self, is_full: bool) {
+        self.all().into_iter().for_each(|disk| disk.set_capacity(is_full.then_some(0)));
+    }
+
+    /// Invalidates the handles of a process that has ended. A power loss also drops unsynced data.
+    pub fn outlive_process(&mut self, is_power_loss: bool, dice: &mut Dice) {
+        let by_sector = dice.chance(500);
+        for disk in [&mut self.log, &mut self.engine.disk] {
+            disk.set_fail_syncs(false);
+            *disk = if is_power_loss { lose_power(disk, by_sector, dice) } else { disk.kill() };
+        }
+    }
+}
+
+/// The disk faults of a host that last longer than a process.
+#[derive(Default)]
+pub struct DiskFaults {
+    /// The number of faults that leave less free space than the node's reserve.
+    pub short: AtomicU64,
+    /// The number of faults that leave no space at all.
+    pub full: AtomicU64,
+    /// True from the loss or rollback of the log until the node has recovered.
+    pub has_lost_log: AtomicBool,
+}
+
+/// The data directory as one process sees it.
+#[derive(Clone)]
+pub struct SimVolume {
+    pub surroundings: Arc<Surroundings>,
+    pub site: Site,
+    pub life: Arc<Lifeline>,
+    pub disks: Disks,
+    pub faults: Arc<DiskFaults>,
+}
+
+impl SimVolume {
+    /// Counts an operation, at which the process may crash.
+    fn operate(&self) -> io::Result<()> {
+        if self.life.operation() { Ok(()) } else { Err(io::Error::other("the process ended")) }
+    }
+}
+
+impl Volume for SimVolume {
+    fn path(&self) -> &Path {
+        self.disks.files.path()
+    }
+
+    fn read(&self, name: &str) -> io::Result<Vec<u8>> {
+        self.disks.files.contents(name).ok_or(ErrorKind::NotFound.into())
+    }
+
+    fn replace(&self, name: &str, bytes: &[u8]) -> io::Result<()> {
+        self.operate()?;
+        if self.faults.full.load(Relaxed) > 0 {
+            return Err(ErrorKind::StorageFull.into());
+        }
+        self.disks.files.set_contents(name, bytes.to_vec());
+        Ok(())
+    }
+
+    fn open_log(&self, options: LogOptions) -> Result<OpenedLog, StorageError> {
+        let (disk, life) = (self.disks.log.clone(), Arc::clone(&self.life));
+        let segment_bytes = self.surroundings.plan.segment_bytes;
+        SegmentedLog::open(
+            Arc::new(LivingDisk { disk, life, skips_manifest_sync: false }),
+            LogOptions { segment_bytes, preallocate_bytes: 4 * 1024, ..options },
+        )
+    }
+
+    fn log_writer(&self) -> WriterOptions {
+        let (life, journal) = (Arc::clone(&self.life), Arc::clone(&self.surroundings.journal));
+        let fatal = move |why| {
+            if !journal.is_excused(life.process()) {
+                journal.violation("no-false-alarm", why);
+            }
+            life.die();
+        };
+        WriterOptions { fatal: Arc::new(fatal), simulated_sync: Some(sync_duration) }
+    }
+
+    fn open_engine(
+        &self,
+        _: EngineKind,
+        _: &EngineOptions,
+    ) -> Result<Arc<dyn Engine>, StorageError> {
+        let plan = &self.surroundings.plan;
+        let settings = EngineSettings {
+            sizes: Sizes {
+                memory_table: plan.memtable_bytes,
+                table: 1 << 18,
+                block: 1024,
+                cache: 1 << 20,
+            },
+            work_permille: 60,
+            cipher: None,
+            planted: None,
+            skips_manifest_sync: false,
+        };
+        let (files, life) = (self.disks.engine.clone(), Arc::clone(&self.life));
+        let dice = Dice::new(plan.seed, life.process().0);
+        Ok(Arc::new(SimEngine::open(files, settings, life, dice, Arc::new(self.clone()))?))
+    }
+
+    fn quarantine(&self, store: Store, _now_ms: u64) -> Result<Option<PathBuf>, StorageError> {
+        self.operate().map_err(|e| StorageError::io("quarantine", self.path(), e))?;
+        let (journal, engine) = (&self.surroundings.journal, &self.disks.engine);
+        let is_damaged = store == Store::Engine && engine.is_damaged.load(Relaxed);
+        if !is_damaged && !self.faults.has_lost_log.load(Relaxed) {
+            let detail = format!("a node of {} quarantined its intact {store:?}", self.site);
+            journal.violation("no-false-alarm", detail);
+        }
+        match store {
+            Store::Log => erase(&self.disks.log).map(|()| journal.count(Event::LogQuarantined))?,
+            Store::Engine => engine.discard().map(|()| journal.count(Event::EngineQuarantined))?,
+        }
+        Ok(Some(store.dir(self.path())))
+    }
+}
+
+impl EngineObserver for SimVolume {
+    fn violated(&self, detail: String) {
+        self.surroundings.journal.violation("engine", detail);
+    }
+
+    fn writes(&self, batch: &Batch) {
+        self.surroundings.changes.observe(self.site, batch);
+    }
+}

@@ -1,0 +1,18 @@
+//! A whole cluster under faults: real nodes in three regions, their clients and an operator.
+//!
+//! Tested by `tests.rs`: a seed replays, and every planted bug is found.
+
+mod faults;
+mod hosts;
+mod operator;
+pub mod outcome;
+pub mod plan;
+mod properties;
+mod record;
+mod router;
+pub mod run;
+mod workload;
+mod world;
+
+#[cfg(test)]
+mod tests;

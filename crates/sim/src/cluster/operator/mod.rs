@@ -1,0 +1,12 @@
+//! The operator, who follows the runbooks while faults go on. Regions, nodes and tables are operated
+//! concurrently.
+//!
+//! An operator repeats a command until it has taken effect, without a deadline of its own. If that
+//! never happens, the run reports what it waits for as a violation of `liveness`.
+
+pub mod nodes;
+pub mod rebuild;
+pub mod regions;
+pub mod session;
+pub mod setup;
+pub mod tables;

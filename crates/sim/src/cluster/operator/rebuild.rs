@@ -1,0 +1,81 @@
+//! Destroys a region's data and rebuilds the region from the others, as in
+//! `docs/operations/new-region.md`.
+//!
+//! It also checks the property `loss-reported`: a region that has lost the logs of a majority of its
+//! nodes is beyond the fault tolerance, and must say so instead of serving incomplete data.
+
+use crate::cluster::hosts::host::Host;
+use crate::cluster::operator::nodes::lose_log;
+use crate::cluster::operator::session::Session;
+use crate::cluster::plan::{REGIONS, Site};
+use crate::cluster::record::event::Event;
+use crate::cluster::workload::client::{Client, Route};
+use crate::cluster::workload::tables::{COLD, ITEMS};
+use meridian_api::admin::AdminCall;
+use std::sync::Arc;
+
+pub async fn destroy_and_rebuild(operator: &mut Session, region: usize) {
+    let world = Arc::clone(&operator.world);
+    let _only_loss = world.redundancy.lock().await;
+    operator.await_redundancy().await;
+    let (name, old) = (REGIONS[region].to_owned(), world.hosts_of(region));
+    world.changes.destroy(old[0].site);
+    world.ever_lost.lock().expect("no holder panics").insert(region);
+    if old.len() > 1 && world.plan.enables(Event::MajorityOfLogsLost) {
+        lose_majority(operator, &old[1..]).await;
+    }
+    world.journal.event(Event::RegionDestroyed, &name);
+    old.iter().for_each(|host| world.retire(host));
+
+    let survives = |host: &Host| host.site.region != region;
+    operator.pause(1_000, 4_000).await;
+    while let Err(why) = operator.fail_region(region).await {
+        operator.wait(why).await;
+    }
+    let seeds: Vec<_> = world.hosts().iter().map(|host| host.id).collect();
+    let site = Site { region, generation: old[0].site.generation + 1 };
+    let new: Vec<_> = old.iter().map(|_| world.add_host(site, seeds.clone()).id).collect();
+    loop {
+        operator.pause(500, 2_500).await;
+        let added = operator
+            .insist(survives, AdminCall::RegionAdd { region: name.clone(), rebuild: true })
+            .await;
+        // A node that was down at the time is left out.
+        if added["nodes"].as_array().is_some_and(|nodes| nodes.len() == new.len()) {
+            break;
+        }
+    }
+    let tables = Some(vec![ITEMS.to_owned(), COLD.to_owned()]);
+    loop {
+        let fill = AdminCall::RegionFill { region: name.clone(), tables: tables.clone() };
+        let filled = operator.insist(survives, fill).await;
+        let tables = filled["tables"].as_array().into_iter().flatten();
+        if tables.filter(|table| table["replica"] == "Active").count() == 2 {
+            break;
+        }
+        operator.wait(filled).await;
+        operator.pause(500, 1_500).await;
+    }
+    world.router.readmit(region);
+    world.journal.event(Event::RegionRebuilt, &name);
+    operator.await_redundancy().await;
+}
+
+async fn lose_majority(operator: &mut Session, hosts: &[Arc<Host>]) {
+    let world = Arc::clone(&operator.world);
+    world.journal.event(Event::MajorityOfLogsLost, hosts[0].site);
+    hosts.iter().for_each(|host| lose_log(operator, host));
+    operator.pause(4_000, 8_000).await;
+    let mut client = Client::new(&world, Route::Region(hosts[0].site.region));
+    if let Ok(items) = client.scan(ITEMS, None).await {
+        let detail = format!("a strong Scan returned {} items without a majority", items.len());
+        world.journal.violation("loss-reported", detail);
+    }
+    for node in hosts.iter().filter_map(|host| host.node()) {
+        let readiness = node.ready();
+        if !readiness.as_ref().is_err_and(|why| why.contains("log was lost")) {
+            let detail = format!("node {} lost its log, but reports {readiness:?}", node.id());
+            world.journal.violation("loss-reported", detail);
+        }
+    }
+}

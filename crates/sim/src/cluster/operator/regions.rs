@@ -1,0 +1,176 @@
+//! Evacuations, outages and failbacks of one region at a time, with two properties:
+//!
+//! - `evacuation`: when an evacuation succeeds, every Active region has the region's writes.
+//! - `stranded-writes`: a failback lists the writes that it brought from the region.
+
+use crate::cluster::faults::Partition;
+use crate::cluster::hosts::host::Host;
+use crate::cluster::operator::rebuild::destroy_and_rebuild;
+use crate::cluster::operator::session::Session;
+use crate::cluster::plan::REGIONS;
+use crate::cluster::record::changes::Change;
+use crate::cluster::record::event::Event;
+use crate::cluster::workload::tables::ITEMS;
+use crate::cluster::world::World;
+use meridian_api::admin::AdminCall;
+use meridian_base::TableId;
+use meridian_control::global::RegionStatus;
+use meridian_raft::rt;
+use serde_json::Value;
+use std::sync::Arc;
+
+const ACTIONS: [Event; 3] = [Event::Evacuation, Event::RegionOutage, Event::RegionDestroyed];
+
+pub async fn run(world: Arc<World>, items: TableId) {
+    let mut operator = Session::new(&world, "regions");
+    while let Some(action) = operator.next_action(&ACTIONS).await {
+        let away = (world.plan.home + 1 + operator.dice.place(2)) % REGIONS.len();
+        match action {
+            Event::Evacuation => evacuate(&mut operator, away, items).await,
+            Event::RegionOutage => {
+                let region = operator.dice.place(REGIONS.len());
+                outage(&mut operator, region, items).await;
+            }
+            _ => destroy_and_rebuild(&mut operator, away).await,
+        }
+        return_all(&mut operator).await;
+    }
+}
+
+/// Brings back every region that is not Active, or that the router has abandoned.
+pub async fn return_all(operator: &mut Session) {
+    let world = Arc::clone(&operator.world);
+    for region in 0..REGIONS.len() {
+        loop {
+            let result = match world.status(region) {
+                Some(RegionStatus::Active) if !world.router.has_abandoned(region) => break,
+                Some(RegionStatus::Draining { .. }) => abort(operator, region).await,
+                _ => fail_back(operator, region).await,
+            };
+            if let Err(why) = result {
+                operator.wait(why).await;
+            }
+        }
+    }
+}
+
+async fn abort(operator: &mut Session, region: usize) -> Result<Value, String> {
+    let call =
+        AdminCall::RegionEvacuate { region: REGIONS[region].to_owned(), target: None, abort: true };
+    let aborted = operator.call(|_| true, call).await?;
+    operator.world.journal.count(Event::EvacuationAborted);
+    Ok(aborted)
+}
+
+async fn fail_back(operator: &mut Session, region: usize) -> Result<Value, String> {
+    let call = AdminCall::RegionRestore { region: REGIONS[region].to_owned() };
+    let returned = operator.call(|host| host.site.region != region, call).await?;
+    operator.world.journal.count(Event::Failback);
+    operator.world.router.readmit(region);
+    Ok(returned)
+}
+
+async fn evacuate(operator: &mut Session, region: usize, items: TableId) {
+    let (world, name) = (Arc::clone(&operator.world), REGIONS[region]);
+    world.journal.event(Event::Evacuation, name);
+    let aborts = world.plan.enables(Event::EvacuationAborted) && operator.dice.chance(400);
+    let mut other = Session::new(&world, "abort");
+    let aborting = rt::spawn(async move {
+        if aborts {
+            other.pause(0, 600).await;
+            // It may come too early or too late.
+            let _ = abort(&mut other, region).await;
+        }
+    });
+    let target = Some(REGIONS[world.plan.home].to_owned());
+    let call = AdminCall::RegionEvacuate { region: name.to_owned(), target, abort: false };
+    if operator.call(|host| host.site.region != region, call).await.is_ok() {
+        world.journal.count(Event::RegionEvacuated);
+        check_evacuated(&world, region, items);
+        operator.pause(0, 4_000).await;
+    }
+    // A panic of the task is reported by the runtime.
+    let _ = aborting.await;
+}
+
+/// Checks the puts of the region that no later write has superseded.
+fn check_evacuated(world: &World, region: usize, items: TableId) {
+    let (changes, lost) =
+        (world.changes.of(items), world.ever_lost.lock().expect("no holder panics").clone());
+    let winners = world.changes.winners(items).into_values();
+    let own =
+        winners.filter(|put| put.is_local && put.site.region == region && put.value.is_some());
+    // The policy `auto` may have taken a region out of the proof by marking it Lost for a while.
+    let was_active = |other: &usize| world.plan.auto_fail_ms.is_none() || !lost.contains(other);
+    for put in own {
+        for other in (0..REGIONS.len()).filter(was_active) {
+            if !changes.iter().any(|change| change.site.region == other && is_same(change, &put)) {
+                let detail =
+                    format!("{} is evacuated, but {} lacks {put:?}", put.site, REGIONS[other]);
+                return world.journal.violation("evacuation", detail);
+            }
+        }
+    }
+}
+
+fn is_same(one: &Change, other: &Change) -> bool {
+    one.version == other.version && one.key == other.key
+}
+
+/// Cuts a region off, so that its clients' writes are stranded, and sometimes also cuts its power.
+/// The operator marks it Lost, and fails back when the outage has ended.
+async fn outage(operator: &mut Session, region: usize, items: TableId) {
+    let world = Arc::clone(&operator.world);
+    // The links of a node that is added meanwhile are not cut, and then no write need be stranded.
+    let only_change = world.redundancy.try_lock();
+    let not_calm = world.calm.read().await;
+    world.journal.event(Event::RegionOutage, REGIONS[region]);
+    let is_inside = |host: &Host| host.site.region == region;
+    let partition = Partition::new(&world, |from, to| is_inside(from) != is_inside(to));
+    let before = world.changes.of(items).len();
+    operator.pause(1_000, 7_000).await;
+    let down = if operator.dice.chance(500) { world.hosts_of(region) } else { Vec::new() };
+    for host in &down {
+        host.hold();
+        host.crash(true);
+    }
+    // One attempt only: the global group may lack a majority until the outage ends.
+    let is_failed =
+        world.plan.enables(Event::RegionFailed) && operator.fail_region(region).await.is_ok();
+    operator.pause(2_000, 5_000).await;
+    let during = world.changes.of(items).split_off(before);
+    world.journal.note(format_args!("the outage of {} ends", REGIONS[region]));
+    down.iter().for_each(|host| host.release());
+    let is_listed = is_failed && only_change.is_ok() && world.plan.auto_fail_ms.is_none();
+    drop((partition, not_calm, only_change));
+    operator.pause(0, 3_000).await;
+    if is_listed && let Ok(returned) = fail_back(operator, region).await {
+        let stranded =
+            during.into_iter().filter(|change| change.is_local && change.site.region == region);
+        check_listed(&world, items, stranded, &returned);
+    }
+}
+
+/// Checks the stranded writes that were merged. The others were coalesced with a later write, or
+/// overwritten, and leave no change record.
+fn check_listed(
+    world: &World,
+    items: TableId,
+    stranded: impl Iterator<Item = Change>,
+    returned: &Value,
+) {
+    let (changes, listed) = (world.changes.of(items), returned["stranded"].as_array());
+    for write in stranded
+        .filter(|write| changes.iter().any(|other| !other.is_local && is_same(other, write)))
+    {
+        let is_entry = |entry: &Value| {
+            entry["table"] == ITEMS && entry["version"] == write.version.to_string()
+        };
+        if !listed.is_some_and(|listed| listed.iter().any(is_entry)) {
+            return world
+                .journal
+                .violation("stranded-writes", format!("the failback omits {write:?}"));
+        }
+        world.journal.count(Event::StrandedWriteListed);
+    }
+}

@@ -1,0 +1,110 @@
+//! An operator at a terminal, who sends admin calls and waits for conditions.
+
+use crate::cluster::hosts::host::Host;
+use crate::cluster::plan::REGIONS;
+use crate::cluster::properties::health;
+use crate::cluster::record::event::Event;
+use crate::cluster::world::World;
+use crate::random::Dice;
+use meridian_api::admin::{AdminBackend, AdminCall};
+use meridian_raft::rt;
+use serde_json::Value;
+use std::fmt::Display;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+/// Interval between two attempts of a command, or two checks of a condition.
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+
+pub struct Session {
+    pub world: Arc<World>,
+    pub dice: Dice,
+    name: &'static str,
+}
+
+impl Session {
+    pub fn new(world: &Arc<World>, name: &'static str) -> Session {
+        let dice = Dice::new(world.plan.seed, 2_000_000 + world.next_number());
+        Session { world: Arc::clone(world), dice, name }
+    }
+
+    /// Pauses, and then chooses one of the enabled actions. Returns none once the turbulence is over.
+    pub async fn next_action(&mut self, actions: &[Event]) -> Option<Event> {
+        self.world.journal.set_waiting(self.name, None);
+        self.pause(500, 6_000).await;
+        let action = self.world.plan.choose(actions, &mut self.dice);
+        action.filter(|_| self.world.is_turbulent.load(Relaxed))
+    }
+
+    pub async fn pause(&mut self, ms_min: u64, ms_max: u64) {
+        rt::sleep(self.dice.millis(ms_min, ms_max)).await;
+    }
+
+    /// Records why the operator cannot go on, and waits a moment.
+    pub fn wait(&self, why: impl Display) -> impl Future<Output = ()> {
+        self.world.journal.set_waiting(self.name, Some(why.to_string()));
+        rt::sleep(RETRY_INTERVAL)
+    }
+
+    pub async fn await_redundancy(&self) {
+        while let Err(why) = health::redundancy(&self.world) {
+            self.wait(why).await;
+        }
+    }
+
+    /// Sends a call once, to a running node among those that `is_eligible` selects.
+    pub async fn call(
+        &mut self,
+        is_eligible: impl Fn(&Host) -> bool,
+        call: AdminCall,
+    ) -> Result<Value, String> {
+        let hosts = self.world.hosts_where(|host| is_eligible(host) && host.node().is_some());
+        let host = self.dice.pick(&hosts).ok_or_else(|| format!("no node can take {call:?}"))?;
+        let (journal, what) = (&self.world.journal, format!("{call:?} on node {}", host.id));
+        journal.set_waiting(self.name, Some(what.clone()));
+        let response = host.call(|node| async move { node.call(call).await });
+        let result = match response.expect("the node runs").await {
+            Ok(result) => result.map_err(|error| format!("{what}: {error}")),
+            Err(_) => Err(format!("{what}: the process ended")),
+        };
+        match &result {
+            Ok(_) => journal.note(format_args!("{what}: done")),
+            Err(why) => journal.note(why),
+        }
+        result
+    }
+
+    /// Marks a region Lost.
+    pub async fn fail_region(&mut self, region: usize) -> Result<(), String> {
+        let call = AdminCall::RegionFail {
+            region: REGIONS[region].to_owned(),
+            override_epoch: None,
+            without_majority: false,
+            force: true,
+        };
+        self.call(|host| host.site.region != region, call).await?;
+        self.world.journal.count(Event::RegionFailed);
+        Ok(())
+    }
+
+    /// Repeats a call until it succeeds.
+    pub async fn insist(
+        &mut self,
+        is_eligible: impl Fn(&Host) -> bool + Copy,
+        call: AdminCall,
+    ) -> Value {
+        loop {
+            match self.call(is_eligible, call.clone()).await {
+                Ok(response) => return response,
+                Err(why) => self.wait(why).await,
+            }
+        }
+    }
+}
+
+impl Drop for Session {
+    fn drop(&mut self) {
+        self.world.journal.set_waiting(self.name, None);
+    }
+}

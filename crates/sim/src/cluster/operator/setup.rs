@@ -1,0 +1,72 @@
+//! Bootstraps the cluster and creates its permanent tables. Faults may interrupt any step.
+
+use crate::cluster::operator::session::Session;
+use crate::cluster::plan::REGIONS;
+use crate::cluster::properties::health::health;
+use crate::cluster::workload::client::{Client, Route};
+use crate::cluster::workload::tables::{self, ACCOUNTS, COLD, ITEMS, REGISTERS};
+use crate::cluster::world::World;
+use meridian_api::admin::AdminCall;
+use meridian_wire::Operation;
+use serde_json::{Value, json};
+use std::sync::Arc;
+
+pub async fn run(world: &Arc<World>) {
+    let (mut operator, home) = (Session::new(world, "setup"), world.plan.home);
+    let hosts = world.hosts();
+    let has_joined = || {
+        hosts
+            .iter()
+            .all(|host| host.node().is_some_and(|node| node.identity_file.founding().is_some()))
+    };
+    while !has_joined() {
+        operator.wait("not all nodes have joined").await;
+        // An attempt that fails is resumed by the next one.
+        let _ = operator
+            .call(|_| true, AdminCall::ClusterInit { nodes: Some(hosts.len() as u64) })
+            .await;
+    }
+    operator.await_redundancy().await;
+
+    let mut client = Client::new(world, Route::Region(home));
+    for name in [ITEMS, COLD, REGISTERS, ACCOUNTS] {
+        let exists = || world.table(home, name).is_some();
+        ensure(&operator, &mut client, (Operation::CreateTable, tables::create(name)), exists)
+            .await;
+    }
+    for region in REGIONS.into_iter().filter(|region| *region != REGIONS[home]) {
+        for name in [ITEMS, COLD] {
+            let request = (Operation::UpdateTable, tables::change_replica(name, region, true));
+            let exists = || {
+                world.global().is_some_and(|all| all.tables_of(region).any(|(of, ..)| of == name))
+            };
+            ensure(&operator, &mut client, request, exists).await;
+        }
+    }
+    let recovery = json!({
+        "TableName": ITEMS,
+        "PointInTimeRecoverySpecification": {"PointInTimeRecoveryEnabled": true},
+    });
+    while let Err(failure) = client.send(Operation::UpdateContinuousBackups, &recovery).await {
+        operator.wait(format!("UpdateContinuousBackups: {failure:?}")).await;
+    }
+    while let Err(why) = health(world) {
+        operator.wait(why).await;
+    }
+    world.journal.note("the cluster is set up");
+}
+
+/// Sends a request until it succeeds or its effect shows.
+pub async fn ensure(
+    operator: &Session,
+    client: &mut Client,
+    (operation, body): (Operation, Value),
+    is_done: impl Fn() -> bool,
+) {
+    while !is_done() {
+        match client.attempt(operation, &body).await {
+            Ok(_) => return,
+            Err(failure) => operator.wait(format!("{body}: {failure:?}")).await,
+        }
+    }
+}

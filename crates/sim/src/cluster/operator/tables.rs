@@ -1,0 +1,114 @@
+//! Changes of tables, and restores with the property `restore`: a restored table holds exactly the
+//! changes that were committed up to its time.
+
+use crate::cluster::operator::session::Session;
+use crate::cluster::operator::setup::ensure;
+use crate::cluster::plan::REGIONS;
+use crate::cluster::properties::contents::{Contents, compare};
+use crate::cluster::record::event::Event;
+use crate::cluster::workload::client::{Client, Route, values};
+use crate::cluster::workload::tables::{self, INDEX, ITEMS, SCRATCH};
+use crate::cluster::world::World;
+use meridian_api::admin::{AdminCall, ArchivedSource, RestoreKind};
+use meridian_base::Clock;
+use meridian_wire::Operation;
+use serde_json::json;
+use std::sync::Arc;
+
+/// Changes [`SCRATCH`] at random. Each request is sent once; whatever comes of it, the table must
+/// settle in the end.
+pub async fn change(world: Arc<World>) {
+    let (mut operator, home) = (Session::new(&world, "tables"), world.plan.home);
+    let mut client = Client::new(&world, Route::Region(home));
+    let actions =
+        [Event::TableDeleted, Event::ReplicaAdded, Event::ReplicaRemoved, Event::IndexAdded];
+    while let Some(action) = operator.next_action(&actions).await {
+        let table = world.table(home, SCRATCH);
+        let other = REGIONS[(home + 1 + operator.dice.place(2)) % REGIONS.len()];
+        let replicas =
+            table.iter().flat_map(|table| &table.global).flat_map(|all| all.replicas.keys());
+        let replica = replicas.into_iter().find(|region| *region != REGIONS[home]);
+        let has_index = table.as_ref().is_some_and(|table| table.index(INDEX).is_some());
+        let update = Operation::UpdateTable;
+        let (event, operation, body) = match (action, replica) {
+            _ if table.is_none() => {
+                (Event::TableCreated, Operation::CreateTable, tables::create(SCRATCH))
+            }
+            (Event::IndexAdded, _) if has_index => {
+                (Event::IndexRemoved, update, tables::change_index(SCRATCH, false))
+            }
+            (Event::IndexAdded, _) => (action, update, tables::change_index(SCRATCH, true)),
+            (Event::TableDeleted, None) => {
+                (action, Operation::DeleteTable, json!({"TableName": SCRATCH}))
+            }
+            (Event::TableDeleted | Event::ReplicaRemoved, Some(region)) => {
+                (Event::ReplicaRemoved, update, tables::change_replica(SCRATCH, region, false))
+            }
+            _ => (Event::ReplicaAdded, update, tables::change_replica(SCRATCH, other, true)),
+        };
+        let what = body.get("ReplicaUpdates").map_or(String::new(), ToString::to_string);
+        match client.attempt(operation, &body).await {
+            Ok(_) => world.journal.event(event, format_args!("{SCRATCH} {what}")),
+            Err(failure) => world.journal.note(format_args!("not {event:?} {what}: {failure:?}")),
+        }
+    }
+}
+
+/// Restores [`ITEMS`] to recent times, compares each result with the history, and deletes it.
+pub async fn restore(world: Arc<World>) {
+    let (mut operator, home) = (Session::new(&world, "restores"), world.plan.home);
+    let mut client = Client::new(&world, Route::Region(home));
+    while operator.next_action(&[Event::Restore]).await.is_some() {
+        let name = format!("restored{}", world.next_number());
+        let now_ms = world.hosts_of(home)[0].clock.now_ms();
+        let at_ms =
+            operator.dice.chance(500).then(|| now_ms - operator.dice.between(2_000, 10_000));
+        let from = ArchivedSource {
+            source: ITEMS.to_owned(),
+            is_backup: false,
+            cluster: None,
+            region: None,
+        };
+        let call = AdminCall::Restore { from, to: name.clone(), at_ms, kind: RestoreKind::Usual };
+        // If a failed call takes effect after all, the table only has to become active.
+        let Ok(begun) = operator.call(|host| host.site.region == home, call).await else {
+            continue;
+        };
+        let at_ms = begun["at_ms"].as_u64().unwrap_or_default();
+        let restored = loop {
+            let is_filled = world.table(home, &name).is_some_and(|table| table.serves());
+            match if is_filled { client.scan(&name, None).await.ok() } else { None } {
+                Some(items) => break values(&items),
+                None => operator.wait(format!("{name} is not restored")).await,
+            }
+        };
+        world.journal.event(Event::Restore, format_args!("{name} has {} items", restored.len()));
+        if let Some(expected) = history_at(&world, at_ms)
+            && let Err(why) = compare(&restored, &expected)
+        {
+            world.journal.violation("restore", format!("as of {at_ms}: {why}"));
+        }
+        let delete = (Operation::DeleteTable, json!({"TableName": name}));
+        let is_gone = || {
+            world.hosts_of(home).iter().all(|host| host.is_ready())
+                && world.table(home, &name).is_none()
+        };
+        ensure(&operator, &mut client, delete, is_gone).await;
+        operator.pause(0, 8_000).await;
+    }
+}
+
+/// The contents of [`ITEMS`] in the home region at a time.
+fn history_at(world: &World, at_ms: u64) -> Option<Contents> {
+    let (home, mut contents) = (world.plan.home, Contents::new());
+    let changes = world.changes.of(world.table(home, ITEMS)?.id).into_iter();
+    for change in
+        changes.filter(|change| change.site.region == home && change.counts_from_ms <= at_ms)
+    {
+        match change.value {
+            Some(value) => contents.insert(change.key, value),
+            None => contents.remove(&change.key),
+        };
+    }
+    Some(contents)
+}

@@ -1,0 +1,78 @@
+//! The result of one seed, and the coverage of many.
+
+use crate::cluster::record::event::{Event, Kind};
+use crate::violation::Violation;
+use std::collections::BTreeMap;
+use std::fmt;
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Outcome {
+    pub seed: u64,
+    /// Empty for a good run.
+    pub violations: Vec<Violation>,
+    /// The last faults, operator actions and warnings before the first violation.
+    pub timeline: Vec<String>,
+    /// A hash of all scheduling decisions and messages.
+    pub trace_hash: u64,
+    pub coverage: Coverage,
+}
+
+/// How often each fault, action and notable state occurred.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Coverage {
+    seeds: u64,
+    virtual_ms: u64,
+    counts: BTreeMap<Event, u64>,
+}
+
+impl Coverage {
+    pub(super) fn of_run(virtual_ms: u64, counts: BTreeMap<Event, u64>) -> Coverage {
+        Coverage { seeds: 1, virtual_ms, counts }
+    }
+
+    pub fn add(&mut self, other: &Coverage) {
+        self.seeds += other.seeds;
+        self.virtual_ms += other.virtual_ms;
+        for (event, count) in &other.counts {
+            *self.counts.entry(*event).or_default() += count;
+        }
+    }
+
+    fn count(&self, event: Event) -> u64 {
+        self.counts.get(&event).copied().unwrap_or(0)
+    }
+
+    /// The names of the events that never occurred.
+    pub fn missing(&self) -> Vec<String> {
+        let missing = Event::ALL.iter().filter(|event| self.count(**event) == 0);
+        missing.map(|event| format!("{event:?}")).collect()
+    }
+}
+
+impl fmt::Display for Coverage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let of = |kind| Event::ALL.iter().copied().filter(move |event| event.kind() == kind);
+        let sections = [
+            ("faults", Kind::Fault),
+            ("losses", Kind::Loss),
+            ("actions", Kind::Action),
+            ("states", Kind::State),
+        ];
+        for (title, kind) in sections {
+            let counts = of(kind).map(|event| format!("{event:?} {}", self.count(event)));
+            writeln!(f, "{title}: {}", counts.collect::<Vec<_>>().join(", "))?;
+        }
+        let faults = of(Kind::Fault).chain(of(Kind::Loss)).map(|event| self.count(event)).sum();
+        let [seconds, writes, elections, faults] = [
+            self.virtual_ms / 1000,
+            self.count(Event::WriteAcknowledged),
+            self.count(Event::Election),
+            faults,
+        ]
+        .map(|total| total / self.seeds.max(1));
+        write!(
+            f,
+            "per seed: {seconds} virtual seconds, {writes} acknowledged writes, {elections} elections, {faults} faults"
+        )
+    }
+}

@@ -1,0 +1,156 @@
+//! What a seed simulates: the cluster's shape and limits, and which faults and actions are enabled.
+//!
+//! Each seed enables a random subset, so that a few faults are frequent in it and combine in ways
+//! that an even mix of all faults would rarely produce.
+
+use crate::cluster::record::event::{Event, Kind};
+use crate::random::Dice;
+use meridian_raft::rt::Planted;
+use std::collections::BTreeSet;
+use std::fmt;
+use std::time::Duration;
+
+pub const REGIONS: [&str; 3] = ["ap-sim-1", "eu-sim-1", "us-sim-1"];
+/// Wall clocks are off by at most this, so that any two are within the documented 250 ms.
+pub const CLOCK_OFFSET_MS_MAX: u64 = 100;
+
+/// A region until it is rebuilt without its data.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Site {
+    /// Its position in [`REGIONS`].
+    pub region: usize,
+    pub generation: u32,
+}
+
+impl fmt::Display for Site {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(REGIONS[self.region])
+    }
+}
+
+#[derive(Debug, Clone)]
+pub struct Plan {
+    pub seed: u64,
+    /// The nodes of each region: nine in all for an even seed, five or seven for an odd one.
+    pub nodes: [usize; 3],
+    /// The region of the regional tables, the stream reader and the archive. It has three nodes
+    /// and never loses its data.
+    pub home: usize,
+    pub partitions: u32,
+    /// For how long faults and operator actions are started.
+    pub duration: Duration,
+    pub between_faults_ms_max: u64,
+    /// Faults begin before the cluster is bootstrapped.
+    pub has_early_faults: bool,
+    /// The one-way latency between regions.
+    pub far_ms: u64,
+    pub sync_ms_max: u64,
+    pub has_sync_stalls: bool,
+    pub memtable_bytes: usize,
+    pub segment_bytes: u32,
+    pub auto_join: bool,
+    pub auto_fail_ms: Option<u64>,
+    pub repair_delay_ms: u64,
+    pub idle_before_sleep: Option<Duration>,
+    enabled: BTreeSet<Event>,
+}
+
+impl Plan {
+    pub fn of(seed: u64) -> Plan {
+        let mut dice = Dice::new(seed, 1);
+        let home = dice.place(REGIONS.len());
+        let mut nodes = [3; 3];
+        if seed % 2 == 1 {
+            nodes[(home + 1) % 3] = 1;
+            nodes[(home + 2) % 3] = if dice.chance(300) { 3 } else { 1 };
+        }
+        let optional = Event::ALL.iter().filter(|event| event.kind() != Kind::State);
+        let enabled = optional.filter(|_| dice.chance(500)).copied().collect();
+        Plan {
+            seed,
+            nodes,
+            home,
+            partitions: if dice.chance(600) { 1 } else { 2 },
+            duration: Duration::from_secs(dice.between(20, 35)),
+            between_faults_ms_max: dice.between(1_500, 6_000),
+            has_early_faults: dice.chance(150),
+            far_ms: dice.between(5, 80),
+            sync_ms_max: dice.between(0, 8),
+            has_sync_stalls: dice.chance(300),
+            memtable_bytes: 16 << dice.between(10, 13),
+            segment_bytes: 16 << dice.between(10, 14),
+            auto_join: dice.chance(600),
+            auto_fail_ms: dice.chance(250).then_some(3_000),
+            repair_delay_ms: if dice.chance(300) { 4_000 } else { 300_000 },
+            idle_before_sleep: dice.chance(700).then_some(Duration::from_secs(2)),
+            enabled,
+        }
+    }
+
+    pub fn enables(&self, event: Event) -> bool {
+        self.enabled.contains(&event)
+    }
+
+    /// One of the enabled events among `events`.
+    pub fn choose(&self, events: &[Event], dice: &mut Dice) -> Option<Event> {
+        let enabled: Vec<Event> = events.iter().copied().filter(|e| self.enables(*e)).collect();
+        dice.pick(&enabled)
+    }
+}
+
+/// A bug that can be planted in the nodes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Bug {
+    /// Its name on the command line.
+    pub name: &'static str,
+    /// The property whose violation reveals it.
+    pub property: &'static str,
+    pub(super) planted: Planted,
+    /// What a seed must enable to have a fair chance of revealing it.
+    needs: &'static [Event],
+}
+
+pub const BUGS: [Bug; 6] = [
+    Bug {
+        name: "early-cursor",
+        property: "convergence",
+        planted: Planted::EarlyCursor,
+        needs: &[Event::RegionOutage],
+    },
+    Bug {
+        name: "early-tombstone-drop",
+        property: "convergence",
+        planted: Planted::EarlyTombstoneDrop,
+        needs: &[Event::RegionOutage],
+    },
+    Bug {
+        name: "evacuation-without-proof",
+        property: "evacuation",
+        planted: Planted::EvacuationWithoutProof,
+        needs: &[Event::Evacuation],
+    },
+    Bug {
+        name: "early-sleeping-timestamp",
+        property: "closed-timestamps",
+        planted: Planted::EarlySleepingTimestamp,
+        needs: &[Event::NodeIsolated],
+    },
+    Bug {
+        name: "skipped-index-update",
+        property: "indexes",
+        planted: Planted::SkippedIndexUpdate,
+        needs: &[Event::PowerLoss],
+    },
+    Bug {
+        name: "only-initial-peers",
+        property: "liveness",
+        planted: Planted::OnlyInitialPeers,
+        needs: &[Event::AllNodesReplaced],
+    },
+];
+
+/// Whether a search for a planted bug should spend time on a seed.
+pub fn can_expose(seed: u64, bug: Bug) -> bool {
+    let plan = Plan::of(seed);
+    bug.needs.iter().all(|event| plan.enables(*event))
+}

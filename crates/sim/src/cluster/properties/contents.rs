@@ -1,0 +1,121 @@
+//! The final contents of the tables, which must become correct soon after the last write:
+//!
+//! - `convergence`: every region holds the winner of all committed changes of each item. A deleted
+//!   item therefore stays deleted.
+//! - `indexes`: every global index matches its table.
+//! - `replicas-agree`: replicas at the same log index have the same state.
+
+use crate::cluster::plan::REGIONS;
+use crate::cluster::workload::client::{Client, Route, values};
+use crate::cluster::workload::tables::{COLD, INDEX, ITEMS, SCRATCH};
+use crate::cluster::world::World;
+use crate::violation::Violation;
+use meridian_api::admin::{AdminBackend, AdminCall};
+use meridian_base::TableId;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+pub type Contents = BTreeMap<String, u64>;
+
+/// Describes the first key at which two tables differ.
+pub fn compare(found: &Contents, expected: &Contents) -> Result<(), String> {
+    match found.keys().chain(expected.keys()).find(|key| found.get(*key) != expected.get(*key)) {
+        None => Ok(()),
+        Some(key) => {
+            Err(format!("{key} is {:?} instead of {:?}", found.get(key), expected.get(key)))
+        }
+    }
+}
+
+/// Returns the first property that does not hold yet.
+pub async fn check(world: &Arc<World>) -> Result<(), Violation> {
+    for name in [ITEMS, COLD, SCRATCH] {
+        let mut first: BTreeMap<TableId, Contents> = BTreeMap::new();
+        for (region, region_name) in REGIONS.into_iter().enumerate() {
+            let violated = |property, why| Violation {
+                property,
+                detail: format!("{name} in {region_name}: {why}"),
+            };
+            let Some(table) = world.table(region, name) else {
+                if name == SCRATCH {
+                    continue;
+                }
+                return Err(violated("convergence", "the table is missing".to_owned()));
+            };
+            let mut client = Client::new(world, Route::Region(region));
+            let unreadable = |failure| violated("liveness", format!("Scan fails: {failure:?}"));
+            let items = client.scan(name, None).await.map_err(unreadable)?;
+            let found = values(&items);
+            let is_correct = if name == SCRATCH {
+                check_scratch(world, table.id, &found)
+            } else {
+                compare(&found, &expected(world, table.id))
+            };
+            let first = first.entry(table.id).or_insert_with(|| found.clone());
+            is_correct
+                .and_then(|()| compare(&found, first))
+                .map_err(|why| violated("convergence", why))?;
+            if table.index(INDEX).is_some() {
+                let entries = client.scan(name, Some(INDEX)).await.map_err(unreadable)?;
+                let indexed = values(items.iter().filter(|item| item.get("g").is_some()));
+                compare(&values(&entries), &indexed).map_err(|why| violated("indexes", why))?;
+                if entries.len() != indexed.len() {
+                    return Err(violated("indexes", "an item has several entries".to_owned()));
+                }
+            }
+        }
+    }
+    Ok(())
+}
+
+fn expected(world: &World, table: TableId) -> Contents {
+    let winners = world.changes.winners(table).into_iter();
+    winners.filter_map(|(key, change)| Some((key, change.value?))).collect()
+}
+
+/// Each of its keys is written once. Removing the replica of a Lost region gives up that region's
+/// stranded writes, so only the writes of the other regions must be present.
+fn check_scratch(world: &World, table: TableId, found: &Contents) -> Result<(), String> {
+    let lost = world.ever_lost.lock().expect("no holder panics").clone();
+    let is_kept = |region| region == world.plan.home || !lost.contains(&region);
+    let mut kept = world.changes.of(table).into_iter().filter(|change| is_kept(change.site.region));
+    if let Some(change) = kept.find(|change| found.get(&change.key) != change.value.as_ref()) {
+        return Err(format!("{change:?} is missing"));
+    }
+    match found.keys().find(|key| world.changes.is_in_other_table(key, table)) {
+        Some(key) => Err(format!("{key} is left over from a deleted table")),
+        None => Ok(()),
+    }
+}
+
+/// Compares the digests of all replicas, as `meridian verify` does.
+pub async fn check_replicas(world: &World) {
+    let mut hashes = BTreeMap::new();
+    let hosts = world.hosts();
+    let mut responses = Vec::new();
+    for host in &hosts {
+        let response = host.call(|node| async move {
+            let tables: Vec<String> =
+                node.control.region_state().tables().keys().cloned().collect();
+            let mut digests = Vec::new();
+            for table in tables {
+                digests.extend(node.call(AdminCall::Digest { table, partition: None }).await);
+            }
+            digests
+        });
+        responses.extend(response.map(|response| (host.site, response)));
+    }
+    for (site, response) in responses {
+        let digests = response.await.unwrap_or_default();
+        for digest in digests.iter().filter_map(|list| list.as_array()).flatten() {
+            let place = (site, digest["partition"].as_u64(), digest["applied"].as_u64());
+            if let Some(other) = hashes.insert(place, digest.clone())
+                && other["hash"] != digest["hash"]
+            {
+                world
+                    .journal
+                    .violation("replicas-agree", format!("in {site}: {other} and {digest}"));
+            }
+        }
+    }
+}

@@ -1,0 +1,103 @@
+//! What it means for the cluster to be healthy. The property `liveness` requires it to become so
+//! after the last fault. Each function returns the first thing that is still missing.
+
+use crate::cluster::hosts::host::Host;
+use crate::cluster::plan::REGIONS;
+use crate::cluster::world::World;
+use futures_util::FutureExt;
+use meridian_api::admin::{AdminBackend, AdminCall};
+use meridian_base::{GroupId, NodeId};
+use meridian_control::NodeState;
+use meridian_control::table::{IndexStatus, ReplicaStatus, TableStatus};
+use meridian_node::Node;
+
+/// The voters of a partition, if its region has that many nodes.
+const REPLICAS: usize = 3;
+
+fn require(holds: bool, otherwise: impl FnOnce() -> String) -> Result<(), String> {
+    if holds { Ok(()) } else { Err(otherwise()) }
+}
+
+fn on_every_node(
+    world: &World,
+    check: impl Fn(&Host, &Node) -> Result<(), String>,
+) -> Result<(), String> {
+    world.hosts().iter().try_for_each(|host| {
+        let node = host.node().ok_or_else(|| "does not run".to_owned());
+        node.and_then(|node| check(host, &node)).map_err(|why| format!("node {}: {why}", host.id))
+    })
+}
+
+/// Every node is ready, and every group has all its voters, on hosts in service.
+pub fn redundancy(world: &World) -> Result<(), String> {
+    let all: Vec<NodeId> = world.hosts().iter().map(|host| host.id).collect();
+    on_every_node(world, |host, node| {
+        node.ready()?;
+        let (global, region) = (node.control.global_state(), node.control.region_state());
+        let members = global.nodes().iter().filter(|(_, known)| !known.state.is_removed());
+        let members: Vec<_> = members.map(|(id, known)| (*id, known.state)).collect();
+        let expected = all.iter().map(|id| (*id, NodeState::Active));
+        require(members.iter().copied().eq(expected), || format!("the members are {members:?}"))?;
+
+        let near: Vec<NodeId> =
+            world.hosts_of(host.site.region).iter().map(|host| host.id).collect();
+        let is_complete = |voters: &[NodeId]| {
+            voters.len() == near.len().min(REPLICAS) && voters.iter().all(|id| near.contains(id))
+        };
+        let group = node.hosting.group(GroupId::Region).ok_or("no region group")?.status();
+        let is_settled = group.members_settled && group.configs.len() == 1;
+        require(is_settled && is_complete(&group.voters), || {
+            format!("the region group is {group:?}")
+        })?;
+        for record in region.partitions().values() {
+            let replicas = &record.replicas;
+            let is_placed = is_complete(&replicas.voters) && replicas.learners.is_empty();
+            require(is_placed, || format!("partition {} has {replicas:?}", record.id))?;
+            let is_open = !replicas.holds(host.id) || node.hosting.holds(record.id);
+            require(is_open, || format!("partition {} is not open", record.id))?;
+        }
+        let regions = node.call(AdminCall::Regions { survivors: false }).now_or_never();
+        let is_settled = matches!(regions, Some(Ok(regions)) if regions["votes_settled"] == true);
+        let group = node.hosting.global().ok_or("no global group")?.status();
+        let is_settled =
+            is_settled && group.leader.is_some() && group.voters.iter().all(|id| all.contains(id));
+        require(is_settled, || format!("the global group is {group:?}"))
+    })
+}
+
+/// [`redundancy`], and every region, table, index and table replica is active.
+pub fn health(world: &World) -> Result<(), String> {
+    redundancy(world)?;
+    let newest = world.global().ok_or("no node runs")?;
+    for (name, region) in newest.regions() {
+        require(region.status.is_active(), || format!("{name} is {:?}", region.status))?;
+    }
+    for (name, table) in newest.tables().iter() {
+        for (region, replica) in &table.replicas {
+            let is_active = replica.status == ReplicaStatus::Active;
+            require(is_active, || {
+                format!("the replica of {name} in {region} is {:?}", replica.status)
+            })?;
+        }
+    }
+    on_every_node(world, |host, node| {
+        let state = node.control.region_state();
+        for (name, table, _) in newest.tables_of(REGIONS[host.site.region]) {
+            let record =
+                state.table_by_id(table.table).ok_or_else(|| format!("{name} is missing"))?;
+            let known = record.global.as_ref().map(|global| global.replicas.len());
+            require(known == Some(table.replicas.len()), || {
+                format!("{name} has {:?}", record.global)
+            })?;
+        }
+        for table in state.tables().values() {
+            let name = &table.name;
+            require(table.status == TableStatus::Active, || {
+                format!("{name} is {:?}", table.status)
+            })?;
+            let busy = table.indexes.iter().find(|index| index.status != IndexStatus::Active);
+            require(busy.is_none(), || format!("{name} has the index {busy:?}"))?;
+        }
+        Ok(())
+    })
+}

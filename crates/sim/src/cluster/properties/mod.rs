@@ -1,0 +1,5 @@
+//! Properties of the cluster as a whole. Those of one workload or action are checked beside it.
+
+pub mod contents;
+pub mod health;
+pub mod monitor;

@@ -1,0 +1,77 @@
+//! Samples the nodes' internal state throughout a run: leaders, announced closed timestamps and
+//! region statuses. It checks the property `one-leader`: no term of a group has two leaders.
+
+use crate::cluster::plan::{REGIONS, Site};
+use crate::cluster::record::event::Event;
+use crate::cluster::world::World;
+use meridian_base::{GroupId, Hlc, NodeId};
+use meridian_control::global::RegionStatus;
+use meridian_node::Node;
+use meridian_raft::rt;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+const INTERVAL: Duration = Duration::from_millis(200);
+
+/// A group, with the site to which it belongs unless it is the global group, and one of its terms.
+type Term = (Option<Site>, GroupId, u64);
+
+#[derive(Default)]
+struct Monitor {
+    leaders: BTreeMap<Term, NodeId>,
+    snapshots: BTreeSet<(Term, NodeId)>,
+}
+
+pub async fn run(world: Arc<World>) {
+    let mut monitor = Monitor::default();
+    loop {
+        rt::sleep(INTERVAL).await;
+        for host in world.hosts() {
+            let Some(node) = host.node() else { continue };
+            monitor.sample_leaders(&world, host.site, &node);
+            sample_closed_timestamps(&world, &node);
+        }
+        let lost =
+            (0..REGIONS.len()).filter(|region| world.status(*region) == Some(RegionStatus::Lost));
+        world.ever_lost.lock().expect("no holder panics").extend(lost);
+    }
+}
+
+impl Monitor {
+    fn sample_leaders(&mut self, world: &World, site: Site, node: &Node) {
+        let global = node.hosting.global().map(|group| group.id());
+        for group in node.hosting.groups() {
+            let Some(number) = group.leading() else { continue };
+            let term = ((Some(group.id()) != global).then_some(site), group.id(), number);
+            match self.leaders.insert(term, node.id()) {
+                None => world.journal.count(Event::Election),
+                Some(other) if other == node.id() => {}
+                Some(other) => {
+                    let detail = format!("nodes {other} and {} both lead {term:?}", node.id());
+                    world.journal.violation("one-leader", detail);
+                }
+            }
+            for receiver in group.status().receiving_snapshot {
+                if self.snapshots.insert((term, receiver)) {
+                    world.journal.count(Event::SnapshotSent);
+                }
+            }
+        }
+    }
+}
+
+/// Records the timestamps that a node has received, and those that it closes for sleeping partitions.
+fn sample_closed_timestamps(world: &World, node: &Node) {
+    for hosted in node.hosting.partitions() {
+        for received in hosted.replica.marks().received.values() {
+            world.changes.announced(received.region, received.partition, received.closed);
+        }
+    }
+    let round = Arc::clone(&node.liveness_round.borrow());
+    for sleeping in &round.partitions {
+        world.journal.count(Event::SleepingTimestampClosed);
+        let closed = Hlc::from_ms(round.closed_ms);
+        world.changes.announced(sleeping.spec.region, sleeping.spec.partition, closed);
+    }
+}

@@ -1,0 +1,155 @@
+//! Every change record that any replica applies, observed at its engine.
+//!
+//! Only committed entries are applied, so this is the ground truth against which tables, streams
+//! and restores are checked. It also checks two properties as changes appear:
+//!
+//! - `replicas-agree`: replicas write the same record at each position of a change log.
+//! - `closed-timestamps`: no write has a version at or below an announced closed timestamp.
+
+use crate::cluster::plan::Site;
+use crate::cluster::record::journal::Journal;
+use meridian_base::{Cause, Hlc, PartitionId, Position, RegionId, TableId, Version};
+use meridian_model::{AttributeValue, KeyKind, KeySchema, item_of};
+use meridian_partition::{ChangeRecord, layout};
+use meridian_storage::{Batch, Op};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, MutexGuard};
+use xxhash_rust::xxh64::xxh64;
+
+/// A change of an item in one region.
+#[derive(Debug, Clone)]
+pub struct Change {
+    pub site: Site,
+    pub key: String,
+    /// The attribute `v`; none for a delete.
+    pub value: Option<u64>,
+    pub version: Version,
+    /// False if it was replicated from another region.
+    pub is_local: bool,
+    /// A restore to this time or a later one includes it, ms since the Unix epoch.
+    pub counts_from_ms: u64,
+}
+
+#[derive(Default)]
+struct Seen {
+    /// The hash of each record, by its engine key.
+    records: BTreeMap<(Site, Vec<u8>), u64>,
+    /// In the order in which they were first applied.
+    tables: BTreeMap<TableId, Vec<Change>>,
+    closed: BTreeMap<(RegionId, PartitionId), Hlc>,
+    destroyed: BTreeSet<Site>,
+}
+
+pub struct Changes {
+    journal: Arc<Journal>,
+    seen: Mutex<Seen>,
+}
+
+impl Changes {
+    pub fn new(journal: Arc<Journal>) -> Changes {
+        Changes { journal, seen: Mutex::default() }
+    }
+
+    fn seen(&self) -> MutexGuard<'_, Seen> {
+        self.seen.lock().expect("no holder panics")
+    }
+
+    /// Takes the change records from an engine batch. The items in the batch identify the table.
+    pub fn observe(&self, site: Site, batch: &Batch) {
+        let tag = layout::change_key(PartitionId(0), Position(0)).first().copied();
+        let table = batch.ops.iter().find_map(|(Op::Put(key, _) | Op::Delete(key))| {
+            let is_of_table = key.first().is_some_and(|tag| layout::OF_TABLES.contains(tag));
+            layout::table_of(key).filter(|_| is_of_table)
+        });
+        let Some(table) = table else { return };
+        for op in &batch.ops {
+            if let Op::Put(key, record) = op
+                && key.first().copied() == tag
+            {
+                self.applied(site, table, key, record);
+            }
+        }
+    }
+
+    fn applied(&self, site: Site, table: TableId, engine_key: &[u8], bytes: &[u8]) {
+        let (mut seen, hash) = (self.seen(), xxh64(bytes, 0));
+        let first = seen.records.insert((site, engine_key.to_vec()), hash);
+        if first == Some(hash) {
+            return;
+        }
+        let record = ChangeRecord::decode(bytes).expect("a replica writes valid change records");
+        let change = change_of(site, &record);
+        if first.is_some() {
+            let detail = format!("replicas differ at position {}: {change:?}", record.position);
+            return self.journal.violation("replicas-agree", detail);
+        }
+        let closed = seen.closed.get(&(record.origin.region, record.origin.partition));
+        if let Some(closed) = closed.filter(|w| change.is_local && change.version.hlc <= **w) {
+            let detail = format!(
+                "{site} wrote {} at {}, but had announced the closed timestamp {closed}",
+                change.key, change.version
+            );
+            self.journal.violation("closed-timestamps", detail);
+        }
+        seen.tables.entry(table).or_default().push(change);
+    }
+
+    /// A partition has promised to write nothing more at or below `closed`.
+    pub fn announced(&self, region: RegionId, partition: PartitionId, closed: Hlc) {
+        let mut seen = self.seen();
+        let known = seen.closed.entry((region, partition)).or_default();
+        *known = closed.max(*known);
+    }
+
+    /// What only this site has is lost, as documented.
+    pub fn destroy(&self, site: Site) {
+        self.seen().destroyed.insert(site);
+    }
+
+    /// The changes of a table so far, in all regions. Those of one partition are in log order.
+    pub fn of(&self, table: TableId) -> Vec<Change> {
+        self.seen().tables.get(&table).cloned().unwrap_or_default()
+    }
+
+    /// Whether a key was written in any table but this one.
+    pub fn is_in_other_table(&self, key: &str, table: TableId) -> bool {
+        let seen = self.seen();
+        let mut others =
+            seen.tables.iter().filter(|(id, _)| **id != table).flat_map(|(_, all)| all);
+        others.any(|change| change.key == key)
+    }
+
+    /// For each key, the change with the greatest version that any surviving site has applied.
+    pub fn winners(&self, table: TableId) -> BTreeMap<String, Change> {
+        let seen = self.seen();
+        let all = seen.tables.get(&table).into_iter().flatten();
+        let mut winners = BTreeMap::<String, Change>::new();
+        for change in all.filter(|change| !seen.destroyed.contains(&change.site)) {
+            if winners.get(&change.key).is_none_or(|winner| winner.version < change.version) {
+                winners.insert(change.key.clone(), change.clone());
+            }
+        }
+        winners
+    }
+}
+
+fn change_of(site: Site, record: &ChangeRecord) -> Change {
+    let key = KeySchema::simple("pk", KeyKind::S).decode_key(&record.key);
+    let Ok(AttributeValue::S(key)) = key.map(|key| key.partition) else {
+        panic!("every simulated table has a string key");
+    };
+    let value = record.new.as_ref().map(|image| {
+        match item_of(image).expect("a replica writes valid items").get("v") {
+            Some(AttributeValue::S(text)) => text.parse().unwrap_or(0),
+            _ => 0,
+        }
+    });
+    Change {
+        site,
+        key,
+        value,
+        version: record.version,
+        is_local: record.cause != Cause::Replicated,
+        counts_from_ms: record.counts_from_ms(),
+    }
+}

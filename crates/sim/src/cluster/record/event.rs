@@ -1,0 +1,114 @@
+//! Everything that the coverage report counts: faults, operator actions and notable states.
+//!
+//! The coverage check fails for an event that never occurs, so an event must be listed here only if
+//! the simulation can reach it.
+
+/// The sections of the coverage report.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Kind {
+    /// A fault that ends by itself and destroys no data.
+    Fault,
+    /// A fault that destroys the data of a node or a region.
+    Loss,
+    Action,
+    State,
+}
+
+macro_rules! events {
+    ($($kind:ident { $($event:ident)* })*) => {
+        #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+        pub enum Event { $($($event,)*)* }
+
+        impl Event {
+            pub const ALL: &[Event] = &[$($(Event::$event,)*)*];
+
+            pub fn kind(self) -> Kind {
+                match self { $($(Event::$event)|* => Kind::$kind,)* }
+            }
+        }
+    };
+}
+
+events! {
+    Fault {
+        Kill
+        PowerLoss
+        RegionPowerLoss
+        CrashAtDiskOperation
+        CrashDuringStart
+        GracefulRestart
+        Pause
+        NodeIsolated
+        OneWayPartition
+        PartialPartition
+        RegionsSeparated
+        Delay
+        ConnectionsReset
+        SyncFailure
+        DiskShort
+        DiskFull
+        ClockStep
+        WrongClock
+        StoreFailing
+        StoreSlow
+        LogPurge
+        LeadershipTransfer
+    }
+    Loss {
+        LogLost
+        EngineDamaged
+        DiskRolledBack
+        DiskEmptied
+        RegionDestroyed
+        MajorityOfLogsLost
+    }
+    Action {
+        Evacuation
+        EvacuationAborted
+        RegionOutage
+        RegionFailed
+        Failback
+        RegionRebuilt
+        NodeReplaced
+        NodeDrained
+        AllNodesReplaced
+        TableCreated
+        TableDeleted
+        ReplicaAdded
+        ReplicaRemoved
+        IndexAdded
+        IndexRemoved
+        Restore
+    }
+    State {
+        WriteAcknowledged
+        OutcomeUnknown
+        ConditionFailed
+        TransactionCommitted
+        TransactionRecovered
+        StreamRecordRead
+        Election
+        RouterMoved
+        RegionEvacuated
+        RegionLostAutomatically
+        StrandedWriteListed
+        SnapshotSent
+        ReplicaRebuilt
+        EngineQuarantined
+        LogQuarantined
+        NewIncarnation
+        WrongClockDetected
+        SleepingTimestampClosed
+        Backfill
+    }
+}
+
+/// The states that are recognized by the start of a node's log message.
+pub const LOGGED: [(&str, Event); 6] = [
+    ("a transaction that was left behind is finished", Event::TransactionRecovered),
+    ("a majority of the other regions cannot reach the region", Event::RegionLostAutomatically),
+    ("a replica was rebuilt from a peer", Event::ReplicaRebuilt),
+    ("the data directory is empty: rejoining as a new incarnation", Event::NewIncarnation),
+    ("this node's wall clock is wrong", Event::WrongClockDetected),
+    ("a partition is copied to another region", Event::Backfill),
+];

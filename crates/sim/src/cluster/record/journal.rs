@@ -1,0 +1,137 @@
+//! The timeline of a run, its event counts and its violations.
+
+use crate::cluster::record::event::Event;
+use crate::violation::Violation;
+use meridian_raft::rt::{self, Process};
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Display;
+use std::sync::{Mutex, MutexGuard};
+
+/// How many of the latest faults and operator actions a failing seed shows.
+const ACTIONS_SHOWN: usize = 60;
+/// How many of the nodes' latest warnings it shows.
+const WARNINGS_SHOWN: usize = 25;
+
+#[derive(Default)]
+struct Entries {
+    counts: BTreeMap<Event, u64>,
+    /// Each line, and whether a node logged it. The timeline ends at the first violation.
+    timeline: Vec<(String, bool)>,
+    violations: Vec<Violation>,
+    /// What each part of the simulation last waited for.
+    waiting: BTreeMap<&'static str, String>,
+    /// Processes that may fail, because of a fault that was injected into them.
+    excused: BTreeSet<Process>,
+}
+
+pub struct Journal {
+    started: rt::Instant,
+    /// Prints every line at once.
+    is_verbose: bool,
+    entries: Mutex<Entries>,
+}
+
+impl Journal {
+    pub fn new(is_verbose: bool) -> Journal {
+        Journal { started: rt::now(), is_verbose, entries: Mutex::default() }
+    }
+
+    fn entries(&self) -> MutexGuard<'_, Entries> {
+        self.entries.lock().expect("no holder panics")
+    }
+
+    pub fn elapsed_ms(&self) -> u64 {
+        u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX)
+    }
+
+    fn line(&self, text: impl Display) -> String {
+        let ms = self.elapsed_ms();
+        let line = format!("{:4}.{:03} {text}", ms / 1000, ms % 1000);
+        if self.is_verbose {
+            eprintln!("{line}");
+        }
+        line
+    }
+
+    fn push(&self, line: String, is_log: bool) {
+        let mut entries = self.entries();
+        if entries.violations.is_empty() {
+            entries.timeline.push((line, is_log));
+        }
+    }
+
+    /// Adds something that the simulation did to the timeline.
+    pub fn note(&self, text: impl Display) {
+        self.push(self.line(text), false);
+    }
+
+    /// Takes a log line of a node. Only warnings and errors enter the timeline.
+    pub fn log(&self, text: impl Display, is_warning: bool) {
+        let line = self.line(text);
+        if is_warning {
+            self.push(line, true);
+        }
+    }
+
+    pub fn count(&self, event: Event) {
+        *self.entries().counts.entry(event).or_default() += 1;
+    }
+
+    /// Counts an event and adds it to the timeline.
+    pub fn event(&self, event: Event, detail: impl Display) {
+        self.count(event);
+        self.note(format_args!("{event:?}: {detail}"));
+    }
+
+    pub fn violation(&self, property: &'static str, detail: String) {
+        self.note(format_args!("VIOLATED {property}"));
+        self.entries().violations.push(Violation { property, detail });
+    }
+
+    pub fn is_violated(&self) -> bool {
+        !self.entries().violations.is_empty()
+    }
+
+    /// Records what a part of the simulation waits for, or that it has stopped waiting.
+    pub fn set_waiting(&self, who: &'static str, what: Option<String>) {
+        match what {
+            Some(what) => self.entries().waiting.insert(who, what),
+            None => self.entries().waiting.remove(who),
+        };
+    }
+
+    pub fn waiting(&self) -> String {
+        let entries = self.entries();
+        let all = entries.waiting.iter().map(|(who, what)| format!("{who}: {what}"));
+        all.collect::<Vec<_>>().join("; ")
+    }
+
+    /// Allows a process to log errors and to exit.
+    pub fn excuse(&self, process: Process) {
+        self.entries().excused.insert(process);
+    }
+
+    pub fn is_excused(&self, process: Process) -> bool {
+        self.entries().excused.contains(&process)
+    }
+
+    pub fn counts(&self) -> BTreeMap<Event, u64> {
+        self.entries().counts.clone()
+    }
+
+    pub fn violations(&self) -> Vec<Violation> {
+        self.entries().violations.clone()
+    }
+
+    /// The last events before the first violation.
+    pub fn timeline(&self) -> Vec<String> {
+        let (mut actions, mut warnings) = (0..ACTIONS_SHOWN, 0..WARNINGS_SHOWN);
+        let entries = self.entries();
+        let newest_first = entries.timeline.iter().rev().filter(|(_, is_log)| {
+            if *is_log { warnings.next().is_some() } else { actions.next().is_some() }
+        });
+        let mut lines: Vec<String> = newest_first.map(|(line, _)| line.clone()).collect();
+        lines.reverse();
+        lines
+    }
+}

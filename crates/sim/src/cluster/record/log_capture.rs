@@ -1,0 +1,55 @@
+//! Passes the nodes' log messages to the journal, and checks the property `no-false-alarm`: an
+//! ERROR tells an operator to act, so a node logs none without an injected reason.
+
+use crate::cluster::record::event::LOGGED;
+use crate::cluster::record::journal::Journal;
+use meridian_raft::rt::{self, Process};
+use std::fmt::{Debug, Write as _};
+use std::sync::Arc;
+use tracing::field::Field;
+use tracing::subscriber::DefaultGuard;
+use tracing::{Level, Subscriber};
+use tracing_subscriber::Layer;
+use tracing_subscriber::filter::Targets;
+use tracing_subscriber::layer::{Context, SubscriberExt};
+
+/// A process's number is its node's id times this, plus the number of its start.
+const STARTS_MAX: u64 = 10_000;
+
+pub fn process_of(node: u64, start: u64) -> Process {
+    Process(node * STARTS_MAX + start)
+}
+
+struct Capture(Arc<Journal>);
+
+/// Captures this thread's messages from INFO up, and those that `more` selects, until the guard is
+/// dropped.
+pub fn capture(journal: Arc<Journal>, more: Option<Targets>) -> DefaultGuard {
+    let targets = Targets::new().with_target("meridian", Level::INFO);
+    let targets = targets.with_targets(more.unwrap_or_default());
+    let subscriber = tracing_subscriber::registry().with(targets).with(Capture(journal));
+    tracing::subscriber::set_default(subscriber)
+}
+
+impl<S: Subscriber> Layer<S> for Capture {
+    fn on_event(&self, event: &tracing::Event<'_>, _: Context<'_, S>) {
+        let (mut message, mut fields) = (String::new(), String::new());
+        event.record(&mut |field: &Field, value: &dyn Debug| {
+            // Writing to a String cannot fail.
+            let _ = match field.name() {
+                "message" => write!(message, "{value:?}"),
+                name => write!(fields, " {name}={value:?}"),
+            };
+        });
+        let (journal, process, level) = (&self.0, rt::current_process(), *event.metadata().level());
+        if let Some((_, state)) = LOGGED.iter().find(|(start, _)| message.starts_with(start)) {
+            journal.count(*state);
+        }
+        let line = format!("node {} {level} {message}{fields}", process.0 / STARTS_MAX);
+        journal.log(&line, level <= Level::WARN);
+        let is_ours = event.metadata().target().starts_with("meridian");
+        if level == Level::ERROR && is_ours && !journal.is_excused(process) {
+            journal.violation("no-false-alarm", line);
+        }
+    }
+}

@@ -1,0 +1,6 @@
+//! What a run records: events, the timeline, violations, and the changes that replicas applied.
+
+pub mod changes;
+pub mod event;
+pub mod journal;
+pub mod log_capture;

@@ -1,0 +1,133 @@
+//! A client of the DynamoDB API. Its requests run in the process of a node, from their JSON on.
+
+use crate::cluster::record::event::Event;
+use crate::cluster::workload::tables::{key_of, value_of};
+use crate::cluster::world::World;
+use crate::random::Dice;
+use meridian_api::RequestContext;
+use meridian_raft::rt;
+use meridian_wire::{ApiError, Operation, Retry};
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Longer than a node's own timeout of an item request.
+const TIMEOUT: Duration = Duration::from_secs(7);
+/// The attempts of a request in the SDKs' standard retry mode.
+const ATTEMPTS_MAX: u32 = 3;
+
+/// Why a request did not succeed.
+#[derive(Debug, Clone, PartialEq)]
+pub enum Failure {
+    /// It had no effect, and repeating it would not help.
+    Rejected(ApiError),
+    /// It had no effect.
+    NotApplied,
+    /// It may have taken effect, or may still do so.
+    Unknown,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub enum Route {
+    /// To any node of a region, whether or not it is ready.
+    Region(usize),
+    Router,
+}
+
+pub struct Client {
+    pub world: Arc<World>,
+    pub dice: Dice,
+    pub route: Route,
+}
+
+impl Client {
+    pub fn new(world: &Arc<World>, route: Route) -> Client {
+        let dice = Dice::new(world.plan.seed, 1_000_000 + world.next_number());
+        Client { world: Arc::clone(world), dice, route }
+    }
+
+    /// Waits for up to `ms_max` between two requests. Returns false once the load has ended.
+    pub async fn think(&mut self, ms_max: u64) -> bool {
+        let mut has_ended = self.world.end_load.subscribe();
+        rt::timeout(self.dice.millis(0, ms_max), has_ended.wait_for(|ended| *ended)).await.is_err()
+    }
+
+    /// Sends a request once.
+    pub async fn attempt(&mut self, operation: Operation, body: &Value) -> Result<Value, Failure> {
+        let hosts = match self.route {
+            Route::Region(region) => self.world.hosts_of(region),
+            Route::Router => self.world.router.targets(),
+        };
+        let host = self.dice.pick(&hosts).ok_or(Failure::NotApplied)?;
+        let (target, body) = (operation.target(), body.to_string());
+        let response = host.call(|node| async move {
+            let region = node.options.region.clone();
+            let context =
+                RequestContext { region, endpoint: String::new(), require_s3_permissions: false };
+            meridian_api::handle(node.as_ref(), &context, None, &target, body.as_bytes(), None)
+                .await
+        });
+        let failure = match rt::timeout(TIMEOUT, response.ok_or(Failure::NotApplied)?).await {
+            Ok(Ok(Ok(body))) => {
+                return Ok(serde_json::from_slice(&body).expect("a response is JSON"));
+            }
+            Ok(Ok(Err(error))) => match error.row().retry {
+                Retry::Never => Failure::Rejected(error),
+                Retry::Later => Failure::NotApplied,
+                Retry::Unknown => Failure::Unknown,
+            },
+            Ok(Err(_)) | Err(_) => Failure::Unknown,
+        };
+        if failure == Failure::Unknown {
+            self.world.journal.count(Event::OutcomeUnknown);
+        }
+        Err(failure)
+    }
+
+    /// Sends a request and retries it with backoff as the SDKs do, even after an unknown outcome.
+    pub async fn send(&mut self, operation: Operation, body: &Value) -> Result<Value, Failure> {
+        let (mut attempts, mut is_unknown) = (0, false);
+        loop {
+            let failure = match self.attempt(operation, body).await {
+                Ok(response) => return Ok(response),
+                Err(failure) => failure,
+            };
+            attempts += 1;
+            is_unknown |= failure == Failure::Unknown;
+            if attempts == ATTEMPTS_MAX || matches!(failure, Failure::Rejected(_)) {
+                return Err(if is_unknown { Failure::Unknown } else { failure });
+            }
+            rt::sleep(self.dice.millis(0, 50 << attempts)).await;
+        }
+    }
+
+    /// Reports a rejection that a correct cluster never returns for this request.
+    pub fn expect_no_rejection<T>(&self, what: &str, result: &Result<T, Failure>) {
+        if let Err(Failure::Rejected(error)) = result {
+            self.world.journal.violation("responses", format!("{what} was rejected: {error:?}"));
+        }
+    }
+
+    /// All items of a table, read with strong consistency, or all entries of one of its indexes.
+    pub async fn scan(&mut self, table: &str, index: Option<&str>) -> Result<Vec<Value>, Failure> {
+        let mut body = match index {
+            Some(index) => json!({"TableName": table, "IndexName": index}),
+            None => json!({"TableName": table, "ConsistentRead": true}),
+        };
+        let mut items = Vec::new();
+        loop {
+            let mut page = self.send(Operation::Scan, &body).await?;
+            items.extend(page["Items"].as_array_mut().map(std::mem::take).unwrap_or_default());
+            body["ExclusiveStartKey"] = page["LastEvaluatedKey"].take();
+            if body["ExclusiveStartKey"].is_null() {
+                return Ok(items);
+            }
+        }
+    }
+}
+
+/// The attribute `v` of items, by key.
+pub fn values<'a>(items: impl IntoIterator<Item = &'a Value>) -> BTreeMap<String, u64> {
+    items.into_iter().map(|item| (key_of(item), value_of(item).unwrap_or(0))).collect()
+}

@@ -1,0 +1,110 @@
+//! Clients of the global tables, and the property `acknowledged-writes`: every acknowledged write
+//! was committed, and no write was committed whose client was told that it had no effect.
+//!
+//! `properties::contents` checks what becomes of committed writes.
+
+use crate::cluster::record::event::Event;
+use crate::cluster::workload::client::{Client, Failure};
+use crate::cluster::workload::tables::{self, COLD, ITEMS, SCRATCH, value_of};
+use crate::cluster::world::World;
+use meridian_wire::{ApiError, Operation};
+use serde_json::{Value, json};
+use std::collections::BTreeSet;
+
+/// Clients write a window of this many keys, so that regions conflict.
+const WINDOW_KEYS: u64 = 6;
+/// The window moves on by one key this often. A lost or resurrected write therefore stays visible.
+const WINDOW_STEP_MS: u64 = 400;
+
+/// What a client was told about a write.
+pub enum Told {
+    Put(u64),
+    NotPut(u64),
+    /// The item of this key, which had this value, was deleted.
+    Deleted(String, u64),
+}
+
+/// Puts and deletes items of [`ITEMS`].
+pub async fn write_items(mut client: Client) -> Vec<Told> {
+    let mut told = Vec::new();
+    while client.think(300).await {
+        let first = client.world.journal.elapsed_ms() / WINDOW_STEP_MS;
+        let key = format!("k{}", first + client.dice.below(WINDOW_KEYS));
+        if client.dice.chance(700) {
+            told.extend(put(&mut client, ITEMS, &key).await);
+            continue;
+        }
+        let body = json!({"TableName": ITEMS, "Key": tables::key(&key), "ReturnValues": "ALL_OLD"});
+        if let Ok(response) = client.send(Operation::DeleteItem, &body).await {
+            client.world.journal.count(Event::WriteAcknowledged);
+            told.extend(value_of(&response["Attributes"]).map(|old| Told::Deleted(key, old)));
+        }
+    }
+    told
+}
+
+/// Puts items into [`COLD`], with pauses in which it falls asleep.
+pub async fn write_rarely(mut client: Client) -> Vec<Told> {
+    let mut told = Vec::new();
+    while client.think(30_000).await {
+        let key = format!("k{}", client.world.next_number());
+        told.extend(put(&mut client, COLD, &key).await);
+    }
+    told
+}
+
+/// Puts items into [`SCRATCH`], where it exists. It does not retry, since the retry could reach the
+/// next table of that name.
+pub async fn write_scratch(mut client: Client) {
+    while client.think(600).await {
+        let value = client.world.next_number();
+        let body = json!({"TableName": SCRATCH, "Item": tables::item(&format!("s{value}"), value)});
+        if client.attempt(Operation::PutItem, &body).await.is_ok() {
+            client.world.journal.count(Event::WriteAcknowledged);
+        }
+    }
+}
+
+async fn put(client: &mut Client, table: &str, key: &str) -> Option<Told> {
+    let value = client.world.next_number();
+    let body = json!({"TableName": table, "Item": tables::item(key, value)});
+    let result: Result<Value, Failure> = client.send(Operation::PutItem, &body).await;
+    // A region that is being rebuilt lacks the table.
+    if !matches!(result, Err(Failure::Rejected(ApiError::ResourceNotFound(_)))) {
+        client.expect_no_rejection("PutItem", &result);
+    }
+    match result {
+        Ok(_) => {
+            client.world.journal.count(Event::WriteAcknowledged);
+            Some(Told::Put(value))
+        }
+        Err(Failure::Unknown) => None,
+        Err(Failure::NotApplied | Failure::Rejected(_)) => Some(Told::NotPut(value)),
+    }
+}
+
+pub fn check(world: &World, told: &[Told]) {
+    let ids = [ITEMS, COLD].into_iter().filter_map(|name| world.table(world.plan.home, name));
+    let changes: Vec<_> = ids.flat_map(|table| world.changes.of(table.id)).collect();
+    let committed: BTreeSet<u64> = changes.iter().filter_map(|change| change.value).collect();
+    let is_deleted = |key: &str, old: u64| {
+        let of_key = || changes.iter().filter(|change| change.key == key);
+        let put = of_key().filter(|change| change.value == Some(old)).map(|c| c.version).min();
+        of_key().any(|change| change.value.is_none() && Some(change.version) > put)
+    };
+    for told in told {
+        let detail = match told {
+            Told::Put(value) if !committed.contains(value) => {
+                format!("the put of {value} was acknowledged but not committed")
+            }
+            Told::NotPut(value) if committed.contains(value) => {
+                format!("the put of {value} was committed, but reported to have no effect")
+            }
+            Told::Deleted(key, old) if !is_deleted(key, *old) => {
+                format!("the delete of {key}={old} was acknowledged but not committed")
+            }
+            _ => continue,
+        };
+        world.journal.violation("acknowledged-writes", detail);
+    }
+}

@@ -1,0 +1,8 @@
+//! Clients, which send DynamoDB requests to the nodes and check what they get back.
+
+pub mod accounts;
+pub mod client;
+pub mod global;
+pub mod registers;
+pub mod stream;
+pub mod tables;

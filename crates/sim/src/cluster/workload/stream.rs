@@ -1,0 +1,106 @@
+//! A consumer of the stream of [`ITEMS`] in the home region, and the property `streams`: it gets
+//! every state of every item once and in order.
+
+use crate::cluster::record::event::Event;
+use crate::cluster::workload::client::{Client, Failure};
+use crate::cluster::workload::tables::{ITEMS, key_of, value_of};
+use meridian_wire::Operation;
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+
+/// The successive states of each key. A write that changes nothing adds none.
+type States = BTreeMap<String, Vec<Option<u64>>>;
+
+fn append(states: &mut States, key: String, value: Option<u64>) {
+    let states = states.entry(key).or_insert_with(|| vec![None]);
+    if states.last() != Some(&value) {
+        states.push(value);
+    }
+}
+
+pub struct Consumer {
+    client: Client,
+    /// The iterator of each shard, and the sequence number of its last record.
+    shards: Vec<(Value, u128)>,
+    states: States,
+}
+
+impl Consumer {
+    /// Reads the stream for as long as the load lasts.
+    pub async fn run(client: Client) -> Consumer {
+        let mut consumer = Consumer { client, shards: Vec::new(), states: States::new() };
+        while consumer.client.think(1_500).await {
+            let read = consumer.read().await;
+            consumer.client.expect_no_rejection("a request for the stream", &read);
+        }
+        consumer
+    }
+
+    async fn open(&mut self) -> Result<Vec<(Value, u128)>, Failure> {
+        let client = &mut self.client;
+        let table = client.send(Operation::DescribeTable, &json!({"TableName": ITEMS})).await?;
+        let arn = &table["Table"]["LatestStreamArn"];
+        let stream = client.send(Operation::DescribeStream, &json!({"StreamArn": arn})).await?;
+        let mut shards = Vec::new();
+        for shard in stream["StreamDescription"]["Shards"].as_array().into_iter().flatten() {
+            let body = json!({"StreamArn": arn, "ShardId": shard["ShardId"], "ShardIteratorType": "TRIM_HORIZON"});
+            shards.push((
+                client.send(Operation::GetShardIterator, &body).await?["ShardIterator"].take(),
+                0,
+            ));
+        }
+        Ok(shards)
+    }
+
+    /// Reads one page of each shard.
+    async fn read(&mut self) -> Result<(), Failure> {
+        if self.shards.is_empty() {
+            self.shards = self.open().await?;
+        }
+        for (iterator, last) in &mut self.shards {
+            let body = json!({"ShardIterator": iterator});
+            let mut page = self.client.send(Operation::GetRecords, &body).await?;
+            *iterator = page["NextShardIterator"].take();
+            let journal = &self.client.world.journal;
+            for record in
+                page["Records"].as_array().into_iter().flatten().map(|one| &one["dynamodb"])
+            {
+                journal.count(Event::StreamRecordRead);
+                let number = record["SequenceNumber"].as_str().and_then(|text| text.parse().ok());
+                let (key, old) = (key_of(&record["Keys"]), value_of(&record["OldImage"]));
+                let before = self.states.get(&key).and_then(|states| *states.last()?);
+                if number <= Some(*last) || old != before {
+                    journal.violation(
+                        "streams",
+                        format!("{record} follows record {last} and the value {before:?}"),
+                    );
+                }
+                *last = number.unwrap_or(*last);
+                append(&mut self.states, key, value_of(&record["NewImage"]));
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads on, and returns how the stream still differs from the changes that the replicas applied.
+    pub async fn difference(&mut self) -> Result<(), String> {
+        self.read().await.map_err(|failure| format!("GetRecords fails: {failure:?}"))?;
+        let world = &self.client.world;
+        let table = world.table(world.plan.home, ITEMS).ok_or("the table is missing")?;
+        let mut applied = States::new();
+        for change in world.changes.of(table.id) {
+            if change.site.region == world.plan.home {
+                append(&mut applied, change.key, change.value);
+            }
+        }
+        for (key, states) in applied {
+            let streamed = self.states.get(&key).map_or(&[None][..], Vec::as_slice);
+            if states != streamed {
+                return Err(format!(
+                    "{key} went through {states:?}, but the stream shows {streamed:?}"
+                ));
+            }
+        }
+        Ok(())
+    }
+}

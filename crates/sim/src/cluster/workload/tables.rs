@@ -1,0 +1,90 @@
+//! The tables of a run, and the form of their items.
+//!
+//! Every table has the string key `pk`. The attribute `v` holds a number that is unique to the
+//! request that wrote it, and `g` is the key of the global index.
+
+use serde_json::{Value, json};
+
+/// A busy global table with an index, a stream and point-in-time recovery.
+pub const ITEMS: &str = "items";
+/// A global table that is written so rarely that its partitions sleep.
+pub const COLD: &str = "cold";
+/// A regional table of linearizable registers.
+pub const REGISTERS: &str = "registers";
+/// A regional table that is written only by transactions.
+pub const ACCOUNTS: &str = "accounts";
+/// A table that the operator creates, changes and deletes during the faults.
+pub const SCRATCH: &str = "scratch";
+pub const INDEX: &str = "by-g";
+
+pub fn key(key: &str) -> Value {
+    json!({"pk": {"S": key}})
+}
+
+/// One item in four is not in the index.
+pub fn item(key: &str, value: u64) -> Value {
+    let mut item = json!({"pk": {"S": key}, "v": {"S": value.to_string()}});
+    if !value.is_multiple_of(4) {
+        item["g"] = json!({"S": (value % 7).to_string()});
+    }
+    item
+}
+
+/// The attribute `v`; none if there is no item.
+pub fn value_of(item: &Value) -> Option<u64> {
+    item["v"]["S"].as_str()?.parse().ok()
+}
+
+pub fn key_of(item: &Value) -> String {
+    item["pk"]["S"].as_str().unwrap_or_default().to_owned()
+}
+
+fn attribute(name: &str) -> Value {
+    json!({"AttributeName": name, "AttributeType": "S"})
+}
+
+fn key_schema(name: &str) -> Value {
+    json!([{"AttributeName": name, "KeyType": "HASH"}])
+}
+
+fn index() -> Value {
+    json!({"IndexName": INDEX, "KeySchema": key_schema("g"), "Projection": {"ProjectionType": "ALL"}})
+}
+
+/// The body of CreateTable.
+pub fn create(table: &str) -> Value {
+    let mut body = json!({
+        "TableName": table,
+        "AttributeDefinitions": [attribute("pk")],
+        "KeySchema": key_schema("pk"),
+        "BillingMode": "PAY_PER_REQUEST",
+    });
+    if table == ITEMS {
+        body["AttributeDefinitions"] = json!([attribute("pk"), attribute("g")]);
+        body["GlobalSecondaryIndexes"] = json!([index()]);
+    }
+    if [ITEMS, SCRATCH].contains(&table) {
+        body["StreamSpecification"] =
+            json!({"StreamEnabled": true, "StreamViewType": "NEW_AND_OLD_IMAGES"});
+    }
+    body
+}
+
+/// The body of the UpdateTable that adds or removes the index.
+pub fn change_index(table: &str, adds: bool) -> Value {
+    if adds {
+        json!({
+            "TableName": table,
+            "AttributeDefinitions": [attribute("g")],
+            "GlobalSecondaryIndexUpdates": [{"Create": index()}],
+        })
+    } else {
+        json!({"TableName": table, "GlobalSecondaryIndexUpdates": [{"Delete": {"IndexName": INDEX}}]})
+    }
+}
+
+/// The body of the UpdateTable that adds or removes a replica.
+pub fn change_replica(table: &str, region: &str, adds: bool) -> Value {
+    let change = if adds { "Create" } else { "Delete" };
+    json!({"TableName": table, "ReplicaUpdates": [{change: {"RegionName": region}}]})
+}

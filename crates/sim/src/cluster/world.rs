@@ -1,0 +1,135 @@
+//! The hosts of a cluster, and what the parts of a simulation share.
+
+use crate::cluster::hosts::host::Host;
+use crate::cluster::hosts::surroundings::Surroundings;
+use crate::cluster::plan::{REGIONS, Site};
+use crate::cluster::router::Router;
+use meridian_base::NodeId;
+use meridian_control::global::{GlobalState, RegionStatus};
+use meridian_control::region::TableRecord;
+use meridian_raft::rt;
+use std::collections::BTreeSet;
+use std::ops::Deref;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+use tokio::sync::watch;
+
+/// Interval at which hosts restart processes that have ended.
+const RESTART_INTERVAL: Duration = Duration::from_millis(300);
+
+pub struct World {
+    surroundings: Arc<Surroundings>,
+    /// The hosts in service.
+    hosts: Mutex<Vec<Arc<Host>>>,
+    last_id: AtomicU64,
+    last_number: AtomicU64,
+    pub router: Router,
+    /// Held from a loss of data until the cluster has its full redundancy again. This keeps a run
+    /// within the documented fault tolerance.
+    pub redundancy: tokio::sync::Mutex<()>,
+    /// Every fault holds it for reading. What must happen without other faults locks it for writing.
+    pub calm: tokio::sync::RwLock<()>,
+    /// True while new operator actions are started.
+    pub is_turbulent: AtomicBool,
+    /// Becomes true when the clients are to stop.
+    pub end_load: watch::Sender<bool>,
+    /// The regions that were marked Lost at some time.
+    pub ever_lost: Mutex<BTreeSet<usize>>,
+}
+
+impl Deref for World {
+    type Target = Surroundings;
+
+    fn deref(&self) -> &Surroundings {
+        &self.surroundings
+    }
+}
+
+impl World {
+    /// Starts the hosts of the plan, each with all of them as seeds.
+    pub fn start(surroundings: Surroundings) -> Arc<World> {
+        let world = Arc::new(World {
+            surroundings: Arc::new(surroundings),
+            hosts: Mutex::default(),
+            last_id: 0.into(),
+            last_number: 0.into(),
+            router: Router::new(),
+            redundancy: Default::default(),
+            calm: Default::default(),
+            is_turbulent: true.into(),
+            end_load: watch::Sender::new(false),
+            ever_lost: Mutex::default(),
+        });
+        let seeds: Vec<NodeId> = (1..).map(NodeId).take(world.plan.nodes.iter().sum()).collect();
+        for (region, count) in world.plan.nodes.into_iter().enumerate() {
+            for _ in 0..count {
+                world.add_host(Site { region, generation: 0 }, seeds.clone());
+            }
+        }
+        rt::spawn(Arc::clone(&world).supervise());
+        world
+    }
+
+    async fn supervise(self: Arc<Self>) {
+        loop {
+            rt::sleep(RESTART_INTERVAL).await;
+            let hosts = self.hosts();
+            hosts.iter().for_each(Host::supervise);
+            self.router.probe(&hosts, &self.journal);
+        }
+    }
+
+    fn in_service(&self) -> MutexGuard<'_, Vec<Arc<Host>>> {
+        self.hosts.lock().expect("no holder panics")
+    }
+
+    /// Starts a host with a new node id and empty disks.
+    pub fn add_host(&self, site: Site, seeds: Vec<NodeId>) -> Arc<Host> {
+        let id = NodeId(self.last_id.fetch_add(1, Relaxed) + 1);
+        let host = Arc::new(Host::new(id, site, seeds, Arc::clone(&self.surroundings)));
+        host.supervise();
+        self.in_service().push(Arc::clone(&host));
+        host
+    }
+
+    /// Switches a host off for good.
+    pub fn retire(&self, host: &Host) {
+        host.crash(true);
+        self.in_service().retain(|other| other.id != host.id);
+    }
+
+    pub fn hosts(&self) -> Vec<Arc<Host>> {
+        self.in_service().clone()
+    }
+
+    pub fn hosts_where(&self, is_wanted: impl Fn(&Host) -> bool) -> Vec<Arc<Host>> {
+        self.hosts().into_iter().filter(|host| is_wanted(host)).collect()
+    }
+
+    pub fn hosts_of(&self, region: usize) -> Vec<Arc<Host>> {
+        self.hosts_where(|host| host.site.region == region)
+    }
+
+    /// The next of a sequence of numbers from 1, which serve as unique values and as logical time.
+    pub fn next_number(&self) -> u64 {
+        self.last_number.fetch_add(1, Relaxed) + 1
+    }
+
+    /// The newest global state that a running node has.
+    pub fn global(&self) -> Option<Arc<GlobalState>> {
+        let nodes = self.hosts().into_iter().filter_map(|host| host.node());
+        nodes.map(|node| node.control.global_state()).max_by_key(|state| state.applied())
+    }
+
+    pub fn status(&self, region: usize) -> Option<RegionStatus> {
+        Some(self.global()?.regions().get(REGIONS[region])?.status.clone())
+    }
+
+    /// A table in the newest state that a running node of a region has.
+    pub fn table(&self, region: usize, name: &str) -> Option<Arc<TableRecord>> {
+        let nodes = self.hosts_of(region).into_iter().filter_map(|host| host.node());
+        let newest = nodes.map(|node| node.control.region_state()).max_by_key(|s| s.applied())?;
+        newest.tables().get(name).map(|table| table.arc())
+    }
+}

@@ -1,0 +1,25 @@
+//! Runs a simulation on this thread.
+
+use crate::violation::Violation;
+use meridian_raft::rt::{self, Panicked};
+
+/// Runs `main` on virtual time, with the scheduler of a seed. It must do its work in tasks that it
+/// spawns through [`rt`]. Their panics are returned as violations.
+pub fn simulate<T>(seed: u64, main: impl Future<Output = T>) -> (T, Vec<Violation>) {
+    rt::simulate(seed);
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_time()
+        .start_paused(true)
+        .build()
+        .expect("a runtime without threads and sockets can be made");
+    let result = runtime.block_on(async {
+        tokio::spawn(rt::conduct());
+        main.await
+    });
+    drop(runtime);
+    let violation = |Panicked { process, message }| Violation {
+        property: "no-panic",
+        detail: format!("process {}: {message}", process.0),
+    };
+    (result, rt::stop_simulation().into_iter().map(violation).collect())
+}
