@@ -9,6 +9,7 @@
 //! Tested by `group/tests.rs` and every simulation seed.
 
 mod incoming;
+mod stuck_transfer;
 
 use crate::election_guard::ElectionGuard;
 use crate::group_log::GroupLog;
@@ -179,6 +180,8 @@ pub struct Group {
     /// Whether this replica has ever proposed other voters.
     has_proposed_voters: Arc<AtomicBool>,
     expects_proposal: Arc<AtomicBool>,
+    /// Long enough for the other members to hold an election if the target of a transfer does not.
+    transfer_timeout: Duration,
 }
 
 impl Group {
@@ -236,6 +239,7 @@ impl Group {
             election_guard,
             has_proposed_voters,
             expects_proposal,
+            transfer_timeout: Duration::from_millis(2 * timing.election_ms_max),
         })
     }
 
@@ -411,8 +415,16 @@ impl Group {
         self.raft.change_membership(change, false).await.map(|_| ()).map_err(raft_error)
     }
 
-    /// Asks another voter to take over.
+    /// Asks another voter to take over. This replica steps down even if nobody does.
     pub async fn hand_over(&self, to: NodeId) -> Result<(), String> {
+        if let Some(term) = self.leading().filter(|_| to != self.node) {
+            rt::spawn(stuck_transfer::end_after(
+                self.raft.clone(),
+                term,
+                to,
+                self.transfer_timeout,
+            ));
+        }
         self.raft.trigger().transfer_leader(to.0).await.map_err(|e| e.to_string())
     }
 

@@ -381,3 +381,19 @@ async fn a_proposal_for_another_term_is_refused_before_it_enters_the_log() {
     one.propose(Bytes::from_static(b"yes")).await.unwrap();
     assert_eq!(commands(&applied), [Bytes::from_static(b"yes")]);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_group_recovers_from_a_transfer_to_a_member_that_is_down() {
+    let (dir, wires) = (tempfile::tempdir().unwrap(), Arc::new(Wires::default()));
+    let replicas = three(dir.path(), &wires).await;
+    let [leader, asleep, down] = [0, 1, 2].map(|at| &replicas[at].0);
+    asleep.suspend_timers(true);
+    wires.groups.lock().unwrap().remove(&NodeId(3));
+    down.shutdown().await;
+    until("the only member that campaigns leads", || leader.leading().is_some()).await;
+
+    let term = leader.leading();
+    leader.hand_over(NodeId(3)).await.unwrap();
+    until("it leads in a later term", || leader.leading() > term).await;
+    assert!(accepted(leader, b"afterwards").await.is_some());
+}

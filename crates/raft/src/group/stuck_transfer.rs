@@ -1,0 +1,41 @@
+//! Ends a leadership transfer whose target never takes over.
+//!
+//! Once openraft has begun a transfer, the leader refuses every proposal and sends no heartbeats for
+//! the rest of its term, and it never starts an election. If the target is down, and the other
+//! members are asleep or lack entries, the group would stay without a working leader.
+//!
+//! Tested by `group/tests.rs`.
+
+use crate::machine::Machine;
+use crate::rt;
+use crate::types::{Config, Vote, log_id};
+use meridian_base::NodeId;
+use openraft::async_runtime::WatchReceiver;
+use openraft::raft::VoteRequest;
+use std::time::Duration;
+
+/// Makes the leader of `term` step down if that term has not ended within `timeout`.
+pub(super) async fn end_after(
+    raft: openraft::Raft<Config, Machine>,
+    term: u64,
+    target: NodeId,
+    timeout: Duration,
+) {
+    let mut metrics = raft.server_metrics();
+    let ended = async {
+        while metrics.borrow_watched().vote.leader_id.term == term {
+            if WatchReceiver::changed(&mut metrics).await.is_err() {
+                return;
+            }
+        }
+    };
+    if rt::timeout(timeout, ended).await.is_ok() {
+        return;
+    }
+    // openraft has no call for stepping down, so the leader grants the vote that the target would
+    // have requested. The response is discarded: a real request of the target still has to pass the
+    // comparison of logs.
+    let vote = Vote::new(term + 1, target.0);
+    let last_log_id = Some(log_id(term + 1, 0));
+    let _ = raft.vote(VoteRequest { vote, last_log_id, leadership_transfer: true }).await;
+}
