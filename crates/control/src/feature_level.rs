@@ -55,6 +55,8 @@ pub enum Feature {
     TokenRecords,
     /// Claims to node ids, and incarnations of nodes.
     AutoJoin,
+    /// Removing the record of a global table whose only replica was deleted. Older nodes refuse that command.
+    SoleReplicaRemoval,
 }
 
 impl Feature {
@@ -63,6 +65,7 @@ impl Feature {
             Feature::ExtendedPolicies => FeatureLevel(2),
             Feature::TokenRecords => FeatureLevel(2),
             Feature::AutoJoin => FeatureLevel(2),
+            Feature::SoleReplicaRemoval => FeatureLevel(2),
         }
     }
 
@@ -72,6 +75,7 @@ impl Feature {
             Feature::ExtendedPolicies => "a policy with statements about other services",
             Feature::TokenRecords => "recognizing a ClientRequestToken in another region",
             Feature::AutoJoin => "`auto_join`",
+            Feature::SoleReplicaRemoval => "removing a global table's only replica",
         }
     }
 }

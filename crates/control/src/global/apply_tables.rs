@@ -8,6 +8,7 @@
 //! Tested by `global/tests.rs`.
 
 use super::{Command, CommandResult, Done, GlobalState, GlobalTable, Refusal, Replica};
+use crate::feature_level::Feature;
 use crate::table::{ReplicaStatus, TableDefinition};
 use meridian_base::TableId;
 use std::collections::BTreeMap;
@@ -130,10 +131,12 @@ impl GlobalState {
     }
 
     fn replica_removed(&mut self, name: &str, region: &str) -> CommandResult {
+        let removes_sole = self.feature_level().allows(Feature::SoleReplicaRemoval);
         let table = self.tables.get_mut(name).ok_or(Refusal::TableNotFound)?;
         let status = table.replicas.get(region).ok_or(Refusal::ReplicaNotFound)?.status;
         match status {
             ReplicaStatus::Deleting => {}
+            ReplicaStatus::Active if removes_sole && table.replicas.len() == 1 => {}
             ReplicaStatus::Creating | ReplicaStatus::CreationFailed | ReplicaStatus::Active => {
                 return Err(Refusal::ReplicaInUse { status });
             }

@@ -92,7 +92,8 @@ pub enum Command {
     ReplicaFailed { name: String, region: String, at_ms: u64 },
     /// Begins to delete a replica.
     RemoveReplica { name: String, region: String, at_ms: u64 },
-    /// The replica is deleted. A table with one replica left is global no more.
+    /// The replica is deleted. A table with one replica left is global no more. A table's only
+    /// replica is deleted without having been marked Deleting.
     ReplicaRemoved { name: String, region: String },
     /// Changes the settings that all replicas share.
     UpdateTableDefinition {

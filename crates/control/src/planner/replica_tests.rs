@@ -152,3 +152,25 @@ fn the_last_replica_becomes_a_table_of_its_own() {
     pair.region.done(region::Command::UpdateTable { name, settings: Box::new(settings), at_ms: 6 });
     assert_eq!(pair.global.state.regions()[HERE].status, RegionStatus::Active);
 }
+
+#[test]
+fn the_record_of_a_deleted_table_without_other_replicas_is_removed_after_finalizing() {
+    let mut pair = Pair::new();
+    let name = || "alone".to_owned();
+    pair.region.done(create("alone", placed(2, &[1])));
+    let table = pair.region.state.tables()["alone"].id;
+    let (definition, region) = (definition(), HERE.to_owned());
+    let shared =
+        global::Command::CreateGlobalTable { name: name(), table, definition, region, at_ms: 2 };
+    pair.global.done(shared);
+    pair.region.done(region::Command::DeleteTable { name: name(), force: true, backup: None });
+    pair.region.done(region::Command::TableGone { table });
+    assert_eq!(pair.steps(), [], "older nodes would refuse the command");
+
+    let confirmed = pair.global.state.members().collect();
+    let level = crate::feature_level::FeatureLevel::LATEST;
+    pair.global.done(global::Command::RaiseFeatureLevel { level, confirmed });
+    assert_eq!(pair.run(), 1);
+    assert!(!pair.global.state.tables().contains_key("alone"));
+    assert!(pair.global.state.tables().contains_key("orders"));
+}

@@ -12,6 +12,7 @@
 //!
 //! Tested by `planner/replica_tests.rs`.
 
+use crate::feature_level::Feature;
 use crate::global::{self, GlobalState, GlobalTable, Replica};
 use crate::region::{self, RegionState, TableRecord, TableSettings};
 use crate::table::{GlobalSnapshot, ReplicaStatus, TableDefinition, TableStatus};
@@ -56,7 +57,11 @@ pub fn replica_steps(
     for (name, table, replica) in global.tables_of(state.name()) {
         let local = state.tables().get(name).map(|table| &**table);
         let here = Here { name, region: state.name(), table, local, now_ms };
-        steps.extend(here.step(replica, ripe));
+        // DeleteTable does not involve the global group if no other region has a replica.
+        let is_orphan = table.replicas.len() == 1
+            && state.is_table_gone(table.table)
+            && global.feature_level().allows(Feature::SoleReplicaRemoval);
+        steps.extend(if is_orphan { Some(here.removed()) } else { here.step(replica, ripe) });
     }
     let left = state
         .tables()

@@ -55,7 +55,10 @@ impl Replication {
         for change in &changes {
             self.check_there(name, table.id, change).await?;
         }
-        if !self.control.global_state().tables().contains_key(name) {
+        // The name may belong to another table, which must not get the new replica. The global group refuses then.
+        let known = self.control.global_state().tables().get(name).map(|known| known.table);
+        let adds = changes.iter().any(|change| matches!(change, ReplicaChange::Create(_)));
+        if known.is_none_or(|known| adds && known != table.id) {
             // Replicas come with a stream (AWS), from the first one on.
             let mut definition = table.definition.clone();
             definition.stream.get_or_insert(StreamView::NewAndOldImages);
