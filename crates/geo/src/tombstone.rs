@@ -1,8 +1,9 @@
 //! Decides when a tombstone can be dropped.
 //!
 //! A tombstone prevents an older write from resurrecting a deleted item. It is dropped once no
-//! older write can arrive (the closed version received from every other replica region has passed
-//! it) and no region can still hold the deleted item (every replica region has acknowledged it).
+//! older write can arrive, for the first time or again (the closed and the stable timestamp of every
+//! other replica region have passed it), and no region can still hold the deleted item (every
+//! replica region has acknowledged it).
 //!
 //! # Invariants
 //!
@@ -17,7 +18,7 @@ use meridian_base::{Hlc, Version};
 pub struct TombstoneRule {
     own: u16,
     own_stable: Hlc,
-    /// The lowest closed version of the other regions; none while one is unknown.
+    /// The lowest closed or stable timestamp of the other regions; none while one is unknown.
     passed: Option<Hlc>,
 }
 
@@ -31,19 +32,18 @@ impl TombstoneRule {
         received: &ReceivedTimestamps<'_>,
         range: (&[u8], Option<&[u8]>),
     ) -> Self {
-        let closed = others.iter().map(|region| received.closed(*region, range.0, range.1));
-        let passed = closed.min().unwrap_or(Some(Hlc(u64::MAX)));
+        // The closed timestamp alone is not enough: a new leader resends from its stored cursor.
+        let passed = others.iter().map(|region| {
+            let closed = received.closed(*region, range.0, range.1);
+            closed.min(received.stable(*region, range.0, range.1))
+        });
+        let passed = passed.min().unwrap_or(Some(Hlc(u64::MAX)));
         TombstoneRule { own, own_stable, passed }
     }
 
-    /// True when a tombstone may go. `stable` is what its origin region announced as stable over the
-    /// range; none when that region is no replica any more.
-    pub fn may_go(&self, version: Version, stable: Option<Hlc>) -> bool {
-        let everywhere = if version.region.number == self.own {
-            version.hlc <= self.own_stable
-        } else {
-            stable.is_none_or(|stable| version.hlc <= stable)
-        };
+    /// True when a tombstone may go.
+    pub fn may_go(&self, version: Version) -> bool {
+        let everywhere = version.region.number != self.own || version.hlc <= self.own_stable;
         everywhere && self.passed.is_some_and(|passed| version.hlc <= passed)
     }
 }
@@ -73,12 +73,22 @@ mod tests {
         let all = [heard(2, 10), heard(3, 6)];
         let received = ReceivedTimestamps::new(&all);
         let rule = TombstoneRule::new(1, Hlc(8), &[2, 3], &received, (b"", None));
-        assert!(rule.may_go(version(6, 1), None));
-        assert!(!rule.may_go(version(7, 1), None));
-        assert!(rule.may_go(version(5, 2), Some(Hlc(5))));
-        assert!(!rule.may_go(version(5, 2), Some(Hlc(4))));
+        assert!(rule.may_go(version(6, 1)));
+        assert!(!rule.may_go(version(7, 1)));
+        assert!(rule.may_go(version(5, 2)));
         let slow = TombstoneRule::new(1, Hlc(4), &[2, 3], &received, (b"", None));
-        assert!(!slow.may_go(version(5, 1), None));
+        assert!(!slow.may_go(version(5, 1)));
+    }
+
+    #[test]
+    fn a_region_that_may_resend_an_older_write_holds_back_the_tombstones_of_every_region() {
+        let all = [Received { stable: Hlc(4), ..heard(2, 10) }, heard(3, 10)];
+        let received = ReceivedTimestamps::new(&all);
+        let rule = TombstoneRule::new(1, Hlc(10), &[2, 3], &received, (b"", None));
+        for origin in 1..=3 {
+            assert!(rule.may_go(version(4, origin)));
+            assert!(!rule.may_go(version(5, origin)), "a tombstone of region {origin}");
+        }
     }
 
     #[test]
@@ -86,9 +96,9 @@ mod tests {
         let all = [heard(2, 10)];
         let received = ReceivedTimestamps::new(&all);
         let waiting = TombstoneRule::new(1, Hlc(9), &[2, 3], &received, (b"", None));
-        assert!(!waiting.may_go(version(1, 1), None));
+        assert!(!waiting.may_go(version(1, 1)));
         let given_up = TombstoneRule::new(1, Hlc(9), &[2], &received, (b"", None));
-        assert!(given_up.may_go(version(9, 1), None));
-        assert!(given_up.may_go(version(9, 3), None));
+        assert!(given_up.may_go(version(9, 1)));
+        assert!(given_up.may_go(version(9, 3)));
     }
 }

@@ -145,14 +145,8 @@ impl Cleaner {
         let range = (spec.range.start.as_slice(), spec.range.end.as_deref());
         let stable = self.node.stable(spec);
         let rule = TombstoneRule::new(spec.region.number, stable, &others, &received, range);
-        let may_go = |version: Version| {
-            let origin = version.region.number;
-            let is_replica = others.contains(&origin);
-            let heard = received.stable(origin, range.0, range.1);
-            // A replica region that announced nothing yet holds all of its own back.
-            rule.may_go(version, is_replica.then(|| heard.unwrap_or(Hlc(0))))
-                || rt::is_planted(rt::Planted::EarlyTombstoneDrop)
-        };
+        let may_go =
+            |version| rule.may_go(version) || rt::is_planted(rt::Planted::EarlyTombstoneDrop);
         let going: Vec<(Vec<u8>, Version)> = found
             .into_iter()
             .filter(|(_, stone)| may_go(stone.version))
