@@ -12,6 +12,9 @@ use std::process::{Child, Command, Stdio};
 /// The number of concurrent tests. It exceeds the cores because most tests wait for timers.
 const THREADS: &str = "8";
 
+/// The first seeds of the cluster simulation, half of them with nine nodes: about a minute on two cores.
+const CLUSTER_SEEDS: [&str; 3] = ["--cluster", "--seeds", "6"];
+
 /// The options of `ci`.
 #[derive(clap::Args)]
 pub struct Arguments {
@@ -46,6 +49,9 @@ pub fn run(arguments: &Arguments) -> Result<bool> {
     }
     let seeds = ["--seeds".to_owned(), arguments.seeds.to_string()];
     steps.run("simulation", || succeeds(Command::new(build::program("sim")?).args(seeds)));
+    steps.run("cluster simulation", || {
+        succeeds(Command::new(build::program("sim")?).args(CLUSTER_SEEDS))
+    });
     if arguments.all {
         let pytest =
             ["-m", "ci", "--exitfirst", "--verbose", "--durations=0", "--durations-min=0.5"];

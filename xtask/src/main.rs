@@ -26,7 +26,7 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Task {
-    /// Format, lints, tests, tidy and 200 simulation seeds.
+    /// Format, lints, tests, tidy and simulation seeds.
     Ci(ci::Arguments),
     /// The rules of the house: layers, sizes, names, documents.
     Tidy,

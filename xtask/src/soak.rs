@@ -21,6 +21,10 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 const MINUTE: Duration = Duration::from_secs(60);
 /// The simulation runs for a minute whenever tests have run for this long.
 const SIMULATION_INTERVAL: Duration = Duration::from_secs(4 * 60);
+/// How long the search for the cluster simulation's planted bugs usually takes.
+const SEARCH_TIME: Duration = Duration::from_secs(6 * 60);
+/// A shorter soak skips that search.
+const SEARCH_SOAK_MIN: Duration = Duration::from_secs(45 * 60);
 /// A run times out after this multiple of its usual duration, plus a minute.
 const TIMEOUT_FACTOR: u32 = 5;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -79,6 +83,10 @@ pub fn run(arguments: &Arguments) -> Result<bool> {
     let end = Instant::now() + Duration::from_secs(arguments.minutes * 60);
     let left = || end.saturating_duration_since(Instant::now());
     let fits = |test: &Test| left() >= test.usual + MINUTE;
+    if left() >= SEARCH_SOAK_MIN {
+        let mut search = Command::new(build::program("sim")?);
+        soak.execute("planted bugs", search.args(["--cluster", "--find-bugs"]), SEARCH_TIME)?;
+    }
     let mut simulation_due = Instant::now();
     for test in tests.iter().cycle().skip(usize::try_from(random)? % tests.len()) {
         if !tests.iter().any(fits) {

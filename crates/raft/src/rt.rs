@@ -14,8 +14,8 @@ mod simulation;
 
 pub use knobs::{Knobs, Planted, is_planted, knobs, set_knobs};
 pub use simulation::{
-    Panicked, Process, conduct, current_process, kill, pause, resume, simulate, simulating,
-    stop_simulation, trace, trace_hash,
+    Panicked, Process, conduct, current_process, has_panicked, kill, pause, resume, simulate,
+    simulating, stop_simulation, trace, trace_hash,
 };
 
 use openraft::OptionalSend;

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use meridian_base::GroupId;
+use meridian_raft::rt;
 use meridian_raft::snapshot::Chunks;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -10,6 +11,7 @@ use tokio::sync::{mpsc, oneshot};
 
 /// Chunks that have arrived and are not taken yet.
 const CHUNKS_AHEAD: usize = 8;
+const ABANDONED: &str = "nobody waits for it any more";
 
 /// A snapshot that arrives, and is installed meanwhile.
 pub struct Arriving {
@@ -39,11 +41,24 @@ impl Rebuilds {
     ) -> Result<Bytes, String> {
         let waiting = self.0.lock().expect("no holder panics").remove(&group);
         let waiting = waiting.ok_or("no replica of the group here")?;
+        if rt::simulating() {
+            // The installation runs on this thread, so it cannot wait for chunks.
+            let mut all = Vec::new();
+            while let Some(chunk) = arriving.next().await {
+                all.push(Ok(chunk.map_err(|e| e.to_string())?));
+            }
+            let whole = Arriving {
+                head,
+                chunks: Box::new(all.into_iter()),
+                is_whole: Arc::new(true.into()),
+            };
+            return waiting.send(whole).map(|()| Bytes::new()).map_err(|_| ABANDONED.into());
+        }
         let (sender, mut receiver) = mpsc::channel(CHUNKS_AHEAD);
         let is_whole = Arc::new(AtomicBool::new(false));
         let chunks: Chunks = Box::new(std::iter::from_fn(move || receiver.blocking_recv()));
         let snapshot = Arriving { head, chunks, is_whole: Arc::clone(&is_whole) };
-        waiting.send(snapshot).map_err(|_| "nobody waits for it any more")?;
+        waiting.send(snapshot).map_err(|_| ABANDONED)?;
         while let Some(chunk) = arriving.next().await {
             let chunk = chunk.map_err(|e| e.to_string())?;
             sender.send(Ok(chunk)).await.map_err(|_| "it cannot be installed")?;

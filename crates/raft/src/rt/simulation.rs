@@ -105,6 +105,11 @@ pub fn stop_simulation() -> Vec<Panicked> {
     ended.map(|simulation| simulation.panics).unwrap_or_default()
 }
 
+/// True once a task of this thread's simulation has panicked.
+pub fn has_panicked() -> bool {
+    with(|s| !s.panics.is_empty()).unwrap_or_default()
+}
+
 /// True on a thread that simulates.
 pub fn simulating() -> bool {
     with(|_| ()).is_some()

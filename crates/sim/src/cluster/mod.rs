@@ -1,6 +1,6 @@
 //! A whole cluster under faults: real nodes in three regions, their clients and an operator.
 //!
-//! Tested by `tests.rs`: a seed replays, and every planted bug is found.
+//! Tested by `tests.rs`: a planted bug is found, and its seed replays.
 
 mod faults;
 mod hosts;

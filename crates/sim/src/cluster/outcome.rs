@@ -17,6 +17,12 @@ pub struct Outcome {
     pub coverage: Coverage,
 }
 
+impl Outcome {
+    pub fn violates(&self, property: &str) -> bool {
+        self.violations.iter().any(|violation| violation.property == property)
+    }
+}
+
 /// How often each fault, action and notable state occurred.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Coverage {

@@ -14,6 +14,9 @@ pub const REGIONS: [&str; 3] = ["ap-sim-1", "eu-sim-1", "us-sim-1"];
 /// Wall clocks are off by at most this, so that any two are within the documented 250 ms.
 pub const CLOCK_OFFSET_MS_MAX: u64 = 100;
 
+/// How many seeds a search for a planted bug may take.
+const SEARCH_SEEDS_MAX: usize = 40;
+
 /// A region until it is rebuilt without its data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Site {
@@ -149,8 +152,13 @@ pub const BUGS: [Bug; 6] = [
     },
 ];
 
-/// Whether a search for a planted bug should spend time on a seed.
-pub fn can_expose(seed: u64, bug: Bug) -> bool {
-    let plan = Plan::of(seed);
-    bug.needs.iter().all(|event| plan.enables(*event))
+/// The seeds that a search for a planted bug tries: small clusters that enable what it needs.
+pub fn seeds_for(bug: Bug) -> impl Iterator<Item = u64> {
+    let is_promising = move |seed: &u64| {
+        let plan = Plan::of(*seed);
+        let sleeps =
+            plan.idle_before_sleep.is_some() || bug.planted != Planted::EarlySleepingTimestamp;
+        sleeps && bug.needs.iter().all(|event| plan.enables(*event))
+    };
+    (1..).step_by(2).filter(is_promising).take(SEARCH_SEEDS_MAX)
 }

@@ -66,7 +66,7 @@ fn run_here(seed: u64, Settings { bug, log }: Settings) -> Outcome {
         journal.note(format_args!("{plan:?}"));
         let surroundings = Surroundings::new(plan, Arc::clone(&journal));
         let scenario = rt::spawn(async { scenario(World::start(surroundings)).await });
-        while !scenario.is_finished() && !journal.is_violated() {
+        while !scenario.is_finished() && !journal.is_violated() && !rt::has_panicked() {
             rt::sleep(POLL_INTERVAL).await;
         }
         Outcome {
@@ -128,7 +128,7 @@ async fn scenario(world: Arc<World>) {
         rt::spawn(regions::run(Arc::clone(&world), items)),
         rt::spawn(nodes::run(Arc::clone(&world))),
         rt::spawn(tables::change(Arc::clone(&world))),
-        rt::spawn(tables::restore(Arc::clone(&world))),
+        rt::spawn(tables::restore(Arc::clone(&world), items)),
     ];
     let end = rt::now() + plan.duration;
     let phases = async {

@@ -51,10 +51,6 @@ pub fn lose_log(operator: &mut Session, host: &Host) {
     operator.world.journal.event(Event::LogLost, format_args!("node {}", host.id));
     host.crash(true);
     erase(&host.disks().log).expect("no process uses the disk");
-    expect_lost_log(operator, host);
-}
-
-fn expect_lost_log(operator: &mut Session, host: &Host) {
     host.disk_faults.has_lost_log.store(true, Relaxed);
     if operator.dice.chance(300) {
         host.crash_next_start(u32::try_from(operator.dice.below(12)).unwrap_or(0));
@@ -72,19 +68,21 @@ async fn damage_engine(operator: &mut Session, host: &Host) {
     }
 }
 
-/// Restores a node's disks from a snapshot. Only its peers can detect that, so the runbook demands
-/// that they are all up.
+/// Restores a node's disks from a snapshot, under the conditions in which the runbook promises
+/// that this is detected: the node has been restarted since, and its region is up and has a leader.
 async fn roll_back(operator: &mut Session, host: &Host) {
     let (world, snapshot) = (Arc::clone(&operator.world), host.disks().snapshot());
     world.journal.note(format_args!("a snapshot is taken of the disks of node {}", host.id));
-    operator.pause(1_000, 5_000).await;
+    operator.pause(1_000, 3_000).await;
     let _calm = world.calm.write().await;
+    operator.await_redundancy().await;
+    host.crash(false);
     operator.await_redundancy().await;
     world.journal.event(Event::DiskRolledBack, format_args!("node {}", host.id));
     host.hold();
     host.swap_disks(snapshot);
-    operator.pause(0, 3_000).await;
-    expect_lost_log(operator, host);
+    host.disk_faults.has_lost_log.store(true, Relaxed);
+    operator.pause(2_000, 3_000).await;
     host.release();
     while host.node().is_none() {
         operator.wait(format!("node {} does not start", host.id)).await;

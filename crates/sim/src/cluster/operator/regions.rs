@@ -19,7 +19,8 @@ use meridian_raft::rt;
 use serde_json::Value;
 use std::sync::Arc;
 
-const ACTIONS: [Event; 3] = [Event::Evacuation, Event::RegionOutage, Event::RegionDestroyed];
+const ACTIONS: [Event; 4] =
+    [Event::Evacuation, Event::RegionOutage, Event::RegionOutage, Event::RegionDestroyed];
 
 pub async fn run(world: Arc<World>, items: TableId) {
     let mut operator = Session::new(&world, "regions");
@@ -121,9 +122,9 @@ fn is_same(one: &Change, other: &Change) -> bool {
 /// The operator marks it Lost, and fails back when the outage has ended.
 async fn outage(operator: &mut Session, region: usize, items: TableId) {
     let world = Arc::clone(&operator.world);
-    // The links of a node that is added meanwhile are not cut, and then no write need be stranded.
-    let only_change = world.redundancy.try_lock();
+    let newest_host = || world.hosts().last().map(|host| host.id);
     let not_calm = world.calm.read().await;
+    let newest = newest_host();
     world.journal.event(Event::RegionOutage, REGIONS[region]);
     let is_inside = |host: &Host| host.site.region == region;
     let partition = Partition::new(&world, |from, to| is_inside(from) != is_inside(to));
@@ -135,14 +136,14 @@ async fn outage(operator: &mut Session, region: usize, items: TableId) {
         host.crash(true);
     }
     // One attempt only: the global group may lack a majority until the outage ends.
-    let is_failed =
-        world.plan.enables(Event::RegionFailed) && operator.fail_region(region).await.is_ok();
+    let is_failed = operator.dice.chance(800) && operator.fail_region(region).await.is_ok();
     operator.pause(2_000, 5_000).await;
     let during = world.changes.of(items).split_off(before);
     world.journal.note(format_args!("the outage of {} ends", REGIONS[region]));
     down.iter().for_each(|host| host.release());
-    let is_listed = is_failed && only_change.is_ok() && world.plan.auto_fail_ms.is_none();
-    drop((partition, not_calm, only_change));
+    // The links of a node that was added meanwhile are not cut, so no write need be stranded.
+    let is_listed = is_failed && newest == newest_host() && world.plan.auto_fail_ms.is_none();
+    drop((partition, not_calm));
     operator.pause(0, 3_000).await;
     if is_listed && let Ok(returned) = fail_back(operator, region).await {
         let stranded =

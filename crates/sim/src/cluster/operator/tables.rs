@@ -10,7 +10,7 @@ use crate::cluster::workload::client::{Client, Route, values};
 use crate::cluster::workload::tables::{self, INDEX, ITEMS, SCRATCH};
 use crate::cluster::world::World;
 use meridian_api::admin::{AdminCall, ArchivedSource, RestoreKind};
-use meridian_base::Clock;
+use meridian_base::{Clock, TableId};
 use meridian_wire::Operation;
 use serde_json::json;
 use std::sync::Arc;
@@ -28,6 +28,11 @@ pub async fn change(world: Arc<World>) {
         let replicas =
             table.iter().flat_map(|table| &table.global).flat_map(|all| all.replicas.keys());
         let replica = replicas.into_iter().find(|region| *region != REGIONS[home]);
+        let count = table
+            .iter()
+            .flat_map(|table| &table.global)
+            .map(|all| all.replicas.len())
+            .sum::<usize>();
         let has_index = table.as_ref().is_some_and(|table| table.index(INDEX).is_some());
         let update = Operation::UpdateTable;
         let (event, operation, body) = match (action, replica) {
@@ -44,6 +49,9 @@ pub async fn change(world: Arc<World>) {
             (Event::TableDeleted | Event::ReplicaRemoved, Some(region)) => {
                 (Event::ReplicaRemoved, update, tables::change_replica(SCRATCH, region, false))
             }
+            _ if count == REGIONS.len() => {
+                (Event::ReplicaRemoved, update, tables::change_replica(SCRATCH, other, false))
+            }
             _ => (Event::ReplicaAdded, update, tables::change_replica(SCRATCH, other, true)),
         };
         let what = body.get("ReplicaUpdates").map_or(String::new(), ToString::to_string);
@@ -55,7 +63,7 @@ pub async fn change(world: Arc<World>) {
 }
 
 /// Restores [`ITEMS`] to recent times, compares each result with the history, and deletes it.
-pub async fn restore(world: Arc<World>) {
+pub async fn restore(world: Arc<World>, items: TableId) {
     let (mut operator, home) = (Session::new(&world, "restores"), world.plan.home);
     let mut client = Client::new(&world, Route::Region(home));
     while operator.next_action(&[Event::Restore]).await.is_some() {
@@ -83,9 +91,7 @@ pub async fn restore(world: Arc<World>) {
             }
         };
         world.journal.event(Event::Restore, format_args!("{name} has {} items", restored.len()));
-        if let Some(expected) = history_at(&world, at_ms)
-            && let Err(why) = compare(&restored, &expected)
-        {
+        if let Err(why) = compare(&world, items, &restored, &history_at(&world, items, at_ms)) {
             world.journal.violation("restore", format!("as of {at_ms}: {why}"));
         }
         let delete = (Operation::DeleteTable, json!({"TableName": name}));
@@ -99,9 +105,9 @@ pub async fn restore(world: Arc<World>) {
 }
 
 /// The contents of [`ITEMS`] in the home region at a time.
-fn history_at(world: &World, at_ms: u64) -> Option<Contents> {
+fn history_at(world: &World, items: TableId, at_ms: u64) -> Contents {
     let (home, mut contents) = (world.plan.home, Contents::new());
-    let changes = world.changes.of(world.table(home, ITEMS)?.id).into_iter();
+    let changes = world.changes.of(items).into_iter();
     for change in
         changes.filter(|change| change.site.region == home && change.counts_from_ms <= at_ms)
     {
@@ -110,5 +116,5 @@ fn history_at(world: &World, at_ms: u64) -> Option<Contents> {
             None => contents.remove(&change.key),
         };
     }
-    Some(contents)
+    contents
 }

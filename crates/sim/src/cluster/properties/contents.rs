@@ -17,14 +17,17 @@ use std::sync::Arc;
 
 pub type Contents = BTreeMap<String, u64>;
 
-/// Describes the first key at which two tables differ.
-pub fn compare(found: &Contents, expected: &Contents) -> Result<(), String> {
-    match found.keys().chain(expected.keys()).find(|key| found.get(*key) != expected.get(*key)) {
-        None => Ok(()),
-        Some(key) => {
-            Err(format!("{key} is {:?} instead of {:?}", found.get(key), expected.get(key)))
-        }
-    }
+/// Describes the first key at which two tables differ, with its history in `table`.
+pub fn compare(
+    world: &World,
+    table: TableId,
+    found: &Contents,
+    expected: &Contents,
+) -> Result<(), String> {
+    let mut keys = found.keys().chain(expected.keys());
+    let Some(key) = keys.find(|key| found.get(*key) != expected.get(*key)) else { return Ok(()) };
+    let history = world.changes.history(table, key);
+    Err(format!("{key} is {:?} instead of {:?}{history}", found.get(key), expected.get(key)))
 }
 
 /// Returns the first property that does not hold yet.
@@ -49,16 +52,17 @@ pub async fn check(world: &Arc<World>) -> Result<(), Violation> {
             let is_correct = if name == SCRATCH {
                 check_scratch(world, table.id, &found)
             } else {
-                compare(&found, &expected(world, table.id))
+                compare(world, table.id, &found, &expected(world, table.id))
             };
             let first = first.entry(table.id).or_insert_with(|| found.clone());
             is_correct
-                .and_then(|()| compare(&found, first))
+                .and_then(|()| compare(world, table.id, &found, first))
                 .map_err(|why| violated("convergence", why))?;
             if table.index(INDEX).is_some() {
                 let entries = client.scan(name, Some(INDEX)).await.map_err(unreadable)?;
                 let indexed = values(items.iter().filter(|item| item.get("g").is_some()));
-                compare(&values(&entries), &indexed).map_err(|why| violated("indexes", why))?;
+                compare(world, table.id, &values(&entries), &indexed)
+                    .map_err(|why| violated("indexes", why))?;
                 if entries.len() != indexed.len() {
                     return Err(violated("indexes", "an item has several entries".to_owned()));
                 }

@@ -13,6 +13,7 @@ use meridian_model::{AttributeValue, KeyKind, KeySchema, item_of};
 use meridian_partition::{ChangeRecord, layout};
 use meridian_storage::{Batch, Op};
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Display;
 use std::sync::{Arc, Mutex, MutexGuard};
 use xxhash_rust::xxh64::xxh64;
 
@@ -38,6 +39,10 @@ struct Seen {
     tables: BTreeMap<TableId, Vec<Change>>,
     closed: BTreeMap<(RegionId, PartitionId), Hlc>,
     destroyed: BTreeSet<Site>,
+    /// What happened to each item, for the report of a violation.
+    histories: BTreeMap<(TableId, String), Vec<String>>,
+    /// The engine keys of the tombstones that exist.
+    tombstones: BTreeSet<(Site, Vec<u8>)>,
 }
 
 pub struct Changes {
@@ -62,13 +67,41 @@ impl Changes {
             layout::table_of(key).filter(|_| is_of_table)
         });
         let Some(table) = table else { return };
+        let tombstones = layout::tombstone_key(table, &[]);
         for op in &batch.ops {
-            if let Op::Put(key, record) = op
-                && key.first().copied() == tag
-            {
-                self.applied(site, table, key, record);
+            match op {
+                Op::Put(key, record) if key.first().copied() == tag => {
+                    self.applied(site, table, key, record)
+                }
+                Op::Put(key, _) if key.starts_with(&tombstones) => {
+                    self.seen().tombstones.insert((site, key.clone()));
+                }
+                Op::Delete(key) if key.starts_with(&tombstones) => {
+                    let mut seen = self.seen();
+                    if seen.tombstones.remove(&(site, key.clone())) {
+                        let item = (table, key_of(layout::encoded_of(key)));
+                        seen.histories
+                            .entry(item)
+                            .or_default()
+                            .push(self.entry(site, "removes the tombstone"));
+                    }
+                }
+                Op::Put(..) | Op::Delete(_) => {}
             }
         }
+    }
+
+    fn entry(&self, site: Site, what: impl Display) -> String {
+        format!("\n    {} ms: {site} {what}", self.journal.elapsed_ms())
+    }
+
+    /// The changes of an item in all regions, one on each line.
+    pub fn history(&self, table: TableId, key: &str) -> String {
+        self.seen()
+            .histories
+            .get(&(table, key.to_owned()))
+            .map(|all| all.concat())
+            .unwrap_or_default()
     }
 
     fn applied(&self, site: Site, table: TableId, engine_key: &[u8], bytes: &[u8]) {
@@ -91,6 +124,10 @@ impl Changes {
             );
             self.journal.violation("closed-timestamps", detail);
         }
+        let verb = if change.is_local { "writes" } else { "receives" };
+        let entry =
+            self.entry(site, format_args!("{verb} {:?} at {}", change.value, change.version));
+        seen.histories.entry((table, change.key.clone())).or_default().push(entry);
         seen.tables.entry(table).or_default().push(change);
     }
 
@@ -133,11 +170,15 @@ impl Changes {
     }
 }
 
+fn key_of(encoded: &[u8]) -> String {
+    match KeySchema::simple("pk", KeyKind::S).decode_key(encoded).map(|key| key.partition) {
+        Ok(AttributeValue::S(key)) => key,
+        // An entry of a global index.
+        _ => String::new(),
+    }
+}
+
 fn change_of(site: Site, record: &ChangeRecord) -> Change {
-    let key = KeySchema::simple("pk", KeyKind::S).decode_key(&record.key);
-    let Ok(AttributeValue::S(key)) = key.map(|key| key.partition) else {
-        panic!("every simulated table has a string key");
-    };
     let value = record.new.as_ref().map(|image| {
         match item_of(image).expect("a replica writes valid items").get("v") {
             Some(AttributeValue::S(text)) => text.parse().unwrap_or(0),
@@ -146,7 +187,7 @@ fn change_of(site: Site, record: &ChangeRecord) -> Change {
     });
     Change {
         site,
-        key,
+        key: key_of(&record.key),
         value,
         version: record.version,
         is_local: record.cause != Cause::Replicated,

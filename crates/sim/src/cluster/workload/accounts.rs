@@ -52,6 +52,11 @@ async fn transfer(client: &mut Client) -> Receipt {
         add(&receipt, 1),
     ];
     let body = json!({"TransactItems": actions, "ClientRequestToken": receipt});
+    // A random crash would rarely hit the few milliseconds of a two-phase commit.
+    let plan = &client.world.plan;
+    if plan.enables(Event::Kill) && plan.partitions > 1 && client.dice.chance(30) {
+        client.kill_after = Some(client.dice.millis(1, 4 + 2 * plan.sync_ms_max));
+    }
     let times = match client.send(Operation::TransactWriteItems, &body).await {
         Ok(_) => {
             client.world.journal.count(Event::TransactionCommitted);

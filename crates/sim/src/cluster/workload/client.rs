@@ -10,6 +10,7 @@ use meridian_wire::{ApiError, Operation, Retry};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 /// Longer than a node's own timeout of an item request.
@@ -38,13 +39,15 @@ pub enum Route {
 pub struct Client {
     pub world: Arc<World>,
     pub dice: Dice,
-    pub route: Route,
+    route: Route,
+    /// Kills the node that gets the next request, this long after it was sent.
+    pub kill_after: Option<Duration>,
 }
 
 impl Client {
     pub fn new(world: &Arc<World>, route: Route) -> Client {
         let dice = Dice::new(world.plan.seed, 1_000_000 + world.next_number());
-        Client { world: Arc::clone(world), dice, route }
+        Client { world: Arc::clone(world), dice, route, kill_after: None }
     }
 
     /// Waits for up to `ms_max` between two requests. Returns false once the load has ended.
@@ -60,6 +63,18 @@ impl Client {
             Route::Router => self.world.router.targets(),
         };
         let host = self.dice.pick(&hosts).ok_or(Failure::NotApplied)?;
+        if let Some(after) = self.kill_after.take() {
+            let (world, host) = (Arc::clone(&self.world), Arc::clone(&host));
+            rt::spawn(async move {
+                rt::sleep(after).await;
+                if world.is_turbulent.load(Relaxed) && world.calm.try_read().is_ok() {
+                    world
+                        .journal
+                        .event(Event::Kill, format_args!("node {}, during a request", host.id));
+                    host.crash(false);
+                }
+            });
+        }
         let (target, body) = (operation.target(), body.to_string());
         let response = host.call(|node| async move {
             let region = node.options.region.clone();

@@ -38,26 +38,25 @@ pub struct Arguments {
     /// Runs each seed again in another process, which must have the same trace.
     #[arg(long, requires = "cluster")]
     pub replay: bool,
-    /// Fails if a fault, action or notable state never occurs.
+    /// Searches for each planted bug, or for that of `--bug`, until a seed finds it and replays.
     #[arg(long, requires = "cluster")]
-    pub coverage: bool,
+    pub find_bugs: bool,
     /// Prints only the trace hash of `--seed`.
     #[arg(long, requires = "seed", hide = true)]
     pub trace_only: bool,
 }
 
 impl Arguments {
-    /// Runs the chosen seeds that are `wanted` on all cores, and returns their results in order.
+    /// Runs the chosen seeds on all cores, and returns their results in order.
     pub fn run_seeds<T: Send>(
         &self,
         default_count: usize,
-        is_wanted: impl Fn(&u64) -> bool + Send,
         run: impl Fn(u64) -> T + Sync,
     ) -> Vec<T> {
         let started = Instant::now();
         let end = self.seconds.map(|seconds| started + Duration::from_secs(seconds));
         let count = if end.is_some() { usize::MAX } else { self.seeds.unwrap_or(default_count) };
-        let seeds = Mutex::new((self.from..).filter(is_wanted).take(count));
+        let seeds = Mutex::new((self.from..).take(count));
         let next = || seeds.lock().expect("no holder panics").next();
         let results = Mutex::new(Vec::new());
         std::thread::scope(|scope| {

@@ -4,11 +4,13 @@ use crate::arguments::{Arguments, SHOWN_MAX};
 use anyhow::{Context, Result};
 use meridian_sim::Violation;
 use meridian_sim::cluster::outcome::{Coverage, Outcome};
-use meridian_sim::cluster::plan::{BUGS, can_expose};
+use meridian_sim::cluster::plan::{BUGS, Bug, seeds_for};
 use meridian_sim::cluster::run::{Settings, run as run_seed};
 use std::process::Command;
 
 const SEEDS: usize = 20;
+/// A run of this many seeds must reach every fault, action and notable state.
+const COVERAGE_SEEDS_MIN: usize = 100;
 
 pub fn run(arguments: &Arguments) -> Result<bool> {
     let bug = arguments.bug.as_ref().map(|name| {
@@ -18,9 +20,18 @@ pub fn run(arguments: &Arguments) -> Result<bool> {
     });
     let log = arguments.log.as_ref().map(|filter| filter.parse()).transpose()?;
     let settings = Settings { bug: bug.transpose()?, log };
+    if arguments.find_bugs {
+        let bugs = BUGS.into_iter().filter(|bug| settings.bug.is_none_or(|only| only == *bug));
+        return Ok(bugs.filter(|bug| !find(*bug)).count() == 0);
+    }
     let run = |seed, replays| {
         let mut outcome = run_seed(seed, &settings);
-        if replays && let Err(error) = replay(arguments, &outcome) {
+        // A seed takes several seconds, so a long run shows its progress.
+        eprintln!(
+            "seed {seed}: {}",
+            outcome.violations.first().map_or("passed", |first| first.property)
+        );
+        if replays && let Err(error) = replay(settings.bug, &outcome) {
             outcome
                 .violations
                 .push(Violation { property: "determinism", detail: format!("{error:#}") });
@@ -29,23 +40,35 @@ pub fn run(arguments: &Arguments) -> Result<bool> {
     };
     let outcomes = match arguments.seed {
         Some(seed) if arguments.trace_only => {
-            println!("{:016x}", run(seed, false).trace_hash);
+            println!("{:016x}", run_seed(seed, &settings).trace_hash);
             return Ok(true);
         }
         Some(seed) => vec![run(seed, arguments.log.is_none())],
-        None => {
-            let is_wanted = |seed: &u64| settings.bug.is_none_or(|bug| can_expose(*seed, bug));
-            arguments.run_seeds(SEEDS, is_wanted, |seed| run(seed, arguments.replay))
-        }
+        None => arguments.run_seeds(SEEDS, |seed| run(seed, arguments.replay)),
     };
     Ok(report(arguments, &outcomes))
 }
 
+/// Searches until a seed reveals a planted bug; false if none does, or if it does not replay.
+fn find(bug: Bug) -> bool {
+    let settings = Settings { bug: Some(bug), log: None };
+    let mut outcomes = (1..).zip(seeds_for(bug).map(|seed| run_seed(seed, &settings)));
+    let Some((tried, found)) = outcomes.find(|(_, outcome)| outcome.violates(bug.property)) else {
+        println!("{} was NOT found", bug.name);
+        return false;
+    };
+    println!(
+        "{} was found by seed {}, attempt {tried}: {:?}",
+        bug.name, found.seed, found.violations[0]
+    );
+    replay(Some(bug), &found).inspect_err(|error| println!("{error:#}")).is_ok()
+}
+
 /// Runs a seed again in another process, and compares the traces.
-fn replay(arguments: &Arguments, first: &Outcome) -> Result<()> {
+fn replay(bug: Option<Bug>, first: &Outcome) -> Result<()> {
     let mut command = Command::new(std::env::current_exe()?);
     command.args(["--cluster", "--trace-only", "--seed", &first.seed.to_string()]);
-    command.args(arguments.bug.iter().flat_map(|bug| ["--bug", bug]));
+    command.args(bug.iter().flat_map(|bug| ["--bug", bug.name]));
     let second = String::from_utf8(command.output()?.stdout)?;
     let (first, second) = (format!("{:016x}", first.trace_hash), second.trim());
     anyhow::ensure!(first == second, "the trace is {first}, but {second} in another process");
@@ -68,7 +91,8 @@ fn report(arguments: &Arguments, outcomes: &[Outcome]) -> bool {
     if let [only] = outcomes {
         println!("trace {:016x}", only.trace_hash);
     }
-    let missing = if arguments.coverage { coverage.missing() } else { Vec::new() };
+    let missing =
+        if outcomes.len() >= COVERAGE_SEEDS_MIN { coverage.missing() } else { Vec::new() };
     if !missing.is_empty() {
         println!("the simulation FAILED to reach: {}", missing.join(", "));
     }
