@@ -3,7 +3,8 @@
 //! # Invariants
 //!
 //! - A replica is closed and its data deleted only when the catalog, which never moves backwards,
-//!   no longer assigns it to this node.
+//!   no longer assigns it to this node. If the partition still exists, that must be confirmed as
+//!   current after the replica has been closed.
 //! - A replica that must be rebuilt from a peer does not block any other.
 //! - A replica is opened, rebuilt, put to sleep or removed by one task at a time ([`Moving`]).
 
@@ -113,7 +114,9 @@ async fn reconcile_once(
     let here = node.hosting.ids_of(|table| changed.concerns(table));
     for id in here.into_iter().filter(|id| !held.contains_key(id)) {
         match Moving::begin(node, id) {
-            Some(_moving) => complete &= close(node, id).await,
+            Some(_moving) => {
+                complete &= close(node, id, state.partitions().contains_key(&id)).await
+            }
             None => complete = false,
         }
     }
@@ -328,12 +331,19 @@ async fn found(group: Group, record: PartitionRecord, node: NodeId) {
 
 /// Closes a replica and removes its data; true when nothing is left. The log goes last: as long as it is there, what
 /// was cut short is found again.
-async fn close(node: &Node, partition: PartitionId) -> bool {
+async fn close(node: &Node, partition: PartitionId, has_moved: bool) -> bool {
     let open = node.hosting.partition(partition);
     let spec = node.hosting.spec(partition);
     node.hosting.take_partition(partition);
-    if let Some(hosted) = &open {
-        hosted.group.shutdown().await;
+    if let Some(hosted) = &open
+        && hosted.group.close_for_sleep().await.is_err()
+    {
+        return false;
+    }
+    // The planner may already have given the partition back to this node. Its leader then counts on the entries that
+    // the old replica has acknowledged since. The next pass reopens it, or removes it as an orphan.
+    if has_moved && !is_unassigned_now(node, partition).await {
+        return false;
     }
     let (Some(spec), engine) = (spec, Arc::clone(&node.engine)) else { return true };
     let gone = rt::blocking(move || PartitionReplica::for_install(engine, spec).destroy()).await;
@@ -347,4 +357,11 @@ async fn close(node: &Node, partition: PartitionId) -> bool {
         Err(why) => tracing::warn!(partition = partition.0, %why, "a closed replica's log stays"),
     }
     forgotten.is_ok()
+}
+
+/// Whether the region's current state gives this node no replica of a partition; false if that cannot be confirmed.
+async fn is_unassigned_now(node: &Node, partition: PartitionId) -> bool {
+    node.region_as_of_now().await.is_some_and(|state| {
+        state.partitions().get(&partition).is_none_or(|record| !record.replicas.holds(node.id()))
+    })
 }
