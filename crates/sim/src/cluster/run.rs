@@ -113,6 +113,7 @@ async fn scenario(world: Arc<World>) {
         }
     };
 
+    world.is_turbulent.store(true, Relaxed);
     let client = |route| Client::new(&world, route);
     let at_home = || client(Route::Region(plan.home));
     let mut writers = vec![rt::spawn(global::write_items(client(Route::Router)))];

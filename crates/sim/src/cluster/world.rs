@@ -30,7 +30,7 @@ pub struct World {
     pub redundancy: tokio::sync::Mutex<()>,
     /// Every fault holds it for reading. What must happen without other faults locks it for writing.
     pub calm: tokio::sync::RwLock<()>,
-    /// True while new operator actions are started.
+    /// True from the end of the setup for as long as new operator actions are started.
     pub is_turbulent: AtomicBool,
     /// Becomes true when the clients are to stop.
     pub end_load: watch::Sender<bool>,
@@ -57,7 +57,7 @@ impl World {
             router: Router::new(),
             redundancy: Default::default(),
             calm: Default::default(),
-            is_turbulent: true.into(),
+            is_turbulent: false.into(),
             end_load: watch::Sender::new(false),
             ever_lost: Mutex::default(),
         });

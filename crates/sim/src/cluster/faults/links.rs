@@ -4,6 +4,8 @@ use crate::cluster::hosts::host::Host;
 use crate::cluster::hosts::pipe::Link;
 use crate::cluster::plan::REGIONS;
 use crate::cluster::record::event::Event;
+use crate::cluster::workload::client::{Client, Route};
+use crate::cluster::workload::global::wake;
 use crate::cluster::world::World;
 use crate::random::Dice;
 use meridian_raft::rt;
@@ -36,13 +38,21 @@ impl Drop for Partition {
 }
 
 /// Injects a fault around a host, and returns when it has ended.
-pub async fn inject(world: &World, fault: Event, host: &Host, dice: &mut Dice) {
+pub async fn inject(world: &Arc<World>, fault: Event, host: &Host, dice: &mut Dice) {
     let (id, region, duration) = (host.id, host.site.region, dice.millis(200, 8_000));
     let report = |what: String| world.journal.event(fault, format_args!("{what} for {duration:?}"));
     let touches = |from: &Host, to: &Host| from.id == id || to.id == id;
     let _partition = match fault {
         Event::NodeIsolated => {
             report(format!("node {id}"));
+            // The other members wake a partition while this one still believes that it sleeps.
+            let mut client = Client::new(world, Route::Region(region));
+            rt::spawn(async move {
+                rt::sleep(duration / 2).await;
+                if client.world.is_turbulent.load(Relaxed) {
+                    wake(&mut client).await;
+                }
+            });
             Partition::new(world, touches)
         }
         Event::OneWayPartition => {

@@ -47,10 +47,15 @@ pub async fn write_items(mut client: Client) -> Vec<Told> {
 pub async fn write_rarely(mut client: Client) -> Vec<Told> {
     let mut told = Vec::new();
     while client.think(30_000).await {
-        let key = format!("k{}", client.world.next_number());
-        told.extend(put(&mut client, COLD, &key).await);
+        told.extend(wake(&mut client).await);
     }
     told
+}
+
+/// Puts a new item into [`COLD`].
+pub async fn wake(client: &mut Client) -> Option<Told> {
+    let key = format!("k{}", client.world.next_number());
+    put(client, COLD, &key).await
 }
 
 /// Puts items into [`SCRATCH`], where it exists. It does not retry, since the retry could reach the
