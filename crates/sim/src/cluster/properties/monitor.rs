@@ -72,6 +72,6 @@ fn sample_closed_timestamps(world: &World, node: &Node) {
     for sleeping in &round.partitions {
         world.journal.count(Event::SleepingTimestampClosed);
         let closed = Hlc::from_ms(round.closed_ms);
-        world.changes.announced(sleeping.spec.region, sleeping.spec.partition, closed);
+        world.changes.announced_asleep(&sleeping.spec, sleeping.position, closed);
     }
 }

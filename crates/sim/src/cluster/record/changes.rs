@@ -10,7 +10,7 @@ use crate::cluster::plan::Site;
 use crate::cluster::record::journal::Journal;
 use meridian_base::{Cause, Hlc, PartitionId, Position, RegionId, TableId, Version};
 use meridian_model::{AttributeValue, KeyKind, KeySchema, item_of};
-use meridian_partition::{ChangeRecord, layout};
+use meridian_partition::{ChangeRecord, PartitionSpec, layout};
 use meridian_storage::{Batch, Op};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
@@ -38,6 +38,8 @@ struct Seen {
     /// In the order in which they were first applied.
     tables: BTreeMap<TableId, Vec<Change>>,
     closed: BTreeMap<(RegionId, PartitionId), Hlc>,
+    /// The versions of each partition's own writes, by their positions.
+    written: BTreeMap<(RegionId, PartitionId), BTreeMap<Position, Hlc>>,
     destroyed: BTreeSet<Site>,
     /// What happened to each item, for the report of a violation.
     histories: BTreeMap<(TableId, String), Vec<String>>,
@@ -124,6 +126,10 @@ impl Changes {
             );
             self.journal.violation("closed-timestamps", detail);
         }
+        if change.is_local {
+            let written = seen.written.entry((record.origin.region, record.origin.partition));
+            written.or_default().insert(record.position, change.version.hlc);
+        }
         let verb = if change.is_local { "writes" } else { "receives" };
         let entry =
             self.entry(site, format_args!("{verb} {:?} at {}", change.value, change.version));
@@ -136,6 +142,23 @@ impl Changes {
         let mut seen = self.seen();
         let known = seen.closed.entry((region, partition)).or_default();
         *known = closed.max(*known);
+    }
+
+    /// As [`Changes::announced`], for a sleeping partition. It also promises that its change log has no such write
+    /// after `end`.
+    pub fn announced_asleep(&self, spec: &PartitionSpec, end: Position, closed: Hlc) {
+        self.announced(spec.region, spec.partition, closed);
+        let seen = self.seen();
+        let written = seen.written.get(&(spec.region, spec.partition));
+        let next = written.and_then(|written| written.range(end.next()..).next());
+        if let Some((position, version)) = next.filter(|(_, version)| **version <= closed) {
+            let detail = format!(
+                "partition {} of region {} is announced as asleep at position {end} until {closed}, \
+                 but wrote position {position} at {version}",
+                spec.partition, spec.region
+            );
+            self.journal.violation("closed-timestamps", detail);
+        }
     }
 
     /// What only this site has is lost, as documented.
