@@ -3,8 +3,8 @@
 //! # Invariants
 //!
 //! - A replica is closed and its data deleted only when the catalog, which never moves backwards,
-//!   no longer assigns it to this node. If the partition still exists, that must be confirmed as
-//!   current after the replica has been closed.
+//!   no longer assigns it to this node. If the replica was moved to another node, that must be
+//!   confirmed as current after the replica has been closed.
 //! - A replica that must be rebuilt from a peer does not block any other.
 //! - A replica is opened, rebuilt, put to sleep or removed by one task at a time ([`Moving`]).
 
@@ -113,10 +113,11 @@ async fn reconcile_once(
     // Items stand by their table: what an earlier replica of it held goes before another one is opened.
     let here = node.hosting.ids_of(|table| changed.concerns(table));
     for id in here.into_iter().filter(|id| !held.contains_key(id)) {
+        // The records of a table that is being deleted still list this node.
+        let has_moved =
+            state.partitions().get(&id).is_some_and(|one| !one.replicas.holds(node.id()));
         match Moving::begin(node, id) {
-            Some(_moving) => {
-                complete &= close(node, id, state.partitions().contains_key(&id)).await
-            }
+            Some(_moving) => complete &= close(node, id, has_moved).await,
             None => complete = false,
         }
     }
