@@ -8,7 +8,7 @@ use super::run::{Settings, run};
 
 #[test]
 fn a_planted_bug_is_found_and_replays() {
-    let bug = BUGS.into_iter().find(|bug| bug.name == "evacuation-without-proof").unwrap();
+    let bug = BUGS.into_iter().find(|bug| bug.name == "early-cursor").unwrap();
     let settings = Settings { bug: Some(bug), log: None };
     let mut outcomes = seeds_for(bug).map(|seed| run(seed, &settings));
     let found = outcomes.find(|outcome| outcome.violates(bug.property)).expect("no seed finds it");
