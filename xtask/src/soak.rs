@@ -21,6 +21,10 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 const MINUTE: Duration = Duration::from_secs(60);
 /// The simulation runs for a minute whenever tests have run for this long.
 const SIMULATION_INTERVAL: Duration = Duration::from_secs(4 * 60);
+/// How long the search for the cluster simulation's planted bugs usually takes.
+const SEARCH_TIME: Duration = Duration::from_secs(6 * 60);
+/// A shorter soak skips that search.
+const SEARCH_SOAK_MIN: Duration = Duration::from_secs(45 * 60);
 /// A run times out after this multiple of its usual duration, plus a minute.
 const TIMEOUT_FACTOR: u32 = 5;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -79,6 +83,10 @@ pub fn run(arguments: &Arguments) -> Result<bool> {
     let end = Instant::now() + Duration::from_secs(arguments.minutes * 60);
     let left = || end.saturating_duration_since(Instant::now());
     let fits = |test: &Test| left() >= test.usual + MINUTE;
+    if left() >= SEARCH_SOAK_MIN {
+        let mut search = Command::new(build::program("sim")?);
+        soak.execute("planted bugs", search.args(["--cluster", "--find-bugs"]), SEARCH_TIME)?;
+    }
     let mut simulation_due = Instant::now();
     for test in tests.iter().cycle().skip(usize::try_from(random)? % tests.len()) {
         if !tests.iter().any(fits) {
@@ -125,13 +133,21 @@ impl Soak {
         self.execute(name, &mut pytest, test.usual)
     }
 
+    /// Spends a quarter of the time on one partition, and the rest on whole clusters.
     fn simulate(&mut self, time: Duration) -> Result<()> {
-        let mut command = Command::new(build::program("sim")?);
-        command.args(["--seconds", &time.as_secs().to_string()]);
-        command.args(["--from", &self.next_seed.to_string()]);
-        // No machine runs this many seeds in one call.
-        self.next_seed += 1_000_000;
-        self.execute("simulation", &mut command, time)
+        let kinds = [
+            ("simulation", None, time / 4),
+            ("cluster simulation", Some("--cluster"), time * 3 / 4),
+        ];
+        for (name, flag, time) in kinds {
+            let mut command = Command::new(build::program("sim")?);
+            command.args(flag).args(["--seconds", &time.as_secs().to_string()]);
+            command.args(["--from", &self.next_seed.to_string()]);
+            // No machine runs this many seeds in one call.
+            self.next_seed += 1_000_000;
+            self.execute(name, &mut command, time)?;
+        }
+        Ok(())
     }
 
     /// Runs a command that usually takes `usual`, and records the outcome.
