@@ -23,7 +23,7 @@ mod membership;
 mod node;
 mod node_admin;
 mod probe;
-mod region_selector;
+pub mod region_selector;
 mod regional;
 mod standby;
 mod state_file;

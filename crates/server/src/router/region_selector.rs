@@ -25,7 +25,7 @@ const MOVES_MAX: usize = 32;
 
 /// The status of a region as the global group records it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Status {
+pub enum Status {
     Active,
     Draining,
     Evacuated,
@@ -35,7 +35,7 @@ pub(crate) enum Status {
 
 impl Status {
     /// Reads a status as `/admin/regions` writes it.
-    pub(crate) fn parse(text: &str) -> Option<Self> {
+    pub fn parse(text: &str) -> Option<Self> {
         match text.to_ascii_lowercase().as_str() {
             "active" => Some(Status::Active),
             "draining" => Some(Status::Draining),
@@ -47,7 +47,7 @@ impl Status {
     }
 
     /// The name shown to operators and scripts.
-    pub(crate) fn name(self) -> &'static str {
+    pub fn name(self) -> &'static str {
         match self {
             Status::Active => "Active",
             Status::Draining => "Draining",
@@ -67,21 +67,21 @@ impl Status {
 
 /// A region's record in the global group.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Record {
-    pub(crate) status: Status,
+pub struct Record {
+    pub status: Status,
     /// Grows with each change of the record.
-    pub(crate) epoch: u64,
+    pub epoch: u64,
     /// When the region was last restored, ms since the Unix epoch; 0 for never.
-    pub(crate) restored_ms: u64,
+    pub restored_ms: u64,
     /// Increases when the region is rebuilt without its data.
-    pub(crate) incarnation: u64,
+    pub incarnation: u64,
     /// Who takes over from a draining region.
-    pub(crate) target: Option<String>,
+    pub target: Option<String>,
 }
 
 /// Why a region was left.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Reason {
+pub enum Reason {
     /// All its nodes failed their probes.
     Silent,
     /// It has crashed, and all its nodes refuse connections.
@@ -106,10 +106,10 @@ impl Reason {
 
 /// A move of the traffic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Move {
-    pub(crate) from: usize,
-    pub(crate) to: usize,
-    pub(crate) reason: Reason,
+pub struct Move {
+    pub from: usize,
+    pub to: usize,
+    pub reason: Reason,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -130,7 +130,7 @@ struct Region {
 
 /// The regions in order of preference and the one that takes the traffic.
 #[derive(Debug, Clone)]
-pub(crate) struct RegionSelector {
+pub struct RegionSelector {
     regions: Vec<Region>,
     current: usize,
     leave_after: Duration,
@@ -145,7 +145,7 @@ pub(crate) struct RegionSelector {
 
 impl RegionSelector {
     /// Starts with the first region.
-    pub(crate) fn new(names: impl Iterator<Item = String>, leave_after: Duration) -> Self {
+    pub fn new(names: impl Iterator<Item = String>, leave_after: Duration) -> Self {
         let region = |name| Region {
             name,
             record: None,
@@ -167,19 +167,19 @@ impl RegionSelector {
     }
 
     /// The region that takes the traffic.
-    pub(crate) fn current(&self) -> usize {
+    pub fn current(&self) -> usize {
         self.current
     }
 
     /// Names of the abandoned regions, each with when it had last been restored, if known.
-    pub(crate) fn abandoned(&self) -> Vec<(String, Option<u64>)> {
+    pub fn abandoned(&self) -> Vec<(String, Option<u64>)> {
         let regions = self.regions.iter();
         let left = |r: &Region| r.abandoned.or(r.is_rebuilt.then_some(None));
         regions.filter_map(|r| Some((r.name.clone(), left(r)?))).collect()
     }
 
     /// Takes up where an earlier router stopped.
-    pub(crate) fn abandon(&mut self, name: &str, restored_ms: Option<u64>) {
+    pub fn abandon(&mut self, name: &str, restored_ms: Option<u64>) {
         if let Some(region) = self.regions.iter_mut().find(|r| r.name == name) {
             region.abandoned = Some(restored_ms);
         }
@@ -189,7 +189,7 @@ impl RegionSelector {
     }
 
     /// A node of `region` answered a probe that was sent at `sent`.
-    pub(crate) fn answered(&mut self, region: usize, sent: Duration) {
+    pub fn answered(&mut self, region: usize, sent: Duration) {
         let leave_after = self.leave_after;
         let Some(region) = self.regions.get_mut(region) else { return };
         let pause = region.last_ok.map_or(Duration::MAX, |last| sent.saturating_sub(last));
@@ -200,7 +200,7 @@ impl RegionSelector {
     }
 
     /// The router itself stood still for `pause`: no silence within it counts.
-    pub(crate) fn discount_stall(&mut self, pause: Duration, now: Duration) {
+    pub fn discount_stall(&mut self, pause: Duration, now: Duration) {
         for region in &mut self.regions {
             // A probe may have succeeded since the stall ended.
             region.last_ok = region.last_ok.map(|last| now.min(last + pause));
@@ -208,14 +208,14 @@ impl RegionSelector {
     }
 
     /// Whether the probes prove at present that `region` has crashed.
-    pub(crate) fn set_crashed(&mut self, region: usize, has_crashed: bool) {
+    pub fn set_crashed(&mut self, region: usize, has_crashed: bool) {
         if let Some(region) = self.regions.get_mut(region) {
             region.has_crashed = has_crashed;
         }
     }
 
     /// The cluster's record of a region. Older ones than the one known change nothing.
-    pub(crate) fn recorded(&mut self, name: &str, record: Record) {
+    pub fn recorded(&mut self, name: &str, record: Record) {
         let current = self.regions.get(self.current).is_some_and(|r| r.name == name);
         let Some(region) = self.regions.iter_mut().find(|r| r.name == name) else { return };
         if region.record.as_ref().is_some_and(|known| known.epoch >= record.epoch) {
@@ -243,7 +243,7 @@ impl RegionSelector {
     }
 
     /// An operator says that the region is restored. False when there is none of that name.
-    pub(crate) fn readmit(&mut self, name: &str) -> bool {
+    pub fn readmit(&mut self, name: &str) -> bool {
         let Some(region) = self.regions.iter_mut().find(|r| r.name == name) else { return false };
         region.abandoned = None;
         region.is_rebuilt = false;
@@ -280,7 +280,7 @@ impl RegionSelector {
     }
 
     /// The recorded status of a region, if it is one in which the region takes no traffic.
-    pub(crate) fn refuses(&self, at: usize) -> Option<Status> {
+    pub fn refuses(&self, at: usize) -> Option<Status> {
         let status = self.regions.get(at)?.record.as_ref()?.status;
         (!status.takes_traffic()).then_some(status)
     }
@@ -297,13 +297,13 @@ impl RegionSelector {
     }
 
     /// The region that would take the traffic if the current one failed now.
-    pub(crate) fn next(&self, now: Duration) -> Option<usize> {
+    pub fn next(&self, now: Duration) -> Option<usize> {
         self.usable_target(now).or_else(|| self.first_usable(self.regions.len(), now))
     }
 
     /// The regions that a request served by `serving` could not use: those that are down or out of service, those
     /// that the router waits to return to, and the current one if the traffic has moved since.
-    pub(crate) fn unavailable(&self, serving: usize, now: Duration) -> Vec<usize> {
+    pub fn unavailable(&self, serving: usize, now: Duration) -> Vec<usize> {
         let regions = self.regions.iter().enumerate().filter(|(at, region)| {
             let is_left = region.abandoned.is_some() || region.is_rebuilt;
             let is_down = self.refuses(*at).is_some() || !self.is_healthy(*at, now);
@@ -314,7 +314,7 @@ impl RegionSelector {
     }
 
     /// Moves the traffic where it must or may.
-    pub(crate) fn decide(&mut self, now: Duration) -> Option<Move> {
+    pub fn decide(&mut self, now: Duration) -> Option<Move> {
         let from = self.current;
         let reason = match self.refuses(from) {
             Some(status) => Some(Reason::Recorded(status)),
@@ -345,7 +345,7 @@ impl RegionSelector {
     }
 
     /// The status for operators and scripts.
-    pub(crate) fn status(&self, now: Duration) -> Value {
+    pub fn status(&self, now: Duration) -> Value {
         let regions = self.regions.iter().enumerate().map(|(at, region)| {
             let silent = region.last_ok.map(|last| now.saturating_sub(last).as_millis() as u64);
             json!({

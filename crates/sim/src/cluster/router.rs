@@ -5,17 +5,9 @@ use crate::cluster::hosts::host::Host;
 use crate::cluster::plan::REGIONS;
 use crate::cluster::record::event::Event;
 use crate::cluster::record::journal::Journal;
-use server_router::region_selector::{Record, RegionSelector, Status};
+use meridian_server::router::region_selector::{Record, RegionSelector, Status};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
-
-// The selector is private to `meridian-server` and depends on nothing else in it, so its source is
-// compiled into this crate too.
-#[path = "../../../server/src/router"]
-#[allow(dead_code, reason = "the rest of the selector serves the router's HTTP side")]
-mod server_router {
-    pub mod region_selector;
-}
 
 /// The default of `leave_after_ms`.
 const LEAVE_AFTER: Duration = Duration::from_secs(1);
