@@ -115,7 +115,7 @@ def test_a_key_can_do_only_what_it_may(program, folder, monkeypatch):
             assert client.call("ListTables", {})["TableNames"] == ["music"]
             assert {one["state"] for one in cluster.admin("status")["regions"]} == {"Active"}
 
-            # A key without operator permissions sees items, but nothing that the owner's credentials have polled.
+            # A key without operator permissions sees items, but nothing that was polled for others.
             application = signed_in(console.url, writer)
             for path in "/nodes", "/replication", "/drills", "/report":
                 assert application.get(path).status == 403, path
