@@ -418,7 +418,13 @@ impl Node {
         let leaving: Vec<_> = groups
             .iter()
             .filter(|group| group.leading().is_some() && group.status().voters.len() > 1)
-            .map(async |group| (!group.step_down(HAND_OVER_TIMEOUT).await).then_some(group.id()))
+            .map(async |group| {
+                let has_stepped_down = group.step_down(HAND_OVER_TIMEOUT).await;
+                // A leader also steps down when its transfer fails, as it must without a majority.
+                let voters: Vec<_> = group.status().voters.into_iter().collect();
+                let has_successor = group.leader().is_some() || self.majority_answers(&voters);
+                (!(has_stepped_down && has_successor)).then_some(group.id())
+            })
             .collect();
         futures_util::future::join_all(leaving).await.into_iter().flatten().collect()
     }
