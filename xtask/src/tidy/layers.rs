@@ -149,10 +149,10 @@ mod tests {
 
     #[test]
     fn too_many_crates_fail() {
-        let many: Vec<Crate> = (0..26)
+        let many: Vec<Crate> = (0..27)
             .map(|n| member(&format!("meridian-c{n}"), &format!("c{n}"), Some(0), &[]))
             .collect();
-        assert_eq!(failures(&many), ["26 crates; at most 25"]);
+        assert_eq!(failures(&many), ["27 crates; at most 26"]);
     }
 
     #[test]
