@@ -18,6 +18,7 @@ mod placement;
 mod recovery;
 mod sleep;
 mod startup;
+mod stream_retention;
 mod streams;
 mod throughput;
 mod transact;

@@ -15,7 +15,7 @@ use crate::placement::assigned::{held, spec_of};
 use crate::placement::orphans;
 use crate::recovery::rebuild;
 use crate::startup::freshness::Freshness;
-use crate::streams::StreamConsumer;
+use crate::stream_retention::StreamConsumer;
 use crate::transact::Recovery;
 use meridian_backup::supervisor::ArchiveSupervisor;
 use meridian_base::{GroupId, LogIndex, NodeId, PartitionId};
