@@ -218,6 +218,7 @@ fn by_region(refusal: region::Refusal, table: &str) -> ApiError {
         Refusal::NotInitialised
         | Refusal::StalePlacement
         | Refusal::StaleEpoch { .. }
+        | Refusal::SplitBusy
         | Refusal::InitialisedOtherwise
         | Refusal::Replayed
         | Refusal::PartitionNotFound

@@ -1,6 +1,6 @@
 //! DynamoDB Streams: names of streams, shards and positions, and what the backend reads for them.
 //!
-//! A partition is a shard. A sequence number is a position of the partition's change log; an
+//! A partition is a shard, which a split closes. A sequence number is a position of the partition's change log; an
 //! iterator is a position and the time at which it was issued, in an opaque form.
 //!
 //! # Invariants
@@ -120,18 +120,49 @@ impl Stream {
         stream_arn(&context.region, &self.table.name, &self.record.label())
     }
 
-    /// Its shards, in the order of their keys.
-    pub fn shards(&self) -> impl Iterator<Item = (PartitionId, String)> + '_ {
-        self.table.partitions.iter().map(|partition| (*partition, self.shard_id(*partition)))
+    /// The partitions of its shards in the order of their ids, which puts parents before their children.
+    pub fn shards(&self) -> Vec<PartitionId> {
+        let mut all =
+            Vec::from_iter(self.table.partitions.iter().copied().chain(self.table.retired()));
+        all.sort_unstable();
+        all
     }
 
-    fn shard_id(&self, partition: PartitionId) -> String {
+    /// The last position of a shard that was closed by a split.
+    pub fn closed_at(&self, partition: PartitionId) -> Option<Position> {
+        Some(Position(self.table.splits.get(&partition)?.sealed?.position))
+    }
+
+    /// The parent of a shard, until the parent expires.
+    pub fn parent(&self, partition: PartitionId) -> Option<PartitionId> {
+        let mut splits = self.table.splits.iter();
+        splits.find(|(_, split)| split.children.contains(&partition)).map(|(parent, _)| *parent)
+    }
+
+    /// A position before the first change of a shard, and after the last one of its parent.
+    pub fn start(&self, partition: PartitionId) -> Position {
+        self.parent(partition)
+            .and_then(|parent| self.closed_at(parent))
+            .map_or(Position(0), Position::next)
+    }
+
+    pub fn shard_id(&self, partition: PartitionId) -> String {
         format!("shardId-{:020}-{:08x}", self.record.on_ms, partition.0)
     }
 
     /// Finds the partition of a shard.
     pub fn partition(&self, shard: &str) -> Option<PartitionId> {
-        self.shards().find(|(_, id)| id == shard).map(|(partition, _)| partition)
+        self.named(shard).filter(|partition| self.has_shard(*partition))
+    }
+
+    /// The partition that a shard id of this stream names, which may have expired or never existed.
+    pub fn named(&self, shard: &str) -> Option<PartitionId> {
+        let partition = PartitionId(u64::from_str_radix(shard.rsplit_once('-')?.1, 16).ok()?);
+        (self.shard_id(partition) == shard).then_some(partition)
+    }
+
+    pub fn has_shard(&self, partition: PartitionId) -> bool {
+        self.table.partitions.contains(&partition) || self.closed_at(partition).is_some()
     }
 
     /// The position of the last change of a shard that the stream tells of, once it is off; 0 if it tells

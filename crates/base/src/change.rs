@@ -142,6 +142,16 @@ pub struct Received {
 }
 
 impl Received {
+    /// Whether this comes from a descendant of the other's partition, which therefore announces nothing more.
+    pub fn supersedes(&self, other: &Received) -> bool {
+        let ends_within = other.end.is_none() || self.end.is_some() && self.end <= other.end;
+        self.region == other.region
+            && self.partition > other.partition
+            && other.start <= self.start
+            && ends_within
+            && (&self.start, &self.end) != (&other.start, &other.end)
+    }
+
     pub fn encode(&self, out: &mut Vec<u8>) {
         put_var(out, u64::from(self.region.to_u32()));
         put_var(out, self.partition.0);

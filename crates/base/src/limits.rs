@@ -34,3 +34,10 @@ pub const GLOBAL_INDEXES_MAX: usize = 20;
 pub const TABLES_MAX: usize = 2500;
 /// How far in the future of the local clock a replicated version may be before it is parked, ms.
 pub const CLOCK_AHEAD_MS_MAX: u64 = 500;
+
+/// The size at which a partition splits unless `split_bytes` is set.
+pub const SPLIT_BYTES_DEFAULT: u64 = 1 << 30;
+/// The values that `split_bytes` may have.
+pub const SPLIT_BYTES: std::ops::RangeInclusive<u64> = 1 << 14..=1 << 40;
+/// The sustained load at which a partition splits unless `split_requests_per_second` is set.
+pub const SPLIT_REQUESTS_PER_SECOND_DEFAULT: u64 = 2_000;

@@ -57,6 +57,8 @@ pub enum Feature {
     AutoJoin,
     /// Removing the record of a global table whose only replica was deleted. Older nodes refuse that command.
     SoleReplicaRemoval,
+    /// Partition splits: their commands, the seal, and lineage in the catalog and the archive.
+    Splits,
 }
 
 impl Feature {
@@ -66,6 +68,7 @@ impl Feature {
             Feature::TokenRecords => FeatureLevel(2),
             Feature::AutoJoin => FeatureLevel(2),
             Feature::SoleReplicaRemoval => FeatureLevel(2),
+            Feature::Splits => FeatureLevel(2),
         }
     }
 
@@ -76,6 +79,7 @@ impl Feature {
             Feature::TokenRecords => "recognizing a ClientRequestToken in another region",
             Feature::AutoJoin => "`auto_join`",
             Feature::SoleReplicaRemoval => "removing a global table's only replica",
+            Feature::Splits => "splitting a partition",
         }
     }
 }

@@ -152,6 +152,19 @@ pub(crate) mod id_list {
     }
 }
 
+/// Two ids.
+pub(crate) mod id_pair {
+    use super::*;
+
+    pub fn serialize<T: StoredId, S: Serializer>(ids: &[T; 2], s: S) -> Result<S::Ok, S::Error> {
+        id_list::serialize(ids, s)
+    }
+
+    pub fn deserialize<'d, T: StoredId, D: Deserializer<'d>>(d: D) -> Result<[T; 2], D::Error> {
+        id_list::deserialize(d)?.try_into().map_err(|_| D::Error::custom("not two ids"))
+    }
+}
+
 /// A map with ids as keys.
 pub(crate) mod id_map {
     use super::*;

@@ -5,6 +5,7 @@ use crate::cert::CertArgs;
 use crate::console::{ConsoleArgs, EmbeddedArgs};
 use crate::deploy::DeployArgs;
 use clap::{Args, Parser, Subcommand};
+use meridian_base::limits::{SPLIT_BYTES, SPLIT_BYTES_DEFAULT};
 use meridian_drill::DrillArgs;
 use meridian_drill::bench::BenchArgs;
 use meridian_drill::monitor::MonitorArgs;
@@ -106,6 +107,9 @@ pub struct DevArgs {
     /// Partitions of a new table.
     #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u32).range(1..=256))]
     pub partitions: u32,
+    /// Size at which a partition splits, in bytes.
+    #[arg(long, default_value_t = SPLIT_BYTES_DEFAULT, value_parser = clap::value_parser!(u64).range(SPLIT_BYTES))]
+    pub split_bytes: u64,
     /// Name of the region.
     #[arg(long, default_value = "us-east-1", value_parser = region_name)]
     pub region: String,
@@ -151,6 +155,9 @@ pub struct PlaygroundArgs {
     /// Partitions of a new table.
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=256))]
     pub partitions: Option<u32>,
+    /// Size at which a partition splits, in bytes.
+    #[arg(long, default_value_t = SPLIT_BYTES_DEFAULT, value_parser = clap::value_parser!(u64).range(SPLIT_BYTES))]
+    pub split_bytes: u64,
     /// Maximum total bytes per second that restores write on each node; 0 for no limit.
     #[arg(long, default_value_t = 0)]
     pub restore_bytes_per_s_max: u64,

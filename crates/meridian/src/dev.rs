@@ -75,6 +75,8 @@ pub fn config(args: &DevArgs) -> anyhow::Result<NodeConfig> {
         engine_cache_bytes: None,
         request_memory_bytes: None,
         partitions: args.partitions,
+        split_bytes: args.split_bytes,
+        split_requests_per_second: meridian_base::limits::SPLIT_REQUESTS_PER_SECOND_DEFAULT,
         cluster_secret_file: None,
         cluster_secret: None,
         credentials_file: args.credentials.clone(),

@@ -92,6 +92,11 @@ async fn options(config: &NodeConfig, kind: Kind, switch: Switch) -> anyhow::Res
         engine_memory_bytes: usize::try_from(memory.written)?,
         engine_cache_bytes: memory.read,
         partitions: config.partitions,
+        splits: meridian_replica::options::SplitLimits {
+            bytes: config.split_bytes,
+            requests_per_second: config.split_requests_per_second,
+            ..Default::default()
+        },
         secret: config.cluster_secret.clone(),
         encryption: config.tls.for_nodes(),
         delays: Delays::to_others(config.latency / 2),

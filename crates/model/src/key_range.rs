@@ -34,12 +34,22 @@ impl KeyRange {
         self.end.as_ref().is_some_and(|end| *end <= self.start)
     }
 
+    /// The keys before `key` and the rest; none if either would be empty.
+    pub fn split_at(&self, key: &[u8]) -> Option<[KeyRange; 2]> {
+        let left = KeyRange { start: self.start.clone(), end: Some(key.to_vec()) };
+        let right = KeyRange { start: key.to_vec(), end: self.end.clone() };
+        (!left.is_empty() && !right.is_empty()).then_some([left, right])
+    }
+
+    /// How many hash values the range spans, of 2^64.
+    pub fn hash_width(&self) -> u128 {
+        self.end.as_deref().map_or(1u128 << 64, hash_of).saturating_sub(hash_of(&self.start))
+    }
+
     /// Divides into at most `parts` adjacent ranges of about equal hash width, in order. Fewer come
     /// back when the range spans fewer hash values; at least one always does.
     pub fn split_evenly(&self, parts: u32) -> Vec<KeyRange> {
-        let low = hash_of(&self.start);
-        let high = self.end.as_deref().map_or(1u128 << 64, hash_of);
-        let width = high.saturating_sub(low);
+        let (low, width) = (hash_of(&self.start), self.hash_width());
         let mut ranges = Vec::new();
         let mut start = self.start.clone();
         for part in 1..parts {

@@ -54,7 +54,8 @@ impl Expiry {
 
     fn attribute(&self) -> Option<String> {
         let state = self.node.control.region_state();
-        state.table_by_id(self.hosted.spec.table)?.definition.ttl.clone()
+        let attribute = state.table_by_id(self.hosted.spec.table)?.definition.ttl.clone();
+        attribute.filter(|_| self.hosted.replica.owns_items())
     }
 
     /// Begins a sweep, once a term and attribute. It must not pass over an item that was written

@@ -6,6 +6,7 @@ use crate::node::Node;
 use async_trait::async_trait;
 use bytes::Bytes;
 use meridian_base::{GroupId, NodeId, PartitionId};
+use meridian_control::region::Stage;
 use meridian_control::table::TableStatus;
 use meridian_raft::snapshot::Spool;
 use meridian_raft::{Group, ProposeError, rt};
@@ -105,6 +106,7 @@ impl Node {
         let catalog = self.catalog();
         let table = catalog.partition(id).and_then(|record| catalog.table_by_id(record.table));
         table.is_some_and(|table| table.status == TableStatus::Creating)
+            || catalog.partition(id).is_some_and(|record| record.stage == Stage::Pending)
             || self.control.region_state().is_to_come(id)
     }
 
@@ -155,6 +157,7 @@ impl Node {
                 Ok(observe::observed_here(self, &Scope::Some(groups)))
             }
             ControlRequest::ObserveAwake => Ok(observe::observed_here(self, &Scope::Awake)),
+            ControlRequest::Split { partition } => self.split_here(PartitionId(partition)).await,
             ControlRequest::Step(step) => self.step_here(step).await,
             ControlRequest::Regions(request) => {
                 self.replication.answer_regions(request).await.map(ControlAnswer::Regions)

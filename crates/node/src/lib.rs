@@ -17,6 +17,7 @@ mod node;
 mod placement;
 mod recovery;
 mod sleep;
+mod splits;
 mod startup;
 mod stream_retention;
 mod streams;

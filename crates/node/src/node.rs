@@ -62,6 +62,8 @@ pub struct Node {
     pub(crate) rebuilds: Rebuilds,
     /// Partitions whose replicas are being opened, rebuilt or put to sleep.
     pub(crate) moving: Mutex<BTreeSet<PartitionId>>,
+    /// Partitions for which this node is running a split.
+    pub(crate) splitting: Mutex<BTreeSet<PartitionId>>,
     /// What a node that lost its log waits for.
     pub(crate) waits_for: Mutex<Option<String>>,
     /// Why a node with `auto_join` has not joined yet.

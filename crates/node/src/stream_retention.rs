@@ -44,6 +44,10 @@ impl StreamConsumer {
         let Some(record) = state.table_by_id(table) else { return Ok(()) };
         let now_ms = self.node.options.clock.now_ms();
         let cursor = self.hosted.cursor(Consumer::Stream);
+        if cursor.is_none() && self.hosted.replica.marks().seal.is_some() {
+            // Its children start the stream.
+            return Ok(());
+        }
         match (record.keeps_changes(now_ms), cursor) {
             (true, None) => self.order(Order::StartConsumer(Consumer::Stream)).await?,
             (true, Some(cursor)) => {
@@ -59,7 +63,8 @@ impl StreamConsumer {
             }
             (false, None) => {}
         }
-        if record.streamless.contains(&partition) {
+        if record.streamless.contains(&partition) && self.hosted.cursor(Consumer::Stream).is_some()
+        {
             let started = Command::StreamStarted { table, partition };
             let told = self.node.control.region(&started).await;
             told.map_err(|e| e.to_string())?.map_err(|e| e.to_string())?;

@@ -35,6 +35,9 @@ pub enum PartitionError {
     /// A snapshot chunk is damaged, out of order, or the last one is missing.
     #[error("a snapshot chunk cannot be used: {0}")]
     Chunk(&'static str),
+    /// The replica has given up its items, and has not applied the seal that explains why.
+    #[error("partition {0} was split, and this replica has not caught up with that yet")]
+    Disowned(PartitionId),
     /// Log entries do not follow the applied position.
     #[error("log index {found} was given for applying after {applied}")]
     Order {

@@ -13,7 +13,7 @@ use crate::layout;
 use crate::record::{checked, read_flag, unchecked, unfinished};
 use crate::{PartitionError, PartitionSpec};
 use meridian_base::change::{Received, read_region};
-use meridian_base::codec::{DecodeError, Reader as Bytes, put_var};
+use meridian_base::codec::{DecodeError, Reader as Bytes, put_bytes, put_var};
 use meridian_base::limits::LOCAL_INDEXES_MAX;
 use meridian_base::{Hlc, Incarnation, LogIndex, PartitionId, Position, RegionId, Sequence};
 use meridian_storage::{Engine, View};
@@ -53,6 +53,28 @@ pub struct Freeze {
     pub position: Position,
     /// No write of this region, here, has a greater version.
     pub closed: Hlc,
+}
+
+/// The partition was split, and its keys belong to its children.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Seal {
+    /// The first key of the second child.
+    pub key: Vec<u8>,
+    pub children: [PartitionId; 2],
+    /// Every version that a child assigns is greater.
+    pub last: Hlc,
+    /// The parent committed no change later, and the children commit only later.
+    pub commit_ms: u64,
+}
+
+/// How a partition that was created by a split began.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Birth {
+    pub parent: PartitionId,
+    /// The position after the parent's last. It has no change record.
+    pub position: Position,
+    /// That of the parent's seal.
+    pub commit_ms: u64,
 }
 
 /// What every batch rewrites.
@@ -106,6 +128,8 @@ pub struct Marks {
     /// In a partition of a global index: up to where it has taken the changes of each partition of
     /// the table.
     pub fed: BTreeMap<PartitionId, Position>,
+    pub birth: Option<Birth>,
+    pub seal: Option<Seal>,
 }
 
 const HEADER_FORMAT: u8 = 1;
@@ -116,6 +140,8 @@ const HEADER_FORMAT_LOCAL: u8 = 3;
 const MARKS_FORMAT: u8 = 1;
 /// With what was fed at the end; written only where there is some.
 const MARKS_FORMAT_FED: u8 = 2;
+/// With the birth and the seal after that; written only where there is one of them.
+const MARKS_FORMAT_SPLIT: u8 = 3;
 
 impl Header {
     pub fn encode(&self) -> Vec<u8> {
@@ -241,6 +267,34 @@ impl Marks {
         self.cursors.values().min().copied()
     }
 
+    /// Whether a sealed partition still has changes to deliver. A stream retains changes, but waits for none.
+    pub fn is_draining(&self) -> bool {
+        self.seal.is_some() && self.cursors.keys().any(|consumer| *consumer != Consumer::Stream)
+    }
+
+    /// The parent and the birth position, while a consumer has not passed that position.
+    pub fn awaited_birth(&self, consumer: Consumer) -> Option<Birth> {
+        self.birth
+            .filter(|birth| self.cursors.get(&consumer).is_some_and(|at| *at < birth.position))
+    }
+
+    /// Whether a descendant of an announcement's partition has been heard.
+    pub fn has_superseded(&self, received: &Received) -> bool {
+        self.received.values().any(|known| known.supersedes(received))
+    }
+
+    /// Stores an announcement, and drops those of its partition's ancestors.
+    pub fn receive(&mut self, received: Received) {
+        self.received.retain(|_, known| !received.supersedes(known));
+        self.received.insert((received.region, received.partition), received);
+    }
+
+    pub(crate) fn seal_with(&mut self, seal: Seal) {
+        self.received.clear();
+        self.fed.clear();
+        self.seal = Some(seal);
+    }
+
     /// Does what a note says. `position` and `closed` are where the partition stands, for a freeze.
     pub(crate) fn note(&mut self, note: Note, position: Position, closed: Hlc) {
         match note {
@@ -251,9 +305,7 @@ impl Marks {
             Note::DropCursor { reader } => {
                 self.cursors.remove(&reader);
             }
-            Note::Received(received) => {
-                self.received.insert((received.region, received.partition), received);
-            }
+            Note::Received(received) => self.receive(received),
             Note::ForgetRegion { region } => {
                 self.received.retain(|(from, _), _| from.number != region);
             }
@@ -294,7 +346,8 @@ impl Marks {
                 put_var(&mut body, freeze.closed.0);
             }
         }
-        if self.fed.is_empty() {
+        let has_lineage = self.birth.is_some() || self.seal.is_some();
+        if self.fed.is_empty() && !has_lineage {
             return checked(MARKS_FORMAT, body);
         }
         put_var(&mut body, self.fed.len() as u64);
@@ -302,13 +355,29 @@ impl Marks {
             put_var(&mut body, source.0);
             put_var(&mut body, position.0);
         }
-        checked(MARKS_FORMAT_FED, body)
+        if !has_lineage {
+            return checked(MARKS_FORMAT_FED, body);
+        }
+        body.push(u8::from(self.birth.is_some()));
+        if let Some(Birth { parent, position, commit_ms }) = self.birth {
+            [parent.0, position.0, commit_ms].into_iter().for_each(|part| put_var(&mut body, part));
+        }
+        body.push(u8::from(self.seal.is_some()));
+        if let Some(Seal { key, children: [left, right], last, commit_ms }) = &self.seal {
+            put_bytes(&mut body, key);
+            [left.0, right.0, last.0, *commit_ms]
+                .into_iter()
+                .for_each(|part| put_var(&mut body, part));
+        }
+        checked(MARKS_FORMAT_SPLIT, body)
     }
 
     /// Reads the stored form.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
-        let with_fed = bytes.first() == Some(&MARKS_FORMAT_FED);
-        let format = if with_fed { MARKS_FORMAT_FED } else { MARKS_FORMAT };
+        let format = match bytes.first() {
+            Some(&format @ (MARKS_FORMAT_FED | MARKS_FORMAT_SPLIT)) => format,
+            Some(_) | None => MARKS_FORMAT,
+        };
         let mut reader = unchecked(format, bytes)?;
         let mut marks = Marks::default();
         for _ in 0..reader.len()? {
@@ -329,10 +398,24 @@ impl Marks {
             }),
             _ => return Err(DecodeError::Unknown("freeze")),
         };
-        if with_fed {
+        if format >= MARKS_FORMAT_FED {
             for _ in 0..reader.len()? {
                 let source = PartitionId(reader.var()?);
                 marks.fed.insert(source, Position(reader.var()?));
+            }
+        }
+        if format == MARKS_FORMAT_SPLIT {
+            if read_flag(&mut reader)? {
+                let (parent, position) = (PartitionId(reader.var()?), Position(reader.var()?));
+                marks.birth = Some(Birth { parent, position, commit_ms: reader.var()? });
+            }
+            if read_flag(&mut reader)? {
+                marks.seal = Some(Seal {
+                    key: reader.bytes()?.to_vec(),
+                    children: [PartitionId(reader.var()?), PartitionId(reader.var()?)],
+                    last: Hlc(reader.var()?),
+                    commit_ms: reader.var()?,
+                });
             }
         }
         reader.end()?;

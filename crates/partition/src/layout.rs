@@ -7,7 +7,7 @@
 //! # Invariants
 //!
 //! - Key spaces of different tags, tables and partitions never overlap.
-//! - [`ranges`] covers every key of a partition and none of any other, header last.
+//! - [`ranges`] covers every key of a partition and none of any other.
 //!
 //! Tested by `replica/tests.rs`, where a replica is removed next to an adjacent one.
 
@@ -35,6 +35,7 @@ const MEMBERSHIP: u8 = 0x14;
 const MARKS: u8 = 0x15;
 const HEADER: u8 = 0x16;
 const INSTALLING: u8 = 0x17;
+const DISOWNED: u8 = 0x18;
 
 /// What a partition is: where its items stand and what they look like.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -234,6 +235,16 @@ pub fn installing_key(partition: PartitionId) -> Vec<u8> {
     key(INSTALLING, partition.0, &[])
 }
 
+/// The marker of a replica that does not own the table keys of its range, because its children do.
+pub fn disowned_key(partition: PartitionId) -> Vec<u8> {
+    key(DISOWNED, partition.0, &[])
+}
+
+/// The keys that every replica has one of, unless it is empty.
+pub fn all_headers_and_markers() -> Range {
+    Range { end: Bound::Excluded(vec![DISOWNED + 1]), ..Range::prefix(&[HEADER]) }
+}
+
 /// The keys of `keys`, under `tag` and `table`.
 fn table_range(tag: u8, table: TableId, keys: &KeyRange) -> Range {
     let end = match &keys.end {
@@ -298,11 +309,17 @@ pub fn table_of(engine_key: &[u8]) -> Option<TableId> {
     Some(TableId(u64::from_be_bytes(*id)))
 }
 
-/// Every range of a partition, in the order in which a snapshot sends them. The marker of an
+/// The partition of a key of [`all_headers_and_markers`].
+pub fn partition_of(engine_key: &[u8]) -> Option<PartitionId> {
+    table_of(engine_key).map(|id| PartitionId(id.0))
+}
+
+/// Every range of a replica that owns its items, in the order in which a snapshot sends them. The marker of an
 /// unfinished install is not part of it.
 pub fn ranges(spec: &PartitionSpec) -> Vec<Range> {
     let mut ranges = table_ranges(spec);
     ranges.extend(own_ranges(spec.partition));
+    ranges.push(Range::prefix(&disowned_key(spec.partition)));
     ranges
 }
 
@@ -326,6 +343,11 @@ pub fn own_ranges(partition: PartitionId) -> [Range; 13] {
     .map(|tag| Range::prefix(&key(tag, partition.0, &[])))
 }
 
+/// Whether a key of a partition is among its [`own_ranges`].
+pub(crate) fn is_own(engine_key: &[u8]) -> bool {
+    matches!(engine_key.first(), Some(TOKEN_RECORD..=HEADER))
+}
+
 /// True when `engine_key` belongs to the partition.
 pub(crate) fn owns(spec: &PartitionSpec, engine_key: &[u8]) -> bool {
     let Some((tag, rest)) = engine_key.split_first() else { return false };
@@ -338,7 +360,7 @@ pub(crate) fn owns(spec: &PartitionSpec, engine_key: &[u8]) -> bool {
             rest.starts_with(&spec.table.0.to_be_bytes())
                 && spec.range.contains(entry_of(engine_key))
         }
-        TOKEN_RECORD..=HEADER => rest.starts_with(&spec.partition.0.to_be_bytes()),
+        TOKEN_RECORD..=HEADER | DISOWNED => rest.starts_with(&spec.partition.0.to_be_bytes()),
         _ => false,
     }
 }

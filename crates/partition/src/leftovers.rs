@@ -3,11 +3,16 @@
 //! Tested by `cluster_tests/recovery/leftovers.rs` of `meridian-node`.
 
 use crate::PartitionError;
-use crate::layout;
+use crate::{layout, ownership};
+use meridian_base::limits::LOCAL_INDEXES_MAX;
 use meridian_base::{PartitionId, TableId};
-use meridian_storage::{Control, Engine, Replacement};
+use meridian_model::KeyRange;
+use meridian_storage::{Batch, Control, Engine, Range, Replacement};
 use std::collections::BTreeSet;
 use std::sync::Arc;
+
+/// The id in the marker of a removal that concerns no partition.
+const NO_PARTITION: PartitionId = PartitionId(0);
 
 /// The tables of which an engine holds anything.
 pub fn tables_held(engine: &dyn Engine) -> Result<BTreeSet<TableId>, PartitionError> {
@@ -27,17 +32,69 @@ pub fn tables_held(engine: &dyn Engine) -> Result<BTreeSet<TableId>, PartitionEr
     Ok(found)
 }
 
-/// Removes everything that stands by a table: none of its partitions may be here.
-pub fn remove_table(engine: &Arc<dyn Engine>, table: TableId) -> Result<(), PartitionError> {
-    let sign = layout::installing_key(PartitionId(0));
-    Ok(Replacement::begin(engine, &layout::whole_table(table), &sign)?.finish()?)
-}
-
 /// Removes everything that stands by a partition, which may not be here, and not by its table.
 pub fn remove_partition(
     engine: &Arc<dyn Engine>,
     partition: PartitionId,
 ) -> Result<(), PartitionError> {
-    let marker = layout::installing_key(partition);
-    Ok(Replacement::begin(engine, &layout::own_ranges(partition), &marker)?.finish()?)
+    let (ranges, marker) = (layout::own_ranges(partition), layout::installing_key(partition));
+    if engine.get(&marker)?.is_some() || holds_any(engine.as_ref(), &ranges)? {
+        Replacement::begin(engine, &ranges, &marker)?.finish()?;
+    }
+    // Last, so that an interrupted removal is not resumed as that of an owner.
+    if ownership::is_disowned(engine.as_ref(), partition)? {
+        let mut batch = Batch::new();
+        batch.delete(layout::disowned_key(partition));
+        engine.write(batch)?;
+    }
+    Ok(())
+}
+
+/// The partitions of which an engine holds a replica or a marker.
+pub fn partitions_held(engine: &dyn Engine) -> Result<BTreeSet<PartitionId>, PartitionError> {
+    let mut found = BTreeSet::new();
+    engine.scan_keys(layout::all_headers_and_markers(), &mut |key| {
+        found.extend(layout::partition_of(key).filter(|id| *id != NO_PARTITION));
+        Control::Continue(())
+    })?;
+    Ok(found)
+}
+
+/// Removes the keys of a table that lie outside of all `kept` ranges.
+pub fn remove_outside(
+    engine: &Arc<dyn Engine>,
+    table: TableId,
+    mut kept: Vec<KeyRange>,
+) -> Result<(), PartitionError> {
+    kept.sort_by(|one, other| one.start.cmp(&other.start));
+    let (mut gaps, mut from) = (Vec::new(), Some(Vec::new()));
+    for range in kept {
+        let Some(start) = from else { break };
+        from = range.end.map(|end| end.max(start.clone()));
+        gaps.push(KeyRange { start, end: Some(range.start) });
+    }
+    gaps.extend(from.map(|start| KeyRange { start, end: None }));
+    for gap in gaps.iter().filter(|gap| !gap.is_empty()) {
+        let local =
+            (0..).take(LOCAL_INDEXES_MAX).map(|number| layout::local_entries(table, number, gap));
+        let ranges: Vec<Range> = [layout::items(table, gap), layout::tombstones(table, gap)]
+            .into_iter()
+            .chain(local)
+            .collect();
+        if holds_any(engine.as_ref(), &ranges)? {
+            Replacement::begin(engine, &ranges, &layout::installing_key(NO_PARTITION))?.finish()?;
+        }
+    }
+    Ok(())
+}
+
+pub(crate) fn holds_any(engine: &dyn Engine, ranges: &[Range]) -> Result<bool, PartitionError> {
+    let mut found = false;
+    for range in ranges {
+        engine.scan_keys(range.clone(), &mut |_| {
+            found = true;
+            Control::Break(())
+        })?;
+    }
+    Ok(found)
 }

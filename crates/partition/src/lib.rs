@@ -24,11 +24,13 @@ pub mod indexes;
 pub mod layout;
 pub mod leftovers;
 pub mod logs;
+pub mod ownership;
 pub mod read;
 pub mod record;
 pub mod replica;
 pub mod request;
 pub mod snapshot;
+pub mod split;
 #[cfg(test)]
 mod testing;
 pub mod transact;
@@ -39,7 +41,7 @@ pub use evaluator::{
     ClosedCommitTime, ClosedTimestamp, Due, Evaluated, Evaluator, Replicated, ReplicatedOutcome,
     Sealed,
 };
-pub use header::{Consumer, Freeze, Header, Held, LogPosition, Marks};
+pub use header::{Birth, Consumer, Freeze, Header, Held, LogPosition, Marks, Seal};
 pub use indexes::index_batch::{IndexBatch, IndexEntry, entries_of_change, entry_of_stored};
 pub use layout::PartitionSpec;
 pub use logs::changes::{

@@ -12,9 +12,10 @@
 //! Tested by `replica/tests.rs`.
 
 use crate::PartitionError;
-use crate::header::Header;
+use crate::header::{Header, Marks};
 use crate::layout::{self, PartitionSpec};
 use crate::record::{checked, read_flag, unchecked, unfinished};
+use meridian_base::PartitionId;
 use meridian_base::codec::{DecodeError, put_bytes, put_var};
 use meridian_storage::{Control, Range, View};
 use std::ops::Bound;
@@ -30,6 +31,8 @@ pub struct SnapshotReader {
     ranges: std::vec::IntoIter<Range>,
     current: Option<Range>,
     header: Header,
+    /// Set if the view lacks items that belong to its log index, and must not be sent.
+    incomplete: Option<PartitionId>,
     number: u64,
     done: bool,
 }
@@ -41,9 +44,17 @@ impl SnapshotReader {
             None => Header::default(),
             Some(bytes) => Header::decode(&bytes).map_err(PartitionError::corrupt("header"))?,
         };
-        let mut ranges = layout::ranges(spec).into_iter();
+        let (mut ranges, mut incomplete) = (layout::ranges(spec), None);
+        if view.get(&layout::disowned_key(spec.partition))?.is_some() {
+            ranges.drain(..layout::table_ranges(spec).len());
+            let marks =
+                view.get(&layout::marks_key(spec.partition))?.map(|bytes| Marks::decode(&bytes));
+            let marks = marks.transpose().map_err(PartitionError::corrupt("set of marks"))?;
+            incomplete = marks.is_none_or(|marks| marks.seal.is_none()).then_some(spec.partition);
+        }
+        let mut ranges = ranges.into_iter();
         let current = ranges.next();
-        Ok(SnapshotReader { view, ranges, current, header, number: 0, done: false })
+        Ok(SnapshotReader { view, ranges, current, header, incomplete, number: 0, done: false })
     }
 
     /// The header of the view: its `applied` is the snapshot's log id.
@@ -55,6 +66,9 @@ impl SnapshotReader {
     pub fn next_chunk(&mut self) -> Result<Option<Vec<u8>>, PartitionError> {
         if self.done {
             return Ok(None);
+        }
+        if let Some(partition) = self.incomplete {
+            return Err(PartitionError::Disowned(partition));
         }
         let mut pairs = Pairs::default();
         while pairs.bytes.len() < CHUNK_BYTES {

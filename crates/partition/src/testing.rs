@@ -110,7 +110,8 @@ impl Leader {
     pub(crate) fn on(engine: Arc<dyn Engine>, spec: PartitionSpec) -> Self {
         let replica = PartitionReplica::open(Arc::clone(&engine), spec.clone()).unwrap();
         let evaluator = Evaluator::new(engine, spec);
-        let mut leader = Leader { replica, evaluator, index: 0, now_ms: 1_000 };
+        let index = replica.applied().map_or(0, |at| at.index.0);
+        let mut leader = Leader { replica, evaluator, index, now_ms: 1_000 };
         leader.begin();
         leader
     }

@@ -208,6 +208,7 @@ impl Group {
             return Err(OpenError::Behind { applied, purged });
         }
         log.fit(position).await;
+        log.adopt(position, node).await?;
         let config = timing.config(group).validate().map_err(|e| OpenError::Raft(e.to_string()))?;
         let holds = Arc::new(Holds::default());
         let expects_proposal = Arc::default();

@@ -13,8 +13,8 @@ use crate::codec::{
 };
 use crate::log::{Completion, NodeLog};
 use crate::types::{Config, Entry, LogId, Vote, log_id};
-use meridian_base::GroupId;
 use meridian_base::codec::DecodeError;
+use meridian_base::{GroupId, NodeId};
 use meridian_storage::{Location, LogRecord, Purged, RecoveredEntry, RecoveredGroup};
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{OptionalSend, RaftLogReader};
@@ -189,6 +189,31 @@ impl GroupLog {
             LogRecord::Purge { group, upto: applied.index, bytes: encode_log_id(&applied) },
         ];
         self.log.write(records, false, Box::new(|_| ())).await;
+    }
+
+    /// Begins the log of a replica whose state was inherited from another group. Its terms must not fall below
+    /// that of the inherited log id, and members that lack the state must be sent a snapshot.
+    pub async fn adopt(&self, applied: Option<LogId>, node: NodeId) -> io::Result<()> {
+        let Some(applied) = applied.filter(|_| self.index().vote.is_none()) else { return Ok(()) };
+        let (group, vote) =
+            (self.group.to_u64(), Vote::new(applied.committed_leader_id().term, node.0));
+        let mut records = vec![LogRecord::Vote { group, bytes: encode_vote(&vote) }];
+        let is_empty = self.last().is_none();
+        if is_empty {
+            records.push(LogRecord::Purge {
+                group,
+                upto: applied.index,
+                bytes: encode_log_id(&applied),
+            });
+        }
+        self.log.write_durably(records).await.map_err(io::Error::other)?;
+        let mut index = self.index();
+        index.vote = Some(vote);
+        if is_empty {
+            index.purge_to(applied.index);
+            index.purged = Some(applied);
+        }
+        Ok(())
     }
 
     /// True when the log never held a vote or an entry.

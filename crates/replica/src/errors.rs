@@ -8,7 +8,9 @@ use meridian_api::backend::{BackendError, ChangeError};
 /// Words an item request that failed.
 pub fn item_error(error: ItemError) -> BackendError {
     match error {
-        ItemError::Unavailable => BackendError::Unavailable { maybe_applied: false },
+        ItemError::Unavailable | ItemError::Moved => {
+            BackendError::Unavailable { maybe_applied: false }
+        }
         ItemError::Unknown => BackendError::Timeout,
         ItemError::NoTable => BackendError::ResourceNotFound,
         ItemError::ShortOfDisk => BackendError::ShortOfDisk,

@@ -15,6 +15,7 @@ pub mod clock;
 pub mod context;
 pub mod control;
 pub mod errors;
+mod handover;
 pub mod health;
 pub mod idempotency_tokens;
 pub mod identity;

@@ -2,6 +2,7 @@
 
 use crate::health::disk_space::FreeBytes;
 use crate::volume::{Directory, Volume};
+use meridian_base::limits::{SPLIT_BYTES_DEFAULT, SPLIT_REQUESTS_PER_SECOND_DEFAULT};
 use meridian_base::{Clock, NodeId};
 use meridian_control::NodeAddresses;
 use meridian_storage::{Cipher, EngineKind};
@@ -41,6 +42,26 @@ pub fn system_resolver() -> Resolver {
     Arc::new(|address| Ok(address.to_socket_addrs()?.collect()))
 }
 
+/// When a partition splits by itself.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct SplitLimits {
+    /// The size of its items as DynamoDB counts it.
+    pub bytes: u64,
+    pub requests_per_second: u64,
+    /// How long that rate must be sustained.
+    pub sustained: Duration,
+}
+
+impl Default for SplitLimits {
+    fn default() -> Self {
+        SplitLimits {
+            bytes: SPLIT_BYTES_DEFAULT,
+            requests_per_second: SPLIT_REQUESTS_PER_SECOND_DEFAULT,
+            sustained: Duration::from_secs(60),
+        }
+    }
+}
+
 /// The startup options of a node.
 pub struct Options {
     /// Its id, unique in the cluster.
@@ -69,6 +90,7 @@ pub struct Options {
     pub engine_cache_bytes: u64,
     /// Partitions of a new table.
     pub partitions: u32,
+    pub splits: SplitLimits,
     pub secret: Option<Secret>,
     /// How what peers are told is encrypted; none where it is not.
     pub encryption: Option<Encryption>,

@@ -18,7 +18,7 @@ pub enum Refused {
     /// The partition is frozen: the request belongs to another region.
     #[error("frozen for an evacuation")]
     Held(Freeze),
-    /// The key is not in the partition's range.
+    /// The key is not in the partition's range, or the partition is sealed.
     #[error("the key is in another partition")]
     Elsewhere,
     /// The leader is short of disk, and nobody else can lead: nothing was done.
@@ -41,6 +41,9 @@ pub enum ItemError {
     /// It may have been applied.
     #[error("the outcome is unknown")]
     Unknown,
+    /// The partition that was named has been split or removed; it was surely not applied.
+    #[error("the partition was split")]
+    Moved,
     /// The table is gone.
     #[error("no such table")]
     NoTable,

@@ -127,6 +127,10 @@ impl Cleaner {
     async fn drop_tombstones(&mut self, marks: &Marks) -> Result<bool, String> {
         let spec = &self.hosted.spec;
         let view = self.hosted.engine.view().map_err(|e| e.to_string())?;
+        if !self.hosted.replica.owns_items() {
+            self.has_tombstones = false;
+            return Ok(false);
+        }
         let after = self.after.take();
         let found = findings::tombstones(view.as_ref(), spec, after.as_deref(), TOMBSTONES_MAX);
         let found = found.map_err(|e| e.to_string())?;

@@ -85,7 +85,7 @@ pub struct Heard {
 /// What the region knows of an origin partition beyond what this node heard.
 #[derive(Debug, Clone, Copy)]
 pub enum Elsewhere {
-    /// Its table or its region's replica is gone.
+    /// Its table or its region's replica is gone, or it was split.
     Gone,
     /// Also covers what was received here within [`MOVED_AFTER`]. That is kept even if something
     /// newer exists, so no check is made.
@@ -307,8 +307,13 @@ impl ReplicationProgress {
 
     /// Forgets the origin partitions that nothing more is expected of through this node, which breaks their chains.
     pub fn forget_origins(&self, elsewhere: impl Fn(&Heard) -> Elsewhere) {
-        held(&self.origins).retain(|(table, ..), origin| {
+        let mut origins = held(&self.origins);
+        let split = superseded(&origins);
+        origins.retain(|id @ (table, ..), origin| {
             let silent = origin.heard.elapsed();
+            if split.contains(id) {
+                return false;
+            }
             match elsewhere(&Heard { table: *table, received: origin.received.clone(), silent }) {
                 Elsewhere::Gone => false,
                 Elsewhere::NothingNewer => true,
@@ -317,6 +322,16 @@ impl ReplicationProgress {
             }
         });
     }
+}
+
+/// The silent origin partitions of which a descendant has been heard.
+fn superseded(origins: &BTreeMap<OriginId, OriginProgress>) -> BTreeSet<OriginId> {
+    let silent = origins.iter().filter(|(_, origin)| origin.heard.elapsed() >= MOVED_AFTER);
+    let is_split = |(id, origin): &(&OriginId, &OriginProgress)| {
+        let mut later = origins.range(**id..=(id.0, id.1, PartitionId(u64::MAX)));
+        later.any(|(_, other)| other.received.supersedes(&origin.received))
+    };
+    silent.filter(is_split).map(|(id, _)| *id).collect()
 }
 
 impl OriginProgress {

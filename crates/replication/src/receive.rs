@@ -9,15 +9,13 @@
 use crate::batch::{BatchAck, SequencedBatch};
 use crate::context::Replication;
 use bytes::Bytes;
-use futures_util::future::try_join_all;
-use meridian_base::{Change, Hlc, NodeId, PartitionId, TableId};
+use meridian_base::{Change, Hlc, NodeId};
 use meridian_control::global::{GlobalState, RegionStatus};
 use meridian_geo::{Ack, ReplicationBatch};
 use meridian_partition::Replicated;
 use meridian_partition::evaluator::ReplicatedOutcome;
 use meridian_partition::transact::{TokenRecord, Transact};
 use meridian_replica::messages::items::{ItemAnswer, ItemRequest};
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// How long a batch waits for the one before it, which a faster thread may have overtaken.
@@ -94,37 +92,24 @@ fn is_lost(global: &GlobalState, batch: &ReplicationBatch) -> bool {
         })
 }
 
-/// Groups entries by the partition of this region that holds their key.
-fn by_partition<T: Clone>(
-    node: &Replication,
-    table: TableId,
-    entries: &[T],
-    key_of: impl Fn(&T) -> &[u8],
-) -> Result<BTreeMap<PartitionId, Vec<T>>, String> {
-    let catalog = node.catalog();
-    let mut parts: BTreeMap<PartitionId, Vec<T>> = BTreeMap::new();
-    for entry in entries {
-        let target = catalog.partition_at(table, key_of(entry));
-        let target =
-            target.ok_or_else(|| format!("table {} is not here", node.table_name(table)))?;
-        parts.entry(target.id).or_default().push(entry.clone());
-    }
-    Ok(parts)
-}
-
 async fn commit_tokens(node: &Replication, sequenced: &SequencedBatch) -> Result<(), String> {
     if sequenced.tokens.is_empty() {
         return Ok(());
     }
     let replication_progress = &node.regions.replication_progress;
     let _room = replication_progress.room.acquire().await.map_err(|e| e.to_string())?;
-    let table = sequenced.batch.table;
-    let store = |(partition, records): (PartitionId, Vec<TokenRecord>)| async move {
-        let request = ItemRequest::Transact(Box::new(Transact::StoreTokenRecords(records)));
-        node.items.at_partition(table, partition, &request).await.map_err(|e| e.to_string())
-    };
-    let parts = by_partition(node, table, &sequenced.tokens, |record| &record.key)?;
-    try_join_all(parts.into_iter().map(store)).await.map(drop)
+    let store = |records| ItemRequest::Transact(Box::new(Transact::StoreTokenRecords(records)));
+    let stored =
+        node.items.scatter(sequenced.batch.table, sequenced.tokens.clone(), token_key, store);
+    stored.await.map(drop).map_err(|e| e.to_string())
+}
+
+fn token_key(record: &TokenRecord) -> &[u8] {
+    &record.key
+}
+
+fn change_key(change: &Change) -> &[u8] {
+    &change.key
 }
 
 async fn commit(node: &Replication, batch: &ReplicationBatch, late: bool) -> Result<(), String> {
@@ -133,9 +118,13 @@ async fn commit(node: &Replication, batch: &ReplicationBatch, late: bool) -> Res
     }
     let replication_progress = &node.regions.replication_progress;
     let _room = replication_progress.room.acquire().await.map_err(|e| e.to_string())?;
-    let parts = by_partition(node, batch.table, &batch.changes, |change| &change.key)?;
-    let parts = parts.into_values().map(|changes| commit_part(node, batch, changes, late));
-    let outcomes = try_join_all(parts).await?;
+    let merge = |changes| ItemRequest::Replicate(changes, late);
+    let answers = node.items.scatter(batch.table, batch.changes.clone(), change_key, merge).await;
+    let outcomes = answers.map_err(|e| e.to_string())?.into_iter().map(|answer| match answer {
+        ItemAnswer::Replicate(outcomes) => Ok(summed(&outcomes)),
+        other => Err(other.unexpected().to_string()),
+    });
+    let outcomes = outcomes.collect::<Result<Vec<Outcome>, String>>()?;
     let conflicts: u64 = outcomes.iter().map(|outcome| outcome.conflicts).sum();
     if conflicts > 0 {
         metrics::counter!("meridian_replication_conflicts_total").increment(conflicts);
@@ -152,23 +141,6 @@ async fn commit(node: &Replication, batch: &ReplicationBatch, late: bool) -> Res
         return Err("too many changes wait for their time".into());
     }
     Ok(())
-}
-
-async fn commit_part(
-    node: &Replication,
-    batch: &ReplicationBatch,
-    changes: Vec<Change>,
-    late: bool,
-) -> Result<Outcome, String> {
-    let Some(key) = changes.first().map(|change| change.key.clone()) else {
-        return Ok(Outcome::default());
-    };
-    let request = ItemRequest::Replicate(changes, late);
-    let answer = node.items.at_key(batch.table, &key, &request).await;
-    match answer.map_err(|e| e.to_string())? {
-        ItemAnswer::Replicate(outcomes) => Ok(summed(&outcomes)),
-        other => Err(other.unexpected().to_string()),
-    }
 }
 
 fn summed(outcomes: &[Replicated]) -> Outcome {

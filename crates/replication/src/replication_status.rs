@@ -10,6 +10,7 @@ use crate::progress::ALL_TABLES;
 use futures_util::future::join_all;
 use meridian_base::codec::Reader as Decoder;
 use meridian_base::{GroupId, NodeId, PartitionId, Received, RegionId, TableId};
+use meridian_control::region::Stage;
 use meridian_partition::logs::findings;
 use meridian_partition::{Consumer, Marks, PartitionError, PartitionSpec};
 use meridian_replica::messages::regions::{
@@ -38,7 +39,9 @@ pub struct RegionReplicationStatus {
     pub answered: usize,
     /// The region's partitions, with their tables.
     pub partitions: BTreeMap<PartitionId, TableId>,
-    /// What their leaders say.
+    /// The retired parents, with their tables.
+    pub retired: BTreeMap<PartitionId, TableId>,
+    /// What the leaders of both say.
     pub led: BTreeMap<PartitionId, LeaderStatus>,
     heard: BTreeMap<(TableId, RegionId, PartitionId), (Received, u64)>,
 }
@@ -48,8 +51,10 @@ impl RegionReplicationStatus {
         let mut whole = RegionReplicationStatus { answered: answers.len(), ..Self::default() };
         let newest = answers.iter().max_by_key(|replication_status| replication_status.applied);
         if let Some(newest) = newest {
-            let ids = newest.partitions.iter();
-            whole.partitions = ids.map(|(p, t)| (PartitionId(*p), TableId(*t))).collect();
+            let ids = |list: &[(u64, u64)]| {
+                list.iter().map(|(p, t)| (PartitionId(*p), TableId(*t))).collect()
+            };
+            (whole.partitions, whole.retired) = (ids(&newest.partitions), ids(&newest.retired));
         }
         for replication_status in answers {
             for led in replication_status.led {
@@ -163,6 +168,12 @@ impl Replication {
                 let known = global.nodes().get(&NodeId(node));
                 Ok(RegionsAnswer::Removed(known.is_some_and(|known| known.state.is_removed())))
             }
+            RegionsRequest::SealedMarks { partition } => {
+                let marks =
+                    self.hosting.marks(PartitionId(partition)).filter(|marks| marks.seal.is_some());
+                Ok(marks
+                    .map_or(RegionsAnswer::NotHere, |marks| RegionsAnswer::Marks(marks.encode())))
+            }
             RegionsRequest::Contents { partition } => {
                 let contents = self.hosting.contents(PartitionId(partition));
                 Ok(contents.map_or(RegionsAnswer::NotHere, RegionsAnswer::Contents))
@@ -205,9 +216,16 @@ impl Replication {
                 && state.table_by_id(table).is_none_or(|one| one.index_of.is_none())
         };
         let partitions = || state.partitions().values().filter(|one| is_meant(one.table));
+        let at_stage = |stages: &[Stage]| {
+            partitions()
+                .filter(|one| stages.contains(&one.stage))
+                .map(|p| (p.id.0, p.table.0))
+                .collect()
+        };
         ReplicationStatus {
             applied: state.applied().0,
-            partitions: partitions().map(|p| (p.id.0, p.table.0)).collect(),
+            partitions: at_stage(&[Stage::Active, Stage::Splitting]),
+            retired: at_stage(&[Stage::Retired]),
             led: partitions().filter_map(|one| led(one.id)).collect(),
             heard: heard.collect(),
         }
@@ -220,7 +238,8 @@ impl Replication {
         self.regions.replication_progress.begun(spec.partition).filter(|begun| *begun == term)?;
         let (header, marks) = hosted.replica.state();
         let mut acked = cursors(&marks);
-        for (region, progress) in self.regions.replication_progress.progress_of(spec.partition) {
+        let progress = self.regions.replication_progress.progress_of(spec.partition);
+        for (region, progress) in progress.into_iter().filter(|_| marks.seal.is_none()) {
             let known = acked.entry(region).or_default();
             *known = (*known).max(progress.acked.0);
         }
@@ -241,6 +260,7 @@ impl Replication {
             frozen_at: marks.freeze.map(|freeze| (freeze.position.0, freeze.epoch)),
             acked,
             relayed: self.regions.replication_progress.relays_of(spec.partition),
+            is_sealed: marks.seal.is_some(),
         })
     }
 
@@ -273,6 +293,7 @@ impl Replication {
             frozen_at: freeze.map(|freeze| (freeze.position.0, freeze.epoch)),
             acked,
             relayed,
+            is_sealed: marks.seal.is_some(),
         })
     }
 

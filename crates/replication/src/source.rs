@@ -14,7 +14,7 @@ use crate::regions::Target;
 use crate::replicator::Replicator;
 use async_trait::async_trait;
 use meridian_control::global::RegionStatus;
-use meridian_partition::ClosedTimestamp;
+use meridian_partition::{ClosedTimestamp, Consumer};
 use meridian_raft::rt;
 use meridian_replica::partitions::hosting::HostedPartition;
 use meridian_replica::partitions::pipeline::Order;
@@ -66,7 +66,13 @@ impl Source {
 
     /// Starts and ends feeds.
     fn adjust(&mut self) {
-        let targets = self.node.regions.targets(self.hosted.spec.table);
+        let mut targets = self.node.regions.targets(self.hosted.spec.table);
+        let marks = self.hosted.replica.marks();
+        let is_sealed = marks.seal.is_some();
+        // A sealed partition only drains its log. Its children relay, and close timestamps for its keys.
+        targets.retain(|target| {
+            !is_sealed || marks.cursors.contains_key(&Consumer::Region(target.number))
+        });
         let is_wanted = |number: &u16| targets.iter().any(|target| target.number == *number);
         let gone: Vec<u16> = self.feeds.keys().copied().filter(|one| !is_wanted(one)).collect();
         for region in gone {
@@ -78,13 +84,13 @@ impl Source {
             // A region that comes back is new: until it is forgotten, it cannot.
             self.cleaner.schedule_now();
         }
-        self.adjust_relays(&targets);
+        self.adjust_relays(if is_sealed { &[] } else { &targets });
         for target in targets {
             if !self.feeds.contains_key(&target.number) {
                 self.feeds.insert(target.number, self.feed(target));
             }
         }
-        match (&self.closer, self.feeds.is_empty()) {
+        match (&self.closer, self.feeds.is_empty() || is_sealed) {
             (None, false) => {
                 let closing = close(Arc::clone(&self.hosted), self.closed.clone());
                 self.closer = Some(Task::start(closing));
@@ -190,7 +196,7 @@ impl LeaderTask for Source {
             return Ok(None);
         }
         self.adjust();
-        if !self.follow_status().await {
+        if self.hosted.replica.marks().seal.is_none() && !self.follow_status().await {
             return Ok(Some(RETRY_INTERVAL));
         }
         // It takes its time, which a region that drains does not have.

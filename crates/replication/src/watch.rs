@@ -196,6 +196,8 @@ fn elsewhere(node: &Replication, catalog: &Catalog, heard: &Heard) -> Elsewhere 
         || !node.regions.is_replica(heard.table, region.number)
     {
         Elsewhere::Gone
+    } else if heard.silent >= MOVED_AFTER && is_split(node, heard) {
+        Elsewhere::Gone
     } else if heard.silent < MOVED_AFTER || newest(node, heard) == closed {
         Elsewhere::NothingNewer
     } else if node.regions.rosters.closed(heard.table, region, partition) > Some(closed) {
@@ -203,6 +205,11 @@ fn elsewhere(node: &Replication, catalog: &Catalog, heard: &Heard) -> Elsewhere 
     } else {
         Elsewhere::Newer
     }
+}
+
+/// Whether a descendant of an origin partition has been heard here, or by a replica here.
+fn is_split(node: &Replication, heard: &Heard) -> bool {
+    node.marks_to_notify(heard).iter().any(|marks| marks.has_superseded(&heard.received))
 }
 
 /// The newest closed timestamp of an origin partition: it may have fallen asleep, or another node of the region may

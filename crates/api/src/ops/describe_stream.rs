@@ -3,7 +3,7 @@
 //! Tested by `streams.txt`.
 
 use futures_util::future::join_all;
-use meridian_base::Position;
+use meridian_base::{PartitionId, Position};
 use meridian_wire::json::{Array, Object};
 use meridian_wire::{ApiError, Fields};
 
@@ -29,21 +29,22 @@ pub async fn run(
         .take_fields("ShardFilter")
         .map(|mut filter| (filter.take_text("Type"), filter.take_text("ShardId")));
     let stream = Stream::find(backend, context, &arn)?;
-    let mut shards: Vec<String> = stream.shards().map(|(_, id)| id).collect();
+    let mut shards = stream.shards();
     match children_of {
         None => {}
-        // Partitions are not divided yet: no shard has children.
         Some((Some(_), Some(parent))) => {
-            stream.partition(&parent).ok_or_else(|| no_shard(&parent, &arn))?;
-            shards.clear();
+            let parent = stream.partition(&parent).ok_or_else(|| no_shard(&parent, &arn))?;
+            let children = stream.table.splits.get(&parent).map(|split| split.children);
+            shards.retain(|shard| children.is_some_and(|both| both.contains(shard)));
         }
         Some(_) => {
             return Err(invalid_parameter("ShardFilter needs both Type and ShardId"));
         }
     }
     if let Some(after) = after {
-        // No shard follows an unknown one.
-        shards = shards.into_iter().skip_while(|id| *id != after).skip(1).collect();
+        // No shard follows one of another stream. One of this stream may have expired since the last page.
+        let after = stream.named(&after);
+        shards.retain(|shard| after.is_some_and(|after| *shard > after));
     }
     let more = shards.len() > limit;
     shards.truncate(limit);
@@ -53,27 +54,27 @@ pub async fn run(
     shown.seconds("CreationRequestDateTime", stream.record.on_ms);
     key_schema(&mut shown, &(&stream.table.definition.key).into());
     if let Some(last) = shards.last().filter(|_| more) {
-        shown.text("LastEvaluatedShardId", last);
+        shown.text("LastEvaluatedShardId", &stream.shard_id(*last));
     }
     let mut list = Array::open(shown.key("Shards"));
-    let ends = async |id: &String| match stream.partition(id) {
+    let ends = async |partition: &PartitionId| match stream.record.off_ms {
         // Where it cannot be read, the end is above every change.
-        Some(partition) if stream.record.off_ms.is_some() => {
-            stream.last(backend, partition).await.unwrap_or(Position(u64::MAX))
-        }
-        Some(_) | None => Position(u64::MAX),
+        Some(_) => Some(stream.last(backend, *partition).await.unwrap_or(Position(u64::MAX))),
+        None => stream.closed_at(*partition),
     };
     let ends = join_all(shards.iter().map(ends)).await;
-    for (number, id) in shards.iter().enumerate() {
-        let Some(partition) = stream.partition(id) else { continue };
-        let mut one = Object::open(list.element());
-        let mut range = Object::open(one.key("SequenceNumberRange"));
-        if stream.record.off_ms.is_some() {
-            range.text("EndingSequenceNumber", &sequence_number(partition, ends[number]));
+    for (partition, end) in shards.into_iter().zip(ends) {
+        let (mut one, start) = (Object::open(list.element()), stream.start(partition));
+        if let Some(parent) = stream.parent(partition) {
+            one.text("ParentShardId", &stream.shard_id(parent));
         }
-        range.text("StartingSequenceNumber", &sequence_number(partition, Position(0)));
+        let mut range = Object::open(one.key("SequenceNumberRange"));
+        if let Some(end) = end {
+            range.text("EndingSequenceNumber", &sequence_number(partition, end.max(start)));
+        }
+        range.text("StartingSequenceNumber", &sequence_number(partition, start));
         range.close();
-        one.text("ShardId", id);
+        one.text("ShardId", &stream.shard_id(partition));
         one.close();
     }
     list.close();

@@ -31,7 +31,7 @@ pub async fn run(
     let text = fields.take_text("ShardIterator").unwrap_or_default();
     let iterator = ShardIterator::parse(&text, now_ms)?;
     let stream = Stream::find(backend, context, &iterator.stream)?;
-    if !stream.table.partitions.contains(&iterator.partition) {
+    if !stream.has_shard(iterator.partition) {
         return Err(no_shard(&iterator.partition.to_string(), &iterator.stream));
     }
     let read = StreamRead { after: iterator.after, limit };
@@ -47,7 +47,7 @@ pub async fn run(
     let is_over = stream.record.end_ms().is_some_and(|end| {
         let passed = page.changes.last().is_some_and(|last| last.commit_ms >= end);
         passed || next >= page.end
-    });
+    }) || stream.closed_at(iterator.partition).is_some_and(|last| next >= last);
     let mut out = Vec::with_capacity(512);
     let mut answer = Object::open(&mut out);
     if !is_over {

@@ -66,7 +66,11 @@ pub async fn run(
                 _ => position,
             };
             // The beginning of the shard is where it is kept.
-            let after = if position == Position(0) { bounds.kept_after } else { after };
+            let after = if position == Position(0) || position == stream.start(partition) {
+                bounds.kept_after
+            } else {
+                after
+            };
             if after < bounds.kept_after {
                 return Err(trimmed());
             }

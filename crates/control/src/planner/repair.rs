@@ -44,9 +44,13 @@ pub(super) fn plan(view: &View<'_>) -> (Vec<Step>, BTreeSet<PartitionId>) {
     let budget = view.limits.moves_max.saturating_sub(busy.len() - stalled.len());
     let mut repair = Repair { view, loads: Loads::of(view), budget };
     let mut steps = Vec::new();
-    let mut settled = Vec::new();
+    let (mut settled, mut splitting) = (Vec::new(), BTreeSet::new());
     for record in view.partitions() {
         let Some(observed) = view.groups.get(&record.id) else { continue };
+        if record.stage.is_in_split() {
+            splitting.insert(record.id);
+            continue;
+        }
         let partition = Partition { record, observed, voters: observed.voters() };
         match repair.step(&partition) {
             Some(step) => {
@@ -59,13 +63,14 @@ pub(super) fn plan(view: &View<'_>) -> (Vec<Step>, BTreeSet<PartitionId>) {
     }
     // Moves for balance wait until nothing is being repaired.
     if busy.is_subset(&stalled) {
-        for partition in settled {
+        for partition in settled.into_iter().filter(|one| one.record.stage.is_active()) {
             if let Some(step) = repair.balance(&partition) {
                 busy.insert(partition.record.id);
                 steps.push(step);
             }
         }
     }
+    busy.append(&mut splitting);
     (steps, busy)
 }
 

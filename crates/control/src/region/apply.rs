@@ -13,15 +13,15 @@ use super::command::{Command, CommandResult, Done, PartitionPlacement, Refusal};
 use super::local_settings::{LocalChange, LocalSettings};
 use super::settings::TableSettings;
 use super::{
-    PartitionRecord, RegionState, Replicas, Restore, RestoreSource, STREAM_KEPT_MS, StreamRecord,
-    TableRecord,
+    PartitionRecord, RegionState, Replicas, Restore, RestoreSource, STREAM_KEPT_MS, Stage,
+    StreamRecord, TableRecord,
 };
 use crate::change_history;
 use crate::shared::Shared;
 use crate::table::{BillingMode, GlobalSnapshot, IndexStatus, TableDefinition, TableStatus};
 use meridian_base::limits::TABLES_MAX;
 use meridian_base::{LogIndex, PartitionId, RegionId, TableId};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Most partitions of one table in one region: keeps a CreateTable command within one log entry.
 pub const TABLE_PARTITIONS_MAX: usize = 1024;
@@ -116,6 +116,7 @@ impl RegionState {
             Command::PartitionReplicas { partition, expected_epoch, replicas } => {
                 self.partition_replicas(*partition, *expected_epoch, replicas)
             }
+            Command::Split(command) => self.split(command),
             Command::JoinNode { node, zone, addresses } => self.join_node(*node, zone, addresses),
             Command::DrainNode { node } => self.drain_node(*node),
             Command::ActivateNode { node } => self.activate_node(*node),
@@ -190,6 +191,7 @@ impl RegionState {
             definition,
             own,
             partitions,
+            splits: BTreeMap::new(),
             indexes: Vec::new(),
             streams: Vec::new(),
             streamless: Vec::new(),
@@ -256,6 +258,8 @@ impl RegionState {
             replicas: Replicas::of(placement.voters.iter().copied()),
             epoch: 1,
             first_leader: Some(placement.first_leader),
+            stage: Stage::Active,
+            parent: None,
         };
         self.partitions.insert(id, Shared::new(record));
         id
@@ -363,7 +367,8 @@ impl RegionState {
             return Err(Refusal::InUse { status });
         }
         let keepers = table.indexes.iter().filter_map(|index| self.table_by_id(index.id));
-        let gone = keepers.chain([table]).map(|one| (one.name.clone(), one.partitions.clone()));
+        let gone =
+            keepers.chain([table]).map(|one| (one.name.clone(), Vec::from_iter(one.family())));
         for (name, partitions) in gone.collect::<Vec<_>>() {
             self.tables.remove(&name);
             partitions.iter().for_each(|id| drop(self.partitions.remove(id)));

@@ -69,6 +69,9 @@ impl RegionState {
         if table.index(name).is_some() {
             return Err(Refusal::IndexBusy);
         }
+        if table.has_split_in_progress() {
+            return Err(Refusal::SplitBusy);
+        }
         if !self.placement_fits(partitions) {
             return Err(Refusal::StalePlacement);
         }
@@ -85,6 +88,7 @@ impl RegionState {
                 scaling: Vec::new(),
                 ..table.definition.clone()
             },
+            splits: BTreeMap::new(),
             stream_ms: None,
             streams: Vec::new(),
             streamless: Vec::new(),

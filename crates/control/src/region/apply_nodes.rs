@@ -25,6 +25,9 @@ impl RegionState {
         if partition.epoch != expected_epoch {
             return Err(Refusal::StaleEpoch { current: partition.epoch });
         }
+        if partition.stage.is_in_split() {
+            return Err(Refusal::SplitBusy);
+        }
         if !self.change_fits(&partition.replicas, replicas) {
             return Err(Refusal::StalePlacement);
         }

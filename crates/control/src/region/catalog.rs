@@ -101,12 +101,14 @@ impl Catalog {
 
     /// The partitions that may hold keys of `range`, in order.
     pub fn partitions_over(&self, table: TableId, range: &KeyRange) -> Vec<Arc<PartitionRecord>> {
-        let overlaps = |p: &&Arc<PartitionRecord>| {
-            p.range.end.as_ref().is_none_or(|end| *end > range.start)
-                && range.end.as_ref().is_none_or(|end| p.range.start < *end)
+        let route = self.route(table);
+        let ends_before = |id: &PartitionId| {
+            let end = self.partition(*id).and_then(|p| p.range.end.as_ref());
+            end.is_some_and(|end| *end <= range.start)
         };
-        let all = self.partitions_of(table).filter(|_| !range.is_empty());
-        all.filter(overlaps).cloned().collect()
+        let from = route.iter().skip(route.partition_point(ends_before));
+        let from = from.filter_map(|id| self.partition(*id));
+        from.take_while(|p| !range.is_empty() && p.range.overlaps(range)).cloned().collect()
     }
 
     /// The node of that id, removed or not.

@@ -128,6 +128,8 @@ pub enum Command {
         second: String,
     },
     Backup(BackupCommand),
+    /// Requires `Feature::Splits`.
+    Split(super::SplitCommand),
     Export(ExportCommand),
     Import(ImportCommand),
     /// All items of a table's partition are in an index.
@@ -319,6 +321,8 @@ pub enum Refusal {
     /// No other node takes replicas.
     #[error("no other node of the region takes replicas")]
     LastNode,
+    #[error("the partition is being split or moved, or its table is being filled or backed up")]
+    SplitBusy,
 }
 
 /// The answer to a command.

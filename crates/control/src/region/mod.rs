@@ -30,6 +30,9 @@ mod local_settings;
 mod restore_tests;
 mod restores;
 mod settings;
+#[cfg(test)]
+mod split_tests;
+mod splits;
 mod swap;
 #[cfg(test)]
 mod swap_tests;
@@ -55,6 +58,7 @@ pub use restores::{
     AllSettings, ArchiveOwner, HistoryRead, LaterSettings, Restore, RestoreSource, Restored,
 };
 pub use settings::{IndexChange, OnDemandChange, Setting, TableSettings};
+pub use splits::{FINDINGS_KEPT_MS, Sealed, Split, SplitCommand, Stage};
 
 use crate::node::{NodeAddresses, NodeState};
 use crate::shared::Shared;
@@ -117,6 +121,9 @@ pub struct TableRecord {
     /// Its partitions in the order of their ranges.
     #[serde(with = "stored::id_list")]
     pub partitions: Vec<PartitionId>,
+    /// Splits in progress and retired parents, by parent.
+    #[serde(with = "stored::id_map", default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub splits: BTreeMap<PartitionId, Split>,
     /// Its global indexes, as they are: also those that are being deleted.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub indexes: Vec<IndexRecord>,
@@ -332,6 +339,11 @@ pub struct PartitionRecord {
     /// The voter that starts the group of a new partition and should lead it first.
     #[serde(with = "stored::id_option")]
     pub first_leader: Option<NodeId>,
+    #[serde(default, skip_serializing_if = "Stage::is_active")]
+    pub stage: Stage,
+    /// The partition that it was split from, which may have been removed since.
+    #[serde(with = "stored::id_option", default, skip_serializing_if = "Option::is_none")]
+    pub parent: Option<PartitionId>,
 }
 
 /// A node of the region.

@@ -7,6 +7,7 @@
 
 use super::child::Kept;
 use super::shape::{Shape, Spot, local};
+use crate::cli::PlaygroundArgs;
 use crate::launch::REHEARSES;
 use anyhow::{Context, bail};
 use async_trait::async_trait;
@@ -51,6 +52,7 @@ pub(super) struct Supervisor {
     credentials: Option<PathBuf>,
     /// How much of a node restores may take; 0 for no limit.
     restore_bytes_per_s_max: u64,
+    split_bytes: u64,
     /// Whether clients must sign requests, also without that file.
     require_access_keys: bool,
     /// Whether everything is encrypted.
@@ -81,11 +83,8 @@ impl Supervisor {
     pub(super) fn new(
         shape: Shape,
         folder: &Path,
-        latency: Duration,
+        args: &PlaygroundArgs,
         credentials: Option<PathBuf>,
-        restore_bytes_per_s_max: u64,
-        require_access_keys: bool,
-        is_encrypted: bool,
     ) -> anyhow::Result<(Self, mpsc::Receiver<(u64, Kept)>)> {
         let program = std::env::current_exe().context("the path of this binary is unknown")?;
         let (ends, ended) = mpsc::channel(ENDS_MAX);
@@ -93,11 +92,12 @@ impl Supervisor {
         let supervisor = Supervisor {
             folder: folder.to_owned(),
             program,
-            latency,
+            latency: args.latency,
             credentials,
-            restore_bytes_per_s_max,
-            require_access_keys,
-            is_encrypted,
+            restore_bytes_per_s_max: args.restore_bytes_per_s_max,
+            split_bytes: args.split_bytes,
+            require_access_keys: args.require_access_keys,
+            is_encrypted: args.tls,
             shape,
             inner: Mutex::new(inner),
             ends,
@@ -150,6 +150,7 @@ impl Supervisor {
         config.credentials_file.clone_from(&self.credentials);
         config.require_access_keys = self.require_access_keys;
         config.restore_bytes_per_s_max = self.restore_bytes_per_s_max;
+        config.split_bytes = self.split_bytes;
         config.tls = self.tls(&format!("node-{}", spot.id), Part::Node(spot.id))?;
         let file = folder.join("node.toml");
         replace_file(&file, config.to_toml().as_bytes())

@@ -77,12 +77,18 @@ impl Node {
     pub(crate) async fn conflicts_json(&self, table: &str) -> Result<Value, AdminError> {
         let catalog = self.catalog();
         let unknown = || AdminError::NotFound(format!("there is no table {table}"));
-        let id = catalog.table(table).ok_or_else(unknown)?.id;
-        let partitions = catalog.partitions_of(id).map(|partition| async move {
-            self.replication
-                .findings(partition.id, &holders(&self.replication, partition), Findings::Conflicts)
-                .await
-        });
+        let record = catalog.table(table).ok_or_else(unknown)?;
+        let (id, listed) = (record.id, record.retired().chain(record.partitions.iter().copied()));
+        let partitions =
+            listed.filter_map(|id| catalog.partition(id)).map(|partition| async move {
+                self.replication
+                    .findings(
+                        partition.id,
+                        &holders(&self.replication, partition),
+                        Findings::Conflicts,
+                    )
+                    .await
+            });
         let mut conflicts = Vec::new();
         for records in join_all(partitions).await {
             for bytes in records.map_err(unavailable)? {

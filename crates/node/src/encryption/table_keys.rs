@@ -46,7 +46,7 @@ fn key_of<'a>(state: &'a RegionState, table: &'a TableRecord) -> Option<&'a str>
 
 /// What the engine keys of a table and of its partitions begin with.
 fn kinds(table: &TableRecord) -> impl Iterator<Item = Vec<u8>> {
-    let of_partitions = table.partitions.iter().flat_map(|id| layout::own_ranges(*id));
+    let of_partitions = table.family().flat_map(layout::own_ranges);
     let ranges = layout::whole_table(table.id).into_iter().chain(of_partitions);
     ranges.filter_map(|range| match range.start {
         Bound::Included(prefix) => Some(prefix),
@@ -55,7 +55,7 @@ fn kinds(table: &TableRecord) -> impl Iterator<Item = Vec<u8>> {
 }
 
 fn groups(table: &TableRecord) -> impl Iterator<Item = u64> {
-    table.partitions.iter().map(|id| GroupId::Partition(*id).to_u64())
+    table.family().map(|id| GroupId::Partition(id).to_u64())
 }
 
 impl TableKeys {
@@ -80,7 +80,9 @@ impl TableKeys {
     pub fn refuses(&self, log: &NodeLog, catalog: &Catalog, record: &PartitionRecord) -> bool {
         let state = catalog.state();
         let key = state.table_by_id(record.table).and_then(|table| key_of(state, table));
-        self.lacks(key).is_some() && !log.knows(GroupId::Partition(record.id).to_u64())
+        // A child continues its parent's replica.
+        let mut own = std::iter::once(record.id).chain(record.parent);
+        self.lacks(key).is_some() && !own.any(|id| log.knows(GroupId::Partition(id).to_u64()))
     }
 
     /// Chooses the keys of the region's tables as they are now. Those of tables that are gone stay.

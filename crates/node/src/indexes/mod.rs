@@ -98,7 +98,11 @@ impl LeaderTask for Indexing {
         if term.is_none() {
             return Ok(None);
         }
-        self.adjust(settings.indexes);
+        let (mut indexes, marks) = (settings.indexes, self.hosted.replica.marks());
+        indexes.retain(|(id, _)| {
+            marks.seal.is_none() || marks.cursors.contains_key(&Consumer::Index(id.0))
+        });
+        self.adjust(indexes);
         Ok((!self.drop_consumers(&state).await).then_some(RETRY_INTERVAL))
     }
 }

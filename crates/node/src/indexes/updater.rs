@@ -6,7 +6,7 @@
 //! - The cursor passes a change only once every partition of the index has accepted it.
 
 use futures_util::future::try_join_all;
-use meridian_base::{PartitionId, Position, TableId};
+use meridian_base::{Position, TableId};
 use meridian_control::region::Command;
 use meridian_model::GlobalIndex;
 use meridian_partition::{
@@ -15,11 +15,11 @@ use meridian_partition::{
 };
 use meridian_raft::rt;
 use meridian_replica::context::NodeContext;
+use meridian_replica::messages::items::ItemRequest;
 use meridian_replica::partitions::hosting::HostedPartition;
 use meridian_replica::partitions::pipeline::Order;
 use meridian_replica::tasks::attempts::Retries;
 use meridian_storage::{Control, Range, View};
-use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::ops::Bound;
 use std::sync::Arc;
@@ -59,7 +59,12 @@ impl IndexUpdater {
     }
 
     async fn attempt(&self) -> Result<Infallible, String> {
-        let cursor = self.hosted.ensure_consumer(self.reader()).await.map_err(|e| e.to_string())?;
+        if self.hosted.replica.marks().seal.is_some() && self.hosted.cursor(self.reader()).is_none()
+        {
+            return std::future::pending().await;
+        }
+        self.hosted.ensure_consumer(self.reader()).await.map_err(|e| e.to_string())?;
+        let cursor = self.node.await_parent(&self.hosted, self.reader()).await?;
         if !self.is_filled() {
             self.fill(cursor).await?;
         } else if rt::is_planted(rt::Planted::SkippedIndexUpdate) {
@@ -103,7 +108,9 @@ impl IndexUpdater {
         }
         let source = self.hosted.spec.partition;
         let done = IndexBatch { source, upto: begun, copy: false, entries: Vec::new() };
-        try_join_all(all.iter().map(|p| self.send_one(p.id, done.clone()))).await?;
+        let done = ItemRequest::IndexBatch(done);
+        let sent = all.iter().map(|one| self.node.items.at_partition(self.id, one.id, &done));
+        try_join_all(sent).await.map_err(|e| e.to_string())?;
         let filled = Command::IndexFilled { index: self.id, partition: source };
         match self.node.control.region(&filled).await {
             Ok(Ok(_)) => Ok(()),
@@ -126,6 +133,14 @@ impl IndexUpdater {
             self.hosted.indexed.send_modify(|indexed| {
                 indexed.insert(self.id, cursor);
             });
+            let (header, marks) = self.hosted.replica.state();
+            if marks.seal.is_some() && cursor >= header.position {
+                self.hosted
+                    .order(Order::DropConsumer(self.reader()))
+                    .await
+                    .map_err(|e| e.to_string())?;
+                return std::future::pending().await;
+            }
             if cursor >= end {
                 tokio::select! {
                     biased;
@@ -176,23 +191,15 @@ impl IndexUpdater {
         upto: Position,
         copy: bool,
     ) -> Result<(), String> {
-        let catalog = self.node.catalog();
-        let mut parts: BTreeMap<PartitionId, Vec<IndexEntry>> = BTreeMap::new();
-        for entry in entries {
-            let holder = catalog.partition_at(self.id, &entry.key);
-            let holder = holder.ok_or("the index has no partitions yet")?;
-            parts.entry(holder.id).or_default().push(entry);
-        }
         let source = self.hosted.spec.partition;
-        let feeds = parts
-            .into_iter()
-            .map(|(to, entries)| self.send_one(to, IndexBatch { source, upto, copy, entries }));
-        try_join_all(feeds).await.map(|_| ())
+        let batch = |entries| ItemRequest::IndexBatch(IndexBatch { source, upto, copy, entries });
+        let sent = self.node.items.scatter(self.id, entries, entry_key, batch).await;
+        sent.map(drop).map_err(|e| e.to_string())
     }
+}
 
-    async fn send_one(&self, to: PartitionId, feed: IndexBatch) -> Result<(), String> {
-        self.node.items.feed(self.id, to, feed).await.map_err(|e| e.to_string())
-    }
+fn entry_key(entry: &IndexEntry) -> &[u8] {
+    &entry.key
 }
 
 /// Entries of some items, and the engine key after which the next ones stand; none at the end.

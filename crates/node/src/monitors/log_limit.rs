@@ -9,6 +9,7 @@
 //! Tested by `cluster_tests/recovery/old_log.rs`.
 
 use crate::node::Node;
+use crate::splits::procedure as splits;
 use futures_util::future::join_all;
 use meridian_base::{GroupId, LogIndex};
 use meridian_raft::log::Held;
@@ -55,6 +56,9 @@ pub async fn trim_while(node: &Node, is_more: impl Fn(&Held) -> bool) -> u64 {
             let Some(group) = node.hosting.wake_group(id).await else { return };
             // Nor is one waited for that has not come so far.
             if group.status().applied < Some(LogIndex(pin.upto)) {
+                return;
+            }
+            if splits::retains_log(node, id) {
                 return;
             }
             if let Err(why) = group.release(LogIndex(pin.upto)).await {

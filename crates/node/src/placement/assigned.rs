@@ -3,7 +3,7 @@
 use crate::node::Node;
 use meridian_base::PartitionId;
 use meridian_control::changes::Changed;
-use meridian_control::region::{Catalog, PartitionRecord, RegionState, TableRecord};
+use meridian_control::region::{Catalog, PartitionRecord, TableRecord};
 use meridian_control::table::TableStatus;
 use meridian_partition::PartitionSpec;
 use std::collections::BTreeMap;
@@ -11,22 +11,32 @@ use std::collections::BTreeMap;
 /// The partitions of which this node is to hold a replica, with their tables, as far as a change concerns them.
 pub fn held<'a>(
     node: &Node,
-    state: &RegionState,
     catalog: &'a Catalog,
     changed: &Changed,
 ) -> BTreeMap<PartitionId, (&'a PartitionRecord, &'a TableRecord)> {
     let records: Vec<_> = match changed {
         Changed::All => catalog.partitions().collect(),
         Changed::Tables(tables) => {
-            tables.iter().flat_map(|table| catalog.partitions_of(*table)).collect()
+            let ids = tables
+                .iter()
+                .filter_map(|id| catalog.table_by_id(*id))
+                .flat_map(|table| table.family());
+            ids.filter_map(|id| catalog.partition(id)).collect()
         }
     };
-    let here = records.into_iter().filter(|record| record.replicas.holds(node.id()));
-    here.filter(|record| !node.table_keys.refuses(&node.log, catalog, record))
-        .filter_map(|record| Some((&**record, &**catalog.table_by_id(record.table)?)))
-        .filter(|(_, table)| table.status != TableStatus::Deleting || state.is_held(table.id))
-        .map(|(record, table)| (record.id, (record, table)))
+    let here = records.into_iter().filter(|record| is_held(node, catalog, record));
+    here.filter_map(|record| Some((record.id, (&**record, &**catalog.table_by_id(record.table)?))))
         .collect()
+}
+
+/// Whether this node is to hold a replica of a partition.
+pub fn is_held(node: &Node, catalog: &Catalog, record: &PartitionRecord) -> bool {
+    let stays = |table: &TableRecord| {
+        table.status != TableStatus::Deleting || catalog.state().is_held(table.id)
+    };
+    record.replicas.holds(node.id())
+        && !node.table_keys.refuses(&node.log, catalog, record)
+        && catalog.table_by_id(record.table).is_some_and(|table| stays(table))
 }
 
 /// What a partition is, as its replica here needs to know it.

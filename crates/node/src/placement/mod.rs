@@ -1,6 +1,8 @@
 //! Replica placement: executing the planner's steps, and opening and closing this node's replicas.
 
 pub(crate) mod assigned;
+pub mod children;
 pub(crate) mod orphans;
+mod ownership;
 pub(crate) mod partitions;
 pub(crate) mod planner;

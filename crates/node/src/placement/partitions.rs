@@ -12,7 +12,7 @@ use crate::expiry::Expiry;
 use crate::indexes::Indexing;
 use crate::node::Node;
 use crate::placement::assigned::{held, spec_of};
-use crate::placement::orphans;
+use crate::placement::{assigned, orphans, ownership};
 use crate::recovery::rebuild;
 use crate::startup::freshness::Freshness;
 use crate::stream_retention::StreamConsumer;
@@ -20,7 +20,7 @@ use crate::transact::Recovery;
 use meridian_backup::supervisor::ArchiveSupervisor;
 use meridian_base::{GroupId, LogIndex, NodeId, PartitionId};
 use meridian_control::changes::Changed;
-use meridian_control::region::{PartitionRecord, RegionState, TableRecord};
+use meridian_control::region::{PartitionRecord, RegionState, Stage, TableRecord};
 use meridian_control::table::TableStatus;
 use meridian_partition::{Evaluator, PartitionReplica, PartitionSpec};
 use meridian_raft::machine::StateMachine;
@@ -72,11 +72,12 @@ impl Drop for Moving {
 
 /// Runs until the node stops.
 pub async fn reconcile(node: Arc<Node>, report: Arc<Report>) {
-    let mut state = node.control.watch_region();
+    let (mut state, mut seals) = (node.control.watch_region(), node.hosting.seals.subscribe());
     // The state at the last reconciliation; `None` if that was incomplete.
     let mut seen: Option<Arc<RegionState>> = None;
     loop {
         let now = Arc::clone(&state.borrow_and_update());
+        seals.mark_unchanged();
         // With thousands of tables, a change to one must not cause a scan of all the others.
         let changed = seen.map_or(Changed::All, |seen| now.changed_since(&seen));
         let complete = reconcile_once(&node, &now, &changed, &report).await;
@@ -85,6 +86,7 @@ pub async fn reconcile(node: Arc<Node>, report: Arc<Report>) {
             tokio::select! {
                 biased;
                 changed = state.changed() => changed.is_ok(),
+                _ = seals.changed(), if !complete => true,
                 () = rt::sleep(RETRY), if !complete => true,
             }
         };
@@ -109,18 +111,24 @@ async fn reconcile_once(
     }
     node.table_keys.follow(node);
     let (mut complete, mut outcome) = (true, Ok(()));
-    let held = held(node, state, &catalog, changed);
+    let mut held = held(node, &catalog, changed);
+    let mut may_have_orphans = *changed == Changed::All;
     // Items stand by their table: what an earlier replica of it held goes before another one is opened.
     let here = node.hosting.ids_of(|table| changed.concerns(table));
     for id in here.into_iter().filter(|id| !held.contains_key(id)) {
         // The records of a table that is being deleted still list this node.
         let has_moved =
             state.partitions().get(&id).is_some_and(|one| !one.replicas.holds(node.id()));
+        // Its seal may have created children that are no longer assigned to this node.
+        may_have_orphans |= node.hosting.marks(id).is_some_and(|marks| marks.seal.is_some());
         match Moving::begin(node, id) {
             Some(_moving) => complete &= close(node, id, has_moved).await,
             None => complete = false,
         }
     }
+    // `children::open_pending` opens these, without waiting for this pass.
+    held.retain(|id, (record, _)| record.stage != Stage::Pending || node.hosting.holds(*id));
+    // In order of id, so that ancestors come first.
     for (id, (record, table)) in &held {
         if node.hosting.holds(*id) {
             continue;
@@ -139,6 +147,10 @@ async fn reconcile_once(
         if node.hosting.holds(*id) {
             continue;
         }
+        if !ownership::may_open(node, catalog.state(), record) {
+            complete = false;
+            continue;
+        }
         // Whether all items are known that expire is not stored.
         let may_sleep = state.may_sleep(table) && table.definition.ttl.is_none();
         let begins = if may_sleep { Begins::Asleep } else { Begins::Open };
@@ -152,9 +164,11 @@ async fn reconcile_once(
     // One that is being rebuilt may fail, or may be of no use any more when it is done.
     complete &= held.keys().all(|id| node.hosting.holds(*id))
         && node.moving.lock().expect("no holder panics").is_empty();
-    if *changed == Changed::All
-        && let Err(why) = orphans::remove(node, |id| held.contains_key(&id)).await
-    {
+    let is_assigned = |id: PartitionId| {
+        catalog.partition(id).is_some_and(|record| assigned::is_held(node, &catalog, record))
+    };
+    complete &= node.hosting.ids_of(|table| changed.concerns(table)).into_iter().all(is_assigned);
+    if may_have_orphans && let Err(why) = orphans::remove(node, is_assigned).await {
         tracing::debug!(why, "what is left of replicas is not removed yet");
         complete = false;
     }
@@ -179,11 +193,9 @@ pub async fn open(
     let node = &Arc::clone(&moving.node);
     let spec = spec_of(node, record, table)?;
     let engine = Arc::clone(&node.engine);
-    if !node.log.knows(GroupId::Partition(record.id).to_u64()) {
-        clear(&engine, &spec).await?;
-    }
-    let opening = (Arc::clone(&engine), spec.clone());
-    let replica = rt::blocking(move || PartitionReplica::open_or_empty(opening.0, opening.1)).await;
+    let (has_log, stage) = (node.log.knows(GroupId::Partition(record.id).to_u64()), record.stage);
+    let opened = spec.clone();
+    let replica = rt::blocking(move || ownership::open(engine, opened, has_log, stage)).await;
     let replica = replica.map_err(|e| e.to_string())?;
     let group = GroupId::Partition(record.id);
     if begins == Begins::Asleep && node.log.is_settled(group.to_u64()) {
@@ -204,7 +216,9 @@ pub async fn open(
     }
     let replica = SharedReplica::new(replica);
     let closed = Closed { record: record.clone(), table: table.clone(), spec, replica };
-    let machine: Box<dyn StateMachine> = Box::new(PartitionMachine::new(closed.replica.clone()));
+    let machine = PartitionMachine::new(closed.replica.clone());
+    let machine: Box<dyn StateMachine> =
+        Box::new(machine.reporting_seal_to(node.hosting.seals.clone()));
     let missing = meridian_raft::rebuild::missing_upto(&node.log, group, machine.as_ref());
     let Some(upto) = missing else { return serve(node, closed, machine).await };
     rt::spawn(rebuild_and_serve(moving, closed, upto, machine));
@@ -282,6 +296,7 @@ async fn serve(
         transactions: watch::Sender::new(0),
         settings,
         uses: AtomicU64::new(0),
+        load: Default::default(),
         sleep_state: SleepState::new(node.hosting.sleeping_partition(record.id)),
     };
     let hosted = Arc::new(hosted);
@@ -304,17 +319,6 @@ async fn serve(
         group.elect_if_alone().await;
     }
     Ok(())
-}
-
-/// A replica without a log is a new one: what the engine holds under its keys was left by a table
-/// that is gone, or by a replica whose log was dropped.
-async fn clear(
-    engine: &Arc<dyn meridian_storage::Engine>,
-    spec: &PartitionSpec,
-) -> Result<(), String> {
-    let (engine, spec) = (Arc::clone(engine), spec.clone());
-    let cleared = rt::blocking(move || PartitionReplica::for_install(engine, spec).destroy()).await;
-    cleared.map_err(|e| e.to_string())
 }
 
 /// Starts a new partition's group: the first leader at once, any other voter if nobody else did.

@@ -43,9 +43,23 @@ pub async fn from_peers(
 ) -> Result<Box<dyn StateMachine>, String> {
     tracing::warn!(%group, upto = upto.0, ?peers,
         "the engine lacks what the log no longer holds: the replica is rebuilt from its peers");
+    let assigned: Vec<NodeId> = match group {
+        GroupId::Partition(id) => {
+            node.catalog().partition(id).iter().flat_map(|one| one.replicas.nodes()).collect()
+        }
+        GroupId::Global(_) | GroupId::Region => Vec::new(),
+    };
     loop {
         if node.is_replaced(group) {
             return Err("the group was replaced by another".into());
+        }
+        if let GroupId::Partition(id) = group
+            && node
+                .catalog()
+                .partition(id)
+                .is_none_or(|record| !record.replicas.nodes().eq(assigned.iter().copied()))
+        {
+            return Err("the replicas of the partition have changed".into());
         }
         for peer in peers {
             let (back, done) = from_peer(node, group, *peer, upto, machine).await?;

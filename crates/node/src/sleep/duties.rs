@@ -4,7 +4,7 @@
 use crate::node::Node;
 use meridian_base::{Hlc, NodeId, TableId};
 use meridian_control::global::GlobalState;
-use meridian_control::region::RegionState;
+use meridian_control::region::{RegionState, Stage};
 use meridian_partition::{Consumer, Marks, PartitionSpec};
 use meridian_raft::rt;
 use meridian_replica::partitions::pipeline::TableSettings;
@@ -46,6 +46,14 @@ impl<'n> Duties<'n> {
 
     fn table_lets_sleep(&self, spec: &PartitionSpec, marks: &Marks, newest: Hlc) -> bool {
         let Some(table) = self.region.table_by_id(spec.table) else { return false };
+        let Some(record) = self.region.partitions().get(&spec.partition) else { return false };
+        if record.stage.is_in_split() {
+            return false;
+        }
+        if record.stage == Stage::Retired {
+            let is_removable = self.region.may_remove(record, self.node.options.clock.now_ms());
+            return marks.seal.is_some() && !is_removable;
+        }
         self.region.may_sleep(table)
             && table.own.recovery.is_some() == marks.cursors.contains_key(&Consumer::Archive)
             && !(self.has_old_peer && marks.cursors.keys().any(needs_liveness_rounds))

@@ -7,9 +7,9 @@ use crate::encryption::rewrite;
 use crate::membership::{addresses, auto_join, discovery, duplicate, registrar};
 use crate::monitors::{clocks, disk_watch, health_watch, hot_partitions, log_limit};
 use crate::node::Node;
-use crate::placement::{partitions, planner};
+use crate::placement::{children, partitions, planner};
 use crate::recovery::rollback;
-use crate::sleep;
+use crate::{sleep, splits};
 use meridian_backup::backups::cleaner;
 use meridian_backup::jobs;
 use meridian_backup::restore::progress;
@@ -32,6 +32,8 @@ pub fn start(node: &Arc<Node>) {
     // Replicas.
     node.spawn_critical("state changes", context, |node, _| notifications::follow(node));
     node.spawn_critical("replicas", node, partitions::reconcile);
+    node.spawn_critical("split children", node, |node, _| children::open_pending(node));
+    node.spawn_restartable("splits", node, |node, _| splits::run(node));
     node.spawn_restartable("planner", node, |node, _| planner::run(node));
     // Sleeping partitions.
     node.spawn_critical("sleep", node, |node, _| sleep::put_to_sleep(node));

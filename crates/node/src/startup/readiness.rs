@@ -5,6 +5,7 @@
 
 use crate::node::Node;
 use meridian_base::{GroupId, NodeId};
+use meridian_control::region::Stage;
 use meridian_control::table::TableStatus;
 use meridian_raft::Group;
 use meridian_replica::health::observe::planner_limits;
@@ -74,6 +75,7 @@ impl Node {
             if state
                 .table_by_id(record.table)
                 .is_some_and(|table| table.status == TableStatus::Creating)
+                || record.stage == Stage::Pending
                 || self.table_keys.refuses(&self.log, &self.catalog(), record)
             {
                 continue;

@@ -226,6 +226,7 @@ impl Node {
             moved: Mutex::default(),
             rebuilds: Rebuilds::default(),
             moving: Mutex::default(),
+            splitting: Mutex::default(),
             waits_for: Mutex::default(),
             join_obstacle: Mutex::default(),
             region_freshness: FreshnessCell::default(),

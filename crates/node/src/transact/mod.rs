@@ -15,6 +15,7 @@
 
 mod idempotency;
 mod read;
+mod recall;
 mod recovery;
 mod token_expiry;
 
@@ -27,6 +28,7 @@ use meridian_api::backend::BackendError;
 use meridian_api::transactions::transact::{
     CancelReason, TransactToken, TransactWrite, TransactWriteOutcome,
 };
+use meridian_base::TableId;
 use meridian_control::feature_level::Feature;
 use meridian_model::{AttributeValue, partition_prefix};
 use meridian_partition::transact::{
@@ -34,7 +36,9 @@ use meridian_partition::transact::{
 };
 use meridian_partition::{Action, Done, Write};
 use meridian_raft::rt;
+use meridian_replica::errors::item_error;
 use meridian_replica::idempotency_tokens::{TokenAnswer, TokenPhase, TokenUse};
+use meridian_replica::items::Rerouting;
 use meridian_replica::messages::items::{ItemAnswer, ItemRequest};
 use meridian_replica::refused::ItemError;
 use std::collections::BTreeMap;
@@ -52,6 +56,25 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 /// The actions of a transaction on one partition, with their numbers in the request.
 type Parts = BTreeMap<Place, Vec<(usize, Write)>>;
 
+/// Why an attempt has no outcome.
+enum Failure {
+    /// A partition was split. Nothing was applied, and the actions must be grouped again.
+    Moved,
+    Final(BackendError),
+}
+
+impl From<BackendError> for Failure {
+    fn from(error: BackendError) -> Self {
+        Failure::Final(error)
+    }
+}
+
+impl From<ItemError> for Failure {
+    fn from(error: ItemError) -> Self {
+        if error == ItemError::Moved { Failure::Moved } else { Failure::Final(item_error(error)) }
+    }
+}
+
 fn unavailable() -> BackendError {
     BackendError::Unavailable { maybe_applied: false }
 }
@@ -65,9 +88,7 @@ impl Node {
     ) -> Result<TransactWriteOutcome, BackendError> {
         let Some(token) = token else { return self.run_transaction(writes, None).await };
         let token = Token { token: token.token, fingerprint: token.fingerprint };
-        let Some(keeper) = writes.first().and_then(|one| self.keeper_of(one, &token)) else {
-            return Err(unavailable());
-        };
+        let keeper = writes.first().ok_or_else(unavailable)?.table.id;
         match self.note_token(keeper, &token, TokenPhase::Begins).await? {
             TokenAnswer::Free => {}
             TokenAnswer::UnderWay => return Ok(TransactWriteOutcome::InProgress),
@@ -86,26 +107,22 @@ impl Node {
         outcome
     }
 
-    /// The partition whose leader remembers a token.
-    fn keeper_of(&self, first: &TransactWrite, token: &Token) -> Option<Place> {
-        let key = partition_prefix(&AttributeValue::S(token.token.clone()));
-        self.place_of(first.table.id, &key)
-    }
-
-    fn place_of(&self, table: meridian_base::TableId, key: &[u8]) -> Option<Place> {
-        let partition = self.catalog().partition_at(table, key)?.id;
+    fn place_of(&self, table: TableId, key: &[u8]) -> Option<Place> {
+        let partition = self.items.route(&self.catalog(), table, key)?.id;
         Some(Place { table, partition })
     }
 
+    /// Tells the leader that remembers a token: that of the partition of `table` to which the token hashes.
     async fn note_token(
         &self,
-        keeper: Place,
+        table: TableId,
         token: &Token,
         phase: TokenPhase,
     ) -> Result<TokenAnswer, BackendError> {
         let request = ItemRequest::Token(TokenUse { token: token.clone(), phase });
-        let answer = self.items.at_partition(keeper.table, keeper.partition, &request).await;
-        match answer.map_err(meridian_replica::errors::item_error)? {
+        let key = partition_prefix(&AttributeValue::S(token.token.clone()));
+        let answer = self.items.at_key(table, &key, &request).await;
+        match answer.map_err(item_error)? {
             ItemAnswer::Token(answer) => Ok(answer),
             _ => Err(BackendError::Internal),
         }
@@ -116,15 +133,35 @@ impl Node {
         writes: Vec<TransactWrite>,
         token: Option<Token>,
     ) -> Result<TransactWriteOutcome, BackendError> {
+        let mut rerouting = Rerouting::default();
+        loop {
+            match self.attempt_transaction(&writes, token.clone()).await {
+                Ok(outcome) => return Ok(outcome),
+                Err(Failure::Final(error)) => return Err(error),
+                Err(Failure::Moved) => rerouting.wait().await.map_err(item_error)?,
+            }
+        }
+    }
+
+    async fn attempt_transaction(
+        &self,
+        writes: &[TransactWrite],
+        token: Option<Token>,
+    ) -> Result<TransactWriteOutcome, Failure> {
         let count = writes.len();
         let (mut parts, mut home) = (Parts::new(), None);
-        for (number, one) in writes.into_iter().enumerate() {
+        for (number, one) in writes.iter().enumerate() {
             let key = one.write.key.encode().into_bytes();
             let place = self.place_of(one.table.id, &key).ok_or(BackendError::ResourceNotFound)?;
             home.get_or_insert(place);
-            parts.entry(place).or_default().push((number, one.write));
+            parts.entry(place).or_default().push((number, one.write.clone()));
         }
         let home = home.ok_or(BackendError::Internal)?;
+        if let Some(token) = &token
+            && let Some(outcome) = self.recall(token, &parts).await?
+        {
+            return Ok(outcome);
+        }
         let random = (u128::from(rt::random()) << 64) | u128::from(rt::random());
         let began_ms = self.options.clock.now_ms();
         let head = TransactRef { id: TransactId(random), home, began_ms };
@@ -164,20 +201,19 @@ impl Transaction<'_> {
         self,
         parts: Parts,
         token: Option<Token>,
-    ) -> Result<TransactWriteOutcome, BackendError> {
+    ) -> Result<TransactWriteOutcome, Failure> {
         let (place, actions) = parts.into_iter().next().ok_or(BackendError::Internal)?;
         let writes = actions.into_iter().map(|(_, write)| write).collect();
         let step = match token {
             Some(token) if self.records_token => Transact::SingleRecorded(self.head, token, writes),
             token => Transact::Single(self.head, token, writes),
         };
-        let answer = self.node.transact_at(place, step).await;
-        match answer.map_err(meridian_replica::errors::item_error)? {
+        match self.node.transact_at(place, step).await? {
             TransactAnswer::Done(done) => Ok(TransactWriteOutcome::Done(done)),
             TransactAnswer::Blamed(blames) => {
                 Ok(TransactWriteOutcome::Cancelled(blames.into_iter().map(reason).collect()))
             }
-            answer => done_before(&answer).ok_or(BackendError::Internal),
+            answer => done_before(&answer).ok_or(BackendError::Internal.into()),
         }
     }
 
@@ -185,7 +221,7 @@ impl Transaction<'_> {
         self,
         parts: Parts,
         token: Option<Token>,
-    ) -> Result<TransactWriteOutcome, BackendError> {
+    ) -> Result<TransactWriteOutcome, Failure> {
         let places: Vec<Place> = parts.keys().copied().collect();
         let recorded = token.as_ref().filter(|_| self.records_token);
         let (done, held_ms) = match self.prepare(parts, recorded).await {
@@ -199,17 +235,17 @@ impl Transaction<'_> {
             TransactAnswer::Committed(at_ms) => at_ms,
             TransactAnswer::Aborted => {
                 self.release(&places).await;
-                return Err(unavailable());
+                return Err(unavailable().into());
             }
             answer => {
                 self.release(&places).await;
-                return done_before(&answer).ok_or(BackendError::Internal);
+                return done_before(&answer).ok_or(BackendError::Internal.into());
             }
         };
         let resolved = places.iter().map(|place| self.resolve_with_retries(*place, committed_ms));
         let resolved = join_all(resolved).await;
         if !resolved.into_iter().all(|done| done) {
-            return Err(BackendError::Timeout);
+            return Err(BackendError::Timeout.into());
         }
         let finish = Transact::Finish(self.head.id);
         // Recovery does it otherwise.
@@ -223,7 +259,7 @@ impl Transaction<'_> {
         &self,
         parts: Parts,
         recorded: Option<&Token>,
-    ) -> Result<(Vec<Done>, u64), Result<TransactWriteOutcome, BackendError>> {
+    ) -> Result<(Vec<Done>, u64), Result<TransactWriteOutcome, Failure>> {
         let asked = parts.into_iter().map(|(place, actions)| async move {
             let (numbers, writes): (Vec<usize>, Vec<Write>) = actions.into_iter().unzip();
             let has_writes = writes.iter().any(|write| !matches!(write.action, Action::Check));
@@ -235,6 +271,9 @@ impl Transaction<'_> {
             (numbers, has_writes, answer.unwrap_or(Err(ItemError::Unavailable)))
         });
         let answers = join_all(asked).await;
+        if answers.iter().any(|(.., answer)| matches!(answer, Err(ItemError::Moved))) {
+            return Err(Err(Failure::Moved));
+        }
         let responses = answers.iter().map(|(_, writes, answer)| (*writes, answer.as_ref().ok()));
         if let Some(outcome) = outcome_of_retry(&responses.collect::<Vec<_>>()) {
             return Err(Ok(outcome));
@@ -267,7 +306,7 @@ impl Transaction<'_> {
         if reasons.iter().any(Option::is_some) && !may_be_retry {
             return Err(Ok(TransactWriteOutcome::Cancelled(reasons)));
         }
-        failed.map_or(Ok((done, last_ms)), |error| Err(Err(error)))
+        failed.map_or(Ok((done, last_ms)), |error| Err(Err(error.into())))
     }
 
     /// Has the home commit; asks until it says what it is.
@@ -292,8 +331,8 @@ impl Transaction<'_> {
         loop {
             let step = Transact::Resolve(self.head.id, Some(committed_ms));
             match self.node.transact_at(place, step).await {
-                // A table that is gone needs nothing.
-                Ok(_) | Err(ItemError::NoTable) => return true,
+                // A table that is gone needs nothing, and a parent was sealed only without intents.
+                Ok(_) | Err(ItemError::NoTable | ItemError::Moved) => return true,
                 Err(_) if rt::now() < self.deadline => rt::sleep(RETRY_INTERVAL).await,
                 Err(_) => return false,
             }

@@ -9,6 +9,7 @@
 //!
 //! Tested by `cluster_tests/tables/transact.rs`.
 
+use super::Failure;
 use crate::node::Node;
 use futures_util::future::join_all;
 use meridian_api::backend::BackendError;
@@ -18,6 +19,8 @@ use meridian_model::Key;
 use meridian_partition::read::Stamped;
 use meridian_partition::transact::Place;
 use meridian_raft::rt;
+use meridian_replica::errors::item_error;
+use meridian_replica::items::Rerouting;
 use meridian_replica::messages::items::{ItemAnswer, ItemRequest};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -36,12 +39,27 @@ impl Node {
         &self,
         reads: Vec<(TableId, Key)>,
     ) -> Result<TransactGetOutcome, BackendError> {
+        let mut rerouting = Rerouting::default();
+        loop {
+            // Stamps of different partitions are not comparable, so both rounds are repeated after a split.
+            match self.read_in_rounds(&reads).await {
+                Ok(outcome) => return Ok(outcome),
+                Err(Failure::Final(error)) => return Err(error),
+                Err(Failure::Moved) => rerouting.wait().await.map_err(item_error)?,
+            }
+        }
+    }
+
+    async fn read_in_rounds(
+        &self,
+        reads: &[(TableId, Key)],
+    ) -> Result<TransactGetOutcome, Failure> {
         let count = reads.len();
         let mut parts = Parts::new();
-        for (number, (table, key)) in reads.into_iter().enumerate() {
+        for (number, (table, key)) in reads.iter().enumerate() {
             let encoded = key.encode().into_bytes();
-            let place = self.place_of(table, &encoded).ok_or(BackendError::ResourceNotFound)?;
-            parts.entry(place).or_default().push((number, key));
+            let place = self.place_of(*table, &encoded).ok_or(BackendError::ResourceNotFound)?;
+            parts.entry(place).or_default().push((number, key.clone()));
         }
         let mut conflicts = Vec::new();
         for attempt in 1..=ATTEMPTS_MAX {
@@ -61,7 +79,7 @@ impl Node {
         Ok(TransactGetOutcome::Cancelled(conflicts))
     }
 
-    async fn round(&self, parts: &Parts, count: usize) -> Result<Vec<Stamped>, BackendError> {
+    async fn round(&self, parts: &Parts, count: usize) -> Result<Vec<Stamped>, Failure> {
         let asked = parts.iter().map(|(place, keys)| async move {
             let wanted = keys.iter().map(|(_, key)| key.clone()).collect();
             let request = ItemRequest::Stamped(wanted);
@@ -70,15 +88,14 @@ impl Node {
         });
         let mut found: Vec<Option<Stamped>> = vec![None; count];
         for (keys, answer) in join_all(asked).await {
-            let ItemAnswer::Stamped(list) = answer.map_err(meridian_replica::errors::item_error)?
-            else {
-                return Err(BackendError::Internal);
+            let ItemAnswer::Stamped(list) = answer? else {
+                return Err(BackendError::Internal.into());
             };
             for ((number, _), stamped) in keys.iter().zip(list) {
                 found[*number] = Some(stamped);
             }
         }
-        found.into_iter().map(|one| one.ok_or(BackendError::Internal)).collect()
+        found.into_iter().map(|one| one.ok_or(BackendError::Internal.into())).collect()
     }
 }
 

@@ -115,7 +115,7 @@ impl Recovery {
         for place in &committed.places {
             let step = Transact::Resolve(id, Some(committed.at_ms));
             match self.node.transact_at(*place, step).await {
-                Ok(_) | Err(ItemError::NoTable) => {}
+                Ok(_) | Err(ItemError::NoTable | ItemError::Moved) => {}
                 Err(error) => return Err(error.to_string()),
             }
         }
@@ -129,8 +129,8 @@ impl Recovery {
             Ok(TransactAnswer::Committed(at_ms)) => Some(at_ms),
             Ok(TransactAnswer::Aborted) => None,
             Ok(other) => return Err(format!("no decision: {other:?}")),
-            // The home's table is deleted, and nobody will ever commit there.
-            Err(ItemError::NoTable) => None,
+            // Nobody will ever commit in a deleted table, and a parent is removed only without decisions.
+            Err(ItemError::NoTable | ItemError::Moved) => None,
             Err(error) => return Err(error.to_string()),
         };
         tracing::info!(partition = %self.hosted.spec.partition, committed_ms,

@@ -8,6 +8,7 @@ mod recovery;
 mod regions;
 mod security;
 mod sleep;
+mod splits;
 mod tables;
 mod tasks;
 

@@ -10,6 +10,8 @@
 use super::{Batch, Command, ItemMutation, Mutation, Note};
 use crate::header::{put_reader, read_reader};
 use crate::record::{ConflictRecord, ItemState, ParkedChange, StrandedRecord, read_flag};
+use crate::split::SealMutation;
+use crate::split::counts::Counts;
 use crate::transact::codec::{put_id, read_id};
 use crate::transact::{Decision, Intent, TokenRecord};
 use meridian_base::change::{put_image, put_origin, read_image, read_origin, read_region};
@@ -52,6 +54,7 @@ const FORGET: u8 = 19;
 const TRANSACTED_ITEM: u8 = 20;
 const TOKEN_RECORD: u8 = 21;
 const DROP_TOKEN_RECORD: u8 = 22;
+const SEAL: u8 = 23;
 
 /// What is said of an item before its cause. It was not always said that there is no tombstone.
 const HAS_ORIGIN: u8 = 1;
@@ -131,6 +134,13 @@ impl Mutation {
     fn encode(&self, out: &mut Vec<u8>) {
         match self {
             Mutation::Item(item) => item.encode(out),
+            Mutation::Seal(seal) => {
+                out.push(SEAL);
+                put_bytes(out, &seal.key);
+                seal.children.iter().for_each(|child| put_var(out, child.0));
+                put_var(out, seal.last.0);
+                seal.left.put(out);
+            }
             Mutation::Rebase { key, state } => {
                 out.push(REBASE);
                 put_bytes(out, key);
@@ -251,6 +261,12 @@ impl Mutation {
                 token: reader.str()?.to_owned(),
                 key: reader.bytes()?.to_vec(),
             },
+            SEAL => Mutation::Seal(Box::new(SealMutation {
+                key: reader.bytes()?.to_vec(),
+                children: [PartitionId(reader.var()?), PartitionId(reader.var()?)],
+                last: Hlc(reader.var()?),
+                left: Counts::read(reader)?,
+            })),
             tag => Mutation::Note(Note::decode(tag, reader)?),
         })
     }

@@ -17,6 +17,7 @@ pub(crate) mod tests;
 
 use crate::header::Consumer;
 use crate::record::{ConflictRecord, Image, ItemState, ParkedChange, StrandedRecord};
+use crate::split::SealMutation;
 use crate::transact::{Decision, Intent, TokenRecord, TransactId};
 use meridian_base::{
     Cause, Hlc, Incarnation, Origin, PartitionId, Position, Received, RegionId, Sequence, Version,
@@ -110,6 +111,8 @@ pub enum Mutation {
         token: String,
         key: Vec<u8>,
     },
+    /// Ends the partition and creates its two children. No mutation of an item follows.
+    Seal(Box<SealMutation>),
     /// What is ordered with writes but touches no item.
     Note(Note),
 }

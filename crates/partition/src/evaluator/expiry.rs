@@ -155,7 +155,7 @@ impl Evaluator {
         let mut sequence = None;
         for (kept, key) in due {
             let held = self.marks.freeze.is_some() || self.transactions.holds(&key);
-            if held || !self.spec.range.contains(&key) {
+            if held || self.foreign::<()>(&key).is_some() {
                 continue;
             }
             let (state, _) = self.current(&key)?;
@@ -193,6 +193,9 @@ impl Evaluator {
     pub fn schedule(&mut self, items: Vec<Due>) -> Result<Option<Sequence>, PartitionError> {
         let mut sequence = None;
         for (due, key) in items {
+            if self.foreign::<()>(&key).is_some() {
+                continue;
+            }
             let (state, _) = self.current(&key)?;
             let image = state.as_ref().and_then(|state| state.image.as_ref());
             let item = image.map(|image| item_of(image)).transpose();

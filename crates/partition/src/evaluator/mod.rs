@@ -22,6 +22,7 @@ mod expiry;
 mod notes;
 mod overlay;
 mod replicated;
+mod split;
 mod stored;
 #[cfg(test)]
 mod tests;
@@ -42,6 +43,7 @@ use meridian_base::{Hlc, Incarnation, Position, Sequence, TableId, Version};
 use meridian_model::{GlobalIndex, SecondaryIndex};
 use meridian_storage::{Control, Engine};
 use overlay::Overlay;
+use split::Splitting;
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use stored::Ceiling;
@@ -66,7 +68,7 @@ pub enum Evaluated<T> {
     },
     /// The partition is frozen: the request belongs to the target region.
     Held(Freeze),
-    /// The key is not in this partition's range: the sender's partition map is stale.
+    /// The key is not in this partition's range, or the partition is sealed: the sender's partition map is stale.
     Elsewhere,
     /// A transaction holds what it is about, or the partition waits for transactions to end: nothing
     /// was decided of it that may not be decided again. Ask again.
@@ -130,6 +132,7 @@ pub struct Evaluator {
     token_records: Overlay<TokenRecord>,
     ceiling: Ceiling,
     transactions: Transactions,
+    splitting: Splitting,
     open: Vec<Mutation>,
     open_bytes: usize,
     open_first: Option<(Hlc, Position)>,
@@ -172,6 +175,7 @@ impl Evaluator {
             token_records: Overlay::default(),
             ceiling: Ceiling::default(),
             transactions: Transactions::default(),
+            splitting: Splitting::default(),
             open: Vec::new(),
             open_bytes: 0,
             open_first: None,
@@ -238,6 +242,7 @@ impl Evaluator {
         self.token_records = Overlay::default();
         self.ceiling = Ceiling::default();
         self.transactions = self.load_transactions()?;
+        self.splitting = Splitting::default();
         self.open.clear();
         self.open_bytes = 0;
         self.open_first = None;
@@ -282,6 +287,11 @@ impl Evaluator {
             return None;
         }
         let commit_ms = self.commit_now(now_ms);
+        if let Some(seal) = &mut self.marks.seal
+            && self.open.iter().any(|mutation| matches!(mutation, Mutation::Seal(_)))
+        {
+            seal.commit_ms = commit_ms;
+        }
         let transacted_ms = self.open_transacted_ms.take();
         let earliest_ms = transacted_ms.map_or(commit_ms, |ms| ms.min(commit_ms));
         let sequence = self.sequence;
@@ -306,6 +316,7 @@ impl Evaluator {
         self.overlay.applied(sequence);
         self.token_records.applied(sequence);
         self.transactions.applied(sequence);
+        self.splitting.applied(sequence);
     }
 
     /// Promises that no write at or below the version given will follow.
@@ -315,7 +326,11 @@ impl Evaluator {
     pub fn close(&mut self, now_ms: u64) -> ClosedTimestamp {
         let open = self.open_first;
         let first = self.in_flight.iter().find_map(|flight| flight.first).or(open);
-        let safe = self.last_applied.max(Hlc::from_ms(now_ms));
+        let mut safe = self.last_applied.max(Hlc::from_ms(now_ms));
+        if let Some(seal) = &self.marks.seal {
+            // Later versions belong to the children.
+            safe = safe.min(seal.last);
+        }
         match first {
             Some((version, position)) => ClosedTimestamp {
                 version: Hlc(version.0.saturating_sub(1)).min(safe),
@@ -339,6 +354,7 @@ impl Evaluator {
     /// under way or held by a transaction. `at_ms` lies so far back that no leader's clock, now or later, shows it. As with
     /// [`Evaluator::close`], confirm leadership before relying on the promise.
     pub fn close_commit_time(&mut self, at_ms: u64) -> ClosedCommitTime {
+        let at_ms = self.marks.seal.as_ref().map_or(at_ms, |seal| at_ms.min(seal.commit_ms));
         self.commit_ms = self.commit_ms.max(at_ms.saturating_add(1));
         let under_way = self.in_flight.iter().map(|flight| flight.earliest_ms);
         let under_way = under_way.chain(self.open_transacted_ms);
@@ -353,6 +369,7 @@ impl Evaluator {
     pub(crate) fn decide(&mut self, item: ItemMutation) -> Sequence {
         self.position = self.position.next();
         self.last = self.last.max(item.version.hlc);
+        self.record_for_split(&item);
         if item.origin.is_none() {
             self.own_position = self.position;
             self.open_first.get_or_insert((item.version.hlc, self.position));

@@ -25,9 +25,9 @@ impl Evaluator {
     }
 
     /// Starts a reader at the end of the change log, before any later write; none when it reads
-    /// already.
+    /// already, or the partition is sealed.
     pub fn start_consumer(&mut self, reader: Consumer) -> Option<Sequence> {
-        if self.marks.cursors.contains_key(&reader) {
+        if self.marks.cursors.contains_key(&reader) || self.marks.seal.is_some() {
             return None;
         }
         let position = self.position;
@@ -47,7 +47,8 @@ impl Evaluator {
             let back = received.closed < held.closed || received.stable < held.stable;
             !back && *held != received
         });
-        news.then(|| self.note(Note::Received(received)))
+        let is_obsolete = self.marks.seal.is_some() || self.marks.has_superseded(&received);
+        (news && !is_obsolete).then(|| self.note(Note::Received(received)))
     }
 
     /// Forgets what the partitions of a region announced.
@@ -61,7 +62,7 @@ impl Evaluator {
     /// [`Evaluator::refuse_transactions`].
     pub fn freeze_for(&mut self, epoch: u64, target: RegionId) -> Option<Sequence> {
         let newer = self.marks.freeze.is_none_or(|freeze| freeze.epoch < epoch);
-        let now = newer && self.transactions.is_quiet();
+        let now = newer && self.transactions.is_quiet() && self.marks.seal.is_none();
         now.then(|| self.note(Note::Freeze { epoch, target }))
     }
 
@@ -94,7 +95,7 @@ impl Evaluator {
     ) -> Result<Option<Sequence>, PartitionError> {
         let mut keys = Vec::new();
         for (key, version) in stones {
-            if self.overlay.get(key).is_some() {
+            if self.overlay.get(key).is_some() || self.foreign::<()>(key).is_some() {
                 continue;
             }
             let Some(bytes) = self.engine.get(&layout::tombstone_key(self.spec.table, key))? else {

@@ -65,8 +65,8 @@ impl Evaluator {
         late: bool,
         now_ms: u64,
     ) -> Result<Evaluated<Replicated>, PartitionError> {
-        if !self.spec.range.contains(&change.key) {
-            return Ok(Evaluated::Elsewhere);
+        if let Some(refusal) = self.foreign(&change.key) {
+            return Ok(refusal);
         }
         if self.transactions.holds(&change.key) {
             return Ok(Evaluated::Busy);

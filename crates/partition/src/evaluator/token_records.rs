@@ -40,6 +40,18 @@ impl Evaluator {
         Ok(is_recorded.then_some(TransactAnswer::Recorded(is_complete)))
     }
 
+    /// The unexpired records of a token for some keys.
+    pub(super) fn token_records_of(
+        &self,
+        token: &Token,
+        keys: &[Vec<u8>],
+        now_ms: u64,
+    ) -> Result<Vec<TokenRecord>, PartitionError> {
+        keys.iter()
+            .filter_map(|key| self.token_record(&token.token, key, now_ms).transpose())
+            .collect()
+    }
+
     /// Records the write of `key` that was just decided.
     pub(super) fn record_token(&mut self, token: &Token, key: Vec<u8>, now_ms: u64) {
         let (_, state) = self.overlay.get(&key).expect("a decided write is in the overlay");
@@ -54,8 +66,8 @@ impl Evaluator {
         records: Vec<TokenRecord>,
         now_ms: u64,
     ) -> Result<Evaluated<TransactAnswer>, PartitionError> {
-        if !records.iter().all(|record| self.spec.range.contains(&record.key)) {
-            return Ok(Evaluated::Elsewhere);
+        if let Some(refusal) = records.iter().find_map(|record| self.foreign(&record.key)) {
+            return Ok(refusal);
         }
         for record in records.into_iter().filter(|record| !record.is_expired(now_ms)) {
             let known = self.token_record(&record.token.token, &record.key, now_ms)?;

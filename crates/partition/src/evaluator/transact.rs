@@ -34,7 +34,7 @@ pub(super) struct Transactions {
     order: VecDeque<(Sequence, TransactId)>,
     /// Committed transactions that are not resolved everywhere, as far as is known here.
     unfinished: BTreeMap<TransactId, Decision>,
-    /// Until then new transactions are turned away: the partition waits to be frozen.
+    /// Until then new transactions are turned away: the partition waits to be frozen or sealed.
     pub(super) refused_until_ms: u64,
 }
 
@@ -110,7 +110,22 @@ impl Evaluator {
         step: Transact,
         now_ms: u64,
     ) -> Result<Evaluated<TransactAnswer>, PartitionError> {
+        if let Transact::SingleRecorded(_, _, writes) | Transact::PrepareRecorded(_, _, writes) =
+            &step
+            && let Some(refusal) =
+                writes.first().and_then(|one| self.foreign(one.key.encode().as_bytes()))
+        {
+            // Checking a token record reads its item.
+            return Ok(refusal);
+        }
         match step {
+            Transact::Recall(token, keys) => {
+                let answer = match self.committed_by(&token)? {
+                    Some(before) => before,
+                    None => TransactAnswer::Records(self.token_records_of(&token, &keys, now_ms)?),
+                };
+                Ok(self.answered(answer))
+            }
             Transact::Single(head, token, writes) => {
                 match token.as_ref().map(|token| self.committed_by(token)).transpose()?.flatten() {
                     Some(before) => Ok(self.answered(before)),
@@ -254,9 +269,10 @@ impl Evaluator {
 
     /// Where a transaction cannot be served here now.
     fn rejection(&self, writes: &[Write], now_ms: u64) -> Option<Evaluated<TransactAnswer>> {
-        let here = |write: &Write| self.spec.range.contains(write.key.encode().as_bytes());
-        if !writes.iter().all(here) {
-            return Some(Evaluated::Elsewhere);
+        if let Some(refusal) =
+            writes.iter().find_map(|one| self.foreign(one.key.encode().as_bytes()))
+        {
+            return Some(refusal);
         }
         match self.marks.freeze {
             Some(freeze) => Some(Evaluated::Held(freeze)),

@@ -68,8 +68,8 @@ impl Evaluator {
         now_ms: u64,
     ) -> Result<Evaluated<WriteOutcome>, PartitionError> {
         let key = write.key.encode().into_bytes();
-        if !self.spec.range.contains(&key) {
-            return Ok(Evaluated::Elsewhere);
+        if let Some(refusal) = self.foreign(&key) {
+            return Ok(refusal);
         }
         if let Some(freeze) = self.marks.freeze {
             return Ok(Evaluated::Held(freeze));

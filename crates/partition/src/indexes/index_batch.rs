@@ -168,8 +168,9 @@ fn entry_of(
 impl Evaluator {
     /// Takes entries of an index, on a partition of the index. What was taken before is passed over.
     pub fn feed(&mut self, feed: IndexBatch) -> Result<Evaluated<()>, PartitionError> {
-        if feed.entries.iter().any(|entry| !self.spec().range.contains(&entry.key)) {
-            return Ok(Evaluated::Elsewhere);
+        let keys = feed.entries.iter().map(|entry| &entry.key).chain([&self.spec().range.start]);
+        if let Some(refusal) = keys.into_iter().find_map(|key| self.foreign(key)) {
+            return Ok(refusal);
         }
         let fed = self.marks().fed.get(&feed.source).copied();
         let late = feed.copy && fed.is_some();

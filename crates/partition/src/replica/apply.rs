@@ -14,12 +14,14 @@
 use super::{ApplyOutcome, Entry, PartitionReplica, Payload};
 use crate::PartitionError;
 use crate::command::{Batch, Command, ItemMutation, Mutation, Note};
-use crate::header::{Header, Marks};
+use crate::header::{Header, Marks, Seal};
 use crate::indexes::index::projected_bytes;
 use crate::layout::{self, PartitionSpec};
 use crate::record::{
     ChangeRecord, ConflictRecord, Image, StrandedRecord, Tombstone, encode_item_record, item_of,
 };
+use crate::split::counts::Counts;
+use crate::split::{SealMutation, inherit};
 use meridian_base::{Cause, Hlc, Incarnation, Origin, Position, RegionId};
 use meridian_model::{Item, SecondaryIndex};
 use meridian_storage as storage;
@@ -73,6 +75,9 @@ struct Staged {
     marks: Arc<Marks>,
     membership: Option<Vec<u8>>,
     last_delete: Position,
+    owns_items: bool,
+    /// The membership as applied before these entries.
+    stored_membership: Option<Arc<[u8]>>,
 }
 
 impl Staged {
@@ -83,6 +88,8 @@ impl Staged {
             marks: Arc::clone(&replica.marks),
             membership: None,
             last_delete: replica.last_delete,
+            owns_items: replica.owns_items,
+            stored_membership: replica.membership.clone(),
         }
     }
 
@@ -100,8 +107,9 @@ impl Staged {
         replica.header = self.header;
         replica.marks = self.marks;
         replica.last_delete = self.last_delete;
-        if self.membership.is_some() {
-            replica.membership = self.membership;
+        replica.owns_items = self.owns_items;
+        if let Some(membership) = self.membership {
+            replica.membership = Some(membership.into());
         }
         Ok(())
     }
@@ -117,7 +125,8 @@ impl Staged {
         {
             return Err(PartitionError::Order { found: index, applied: applied.index.0 });
         }
-        let outcome = match entry.payload {
+        self.header.applied = Some(entry.at);
+        Ok(match entry.payload {
             Payload::Blank => ApplyOutcome::Blank,
             Payload::Membership(bytes) => {
                 self.membership = Some(bytes.to_vec());
@@ -128,9 +137,7 @@ impl Staged {
                     .map_err(|source| PartitionError::Command { index, source })?;
                 self.command(spec, command)
             }
-        };
-        self.header.applied = Some(entry.at);
-        Ok(outcome)
+        })
     }
 
     fn command(&mut self, spec: &PartitionSpec, command: Command) -> ApplyOutcome {
@@ -219,8 +226,44 @@ impl Staged {
                         self.batch.put(layout::expiry_key(spec.partition, due, &key), Vec::new());
                     }
                 }
+                Mutation::Seal(seal) => self.seal(spec, *seal),
                 Mutation::Note(note) => self.note(spec, note),
             }
+        }
+    }
+
+    /// Creates the children at this log id, if the items are here, and gives up the items.
+    fn seal(&mut self, spec: &PartitionSpec, seal: SealMutation) {
+        let SealMutation { key, children, last, left } = seal;
+        self.header.last = self.header.last.max(last);
+        let counts = [left, Counts::of(&self.header).minus(left)];
+        let ranges = spec.range.split_at(&key).filter(|_| self.owns_items);
+        for ((child, counts), range) in
+            children.into_iter().zip(counts).zip(ranges.iter().flatten())
+        {
+            let (header, marks) =
+                inherit((spec.partition, &self.header, &self.marks), range, counts);
+            if let Some(membership) =
+                self.membership.as_deref().or(self.stored_membership.as_deref())
+            {
+                self.batch.put(layout::membership_key(child), membership);
+            }
+            self.batch.put(layout::marks_key(child), marks.encode());
+            self.batch.put(layout::header_key(child), header.encode());
+        }
+        Counts::default().store(&mut self.header);
+        let commit_ms = self.header.committed_ms;
+        Arc::make_mut(&mut self.marks).seal_with(Seal { key, children, last, commit_ms });
+        self.batch.put(layout::disowned_key(spec.partition), [1]);
+        self.owns_items = false;
+    }
+
+    /// Writes or deletes a key of the table, if this replica owns it.
+    fn set_table_key(&mut self, key: Vec<u8>, value: Option<Vec<u8>>) {
+        match value {
+            _ if !self.owns_items => {}
+            Some(value) => self.batch.put(key, value),
+            None => self.batch.delete(key),
         }
     }
 
@@ -258,18 +301,21 @@ impl Staged {
             (layout::item_key(spec.table, &item.key), layout::tombstone_key(spec.table, &item.key));
         match &item.image {
             Some(image) => {
-                self.batch.put(at, encode_item_record(item.version, &item.base, item.bytes, image));
+                self.set_table_key(
+                    at,
+                    Some(encode_item_record(item.version, &item.base, item.bytes, image)),
+                );
                 if remembers && item.may_have_tombstone {
-                    self.batch.delete(tombstone_key);
+                    self.set_table_key(tombstone_key, None);
                 }
             }
             None => {
                 self.last_delete = position;
-                self.batch.delete(at);
+                self.set_table_key(at, None);
                 if remembers {
                     let (version, base) = (item.version, item.base.clone());
                     let tombstone = Tombstone { version, base, deleted_ms: commit_ms };
-                    self.batch.put(tombstone_key, tombstone.encode());
+                    self.set_table_key(tombstone_key, Some(tombstone.encode()));
                 }
             }
         }
@@ -307,10 +353,10 @@ impl Staged {
                 continue;
             }
             if let Some(entry) = old {
-                self.batch.delete(layout::local_key(spec.table, number, &entry));
+                self.set_table_key(layout::local_key(spec.table, number, &entry), None);
             }
             if let Some(entry) = new {
-                self.batch.put(layout::local_key(spec.table, number, &entry), Vec::new());
+                self.set_table_key(layout::local_key(spec.table, number, &entry), Some(Vec::new()));
             }
         }
     }
@@ -353,14 +399,17 @@ impl Staged {
         commit_ms: u64,
     ) {
         match &state.image {
-            Some(image) => self.batch.put(
+            Some(image) => self.set_table_key(
                 layout::item_key(spec.table, key),
-                encode_item_record(state.version, &state.base, state.bytes, image),
+                Some(encode_item_record(state.version, &state.base, state.bytes, image)),
             ),
             None => {
                 let (version, base) = (state.version, state.base.clone());
                 let tombstone = Tombstone { version, base, deleted_ms: commit_ms };
-                self.batch.put(layout::tombstone_key(spec.table, key), tombstone.encode());
+                self.set_table_key(
+                    layout::tombstone_key(spec.table, key),
+                    Some(tombstone.encode()),
+                );
             }
         }
     }
@@ -383,7 +432,7 @@ impl Staged {
             Note::TrimChanges { upto } => self.trim(spec, upto),
             Note::DropTombstones { keys } => {
                 for key in keys {
-                    self.batch.delete(layout::tombstone_key(spec.table, &key));
+                    self.set_table_key(layout::tombstone_key(spec.table, &key), None);
                 }
             }
             Note::Cursor { .. }

@@ -9,9 +9,9 @@
 use super::PartitionReplica;
 use crate::PartitionError;
 use crate::header::Header;
-use crate::layout;
 use crate::snapshot::Chunk;
-use meridian_storage::{Batch, Control, Replacement};
+use crate::{layout, leftovers, ownership};
+use meridian_storage::{Batch, Range, Replacement};
 use std::sync::Arc;
 
 /// An install under way.
@@ -46,7 +46,9 @@ impl PartitionReplica {
             if key <= installing.last {
                 return Err(PartitionError::Chunk("its keys are out of order"));
             }
-            installing.replacement.push(&key, &value)?;
+            if self.owns_items || layout::is_own(&key) {
+                installing.replacement.push(&key, &value)?;
+            }
             installing.last = key;
         }
         installing.next = installing.next.saturating_add(1);
@@ -78,17 +80,15 @@ impl PartitionReplica {
 
     /// Removes everything that the engine holds of the partition.
     ///
-    /// Items stand by table and range: destroy a partition before another one of the same table and
-    /// range is opened on the engine.
+    /// The items of its range are removed only if they are part of its state: those of an empty or disowned
+    /// replica belong to an ancestor or a descendant.
     pub fn destroy(mut self) -> Result<(), PartitionError> {
         // An engine that could not persist an earlier removal refuses this: the disk still holds it all.
         self.engine.write(Batch::new())?;
-        // A removal that was cut short has left the marker.
-        let marker = layout::installing_key(self.spec.partition);
-        if self.engine.get(&marker)?.is_none() && !self.holds_anything()? {
-            return Ok(());
+        if ownership::holds_items(self.engine.as_ref(), self.spec.partition)? {
+            return self.remove_all();
         }
-        self.remove_all()
+        leftovers::remove_partition(&self.engine, self.spec.partition)
     }
 
     pub(super) fn remove_all(&mut self) -> Result<(), PartitionError> {
@@ -100,20 +100,22 @@ impl PartitionReplica {
         self.header = Header::default();
         self.marks = Arc::default();
         self.membership = None;
-        let (ranges, marker) =
-            (layout::ranges(&self.spec), layout::installing_key(self.spec.partition));
-        Ok(Replacement::begin(&self.engine, &ranges, &marker)?)
+        self.load_ownership()?;
+        let marker = layout::installing_key(self.spec.partition);
+        Ok(Replacement::begin(&self.engine, &self.ranges(), &marker)?)
+    }
+
+    /// The ranges that the replica may change.
+    fn ranges(&self) -> Vec<Range> {
+        if self.owns_items {
+            layout::ranges(&self.spec)
+        } else {
+            layout::own_ranges(self.spec.partition).into()
+        }
     }
 
     /// True when the engine holds a key of the partition.
     pub(super) fn holds_anything(&self) -> Result<bool, PartitionError> {
-        let mut found = false;
-        for range in layout::ranges(&self.spec) {
-            self.engine.scan_keys(range, &mut |_| {
-                found = true;
-                Control::Break(())
-            })?;
-        }
-        Ok(found)
+        leftovers::holds_any(self.engine.as_ref(), &self.ranges())
     }
 }

@@ -5,6 +5,7 @@
 //! - `applied` grows by exactly one log index per entry, in the batch that holds its effects.
 //! - A command that the fence refuses changes nothing but `applied`.
 //! - An unfinished install or removal is detected at the next open.
+//! - A disowned replica never writes or deletes a key of its table.
 //!
 //! Tested by `replica/tests.rs` (fence, equal bytes, installs cut short) and by every simulation.
 
@@ -15,7 +16,7 @@ mod tests;
 
 use crate::header::{Header, LogPosition, Marks};
 use crate::layout::{self, PartitionSpec};
-use crate::{PartitionError, SnapshotReader};
+use crate::{PartitionError, SnapshotReader, ownership};
 pub(crate) use apply::TRIM_MAX;
 use install::Installing;
 use meridian_base::Position;
@@ -78,10 +79,12 @@ pub struct PartitionReplica {
     spec: PartitionSpec,
     header: Header,
     marks: Arc<Marks>,
-    membership: Option<Vec<u8>>,
+    membership: Option<Arc<[u8]>>,
     /// The position of the last delete that was applied; that of the last change, when opened.
     last_delete: Position,
     installing: Option<Installing>,
+    /// False once the table keys of its range belong to its children.
+    owns_items: bool,
 }
 
 impl PartitionReplica {
@@ -99,6 +102,7 @@ impl PartitionReplica {
         }
         let known = engine.get(&layout::header_key(spec.partition))?.is_some();
         let mut replica = PartitionReplica::for_install(engine, spec);
+        replica.load_ownership()?;
         if known {
             replica.reload()?;
         } else if replica.holds_anything()? {
@@ -115,7 +119,7 @@ impl PartitionReplica {
     ) -> Result<Self, PartitionError> {
         match PartitionReplica::open(Arc::clone(&engine), spec.clone()) {
             Err(PartitionError::Installing(_)) => {
-                PartitionReplica::for_install(Arc::clone(&engine), spec.clone()).destroy()?;
+                PartitionReplica::for_install(Arc::clone(&engine), spec.clone()).remove_all()?;
                 PartitionReplica::open(engine, spec)
             }
             opened => opened,
@@ -132,15 +136,27 @@ impl PartitionReplica {
             membership: None,
             last_delete: Position(0),
             installing: None,
+            owns_items: true,
         }
     }
 
+    fn load_ownership(&mut self) -> Result<(), PartitionError> {
+        self.owns_items = !ownership::is_disowned(self.engine.as_ref(), self.spec.partition)?;
+        Ok(())
+    }
+
+    /// False for a sealed parent, and for a replica that was added to one.
+    pub fn owns_items(&self) -> bool {
+        self.owns_items
+    }
+
     fn reload(&mut self) -> Result<(), PartitionError> {
+        self.load_ownership()?;
         let engine = self.engine.as_ref();
         self.header = Header::load(engine, &self.spec)?;
         self.last_delete = self.header.position;
         self.marks = Arc::new(Marks::load(engine, &self.spec)?);
-        self.membership = engine.get(&layout::membership_key(self.spec.partition))?;
+        self.membership = engine.get(&layout::membership_key(self.spec.partition))?.map(Arc::from);
         Ok(())
     }
 
@@ -205,7 +221,8 @@ pub fn state_hash(view: &dyn View, spec: &PartitionSpec) -> Result<u64, Partitio
         layout::intents(spec.partition),
         layout::expiries(spec.partition, None),
     ];
-    for range in layout::table_ranges(spec).into_iter().chain(own) {
+    let owns_items = view.get(&layout::disowned_key(spec.partition))?.is_none();
+    for range in layout::table_ranges(spec).into_iter().filter(|_| owns_items).chain(own) {
         view.scan(range, &mut |key, value| {
             for part in [key, value] {
                 hasher.update(&(part.len() as u64).to_be_bytes());

@@ -189,6 +189,11 @@ impl Transact {
                 out.push(9);
                 put_list(&mut out, records, |out, record| record.put(out));
             }
+            Transact::Recall(token, keys) => {
+                out.push(11);
+                token.put(&mut out);
+                put_list(&mut out, keys, |out, key| put_bytes(out, key));
+            }
             Transact::DropTokenRecords(entries) => {
                 out.push(10);
                 put_list(&mut out, entries, |out, (position, record)| {
@@ -238,6 +243,10 @@ impl Transact {
             10 => Transact::DropTokenRecords(read_list(reader, |reader| {
                 Ok((Position(reader.var()?), TokenRecord::read(reader)?))
             })?),
+            11 => Transact::Recall(
+                Token::read(reader)?,
+                read_list(reader, |reader| Ok(reader.bytes()?.to_vec()))?,
+            ),
             _ => return Err(DecodeError::Unknown("transaction message")),
         };
         reader.end()?;
@@ -310,6 +319,10 @@ impl TransactAnswer {
             TransactAnswer::DoneBefore(finished) => out.extend([4, u8::from(*finished)]),
             TransactAnswer::OtherParameters => out.push(5),
             TransactAnswer::Noted => out.push(6),
+            TransactAnswer::Records(records) => {
+                out.push(9);
+                put_list(&mut out, records, |out, record| record.put(out));
+            }
             TransactAnswer::Recorded(complete) => out.extend([8, u8::from(*complete)]),
             TransactAnswer::Held(done, held_ms) => {
                 out.push(7);
@@ -337,6 +350,7 @@ impl TransactAnswer {
             6 => TransactAnswer::Noted,
             7 => TransactAnswer::Held(read_list(reader, read_done)?, reader.var()?),
             8 => TransactAnswer::Recorded(read_flag(reader)?),
+            9 => TransactAnswer::Records(read_list(reader, TokenRecord::read)?),
             _ => return Err(DecodeError::Unknown("transaction answer")),
         };
         reader.end()?;

@@ -109,6 +109,8 @@ pub enum Transact {
     StoreTokenRecords(Vec<TokenRecord>),
     /// Remove these entries of the token log, as far as they have expired.
     DropTokenRecords(Vec<(Position, TokenRecord)>),
+    /// Asks a sealed parent for the decision of a token, or else for its records of these encoded keys.
+    Recall(Token, Vec<Vec<u8>>),
 }
 
 /// Why an action keeps a transaction from being done.
@@ -144,6 +146,8 @@ pub enum TransactAnswer {
     Recorded(bool),
     /// Done; there is nothing to say.
     Noted,
+    /// To `Recall`, if the token has no decision there.
+    Records(Vec<TokenRecord>),
 }
 
 /// What an item becomes when the transaction commits.

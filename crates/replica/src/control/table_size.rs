@@ -55,13 +55,24 @@ impl NodeContext {
     /// What partitions hold: as applied here, or else as another node says.
     pub async fn contents(&self, partitions: Vec<PartitionId>) -> BTreeMap<PartitionId, Contents> {
         let catalog = self.catalog();
+        let of_one = async |id: PartitionId| match self.hosting.contents(id) {
+            Some(contents) => Some(contents),
+            None => self.ask_contents(catalog.partition(id)?).await,
+        };
         let told = partitions.into_iter().map(|id| {
-            let record = catalog.partition(id).cloned();
+            let split = catalog.partition(id).and_then(|record| catalog.state().split_of(record));
+            let of_one = &of_one;
             async move {
-                let contents = match self.hosting.contents(id) {
-                    Some(contents) => contents,
-                    None => self.ask_contents(&*record?).await?,
-                };
+                let mut contents = of_one(id).await?;
+                // A sealed parent has given its counts to its children.
+                let is_empty = contents.sizes.first().is_none_or(|(items, _)| *items == 0);
+                for child in split.filter(|_| is_empty).into_iter().flat_map(|split| split.children)
+                {
+                    let sizes = of_one(child).await.into_iter().flat_map(|child| child.sizes);
+                    for (sum, (entries, bytes)) in contents.sizes.iter_mut().zip(sizes) {
+                        *sum = (sum.0 + entries, sum.1 + bytes);
+                    }
+                }
                 Some((id, contents))
             }
         });

@@ -11,6 +11,7 @@
 
 mod not_leader_retry;
 mod pages;
+mod routing;
 mod serve;
 pub mod written;
 
@@ -26,15 +27,16 @@ use crate::throughput_buckets::Buckets;
 use bytes::Bytes;
 use meridian_base::{GroupId, NodeId, PartitionId, Position, TableId};
 use meridian_control::region::{Catalog, PartitionRecord};
+use meridian_partition::Get;
 use meridian_partition::transact::Transact;
-use meridian_partition::{Get, IndexBatch};
 use meridian_raft::rt;
 use meridian_transport::{CallError, Kind, Peers};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::watch;
 
+pub use routing::Rerouting;
 pub use serve::RegionGate;
 
 /// How long a request may search for a leader. This is longer than an election and shorter than the
@@ -56,6 +58,8 @@ pub struct Items {
     hints: Mutex<BTreeMap<PartitionId, NodeId>>,
     /// How far the leaders of partitions were when they answered writes that went through this node.
     written: Mutex<BTreeMap<PartitionId, Position>>,
+    /// Partitions that are known to be sealed, and that the catalog still routes to.
+    sealed: Mutex<BTreeSet<PartitionId>>,
     gate: Arc<dyn RegionGate>,
     disk_space: Arc<DiskSpace>,
     replica_health: Arc<ReplicaHealth>,
@@ -93,6 +97,7 @@ impl Items {
             catalog,
             hints,
             written,
+            sealed: Mutex::default(),
             gate,
             disk_space,
             replica_health,
@@ -113,32 +118,26 @@ impl Items {
         key: &[u8],
         request: &ItemRequest,
     ) -> Result<ItemAnswer, ItemError> {
-        let find = |catalog: &Catalog| catalog.partition_at(table, key).cloned();
-        self.to_leader(table, find, request).await
+        let mut rerouting = Rerouting::default();
+        loop {
+            let find = |catalog: &Catalog| {
+                self.route(catalog, table, key).cloned().ok_or(ItemError::NoTable)
+            };
+            match self.to_leader(find, request).await {
+                Err(ItemError::Moved) => rerouting.wait().await?,
+                answer => return answer,
+            }
+        }
     }
 
-    /// Sends a request to the leader of a partition.
+    /// Sends a request to the leader of a partition. [`ItemError::Moved`] tells the caller to route it again.
     pub async fn at_partition(
         &self,
         table: TableId,
         partition: PartitionId,
         request: &ItemRequest,
     ) -> Result<ItemAnswer, ItemError> {
-        let find = |catalog: &Catalog| catalog.partition(partition).cloned();
-        self.to_leader(table, find, request).await
-    }
-
-    /// Brings entries of an index to the leader of a partition of it.
-    pub async fn feed(
-        &self,
-        index: TableId,
-        partition: PartitionId,
-        feed: IndexBatch,
-    ) -> Result<(), ItemError> {
-        match self.at_partition(index, partition, &ItemRequest::IndexBatch(feed)).await? {
-            ItemAnswer::Indexed => Ok(()),
-            other => Err(other.unexpected()),
-        }
+        self.to_leader(|catalog| record_of(catalog, table, partition), request).await
     }
 
     async fn attempt(
@@ -186,17 +185,20 @@ impl Items {
         key: &[u8],
         get: Get,
     ) -> Result<ItemAnswer, ItemError> {
-        let catalog = self.catalog();
-        let Some(partition) = catalog.partition_at(table, key) else {
-            return Err(ItemError::NoTable);
-        };
-        let request = ItemRequest::Get(get, false);
-        self.anywhere(partition, &request).await
+        let (request, mut rerouting) = (ItemRequest::Get(get, false), Rerouting::default());
+        loop {
+            let partition =
+                self.route(&self.catalog(), table, key).cloned().ok_or(ItemError::NoTable)?;
+            match self.anywhere(partition, &request).await {
+                Err(ItemError::Moved) => rerouting.wait().await?,
+                answer => return answer,
+            }
+        }
     }
 
     async fn anywhere(
         &self,
-        partition: &PartitionRecord,
+        mut partition: Arc<PartitionRecord>,
         request: &ItemRequest,
     ) -> Result<ItemAnswer, ItemError> {
         let deadline = rt::now() + REQUEST_TIMEOUT;
@@ -208,24 +210,44 @@ impl Items {
             self.catch_up(partition.id).await;
         }
         loop {
-            let Some(target) =
-                partition.replicas.voters.get(at % partition.replicas.voters.len().max(1))
-            else {
+            let voters = &partition.replicas.voters;
+            let Some(target) = voters.get(at % voters.len().max(1)) else {
                 return Err(ItemError::Unavailable);
             };
-            match self.attempt(*target, partition, request).await {
+            match self.attempt(*target, &partition, request).await {
                 Attempt::Answered(answer) => return Ok(answer),
+                Attempt::Moved => return Err(self.moved(partition.id)),
                 Attempt::Failed(error @ ItemError::NoTable) => return Err(error),
-                Attempt::Failed(_) | Attempt::Again(_) | Attempt::Moved => {}
+                Attempt::Failed(_) | Attempt::Again(_) => {}
             }
             if rt::now() >= deadline {
                 return Err(ItemError::Unavailable);
             }
             at += 1;
-            if at % partition.replicas.voters.len().max(1) == 0 {
+            if at % voters.len().max(1) == 0 {
                 rt::sleep(BACKOFF_MIN).await;
+                partition = record_of(&self.catalog(), partition.table, partition.id)?;
             }
         }
+    }
+
+    fn moved(&self, partition: PartitionId) -> ItemError {
+        self.note_sealed(partition);
+        ItemError::Moved
+    }
+}
+
+/// The record of a partition, or why the catalog has none.
+fn record_of(
+    catalog: &Catalog,
+    table: TableId,
+    id: PartitionId,
+) -> Result<Arc<PartitionRecord>, ItemError> {
+    match catalog.partition(id) {
+        Some(record) => Ok(Arc::clone(record)),
+        None if catalog.table_by_id(table).is_none() => Err(ItemError::NoTable),
+        None if catalog.state().is_to_come(id) => Err(ItemError::Unavailable),
+        None => Err(ItemError::Moved),
     }
 }
 

@@ -6,7 +6,7 @@
 use super::{Attempt, BACKOFF_MAX, BACKOFF_MIN, Items, REQUEST_TIMEOUT};
 use crate::messages::items::{ItemAnswer, ItemRequest};
 use crate::refused::ItemError;
-use meridian_base::{NodeId, PartitionId, TableId};
+use meridian_base::{NodeId, PartitionId};
 use meridian_control::region::{Catalog, PartitionRecord};
 use meridian_raft::rt;
 use std::sync::Arc;
@@ -15,22 +15,14 @@ impl Items {
     /// Sends a request to the leader of the partition that `find` names.
     pub(super) async fn to_leader(
         &self,
-        table: TableId,
-        find: impl Fn(&Catalog) -> Option<Arc<PartitionRecord>>,
+        find: impl Fn(&Catalog) -> Result<Arc<PartitionRecord>, ItemError>,
         request: &ItemRequest,
     ) -> Result<ItemAnswer, ItemError> {
         let deadline = rt::now() + REQUEST_TIMEOUT;
         let mut backoff = BACKOFF_MIN;
         let mut attempts = 0;
         loop {
-            let catalog = self.catalog();
-            let Some(partition) = find(&catalog) else {
-                return Err(if catalog.table_by_id(table).is_some() {
-                    ItemError::Unavailable
-                } else {
-                    ItemError::NoTable
-                });
-            };
+            let partition = find(&self.catalog())?;
             let target = self.leader_of(&partition, attempts);
             match self.attempt(target, &partition, request).await {
                 Attempt::Answered(answer) => return Ok(answer),
@@ -42,10 +34,7 @@ impl Items {
                         backoff = (backoff * 2).min(BACKOFF_MAX);
                     }
                 }
-                Attempt::Moved => {
-                    rt::sleep(backoff).await;
-                    backoff = (backoff * 2).min(BACKOFF_MAX);
-                }
+                Attempt::Moved => return Err(self.moved(partition.id)),
             }
             attempts += 1;
             if rt::now() >= deadline {

@@ -1,21 +1,17 @@
 //! Assembles Query and Scan pages from as many partitions as their limits allow.
 
-use crate::items::Items;
+use crate::items::{Items, Rerouting};
 use crate::messages::items::{ItemAnswer, ItemRequest};
 use crate::refused::ItemError;
 use meridian_base::TableId;
-use meridian_control::region::{Catalog, PartitionRecord};
+use meridian_control::region::PartitionRecord;
 use meridian_model::KeyRange;
 use meridian_partition::{Page, PageRequest};
 use std::ops::Bound;
 use std::sync::Arc;
 
-/// The partitions that a request touches, in the order in which it reads them.
-fn partitions(
-    catalog: &Catalog,
-    table: TableId,
-    request: &PageRequest,
-) -> Vec<Arc<PartitionRecord>> {
+/// The keys that a request touches.
+fn range_of(request: &PageRequest) -> KeyRange {
     let start = match &request.start {
         Bound::Included(key) | Bound::Excluded(key) => key.clone(),
         Bound::Unbounded => Vec::new(),
@@ -26,11 +22,7 @@ fn partitions(
         Bound::Excluded(key) => Some(key.clone()),
         Bound::Unbounded => None,
     };
-    let mut found = catalog.partitions_over(table, &KeyRange { start, end });
-    if request.reverse {
-        found.reverse();
-    }
-    found
+    KeyRange { start, end }
 }
 
 impl Items {
@@ -41,13 +33,22 @@ impl Items {
         mut request: PageRequest,
         strong: bool,
     ) -> Result<Page, ItemError> {
-        let catalog = self.catalog();
-        if catalog.table_by_id(table).is_none() {
-            return Err(ItemError::NoTable);
-        }
-        let mut page = Page::default();
-        for partition in partitions(&catalog, table, &request) {
-            let part = self.part(table, &partition, &request, strong).await?;
+        let (mut page, mut rerouting) = (Page::default(), Rerouting::default());
+        let mut unread = range_of(&request);
+        let mut partitions = self.reading_order(table, &unread, request.reverse)?;
+        while let Some(partition) = partitions.pop() {
+            let part = match self.part(&partition, &request, strong).await {
+                Err(ItemError::Moved) => {
+                    rerouting.wait().await?;
+                    partitions = self.reading_order(table, &unread, request.reverse)?;
+                    continue;
+                }
+                part => part?,
+            };
+            match (request.reverse, &partition.range) {
+                (true, read) => unread.end = Some(read.start.clone()),
+                (false, read) => unread.start = read.end.clone().unwrap_or_default(),
+            }
             page.scanned += part.scanned;
             page.count += part.count;
             page.bytes += part.bytes;
@@ -67,20 +68,34 @@ impl Items {
         Ok(page)
     }
 
-    async fn part(
+    /// The partitions of a range, with the one to be read first at the end.
+    fn reading_order(
         &self,
         table: TableId,
-        partition: &PartitionRecord,
+        range: &KeyRange,
+        reverse: bool,
+    ) -> Result<Vec<Arc<PartitionRecord>>, ItemError> {
+        let mut found = self.route_range(table, range);
+        if found.is_empty() && self.catalog().table_by_id(table).is_none() {
+            return Err(ItemError::NoTable);
+        }
+        if !reverse {
+            found.reverse();
+        }
+        Ok(found)
+    }
+
+    async fn part(
+        &self,
+        partition: &Arc<PartitionRecord>,
         request: &PageRequest,
         strong: bool,
     ) -> Result<Page, ItemError> {
         let wanted = ItemRequest::Page(Box::new(request.clone()), strong);
         let answer = if strong {
-            let id = partition.id;
-            let find = |catalog: &Catalog| catalog.partition(id).cloned();
-            self.to_leader(table, find, &wanted).await?
+            self.at_partition(partition.table, partition.id, &wanted).await?
         } else {
-            self.anywhere(partition, &wanted).await?
+            self.anywhere(Arc::clone(partition), &wanted).await?
         };
         match answer {
             ItemAnswer::Page(page) => Ok(page),

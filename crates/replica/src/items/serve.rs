@@ -96,7 +96,7 @@ impl Items {
             | ItemRequest::Changes(..) => return Err(Refused::Elsewhere),
         };
         done.map_err(|error| match error {
-            ItemError::Unavailable | ItemError::NoTable => Refused::Retry,
+            ItemError::Unavailable | ItemError::NoTable | ItemError::Moved => Refused::Retry,
             ItemError::ShortOfDisk => Refused::ShortOfDisk,
             ItemError::Unknown => Refused::Unknown,
             ItemError::Broken(why) => Refused::Broken(why),
@@ -110,6 +110,7 @@ impl Items {
         request: &ItemRequest,
     ) -> Result<ItemAnswer, Refused> {
         hosted.used();
+        hosted.load.note(request);
         if !request.reads() && self.disk_space.refuses() && hosted.group.leading().is_some() {
             return Err(Refused::ShortOfDisk);
         }

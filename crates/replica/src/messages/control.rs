@@ -15,6 +15,10 @@ const FORMAT: u8 = 1;
 /// A question or an order.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub enum ControlRequest {
+    /// Split this partition if you lead it. Requires `Feature::Splits`.
+    Split {
+        partition: u64,
+    },
     /// Who are you? Asked of seeds; says who asks.
     Hello {
         node: u64,
@@ -180,6 +184,10 @@ pub struct LearnerProgress {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[expect(clippy::large_enum_variant, reason = "a response exists only while it is sent or read")]
 pub enum ControlAnswer {
+    /// To `Split`.
+    Split {
+        children: [u64; 2],
+    },
     /// To `Hello`.
     Hello {
         node: u64,

@@ -39,6 +39,8 @@ pub enum RegionsRequest {
     Contents { partition: u64 },
     /// Was a node removed from the cluster, as far as you know?
     WasRemoved { node: u64 },
+    /// Requests the marks of a sealed replica. Requires `Feature::Splits`.
+    SealedMarks { partition: u64 },
 }
 
 /// A replica that sleeps: its partition, its term and its last log index.
@@ -99,6 +101,8 @@ pub enum RegionsAnswer {
     Contents(Contents),
     /// To `Sleepers`: in order, each with whether all members were seen asleep so; none where the caller has that edition.
     Sleepers { edition: u64, sleepers: Option<Vec<(Sleeper, bool)>> },
+    /// To `SealedMarks`, in their stored form.
+    Marks(Vec<u8>),
     /// To `WasRemoved`.
     Removed(bool),
     /// The node does not lead the group, or does not hold the partition.
@@ -129,6 +133,9 @@ pub struct ReplicationStatus {
     pub applied: u64,
     /// The partitions of the region's catalog, with their tables.
     pub partitions: Vec<(u64, u64)>,
+    /// The same of retired parents, which are not among `partitions`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub retired: Vec<(u64, u64)>,
     /// The partitions that it leads.
     pub led: Vec<LeaderStatus>,
     /// What came from other regions through it.
@@ -155,6 +162,9 @@ pub struct LeaderStatus {
     /// The lost regions of which other regions have all that came here, each pair by its numbers.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub relayed: Vec<(u16, u16)>,
+    /// A sealed partition proves nothing about its keys, which its children may have written since.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_sealed: bool,
 }
 
 /// What came from an origin partition.

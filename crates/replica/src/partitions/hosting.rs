@@ -8,7 +8,8 @@
 use crate::messages::items::ChangesAnswer;
 use crate::messages::regions::Contents;
 use crate::partitions::barrier::Barrier;
-use crate::partitions::partition_machine::SharedReplica;
+use crate::partitions::load::Load;
+use crate::partitions::partition_machine::{Access, SharedReplica};
 use crate::partitions::pipeline::{Order, TableSettings, Work};
 use crate::refused::Refused;
 use crate::sleep::closed_replicas::SleepingPartition;
@@ -54,6 +55,7 @@ pub struct HostedPartition {
     pub settings: SettingsSender,
     /// How many requests it had.
     pub uses: AtomicU64,
+    pub load: Load,
     pub sleep_state: SleepState,
 }
 
@@ -136,6 +138,7 @@ impl HostedPartition {
         let (last_delete, view) =
             self.replica.inspect(move |replica| (replica.last_delete(), engine.view())).await;
         let view = view.map_err(|e| Refused::Broken(e.to_string()))?;
+        self.check_access()?;
         keys.iter()
             .map(|key| {
                 Stamped::read(view.as_ref(), &self.spec, key, (term, last_delete))
@@ -212,12 +215,23 @@ impl HostedPartition {
         freeze.map_or(Ok(()), |freeze| Err(Refused::Held(freeze)))
     }
 
+    /// Refuses a read of items that are not this replica's. It must follow the read, or the opening of the view.
+    fn check_access(&self) -> Result<(), Refused> {
+        match self.replica.access() {
+            Access::Owner => Ok(()),
+            Access::Empty => Err(Refused::NotLeader { hint: None }),
+            Access::Disowned => Err(Refused::Elsewhere),
+        }
+    }
+
     /// Reads one item: the newest, if this replica leads, or what is applied here.
     pub async fn get(&self, get: &Get, strong: bool) -> Result<GetOutcome, Refused> {
         if strong {
             self.strong().await?;
         }
-        read::get(self.engine.as_ref(), &self.spec, get).map_err(|e| broken(&e))
+        let found = read::get(self.engine.as_ref(), &self.spec, get);
+        self.check_access()?;
+        found.map_err(|e| broken(&e))
     }
 
     pub async fn page(&self, request: &PageRequest, strong: bool) -> Result<Page, Refused> {
@@ -225,6 +239,7 @@ impl HostedPartition {
             self.strong().await?;
         }
         let view = self.engine.view().map_err(|e| Refused::Broken(e.to_string()))?;
+        self.check_access()?;
         read::page(view.as_ref(), &self.spec, request).map_err(|e| broken(&e))
     }
 
@@ -252,6 +267,8 @@ pub struct Hosting {
     wanted: watch::Sender<Wanted>,
     /// Changes with each replica that is opened, falls asleep or goes, before anybody finds it so.
     moves: watch::Sender<u64>,
+    /// Notified when a replica becomes sealed, so that its children can be opened.
+    pub seals: watch::Sender<()>,
 }
 
 impl Hosting {

@@ -2,5 +2,6 @@
 
 pub mod barrier;
 pub mod hosting;
+pub mod load;
 pub mod partition_machine;
 pub mod pipeline;

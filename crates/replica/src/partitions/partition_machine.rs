@@ -4,6 +4,7 @@
 //!
 //! - Change log readers are notified of a position only after the batch that contains it has been
 //!   written.
+//! - [`SharedReplica::access`] stops allowing reads before another replica may change the items of the range.
 
 use bytes::Bytes;
 use meridian_base::Position;
@@ -29,11 +30,27 @@ pub struct SharedReplica {
 struct Shown {
     header: Header,
     marks: Arc<Marks>,
+    access: Access,
+}
+
+/// Whether the engine's items in a replica's range are that replica's.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Access {
+    Owner,
+    /// The replica has no state yet, or is installing a snapshot.
+    Empty,
+    /// They belong to its children.
+    Disowned,
 }
 
 impl Shown {
     fn of(replica: &PartitionReplica) -> Self {
-        Shown { header: *replica.header(), marks: Arc::clone(replica.marks()) }
+        let access = match (replica.owns_items(), replica.applied()) {
+            (false, _) => Access::Disowned,
+            (true, None) => Access::Empty,
+            (true, Some(_)) => Access::Owner,
+        };
+        Shown { header: *replica.header(), marks: Arc::clone(replica.marks()), access }
     }
 }
 
@@ -78,6 +95,15 @@ impl SharedReplica {
         Arc::clone(&self.shown().marks)
     }
 
+    pub fn access(&self) -> Access {
+        self.shown().access
+    }
+
+    /// Whether what was read from the engine before this call was this replica's.
+    pub fn owns_items(&self) -> bool {
+        self.access() == Access::Owner
+    }
+
     /// Both, of one moment.
     pub fn state(&self) -> (Header, Arc<Marks>) {
         let shown = self.shown();
@@ -98,27 +124,42 @@ impl SharedReplica {
         self.position.subscribe()
     }
 
-    /// Shows what a replica holds now, which landed before.
-    fn show(&self, shown: Shown) {
-        let position = shown.header.position;
-        *self.shown() = shown;
+    /// Shows what a replica holds now, which landed before. Returns true if that includes its seal for the
+    /// first time.
+    fn show(&self, shown: Shown) -> bool {
+        let (position, is_sealed) = (shown.header.position, shown.marks.seal.is_some());
+        let before = std::mem::replace(&mut *self.shown(), shown);
+        let was_sealed_now = is_sealed && before.marks.seal.is_none();
         self.position.send_if_modified(|told| {
-            let news = *told != position;
+            let news = *told != position || was_sealed_now;
             *told = position;
             news
         });
+        was_sealed_now
     }
 }
 
 /// The state machine of a partition group.
 pub struct PartitionMachine {
     shared: SharedReplica,
+    seals: watch::Sender<()>,
 }
 
 impl PartitionMachine {
     /// Drives a shared replica.
     pub fn new(shared: SharedReplica) -> Self {
-        PartitionMachine { shared }
+        PartitionMachine { shared, seals: watch::Sender::new(()) }
+    }
+
+    /// Notifies `seals` when the replica becomes sealed.
+    pub fn reporting_seal_to(self, seals: watch::Sender<()>) -> Self {
+        PartitionMachine { seals, ..self }
+    }
+
+    fn show(&self, shown: Shown) {
+        if self.shared.show(shown) {
+            self.seals.send_replace(());
+        }
     }
 }
 
@@ -156,7 +197,7 @@ impl StateMachine for PartitionMachine {
             let outcomes = replica.apply(&entries).map_err(stopped)?;
             (outcomes, Shown::of(&replica))
         };
-        self.shared.show(shown);
+        self.show(shown);
         Ok(outcomes.into_iter().map(|outcome| vec![outcome.to_u8()]).collect())
     }
 
@@ -175,6 +216,9 @@ impl StateMachine for PartitionMachine {
     fn install(&mut self, chunks: Chunks, _applied: &Applied) -> Result<(), MachineError> {
         let shown = {
             let mut replica = self.shared.lock();
+            if replica.owns_items() {
+                self.shared.shown().access = Access::Empty;
+            }
             replica.install_begin().map_err(stopped)?;
             for chunk in chunks {
                 let chunk = chunk.map_err(|e| MachineError(e.to_string()))?;
@@ -183,7 +227,7 @@ impl StateMachine for PartitionMachine {
             replica.install_end().map_err(stopped)?;
             Shown::of(&replica)
         };
-        self.shared.show(shown);
+        self.show(shown);
         Ok(())
     }
 }

@@ -47,7 +47,7 @@ const DRAIN_BYTES_MAX: usize = 1024 * 1024;
 const IN_FLIGHT_MAX: usize = 8;
 /// How often parked changes are checked.
 const UNPARK_INTERVAL: Duration = Duration::from_millis(100);
-/// How long a partition that is to be frozen turns new transactions away before it is asked again.
+/// How long a partition that is to be frozen or sealed turns new transactions away before it is asked again.
 const FREEZE_TIMEOUT_MS: u64 = 1_000;
 /// Backoff between attempts to propose `Begin`, which a leader without a quorum rejects
 /// immediately.
@@ -458,6 +458,18 @@ impl Pipeline {
             Order::Freeze { epoch, target } => {
                 evaluator.refuse_transactions(now_ms + FREEZE_TIMEOUT_MS);
                 evaluator.freeze_for(epoch, target)
+            }
+            Order::PrepareSplit => {
+                evaluator.prepare_split();
+                None
+            }
+            Order::Seal(boundary, children) => {
+                evaluator.refuse_transactions(now_ms + FREEZE_TIMEOUT_MS);
+                evaluator.seal_for_split(*boundary, children)
+            }
+            Order::CancelSplit => {
+                evaluator.cancel_split();
+                None
             }
             Order::Thaw { epoch } => evaluator.thaw(epoch),
             Order::Trim(upto) => evaluator.trim(upto)?,

@@ -64,6 +64,7 @@ pub struct SleepingPartition {
     caught_up: Vec<Consumer>,
     /// With what other regions have announced since, which is not stored.
     marks: Mutex<Arc<Marks>>,
+    is_sealed: bool,
     due: Due,
     engine: Arc<dyn Engine>,
 }
@@ -93,7 +94,7 @@ impl Due {
         let next_ms = (now_ms + own_ms + 1).next_multiple_of(MAINTAINED_EVERY_MS) - own_ms;
         Ok(Due {
             maintenance_ms: replica.marks().cursors.get(&Consumer::Archive).map(|_| next_ms),
-            expires_s: next_expiry_s(engine, partition)?,
+            expires_s: next_expiry_s(engine, partition)?.filter(|_| replica.owns_items()),
             keeps_stream: stream.is_some(),
             oldest_change_ms: stream.map(oldest).transpose()?.flatten(),
         })
@@ -134,6 +135,7 @@ impl SleepingPartition {
             all_slept: AtomicBool::new(false),
             caught_up: caught_up.map(|(consumer, _)| *consumer).collect(),
             marks: Mutex::new(Arc::new(Marks::clone(replica.marks()))),
+            is_sealed: !replica.owns_items(),
             due,
             engine,
         })
@@ -147,8 +149,10 @@ impl SleepingPartition {
     pub fn hear(&self, received: Received) {
         let mut marks = self.marks.lock().expect("no holder panics");
         let origin = (received.region, received.partition);
-        if marks.received.get(&origin).is_none_or(|known| known.closed < received.closed) {
-            Arc::make_mut(&mut marks).received.insert(origin, received);
+        let is_newer =
+            marks.received.get(&origin).is_none_or(|known| known.closed < received.closed);
+        if is_newer && !self.is_sealed && !marks.has_superseded(&received) {
+            Arc::make_mut(&mut marks).receive(received);
         }
     }
 
@@ -183,6 +187,11 @@ impl SleepingPartition {
     /// Answers what any replica may answer; none where a leader is asked for.
     pub fn answer(&self, request: &ItemRequest) -> Option<Result<ItemAnswer, Refused>> {
         let answer = match request {
+            ItemRequest::Get(..) | ItemRequest::Page(..) | ItemRequest::Write(_)
+                if self.is_sealed =>
+            {
+                return Some(Err(Refused::Elsewhere));
+            }
             ItemRequest::Get(get, false) => {
                 read::get(self.engine.as_ref(), &self.spec, get).map(ItemAnswer::Get)
             }
@@ -216,8 +225,14 @@ pub fn can_sleep(
         Consumer::Region(_) | Consumer::Archive => marks.cursors.get(consumer) == Some(&end),
         Consumer::Backup | Consumer::Copy(_) => false,
     };
-    let is_fed = settings.indexes.iter().all(|(index, _)| has_all(index.0));
-    if !is_fed || !marks.cursors.keys().all(is_known) {
+    let is_delivered = match replica.owns_items() {
+        true => {
+            settings.indexes.iter().all(|(index, _)| has_all(index.0))
+                && marks.cursors.keys().all(is_known)
+        }
+        false => marks.seal.is_some() && !marks.is_draining(),
+    };
+    if !is_delivered {
         return Ok(false);
     }
     let PartitionSpec { table, partition, range, .. } = replica.spec();

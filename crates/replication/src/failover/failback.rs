@@ -157,8 +157,11 @@ impl Replication {
         for survivor in &survivors {
             let replication_status = self.standing_of(survivor).await;
             let nodes: Vec<NodeId> = global.nodes_of(survivor).map(|(id, _)| id).collect();
-            let ours =
-                replication_status.partitions.iter().filter(|(_, table)| tables.contains(table));
+            let ours = replication_status
+                .partitions
+                .iter()
+                .chain(&replication_status.retired)
+                .filter(|(_, table)| tables.contains(table));
             let asked = ours.map(|(partition, table)| {
                 let holders = leader_first(&replication_status, *partition, &nodes);
                 async move {
@@ -274,6 +277,12 @@ fn missing(
             let table = node.table_name(*table);
             return Some(format!("partition {partition} of table {table} has no leader"));
         };
+        if led.is_sealed {
+            return Some(format!(
+                "partition {partition} of table {} is being split",
+                node.table_name(*table)
+            ));
+        }
         let received = replication_status.received_of(*table);
         let back = ReturningPartition {
             partition: *partition,

@@ -17,7 +17,7 @@ use futures_util::future::join_all;
 use meridian_base::{Cause, Change, Position, TableId};
 use meridian_control::global::{GlobalState, RegionStatus};
 use meridian_control::table::ReplicaStatus;
-use meridian_partition::{ChangeRecord, read_changes};
+use meridian_partition::{ChangeRecord, Consumer, read_changes};
 use meridian_replica::tasks::attempts::Retries;
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -46,6 +46,8 @@ impl Relay {
 
     async fn attempt(&self) -> Result<Infallible, String> {
         let hosted = &self.feed.hosted;
+        // The parent delivers the token records on which these changes may depend.
+        self.feed.node.await_parent(hosted, Consumer::Region(self.feed.target.number)).await?;
         let mut position = hosted.position();
         let mut after = *position.borrow_and_update();
         let everywhere =
@@ -127,7 +129,9 @@ impl Replication {
                 let others: Vec<(u16, u16)> = others.map(|(_, to)| (number, *to)).collect();
                 partitions.peek().is_some()
                     && partitions.all(|led| {
-                        led.is_some_and(|led| others.iter().all(|one| led.relayed.contains(one)))
+                        led.is_some_and(|led| {
+                            !led.is_sealed && others.iter().all(|one| led.relayed.contains(one))
+                        })
                     })
             })
         });

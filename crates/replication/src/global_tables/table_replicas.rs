@@ -227,9 +227,13 @@ impl Replication {
             let remembers = |told: &LeaderStatus| told.acked.contains_key(&number);
             // Of a partition without a leader nobody knows; a region that is away is let go of.
             let is_forgotten = |status: &RegionReplicationStatus| {
-                let partitions = status.partitions.iter().filter(|(_, of)| **of == table);
-                let mut led = partitions.map(|(partition, _)| status.led.get(partition));
-                led.all(|told| told.is_some_and(|told| !remembers(told)))
+                let all = status.partitions.iter().chain(&status.retired);
+                all.filter(|(_, of)| **of == table).all(|(id, _)| {
+                    // The pending children of a sealed partition are not listed yet.
+                    let hides_children =
+                        |told: &LeaderStatus| told.is_sealed && !status.retired.contains_key(id);
+                    status.led.get(id).is_some_and(|told| !remembers(told) && !hides_children(told))
+                })
             };
             if standings.iter().all(is_forgotten) {
                 return Ok(());

@@ -28,6 +28,9 @@ const BACKOFF: Duration = Duration::from_millis(100);
 pub async fn copy(feed: &Replicator, is_wanted: impl Fn(&Change) -> bool) -> Result<(), String> {
     let engine = std::sync::Arc::clone(&feed.hosted.engine);
     let mut view = engine.view().map_err(|e| e.to_string())?;
+    if !feed.hosted.replica.owns_items() {
+        return Err("the partition was split".to_owned());
+    }
     let header = Header::load(engine.as_ref(), &feed.hosted.spec).map_err(|e| e.to_string())?;
     idempotency_tokens::deliver_upto(feed, header.position).await?;
     let mut from = Some(CopyFrom::default());

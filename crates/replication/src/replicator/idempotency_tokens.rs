@@ -39,7 +39,15 @@ pub async fn deliver_upto(feed: &Replicator, upto: Position) -> Result<(), Strin
     let (marks, target) = (feed.hosted.replica.marks(), feed.target.number);
     let is_copied = !marks.cursors.contains_key(&Consumer::Copy(target));
     let cursor = marks.cursors.get(&Consumer::Region(target)).copied().filter(|_| is_copied);
-    let after = cursor.unwrap_or_default();
+    deliver_between(feed, cursor.unwrap_or_default(), upto).await
+}
+
+/// Delivers the records with positions in `(after, upto]`.
+pub async fn deliver_between(
+    feed: &Replicator,
+    after: Position,
+    upto: Position,
+) -> Result<(), String> {
     if after < upto {
         deliver(feed, for_batch(feed, after, upto).await?).await;
     }

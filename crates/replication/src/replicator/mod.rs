@@ -99,7 +99,12 @@ impl Replicator {
     }
 
     async fn attempt(&self) -> Result<std::convert::Infallible, String> {
-        let cursor = self.reader().await?;
+        let region = Consumer::Region(self.target.number);
+        if self.hosted.replica.marks().seal.is_some() && self.hosted.cursor(region).is_none() {
+            return std::future::pending().await;
+        }
+        self.reader().await?;
+        let cursor = self.node.await_parent(&self.hosted, region).await?;
         let is_new = self.hosted.cursor(Consumer::Copy(self.target.number)).is_some();
         if is_new {
             let own = self.hosted.spec.region.number;
@@ -112,9 +117,15 @@ impl Replicator {
         }
         match Stream::new(self, cursor).run().await {
             Broken::Other(why) => Err(why),
+            Broken::Drained(end) => {
+                // Token records that were received after the last change are logged behind it.
+                idempotency_tokens::deliver_between(self, end, end.next()).await?;
+                self.hosted.order(Order::DropConsumer(region)).await.map_err(|e| e.to_string())?;
+                std::future::pending().await
+            }
             Broken::Gap(first) => {
                 // Never trimmed before it was read; but if it was, everything is copied again.
-                let again = Order::DropConsumer(Consumer::Region(self.target.number));
+                let again = Order::DropConsumer(region);
                 self.hosted.order(again).await.map_err(|e| e.to_string())?;
                 Err(format!("the change log after {cursor} begins only at {first}"))
             }
@@ -192,6 +203,8 @@ type Saved<'f> = Pin<Box<dyn Future<Output = Option<Position>> + Send + 'f>>;
 enum Broken {
     /// Changes that were not sent are gone; the log begins there.
     Gap(Position),
+    /// The partition is sealed, and the region has all of its changes.
+    Drained(Position),
     Other(String),
 }
 
@@ -260,6 +273,10 @@ impl<'f> Stream<'f> {
     async fn step(&mut self) -> Result<(), Broken> {
         self.feed.wait_while_paused().await;
         self.fill().await?;
+        let (header, marks) = self.feed.hosted.replica.state();
+        if marks.seal.is_some() && self.sender.acked_position() >= header.position {
+            return Err(Broken::Drained(header.position));
+        }
         self.save();
         self.publish();
         match self.woken().await? {

@@ -11,6 +11,7 @@ use super::{Address, ConfigError, ConfigErrors, Overrides};
 use crate::audit::AuditConfig;
 use crate::credentials::Credentials;
 use crate::load_shedding::REQUEST_MEMORY_BYTES_MIN;
+use meridian_base::limits::{SPLIT_BYTES, SPLIT_BYTES_DEFAULT, SPLIT_REQUESTS_PER_SECOND_DEFAULT};
 use meridian_client::Secret;
 use meridian_client::tls::{Holder, Part, TlsMode};
 use serde::Deserialize;
@@ -41,6 +42,8 @@ struct RawNodeConfig {
     engine_cache_bytes: Field<u64>,
     request_memory_bytes: Field<u64>,
     partitions: Field<u32>,
+    split_bytes: Field<u64>,
+    split_requests_per_second: Field<u64>,
     cluster_secret_file: Field<PathBuf>,
     credentials_file: Field<PathBuf>,
     require_access_keys: Field<bool>,
@@ -186,6 +189,8 @@ pub struct NodeConfig {
     pub request_memory_bytes: Option<u64>,
     /// Partitions of a new table.
     pub partitions: u32,
+    pub split_bytes: u64,
+    pub split_requests_per_second: u64,
     /// The file of the cluster secret.
     pub cluster_secret_file: Option<PathBuf>,
     pub cluster_secret: Option<Secret>,
@@ -296,6 +301,13 @@ impl NodeConfig {
             ("engine_cache_bytes", self.engine_cache_bytes),
             ("request_memory_bytes", self.request_memory_bytes),
             ("backup_memory_bytes", self.backup_memory_bytes),
+            // Omitted by default, so that older releases can read the file.
+            ("split_bytes", Some(self.split_bytes).filter(|set| *set != SPLIT_BYTES_DEFAULT)),
+            (
+                "split_requests_per_second",
+                Some(self.split_requests_per_second)
+                    .filter(|set| *set != SPLIT_REQUESTS_PER_SECOND_DEFAULT),
+            ),
         ];
         let set = |(name, bytes): (&str, Option<u64>)| Some(format!("{name} = {}", bytes?));
         lines.extend(sizes.into_iter().filter_map(set));
@@ -434,6 +446,14 @@ fn validate(raw: RawNodeConfig, kinds: &dyn StoreKinds) -> Result<NodeConfig, Co
     };
     let log_level = super::log_level(&mut r, raw.log_level);
     r.within("partitions", partitions, 1..=256);
+    let split_bytes = r.or("split_bytes", raw.split_bytes, SPLIT_BYTES_DEFAULT);
+    r.within("split_bytes", split_bytes, SPLIT_BYTES);
+    let split_requests_per_second = r.or(
+        "split_requests_per_second",
+        raw.split_requests_per_second,
+        SPLIT_REQUESTS_PER_SECOND_DEFAULT,
+    );
+    r.within("split_requests_per_second", split_requests_per_second, 100..=1_000_000_000);
     r.within("latency_ms", latency_ms, 0..=10_000);
     r.within("silence_ms", silence_ms, 500..=3_600_000);
     r.within("repair_delay_ms", repair_delay_ms, 3_000..=604_800_000);
@@ -505,6 +525,8 @@ fn validate(raw: RawNodeConfig, kinds: &dyn StoreKinds) -> Result<NodeConfig, Co
             engine_cache_bytes,
             request_memory_bytes,
             partitions,
+            split_bytes,
+            split_requests_per_second,
             cluster_secret_file,
             cluster_secret,
             credentials_file,

@@ -79,6 +79,18 @@ pub const NODE_FIELDS: &[FieldDoc] = &[
     ),
     doc("partitions", "an integer from 1 to 256", "`4`", "Partitions per new table."),
     doc(
+        "split_bytes",
+        "an integer from 16384 to 1099511627776",
+        "`1073741824`",
+        "Size of a partition's items at which it splits in two.",
+    ),
+    doc(
+        "split_requests_per_second",
+        "an integer from 100 to 1000000000",
+        "`2000`",
+        "Items read or written per second at a partition's leader at which it splits, if sustained for a minute. A region of one node does not split by load.",
+    ),
+    doc(
         "cluster_secret_file",
         "a path to a file of one line, 16 bytes or more, or two lines [during a rotation](security.md#change-a-secret)",
         "none",

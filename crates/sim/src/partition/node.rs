@@ -236,6 +236,7 @@ impl Site {
             indexed: tokio::sync::watch::Sender::default(),
             transactions: tokio::sync::watch::Sender::new(0),
             uses: AtomicU64::new(0),
+            load: Default::default(),
         };
         Ok(Endpoint { life: Arc::clone(&self.life), hosted: Arc::new(hosted), site: self })
     }

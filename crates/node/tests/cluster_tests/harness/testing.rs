@@ -55,6 +55,7 @@ pub fn options(id: u64, peer: String) -> NodeOptions {
         repair_delay_ms: 300_000,
         rollback_check_timeout: meridian_replica::options::ROLLBACK_CHECK_TIMEOUT,
         index_read_wait: Duration::ZERO,
+        splits: Default::default(),
         disk_free_bytes_min: 0,
         free_bytes: Arc::new(meridian_storage::free_bytes),
         switch: Switch::new(),

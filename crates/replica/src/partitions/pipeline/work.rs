@@ -1,11 +1,12 @@
 //! The requests that a pipeline accepts, and its reasons for rejecting them.
 
 use crate::refused::Refused;
-use meridian_base::{Change, Position, Received, RegionId, TableId, Version};
+use meridian_base::{Change, PartitionId, Position, Received, RegionId, TableId, Version};
 use meridian_control::region::TableRecord;
 use meridian_control::table::IndexStatus;
 use meridian_model::GlobalIndex;
 use meridian_partition::header::Consumer;
+use meridian_partition::split::boundary::Boundary;
 use meridian_partition::transact::{Abandoned, Transact, TransactAnswer};
 use meridian_partition::{
     ClosedCommitTime, ClosedTimestamp, Due, Evaluator, IndexBatch, Replicated, Write, WriteOutcome,
@@ -69,6 +70,12 @@ pub enum Order {
     Schedule(Vec<Due>),
     /// Removes tombstones that are still the ones named.
     DropTombstones(Vec<(Vec<u8>, Version)>),
+    /// Allows one seal in this incarnation.
+    PrepareSplit,
+    /// Seals the partition for these children, and refuses new transactions for a while if some are in the way.
+    Seal(Box<Boundary>, [PartitionId; 2]),
+    /// Once this is answered, a partition that is not sealed stays so until the next preparation.
+    CancelSplit,
 }
 
 /// One request in a pipeline's queue.

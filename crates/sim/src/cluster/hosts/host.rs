@@ -250,6 +250,7 @@ impl Host {
             repair_delay_ms: plan.repair_delay_ms,
             rollback_check_timeout: ROLLBACK_CHECK_TIMEOUT,
             index_read_wait: Duration::ZERO,
+            splits: Default::default(),
             disk_free_bytes_min: RESERVE_BYTES,
             free_bytes: Arc::new(move |_| {
                 let is_short = faults.short.load(Relaxed) + faults.full.load(Relaxed) > 0;

@@ -1,0 +1,275 @@
+//! Partition splits in the catalog. `docs/internals/splits.md` describes the protocol.
+//!
+//! # Invariants
+//!
+//! - A parent and its pending children have the same voters, which do not change until the split ends.
+//! - The routing list of a table tiles the key space at every step.
+//! - A retired parent is removed only after its own parent, so every chain of ancestors is complete.
+//! - An index is never backfilled while its table or the index itself has a split in progress.
+//!
+//! Tested by `split_tests.rs`.
+
+use super::command::{CommandResult, Done, Refusal};
+use super::{BackupPart, PartitionRecord, RegionState, STREAM_KEPT_MS, TableRecord};
+use crate::shared::Shared;
+use crate::stored;
+use crate::table::IndexStatus;
+use meridian_base::{NodeId, PartitionId};
+use meridian_model::KeyRange;
+use serde::{Deserialize, Serialize};
+
+/// How long a retired parent is kept for its conflicts and stranded writes, ms.
+pub const FINDINGS_KEPT_MS: u64 = 35 * 24 * 3600 * 1000;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub enum Stage {
+    #[default]
+    Active,
+    /// A parent whose split has begun. Only its own log tells whether it is sealed.
+    Splitting,
+    /// A child of a `Splitting` parent.
+    Pending,
+    /// A sealed parent, which is kept for its change log, decisions and findings.
+    Retired,
+}
+
+impl Stage {
+    pub fn is_active(&self) -> bool {
+        *self == Stage::Active
+    }
+
+    /// Whether the partition takes part in an unfinished split, which fixes its replicas.
+    pub fn is_in_split(self) -> bool {
+        matches!(self, Stage::Splitting | Stage::Pending)
+    }
+}
+
+/// A split whose parent is still in the catalog.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Split {
+    /// In the order of their ranges.
+    #[serde(with = "stored::id_pair")]
+    pub children: [PartitionId; 2],
+    /// None until the split is finished.
+    pub sealed: Option<Sealed>,
+}
+
+/// The end of a parent.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Sealed {
+    /// The commit time of the seal.
+    pub at_ms: u64,
+    /// The last position of the parent's change log.
+    pub position: u64,
+    /// Whether the parent holds conflicts or stranded writes.
+    pub has_findings: bool,
+}
+
+/// The steps of a split. The leader of the parent proposes all of them.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum SplitCommand {
+    /// Creates two pending children; the second begins at `key`.
+    Begin {
+        #[serde(with = "stored::id")]
+        parent: PartitionId,
+        expected_epoch: u64,
+        #[serde(with = "stored::hex")]
+        key: Vec<u8>,
+        #[serde(with = "stored::id")]
+        leader: NodeId,
+    },
+    /// Deletes the pending children of a parent that can no longer be sealed for them.
+    Abort {
+        #[serde(with = "stored::id")]
+        parent: PartitionId,
+        expected_epoch: u64,
+    },
+    /// Routes requests to the children. Each of them is durable on a majority.
+    Finish {
+        #[serde(with = "stored::id")]
+        parent: PartitionId,
+        expected_epoch: u64,
+        sealed: Sealed,
+    },
+    /// Deletes a retired parent that nothing reads any more.
+    Remove {
+        #[serde(with = "stored::id")]
+        parent: PartitionId,
+    },
+}
+
+impl TableRecord {
+    /// Its partitions of every stage.
+    pub fn family(&self) -> impl Iterator<Item = PartitionId> + '_ {
+        let unrouted = self.splits.iter().flat_map(|(parent, split)| match split.sealed {
+            Some(_) => [Some(*parent), None],
+            None => split.children.map(Some),
+        });
+        self.partitions.iter().copied().chain(unrouted.flatten())
+    }
+
+    pub fn retired(&self) -> impl Iterator<Item = PartitionId> + '_ {
+        self.splits.iter().filter(|(_, split)| split.sealed.is_some()).map(|(parent, _)| *parent)
+    }
+
+    pub fn has_split_in_progress(&self) -> bool {
+        self.splits.values().any(|split| split.sealed.is_none())
+    }
+}
+
+impl RegionState {
+    /// Whether the partitions of a table or of a global index may begin to split.
+    pub fn may_split(&self, table: &TableRecord) -> bool {
+        let Some(base) = table.index_of.map_or(Some(table), |id| self.table_by_id(id)) else {
+            return false;
+        };
+        let is_filled = |name: &str| {
+            let status = base.index(name).map(|index| index.status);
+            matches!(status, Some(IndexStatus::Active | IndexStatus::Updating))
+        };
+        table.serves()
+            && base.serves()
+            && !base.is_being_filled()
+            && base.definition.global_indexes.iter().all(|one| is_filled(&one.index.name))
+            && !self.is_held(table.id)
+    }
+
+    /// The ancestors of a partition that are still in the catalog, its parent first.
+    pub fn ancestors<'a>(
+        &'a self,
+        of: &'a PartitionRecord,
+    ) -> impl Iterator<Item = &'a PartitionRecord> + 'a {
+        let parent = |record: &PartitionRecord| Some(&**self.partitions.get(&record.parent?)?);
+        std::iter::successors(parent(of), move |record| parent(record))
+    }
+
+    pub fn split_of(&self, parent: &PartitionRecord) -> Option<&Split> {
+        self.table_by_id(parent.table)?.splits.get(&parent.id)
+    }
+
+    /// Whether a partition is retired and its retention has passed. Its leader decides whether it is drained.
+    pub fn may_remove(&self, record: &PartitionRecord, now_ms: u64) -> bool {
+        let Some(table) = self.table_by_id(record.table) else { return false };
+        let Some(sealed) = self.split_of(record).and_then(|split| split.sealed) else {
+            return false;
+        };
+        let is_kept = |kept_ms: u64| now_ms < sealed.at_ms.saturating_add(kept_ms);
+        let is_read = table.keeps_changes(now_ms) && is_kept(STREAM_KEPT_MS)
+            || sealed.has_findings && is_kept(FINDINGS_KEPT_MS);
+        !is_read && self.ancestors(record).next().is_none()
+    }
+
+    pub(super) fn split(&mut self, command: &SplitCommand) -> CommandResult {
+        match command {
+            SplitCommand::Begin { parent, expected_epoch, key, leader } => {
+                let parent = self.at_epoch(*parent, *expected_epoch, Stage::Active)?;
+                self.begin_split(&parent, key, *leader)
+            }
+            SplitCommand::Abort { parent, expected_epoch } => {
+                let parent = self.at_epoch(*parent, *expected_epoch, Stage::Splitting)?;
+                let split = self.table_mut(parent.table)?.splits.remove(&parent.id);
+                for child in split.into_iter().flat_map(|split| split.children) {
+                    self.partitions.remove(&child);
+                }
+                self.set_stage(parent.id, Stage::Active)
+            }
+            SplitCommand::Finish { parent, expected_epoch, sealed } => {
+                let parent = self.at_epoch(*parent, *expected_epoch, Stage::Splitting)?;
+                self.finish_split(&parent, *sealed)
+            }
+            SplitCommand::Remove { parent } => self.remove_parent(*parent),
+        }
+    }
+
+    fn at_epoch(
+        &self,
+        id: PartitionId,
+        epoch: u64,
+        stage: Stage,
+    ) -> Result<PartitionRecord, Refusal> {
+        let record = self.partitions.get(&id).ok_or(Refusal::PartitionNotFound)?;
+        if record.epoch != epoch {
+            return Err(Refusal::StaleEpoch { current: record.epoch });
+        }
+        (record.stage == stage).then(|| PartitionRecord::clone(record)).ok_or(Refusal::SplitBusy)
+    }
+
+    fn set_stage(&mut self, id: PartitionId, stage: Stage) -> CommandResult {
+        let record = self.partitions.get_mut(&id).ok_or(Refusal::PartitionNotFound)?;
+        record.stage = stage;
+        record.epoch += 1;
+        Ok(Done::Epoch(record.epoch))
+    }
+
+    fn begin_split(
+        &mut self,
+        parent: &PartitionRecord,
+        key: &[u8],
+        leader: NodeId,
+    ) -> CommandResult {
+        let table = self.table_by_id(parent.table).ok_or(Refusal::TableNotFound)?;
+        if !self.may_split(table) || !parent.replicas.learners.is_empty() {
+            return Err(Refusal::SplitBusy);
+        }
+        let ranges = parent.range.split_at(key).ok_or(Refusal::StalePlacement)?;
+        let children = ranges.map(|range| self.add_child(parent, range, leader));
+        self.table_mut(parent.table)?.splits.insert(parent.id, Split { children, sealed: None });
+        self.set_stage(parent.id, Stage::Splitting)
+    }
+
+    fn add_child(
+        &mut self,
+        parent: &PartitionRecord,
+        range: KeyRange,
+        leader: NodeId,
+    ) -> PartitionId {
+        let id = PartitionId(self.next_partition);
+        self.next_partition += 1;
+        let child = PartitionRecord {
+            id,
+            range,
+            epoch: 1,
+            first_leader: Some(leader),
+            stage: Stage::Pending,
+            parent: Some(parent.id),
+            ..parent.clone()
+        };
+        self.partitions.insert(id, Shared::new(child));
+        id
+    }
+
+    fn finish_split(&mut self, parent: &PartitionRecord, sealed: Sealed) -> CommandResult {
+        let table = self.table_mut(parent.table)?;
+        let split = table.splits.get_mut(&parent.id).ok_or(Refusal::PartitionNotFound)?;
+        split.sealed = Some(sealed);
+        let children = split.children;
+        for list in [&mut table.partitions, &mut table.streamless] {
+            if let Some(at) = list.iter().position(|id| *id == parent.id) {
+                list.splice(at..=at, children);
+            }
+        }
+        let under_way = |backup: &&mut super::BackupRecord| {
+            backup.table == parent.table && !backup.is_available()
+        };
+        for backup in self.backups.values_mut().filter(under_way) {
+            if let Some(part) = backup.parts.remove(&parent.id) {
+                let part = BackupPart { covered_ms: 0, ..part };
+                backup.parts.extend(children.map(|child| (child, part)));
+            }
+        }
+        for child in children {
+            self.set_stage(child, Stage::Active)?;
+        }
+        self.set_stage(parent.id, Stage::Retired)
+    }
+
+    fn remove_parent(&mut self, id: PartitionId) -> CommandResult {
+        let record = self.partitions.get(&id).ok_or(Refusal::PartitionNotFound)?;
+        if record.stage != Stage::Retired || self.ancestors(record).next().is_some() {
+            return Err(Refusal::SplitBusy);
+        }
+        self.table_mut(record.table)?.splits.remove(&id);
+        self.partitions.remove(&id);
+        Ok(Done::Changed)
+    }
+}

@@ -1,0 +1,78 @@
+//! Opens the children of a split as soon as the local replica of their parent is sealed. Writes to their keys
+//! pause until then, so this does not wait for the reconciliation of other replicas.
+//!
+//! Tested by `cluster_tests/splits`.
+
+use crate::node::Node;
+use crate::placement::partitions::{Begins, Moving, open};
+use crate::placement::{assigned, ownership};
+use crate::startup::freshness::Freshness;
+use futures_util::future::join_all;
+use meridian_base::{GroupId, PartitionId};
+use meridian_control::region::Stage;
+use meridian_raft::rt;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Retry interval while a pending child of this node is not open.
+const RETRY: Duration = Duration::from_millis(250);
+
+/// Runs until the node stops.
+pub async fn open_pending(node: Arc<Node>) {
+    let (mut catalogs, mut seals) = (node.control.watch_catalog(), node.hosting.seals.subscribe());
+    loop {
+        seals.mark_unchanged();
+        let catalog = Arc::clone(&catalogs.borrow_and_update());
+        let splits = catalog.state().tables().values().flat_map(|table| table.splits.values());
+        let pending =
+            splits.filter(|split| split.sealed.is_none()).flat_map(|split| split.children);
+        let opened = join_all(pending.map(|id| open_child(&node, id))).await;
+        let is_complete = opened.into_iter().all(|is_done| is_done);
+        let is_running = async {
+            tokio::select! {
+                biased;
+                changed = catalogs.changed() => changed.is_ok(),
+                _ = seals.changed(), if !is_complete => true,
+                () = rt::sleep(RETRY), if !is_complete => true,
+            }
+        };
+        let Some(true) = node.until_stopped(is_running).await else { return };
+    }
+}
+
+/// Returns true if nothing is left to do for the child on this node.
+async fn open_child(node: &Arc<Node>, id: PartitionId) -> bool {
+    // Read before the catalog, which is then at least as new.
+    let may_create = node.region_freshness.get() == Freshness::Confirmed
+        || node.log.knows(GroupId::Partition(id).to_u64());
+    let catalog = node.catalog();
+    let record = catalog.partition(id).filter(|one| one.stage == Stage::Pending);
+    let Some(record) = record.filter(|one| assigned::is_held(node, &catalog, one)) else {
+        return true;
+    };
+    let Some(table) = catalog.table_by_id(record.table) else { return true };
+    if node.hosting.holds(id) {
+        return true;
+    }
+    if !may_create || !ownership::may_open(node, catalog.state(), record) {
+        return false;
+    }
+    let Some(moving) = Moving::begin(node, id) else { return false };
+    if node.hosting.holds(id) {
+        return true;
+    }
+    node.table_keys.follow(node);
+    if let Err(why) = open(moving, record, table, Begins::Open).await {
+        tracing::warn!(table = table.name, partition = id.0, %why, "a replica cannot be opened yet");
+        return false;
+    }
+    let parent = record.parent.and_then(|parent| node.hosting.partition(parent));
+    if let Some(child) = node.hosting.partition(id)
+        && parent.is_some_and(|parent| parent.group.leading().is_some())
+        && child.group.leader().is_none()
+    {
+        // Otherwise a member stands for election after the usual timeout.
+        let _ = child.group.elect().await;
+    }
+    node.hosting.holds(id)
+}

@@ -1,0 +1,64 @@
+//! Ensures that at most one replica on this node owns a key, although ancestors and descendants share their items.
+//!
+//! # Invariants
+//!
+//! - A replica is not opened while an ancestor here may still write the items of its range.
+//! - An empty replica of a retired parent never owns items: its children are durable on a majority without it.
+//!
+//! Tested by `cluster_tests/splits` and by the cluster simulation.
+
+use crate::node::Node;
+use meridian_base::PartitionId;
+use meridian_control::region::{PartitionRecord, RegionState, Stage};
+use meridian_partition::{PartitionError, PartitionReplica, PartitionSpec, ownership};
+use meridian_replica::partitions::partition_machine::Access;
+use meridian_storage::Engine;
+use std::sync::Arc;
+
+/// Whether no ancestor of a partition owns its items on this node.
+pub fn may_open(node: &Node, state: &RegionState, record: &PartitionRecord) -> bool {
+    if record.parent.is_none() {
+        return true;
+    }
+    // An ancestor that has left the catalog is inert once it is closed and no longer being rebuilt.
+    let mut busy = Vec::from_iter(node.moving.lock().expect("no holder panics").iter().copied());
+    busy.extend(node.hosting.ids_of(|table| table == record.table));
+    let is_removed_owner = |id: &PartitionId| {
+        *id < record.id && state.partitions().get(id).is_none() && !has_disowned(node, *id)
+    };
+    let may_own = |ancestor: &PartitionRecord| {
+        let is_here = ancestor.stage != Stage::Retired
+            || busy.contains(&ancestor.id)
+            || ownership::has_state(node.engine.as_ref(), ancestor.id).unwrap_or(true);
+        is_here && !has_disowned(node, ancestor.id)
+    };
+    !busy.iter().any(is_removed_owner) && !state.ancestors(record).any(may_own)
+}
+
+/// An open replica counts as an owner until it has stopped serving reads.
+fn has_disowned(node: &Node, id: PartitionId) -> bool {
+    match node.hosting.partition(id) {
+        Some(hosted) => hosted.replica.access() == Access::Disowned,
+        None => ownership::is_disowned(node.engine.as_ref(), id).unwrap_or(false),
+    }
+}
+
+/// Opens the engine's copy of a replica. It may block.
+pub fn open(
+    engine: Arc<dyn Engine>,
+    spec: PartitionSpec,
+    has_log: bool,
+    stage: Stage,
+) -> Result<PartitionReplica, PartitionError> {
+    if !has_log && ownership::is_newborn(engine.as_ref(), &spec)? {
+        // Its log begins after the seal, so it cannot restore the parent's writes after a crash.
+        engine.persist()?;
+    } else if !has_log {
+        // What the engine holds was left by a replica whose log was dropped.
+        PartitionReplica::for_install(Arc::clone(&engine), spec.clone()).destroy()?;
+    }
+    if stage == Stage::Retired {
+        ownership::disown_if_empty(engine.as_ref(), spec.partition)?;
+    }
+    PartitionReplica::open_or_empty(engine, spec)
+}

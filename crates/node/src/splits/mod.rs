@@ -1,0 +1,106 @@
+//! Splits the partitions that this node leads when they are too large or too busy, ends splits that another leader
+//! left unfinished, and removes retired parents. `docs/internals/splits.md` describes the protocol.
+//!
+//! Tested by `cluster_tests/splits` and by the cluster simulation.
+
+mod manual;
+mod policy;
+pub mod procedure;
+
+use crate::node::Node;
+use futures_util::StreamExt;
+use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesUnordered;
+use meridian_base::PartitionId;
+use meridian_control::region::Stage;
+use meridian_raft::rt;
+use meridian_replica::partitions::hosting::HostedPartition;
+use policy::Policy;
+use procedure::{Cause, Splitter};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Interval between checks of the partitions.
+const INTERVAL: Duration = Duration::from_millis(500);
+/// Automatic splits that a node runs at a time. Each scans half of a partition.
+const SPLITS_MAX: usize = 2;
+/// Delay after a step failed.
+const RETRY: Duration = Duration::from_secs(2);
+/// A partition without a boundary, such as a single item collection with local indexes, is scanned again at no
+/// more than this average rate.
+const RESCAN_BYTES_PER_S: u64 = 2 * 1024 * 1024;
+
+enum Job {
+    Split(Cause),
+    Conclude,
+    Remove,
+}
+
+/// Runs until it is dropped.
+pub async fn run(node: Arc<Node>) {
+    let mut policy = Policy::default();
+    // Each yields its partition, whether it was a split, and the delay before the partition's next job.
+    let mut jobs: FuturesUnordered<BoxFuture<'_, (PartitionId, bool, Duration)>> =
+        FuturesUnordered::new();
+    let mut not_before: BTreeMap<PartitionId, rt::Instant> = BTreeMap::new();
+    let (mut splits, mut check_at) = (0, rt::now() + INTERVAL);
+    loop {
+        tokio::select! {
+            biased;
+            Some((id, was_split, delay)) = jobs.next() => {
+                splits -= usize::from(was_split);
+                not_before.insert(id, rt::now() + delay);
+                if !was_split {
+                    continue;
+                }
+            }
+            () = rt::sleep_until(check_at) => check_at = rt::now() + INTERVAL,
+        }
+        not_before.retain(|_, at| *at > rt::now());
+        let (state, now_ms) = (node.control.region_state(), node.options.clock.now_ms());
+        let mut led = node.hosting.partitions();
+        led.retain(|hosted| hosted.group.leading().is_some());
+        policy.observe(&node, &led);
+        // The largest first, so that none is starved while the table grows.
+        led.sort_by_cached_key(|hosted| std::cmp::Reverse(hosted.replica.header().item_bytes));
+        for hosted in led.into_iter().filter(|one| !not_before.contains_key(&one.spec.partition)) {
+            let Some(record) = state.partitions().get(&hosted.spec.partition) else { continue };
+            let job = match record.stage {
+                Stage::Active => policy.cause(&node, &state, record, &hosted).map(Job::Split),
+                Stage::Splitting => Some(Job::Conclude),
+                Stage::Retired => state.may_remove(record, now_ms).then_some(Job::Remove),
+                Stage::Pending => None,
+            };
+            let Some(job) = job else { continue };
+            let is_split = matches!(job, Job::Split(_));
+            if is_split && splits >= SPLITS_MAX {
+                // It must not fall asleep before its turn.
+                hosted.used();
+            } else if let Some(splitter) = Splitter::claim(&node, &hosted) {
+                splits += usize::from(is_split);
+                jobs.push(Box::pin(async move {
+                    (hosted.spec.partition, is_split, perform(splitter, &hosted, job).await)
+                }));
+            }
+        }
+    }
+}
+
+/// Returns how long the partition is left alone afterwards.
+async fn perform(splitter: Splitter, hosted: &HostedPartition, job: Job) -> Duration {
+    let done = match job {
+        Job::Split(cause) => splitter.split(cause).await.map(|children| match children {
+            Some(_) => Duration::ZERO,
+            None => {
+                RETRY + Duration::from_secs(hosted.replica.header().item_bytes / RESCAN_BYTES_PER_S)
+            }
+        }),
+        Job::Conclude => splitter.conclude().await.map(|_| Duration::ZERO),
+        Job::Remove => splitter.remove_if_drained().await.map(|()| Duration::ZERO),
+    };
+    done.unwrap_or_else(|why| {
+        tracing::debug!(partition = %hosted.spec.partition, why, "a step of a split will be retried");
+        RETRY
+    })
+}

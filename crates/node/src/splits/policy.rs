@@ -1,0 +1,75 @@
+//! Decides which partitions are due to split.
+
+use super::procedure::{Cause, obstacle};
+use crate::node::Node;
+use meridian_base::PartitionId;
+use meridian_control::region::{PartitionRecord, RegionState};
+use meridian_partition::split::boundary;
+use meridian_raft::rt;
+use meridian_replica::partitions::hosting::HostedPartition;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// A rate is measured this many times during the period for which it must be sustained.
+const WINDOWS: u32 = 12;
+/// The least number of sampled keys from which a boundary is chosen.
+const SAMPLE_KEYS_MIN: usize = 64;
+
+struct Rate {
+    /// The partition's count of keys when the current window began.
+    keys: u64,
+    since: rt::Instant,
+    /// Consecutive windows above the limit.
+    hot_windows: u32,
+}
+
+/// The load of the partitions that this node leads.
+#[derive(Default)]
+pub struct Policy(BTreeMap<PartitionId, Rate>);
+
+impl Policy {
+    /// `led` is in order of id.
+    pub fn observe(&mut self, node: &Node, led: &[Arc<HostedPartition>]) {
+        let limits = node.options.splits;
+        self.0.retain(|id, _| led.binary_search_by_key(id, |one| one.spec.partition).is_ok());
+        for hosted in led {
+            let next = Rate { keys: hosted.load.keys(), since: rt::now(), hot_windows: 0 };
+            let Some(rate) = self.0.get_mut(&hosted.spec.partition) else {
+                self.0.insert(hosted.spec.partition, next);
+                continue;
+            };
+            let elapsed = rate.since.elapsed();
+            if elapsed >= limits.sustained / WINDOWS {
+                let per_second = next.keys.saturating_sub(rate.keys) as f64 / elapsed.as_secs_f64();
+                let is_hot = per_second >= limits.requests_per_second as f64;
+                hosted.load.set_sampling(is_hot);
+                *rate = Rate {
+                    hot_windows: if is_hot { rate.hot_windows.saturating_add(1) } else { 0 },
+                    ..next
+                };
+            }
+        }
+    }
+
+    pub fn cause(
+        &self,
+        node: &Node,
+        state: &RegionState,
+        record: &PartitionRecord,
+        hosted: &HostedPartition,
+    ) -> Option<Cause> {
+        let is_large = hosted.replica.header().item_bytes >= node.options.splits.bytes;
+        let is_hot = self.0.get(&record.id).is_some_and(|rate| rate.hot_windows >= WINDOWS);
+        if !is_large && !is_hot || obstacle(node, state, record, hosted).is_some() {
+            return None;
+        }
+        if is_large {
+            return Some(Cause::Size);
+        }
+        // On a single node, two partitions serve no more requests than one.
+        state.nodes().values().filter(|one| one.state.takes_replicas()).nth(1)?;
+        let sample = Some(hosted.load.sample()).filter(|sample| sample.len() >= SAMPLE_KEYS_MIN)?;
+        let key = boundary::by_requests(&hosted.spec, &sample)?;
+        record.range.split_at(&key).map(|_| Cause::Load(key))
+    }
+}

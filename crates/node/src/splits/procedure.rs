@@ -1,0 +1,261 @@
+//! The steps of a split, which the parent's leader takes.
+//!
+//! # Invariants
+//!
+//! - A split is begun after its preparation, and is aborted only after a later cancellation has left the parent
+//!   unsealed. No seal can then follow (`meridian_partition`'s `evaluator::split`).
+//! - A split is finished only when both children have committed an entry, which makes each durable on a majority.
+//!   Until then the parent keeps its Raft log.
+
+use crate::node::Node;
+use meridian_base::{GroupId, Incarnation, PartitionId};
+use meridian_control::feature_level::Feature;
+use meridian_control::region::{
+    Command, Done, PartitionRecord, RegionState, Sealed, SplitCommand, Stage,
+};
+use meridian_partition::split::boundary::{self, Boundary};
+use meridian_partition::{Consumer, PartitionReplica, Seal};
+use meridian_raft::rt;
+use meridian_replica::partitions::hosting::HostedPartition;
+use meridian_replica::partitions::pipeline::Order;
+use meridian_replica::sleep::closed_replicas::can_sleep;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How long new transactions are refused for those in progress to end, before the split is aborted.
+const SEAL_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long one attempt waits for the children to elect their leaders.
+const CHILDREN_TIMEOUT: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+pub enum Cause {
+    Size,
+    /// With the key that halves the requests.
+    Load(Vec<u8>),
+    Manual,
+}
+
+impl Cause {
+    fn name(&self) -> &'static str {
+        match self {
+            Cause::Size => "size",
+            Cause::Load(_) => "load",
+            Cause::Manual => "manual",
+        }
+    }
+}
+
+/// Why a partition cannot begin to split now.
+pub fn obstacle(
+    node: &Node,
+    state: &RegionState,
+    record: &PartitionRecord,
+    hosted: &HostedPartition,
+) -> Option<String> {
+    if let Err(error) = node.feature_level().require(Feature::Splits) {
+        return Some(error.to_string());
+    }
+    let (marks, members, global) =
+        (hosted.replica.marks(), hosted.group.status(), node.control.global_state());
+    let is_active =
+        global.regions().get(&node.options.region).is_some_and(|own| own.status.is_active());
+    let is_copy = |consumer: &Consumer| matches!(consumer, Consumer::Backup | Consumer::Copy(_));
+    let is_moving = !record.replicas.learners.is_empty()
+        || !members.members_settled
+        || members.configs.len() != 1
+        || !members.learners.is_empty()
+        || members.voters != record.replicas.voters;
+    let why = if record.stage != Stage::Active {
+        "the partition is being split, or was split already"
+    } else if !state.table_by_id(record.table).is_some_and(|table| state.may_split(table)) {
+        "the table is being created, deleted, filled or backed up, or one of its indexes is being built"
+    } else if !is_active || marks.freeze.is_some() {
+        "the region is not Active, or its replica of the table is being removed"
+    } else if marks.cursors.keys().any(is_copy) {
+        "the partition is being copied to another region or to a backup"
+    } else if is_moving {
+        "a replica of the partition is being moved"
+    } else {
+        return None;
+    };
+    Some(why.to_owned())
+}
+
+fn has_committed(node: &Node, child: PartitionId) -> bool {
+    node.hosting
+        .partition(child)
+        .is_some_and(|child| child.replica.header().incarnation > Incarnation(0))
+}
+
+/// Whether a group's log must be kept: a member that skipped the seal by a snapshot would lose its copy of the
+/// items while the children may have no other.
+pub fn retains_log(node: &Node, group: GroupId) -> bool {
+    let GroupId::Partition(id) = group else { return false };
+    let is_finished =
+        node.catalog().partition(id).is_none_or(|record| record.stage == Stage::Retired);
+    let children = node.hosting.marks(id).and_then(|marks| Some(marks.seal.as_ref()?.children));
+    !is_finished
+        && children.is_some_and(|both| !both.into_iter().all(|child| has_committed(node, child)))
+}
+
+/// The exclusive right on this node to take steps of a partition's split.
+pub struct Splitter {
+    node: Arc<Node>,
+    hosted: Arc<HostedPartition>,
+}
+
+impl Drop for Splitter {
+    fn drop(&mut self) {
+        self.node.splitting.lock().expect("no holder panics").remove(&self.hosted.spec.partition);
+    }
+}
+
+impl Splitter {
+    pub fn claim(node: &Arc<Node>, hosted: &Arc<HostedPartition>) -> Option<Splitter> {
+        let is_free =
+            node.splitting.lock().expect("no holder panics").insert(hosted.spec.partition);
+        is_free.then(|| Splitter { node: Arc::clone(node), hosted: Arc::clone(hosted) })
+    }
+
+    /// Returns the children; none if the partition has no boundary.
+    pub async fn split(&self, cause: Cause) -> Result<Option<[PartitionId; 2]>, String> {
+        self.splittable()?;
+        self.order(Order::PrepareSplit).await?;
+        let (name, table) = (cause.name(), self.node.table_name(self.hosted.spec.table));
+        let sealed = self.seal(cause).await;
+        let seal = match (self.conclude().await, sealed) {
+            (Ok(Some(seal)), _) => seal,
+            (_, Ok(None)) => return Ok(None),
+            (_, Err(why)) | (Err(why), _) => return Err(why),
+            (Ok(None), _) => return Err("the split was finished by another leader".to_owned()),
+        };
+        let [left, right] = seal.children.map(|child| child.0);
+        tracing::info!(table, partition = %self.hosted.spec.partition, left, right, cause = name, "a partition was split");
+        metrics::counter!("meridian_partition_splits_total", "table" => table, "cause" => name)
+            .increment(1);
+        Ok(Some(seal.children))
+    }
+
+    /// The partition's record, if a split may begin.
+    fn splittable(&self) -> Result<PartitionRecord, String> {
+        let state = self.node.control.region_state();
+        let record =
+            state.partitions().get(&self.hosted.spec.partition).ok_or("the partition is gone")?;
+        obstacle(&self.node, &state, record, &self.hosted)
+            .map_or_else(|| Ok(PartitionRecord::clone(record)), Err)
+    }
+
+    /// Begins the split and seals the parent; none if the partition has no boundary.
+    async fn seal(&self, cause: Cause) -> Result<Option<()>, String> {
+        let Some(boundary) = self.boundary(cause).await? else { return Ok(None) };
+        let record = self.splittable()?;
+        let (parent, key, leader) = (record.id, boundary.key.clone(), self.node.id());
+        let begun = self
+            .propose(SplitCommand::Begin { parent, expected_epoch: record.epoch, key, leader })
+            .await?;
+        let state = self.node.control.region_state();
+        let record =
+            state.partitions().get(&parent).filter(|record| begun == Done::Epoch(record.epoch));
+        let children = record
+            .and_then(|record| state.split_of(record))
+            .ok_or("the split was aborted")?
+            .children;
+        let deadline = rt::now() + SEAL_TIMEOUT;
+        loop {
+            let began = rt::now();
+            if self.order(Order::Seal(Box::new(boundary.clone()), children)).await? {
+                self.hosted.notify_tasks();
+                self.await_children(children).await?;
+                metrics::histogram!("meridian_partition_split_pause_seconds")
+                    .record(began.elapsed());
+                return Ok(Some(()));
+            }
+            if rt::now() >= deadline {
+                return Err(
+                    "transactions or changes from the future did not end in time".to_owned()
+                );
+            }
+            rt::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    async fn boundary(&self, cause: Cause) -> Result<Option<Boundary>, String> {
+        let hosted = Arc::clone(&self.hosted);
+        let mut scanned = std::pin::pin!(rt::blocking(move || {
+            let (view, spec) = (hosted.engine.view()?, &hosted.spec);
+            let at = |key: Option<Vec<u8>>| {
+                key.map_or(Ok(None), |key| boundary::at_key(view.as_ref(), spec, key))
+            };
+            match cause {
+                Cause::Size => boundary::by_bytes(view.as_ref(), spec),
+                Cause::Load(key) => at(Some(key)),
+                Cause::Manual => match boundary::by_bytes(view.as_ref(), spec)? {
+                    None => at(boundary::by_hash(&spec.range)),
+                    found => Ok(found),
+                },
+            }
+        }));
+        loop {
+            // Sleep would end the preparation.
+            self.hosted.used();
+            if let Ok(found) = rt::timeout(Duration::from_secs(1), &mut scanned).await {
+                return found.map_err(|error| error.to_string());
+            }
+        }
+    }
+
+    async fn await_children(&self, children: [PartitionId; 2]) -> Result<(), String> {
+        let deadline = rt::now() + CHILDREN_TIMEOUT;
+        while !children.into_iter().all(|child| has_committed(&self.node, child)) {
+            if rt::now() >= deadline {
+                return Err("the new partitions have no leaders yet".to_owned());
+            }
+            rt::sleep(POLL_INTERVAL).await;
+        }
+        Ok(())
+    }
+
+    /// Ends the preparation. Then finishes a split in progress and returns its seal, or aborts it.
+    pub async fn conclude(&self) -> Result<Option<Seal>, String> {
+        let parent = self.hosted.spec.partition;
+        // Read first: the cancellation excludes only the splits that were begun before it.
+        let record = self.node.control.region_state().partitions().get(&parent).cloned();
+        self.order(Order::CancelSplit).await?;
+        let Some(record) = record.filter(|record| record.stage == Stage::Splitting) else {
+            return Ok(None);
+        };
+        let ((header, marks), expected_epoch) = (self.hosted.replica.state(), record.epoch);
+        let Some(seal) = &marks.seal else {
+            return self
+                .propose(SplitCommand::Abort { parent, expected_epoch })
+                .await
+                .map(|_| None);
+        };
+        self.await_children(seal.children).await?;
+        let has_findings = header.conflicts > 0 || header.stranded > 0;
+        let sealed = Sealed { at_ms: seal.commit_ms, position: header.position.0, has_findings };
+        self.propose(SplitCommand::Finish { parent, expected_epoch, sealed }).await?;
+        Ok(Some(seal.clone()))
+    }
+
+    /// Removes a retired parent whose retention has passed, once it has no consumer, decision or token record.
+    pub async fn remove_if_drained(&self) -> Result<(), String> {
+        let is_drained = |replica: &PartitionReplica| {
+            replica.marks().seal.is_some()
+                && can_sleep(replica, &Default::default()).unwrap_or(false)
+        };
+        if !self.hosted.replica.inspect(is_drained).await {
+            return Err("the parent is not drained yet".to_owned());
+        }
+        self.propose(SplitCommand::Remove { parent: self.hosted.spec.partition }).await.map(drop)
+    }
+
+    async fn order(&self, order: Order) -> Result<bool, String> {
+        self.hosted.order(order).await.map_err(|refused| refused.to_string())
+    }
+
+    async fn propose(&self, command: SplitCommand) -> Result<Done, String> {
+        let done = self.node.control.region(&Command::Split(command)).await;
+        done.map_err(|error| error.to_string())?.map_err(|refusal| refusal.to_string())
+    }
+}

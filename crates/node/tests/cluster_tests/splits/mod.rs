@@ -1,0 +1,43 @@
+//! Partition splits on whole nodes.
+
+mod consumers;
+mod replicas;
+
+use crate::cluster_tests::harness::testing::{answered, eventually, put, strong_get};
+use crate::node::Node;
+use meridian_api::backend::Backend;
+use meridian_base::PartitionId;
+use std::sync::Arc;
+
+/// Splits a partition, and waits until the node routes to its children.
+pub(crate) async fn split(node: &Arc<Node>, id: PartitionId) {
+    let is_routed =
+        || node.catalog().state().tables().values().any(|table| table.partitions.contains(&id));
+    answered(async || if is_routed() { node.split_partition(id).await.map(drop) } else { Ok(()) })
+        .await;
+    eventually("the children are routed to", async || !is_routed()).await;
+}
+
+/// Splits each partition of a table once.
+pub(crate) async fn split_all(node: &Arc<Node>, table: &str) {
+    for id in node.table(table).unwrap().partitions.clone() {
+        split(node, id).await;
+    }
+}
+
+async fn fill(node: &Node, items: usize, value: &str) {
+    for n in 0..items {
+        put(node, &format!("k{n}"), value).await;
+    }
+}
+
+async fn holds(node: &Node, items: usize, value: &str) {
+    for n in 0..items {
+        assert_eq!(strong_get(node, "t", &format!("k{n}")).await.as_deref(), Some(value), "k{n}");
+    }
+}
+
+async fn parents_are_removed(node: &Node) {
+    eventually("the parents are removed", async || node.table("t").unwrap().splits.is_empty())
+        .await;
+}

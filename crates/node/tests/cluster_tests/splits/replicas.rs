@@ -1,0 +1,106 @@
+//! Splits and the replicas of a region: absent members, lost engines, automatic splits.
+
+use super::{fill, holds, parents_are_removed, split_all};
+use crate::cluster_tests::harness::region::Region;
+use crate::cluster_tests::harness::testing::{Cluster, eventually, put};
+use crate::cluster_tests::tables::streams::turn_on;
+use meridian_api::backend::Backend;
+use meridian_control::feature_level::FeatureLevel;
+use meridian_partition::leftovers;
+use meridian_storage::EngineKind;
+use std::collections::BTreeSet;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn writes_go_on_while_partitions_split_and_survive_a_restart() {
+    let mut region = Region::start(EngineKind::Lsm).await;
+    fill(region.node(1), 40, "before").await;
+    let splitting = async {
+        split_all(region.node(2), "t").await;
+        split_all(region.node(3), "t").await;
+    };
+    futures_util::future::join(fill(region.node(1), 40, "during"), splitting).await;
+    holds(region.node(3), 40, "during").await;
+    let table = region.node(3).table("t").unwrap();
+    assert_eq!(table.partitions.len(), 8);
+    eventually("the items are counted once", async || {
+        region.node(3).table_size(&table).await.table.items == 40
+    })
+    .await;
+    parents_are_removed(region.node(1)).await;
+    region.stop_nodes().await;
+    for id in 1..=3 {
+        region.start_node(id).await;
+    }
+    holds(region.node(2), 40, "during").await;
+    region.is_whole().await;
+    region.stop().await;
+}
+
+/// With a stream the parents are retained, and the returning node replays their seals. Without one they are
+/// gone when it returns.
+async fn a_node_misses_two_generations(engine: EngineKind, has_stream: bool, loses_engine: bool) {
+    let mut region = Region::start(engine).await;
+    if has_stream {
+        turn_on(region.node(1)).await;
+    }
+    fill(region.node(1), 20, "before").await;
+    region.is_whole().await;
+    region.stop_node(3).await;
+    fill(region.node(1), 20, "missed").await;
+    split_all(region.node(1), "t").await;
+    split_all(region.node(1), "t").await;
+    fill(region.node(1), 20, "after").await;
+    if !has_stream {
+        parents_are_removed(region.node(1)).await;
+    }
+    region.start_node(3).await;
+    region.is_whole().await;
+    if loses_engine {
+        region.stop_node(3).await;
+        std::fs::remove_dir_all(region.data(3).join("engine")).unwrap();
+        region.start_node(3).await;
+        region.is_whole().await;
+    }
+    let node = region.node(3);
+    eventually("nothing is left of removed parents", async || {
+        let listed = BTreeSet::from_iter(node.table("t").unwrap().family());
+        leftovers::partitions_held(node.engine.as_ref()).unwrap() == listed
+    })
+    .await;
+    region.stop_node(1).await;
+    holds(region.node(3), 20, "after").await;
+    region.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_replays_the_seals_that_it_missed_and_then_loses_its_engine() {
+    a_node_misses_two_generations(EngineKind::Lsm, true, true).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_returns_after_the_parents_were_removed() {
+    a_node_misses_two_generations(EngineKind::Sled, false, false).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_growing_table_splits_by_itself_once_the_feature_level_allows_it() {
+    let small = |options: &mut crate::startup::options::NodeOptions| options.splits.bytes = 2_000;
+    let cluster = Cluster::start_at(FeatureLevel::BASELINE, 1, small).await;
+    cluster.make_table().await;
+    let node = cluster.node(1);
+    for n in 0..100 {
+        put(node, &format!("k{n}"), &"x".repeat(100)).await;
+    }
+    let refused = node.split_partition(node.table("t").unwrap().partitions[0]).await.unwrap_err();
+    assert!(refused.contains("upgrade finalize"), "{refused}");
+    assert_eq!(node.catalog().partitions().count(), 2);
+    node.finalize_upgrade().await.unwrap();
+    eventually("no partition is too large", async || {
+        let table = node.table("t").unwrap();
+        let sizes = node.contents(table.partitions.clone()).await;
+        table.partitions.len() >= 6 && sizes.values().all(|one| one.sizes[0].1 < 2_000)
+    })
+    .await;
+    holds(node, 100, &"x".repeat(100)).await;
+    cluster.stop().await;
+}

@@ -1,0 +1,73 @@
+//! Orders the consumers of a child's change log after those of its parent.
+//!
+//! # Invariants
+//!
+//! - A consumer's cursor passes a child's birth position only after the sealed parent has dropped its cursor for
+//!   that consumer. A parent drops it only at the end of its log, and thus after its own birth position.
+//!
+//! Tested by `cluster_tests/splits` of `meridian-node`.
+
+use crate::context::NodeContext;
+use crate::messages::regions::{RegionsAnswer, RegionsRequest};
+use crate::partitions::hosting::HostedPartition;
+use crate::partitions::pipeline::Order;
+use crate::tasks::backoff::Backoff;
+use meridian_base::{PartitionId, Position};
+use meridian_partition::{Consumer, Marks};
+use meridian_raft::rt;
+use std::time::Duration;
+
+const POLL_INTERVAL_MIN: Duration = Duration::from_millis(10);
+const POLL_INTERVAL_MAX: Duration = Duration::from_secs(1);
+/// How long a local replica of the parent is relied on before the other replicas are asked as well.
+const LOCAL_ONLY: Duration = Duration::from_millis(500);
+
+impl NodeContext {
+    /// Waits until a consumer may read a partition's change log, and returns its cursor.
+    pub async fn await_parent(
+        &self,
+        hosted: &HostedPartition,
+        consumer: Consumer,
+    ) -> Result<Position, String> {
+        let (began, mut backoff) = (rt::now(), Backoff::new(POLL_INTERVAL_MIN, POLL_INTERVAL_MAX));
+        while let Some(birth) = hosted.replica.marks().awaited_birth(consumer) {
+            if self.has_drained(birth.parent, consumer, began.elapsed() < LOCAL_ONLY).await {
+                hosted
+                    .order(Order::Cursor(consumer, birth.position))
+                    .await
+                    .map_err(|e| e.to_string())?;
+            } else {
+                backoff.wait().await;
+            }
+        }
+        hosted.cursor(consumer).ok_or_else(|| "the consumer was dropped".to_owned())
+    }
+
+    /// Any replica can prove it, because a sealed partition never gains a cursor.
+    async fn has_drained(
+        &self,
+        parent: PartitionId,
+        consumer: Consumer,
+        prefers_local: bool,
+    ) -> bool {
+        let proves = |marks: &Marks| marks.seal.is_some() && !marks.cursors.contains_key(&consumer);
+        // The child is in the catalog, so a parent that is not has been removed.
+        let Some(record) = self.catalog().partition(parent).cloned() else { return true };
+        match self.hosting.marks(parent) {
+            Some(marks) if proves(&marks) => return true,
+            Some(_) if prefers_local => return false,
+            Some(_) | None => {}
+        }
+        let request = RegionsRequest::SealedMarks { partition: parent.0 };
+        for voter in
+            record.replicas.voters.iter().filter(|id| **id != self.id() && self.answers(**id))
+        {
+            if let Ok(RegionsAnswer::Marks(bytes)) = self.call_regions(*voter, &request).await
+                && Marks::decode(&bytes).is_ok_and(|marks| proves(&marks))
+            {
+                return true;
+            }
+        }
+        false
+    }
+}

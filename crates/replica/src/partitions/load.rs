@@ -1,0 +1,83 @@
+//! Counts the keys that requests to a replica touch, and samples them while the partition is hot.
+
+use crate::messages::items::ItemRequest;
+use meridian_partition::transact::Transact;
+use meridian_raft::rt;
+use std::collections::VecDeque;
+use std::ops::Bound;
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+/// One key in this many is sampled, on average.
+const SAMPLING_PERIOD: u64 = 32;
+/// The newest sampled keys that are kept.
+const SAMPLE_KEYS_MAX: usize = 512;
+
+#[derive(Default)]
+pub struct Load {
+    keys: AtomicU64,
+    is_sampling: AtomicBool,
+    sample: Mutex<VecDeque<Vec<u8>>>,
+}
+
+impl Load {
+    pub(crate) fn note(&self, request: &ItemRequest) {
+        match request {
+            ItemRequest::Write(write) => self.count([write], |one| one.key.encode().into_bytes()),
+            ItemRequest::Get(get, _) => self.count([get], |one| one.key.encode().into_bytes()),
+            ItemRequest::Stamped(keys) => self.count(keys, |key| key.encode().into_bytes()),
+            ItemRequest::Replicate(changes, _) => self.count(changes, |one| one.key.clone()),
+            ItemRequest::IndexBatch(batch) => self.count(&batch.entries, |one| one.key.clone()),
+            ItemRequest::Page(page, _) => {
+                if let Bound::Included(key) | Bound::Excluded(key) = &page.start {
+                    self.count([key], Vec::clone);
+                }
+            }
+            ItemRequest::Transact(step) => {
+                if let Transact::Single(.., writes)
+                | Transact::SingleRecorded(.., writes)
+                | Transact::Prepare(.., writes)
+                | Transact::PrepareRecorded(.., writes) = step.as_ref()
+                {
+                    self.count(writes, |one| one.key.encode().into_bytes());
+                }
+            }
+            ItemRequest::Changes(..) | ItemRequest::Token(_) | ItemRequest::Lease(_) => {}
+        }
+    }
+
+    fn count<I: IntoIterator<IntoIter: ExactSizeIterator>>(
+        &self,
+        all: I,
+        key: impl Fn(I::Item) -> Vec<u8>,
+    ) {
+        let all = all.into_iter();
+        self.keys.fetch_add(all.len() as u64, Ordering::Relaxed);
+        if !self.is_sampling.load(Ordering::Relaxed) {
+            return;
+        }
+        for one in all.filter(|_| rt::random().is_multiple_of(SAMPLING_PERIOD)) {
+            let mut sample = self.sample.lock().expect("no holder panics");
+            if sample.len() == SAMPLE_KEYS_MAX {
+                sample.pop_front();
+            }
+            sample.push_back(key(one));
+        }
+    }
+
+    /// The keys that were touched since the replica was opened.
+    pub fn keys(&self) -> u64 {
+        self.keys.load(Ordering::Relaxed)
+    }
+
+    pub fn set_sampling(&self, is_sampling: bool) {
+        if self.is_sampling.swap(is_sampling, Ordering::Relaxed) != is_sampling {
+            *self.sample.lock().expect("no holder panics") = VecDeque::new();
+        }
+    }
+
+    /// The sampled keys, in order of arrival.
+    pub fn sample(&self) -> Vec<Vec<u8>> {
+        self.sample.lock().expect("no holder panics").iter().cloned().collect()
+    }
+}
