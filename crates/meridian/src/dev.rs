@@ -90,6 +90,7 @@ pub fn config(args: &DevArgs) -> anyhow::Result<NodeConfig> {
         region_failure_policy: FailurePolicy::Manual,
         silence: Duration::from_millis(meridian_server::config::SILENCE_MS_DEFAULT),
         repair_delay_ms: meridian_server::config::REPAIR_DELAY_MS_DEFAULT,
+        snapshot_bytes_per_s_max: meridian_server::config::SNAPSHOT_BYTES_PER_S_MAX_DEFAULT,
         // Application tests often read an index immediately after a write.
         index_read_wait: Duration::from_millis(100),
         archive: (!args.in_memory).then(|| archive::config_in(&data_dir)),

@@ -105,6 +105,7 @@ async fn options(config: &NodeConfig, kind: Kind, switch: Switch) -> anyhow::Res
             FailurePolicy::Manual => None,
         },
         repair_delay_ms: config.repair_delay_ms,
+        snapshot_bytes_per_s_max: config.snapshot_bytes_per_s_max,
         rollback_check_timeout: meridian_replica::options::ROLLBACK_CHECK_TIMEOUT,
         index_read_wait: config.index_read_wait,
         disk_free_bytes_min: config.disk_free_bytes_min,

@@ -5,6 +5,7 @@ use crate::clock::NodeClock;
 use crate::control::control_client::ControlClient;
 use crate::health::disk_space::DiskSpace;
 use crate::health::replica_health::ReplicaHealth;
+use crate::health::request_rates::RequestRates;
 use crate::identity::{BootstrapNode, IdentityFile};
 use crate::items::Items;
 use crate::messages::control::{ControlAnswer, ControlRequest, decode, encode};
@@ -52,6 +53,7 @@ pub struct NodeContext {
     pub log: NodeLog,
     pub disk_space: Arc<DiskSpace>,
     pub replica_health: Arc<ReplicaHealth>,
+    pub request_rates: RequestRates,
     pub identity_file: Arc<IdentityFile>,
     /// The result of the last liveness round for sleeping partitions.
     pub liveness_round: watch::Sender<Arc<LivenessRound>>,

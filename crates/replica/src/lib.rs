@@ -23,6 +23,7 @@ pub mod items;
 pub mod messages;
 pub mod network;
 pub mod options;
+pub mod pacer;
 pub mod partitions;
 pub mod refused;
 pub mod sleep;

@@ -2,20 +2,53 @@
 //!
 //! A message is the group's id (fixed big-endian `u64`) and the Raft message's bytes.
 
+use crate::pacer::Pacer;
 use bytes::{BufMut, Bytes, BytesMut};
+use futures_util::{Stream, StreamExt};
 use meridian_base::codec::Reader;
 use meridian_base::{GroupId, NodeId};
 use meridian_raft::network::{Network, NetworkFuture, SendError};
 use meridian_raft::rt;
 use meridian_raft::snapshot::Chunks;
 use meridian_transport::{CallError, Kind, Peers};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Chunks of a snapshot read ahead of the network.
 const CHUNKS_AHEAD: usize = 4;
 
 /// The node's peers as groups see them.
-pub struct PeerNetwork(pub Peers);
+pub struct PeerNetwork {
+    peers: Peers,
+    /// Shared by all snapshots of partitions that this node sends.
+    snapshot_pacer: Option<Arc<Pacer>>,
+}
+
+impl PeerNetwork {
+    /// A rate of 0 is unlimited.
+    pub fn new(peers: Peers, snapshot_bytes_per_s_max: u64) -> Self {
+        let limit = Some(snapshot_bytes_per_s_max).filter(|limit| *limit > 0);
+        PeerNetwork { peers, snapshot_pacer: limit.map(|limit| Arc::new(Pacer::new(limit))) }
+    }
+}
+
+/// Delays each chunk of a snapshot until its turn.
+fn paced(
+    chunks: impl Stream<Item = std::io::Result<Bytes>>,
+    pacer: Option<Arc<Pacer>>,
+) -> impl Stream<Item = Result<Bytes, String>> {
+    chunks.then(move |chunk| {
+        let bytes = chunk.as_ref().map_or(0, Bytes::len) as u64;
+        let turn = pacer.as_ref().map(|pacer| pacer.reserve(bytes));
+        async move {
+            if let Some(turn) = turn.filter(|turn| *turn > rt::now()) {
+                rt::sleep_until(turn).await;
+            }
+            metrics::counter!("meridian_snapshot_sent_bytes_total").increment(bytes);
+            chunk.map_err(|e| e.to_string())
+        }
+    })
+}
 
 fn envelope(group: GroupId, message: &[u8]) -> Bytes {
     let mut bytes = BytesMut::with_capacity(8 + message.len());
@@ -48,7 +81,7 @@ impl Network for PeerNetwork {
     ) -> NetworkFuture<'_, Bytes> {
         Box::pin(async move {
             let message = envelope(group, &message);
-            self.0.call(to, Kind::Raft, message, timeout).await.map_err(send_error)
+            self.peers.call(to, Kind::Raft, message, timeout).await.map_err(send_error)
         })
     }
 
@@ -61,10 +94,16 @@ impl Network for PeerNetwork {
     ) -> NetworkFuture<'_, Bytes> {
         Box::pin(async move {
             let header = envelope(group, &head);
-            let text = |chunk: std::io::Result<Bytes>| chunk.map_err(|e| e.to_string());
+            // The snapshots of control groups are small and urgent.
+            let pacer =
+                self.snapshot_pacer.clone().filter(|_| matches!(group, GroupId::Partition(_)));
             if rt::simulating() {
-                let stream = futures_util::stream::iter(chunks.map(text));
-                return self.0.transfer(to, Kind::Raft, header, stream).await.map_err(send_error);
+                let stream = paced(futures_util::stream::iter(chunks), pacer);
+                return self
+                    .peers
+                    .transfer(to, Kind::Raft, header, stream)
+                    .await
+                    .map_err(send_error);
             }
             let (sender, mut receiver) = tokio::sync::mpsc::channel(CHUNKS_AHEAD);
             // Reading the view blocks, so it runs on its own thread, with backpressure from the
@@ -78,11 +117,9 @@ impl Network for PeerNetwork {
                 }
                 true
             });
-            let next = move |cx: &mut std::task::Context<'_>| {
-                receiver.poll_recv(cx).map(|chunk| chunk.map(text))
-            };
-            let stream = futures_util::stream::poll_fn(next);
-            let answer = self.0.transfer(to, Kind::Raft, header, stream).await;
+            let read = futures_util::stream::poll_fn(move |cx| receiver.poll_recv(cx));
+            let stream = paced(read, pacer);
+            let answer = self.peers.transfer(to, Kind::Raft, header, stream).await;
             if !reading.await.unwrap_or(false) {
                 return Err(SendError::NoAnswer("the snapshot's view broke off".into()));
             }

@@ -101,6 +101,8 @@ pub struct Options {
     pub auto_fail_ms: Option<u64>,
     /// The replicas of a node that has been unreachable for longer are recreated on other nodes.
     pub repair_delay_ms: u64,
+    /// Combined rate of the snapshots that this node sends; 0 for no limit.
+    pub snapshot_bytes_per_s_max: u64,
     /// How long a start waits for each peer while it checks whether its data directory was rolled back.
     pub rollback_check_timeout: Duration,
     /// How long a read of a global index waits at most for what this node's partitions acknowledged before it.

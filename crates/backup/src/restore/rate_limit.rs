@@ -1,8 +1,7 @@
 //! Limits the rate of restores in bytes per second.
 
 use meridian_raft::rt;
-use std::sync::Mutex;
-use std::time::Duration;
+use meridian_replica::pacer::Pacer;
 
 /// A restore that is held back reads so many times as fast as it writes.
 const READ_FASTER: u64 = 4;
@@ -11,8 +10,7 @@ const READ_FASTER: u64 = 4;
 pub struct RateLimit {
     /// Bytes a second that are written.
     pub limit: u64,
-    /// When the next bytes may be read or written.
-    next: Mutex<Option<rt::Instant>>,
+    pacer: Pacer,
     /// Held by who reads.
     reading: tokio::sync::Mutex<()>,
 }
@@ -20,12 +18,12 @@ pub struct RateLimit {
 impl RateLimit {
     /// So many bytes a second, at least one.
     pub fn new(limit: u64) -> Self {
-        RateLimit { limit, next: Mutex::default(), reading: tokio::sync::Mutex::default() }
+        RateLimit { limit, pacer: Pacer::new(limit), reading: tokio::sync::Mutex::default() }
     }
 
     /// Waits until what was read or written before has had its time; these bytes take theirs from then on.
     pub async fn write(&self, bytes: u64) {
-        rt::sleep_until(self.begin(bytes)).await;
+        rt::sleep_until(self.pacer.reserve(bytes)).await;
     }
 
     /// Reads something once its turn has come, one after the other; how many bytes it has is known only then.
@@ -36,23 +34,15 @@ impl RateLimit {
         let _turn = self.reading.lock().await;
         self.write(0).await;
         let read = read.await?;
-        self.begin(read.as_ref().map_or(0, Vec::len) as u64 / READ_FASTER);
+        self.pacer.reserve(read.as_ref().map_or(0, Vec::len) as u64 / READ_FASTER);
         Ok(read)
-    }
-
-    /// When these bytes begin to take their time.
-    fn begin(&self, bytes: u64) -> rt::Instant {
-        let takes = Duration::from_micros(bytes.saturating_mul(1_000_000) / self.limit);
-        let mut next = self.next.lock().expect("no holder panics");
-        let begin = next.unwrap_or_else(rt::now).max(rt::now());
-        *next = Some(begin + takes);
-        begin
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::time::Duration;
 
     #[tokio::test(start_paused = true)]
     async fn bytes_take_their_time_also_where_many_wait_and_none_is_saved_up() {

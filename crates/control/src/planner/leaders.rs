@@ -1,39 +1,50 @@
-//! Balances the number of partitions that each node leads.
+//! Balances leaderships by count and request rate.
 //!
 //! # Invariants
 //!
-//! - Every transfer lowers the sum of the squared counts, so balancing terminates.
-//! - Partitions that are being repaired or moved are left alone.
+//! - Every transfer lowers the imbalance that `planner::loads` defines, so balancing terminates.
+//! - Partitions that are being repaired, moved or split, and retired ones, are left alone.
 //!
-//! Tested by `planner/tests.rs`.
+//! Tested by `planner/tests.rs` and `planner/balance_tests.rs`.
 
-use super::place::Loads;
-use super::{Observed, Step, View};
+use super::loads::{Loads, Score};
+use super::{Step, View};
 use meridian_base::{GroupId, NodeId, PartitionId};
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-/// Transfers of leaderships, at most [`super::Limits::transfers_max`].
-pub(super) fn plan(view: &View<'_>, busy: &BTreeSet<PartitionId>) -> Vec<Step> {
-    let mut loads = Loads::of(view);
-    let idle = view.partitions().filter(|partition| !busy.contains(&partition.id));
-    let moved = idle.filter_map(|partition| {
-        let observed = view.groups.get(&partition.id)?;
-        let to = better_leader(view, &loads, observed)?;
-        loads.move_leader(observed.leader, to);
-        let group = GroupId::Partition(partition.id);
-        Some(Step::TransferLeader { group, from: observed.leader, to })
+/// Transfers of leaderships, the most useful first, and at most [`super::Limits::transfers_max`].
+pub(super) fn plan(
+    view: &View<'_>,
+    loads: &mut Loads<'_>,
+    busy: &BTreeSet<PartitionId>,
+) -> Vec<Step> {
+    let idle = view
+        .partitions()
+        .filter(|one| one.stage.is_active())
+        .map(|one| one.id)
+        .filter(|id| !busy.contains(id));
+    let useful = idle.filter_map(|id| Some((Reverse(best_transfer(view, loads, id)?.0), id)));
+    let useful: BTreeSet<_> = useful.collect();
+    let moved = useful.into_iter().filter_map(|(_, id)| {
+        // The earlier transfers have changed the loads.
+        let (_, from, to) = best_transfer(view, loads, id)?;
+        loads.leaders.shift(id, from, to);
+        Some(Step::TransferLeader { group: GroupId::Partition(id), from, to })
     });
     moved.take(view.limits.transfers_max).collect()
 }
 
-/// A voter that leads at least two partitions fewer.
-fn better_leader(view: &View<'_>, loads: &Loads, group: &Observed) -> Option<NodeId> {
-    let counts = |node: NodeId| loads.leaders(node);
-    let fewer = |node: &NodeId| {
-        counts(*node) + 2 <= counts(group.leader)
-            && group.caught_up.contains(node)
-            && view.takes_more(*node)
-    };
-    let voters = group.voters();
-    voters.into_iter().filter(fewer).min_by_key(|node| (counts(*node), *node))
+/// The gain, the leader and the voter that should lead instead.
+fn best_transfer(
+    view: &View<'_>,
+    loads: &Loads<'_>,
+    partition: PartitionId,
+) -> Option<(Score, NodeId, NodeId)> {
+    let group = view.groups.get(&partition)?;
+    let is_ready = |node: &NodeId| group.caught_up.contains(node) && view.takes_more(*node);
+    let ready = group.voters().into_iter().filter(is_ready);
+    let gains = ready.map(|to| (loads.leaders.gain(partition, group.leader, to), Reverse(to)));
+    let (gain, Reverse(to)) = gains.max().filter(|(gain, _)| gain.is_positive())?;
+    Some((gain, group.leader, to))
 }

@@ -18,7 +18,11 @@
 //!
 //! Tested by `planner/tests.rs` against a model cluster that carries the steps out.
 
+mod balance;
+#[cfg(test)]
+mod balance_tests;
 mod leaders;
+mod loads;
 mod members;
 #[cfg(test)]
 mod model;
@@ -32,12 +36,14 @@ mod stall_tests;
 mod stalls;
 #[cfg(test)]
 mod tests;
+mod usage;
 
 pub use members::{Members, global_members, member_step, region_members};
 pub use place::{PlaceError, place_table};
 pub use repair::leaderless;
 pub use replicas::{ReplicaStep, Ripe, replica_steps};
 pub use stalls::{Progress, Stalls};
+pub use usage::{PartitionUsage, Usage, UsageHistory};
 
 use crate::node::NodeState;
 use crate::region::{Command, PartitionRecord, RegionState, TableRecord};
@@ -55,8 +61,8 @@ pub struct Limits {
     pub live_ms_max: u64,
     /// A node not heard for longer than this is dead: its replicas are made elsewhere.
     pub dead_ms_min: u64,
-    /// Most replicas that are being made at a time in the region, not counting [stalled](Stalls) ones.
-    pub moves_max: usize,
+    /// Most copies of replicas that a node sends at a time, and most that it receives, not counting [stalled](Stalls) ones.
+    pub moves_per_node_max: usize,
     /// Most leaderships that one call moves for balance.
     pub transfers_max: usize,
 }
@@ -67,7 +73,7 @@ impl Default for Limits {
             replicas: 3,
             live_ms_max: 2_000,
             dead_ms_min: 300_000,
-            moves_max: 8,
+            moves_per_node_max: 8,
             transfers_max: 4,
         }
     }
@@ -86,6 +92,10 @@ pub struct Observed {
     pub caught_up: BTreeSet<NodeId>,
     /// How far each learner is; empty if the leader's version does not report it.
     pub progress: BTreeMap<NodeId, Progress>,
+    /// The size of its items and local index entries; none if the leader's version does not report it.
+    pub bytes: Option<u64>,
+    /// The requests that the leader has served lately; none until it has led for a whole measuring interval.
+    pub requests_per_s: Option<u64>,
 }
 
 impl Observed {
@@ -107,6 +117,8 @@ pub struct View<'a> {
     pub groups: BTreeMap<PartitionId, Observed>,
     /// The moves that have stalled, by partition and target node: see [`Stalls`].
     pub stalled: BTreeSet<(PartitionId, NodeId)>,
+    /// Sizes, request rates and free space: see [`UsageHistory`].
+    pub usage: Usage,
     pub limits: Limits,
 }
 
@@ -232,8 +244,14 @@ pub(crate) fn has_quorum(voters: &BTreeSet<NodeId>, is_live: impl Fn(NodeId) -> 
 /// The next steps for the partitions and tables of a region. For the control groups see
 /// [`member_step`].
 pub fn plan(view: &View<'_>) -> Vec<Step> {
-    let (mut steps, busy) = repair::plan(view);
-    steps.extend(leaders::plan(view, &busy));
+    let mut loads = loads::Loads::of(view);
+    let (mut steps, mut busy) = repair::plan(view, &mut loads);
+    if !view.usage.is_partial {
+        if !repair::is_repairing(view, &busy) {
+            steps.extend(balance::plan(view, &mut loads, &mut busy));
+        }
+        steps.extend(leaders::plan(view, &mut loads, &busy));
+    }
     steps.extend(plan_tables(view));
     steps
 }

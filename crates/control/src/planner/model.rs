@@ -23,13 +23,15 @@ pub(super) struct Group {
     pub(super) behind: BTreeSet<NodeId>,
     /// Nodes that never catch up as learners of this group, with the progress that the leader reports of them.
     pub(super) stuck: BTreeMap<NodeId, Progress>,
+    pub(super) bytes: Option<u64>,
+    pub(super) requests_per_s: Option<u64>,
 }
 
 impl Group {
     pub(super) fn of(voters: impl IntoIterator<Item = NodeId>) -> Self {
         let configs = vec![voters.into_iter().collect()];
-        let (learners, behind, stuck) = Default::default();
-        Group { leader: None, configs, learners, behind, stuck }
+        let (learners, behind, stuck, bytes, requests_per_s) = Default::default();
+        Group { leader: None, configs, learners, behind, stuck, bytes, requests_per_s }
     }
 
     pub(super) fn voters(&self) -> &BTreeSet<NodeId> {
@@ -55,6 +57,8 @@ impl Group {
         let progress = |node: &NodeId| (*node, self.stuck.get(node).copied().unwrap_or_default());
         Some(Observed {
             progress: self.learners.iter().map(progress).collect(),
+            bytes: self.bytes,
+            requests_per_s: self.requests_per_s,
             leader: self.leader?,
             configs: self.configs.clone(),
             learners: self.learners.clone(),
@@ -126,7 +130,12 @@ pub(super) struct Model {
     pub(super) limits: Limits,
     /// Stands still unless a test advances it.
     pub(super) now_ms: u64,
+    /// The space that nodes have for replicas; unlimited where it is missing.
+    pub(super) capacity_bytes: BTreeMap<NodeId, u64>,
+    /// How many replicas and leaderships have moved.
+    pub(super) moved: (usize, usize),
     stalls: Stalls,
+    history: UsageHistory,
 }
 
 pub(super) const LIVE: u64 = 0;
@@ -138,13 +147,27 @@ impl Model {
         let region = Region::with_nodes(nodes);
         let silent_ms = (1..=nodes).map(|node| (NodeId(node), LIVE)).collect();
         let (groups, held_back) = (BTreeMap::new(), BTreeSet::new());
-        let (limits, stalls) = Default::default();
-        Model { region, groups, silent_ms, held_back, limits, now_ms: 0, stalls }
+        let (limits, capacity_bytes, moved, stalls, history) = Default::default();
+        Model {
+            region,
+            groups,
+            silent_ms,
+            held_back,
+            limits,
+            now_ms: 0,
+            capacity_bytes,
+            moved,
+            stalls,
+            history,
+        }
     }
 
     pub(super) fn view(&self) -> View<'_> {
         let observed = |(id, group): (&PartitionId, &Group)| Some((*id, group.observed()?));
+        let room = |(node, all): (&NodeId, &u64)| (*node, all.saturating_sub(self.bytes_on(*node)));
+        let room_bytes = self.capacity_bytes.iter().map(room).collect();
         View {
+            usage: Usage { room_bytes, ..Usage::default() },
             state: &self.region.state,
             silent_ms: self.silent_ms.clone(),
             held_back: self.held_back.clone(),
@@ -152,6 +175,11 @@ impl Model {
             stalled: BTreeSet::new(),
             limits: self.limits,
         }
+    }
+
+    pub(super) fn bytes_on(&self, node: NodeId) -> u64 {
+        let held = self.groups.values().filter(|group| group.voters().contains(&node));
+        held.filter_map(|group| group.bytes).sum()
     }
 
     /// Creates a table if it can be placed.
@@ -182,10 +210,12 @@ impl Model {
     /// Plans once and carries out what `luck` lets through. Returns how many steps were named.
     pub(super) fn round(&mut self, mut luck: impl FnMut() -> Luck) -> usize {
         let mut stalls = std::mem::take(&mut self.stalls);
+        let mut history = std::mem::take(&mut self.history);
         let mut view = self.view();
         stalls.update(&mut view, self.now_ms);
+        history.update(&mut view, self.now_ms);
         let steps = plan(&view);
-        self.stalls = stalls;
+        (self.stalls, self.history) = (stalls, history);
         self.check_one_each(&steps);
         for step in &steps {
             match luck() {
@@ -230,7 +260,9 @@ impl Model {
                 let record = &self.region.state.partitions()[&id];
                 if let Step::AddLearner { node, .. } = step {
                     assert!(record.replicas.holds(*node), "{node} was not told to make a replica");
+                    self.moved.0 += 1;
                 }
+                self.moved.1 += usize::from(matches!(step, Step::TransferLeader { .. }));
                 let group = self.groups.get_mut(&id).unwrap();
                 group.carry_out(step, is_live, matches!(luck, Luck::Halfway));
             }

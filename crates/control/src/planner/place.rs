@@ -1,5 +1,4 @@
-//! Replica placement: the load of each node, the best node for another replica, and the placement
-//! of new tables.
+//! Replica placement: the best node for another replica, and the placement of new tables.
 //!
 //! # Invariants
 //!
@@ -8,12 +7,13 @@
 //!
 //! Tested by `planner/tests.rs`.
 
+use super::loads::Loads;
 use super::{View, has_quorum};
-use crate::region::{PartitionPlacement, PartitionRecord};
-use meridian_base::NodeId;
+use crate::region::PartitionPlacement;
+use meridian_base::{NodeId, PartitionId};
 use meridian_model::KeyRange;
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 /// Why a table cannot be placed now.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -21,59 +21,6 @@ pub enum PlaceError {
     /// A majority of the nodes that would hold it do not answer or have no room, or there are none.
     #[error("too few nodes of the region answer and have room")]
     TooFewNodes,
-}
-
-/// How many replicas and leaders each node has, or will have when the moves under way are done.
-#[derive(Debug, Default)]
-pub(super) struct Loads {
-    replicas: BTreeMap<NodeId, usize>,
-    leaders: BTreeMap<NodeId, usize>,
-}
-
-impl Loads {
-    pub(super) fn of(view: &View<'_>) -> Self {
-        let mut loads = Loads::default();
-        for partition in view.partitions() {
-            settled_replicas(partition).for_each(|node| loads.add_replica(node));
-            let observed = view.groups.get(&partition.id).map(|group| group.leader);
-            observed.or(partition.first_leader).into_iter().for_each(|l| loads.add_leader(l));
-        }
-        loads
-    }
-
-    pub(super) fn replicas(&self, node: NodeId) -> usize {
-        self.replicas.get(&node).copied().unwrap_or(0)
-    }
-
-    pub(super) fn leaders(&self, node: NodeId) -> usize {
-        self.leaders.get(&node).copied().unwrap_or(0)
-    }
-
-    pub(super) fn add_replica(&mut self, node: NodeId) {
-        *self.replicas.entry(node).or_default() += 1;
-    }
-
-    pub(super) fn remove_replica(&mut self, node: NodeId) {
-        let count = self.replicas.entry(node).or_default();
-        *count = count.saturating_sub(1);
-    }
-
-    pub(super) fn add_leader(&mut self, node: NodeId) {
-        *self.leaders.entry(node).or_default() += 1;
-    }
-
-    pub(super) fn move_leader(&mut self, from: NodeId, to: NodeId) {
-        let count = self.leaders.entry(from).or_default();
-        *count = count.saturating_sub(1);
-        self.add_leader(to);
-    }
-}
-
-/// The nodes that hold a partition once its moves are done.
-fn settled_replicas(partition: &PartitionRecord) -> impl Iterator<Item = NodeId> + '_ {
-    let leaving: BTreeSet<NodeId> =
-        partition.replicas.learners.iter().filter_map(|learner| learner.replaces).collect();
-    partition.replicas.nodes().filter(move |node| !leaving.contains(node))
 }
 
 /// How many of `nodes` are in `zone`.
@@ -85,18 +32,22 @@ pub(super) fn zone_mates<'n>(
     nodes.into_iter().filter(|node| view.zone(**node) == zone).count()
 }
 
-/// The best of `candidates` for one more replica beside `kept`: live, in a zone of its own, with
-/// few replicas.
+/// The best of `candidates` for one more replica beside `kept`: live, in a zone of its own, with room, and lightly
+/// loaded. `partition` is `None` for a new one, which needs no copy.
 pub(super) fn best(
     view: &View<'_>,
-    loads: &Loads,
+    loads: &Loads<'_>,
+    partition: Option<PartitionId>,
     candidates: impl IntoIterator<Item = NodeId>,
     kept: &BTreeSet<NodeId>,
 ) -> Option<NodeId> {
     let rank = |node: &NodeId| {
         let mates = zone_mates(view, view.zone(*node), kept);
         let short = view.held_back.contains(node);
-        (short, view.health(*node), mates, loads.replicas(*node), *node)
+        let is_tight = !loads.has_room(partition, *node);
+        let must_wait = partition.is_some() && !loads.can_receive(*node);
+        let cost = loads.replicas.cost(partition, *node);
+        (short, view.health(*node), mates, is_tight, must_wait, cost, *node)
     };
     candidates.into_iter().filter(|node| !kept.contains(node)).min_by_key(rank)
 }
@@ -112,12 +63,12 @@ pub fn place_table(
 
 fn place_partition(
     view: &View<'_>,
-    loads: &mut Loads,
+    loads: &mut Loads<'_>,
     range: &KeyRange,
 ) -> Result<PartitionPlacement, PlaceError> {
     let mut voters = BTreeSet::new();
     while voters.len() < view.limits.replicas {
-        let Some(node) = best(view, loads, view.fit_nodes(), &voters) else { break };
+        let Some(node) = best(view, loads, None, view.fit_nodes(), &voters) else { break };
         voters.insert(node);
     }
     if !has_quorum(&voters, |node| view.takes_more(node)) {
@@ -127,10 +78,10 @@ fn place_partition(
     // Among equals the last one leads, so that a region's first node, which often leads the control
     // groups as well, comes last.
     let first_leader = able
-        .min_by_key(|node| (loads.leaders(*node), Reverse(*node)))
+        .min_by_key(|node| (loads.leaders.cost(None, *node), Reverse(*node)))
         .ok_or(PlaceError::TooFewNodes)?;
-    voters.iter().for_each(|node| loads.add_replica(*node));
-    loads.add_leader(first_leader);
+    voters.iter().for_each(|node| loads.replicas.add(None, *node));
+    loads.leaders.add(None, first_leader);
     let voters = voters.into_iter().collect();
     Ok(PartitionPlacement { range: range.clone(), voters, first_leader })
 }

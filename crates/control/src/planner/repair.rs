@@ -10,7 +10,8 @@
 //!
 //! Tested by `planner/tests.rs` and `planner/stall_tests.rs`.
 
-use super::place::{Loads, best, zone_mates};
+use super::loads::Loads;
+use super::place::best;
 use super::{Observed, Step, View, has_quorum};
 use crate::node::NodeState;
 use crate::region::{Command, Learner, PartitionRecord, Replicas};
@@ -19,11 +20,9 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 /// Repairs under way in one call.
-struct Repair<'v> {
-    view: &'v View<'v>,
-    loads: Loads,
-    /// How many more moves may begin.
-    budget: usize,
+struct Repair<'r, 'v> {
+    view: &'r View<'r>,
+    loads: &'r mut Loads<'v>,
 }
 
 /// One partition: as recorded, and as its leader sees it.
@@ -34,44 +33,32 @@ struct Partition<'v> {
 }
 
 /// The repair steps, and the partitions that have one or are in the middle of a move.
-pub(super) fn plan(view: &View<'_>) -> (Vec<Step>, BTreeSet<PartitionId>) {
+pub(super) fn plan(view: &View<'_>, loads: &mut Loads<'_>) -> (Vec<Step>, BTreeSet<PartitionId>) {
     let moving = view.partitions().filter(|p| !p.replicas.learners.is_empty());
     let mut busy: BTreeSet<PartitionId> = moving.map(|p| p.id).collect();
-    let stalled = view.partitions().filter(|p| {
-        p.replicas.learners.iter().any(|learner| view.stalled.contains(&(p.id, learner.node)))
-    });
-    let stalled: BTreeSet<PartitionId> = stalled.map(|p| p.id).collect();
-    let budget = view.limits.moves_max.saturating_sub(busy.len() - stalled.len());
-    let mut repair = Repair { view, loads: Loads::of(view), budget };
-    let mut steps = Vec::new();
-    let (mut settled, mut splitting) = (Vec::new(), BTreeSet::new());
+    let (mut repair, mut steps) = (Repair { view, loads }, Vec::new());
     for record in view.partitions() {
-        let Some(observed) = view.groups.get(&record.id) else { continue };
         if record.stage.is_in_split() {
-            splitting.insert(record.id);
             continue;
         }
-        let partition = Partition { record, observed, voters: observed.voters() };
-        match repair.step(&partition) {
-            Some(step) => {
-                busy.insert(record.id);
-                steps.push(step);
-            }
-            None if busy.contains(&record.id) => {}
-            None => settled.push(partition),
+        let Some(observed) = view.groups.get(&record.id) else { continue };
+        if let Some(step) = repair.step(&Partition { record, observed, voters: observed.voters() })
+        {
+            busy.insert(record.id);
+            steps.push(step);
         }
     }
-    // Moves for balance wait until nothing is being repaired.
-    if busy.is_subset(&stalled) {
-        for partition in settled.into_iter().filter(|one| one.record.stage.is_active()) {
-            if let Some(step) = repair.balance(&partition) {
-                busy.insert(partition.record.id);
-                steps.push(step);
-            }
-        }
-    }
-    busy.append(&mut splitting);
     (steps, busy)
+}
+
+/// Whether any of the `busy` partitions lacks a healthy replica, and its repair has not stalled.
+pub(super) fn is_repairing(view: &View<'_>, busy: &BTreeSet<PartitionId>) -> bool {
+    view.partitions().filter(|record| busy.contains(&record.id)).any(|record| {
+        let Replicas { voters, learners } = &record.replicas;
+        let is_stalled = learners.iter().any(|one| view.stalled.contains(&(record.id, one.node)));
+        let healthy = voters.iter().filter(|node| view.is_fit(**node)).count();
+        healthy < view.limits.replicas && !is_stalled
+    })
 }
 
 /// Partitions that need another replica and can elect a leader, but of which none reports: as many as may move at a
@@ -82,7 +69,7 @@ pub fn leaderless<'v>(view: &'v View<'_>) -> impl Iterator<Item = &'v PartitionR
     let can_elect = |record: &&PartitionRecord| {
         has_quorum(&record.replicas.voters.iter().copied().collect(), |node| view.is_live(node))
     };
-    needy.filter(can_elect).take(view.limits.moves_max)
+    needy.filter(can_elect).take(view.limits.moves_per_node_max * view.fit_nodes().count())
 }
 
 impl Partition<'_> {
@@ -99,7 +86,7 @@ impl Partition<'_> {
     }
 }
 
-impl Repair<'_> {
+impl Repair<'_, '_> {
     fn step(&mut self, partition: &Partition<'_>) -> Option<Step> {
         if partition.observed.configs.len() > 1 {
             return self.change_voters(partition, partition.voters.clone());
@@ -156,8 +143,9 @@ impl Repair<'_> {
                 && view.takes_more(*node)
         };
         let ready = among.iter().copied().filter(ready);
-        let to = ready.min_by_key(|node| (self.loads.leaders(*node), *node))?;
-        self.loads.move_leader(from, to);
+        let id = partition.record.id;
+        let to = ready.min_by_key(|node| (self.loads.leaders.cost(Some(id), *node), *node))?;
+        self.loads.leaders.shift(id, from, to);
         Some(Step::TransferLeader { group: partition.group(), from, to })
     }
 
@@ -264,7 +252,7 @@ impl Repair<'_> {
         });
         let (suspect, others): (Vec<NodeId>, Vec<NodeId>) =
             self.view.fit_nodes().filter(takes).partition(|node| self.view.has_stalled(*node));
-        let best_of = |nodes| best(self.view, &self.loads, nodes, kept);
+        let best_of = |nodes| best(self.view, self.loads, Some(partition.record.id), nodes, kept);
         heir.filter(takes).or_else(|| best_of(others)).or_else(|| best_of(suspect))
     }
 
@@ -274,39 +262,10 @@ impl Repair<'_> {
         node: NodeId,
         replaces: Option<NodeId>,
     ) -> Option<Step> {
-        self.budget = self.budget.checked_sub(1)?;
-        self.loads.add_replica(node);
-        replaces.iter().for_each(|leaving| self.loads.remove_replica(*leaving));
-        Some(partition.record_replicas(&partition.voters, vec![Learner { node, replaces }]))
-    }
-
-    /// A move that spreads the replicas over more zones, or evens out the nodes' replica counts.
-    fn balance(&mut self, partition: &Partition<'_>) -> Option<Step> {
-        let voters = &partition.voters;
-        let takes = |node: &NodeId| {
-            self.view.takes_more(*node) && !voters.contains(node) && !self.view.has_stalled(*node)
-        };
-        let spare: Vec<NodeId> = self.view.fit_nodes().filter(takes).collect();
-        let moves = voters.iter().flat_map(|from| spare.iter().map(|to| (*from, *to)));
-        let useful = moves.filter_map(|(from, to)| Some((self.gain(voters, from, to)?, from, to)));
-        let leader = partition.observed.leader;
-        let (_, from, to) = useful
-            .max_by_key(|(gain, from, to)| (*gain, *from != leader, Reverse((*from, *to))))?;
-        self.begin_move(partition, to, Some(from))
-    }
-
-    /// What a move brings: zones first, then the difference of the counts; none if it is not worth
-    /// it. Every move that is worth it raises the number of zones used by the region's partitions,
-    /// or keeps it and lowers the sum of the squared counts: so there is a last one.
-    fn gain(&self, voters: &BTreeSet<NodeId>, from: NodeId, to: NodeId) -> Option<(bool, usize)> {
-        let others = || voters.iter().filter(|node| **node != from);
-        let shared = |node| zone_mates(self.view, self.view.zone(node), others()) > 0;
-        let (from_count, to_count) = (self.loads.replicas(from), self.loads.replicas(to));
-        let evens = from_count.saturating_sub(to_count);
-        match (shared(from), shared(to)) {
-            (true, false) => Some((true, evens)),
-            (false, true) => None,
-            (true, true) | (false, false) => (evens >= 2).then_some((false, evens)),
+        if !self.loads.can_send(partition.observed.leader) || !self.loads.can_receive(node) {
+            return None;
         }
+        self.loads.add_move(partition.record.id, node, replaces);
+        Some(partition.record_replicas(&partition.voters, vec![Learner { node, replaces }]))
     }
 }

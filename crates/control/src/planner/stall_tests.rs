@@ -68,8 +68,6 @@ fn a_stuck_learner_does_not_stop_balancing() {
     model.converge();
     model.region.join(5);
     model.silent_ms.insert(NodeId(5), LIVE);
-    model.converge();
-    assert_eq!(votes(&model, 5), 0, "it waits for the moves in progress");
     pass(&mut model, 1);
     assert!(votes(&model, 5) >= 4, "{}", votes(&model, 5));
 }

@@ -1,6 +1,6 @@
 //! Detects moves whose learner makes no progress, so that they do not block the other moves of a region.
 //!
-//! This is the planner's only memory. It is not replicated: a new leader of the region group starts without it.
+//! Stalls are not replicated: a new leader of the region group starts without them.
 //!
 //! # Invariants
 //!

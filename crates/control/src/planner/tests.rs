@@ -280,7 +280,7 @@ fn a_joint_change_that_was_left_is_finished() {
 #[test]
 fn only_so_many_moves_run_at_once() {
     let mut model = Model::with_nodes(3);
-    model.limits.moves_max = 2;
+    model.limits.moves_per_node_max = 2;
     model.create("t", 8).unwrap();
     model.region.join(4);
     model.silent_ms.insert(NodeId(4), LIVE);
@@ -593,6 +593,7 @@ fn place_table_total(state: &RegionState) -> usize {
     let limits = Limits::default();
     let held_back = BTreeSet::new();
     let (groups, stalled) = (BTreeMap::new(), BTreeSet::new());
-    let view = View { state, silent_ms, held_back, groups, stalled, limits };
+    let view =
+        View { state, silent_ms, held_back, groups, stalled, usage: Usage::default(), limits };
     place_table(&view, &[KeyRange::full()]).unwrap()[0].voters.len()
 }

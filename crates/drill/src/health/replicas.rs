@@ -65,6 +65,29 @@ pub fn tables(partitions: &[Value]) -> Vec<Value> {
             "without_leader": partitions.iter().filter(|one| lacks_leader(one)).count(),
             "fewest_replicas": partitions.iter().map(|one| live_replicas(one)).min(),
             "sharing_a_zone": partitions.iter().filter(|one| one["shares_a_zone"] == true).count(),
+            "bytes": total(partitions.iter().copied(), "bytes"),
+        })
+    });
+    rows.collect()
+}
+
+/// The sum of a field over the partitions that report it; none if none does.
+pub fn total<'v>(partitions: impl Iterator<Item = &'v Value>, field: &str) -> Option<u64> {
+    partitions.filter_map(|one| one[field].as_u64()).reduce(u64::saturating_add)
+}
+
+/// One row for each replica that is being created.
+pub fn moves(partitions: &[Value]) -> Vec<Value> {
+    let rows = partitions.iter().flat_map(|one| {
+        list(one, "learners").iter().enumerate().map(move |(number, to)| {
+            json!({
+                "region": one["region"],
+                "table": one["table"],
+                "partition": one["partition"],
+                "from": one["replaces"][number],
+                "to": to,
+                "bytes": one["bytes"],
+            })
         })
     });
     rows.collect()
@@ -205,6 +228,14 @@ mod tests {
         assert_eq!(row["fewest_replicas"], 2);
         assert!(report.problems[0].next.ends_with("meridian admin node remove 3"), "{report:?}");
         assert!(check("abc", 3).0.problems[0].next.ends_with("meridian admin node add ID"));
+    }
+
+    #[test]
+    fn a_learner_is_listed_as_a_move() {
+        let partition =
+            |learners| json!({"partition": 16, "learners": learners, "replaces": [1], "bytes": 9});
+        let [row] = &moves(&[partition(json!([])), partition(json!([4]))])[..] else { panic!() };
+        assert_eq!([&row["from"], &row["to"], &row["bytes"]], [1, 4, 9]);
     }
 
     #[test]

@@ -124,12 +124,18 @@ fn shortened(mut answer: Value) -> Value {
     if let Some(Value::Array(nodes)) = fields.get_mut("nodes") {
         for node in nodes {
             let id = node["id"].clone();
-            let held = partitions.iter().filter(|one| list(one, "replicas").contains(&id)).count();
-            let led = partitions.iter().filter(|one| one["leader"] == id).count();
-            (node["replicas"], node["leads"]) = (json!(held), json!(led));
+            let held = || partitions.iter().filter(|one| list(one, "replicas").contains(&id));
+            let led = || partitions.iter().filter(|one| one["leader"] == id);
+            (node["replicas"], node["leads"]) = (json!(held().count()), json!(led().count()));
+            node["bytes"] = json!(replicas::total(held(), "bytes"));
+            node["requests_per_s"] = json!(replicas::total(led(), "requests_per_s"));
         }
     }
     fields.insert("tables".to_owned(), replicas::tables(&partitions).into());
+    let moves = replicas::moves(&partitions);
+    if !moves.is_empty() {
+        fields.insert("moves".to_owned(), moves.into());
+    }
     answer
 }
 
@@ -149,7 +155,7 @@ mod tests {
                     {"id": 2, "region": "eu", "state": "Active", "alive": alive},
                     {"id": 3, "region": "eu", "state": "Removed", "alive": false},
                 ],
-                "partitions": [{"table": "t", "region": "eu", "leader": leader, "replicas": [1, 2]}],
+                "partitions": [{"table": "t", "region": "eu", "leader": leader, "replicas": [1, 2], "bytes": 70}],
                 "identities": [{
                     "region": "eu", "node": 1, "age_ms": if alive { 9_000 } else { 61_000 },
                     "problem": if alive { Value::Null } else { json!("why") },
@@ -184,9 +190,10 @@ mod tests {
             (&short["nodes"][0]["replicas"], &short["nodes"][0]["leads"]),
             (&json!(1), &json!(0))
         );
+        assert_eq!((&short["nodes"][1]["bytes"], short.get("moves")), (&json!(70), None));
         let table = json!([{
             "region": "eu", "table": "t", "partitions": 1, "without_leader": 1, "fewest_replicas": 1,
-            "sharing_a_zone": 1,
+            "sharing_a_zone": 1, "bytes": 70,
         }]);
         assert_eq!((&short["tables"], short.get("partitions")), (&table, None));
     }

@@ -182,6 +182,7 @@ impl Shape {
             region_failure_policy: FailurePolicy::Auto,
             silence: Duration::from_millis(SILENCE_MS_DEFAULT),
             repair_delay_ms: meridian_server::config::REPAIR_DELAY_MS_DEFAULT,
+            snapshot_bytes_per_s_max: meridian_server::config::SNAPSHOT_BYTES_PER_S_MAX_DEFAULT,
             index_read_wait: Duration::ZERO,
             archive: Some(archive),
             restore_bytes_per_s_max: 0,

@@ -29,7 +29,7 @@ impl Node {
     /// The cluster, this region's groups and nodes, as this node knows them.
     pub(crate) async fn status_json(&self) -> Value {
         let (global, state) = (self.control.global_state(), self.control.region_state());
-        let (Seen { groups: observed, held_back, wrong_clocks }, versions) =
+        let (Seen { groups: observed, held_back, wrong_clocks, .. }, versions) =
             tokio::join!(observe_region(self, &Scope::All), self.versions(&global));
         let nodes: Vec<Value> = global
             .nodes()
@@ -70,6 +70,9 @@ impl Node {
                     "leader": said.map(|(_, said)| said.leader.0),
                     "replicas": record.replicas.nodes().map(|n| n.0).collect::<Vec<_>>(),
                     "learners": record.replicas.learners.iter().map(|l| l.node.0).collect::<Vec<_>>(),
+                    "replaces": record.replicas.learners.iter().map(|l| l.replaces.map(|n| n.0)).collect::<Vec<_>>(),
+                    "bytes": said.and_then(|(_, said)| said.bytes),
+                    "requests_per_s": said.and_then(|(_, said)| said.requests_per_s),
                     "epoch": record.epoch,
                     "applied": applied.map(|index| index.0),
                     "asleep": self.hosting.sleeping_partition(record.id).is_some(),

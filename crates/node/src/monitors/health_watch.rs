@@ -49,6 +49,12 @@ fn show(node: &NodeContext, state: &RegionState) {
         (hosted.iter().filter(|one| !is_led(one)).count() + cannot_wake.count()) as f64;
     metrics::gauge!("meridian_partitions_without_leader").set(without_leader);
     metrics::gauge!("meridian_replicas_behind").set(node.replica_health.late() as f64);
+    let open = hosted.iter().filter_map(|one| node.hosting.contents(one.spec.partition));
+    let bytes = open.map(|one| one.bytes()).chain(sleeping.iter().map(|one| one.contents.bytes()));
+    metrics::gauge!("meridian_replica_bytes").set(bytes.sum::<u64>() as f64);
+    let learners = state.partitions().values().flat_map(|record| &record.replicas.learners);
+    let incoming = learners.filter(|learner| learner.node == node.id());
+    metrics::gauge!("meridian_replicas_incoming").set(incoming.count() as f64);
     let tables = state.tables().values().filter(|table| table.index_of.is_none());
     metrics::gauge!("meridian_tables").set(tables.count() as f64);
     for (name, region) in node.control.global_state().regions() {

@@ -1,4 +1,4 @@
-//! Reports which tables have a hot partition.
+//! Measures the request rates of partitions for the planner, and reports which tables have a hot one.
 //!
 //! A metric per partition would produce thousands of series, so only this node's few busiest
 //! partitions are reported, labelled by table.
@@ -22,6 +22,7 @@ type Uses = BTreeMap<PartitionId, (TableId, u64)>;
 /// Runs until the node stops.
 pub async fn watch(node: Arc<NodeContext>) {
     let (mut before, mut since, mut shown) = (Uses::new(), rt::now(), BTreeSet::new());
+    let mut led_before = BTreeMap::new();
     loop {
         rt::sleep(INTERVAL).await;
         let hosted = node.hosting.partitions();
@@ -32,7 +33,12 @@ pub async fn watch(node: Arc<NodeContext>) {
         let seconds = since.elapsed().as_secs_f64();
         since = rt::now();
         let hot = hottest(&before, &uses, seconds);
-        before = uses;
+        let led = hosted.iter().filter_map(|one| Some((one.spec.partition, one.group.leading()?)));
+        let led: BTreeMap<PartitionId, u64> = led.collect();
+        let throughout = led.iter().filter(|(id, term)| led_before.get(*id) == Some(*term));
+        let rate = |id| (requests(&before, &uses, id) as f64 / seconds).round() as u64;
+        node.request_rates.replace(throughout.map(|(id, _)| (*id, rate(*id))).collect());
+        (before, led_before) = (uses, led);
         let named = hot.into_iter().map(|(table, rate)| (node.table_name(table), rate));
         let named: BTreeMap<String, f64> = named.collect();
         shown.extend(named.keys().cloned());
@@ -44,13 +50,16 @@ pub async fn watch(node: Arc<NodeContext>) {
     }
 }
 
+/// The requests that a partition had between two polls.
+fn requests(before: &Uses, now: &Uses, partition: PartitionId) -> u64 {
+    let [before, now] = [before, now].map(|uses| uses.get(&partition).map_or(0, |(_, uses)| *uses));
+    // One that slept in between counts from 0 again.
+    now.checked_sub(before).unwrap_or(now)
+}
+
 /// Requests a second of the busiest partitions; of each table the one with the most.
 fn hottest(before: &Uses, now: &Uses, seconds: f64) -> BTreeMap<TableId, f64> {
-    let requests = now.iter().map(|(partition, (table, uses))| {
-        let known = before.get(partition).map_or(0, |(_, uses)| *uses);
-        // One that slept in between counts from 0 again.
-        (uses.checked_sub(known).unwrap_or(*uses), *table)
-    });
+    let requests = now.iter().map(|(id, (table, _))| (requests(before, now, *id), *table));
     let mut requests: Vec<(u64, TableId)> = requests.filter(|(count, _)| *count > 0).collect();
     requests.sort_unstable_by(|one, other| other.cmp(one));
     let mut hot = BTreeMap::new();

@@ -11,8 +11,8 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use meridian_base::{GroupId, NodeId, PartitionId};
 use meridian_control::planner::{
-    Limits, Observed, Stalls, Step, View, global_members, leaderless, member_step, plan,
-    plan_tables, region_members,
+    Limits, Observed, Stalls, Step, Usage, UsageHistory, View, global_members, leaderless,
+    member_step, plan, plan_tables, region_members,
 };
 use meridian_control::region::{Command as RegionCommand, RegionNode, RegionState, TableRecord};
 use meridian_control::table::TableStatus;
@@ -30,6 +30,8 @@ use std::time::Duration;
 
 /// Planning interval while tables are being created or deleted.
 const BUSY_INTERVAL: Duration = Duration::from_millis(50);
+/// Planning interval shortly after a step of a move, when the next one is likely to be due.
+const STEP_INTERVAL: Duration = Duration::from_millis(200);
 /// Planning interval otherwise.
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 /// So much longer for each partition of the region, where nothing moves: all of them are asked for and compared.
@@ -40,23 +42,30 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(10);
 /// Runs until the node stops.
 pub async fn run(node: Arc<Node>) {
     let mut state = node.control.watch_region();
-    let (mut last, mut stalls, began) = (FullSurvey::default(), Stalls::default(), rt::now());
+    let (mut last, mut memory) = (FullSurvey::default(), Memory::new());
     loop {
         if !is_suspended(&node) {
             let now = node.control.region_state();
             if !leads_region(&node) {
                 // The next leader does not know what moves.
-                (last, stalls) = Default::default();
+                (last, memory) = (FullSurvey::default(), Memory::new());
             } else if last.is_over(&now) {
-                let is_moving = plan_region(&node, &now, Some((&mut stalls, began))).await;
+                let is_moving = plan_region(&node, &now, Some(&mut memory)).await;
                 last = FullSurvey { at: Some(rt::now()), nodes: now.nodes().clone(), is_moving };
             } else {
                 plan_region(&node, &now, None).await;
             }
             plan_global(&node).await;
         }
-        let interval =
-            if is_pending(&node.control.region_state()) { BUSY_INTERVAL } else { IDLE_INTERVAL };
+        let now = node.control.region_state();
+        let interval = if is_pending(&now) {
+            BUSY_INTERVAL
+        } else if memory.stepped.is_some_and(|at| at.elapsed() < IDLE_INTERVAL) {
+            IDLE_INTERVAL.min(STEP_INTERVAL + survey_cost(now.partitions().len()))
+        } else {
+            IDLE_INTERVAL
+        };
+        drop(now);
         tokio::select! {
             biased;
             () = rt::sleep(interval) => {}
@@ -65,6 +74,36 @@ pub async fn run(node: Arc<Node>) {
                     return;
                 }
             }
+        }
+    }
+}
+
+/// What the leader of the region group keeps between surveys of all partitions.
+struct Memory {
+    began: rt::Instant,
+    stalls: Stalls,
+    usage: UsageHistory,
+    /// When a move last took a step.
+    stepped: Option<rt::Instant>,
+}
+
+impl Memory {
+    fn new() -> Self {
+        let (stalls, usage, stepped) = Default::default();
+        Memory { began: rt::now(), stalls, usage, stepped }
+    }
+
+    /// Completes a view of all partitions with what earlier ones showed.
+    fn update(&mut self, node: &Node, view: &mut View<'_>) {
+        let now_ms = u64::try_from(self.began.elapsed().as_millis()).unwrap_or(u64::MAX);
+        self.usage.update(view, now_ms);
+        for (partition, target) in self.stalls.update(view, now_ms) {
+            tracing::warn!(
+                table = node.table_of(partition),
+                partition = partition.0,
+                node = target.0,
+                "a new replica makes no progress and will be retried, on another node if possible; see that node's log"
+            );
         }
     }
 }
@@ -91,8 +130,11 @@ impl FullSurvey {
 
 /// Interval between surveys of all partitions.
 fn interval(partitions: usize, is_moving: bool) -> Duration {
-    let partitions = if is_moving { 0 } else { u32::try_from(partitions).unwrap_or(u32::MAX) };
-    IDLE_INTERVAL + INTERVAL_PER_PARTITION * partitions
+    IDLE_INTERVAL + survey_cost(if is_moving { 0 } else { partitions })
+}
+
+fn survey_cost(partitions: usize) -> Duration {
+    INTERVAL_PER_PARTITION * u32::try_from(partitions).unwrap_or(u32::MAX)
 }
 
 #[cfg(test)]
@@ -123,17 +165,17 @@ fn leads_region(node: &Node) -> bool {
 }
 
 /// Returns true if any surveyed replica or leadership is about to move. Plans for all partitions if
-/// it is given the stalls and the origin of their times, and otherwise only for unsettled tables.
+/// it is given the memory, and otherwise only for unsettled tables.
 async fn plan_region(
     node: &Arc<Node>,
     state: &RegionState,
-    stalls: Option<(&mut Stalls, rt::Instant)>,
+    mut memory: Option<&mut Memory>,
 ) -> bool {
-    let is_whole = stalls.is_some();
+    let is_whole = memory.is_some();
     if state.region().is_none() {
         return false;
     }
-    let Seen { groups: observed, held_back, .. } =
+    let Seen { groups: observed, held_back, room_bytes, .. } =
         observe_region(node, &if is_whole { Scope::All } else { unsettled(state) }).await;
     let mut groups: BTreeMap<PartitionId, Observed> = BTreeMap::new();
     let mut own = None;
@@ -145,20 +187,21 @@ async fn plan_region(
         }
     }
     let (limits, silent_ms, stalled) = (planner_limits(node), silent_ms(node), BTreeSet::new());
-    let mut view = View { state, silent_ms: silent_ms.clone(), held_back, groups, stalled, limits };
-    if let Some((stalls, began)) = stalls {
-        let now_ms = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
-        for (partition, target) in stalls.update(&mut view, now_ms) {
-            tracing::warn!(
-                table = node.table_of(partition),
-                partition = partition.0,
-                node = target.0,
-                "a new replica makes no progress and will be retried, on another node if possible; see that node's log"
-            );
-        }
+    let usage = Usage::default();
+    let mut view =
+        View { state, silent_ms: silent_ms.clone(), held_back, groups, stalled, usage, limits };
+    if let Some(memory) = &mut memory {
+        let is_missing =
+            |id: NodeId| is_live(&silent_ms, id, &limits) && !room_bytes.contains_key(&id);
+        view.usage.is_partial =
+            state.nodes().iter().any(|(id, known)| known.state.takes_replicas() && is_missing(*id));
+        view.usage.room_bytes =
+            room_bytes.iter().filter_map(|(id, room)| Some((*id, (*room)?))).collect();
+        memory.update(node, &mut view);
     }
     let mut steps = if is_whole { plan(&view) } else { plan_tables(&view) };
-    let mut is_moving = steps.iter().any(Step::is_move)
+    let has_move = steps.iter().any(Step::is_move);
+    let mut is_moving = has_move
         || is_whole && state.partitions().values().any(|one| !one.replicas.learners.is_empty());
     // Nodes close and remove what the catalog no longer names.
     let deleting = state.tables().values().filter(|t| t.status == TableStatus::Deleting);
@@ -175,6 +218,9 @@ async fn plan_region(
     }
     let leaders = leaders_of(&view);
     join_all(steps.into_iter().map(|step| carry_out(node, step, &leaders))).await;
+    if let Some(memory) = memory.filter(|_| has_move) {
+        memory.stepped = Some(rt::now());
+    }
     is_moving
 }
 
@@ -271,6 +317,12 @@ async fn carry_out(node: &Node, step: Step, leaders: &BTreeMap<GroupId, NodeId>)
         GroupId::Region | GroupId::Global(_) => None,
     };
     tracing::info!(%group, table, ?change, "a group changes");
+    let counter = match change {
+        GroupChange::ChangeVoters(..) => Some("meridian_replica_moves_total"),
+        GroupChange::Transfer(_) => Some("meridian_leader_transfers_total"),
+        GroupChange::AddLearner(_) | GroupChange::RemoveLearner(_) => None,
+    };
+    let counter = counter.filter(|_| matches!(group, GroupId::Partition(_)));
     let leader = leaders.get(&group).copied().unwrap_or(node.id());
     let step = GroupStep { group: group.to_u64(), change };
     let done = if leader == node.id() {
@@ -284,7 +336,9 @@ async fn carry_out(node: &Node, step: Step, leaders: &BTreeMap<GroupId, NodeId>)
         called.map_err(|e| e.to_string()).and_then(|b| decode(&b).map_err(|e| e.to_string()))
     };
     match done {
-        Ok(ControlAnswer::Done) => {}
+        Ok(ControlAnswer::Done) => {
+            counter.into_iter().for_each(|name| metrics::counter!(name).increment(1))
+        }
         Ok(other) => tracing::debug!(%group, ?other, "a step was not carried out"),
         Err(why) => tracing::debug!(%group, %why, "a step was not carried out"),
     }

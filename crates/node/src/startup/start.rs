@@ -197,7 +197,8 @@ impl Node {
         );
         let context = Arc::new(NodeContext {
             liveness_round: Default::default(),
-            network: Arc::new(PeerNetwork(peers.clone())),
+            network: Arc::new(PeerNetwork::new(peers.clone(), options.snapshot_bytes_per_s_max)),
+            request_rates: Default::default(),
             hosting,
             peers,
             items,

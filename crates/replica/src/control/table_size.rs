@@ -35,6 +35,11 @@ impl Contents {
         let sizes = std::iter::once((header.items, header.item_bytes)).chain(local).collect();
         Contents { sizes, indexed: indexed.collect() }
     }
+
+    /// The size of the items and of the local index entries.
+    pub fn bytes(&self) -> u64 {
+        self.sizes.iter().map(|(_, bytes)| bytes).sum()
+    }
 }
 
 /// How much partitions hold together, by the number in [`Contents::sizes`].

@@ -83,6 +83,7 @@ impl NodeContext {
             held_back: observe_region(self, &Scope::Some(Vec::new())).await.held_back,
             groups: BTreeMap::new(),
             stalled: Default::default(),
+            usage: Default::default(),
             limits: planner_limits(self),
         };
         place_table(&view, &ranges).ok()

@@ -14,8 +14,8 @@
 
 use meridian_storage::StorageError;
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 
 /// Tells how many bytes are free where a directory is.
 pub type FreeBytes = Arc<dyn Fn(&Path) -> Result<u64, StorageError> + Send + Sync>;
@@ -25,6 +25,7 @@ pub type FreeBytes = Arc<dyn Fn(&Path) -> Result<u64, StorageError> + Send + Syn
 pub struct DiskSpace {
     short: AtomicBool,
     refusing: AtomicBool,
+    room_bytes: Mutex<Option<u64>>,
 }
 
 impl DiskSpace {
@@ -38,6 +39,11 @@ impl DiskSpace {
         self.refusing.load(Ordering::Relaxed)
     }
 
+    /// The free space above the minimum; none before the first reading.
+    pub fn room_bytes(&self) -> Option<u64> {
+        *self.room_bytes.lock().expect("no holder panics")
+    }
+
     /// Refuses writes until there is room again.
     pub fn refuse(&self) {
         self.refusing.store(true, Ordering::Relaxed);
@@ -46,6 +52,7 @@ impl DiskSpace {
     /// Records a reading. Writes resume only at a quarter above the minimum, so that a node near
     /// the threshold does not flap.
     pub fn note(&self, free: u64, least: u64) {
+        *self.room_bytes.lock().expect("no holder panics") = Some(free.saturating_sub(least));
         let short = if self.is_short() { free < resume_at(least) } else { free < least };
         if short == self.short.swap(short, Ordering::Relaxed) {
             return;

@@ -4,3 +4,4 @@ pub mod disk_space;
 pub mod leaderships;
 pub mod observe;
 pub mod replica_health;
+pub mod request_rates;

@@ -63,6 +63,8 @@ pub fn observe(group: GroupId, status: &GroupStatus) -> Option<Observation> {
             .collect(),
         applied: status.applied.map_or(0, |index| index.0),
         progress: progress.collect(),
+        bytes: None,
+        requests_per_s: None,
     })
 }
 
@@ -84,12 +86,30 @@ pub fn observed_here(node: &NodeContext, scope: &Scope) -> ControlAnswer {
             groups.iter().filter_map(|id| Some((*id, node.hosting.status(*id)?))).collect()
         }
     };
-    let led = known.iter().filter_map(|(id, status)| observe(*id, status));
+    let led = known.iter().filter_map(|(id, status)| {
+        let mut observation = observe(*id, status)?;
+        // Every node asks every other one for the awake groups, and needs only their progress.
+        if let GroupId::Partition(id) = *id
+            && *scope != Scope::Awake
+        {
+            let is_asleep = node.hosting.sleeping_partition(id).is_some();
+            observation.bytes = node.hosting.contents(id).map(|contents| contents.bytes());
+            observation.requests_per_s =
+                if is_asleep { Some(0) } else { node.request_rates.of(id) };
+        }
+        Some(observation)
+    });
     let silent = silent_ms(node).into_iter().map(|(id, ms)| (id.0, ms)).collect();
     let wrong_clock = node.clock.is_wrong();
     // Nodes of release 0.1.0 know only this reason to hold one back.
     let short_of_room = node.disk_space.is_short() || wrong_clock;
-    ControlAnswer::Observed { groups: led.collect(), silent_ms: silent, short_of_room, wrong_clock }
+    ControlAnswer::Observed {
+        groups: led.collect(),
+        silent_ms: silent,
+        short_of_room,
+        wrong_clock,
+        room_bytes: node.disk_space.room_bytes(),
+    }
 }
 
 pub fn to_observed(leader: NodeId, said: Observation) -> Observed {
@@ -105,6 +125,8 @@ pub fn to_observed(leader: NodeId, said: Observation) -> Observed {
         learners: said.learners.into_iter().map(NodeId).collect(),
         caught_up,
         progress: progress.collect(),
+        bytes: said.bytes,
+        requests_per_s: said.requests_per_s,
     }
 }
 
@@ -117,6 +139,8 @@ pub struct Seen {
     pub held_back: BTreeSet<NodeId>,
     /// Those whose clock is wrong.
     pub wrong_clocks: BTreeSet<NodeId>,
+    /// The nodes that responded, with their free space above `disk_free_bytes_min` if they report it.
+    pub room_bytes: BTreeMap<NodeId, Option<u64>>,
 }
 
 /// What each node of the region says of itself; those that do not answer are left out.
@@ -131,9 +155,11 @@ pub async fn ask_region(node: &NodeContext, scope: &Scope) -> Vec<(NodeId, Contr
 pub async fn observe_region(node: &NodeContext, scope: &Scope) -> Seen {
     let mut seen = Seen::default();
     for (leader, answer) in ask_region(node, scope).await {
-        let ControlAnswer::Observed { groups, short_of_room, wrong_clock, .. } = answer else {
+        let ControlAnswer::Observed { groups, short_of_room, wrong_clock, room_bytes, .. } = answer
+        else {
             continue;
         };
+        seen.room_bytes.insert(leader, room_bytes);
         if short_of_room {
             seen.held_back.insert(leader);
         }

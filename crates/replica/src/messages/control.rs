@@ -169,6 +169,12 @@ pub struct Observation {
     /// How far the learners of a partition are. Older versions neither send nor read it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub progress: Vec<LearnerProgress>,
+    /// The size of a partition. Older versions neither send nor read it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub bytes: Option<u64>,
+    /// Its request rate, once this leader has measured it. Older versions neither send nor read it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub requests_per_s: Option<u64>,
 }
 
 /// How far a learner is.
@@ -234,6 +240,9 @@ pub enum ControlAnswer {
         /// True while its clock is wrong.
         #[serde(default)]
         wrong_clock: bool,
+        /// Its free space above `disk_free_bytes_min`; none from older versions and from nodes in memory.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        room_bytes: Option<u64>,
     },
     /// The node does not lead the group; the leader, where it knows one.
     NotLeader {

@@ -12,6 +12,7 @@
 //! Tested by `config/tests.rs`, which also keeps `docs/reference/config.md` in step.
 
 mod audit;
+mod choices;
 mod field;
 mod master_key;
 mod named_keys;
@@ -30,12 +31,14 @@ mod tls_tests;
 
 use field::{Field, Reading};
 
+pub use choices::{EngineChoice, FailurePolicy, LogFormat};
 pub use field::{ConfigErrors, FieldDoc, Problem, markdown};
 pub use master_key::{ARCHIVE, ENCRYPTION, KeySettings, KeySource, MasterKeys};
+pub use node::NodeConfig;
 pub use node::{
     DISK_FREE_BYTES_MIN_DEFAULT, PARTITIONS_DEFAULT, REPAIR_DELAY_MS_DEFAULT, SILENCE_MS_DEFAULT,
+    SNAPSHOT_BYTES_PER_S_MAX_DEFAULT,
 };
-pub use node::{EngineChoice, FailurePolicy, LogFormat, NodeConfig};
 pub use node_fields::NODE_FIELDS;
 pub use overrides::Overrides;
 pub use renewal::at_hangups;

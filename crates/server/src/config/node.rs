@@ -1,6 +1,7 @@
 //! The configuration of one node (`node.toml`).
 
 use super::audit::{self, RawAudit};
+use super::choices::{EngineChoice, FailurePolicy, LogFormat};
 use super::field::{Field, Reading};
 use super::master_key::{self, ENCRYPTION, MasterKeys, RawKeys};
 use super::named_keys::{self, RawNamedKey};
@@ -18,7 +19,6 @@ use serde::Deserialize;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::str::FromStr;
 use std::time::Duration;
 
 /// `node.toml` as written.
@@ -54,6 +54,7 @@ struct RawNodeConfig {
     region_failure_policy: Field<String>,
     silence_ms: Field<u64>,
     repair_delay_ms: Field<u64>,
+    snapshot_bytes_per_s_max: Field<u64>,
     index_read_wait_ms: Field<u64>,
     archive_dir: Field<PathBuf>,
     archive_url: Field<String>,
@@ -76,79 +77,6 @@ struct RawNodeConfig {
     audit: Field<RawAudit>,
     #[serde(flatten)]
     unknown: BTreeMap<String, toml::Value>,
-}
-
-/// A storage engine that a node can keep its data in.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum EngineChoice {
-    /// A log-structured merge tree on disk.
-    Lsm,
-    Sled,
-    /// Nothing on disk; `dev --in-memory` only.
-    Memory,
-}
-
-impl EngineChoice {
-    /// The name in files and flags.
-    pub fn name(self) -> &'static str {
-        match self {
-            EngineChoice::Lsm => "lsm",
-            EngineChoice::Sled => "sled",
-            EngineChoice::Memory => "memory",
-        }
-    }
-}
-
-impl FromStr for EngineChoice {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        match text {
-            "lsm" => Ok(EngineChoice::Lsm),
-            "sled" => Ok(EngineChoice::Sled),
-            _ => Err("must be lsm or sled".to_owned()),
-        }
-    }
-}
-
-/// Who marks a silent region Lost.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum FailurePolicy {
-    Manual,
-    /// A majority of the other regions, after the silence.
-    Auto,
-}
-
-impl FromStr for FailurePolicy {
-    type Err = ();
-
-    fn from_str(text: &str) -> Result<Self, ()> {
-        match text {
-            "manual" => Ok(FailurePolicy::Manual),
-            "auto" => Ok(FailurePolicy::Auto),
-            _ => Err(()),
-        }
-    }
-}
-
-/// The form of log lines.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum LogFormat {
-    Text,
-    /// One JSON object a line.
-    Json,
-}
-
-impl FromStr for LogFormat {
-    type Err = ();
-
-    fn from_str(text: &str) -> Result<Self, ()> {
-        match text {
-            "text" => Ok(LogFormat::Text),
-            "json" => Ok(LogFormat::Json),
-            _ => Err(()),
-        }
-    }
 }
 
 /// What a node runs with; every value is within its limits.
@@ -214,6 +142,7 @@ pub struct NodeConfig {
     pub silence: Duration,
     /// How long a node must be unreachable before its replicas are recreated elsewhere.
     pub repair_delay_ms: u64,
+    pub snapshot_bytes_per_s_max: u64,
     /// How long reads of global indexes wait at most for writes before them.
     pub index_read_wait: Duration,
     /// Where the point-in-time archive is; none where none is kept.
@@ -291,6 +220,7 @@ impl NodeConfig {
             format!("region_failure_policy = \"{policy}\""),
             format!("silence_ms = {}", self.silence.as_millis()),
             format!("repair_delay_ms = {}", self.repair_delay_ms),
+            format!("snapshot_bytes_per_s_max = {}", self.snapshot_bytes_per_s_max),
             format!("index_read_wait_ms = {}", self.index_read_wait.as_millis()),
             format!("restore_bytes_per_s_max = {}", self.restore_bytes_per_s_max),
             format!("log_format = \"{format}\""),
@@ -440,6 +370,11 @@ fn validate(raw: RawNodeConfig, kinds: &dyn StoreKinds) -> Result<NodeConfig, Co
     };
     let silence_ms = r.or("silence_ms", raw.silence_ms, SILENCE_MS_DEFAULT);
     let repair_delay_ms = r.or("repair_delay_ms", raw.repair_delay_ms, REPAIR_DELAY_MS_DEFAULT);
+    let snapshot_bytes_per_s_max = r.or(
+        "snapshot_bytes_per_s_max",
+        raw.snapshot_bytes_per_s_max,
+        SNAPSHOT_BYTES_PER_S_MAX_DEFAULT,
+    );
     let log_format = match raw.log_format {
         Field::Absent => Some(LogFormat::Text),
         given => r.parsed("log_format", given),
@@ -539,6 +474,7 @@ fn validate(raw: RawNodeConfig, kinds: &dyn StoreKinds) -> Result<NodeConfig, Co
             region_failure_policy: policy,
             silence: Duration::from_millis(silence_ms),
             repair_delay_ms,
+            snapshot_bytes_per_s_max,
             index_read_wait: Duration::from_millis(index_read_wait_ms),
             archive,
             restore_bytes_per_s_max,
@@ -561,6 +497,8 @@ pub const DISK_FREE_BYTES_MIN_DEFAULT: u64 = 256 * 1024 * 1024;
 pub const SILENCE_MS_DEFAULT: u64 = 3_000;
 /// Long enough for a reboot.
 pub const REPAIR_DELAY_MS_DEFAULT: u64 = 300_000;
+/// About half of a gigabit link.
+pub const SNAPSHOT_BYTES_PER_S_MAX_DEFAULT: u64 = 64 * 1024 * 1024;
 
 /// Reads the access keys of clients, where a file is named.
 fn credentials(r: &mut Reading, field: Field<PathBuf>) -> (Option<PathBuf>, Option<Credentials>) {

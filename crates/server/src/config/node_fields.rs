@@ -153,6 +153,12 @@ pub const NODE_FIELDS: &[FieldDoc] = &[
         "How long a node must be unreachable before its replicas are recreated on other nodes. Use the same value on all nodes.",
     ),
     doc(
+        "snapshot_bytes_per_s_max",
+        "an integer from 0",
+        "`67108864`",
+        "Combined rate limit, in bytes per second, for the snapshots that this node sends when replicas are moved or repaired. 0 is unlimited.",
+    ),
+    doc(
         "archive_dir",
         "a path",
         "none",

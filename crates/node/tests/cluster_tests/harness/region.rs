@@ -54,6 +54,8 @@ pub struct Region {
     pub master_key: Option<MasterKey>,
     /// Their repair delay.
     pub repair_delay_ms: u64,
+    /// Their limit on sending snapshots.
+    pub snapshot_bytes_per_s_max: u64,
     /// Their named keys.
     pub named_keys: BTreeMap<String, MasterKey>,
 }
@@ -102,6 +104,7 @@ impl Region {
             buckets,
             master_key: None,
             repair_delay_ms: 300_000,
+            snapshot_bytes_per_s_max: 0,
             named_keys: BTreeMap::new(),
         };
         for id in 1..=NODES {
@@ -167,6 +170,7 @@ impl Region {
         let free = Arc::clone(self.free.entry(id).or_insert_with(|| Arc::new(u64::MAX.into())));
         options.free_bytes = Arc::new(move |_| Ok(free.load(Ordering::Relaxed)));
         options.repair_delay_ms = self.repair_delay_ms;
+        options.snapshot_bytes_per_s_max = self.snapshot_bytes_per_s_max;
         options.master_key = self.master_key.clone();
         options.named_keys = self.named_keys.clone();
         let node = Node::start(options, listener).await?;

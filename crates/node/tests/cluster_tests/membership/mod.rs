@@ -2,6 +2,7 @@
 
 pub(crate) mod addresses;
 pub(crate) mod auto_join;
+pub(crate) mod balance;
 pub(crate) mod commands;
 pub(crate) mod duplicates;
 pub(crate) mod feature_level;

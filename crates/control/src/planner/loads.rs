@@ -1,0 +1,259 @@
+//! What each node carries, and whether moving a replica or a leadership makes that more even.
+//!
+//! Replicas are balanced by count, bytes and request rate, and leaderships by count and request rate. The imbalance of
+//! a region is the weighted sum, over these dimensions and all nodes, of the squared ratio of a node's load to the mean.
+//! An empty and idle partition changes only the counts, so such partitions are spread evenly by count.
+//!
+//! # Invariants
+//!
+//! - A move with a positive [gain](Balance::gain) lowers the imbalance, so balancing terminates.
+//! - The gain assumes that the source is less loaded and the target more loaded than measured, by a tolerance.
+//!   Fluctuations within the tolerance therefore cannot make both a move and its reversal worthwhile.
+//!
+//! Tested by `planner/balance_tests.rs`.
+
+use super::View;
+use super::usage::PartitionUsage;
+use crate::region::{PartitionRecord, Stage};
+use meridian_base::{NodeId, PartitionId};
+use std::collections::BTreeMap;
+
+/// This much of each partition's request rate is ignored, so that sporadic requests move nothing.
+const IDLE_REQUESTS_PER_S: f64 = 10.0;
+/// A disk is filling, and sheds replicas, below this fraction of room.
+const FILLING_ROOM: f64 = 0.10;
+/// Balancing leaves a disk at least this fraction of room.
+const AMPLE_ROOM: f64 = 0.25;
+/// A node starts no further copy while it sends or receives this much.
+const COPYING_BYTES_MAX: u64 = 2 << 30;
+
+/// One quantity that is balanced.
+struct Dimension {
+    importance: f64,
+    /// The relative error that is assumed for each node's total.
+    tolerance: f64,
+    /// A difference between two nodes up to this is ignored in addition.
+    slack: f64,
+    /// A smaller mean per node counts as this, so that a negligible quantity does not outweigh the others.
+    mean_min: f64,
+}
+
+const COUNT: Dimension = Dimension { importance: 1.0, tolerance: 0.0, slack: 0.0, mean_min: 1.0 };
+const BYTES: Dimension =
+    Dimension { importance: 8.0, tolerance: 0.025, slack: 0.0, mean_min: 256.0 * 1024.0 };
+const REPLICA_RATE: Dimension =
+    Dimension { importance: 1.0, tolerance: 0.15, slack: 100.0, mean_min: 500.0 };
+const LEADER_RATE: Dimension =
+    Dimension { importance: 4.0, tolerance: 0.125, slack: 20.0, mean_min: 50.0 };
+
+/// The totals of all nodes in `N` dimensions.
+pub(super) struct Balance<const N: usize> {
+    dimensions: [Dimension; N],
+    /// Each dimension's importance divided by its squared mean.
+    factors: [f64; N],
+    weights: BTreeMap<PartitionId, [f64; N]>,
+    /// The weight of a partition that is empty and idle.
+    unit: [f64; N],
+    nodes: BTreeMap<NodeId, [f64; N]>,
+}
+
+impl<const N: usize> Balance<N> {
+    fn new<'v, Holders: Iterator<Item = NodeId>>(
+        view: &'v View<'_>,
+        dimensions: [Dimension; N],
+        weight: impl Fn(&PartitionUsage) -> [f64; N],
+        holders: impl Fn(&'v PartitionRecord) -> Holders,
+    ) -> Self {
+        let weights =
+            view.usage.partitions.iter().map(|(id, usage)| (*id, weight(usage))).collect();
+        let (unit, nodes) = (weight(&PartitionUsage::default()), BTreeMap::new());
+        let mut balance = Balance { dimensions, factors: [0.0; N], weights, unit, nodes };
+        for partition in view.partitions() {
+            // It is never balanced, and its nodes must not give away other partitions to make up for it.
+            if partition.stage == Stage::Retired {
+                balance.weights.insert(partition.id, [0.0; N]);
+            }
+            holders(partition).for_each(|node| balance.add(Some(partition.id), node));
+        }
+        let nodes = view.fit_nodes().count().max(1) as f64;
+        balance.factors = std::array::from_fn(|d| {
+            let mean = balance.nodes.values().map(|total| total[d]).sum::<f64>() / nodes;
+            let mean = mean.max(balance.dimensions[d].mean_min);
+            balance.dimensions[d].importance / (mean * mean)
+        });
+        balance
+    }
+
+    fn weight(&self, partition: Option<PartitionId>) -> [f64; N] {
+        partition.and_then(|id| self.weights.get(&id).copied()).unwrap_or(self.unit)
+    }
+
+    fn total(&self, node: NodeId) -> [f64; N] {
+        self.nodes.get(&node).copied().unwrap_or([0.0; N])
+    }
+
+    /// Adds a partition to a node; `None` stands for a new one.
+    pub(super) fn add(&mut self, partition: Option<PartitionId>, node: NodeId) {
+        let (weight, total) = (self.weight(partition), self.total(node));
+        self.nodes.insert(node, std::array::from_fn(|d| total[d] + weight[d]));
+    }
+
+    pub(super) fn shift(&mut self, partition: PartitionId, from: NodeId, to: NodeId) {
+        let (weight, total) = (self.weight(Some(partition)), self.total(from));
+        self.nodes.insert(from, std::array::from_fn(|d| total[d] - weight[d]));
+        self.add(Some(partition), to);
+    }
+
+    /// Orders nodes by how much the partition would add to the imbalance there.
+    pub(super) fn cost(&self, partition: Option<PartitionId>, node: NodeId) -> Score {
+        let (weight, total) = (self.weight(partition), self.total(node));
+        Score((0..N).map(|d| self.factors[d] * weight[d] * total[d]).sum())
+    }
+
+    /// By how much a move is certain to lower the imbalance. It is worthwhile if that is positive.
+    pub(super) fn gain(&self, partition: PartitionId, from: NodeId, to: NodeId) -> Score {
+        let (weight, from, to) = (self.weight(Some(partition)), self.total(from), self.total(to));
+        let gains = self.dimensions.iter().enumerate().map(|(d, dimension)| {
+            let margin = dimension.tolerance * (from[d] + to[d]) + dimension.slack;
+            self.factors[d] * weight[d] * (from[d] - to[d] - weight[d] - margin)
+        });
+        Score(gains.sum())
+    }
+}
+
+/// A cost or a gain, totally ordered.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Score(f64);
+
+impl Score {
+    pub(super) fn is_positive(self) -> bool {
+        self.0 > 0.0
+    }
+}
+
+impl Ord for Score {
+    fn cmp(&self, other: &Self) -> std::cmp::Ordering {
+        self.0.total_cmp(&other.0)
+    }
+}
+
+impl PartialOrd for Score {
+    fn partial_cmp(&self, other: &Self) -> Option<std::cmp::Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl PartialEq for Score {
+    fn eq(&self, other: &Self) -> bool {
+        self.cmp(other).is_eq()
+    }
+}
+
+impl Eq for Score {}
+
+/// The copies that a node sends, or those that it receives.
+#[derive(Debug, Clone, Copy, Default)]
+struct Copies {
+    count: usize,
+    bytes: u64,
+}
+
+/// The replicas and leaderships of each node once the moves in progress are done.
+pub(super) struct Loads<'v> {
+    view: &'v View<'v>,
+    /// Count, bytes and request rate.
+    pub(super) replicas: Balance<3>,
+    /// Count and request rate.
+    pub(super) leaders: Balance<2>,
+    room_bytes: BTreeMap<NodeId, f64>,
+    sending: BTreeMap<NodeId, Copies>,
+    receiving: BTreeMap<NodeId, Copies>,
+}
+
+impl<'v> Loads<'v> {
+    pub(super) fn of(view: &'v View<'v>) -> Self {
+        let busy = |rate: f64| (rate - IDLE_REQUESTS_PER_S).max(0.0);
+        let replicas = Balance::new(
+            view,
+            [COUNT, BYTES, REPLICA_RATE],
+            |usage| [1.0, usage.bytes as f64, busy(usage.sustained_requests_per_s)],
+            |partition| partition.replicas.voters.iter().copied(),
+        );
+        let leaders = Balance::new(
+            view,
+            [COUNT, LEADER_RATE],
+            |usage| [1.0, busy(usage.recent_requests_per_s)],
+            |partition| {
+                let observed = view.groups.get(&partition.id).map(|group| group.leader);
+                observed.or(partition.first_leader).into_iter()
+            },
+        );
+        let room_bytes = view.usage.room_bytes.iter().map(|(node, room)| (*node, *room as f64));
+        let (room_bytes, sending, receiving) = (room_bytes.collect(), [].into(), [].into());
+        let mut loads = Loads { view, replicas, leaders, room_bytes, sending, receiving };
+        for partition in view.partitions() {
+            for learner in &partition.replicas.learners {
+                loads.add_move(partition.id, learner.node, learner.replaces);
+            }
+        }
+        loads
+    }
+
+    fn bytes(&self, partition: PartitionId) -> u64 {
+        self.view.usage.partitions.get(&partition).map_or(0, |usage| usage.bytes)
+    }
+
+    /// Accounts for a new replica on `to`. A stalled move uses no budget.
+    pub(super) fn add_move(&mut self, partition: PartitionId, to: NodeId, from: Option<NodeId>) {
+        let bytes = self.bytes(partition);
+        self.room_bytes.entry(to).and_modify(|room| *room -= bytes as f64);
+        match from {
+            Some(from) => {
+                self.replicas.shift(partition, from, to);
+                self.room_bytes.entry(from).and_modify(|room| *room += bytes as f64);
+            }
+            None => self.replicas.add(Some(partition), to),
+        }
+        if self.view.stalled.contains(&(partition, to)) {
+            return;
+        }
+        let sender = self.view.groups.get(&partition).map(|group| group.leader);
+        let sending = sender.map(|sender| self.sending.entry(sender).or_default());
+        for copies in sending.into_iter().chain([self.receiving.entry(to).or_default()]) {
+            copies.count += 1;
+            copies.bytes += bytes;
+        }
+    }
+
+    fn has_budget(&self, copies: Option<&Copies>) -> bool {
+        let copies = copies.copied().unwrap_or_default();
+        copies.count < self.view.limits.moves_per_node_max && copies.bytes < COPYING_BYTES_MAX
+    }
+
+    pub(super) fn can_send(&self, node: NodeId) -> bool {
+        self.has_budget(self.sending.get(&node))
+    }
+
+    pub(super) fn can_receive(&self, node: NodeId) -> bool {
+        self.has_budget(self.receiving.get(&node))
+    }
+
+    /// Whether, after `bytes` more, less than `fraction` is left of the space that a node has for replicas.
+    fn has_less_room(&self, node: NodeId, bytes: u64, fraction: f64) -> bool {
+        let [_, held, _] = self.replicas.total(node);
+        self.room_bytes
+            .get(&node)
+            .is_some_and(|room| room - (bytes as f64) < fraction * (room + held))
+    }
+
+    /// Whether moving this replica away would relieve a filling disk.
+    pub(super) fn should_shed(&self, partition: PartitionId, node: NodeId) -> bool {
+        self.bytes(partition) > 0 && self.has_less_room(node, 0, FILLING_ROOM)
+    }
+
+    /// Whether a node has ample room for a replica, and for the spool file of its snapshot.
+    pub(super) fn has_room(&self, partition: Option<PartitionId>, node: NodeId) -> bool {
+        let bytes = partition.map_or(0, |id| self.bytes(id));
+        !self.has_less_room(node, bytes.saturating_mul(2), AMPLE_ROOM)
+    }
+}

@@ -1,0 +1,73 @@
+//! The sizes and request rates of partitions, smoothed over the leaders' reports.
+//!
+//! The history belongs to the planner rather than to a leader, so that it survives a transfer: a new leader reports no
+//! rate at first, and its node must not appear idle meanwhile. It is not replicated.
+//!
+//! Tested by `planner/balance_tests.rs`.
+
+use super::View;
+use meridian_base::{NodeId, PartitionId};
+use std::collections::BTreeMap;
+
+/// Time constant of the rate that moves leaderships.
+const RECENT_MS: f64 = 60_000.0;
+/// Time constant of the rate that moves replicas. Copying one is expensive, so a burst must not cause it.
+const SUSTAINED_MS: f64 = 300_000.0;
+
+/// What one partition costs.
+#[derive(Debug, Clone, Copy, PartialEq, Default)]
+pub struct PartitionUsage {
+    pub bytes: u64,
+    pub recent_requests_per_s: f64,
+    pub sustained_requests_per_s: f64,
+}
+
+/// What the planner balances besides counts. The default value balances counts only.
+#[derive(Debug, Clone, Default)]
+pub struct Usage {
+    /// A partition that is missing counts as empty and idle.
+    pub partitions: BTreeMap<PartitionId, PartitionUsage>,
+    /// Each node's free space above `disk_free_bytes_min`. A node that is missing has enough.
+    pub room_bytes: BTreeMap<NodeId, u64>,
+    /// A live node did not report. Its partitions would appear to have no leader, so nothing is balanced.
+    pub is_partial: bool,
+}
+
+/// The usage of a region's partitions over time.
+#[derive(Debug, Default)]
+pub struct UsageHistory {
+    partitions: BTreeMap<PartitionId, PartitionUsage>,
+    updated_ms: Option<u64>,
+}
+
+impl UsageHistory {
+    /// Adds the reports in a view of all partitions, and sets [`Usage::partitions`]. `now_ms` is any monotonic time.
+    pub fn update(&mut self, view: &mut View<'_>, now_ms: u64) {
+        let elapsed_ms = now_ms.saturating_sub(self.updated_ms.unwrap_or(now_ms)) as f64;
+        let smooth = |average: &mut f64, rate: u64, constant_ms: f64| {
+            *average += (rate as f64 - *average) * elapsed_ms / (elapsed_ms + constant_ms);
+        };
+        let (before, mut unmeasured) = (std::mem::take(&mut self.partitions), Vec::new());
+        for id in view.partitions().map(|partition| partition.id) {
+            let (known, observed) = (before.get(&id).copied(), view.groups.get(&id));
+            let reported = observed.and_then(|observed| observed.bytes);
+            let Some(bytes) = reported.or(known.map(|known| known.bytes)) else {
+                unmeasured.extend(observed.map(|_| id));
+                continue;
+            };
+            let mut usage = PartitionUsage { bytes, ..known.unwrap_or_default() };
+            if let Some(rate) = observed.and_then(|observed| observed.requests_per_s) {
+                smooth(&mut usage.recent_requests_per_s, rate, RECENT_MS);
+                smooth(&mut usage.sustained_requests_per_s, rate, SUSTAINED_MS);
+            }
+            self.partitions.insert(id, usage);
+        }
+        self.updated_ms = Some(now_ms);
+        // Leaders of older releases report no sizes. With the average size, their partitions are spread by count.
+        let total: u64 = self.partitions.values().map(|usage| usage.bytes).sum();
+        let bytes = total.checked_div(self.partitions.len() as u64).unwrap_or(0);
+        let average = PartitionUsage { bytes, ..PartitionUsage::default() };
+        view.usage.partitions = self.partitions.clone();
+        view.usage.partitions.extend(unmeasured.into_iter().map(|id| (id, average)));
+    }
+}

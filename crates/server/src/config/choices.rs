@@ -1,0 +1,76 @@
+//! The settings that take one of a few words.
+
+use std::str::FromStr;
+
+/// A storage engine that a node can keep its data in.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum EngineChoice {
+    /// A log-structured merge tree on disk.
+    Lsm,
+    Sled,
+    /// Nothing on disk; `dev --in-memory` only.
+    Memory,
+}
+
+impl EngineChoice {
+    /// The name in files and flags.
+    pub fn name(self) -> &'static str {
+        match self {
+            EngineChoice::Lsm => "lsm",
+            EngineChoice::Sled => "sled",
+            EngineChoice::Memory => "memory",
+        }
+    }
+}
+
+impl FromStr for EngineChoice {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        match text {
+            "lsm" => Ok(EngineChoice::Lsm),
+            "sled" => Ok(EngineChoice::Sled),
+            _ => Err("must be lsm or sled".to_owned()),
+        }
+    }
+}
+
+/// Who marks a silent region Lost.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum FailurePolicy {
+    Manual,
+    /// A majority of the other regions, after the silence.
+    Auto,
+}
+
+impl FromStr for FailurePolicy {
+    type Err = ();
+
+    fn from_str(text: &str) -> Result<Self, ()> {
+        match text {
+            "manual" => Ok(FailurePolicy::Manual),
+            "auto" => Ok(FailurePolicy::Auto),
+            _ => Err(()),
+        }
+    }
+}
+
+/// The form of log lines.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LogFormat {
+    Text,
+    /// One JSON object a line.
+    Json,
+}
+
+impl FromStr for LogFormat {
+    type Err = ();
+
+    fn from_str(text: &str) -> Result<Self, ()> {
+        match text {
+            "text" => Ok(LogFormat::Text),
+            "json" => Ok(LogFormat::Json),
+            _ => Err(()),
+        }
+    }
+}
