@@ -31,7 +31,9 @@ impl GlobalState {
             Command::RemoveReplica { name, region, at_ms } => {
                 self.remove_replica(name, region, *at_ms)
             }
-            Command::ReplicaRemoved { name, region } => self.replica_removed(name, region),
+            Command::ReplicaRemoved { name, region, table } => {
+                self.replica_removed(name, region, *table)
+            }
             Command::UpdateTableDefinition { name, expected_version, definition } => {
                 self.update_definition(name, *expected_version, definition)
             }
@@ -130,13 +132,22 @@ impl GlobalState {
         Ok(table.changed())
     }
 
-    fn replica_removed(&mut self, name: &str, region: &str) -> CommandResult {
+    /// The command that reports a region's replica of a table as deleted. It names the table's id only at a feature
+    /// level at which no node ignores that.
+    pub fn removal_of(&self, name: &str, region: &str) -> Command {
+        let is_understood = self.feature_level().allows(Feature::SoleReplicaRemoval);
+        let table = self.tables.get(name).map(|known| known.table).filter(|_| is_understood);
+        Command::ReplicaRemoved { name: name.to_owned(), region: region.to_owned(), table }
+    }
+
+    fn replica_removed(&mut self, name: &str, region: &str, id: Option<TableId>) -> CommandResult {
         let removes_sole = self.feature_level().allows(Feature::SoleReplicaRemoval);
-        let table = self.tables.get_mut(name).ok_or(Refusal::TableNotFound)?;
+        let table = self.tables.get_mut(name).filter(|known| id.is_none_or(|id| id == known.table));
+        let table = table.ok_or(Refusal::TableNotFound)?;
         let status = table.replicas.get(region).ok_or(Refusal::ReplicaNotFound)?.status;
         match status {
             ReplicaStatus::Deleting => {}
-            ReplicaStatus::Active if removes_sole && table.replicas.len() == 1 => {}
+            ReplicaStatus::Active if removes_sole && id.is_some() && table.replicas.len() == 1 => {}
             ReplicaStatus::Creating | ReplicaStatus::CreationFailed | ReplicaStatus::Active => {
                 return Err(Refusal::ReplicaInUse { status });
             }

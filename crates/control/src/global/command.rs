@@ -94,7 +94,13 @@ pub enum Command {
     RemoveReplica { name: String, region: String, at_ms: u64 },
     /// The replica is deleted. A table with one replica left is global no more. A table's only
     /// replica is deleted without having been marked Deleting.
-    ReplicaRemoved { name: String, region: String },
+    ReplicaRemoved {
+        name: String,
+        region: String,
+        /// Protects a later table of that name from a delayed command. See [`GlobalState::removal_of`].
+        #[serde(with = "stored::id_option", default, skip_serializing_if = "Option::is_none")]
+        table: Option<TableId>,
+    },
     /// Changes the settings that all replicas share.
     UpdateTableDefinition {
         name: String,

@@ -144,7 +144,7 @@ fn the_last_replica_becomes_a_table_of_its_own() {
         region: region.clone(),
         at_ms: 4,
     });
-    pair.global.done(global::Command::ReplicaRemoved { name, region });
+    pair.global.done(pair.global.state.removal_of(&name, &region));
     assert_eq!(pair.run(), 1);
     assert_eq!(pair.region.state.tables()["orders"].global, None);
     let settings = TableSettings { deletion_protection: Some(true), ..TableSettings::default() };
@@ -153,24 +153,39 @@ fn the_last_replica_becomes_a_table_of_its_own() {
     assert_eq!(pair.global.state.regions()[HERE].status, RegionStatus::Active);
 }
 
+/// Makes the table "alone" here and a global record of it, and returns its id.
+fn share_alone(pair: &mut Pair, id: Option<TableId>) -> TableId {
+    let mut command = create("alone", placed(2, &[1]));
+    if let region::Command::CreateTable { forced, .. } = &mut command {
+        *forced = id;
+    }
+    pair.region.done(command);
+    let table = pair.region.state.tables()["alone"].id;
+    let (name, definition, region) = ("alone".to_owned(), definition(), HERE.to_owned());
+    let shared = global::Command::CreateGlobalTable { name, table, definition, region, at_ms: 2 };
+    pair.global.done(shared);
+    table
+}
+
 #[test]
 fn the_record_of_a_deleted_table_without_other_replicas_is_removed_after_finalizing() {
-    let mut pair = Pair::new();
-    let name = || "alone".to_owned();
-    pair.region.done(create("alone", placed(2, &[1])));
-    let table = pair.region.state.tables()["alone"].id;
-    let (definition, region) = (definition(), HERE.to_owned());
-    let shared =
-        global::Command::CreateGlobalTable { name: name(), table, definition, region, at_ms: 2 };
-    pair.global.done(shared);
-    pair.region.done(region::Command::DeleteTable { name: name(), force: true, backup: None });
-    pair.region.done(region::Command::TableGone { table });
-    assert_eq!(pair.steps(), [], "older nodes would refuse the command");
+    // A table that was created here, and one that came from another region.
+    for id in [None, Some(TableId(ORDERS.0 + 1))] {
+        let mut pair = Pair::new();
+        let (table, name) = (share_alone(&mut pair, id), "alone".to_owned());
+        pair.region.done(region::Command::DeleteTable { name, force: true, backup: None });
+        pair.region.done(region::Command::TableGone { table });
+        assert_eq!(pair.steps(), [], "older nodes would refuse the command");
 
-    let confirmed = pair.global.state.members().collect();
-    let level = crate::feature_level::FeatureLevel::LATEST;
-    pair.global.done(global::Command::RaiseFeatureLevel { level, confirmed });
-    assert_eq!(pair.run(), 1);
-    assert!(!pair.global.state.tables().contains_key("alone"));
-    assert!(pair.global.state.tables().contains_key("orders"));
+        let confirmed = pair.global.state.members().collect();
+        let level = crate::feature_level::FeatureLevel::LATEST;
+        pair.global.done(global::Command::RaiseFeatureLevel { level, confirmed });
+        let Some(ReplicaStep::Global(delayed)) = pair.steps().pop() else { panic!("{id:?} stays") };
+        assert_eq!(pair.run(), 1);
+        assert!(!pair.global.state.tables().contains_key("alone"));
+        assert!(pair.global.state.tables().contains_key("orders"));
+
+        share_alone(&mut pair, None);
+        assert_eq!(pair.global.refused(delayed), global::Refusal::TableNotFound);
+    }
 }

@@ -2,7 +2,8 @@
 //!
 //! The leader of each region group compares the global state with its own catalog. It acts on a
 //! global state confirmed by a linearizable read, because a stale state could resurrect a removed
-//! replica.
+//! replica. It reports a replica as removed only on a region state that was confirmed after that, because
+//! a stale one could lack a new table.
 //!
 //! # Invariants
 //!
@@ -56,10 +57,10 @@ pub fn replica_steps(
     let mut steps = Vec::new();
     for (name, table, replica) in global.tables_of(state.name()) {
         let local = state.tables().get(name).map(|table| &**table);
-        let here = Here { name, region: state.name(), table, local, now_ms };
+        let here = Here { global, name, region: state.name(), table, local, now_ms };
         // DeleteTable does not involve the global group if no other region has a replica.
         let is_orphan = table.replicas.len() == 1
-            && state.is_table_gone(table.table)
+            && state.table_by_id(table.table).is_none()
             && global.feature_level().allows(Feature::SoleReplicaRemoval);
         steps.extend(if is_orphan { Some(here.removed()) } else { here.step(replica, ripe) });
     }
@@ -82,6 +83,7 @@ fn set_global(table: TableId, global: Option<GlobalSnapshot>) -> ReplicaStep {
 
 /// A global table as seen from one region.
 struct Here<'s> {
+    global: &'s GlobalState,
     name: &'s str,
     region: &'s str,
     table: &'s GlobalTable,
@@ -161,7 +163,6 @@ impl Here<'_> {
     }
 
     fn removed(&self) -> ReplicaStep {
-        let (name, region) = (self.name.to_owned(), self.region.to_owned());
-        ReplicaStep::Global(global::Command::ReplicaRemoved { name, region })
+        ReplicaStep::Global(self.global.removal_of(self.name, self.region))
     }
 }

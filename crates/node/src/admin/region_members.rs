@@ -267,8 +267,7 @@ impl Node {
                 Ok(Err(Refusal::TableNotFound | Refusal::ReplicaNotFound)) => continue,
                 done => refused(done)?,
             };
-            let left = Command::ReplicaRemoved { name: name.clone(), region };
-            refused(self.control.global(&left).await)?;
+            refused(self.control.global(&global.removal_of(&name, &region)).await)?;
             tables.push(name);
         }
         let nodes: Vec<u64> = global.nodes_of(region).map(|(id, _)| id.0).collect();

@@ -4,11 +4,12 @@
 //! # Invariants
 //!
 //! - Nothing is created or deleted based on a global state that was not confirmed as current.
+//! - A replica is reported as removed only on a region state that was confirmed after the global state.
 
 use crate::context::Replication;
 use crate::failover::evacuate::frozen_partition;
 use meridian_base::TableId;
-use meridian_control::global::GlobalState;
+use meridian_control::global::{Command as GlobalCommand, GlobalState};
 use meridian_control::planner::{ReplicaStep, Ripe, replica_steps};
 use meridian_control::region::{Command, RegionState};
 use meridian_control::table::{ReplicaStatus, TableStatus};
@@ -37,7 +38,8 @@ pub async fn step(node: &Replication) -> bool {
         if !node.confirm_global().await {
             return false;
         }
-        let (global, state) = (node.control.global_state(), node.control.region_state());
+        let global = node.control.global_state();
+        let Some(state) = node.region_as_of_now().await else { return false };
         steps = replica_steps(&global, &state, &ripe, now_ms);
     }
     let any = !steps.is_empty();
@@ -53,7 +55,7 @@ fn needs_confirmation(step: &ReplicaStep) -> bool {
         ReplicaStep::Region(command) => {
             matches!(command, Command::DeleteTable { .. } | Command::SetGlobal { global: None, .. })
         }
-        ReplicaStep::Global(_) => false,
+        ReplicaStep::Global(command) => matches!(command, GlobalCommand::ReplicaRemoved { .. }),
     }
 }
 
