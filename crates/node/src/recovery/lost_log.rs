@@ -67,12 +67,9 @@ async fn run(node: Arc<Node>, loss: u64, report: Arc<Report>) {
         let Some(()) = node.until_stopped(rt::sleep(BACKOFF)).await else { return };
     }
     // An empty directory counts its starts from 1, so its next start would look like a rollback.
-    if let Some(own) = node.starts.own() {
-        let mut told = BTreeSet::new();
-        let Some(()) = node.until_stopped(rollback::report_to(&node, own, &mut told)).await else {
-            return;
-        };
-    }
+    let Some(()) = node.until_stopped(rollback::report(&node, &mut BTreeSet::new())).await else {
+        return;
+    };
     if let Err(why) = node.identity_file.forget_loss() {
         tracing::error!(%why, "the return cannot be noted: the node stays out of its groups");
         report.fails(why);

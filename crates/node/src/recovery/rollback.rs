@@ -2,16 +2,17 @@
 //! disk that lost synced data.
 //!
 //! Such a node may have forgotten votes that it granted and entries that it acknowledged, so it
-//! must not open any group. Each start of a node has a number. Its region peers store the highest
-//! number they have seen, and the leaders among them know what the node acknowledged. A starting
-//! node queries them first. If either value is ahead of its own state, it is treated as a node with
-//! a lost log (`lost_log.rs`).
+//! must not open any group. Each node advances a counter when it starts and every [`REPORT_INTERVAL`].
+//! Its region peers store the highest value they have seen, and the leaders among them know what the
+//! node acknowledged. A starting node queries them first. If either value is ahead of its own state,
+//! it is treated as a node with a lost log (`lost_log.rs`).
 //!
 //! # Invariants
 //!
-//! - The number of a start is durable before any peer learns it.
-//! - A region that starts as a whole does not wait: the peers' responses count only if a majority
-//!   has a leader. A leader in another region does not satisfy this condition.
+//! - A value of the counter is durable before any peer learns it.
+//! - The counter advances only after a detected rollback has been recorded, so a crash does not hide it.
+//! - The peers' responses count only if a majority has a leader. A leader in another region does not
+//!   satisfy this condition. A node waits for a leader only if there is evidence of a rollback.
 //!
 //! Tested by `cluster_tests/recovery/damage.rs` and `cluster_tests/membership/replaced_founders.rs`.
 
@@ -34,8 +35,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Interval between attempts to notify peers that have not responded yet.
+/// Interval at which a running node advances and reports its counter. A rollback by less can go undetected.
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);
+/// How long a node that was rolled back waits for its peers to elect a leader, and the polling interval.
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// What the node has forgotten; none where it has all.
 fn lost_since(
@@ -43,12 +47,8 @@ fn lost_since(
     start: u64,
     log: &BTreeMap<u64, RecoveredGroup>,
 ) -> Option<String> {
-    if remembered.start >= start {
-        return Some(format!(
-            "it was started {} times, and knows of {}",
-            remembered.start,
-            start - 1
-        ));
+    if remembered.start > start {
+        return Some(format!("its start counter was {}, and is now {start}", remembered.start));
     }
     remembered.acked.iter().find_map(|(group, acked)| {
         let known = log.get(group)?;
@@ -63,40 +63,85 @@ fn lost_since(
     })
 }
 
-/// Asks the region peers whether this directory was rolled back, and returns the evidence.
+/// What a starting node has learned from its region peers.
+#[derive(Default)]
+pub struct Findings {
+    /// The evidence, if the directory was rolled back.
+    pub rollback: Option<String>,
+    /// The addresses of the peers that responded, each with the value of the counter that it remembers.
+    witnesses: Vec<(String, u64)>,
+}
+
+/// Asks the region peers whether this directory was rolled back.
 ///
 /// # Errors
 ///
 /// The directory is a copy of a node that is running.
-pub async fn forgotten(
+pub async fn check(
     options: &Options,
     identity: &IdentityFile,
     peers: &Peers,
     starts: &StartCounter,
     log: &BTreeMap<u64, RecoveredGroup>,
-) -> Result<Option<String>, Duplicate> {
+) -> Result<Findings, Duplicate> {
     let timeout = options.rollback_check_timeout;
-    let region_peers = async {
-        duplicate::check_listed_address(peers, options, identity).await?;
-        discovery::region_peers((peers, options), identity, starts.tag(), timeout).await
-    };
-    let region_peers = region_peers.await.inspect_err(|_| starts.take_back())?;
+    duplicate::check_listed_address(peers, options, identity).await?;
+    let region_peers =
+        discovery::region_peers((peers, options), identity, starts.tag(), timeout).await?;
     let Some(own) = starts.own().filter(|_| identity.log_made() && identity.loss().is_none())
     else {
-        return Ok(None);
+        return Ok(Findings::default());
     };
-    let message = started(options.node, own);
-    let asked =
-        region_peers.iter().map(|to| peers.call_addr(to, Kind::Control, message.clone(), timeout));
-    let said: Vec<Remembered> = join_all(asked).await.into_iter().filter_map(remembered).collect();
-    said.iter().for_each(|remembered| starts.go_on_above(remembered.start));
-    // Without a majority, quarantined data could not be rebuilt.
-    let is_led = said.iter().any(|remembered| remembered.is_led);
-    Ok(said.iter().find_map(|remembered| lost_since(remembered, own.0, log)).filter(|_| is_led))
+    let (deadline, mut evidence) = (rt::now() + ELECTION_TIMEOUT, None);
+    loop {
+        let said = report_at(options, peers, &region_peers, own).await;
+        evidence = evidence.or_else(|| said.iter().find_map(|(_, one)| lost_since(one, own, log)));
+        let is_led = said.iter().any(|(_, one)| one.is_led);
+        let witnesses = said.into_iter().map(|(address, one)| (address, one.start)).collect();
+        match &evidence {
+            // Without a majority, quarantined data could not be rebuilt.
+            Some(_) if !is_led && rt::now() < deadline => rt::sleep(POLL_INTERVAL).await,
+            Some(why) if !is_led => {
+                tracing::error!(
+                    why,
+                    "the data directory was rolled back, but is used because the other nodes of the region have \
+                     no leader: acknowledged writes may be lost; see docs/operations/damaged-data.md"
+                );
+                return Ok(Findings { rollback: None, witnesses });
+            }
+            Some(_) | None => return Ok(Findings { rollback: evidence, witnesses }),
+        }
+    }
 }
 
-fn started(node: NodeId, (start, tag): (u64, u64)) -> Bytes {
-    Bytes::from(encode(&ControlRequest::Started { node: node.0, start, tag }))
+impl Findings {
+    /// Advances the counter and reports it. Call it once a rollback has been recorded.
+    pub async fn count_start(self, options: &Options, peers: &Peers, starts: &StartCounter) {
+        let (addresses, remembered): (Vec<_>, Vec<_>) = self.witnesses.into_iter().unzip();
+        starts.advance(remembered.into_iter().max().unwrap_or(0));
+        if let Some(own) = starts.own() {
+            report_at(options, peers, &addresses, own).await;
+        }
+    }
+}
+
+/// Reports the counter to the peers at some addresses, and returns their responses.
+async fn report_at(
+    options: &Options,
+    peers: &Peers,
+    addresses: &[String],
+    own: u64,
+) -> Vec<(String, Remembered)> {
+    let (message, timeout) = (&started(options.node, own), options.rollback_check_timeout);
+    let asked = addresses.iter().map(|to| async move {
+        let answer = peers.call_addr(to, Kind::Control, message.clone(), timeout).await;
+        Some((to.clone(), remembered(answer)?))
+    });
+    join_all(asked).await.into_iter().flatten().collect()
+}
+
+fn started(node: NodeId, start: u64) -> Bytes {
+    Bytes::from(encode(&ControlRequest::Started { node: node.0, start, tag: rt::random() }))
 }
 
 fn remembered(answer: Result<Bytes, CallError>) -> Option<Remembered> {
@@ -107,35 +152,46 @@ fn remembered(answer: Result<Bytes, CallError>) -> Option<Remembered> {
     }
 }
 
-/// Reports this start to region peers that were unreachable at the time or that join later.
-pub async fn report_start(node: Arc<Node>) {
-    let mut told = BTreeSet::new();
-    let Some(own) = node.starts.own() else { return };
+/// Advances the counter and reports it, for as long as the node runs and has peers in its region.
+pub async fn report_periodically(node: Arc<Node>) {
+    let mut confirmed = BTreeSet::new();
     loop {
-        report_to(&node, own, &mut told).await;
-        rt::sleep(REPORT_INTERVAL).await;
+        tokio::join!(biased; report(&node, &mut confirmed), rt::sleep(REPORT_INTERVAL));
+        if !members::others(&node).0.is_empty() {
+            advance(&node, 0).await;
+        }
     }
 }
 
-/// Reports this start once to the region peers that are not in `told`, and adds those that respond.
-pub async fn report_to(node: &Node, own: (u64, u64), told: &mut BTreeSet<NodeId>) {
-    let (mut waiting, _) = members::others(node);
-    waiting.retain(|peer| !told.contains(peer));
-    for peer in waiting {
-        if !node.is_known_to(peer).await {
-            continue;
+async fn advance(node: &Arc<Node>, remembered: u64) {
+    let node = Arc::clone(node);
+    rt::blocking(move || node.starts.advance(remembered)).await;
+}
+
+/// Reports the counter once to the region peers, and advances it if one remembers a higher value. `confirmed` holds
+/// the peers that have confirmed that this process is no copy.
+pub async fn report(node: &Arc<Node>, confirmed: &mut BTreeSet<NodeId>) {
+    let Some(own) = node.starts.own() else { return };
+    let reports = members::others(node).0.into_iter().map(|peer| {
+        let is_confirmed = confirmed.contains(&peer);
+        async move {
+            if !is_confirmed && !node.is_known_to(peer).await {
+                return None;
+            }
+            let timeout = node.options.rollback_check_timeout;
+            let answer = node.peers.call(peer, Kind::Control, started(node.id(), own), timeout);
+            Some((peer, remembered(answer.await)?.start))
         }
-        let timeout = node.options.rollback_check_timeout;
-        let answer = node.peers.call(peer, Kind::Control, started(node.id(), own), timeout);
-        if let Some(remembered) = remembered(answer.await) {
-            node.starts.go_on_above(remembered.start);
-            told.insert(peer);
-        }
+    });
+    let said: BTreeMap<NodeId, u64> = join_all(reports).await.into_iter().flatten().collect();
+    *confirmed = said.keys().copied().collect();
+    if let Some(remembered) = said.into_values().max().filter(|remembered| *remembered > own) {
+        advance(node, remembered).await;
     }
 }
 
 impl Node {
-    /// What this node has recorded about a peer that has started.
+    /// What this node has recorded about a peer that reports its start counter.
     pub(crate) async fn remember(&self, node: u64, start: u64, tag: u64) -> Remembered {
         let acked =
             self.hosting.led().into_iter().filter_map(|(id, status)| {

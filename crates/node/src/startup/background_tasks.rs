@@ -28,7 +28,7 @@ pub fn start(node: &Arc<Node>) {
     node.spawn_restartable("duplicate check", node, |node, _| duplicate::watch(node));
     node.spawn_restartable("registration", node, registrar::run);
     node.spawn_restartable("peer addresses", node, |node, _| addresses::discover_moved_nodes(node));
-    node.spawn_restartable("start report", node, |node, _| rollback::report_start(node));
+    node.spawn_restartable("start report", node, |node, _| rollback::report_periodically(node));
     // Replicas.
     node.spawn_critical("state changes", context, |node, _| notifications::follow(node));
     node.spawn_critical("replicas", node, partitions::reconcile);

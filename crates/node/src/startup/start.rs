@@ -153,13 +153,14 @@ impl Node {
         }
         let mut log = stores::open_log(&options, &identity_file)?;
         stores::remove_snapshots(&options);
-        let forgotten =
-            rollback::forgotten(&options, &identity_file, &peers, &starts, &log.1).await;
+        let findings = rollback::check(&options, &identity_file, &peers, &starts, &log.1).await;
         // The peers that were just asked have reported any later incarnation.
         identity.check_incarnation()?;
-        if let Some(why) = forgotten? {
-            log = stores::forget(&options, &identity_file, log, &why)?;
+        let findings = findings?;
+        if let Some(why) = &findings.rollback {
+            log = stores::forget(&options, &identity_file, log, why)?;
         }
+        findings.count_start(&options, &peers, &starts).await;
         let has_peers = stores::has_region_peers(&options, &identity_file);
         let listener = match listener {
             Listener::Tcp(tcp) => conversion::run(&options, has_peers, tcp, &config).await?.into(),

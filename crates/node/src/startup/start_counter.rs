@@ -1,4 +1,13 @@
 //! Start counters: this node's own, and the latest that it has seen from each region peer.
+//!
+//! A node advances its counter at each start and periodically while it runs, so that an older copy of its data
+//! directory has a lower value than its peers remember (`recovery/rollback.rs`).
+//!
+//! # Invariants
+//!
+//! - [`StartCounter::own`] is durable.
+//! - Opening does not advance the counter. Otherwise a copy that is refused, or that crashes during each start,
+//!   would overtake the value that its peers remember.
 
 use meridian_raft::rt;
 use meridian_replica::options::DataDir;
@@ -16,39 +25,36 @@ const FILE: &str = "starts.json";
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Stored {
     format: u32,
-    /// How often the node was started.
     own: u64,
     /// Tells this data directory from one that replaced it. Older versions drop it, and it is then chosen again.
     #[serde(default = "rt::random")]
     directory: u64,
-    /// The latest known start of each region peer.
+    /// The latest report of each region peer.
     #[serde(rename = "neighbours")]
     region_peers: BTreeMap<u64, Heard>,
 }
 
-/// One start of a region peer.
+/// One report of a region peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 struct Heard {
     /// The highest number so far.
     start: u64,
-    /// Identifies the start, because a peer may report the same start more than once.
+    /// Identifies the report, because a peer of release 0.2.0 may repeat it.
     tag: u64,
     /// The highest number before it.
     before: u64,
 }
 
-/// Numbers of starts.
 pub struct StartCounter {
     volume: Option<Arc<dyn Volume>>,
     /// Unlike that of any other start.
     tag: u64,
-    /// False where the number of this start is not on disk: the next one may have the same.
-    is_counted: bool,
     stored: Mutex<Stored>,
+    /// Held while the file is replaced, so that `stored` is never locked during a sync.
+    writing: Mutex<()>,
 }
 
 impl StartCounter {
-    /// Reads them, and counts this start.
     pub fn open(data: &DataDir) -> Result<Self, String> {
         let fresh = Stored {
             format: FORMAT,
@@ -57,12 +63,11 @@ impl StartCounter {
             region_peers: BTreeMap::new(),
         };
         let Some(volume) = data.volume() else {
-            let stored = fresh.into();
-            return Ok(StartCounter { volume: None, tag: rt::random(), is_counted: false, stored });
+            return Ok(StartCounter::new(None, fresh));
         };
         let file = volume.path().join(FILE);
         let failed = |why: String| format!("{}: {why}", file.display());
-        let mut stored: Stored = match volume.read(FILE) {
+        let stored: Stored = match volume.read(FILE) {
             Ok(bytes) => serde_json::from_slice(&bytes).map_err(|e| failed(e.to_string()))?,
             Err(error) if error.kind() == ErrorKind::NotFound => fresh,
             Err(error) => return Err(StorageError::io("read", &file, error).to_string()),
@@ -70,28 +75,22 @@ impl StartCounter {
         if stored.format != FORMAT {
             return Err(failed(format!("format {} is not known", stored.format)));
         }
-        stored.own += 1;
-        let is_counted = match volume.replace_json(FILE, &stored) {
-            Ok(()) => true,
-            // It starts all the same, and says no number that it could say again.
-            Err(error) if is_full(&error) => {
-                tracing::warn!(%error, "this start is not counted");
-                false
+        // The directory's id may be new. A node on a full disk starts all the same.
+        match volume.replace_json(FILE, &stored) {
+            Err(error) if !is_full(&error) => {
+                Err(StorageError::io("write", &file, error).to_string())
             }
-            Err(error) => return Err(StorageError::io("write", &file, error).to_string()),
-        };
-        Ok(StartCounter {
-            volume: Some(volume),
-            tag: rt::random(),
-            is_counted,
-            stored: stored.into(),
-        })
+            Ok(()) | Err(_) => Ok(StartCounter::new(Some(volume), stored)),
+        }
     }
 
-    /// The number of this start, and what tells it from every other; none where it was not counted.
-    pub fn own(&self) -> Option<(u64, u64)> {
-        let own = self.stored.lock().expect("no holder panics").own;
-        self.is_counted.then_some((own, self.tag))
+    fn new(volume: Option<Arc<dyn Volume>>, stored: Stored) -> Self {
+        StartCounter { volume, tag: rt::random(), stored: stored.into(), writing: Mutex::default() }
+    }
+
+    /// The value of this node's counter; none without a data directory.
+    pub fn own(&self) -> Option<u64> {
+        self.volume.as_ref().map(|_| self.stored.lock().expect("no holder panics").own)
     }
 
     /// Tells this process from every other one.
@@ -104,30 +103,21 @@ impl StartCounter {
         self.stored.lock().expect("no holder panics").directory
     }
 
-    /// Takes back the count of a start that no other node has heard of. A copy that is refused again and again would
-    /// otherwise overtake the original, and no longer be recognised as old.
-    pub fn take_back(&self) {
-        let mut stored = self.stored.lock().expect("no holder panics");
-        stored.own = stored.own.saturating_sub(1);
-        if let Err(error) = self.store(&stored) {
-            tracing::warn!(%error, "the refused start stays counted");
+    /// Advances the counter past its own value and past one that a peer remembers, and stores it together with the
+    /// peers' counters. It blocks during the sync, and leaves the counter unchanged if that fails.
+    pub fn advance(&self, remembered: u64) {
+        let Some(volume) = &self.volume else { return };
+        let _writing = self.writing.lock().expect("no holder panics");
+        let mut next = self.stored.lock().expect("no holder panics").clone();
+        next.own = next.own.max(remembered).saturating_add(1);
+        match volume.replace_json(FILE, &next) {
+            Ok(()) => self.stored.lock().expect("no holder panics").own = next.own,
+            Err(error) => tracing::warn!(%error, "the start counter could not be advanced"),
         }
     }
 
-    /// Advances the counter past a number that a peer has recorded, so that the next start does not
-    /// reuse a number.
-    pub fn go_on_above(&self, remembered: u64) {
-        let mut stored = self.stored.lock().expect("no holder panics");
-        if remembered < stored.own {
-            return;
-        }
-        stored.own = remembered + 1;
-        if let Err(error) = self.store(&stored) {
-            tracing::warn!(%error, "the number of this start is not noted");
-        }
-    }
-
-    /// Records a peer's start and returns the highest number among its earlier starts.
+    /// Records a peer's report and returns the highest value among its earlier ones. The next
+    /// [`StartCounter::advance`] stores it.
     pub fn hear(&self, node: u64, start: u64, tag: u64) -> u64 {
         let mut stored = self.stored.lock().expect("no holder panics");
         let known = stored.region_peers.get(&node).copied().unwrap_or_default();
@@ -136,15 +126,7 @@ impl StartCounter {
         }
         let heard = Heard { start: start.max(known.start), tag, before: known.start };
         stored.region_peers.insert(node, heard);
-        // What is not on disk is not remembered, which only makes this node a worse witness.
-        if let Err(error) = self.store(&stored) {
-            tracing::warn!(%error, "a peer's start could not be recorded");
-        }
         heard.before
-    }
-
-    fn store(&self, stored: &Stored) -> std::io::Result<()> {
-        self.volume.as_ref().map_or(Ok(()), |volume| volume.replace_json(FILE, stored))
     }
 }
 
@@ -156,22 +138,29 @@ fn is_full(error: &std::io::Error) -> bool {
 mod tests {
     use super::*;
 
+    #[test]
+    fn only_advancing_changes_the_counter_and_it_stores_the_peers_too() {
+        let dir = tempfile::tempdir().unwrap();
+        let open = || StartCounter::open(&DataDir::Path(dir.path().to_owned())).unwrap();
+        let first = open();
+        assert_eq!(first.hear(2, 5, 17), 0);
+        first.advance(7);
+        for _ in 0..3 {
+            assert_eq!(open().own(), Some(8));
+        }
+        assert_eq!(open().hear(2, 1, 18), 5);
+    }
+
     #[cfg(target_os = "linux")]
     #[test]
-    fn a_start_on_a_full_disk_makes_no_later_one_look_old() {
+    fn a_node_on_a_full_disk_reports_no_value_that_it_could_forget() {
         let dir = tempfile::tempdir().unwrap();
-        let data = DataDir::Path(dir.path().to_owned());
-        for number in 1..=3 {
-            assert_eq!(StartCounter::open(&data).unwrap().own().unwrap().0, number);
-        }
+        let open = || StartCounter::open(&DataDir::Path(dir.path().to_owned())).unwrap();
+        open().advance(0);
         // What is written before it takes the file's place goes where there is never room.
-        let next = dir.path().join("starts.json.new");
-        std::os::unix::fs::symlink("/dev/full", &next).unwrap();
-        let uncounted = StartCounter::open(&data).unwrap();
-        assert_eq!(uncounted.own(), None);
-        std::fs::remove_file(&next).unwrap();
-        // Space is freed, and a peer starts.
-        assert_eq!(uncounted.hear(2, 5, 17), 0);
-        assert!(StartCounter::open(&data).unwrap().own().unwrap().0 > 3);
+        std::os::unix::fs::symlink("/dev/full", dir.path().join("starts.json.new")).unwrap();
+        let full = open();
+        full.advance(0);
+        assert_eq!(full.own(), Some(1));
     }
 }

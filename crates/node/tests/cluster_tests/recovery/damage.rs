@@ -3,6 +3,7 @@
 use crate::cluster_tests::harness::region::{Region, closed};
 use crate::cluster_tests::harness::testing::{eventually, get, make_table, options, put};
 use crate::node::Node;
+use crate::startup::start_counter::StartCounter;
 use crate::startup::start_error::StartError;
 use meridian_base::NodeId;
 use meridian_replica::identity::IdentityFile;
@@ -194,6 +195,26 @@ async fn a_directory_that_went_back_in_time_takes_part_in_nothing() {
     region.is_whole().await;
     is_filled(region.node(3), "before", 20).await;
     is_filled(region.node(3), "meanwhile", 20).await;
+    region.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_snapshot_of_a_running_node_is_detected_without_a_leader_that_remembers_it() {
+    let mut region = Region::start(EngineKind::Lsm).await;
+    // The log stays complete, so only the counter is evidence.
+    let file = region.data(3).join("starts.json");
+    let snapshot = std::fs::read(&file).unwrap();
+    let counted = region.node(3).starts.own().unwrap();
+    eventually("a peer has a later value", async || {
+        region.node(1).starts.hear(3, 0, meridian_raft::rt::random()) > counted
+    })
+    .await;
+    region.stop_node(3).await;
+    std::fs::write(&file, snapshot).unwrap();
+    // A start that crashed before it had recorded the loss.
+    StartCounter::open(&DataDir::Path(region.data(3))).unwrap();
+    region.start_node(3).await;
+    assert!(quarantined_at(&region.data(3), "log").is_some());
     region.stop().await;
 }
 
