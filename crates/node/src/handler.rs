@@ -166,6 +166,10 @@ impl Node {
                 self.send_snapshot(from, group).await?;
                 Ok(ControlAnswer::Done)
             }
+            ControlRequest::ConfirmVoters { group, voters } => {
+                let is_confirmed = self.has_voters(GroupId::from_u64(group), &voters).await;
+                Ok(if is_confirmed { ControlAnswer::Done } else { ControlAnswer::Unknown })
+            }
             ControlRequest::Started { node, start, tag } => {
                 Ok(ControlAnswer::Started(self.remember(node, start, tag).await))
             }
@@ -224,6 +228,12 @@ impl Node {
     pub(crate) async fn step_here(&self, step: GroupStep) -> Result<ControlAnswer, String> {
         let group = self.hosting.wake_group(GroupId::from_u64(step.group)).await;
         let group = group.ok_or("no such group here")?;
+        // A leader that has removed itself leads for another moment, in which openraft must get no further change.
+        let status = group.status();
+        let is_member = status.voters.contains(&self.id()) || status.learners.contains(&self.id());
+        if !is_member && !matches!(step.change, GroupChange::Transfer(_)) {
+            return Ok(ControlAnswer::NotLeader { hint: None });
+        }
         let done = match step.change {
             GroupChange::AddLearner(node) => group.add_learner(NodeId(node)).await,
             GroupChange::ChangeVoters(voters, retain) => {

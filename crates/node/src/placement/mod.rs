@@ -2,6 +2,7 @@
 
 pub(crate) mod assigned;
 pub mod children;
+pub(crate) mod confirm;
 pub(crate) mod orphans;
 mod ownership;
 pub(crate) mod partitions;

@@ -336,7 +336,7 @@ async fn found(group: Group, record: PartitionRecord, node: NodeId) {
 
 /// Closes a replica and removes its data; true when nothing is left. The log goes last: as long as it is there, what
 /// was cut short is found again.
-async fn close(node: &Node, partition: PartitionId, has_moved: bool) -> bool {
+pub(crate) async fn close(node: &Node, partition: PartitionId, has_moved: bool) -> bool {
     let open = node.hosting.partition(partition);
     let spec = node.hosting.spec(partition);
     node.hosting.take_partition(partition);

@@ -7,6 +7,7 @@
 
 use crate::membership::incarnations;
 use crate::node::Node;
+use crate::placement::confirm;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use meridian_base::{GroupId, NodeId, PartitionId};
@@ -297,9 +298,12 @@ impl Node {
     }
 }
 
-async fn carry_out(node: &Node, step: Step, leaders: &BTreeMap<GroupId, NodeId>) {
+pub(crate) async fn carry_out(node: &Node, step: Step, leaders: &BTreeMap<GroupId, NodeId>) {
     let (group, change) = match step {
         Step::Propose(command) => {
+            if !confirm::is_current(node, &command, leaders).await {
+                return tracing::debug!(?command, "the leader has not confirmed its report");
+            }
             if let Ok(Err(refusal)) = node.control.region(&command).await {
                 tracing::debug!(%refusal, ?command, "a planned command was refused");
             }

@@ -8,7 +8,7 @@ use meridian_control::feature_level::FeatureLevel;
 use meridian_control::global::Claim;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 const FORMAT: u8 = 1;
 
@@ -52,12 +52,17 @@ pub enum ControlRequest {
         /// The group's sent form.
         group: u64,
     },
-    /// I was started: what do you remember of me?
+    /// Do you lead this group, and are these its voters? The response is `Done` if a majority confirms that. Versions
+    /// without feature levels do not know it.
+    ConfirmVoters {
+        group: u64,
+        voters: BTreeSet<u64>,
+    },
+    /// This is my start counter: what do you remember of me?
     Started {
         node: u64,
-        /// The number of its start.
         start: u64,
-        /// Unlike that of any other start.
+        /// Unlike that of any other report.
         tag: u64,
     },
     /// Which process answers your calls to this node? Versions without feature levels do not know it.
@@ -308,7 +313,7 @@ pub struct Process {
 /// What a region peer has recorded about a node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Remembered {
-    /// The highest number of a start of that node, before the one that it was told of.
+    /// The highest start counter that the node had reported before.
     pub start: u64,
     /// For each group that the peer leads, the last log index that the node acknowledged.
     pub acked: BTreeMap<u64, u64>,

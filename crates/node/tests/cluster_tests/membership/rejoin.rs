@@ -186,7 +186,8 @@ async fn a_majority_of_empty_disks_neither_rejoins_nor_bootstraps() {
     fleet.start_auto(3, &[2]).await;
     fleet.waits_for(2, "add a running member to `seeds`").await;
     let refusal = fleet.node(3).cluster_init(None).await.unwrap_err();
-    assert!(refusal.to_string().contains("node 1 belongs to cluster"), "{refusal}");
+    // The last dial of the stopped node 3 may have arrived too.
+    assert!(refusal.to_string().contains("belongs to cluster"), "{refusal}");
 
     fleet.stop_node(3).await;
     fleet.start_auto(3, &[1, 2]).await;

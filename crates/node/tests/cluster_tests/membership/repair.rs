@@ -1,11 +1,17 @@
 //! What a region does while one of its nodes is down.
 
 use crate::cluster_tests::harness::region::Region;
-use crate::cluster_tests::harness::testing::{eventually, put};
+use crate::cluster_tests::harness::testing::{answered, eventually, put};
+use crate::placement::planner::carry_out;
 use crate::sleep::{Idle, sleep_idle_partitions};
 use meridian_api::admin::{AdminBackend, AdminCall};
-use meridian_base::NodeId;
+use meridian_api::backend::Backend;
+use meridian_base::{GroupId, NodeId};
+use meridian_control::planner::Step;
+use meridian_control::region::Command;
 use meridian_storage::EngineKind;
+use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -63,5 +69,39 @@ async fn a_node_that_died_before_the_others_restarted_is_replaced() {
     })
     .await;
     region.is_whole().await;
+    region.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn voters_are_recorded_only_if_a_majority_confirms_them() {
+    let mut region = Region::start(EngineKind::Lsm).await;
+    region.is_whole().await;
+    region.nodes.values().for_each(|node| node.planner_suspended.store(true, Ordering::Relaxed));
+    let partition = region.node(1).table("t").unwrap().partitions[0];
+    let (group, all) = (GroupId::Partition(partition), BTreeSet::from([1, 2, 3]));
+    let leader = answered(async || {
+        for id in 1..=3 {
+            if region.node(id).has_voters(group, &all).await {
+                return Ok(id);
+            }
+        }
+        Err("no node confirms the voters".to_owned())
+    })
+    .await;
+
+    // The step that follows from the report of a leader that has missed a change, planned on it and on another node.
+    let (second, third) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    for planner in [leader, second].map(|id| region.node(id)) {
+        let record = || planner.control.region_state().partitions()[&partition].clone();
+        let (expected_epoch, mut replicas) = (record().epoch, record().replicas.clone());
+        replicas.voters.retain(|voter| voter.0 != third);
+        let stale = Command::PartitionReplicas { partition, expected_epoch, replicas };
+        carry_out(planner, Step::Propose(stale), &[(group, NodeId(leader))].into()).await;
+        assert_eq!(record().epoch, expected_epoch);
+    }
+
+    region.stop_node(second).await;
+    region.stop_node(third).await;
+    assert!(!region.node(leader).has_voters(group, &all).await);
     region.stop().await;
 }

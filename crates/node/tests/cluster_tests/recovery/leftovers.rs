@@ -2,6 +2,7 @@
 
 use crate::cluster_tests::harness::region::Region;
 use crate::cluster_tests::harness::testing::{change, eventually, get, make_table, put};
+use crate::placement::partitions::close;
 use meridian_api::backend::Backend;
 use meridian_base::{GroupId, Position};
 use meridian_partition::{layout, leftovers};
@@ -48,5 +49,18 @@ async fn the_log_and_the_items_of_a_replica_that_is_gone_go() {
         [here.id]
     );
     assert_eq!(get(node, "k").await.as_deref(), Some("here"));
+    region.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_replica_that_was_given_back_keeps_its_data() {
+    let region = Region::start(EngineKind::Lsm).await;
+    let node = region.node(3);
+    let partition = node.table("t").unwrap().partitions[0];
+    let has_data = || node.engine.get(&layout::header_key(partition)).unwrap().is_some();
+    eventually("the replica has applied an entry", async || has_data()).await;
+    // The node acts on an earlier state, in which the replica had been moved away.
+    assert!(!close(node, partition, true).await);
+    assert!(has_data() && node.log.knows(GroupId::Partition(partition).to_u64()));
     region.stop().await;
 }

@@ -34,6 +34,7 @@ fn control_requests_match_their_samples() {
         ControlRequest::Step(_),
         ControlRequest::Regions(_),
         ControlRequest::SendSnapshot { .. },
+        ControlRequest::ConfirmVoters { .. },
         ControlRequest::Started { .. },
         ControlRequest::FindProcess { .. },
         ControlRequest::Return { .. },
