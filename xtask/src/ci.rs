@@ -12,8 +12,9 @@ use std::process::{Child, Command, Stdio};
 /// The number of concurrent tests. It exceeds the cores because most tests wait for timers.
 const THREADS: &str = "8";
 
-/// The first seeds of the cluster simulation, half of them with nine nodes: about a minute on two cores.
-const CLUSTER_SEEDS: [&str; 3] = ["--cluster", "--seeds", "6"];
+/// Seeds of the cluster simulation, half of them with nine nodes: about 100 s on two cores. Those that have found a
+/// bug come first; `docs/internals/simulation.md` lists them.
+const CLUSTER_SEEDS: [&str; 3] = ["--cluster", "--list", "1,13,32,62,2,4,8,10,3,7,9,53"];
 
 /// The options of `ci`.
 #[derive(clap::Args)]

@@ -9,6 +9,7 @@ use meridian_raft::rt::Planted;
 use std::collections::BTreeSet;
 use std::fmt;
 use std::time::Duration;
+use xxhash_rust::xxh64::xxh64;
 
 pub const REGIONS: [&str; 3] = ["ap-sim-1", "eu-sim-1", "us-sim-1"];
 /// Wall clocks are off by at most this, so that any two are within the documented 250 ms.
@@ -55,7 +56,14 @@ pub struct Plan {
     pub auto_fail_ms: Option<u64>,
     pub repair_delay_ms: u64,
     pub idle_before_sleep: Option<Duration>,
+    /// The run lasts until the property `cleanup` holds, which takes several more seconds.
+    pub awaits_cleanup: bool,
     enabled: BTreeSet<Event>,
+}
+
+/// Whether a seed has three regions of three nodes.
+pub fn is_large(seed: u64) -> bool {
+    seed.is_multiple_of(2)
 }
 
 impl Plan {
@@ -63,12 +71,14 @@ impl Plan {
         let mut dice = Dice::new(seed, 1);
         let home = dice.place(REGIONS.len());
         let mut nodes = [3; 3];
-        if seed % 2 == 1 {
+        if !is_large(seed) {
             nodes[(home + 1) % 3] = 1;
             nodes[(home + 2) % 3] = if dice.chance(300) { 3 } else { 1 };
         }
         let optional = Event::ALL.iter().filter(|event| event.kind() != Kind::State);
-        let enabled = optional.filter(|_| dice.chance(500)).copied().collect();
+        // By name, so that a new event does not change what else a seed enables.
+        let dice_of = |event: &Event| Dice::new(seed, xxh64(format!("{event:?}").as_bytes(), 0));
+        let enabled = optional.filter(|event| dice_of(event).chance(500)).copied().collect();
         Plan {
             seed,
             nodes,
@@ -86,6 +96,7 @@ impl Plan {
             auto_fail_ms: dice.chance(250).then_some(3_000),
             repair_delay_ms: if dice.chance(300) { 4_000 } else { 300_000 },
             idle_before_sleep: dice.chance(700).then_some(Duration::from_secs(2)),
+            awaits_cleanup: dice.chance(400),
             enabled,
         }
     }

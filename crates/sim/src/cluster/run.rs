@@ -7,7 +7,8 @@ use crate::cluster::operator::session::Session;
 use crate::cluster::operator::{nodes, regions, setup, tables};
 use crate::cluster::outcome::{Coverage, Outcome};
 use crate::cluster::plan::{Bug, Plan, REGIONS};
-use crate::cluster::properties::{contents, health, monitor};
+use crate::cluster::properties::{cleanup, contents, health, monitor};
+use crate::cluster::record::event::Event;
 use crate::cluster::record::journal::Journal;
 use crate::cluster::record::log_capture::capture;
 use crate::cluster::workload::client::{Client, Route};
@@ -30,6 +31,8 @@ use tracing_subscriber::filter::Targets;
 const LIVENESS_TIMEOUT: Duration = Duration::from_secs(240);
 /// How long a healthy cluster may take until its tables, indexes and stream are complete.
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long it may then take to delete what is no longer needed.
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long the clients go on after the last fault has begun.
 const LOAD_AFTER_FAULTS: Duration = Duration::from_secs(8);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -154,6 +157,9 @@ async fn scenario(world: Arc<World>) {
     let (told, mut consumers) = bounded(&world, "the recovery", recovery).await;
     converge(&world, &mut consumers).await;
     global::check(&world, &told.into_iter().flatten().collect::<Vec<_>>());
+    if plan.awaits_cleanup {
+        await_cleanup(&world).await;
+    }
     bounded(&world, "the comparison of replicas", contents::check_replicas(&world)).await;
 }
 
@@ -188,4 +194,15 @@ async fn converge(world: &Arc<World>, consumers: &mut [Consumer]) {
             Err(_) => rt::sleep(4 * POLL_INTERVAL).await,
         }
     }
+}
+
+async fn await_cleanup(world: &World) {
+    let deadline = rt::now() + CLEANUP_TIMEOUT;
+    while let Err(why) = cleanup::check(world) {
+        if rt::now() >= deadline {
+            return world.journal.violation("cleanup", why);
+        }
+        rt::sleep(2 * POLL_INTERVAL).await;
+    }
+    world.journal.count(Event::CleanupFinished);
 }

@@ -4,6 +4,17 @@ use meridian_raft::rt;
 use meridian_raft::rt::Process;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 
+/// In a cluster, a process's number is its node's id times this, plus the number of its start.
+const STARTS_MAX: u64 = 10_000;
+
+pub fn process_of(node: u64, start: u64) -> Process {
+    Process(node * STARTS_MAX + start)
+}
+
+pub fn node_of(process: Process) -> u64 {
+    process.0 / STARTS_MAX
+}
+
 /// A simulated process that ends at once when it dies: its tasks are dropped where they stand.
 pub struct Lifeline {
     process: Process,

@@ -10,6 +10,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+/// For how long after its disk was full a node may still report that. It may have been paused meanwhile.
+const DISK_FULL_GRACE: Duration = Duration::from_secs(7);
+
 /// Injects a fault, and returns when it has ended.
 pub async fn inject(world: &World, fault: Event, host: &Arc<Host>, dice: &mut Dice) {
     let duration = dice.millis(100, 6_000);
@@ -58,7 +61,7 @@ pub async fn inject(world: &World, fault: Event, host: &Arc<Host>, dice: &mut Di
         }
         Event::DiskFull => {
             let (disks, full) = (host.disks(), &host.disk_faults.full);
-            host.excuse();
+            world.journal.excuse_for(host.id.0, duration + DISK_FULL_GRACE);
             full.fetch_add(1, Relaxed);
             disks.set_full(true);
             rt::sleep(duration).await;

@@ -8,9 +8,8 @@ use crate::cluster::hosts::network::address_of;
 use crate::cluster::hosts::surroundings::Surroundings;
 use crate::cluster::hosts::volume::{DiskFaults, Disks, SimVolume};
 use crate::cluster::plan::{CLOCK_OFFSET_MS_MAX, Site};
-use crate::cluster::record::log_capture::process_of;
 use crate::environment::clock::SimClock;
-use crate::environment::lifeline::Lifeline;
+use crate::environment::lifeline::{Lifeline, process_of};
 use crate::random::Dice;
 use meridian_archive::MasterKey;
 use meridian_backup::archive::ArchiveOptions;
@@ -188,7 +187,7 @@ impl Host {
         state.life = Some(Arc::clone(&life));
         let fuse = state.fuse.take().inspect(|operations| life.light_fuse(*operations));
         let is_damaged = state.disks.engine.is_damaged.load(Relaxed);
-        if fuse.is_some() || is_damaged || self.disk_faults.full.load(Relaxed) > 0 {
+        if fuse.is_some() || is_damaged {
             self.surroundings.journal.excuse(life.process());
         }
         let options = self.options(SimVolume {

@@ -10,9 +10,14 @@ use crate::cluster::record::event::Event;
 use crate::cluster::world::World;
 use crate::environment::disk::erase;
 use meridian_api::admin::AdminCall;
+use meridian_raft::rt;
 use meridian_storage::{Control, Range};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+/// The documented running time that a rollback must discard to be detected, and time for the report to arrive.
+const ROLLBACK_MIN: Duration = Duration::from_millis(5_500);
 
 const ACTIONS: [Event; 6] = [
     Event::LogLost,
@@ -69,23 +74,43 @@ async fn damage_engine(operator: &mut Session, host: &Host) {
 }
 
 /// Restores a node's disks from a snapshot, under the conditions in which the runbook promises
-/// that this is detected: the node has been restarted since, and its region is up and has a leader.
+/// that this is detected: its region is up, and the node has since been restarted or has run for a while.
 async fn roll_back(operator: &mut Session, host: &Host) {
     let (world, snapshot) = (Arc::clone(&operator.world), host.disks().snapshot());
     world.journal.note(format_args!("a snapshot is taken of the disks of node {}", host.id));
-    operator.pause(1_000, 3_000).await;
+    operator.pause(0, 3_000).await;
     let _calm = world.calm.write().await;
     operator.await_redundancy().await;
-    host.crash(false);
-    operator.await_redundancy().await;
+    if operator.dice.chance(300) {
+        host.crash(false);
+        operator.await_redundancy().await;
+    } else {
+        rt::sleep(ROLLBACK_MIN).await;
+    }
     world.journal.event(Event::DiskRolledBack, format_args!("node {}", host.id));
     host.hold();
     host.swap_disks(snapshot);
     host.disk_faults.has_lost_log.store(true, Relaxed);
-    operator.pause(2_000, 3_000).await;
+    // New leaders do not know what the node has acknowledged.
+    for peer in world.hosts_of(host.site.region) {
+        peer.call(|node| async move { node.hand_over().await });
+    }
+    operator.pause(0, 3_000).await;
+    if operator.dice.chance(400) {
+        host.crash_next_start(u32::try_from(operator.dice.below(8)).unwrap_or(0));
+    }
+    let quarantines = world.journal.counts().remove(&Event::LogQuarantined);
     host.release();
-    while host.node().is_none() {
-        operator.wait(format!("node {} does not start", host.id)).await;
+    let node = loop {
+        match host.node() {
+            Some(node) => break node,
+            None => operator.wait(format!("node {} does not start", host.id)).await,
+        }
+    };
+    let is_quarantined = world.journal.counts().remove(&Event::LogQuarantined) > quarantines;
+    if !is_quarantined && node.identity_file.loss().is_none() {
+        let detail = format!("node {} runs on a disk that was rolled back", host.id);
+        world.journal.violation("loss-reported", detail);
     }
 }
 

@@ -6,12 +6,15 @@
 
 use crate::cluster::hosts::host::Host;
 use crate::cluster::operator::nodes::lose_log;
+use crate::cluster::operator::regions::fail_back;
 use crate::cluster::operator::session::Session;
 use crate::cluster::plan::{REGIONS, Site};
 use crate::cluster::record::event::Event;
 use crate::cluster::workload::client::{Client, Route};
 use crate::cluster::workload::tables::{COLD, ITEMS};
 use meridian_api::admin::AdminCall;
+use meridian_base::NodeId;
+use meridian_control::global::RegionStatus;
 use std::sync::Arc;
 
 pub async fn destroy_and_rebuild(operator: &mut Session, region: usize) {
@@ -37,16 +40,20 @@ pub async fn destroy_and_rebuild(operator: &mut Session, region: usize) {
     let new: Vec<_> = old.iter().map(|_| world.add_host(site, seeds.clone()).id).collect();
     loop {
         operator.pause(500, 2_500).await;
-        let added = operator
-            .insist(survives, AdminCall::RegionAdd { region: name.clone(), rebuild: true })
-            .await;
-        // A node that was down at the time is left out.
-        if added["nodes"].as_array().is_some_and(|nodes| nodes.len() == new.len()) {
-            break;
+        return_if_lost(operator, region, &new).await;
+        let add = AdminCall::RegionAdd { region: name.clone(), rebuild: true };
+        match operator.call(survives, add).await {
+            // A node that was down at the time is left out.
+            Ok(added) if added["nodes"].as_array().is_some_and(|all| all.len() == new.len()) => {
+                break;
+            }
+            Ok(added) => operator.wait(added).await,
+            Err(why) => operator.wait(why).await,
         }
     }
     let tables = Some(vec![ITEMS.to_owned(), COLD.to_owned()]);
     loop {
+        return_if_lost(operator, region, &new).await;
         let fill = AdminCall::RegionFill { region: name.clone(), tables: tables.clone() };
         let filled = operator.insist(survives, fill).await;
         let tables = filled["tables"].as_array().into_iter().flatten();
@@ -59,6 +66,21 @@ pub async fn destroy_and_rebuild(operator: &mut Session, region: usize) {
     world.router.readmit(region);
     world.journal.event(Event::RegionRebuilt, &name);
     operator.await_redundancy().await;
+}
+
+/// Fails the region back if the policy `auto` has marked it Lost since its new nodes joined.
+async fn return_if_lost(operator: &mut Session, region: usize, new: &[NodeId]) {
+    let world = Arc::clone(&operator.world);
+    let has_joined = |host: &Arc<Host>| {
+        new.contains(&host.id)
+            && host.node().is_some_and(|node| node.identity_file.founding().is_some())
+    };
+    let is_lost =
+        matches!(world.status(region), Some(RegionStatus::Lost | RegionStatus::Recovering));
+    if is_lost && world.hosts().iter().any(has_joined) {
+        // The caller tries again.
+        let _ = fail_back(operator, region).await;
+    }
 }
 
 async fn lose_majority(operator: &mut Session, hosts: &[Arc<Host>]) {

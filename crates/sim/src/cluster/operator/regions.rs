@@ -10,7 +10,7 @@ use crate::cluster::operator::session::Session;
 use crate::cluster::plan::REGIONS;
 use crate::cluster::record::changes::Change;
 use crate::cluster::record::event::Event;
-use crate::cluster::workload::tables::ITEMS;
+use crate::cluster::workload::tables::{COLD, ITEMS};
 use crate::cluster::world::World;
 use meridian_api::admin::AdminCall;
 use meridian_base::TableId;
@@ -18,6 +18,7 @@ use meridian_control::global::RegionStatus;
 use meridian_raft::rt;
 use serde_json::Value;
 use std::sync::Arc;
+use std::time::Duration;
 
 const ACTIONS: [Event; 4] =
     [Event::Evacuation, Event::RegionOutage, Event::RegionOutage, Event::RegionDestroyed];
@@ -38,16 +39,19 @@ pub async fn run(world: Arc<World>, items: TableId) {
     }
 }
 
-/// Brings back every region that is not Active, or that the router has abandoned.
+/// Brings back every region that is not Active, or that the router has abandoned. They take turns, because a failback
+/// needs another region that takes traffic.
 pub async fn return_all(operator: &mut Session) {
     let world = Arc::clone(&operator.world);
-    for region in 0..REGIONS.len() {
-        loop {
+    let mut is_done = false;
+    while !std::mem::replace(&mut is_done, true) {
+        for region in 0..REGIONS.len() {
             let result = match world.status(region) {
-                Some(RegionStatus::Active) if !world.router.has_abandoned(region) => break,
+                Some(RegionStatus::Active) if !world.router.has_abandoned(region) => continue,
                 Some(RegionStatus::Draining { .. }) => abort(operator, region).await,
                 _ => fail_back(operator, region).await,
             };
+            is_done = false;
             if let Err(why) = result {
                 operator.wait(why).await;
             }
@@ -63,7 +67,7 @@ async fn abort(operator: &mut Session, region: usize) -> Result<Value, String> {
     Ok(aborted)
 }
 
-async fn fail_back(operator: &mut Session, region: usize) -> Result<Value, String> {
+pub async fn fail_back(operator: &mut Session, region: usize) -> Result<Value, String> {
     let call = AdminCall::RegionRestore { region: REGIONS[region].to_owned() };
     let returned = operator.call(|host| host.site.region != region, call).await?;
     operator.world.journal.count(Event::Failback);
@@ -74,11 +78,14 @@ async fn fail_back(operator: &mut Session, region: usize) -> Result<Value, Strin
 async fn evacuate(operator: &mut Session, region: usize, items: TableId) {
     let (world, name) = (Arc::clone(&operator.world), REGIONS[region]);
     world.journal.event(Event::Evacuation, name);
-    let aborts = world.plan.enables(Event::EvacuationAborted) && operator.dice.chance(400);
+    let aborts = world.plan.enables(Event::EvacuationAborted) && operator.dice.chance(700);
     let mut other = Session::new(&world, "abort");
     let aborting = rt::spawn(async move {
         if aborts {
-            other.pause(0, 600).await;
+            let deadline = rt::now() + Duration::from_secs(3);
+            while other.world.status(region) == Some(RegionStatus::Active) && rt::now() < deadline {
+                other.pause(10, 50).await;
+            }
             // It may come too early or too late.
             let _ = abort(&mut other, region).await;
         }
@@ -87,27 +94,35 @@ async fn evacuate(operator: &mut Session, region: usize, items: TableId) {
     let call = AdminCall::RegionEvacuate { region: name.to_owned(), target, abort: false };
     if operator.call(|host| host.site.region != region, call).await.is_ok() {
         world.journal.count(Event::RegionEvacuated);
-        check_evacuated(&world, region, items);
+        let cold = world.table(world.plan.home, COLD).map(|table| table.id);
+        [items].into_iter().chain(cold).for_each(|table| check_evacuated(&world, region, table));
         operator.pause(0, 4_000).await;
     }
     // A panic of the task is reported by the runtime.
     let _ = aborting.await;
 }
 
-/// Checks the puts of the region that no later write has superseded.
-fn check_evacuated(world: &World, region: usize, items: TableId) {
+/// Checks the writes of the region to a table that no later write has superseded.
+fn check_evacuated(world: &World, region: usize, table: TableId) {
     let (changes, lost) =
-        (world.changes.of(items), world.ever_lost.lock().expect("no holder panics").clone());
-    let winners = world.changes.winners(items).into_values();
-    let own =
-        winners.filter(|put| put.is_local && put.site.region == region && put.value.is_some());
+        (world.changes.of(table), world.ever_lost.lock().expect("no holder panics").clone());
+    let winners = world.changes.winners(table).into_values();
     // The policy `auto` may have taken a region out of the proof by marking it Lost for a while.
     let was_active = |other: &usize| world.plan.auto_fail_ms.is_none() || !lost.contains(other);
-    for put in own {
+    for write in winners.filter(|write| write.is_local && write.site.region == region) {
         for other in (0..REGIONS.len()).filter(was_active) {
-            if !changes.iter().any(|change| change.site.region == other && is_same(change, &put)) {
+            let mut there = changes.iter().filter(|change| change.site.region == other);
+            let has_arrived = if write.value.is_some() {
+                there.any(|change| is_same(change, &write))
+            } else {
+                // The delete of an item that a region does not have leaves no change record there.
+                let site = world.hosts_of(other)[0].site;
+                let last = there.rfind(|change| change.site == site && change.key == write.key);
+                last.is_none_or(|last| last.value.is_none())
+            };
+            if !has_arrived {
                 let detail =
-                    format!("{} is evacuated, but {} lacks {put:?}", put.site, REGIONS[other]);
+                    format!("{} is evacuated, but {} lacks {write:?}", write.site, REGIONS[other]);
                 return world.journal.violation("evacuation", detail);
             }
         }

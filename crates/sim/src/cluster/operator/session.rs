@@ -9,6 +9,7 @@ use crate::random::Dice;
 use meridian_api::admin::{AdminBackend, AdminCall};
 use meridian_raft::rt;
 use serde_json::Value;
+use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -21,12 +22,14 @@ pub struct Session {
     pub world: Arc<World>,
     pub dice: Dice,
     name: &'static str,
+    /// The failures since the last success. Repeating them would push their cause out of the timeline.
+    failures: BTreeSet<String>,
 }
 
 impl Session {
     pub fn new(world: &Arc<World>, name: &'static str) -> Session {
         let dice = Dice::new(world.plan.seed, 2_000_000 + world.next_number());
-        Session { world: Arc::clone(world), dice, name }
+        Session { world: Arc::clone(world), dice, name, failures: BTreeSet::new() }
     }
 
     /// Pauses, and then chooses one of the enabled actions. Returns none once the turbulence is over.
@@ -69,8 +72,12 @@ impl Session {
             Err(_) => Err(format!("{what}: the process ended")),
         };
         match &result {
-            Ok(_) => journal.note(format_args!("{what}: done")),
-            Err(why) => journal.note(why),
+            Ok(_) => {
+                self.failures.clear();
+                journal.note(format_args!("{what}: done"));
+            }
+            Err(why) if self.failures.insert(why.clone()) => journal.note(why),
+            Err(_) => {}
         }
         result
     }

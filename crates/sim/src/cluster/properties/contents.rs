@@ -5,14 +5,16 @@
 //! - `indexes`: every global index matches its table.
 //! - `replicas-agree`: replicas at the same log index have the same state.
 
-use crate::cluster::plan::REGIONS;
+use crate::cluster::operator::session::Session;
+use crate::cluster::plan::{REGIONS, Site};
 use crate::cluster::workload::client::{Client, Route, values};
 use crate::cluster::workload::tables::{COLD, INDEX, ITEMS, SCRATCH};
 use crate::cluster::world::World;
 use crate::violation::Violation;
 use meridian_api::admin::{AdminBackend, AdminCall};
 use meridian_base::TableId;
-use std::collections::BTreeMap;
+use serde_json::Value;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 pub type Contents = BTreeMap<String, u64>;
@@ -92,12 +94,42 @@ fn check_scratch(world: &World, table: TableId, found: &Contents) -> Result<(), 
     }
 }
 
-/// Compares the digests of all replicas, as `meridian verify` does.
-pub async fn check_replicas(world: &World) {
-    let mut hashes = BTreeMap::new();
-    let hosts = world.hosts();
+/// Compares digests, as `meridian verify` does, until every replica was at the same log index as another one.
+pub async fn check_replicas(world: &Arc<World>) {
+    let operator = Session::new(world, "verify");
+    let (mut first, mut compared) = (BTreeMap::new(), BTreeSet::new());
+    loop {
+        for (site, digest) in digests(world).await {
+            let [partition, applied, node] =
+                ["partition", "applied", "node"].map(|name| digest[name].as_u64());
+            let other = first.entry((site, partition, applied)).or_insert_with(|| digest.clone());
+            if other["hash"] != digest["hash"] {
+                let detail = format!("in {site}: {other} and {digest}");
+                return world.journal.violation("replicas-agree", detail);
+            }
+            if other["node"] != digest["node"] {
+                compared.extend([(node, partition), (other["node"].as_u64(), partition)]);
+            }
+        }
+        let missing = world.hosts().into_iter().find_map(|host| {
+            let state = host.node()?.control.region_state();
+            let missing = state.partitions().values().find(|record| {
+                let voters = &record.replicas.voters;
+                voters.len() > 1
+                    && voters.contains(&host.id)
+                    && !compared.contains(&(Some(host.id.0), Some(record.id.0)))
+            });
+            missing.map(|record| format!("partition {} of node {}", record.id, host.id))
+        });
+        let Some(missing) = missing else { return };
+        operator.wait(format!("{missing} is never at the log index of another replica")).await;
+    }
+}
+
+/// The digests of all replicas, taken at about the same time.
+async fn digests(world: &World) -> Vec<(Site, Value)> {
     let mut responses = Vec::new();
-    for host in &hosts {
+    for host in world.hosts() {
         let response = host.call(|node| async move {
             let tables: Vec<String> =
                 node.control.region_state().tables().keys().cloned().collect();
@@ -109,17 +141,11 @@ pub async fn check_replicas(world: &World) {
         });
         responses.extend(response.map(|response| (host.site, response)));
     }
+    let mut all = Vec::new();
     for (site, response) in responses {
-        let digests = response.await.unwrap_or_default();
-        for digest in digests.iter().filter_map(|list| list.as_array()).flatten() {
-            let place = (site, digest["partition"].as_u64(), digest["applied"].as_u64());
-            if let Some(other) = hashes.insert(place, digest.clone())
-                && other["hash"] != digest["hash"]
-            {
-                world
-                    .journal
-                    .violation("replicas-agree", format!("in {site}: {other} and {digest}"));
-            }
-        }
+        let lists = response.await.unwrap_or_default();
+        let digests = lists.iter().filter_map(|list| list.as_array()).flatten();
+        all.extend(digests.map(|digest| (site, digest.clone())));
     }
+    all
 }

@@ -100,6 +100,7 @@ events! {
         WrongClockDetected
         SleepingTimestampClosed
         Backfill
+        CleanupFinished
     }
 }
 

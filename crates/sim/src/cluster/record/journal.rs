@@ -1,11 +1,13 @@
 //! The timeline of a run, its event counts and its violations.
 
 use crate::cluster::record::event::Event;
+use crate::environment::lifeline::node_of;
 use crate::violation::Violation;
 use meridian_raft::rt::{self, Process};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::sync::{Mutex, MutexGuard};
+use std::time::Duration;
 
 /// How many of the latest faults and operator actions a failing seed shows.
 const ACTIONS_SHOWN: usize = 60;
@@ -22,6 +24,8 @@ struct Entries {
     waiting: BTreeMap<&'static str, String>,
     /// Processes that may fail, because of a fault that was injected into them.
     excused: BTreeSet<Process>,
+    /// Nodes whose processes may fail until a time.
+    excused_until: BTreeMap<u64, rt::Instant>,
 }
 
 pub struct Journal {
@@ -111,8 +115,17 @@ impl Journal {
         self.entries().excused.insert(process);
     }
 
+    /// Allows the processes of a node to log errors and to exit for a while.
+    pub fn excuse_for(&self, node: u64, duration: Duration) {
+        let (mut entries, end) = (self.entries(), rt::now() + duration);
+        let until = entries.excused_until.entry(node).or_insert(end);
+        *until = end.max(*until);
+    }
+
     pub fn is_excused(&self, process: Process) -> bool {
-        self.entries().excused.contains(&process)
+        let entries = self.entries();
+        let until = entries.excused_until.get(&node_of(process));
+        entries.excused.contains(&process) || until.is_some_and(|until| rt::now() <= *until)
     }
 
     pub fn counts(&self) -> BTreeMap<Event, u64> {

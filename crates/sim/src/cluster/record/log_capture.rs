@@ -3,7 +3,8 @@
 
 use crate::cluster::record::event::LOGGED;
 use crate::cluster::record::journal::Journal;
-use meridian_raft::rt::{self, Process};
+use crate::environment::lifeline::node_of;
+use meridian_raft::rt;
 use std::fmt::{Debug, Write as _};
 use std::sync::Arc;
 use tracing::field::Field;
@@ -12,13 +13,6 @@ use tracing::{Level, Subscriber};
 use tracing_subscriber::Layer;
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::layer::{Context, SubscriberExt};
-
-/// A process's number is its node's id times this, plus the number of its start.
-const STARTS_MAX: u64 = 10_000;
-
-pub fn process_of(node: u64, start: u64) -> Process {
-    Process(node * STARTS_MAX + start)
-}
 
 struct Capture(Arc<Journal>);
 
@@ -45,7 +39,7 @@ impl<S: Subscriber> Layer<S> for Capture {
         if let Some((_, state)) = LOGGED.iter().find(|(start, _)| message.starts_with(start)) {
             journal.count(*state);
         }
-        let line = format!("node {} {level} {message}{fields}", process.0 / STARTS_MAX);
+        let line = format!("node {} {level} {message}{fields}", node_of(process));
         journal.log(&line, level <= Level::WARN);
         let is_ours = event.metadata().target().starts_with("meridian");
         if level == Level::ERROR && is_ours && !journal.is_excused(process) {

@@ -2,6 +2,7 @@
 
 use clap::Parser;
 use meridian_sim::Violation;
+use meridian_sim::cluster::plan::is_large;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
@@ -26,6 +27,12 @@ pub struct Arguments {
     /// The first one.
     #[arg(long, default_value_t = 1)]
     from: u64,
+    /// These seeds instead, separated by commas.
+    #[arg(long, value_delimiter = ',', conflicts_with_all = ["seeds", "seconds", "from"])]
+    list: Vec<u64>,
+    /// Skips the seeds with fewer than nine nodes (`large`), or those with nine (`small`).
+    #[arg(long, requires = "cluster", value_parser = ["small", "large"])]
+    size: Option<String>,
     /// Only this one, twice: it must replay.
     #[arg(long)]
     pub seed: Option<u64>,
@@ -56,7 +63,11 @@ impl Arguments {
         let started = Instant::now();
         let end = self.seconds.map(|seconds| started + Duration::from_secs(seconds));
         let count = if end.is_some() { usize::MAX } else { self.seeds.unwrap_or(default_count) };
-        let seeds = Mutex::new((self.from..).take(count));
+        let has_size =
+            |seed: &u64| self.size.as_ref().is_none_or(|size| (size == "large") == is_large(*seed));
+        let range =
+            (self.from..).filter(has_size).take(if self.list.is_empty() { count } else { 0 });
+        let seeds = Mutex::new(self.list.iter().copied().chain(range));
         let next = || seeds.lock().expect("no holder panics").next();
         let results = Mutex::new(Vec::new());
         std::thread::scope(|scope| {
@@ -74,7 +85,8 @@ impl Arguments {
         let mut results = results.into_inner().expect("no holder panics");
         results.sort_by_key(|(seed, _)| *seed);
         let took = started.elapsed().as_secs_f64();
-        println!("{} seeds from {} in {took:.1} s", results.len(), self.from);
+        let first = results.first().map_or(self.from, |(seed, _)| *seed);
+        println!("{} seeds from {first} in {took:.1} s", results.len());
         results.into_iter().map(|(_, result)| result).collect()
     }
 
