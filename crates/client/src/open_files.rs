@@ -1,4 +1,4 @@
-//! The process's limit on open files, and how many of them each listener may use.
+//! The process's limit on open files, and how many of them each listener and the engine may use.
 //!
 //! # Invariants
 //!
@@ -14,6 +14,9 @@ pub const RECOMMENDED: usize = 32_768;
 const SOFT_LIMIT_MAX: u64 = 1 << 20;
 /// Most descriptors reserved for the log, the engine, snapshots, object stores and connections to peers.
 const RESERVE_MAX: usize = 2048;
+/// The engine's part of the reserve. It also gets what the listeners leave, up to the maximum.
+const TABLE_FILES_MIN: usize = 256;
+const TABLE_FILES_MAX: usize = 131_072;
 /// Most connections at one HTTP listener.
 pub const HTTP_CONNECTIONS_MAX: usize = 10_000;
 /// Most connections from peers.
@@ -28,7 +31,7 @@ pub fn raise_limit() {
     }
 }
 
-/// How many connections each listener accepts at a time.
+/// How many connections each listener accepts at a time, and how many files the engine keeps open.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Budget {
     /// The limit on open files.
@@ -38,6 +41,7 @@ pub struct Budget {
     pub router_clients: usize,
     pub admin: usize,
     pub peers: usize,
+    pub table_files: usize,
 }
 
 impl Budget {
@@ -52,7 +56,9 @@ impl Budget {
         let peers = (limit / 8).min(PEER_CONNECTIONS_MAX);
         let admin = (limit / 16).min(HTTP_CONNECTIONS_MAX);
         let clients = (limit - reserve - peers - admin).min(HTTP_CONNECTIONS_MAX);
-        Budget { limit, clients, router_clients: clients.min(limit / 3), admin, peers }
+        let left = limit - reserve - peers - admin - clients;
+        let table_files = (TABLE_FILES_MIN + left).min(TABLE_FILES_MAX);
+        Budget { limit, clients, router_clients: clients.min(limit / 3), admin, peers, table_files }
     }
 }
 
@@ -63,12 +69,14 @@ mod tests {
     #[test]
     fn listeners_leave_a_reserve_under_every_limit() {
         for limit in (1024..70_000).chain([usize::MAX]) {
-            let Budget { clients, router_clients, admin, peers, .. } = Budget::of(limit);
-            assert!(clients + admin + peers + 512 <= limit, "{limit}");
+            let Budget { clients, router_clients, admin, peers, table_files, .. } =
+                Budget::of(limit);
+            assert!(clients + admin + peers + table_files + 256 <= limit, "{limit}");
             assert!(2 * router_clients + admin + 256 <= limit, "{limit}");
         }
         assert_eq!(Budget::of(1024).clients, 320);
         let ample = Budget::of(RECOMMENDED);
         assert_eq!((ample.clients, ample.router_clients, ample.peers), (10_000, 10_000, 1000));
+        assert_eq!((Budget::of(4096).table_files, ample.table_files), (256, 17_928));
     }
 }

@@ -11,6 +11,7 @@
 //! Tested by `cluster_tests/recovery/damage.rs`.
 
 use crate::startup::start_error::StartError;
+use meridian_client::open_files::Budget;
 use meridian_raft::log::NodeLog;
 use meridian_raft::rt;
 use meridian_replica::identity::IdentityFile;
@@ -141,6 +142,7 @@ pub fn engine_options(options: &Options, has_peers: bool) -> EngineOptions {
     EngineOptions {
         memory_bytes: options.engine_memory_bytes,
         cache_bytes: options.engine_cache_bytes,
+        open_files: Budget::current().table_files,
         has_peers,
         now: || STARTED.get_or_init(rt::now).elapsed(),
         cipher: options.cipher.clone(),

@@ -69,7 +69,7 @@ pub const NODE_FIELDS: &[FieldDoc] = &[
         "engine_cache_bytes",
         "an integer from 1048576",
         "an eighth of the machine's memory, at most 4 GiB",
-        "With `lsm`: block cache size.",
+        "With `lsm`: memory for cached blocks and Bloom filters.",
     ),
     doc(
         "request_memory_bytes",

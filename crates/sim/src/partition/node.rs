@@ -40,8 +40,13 @@ use std::time::Duration;
 const PARTITION: PartitionId = PartitionId(GroupId::FIRST_PARTITION);
 
 /// Small enough that a run flushes and compacts many files.
-const SIZES: Sizes =
-    Sizes { memory_table: 6 * 1024, table: 16 * 1024, block: 256, cache: 64 * 1024 };
+const SIZES: Sizes = Sizes {
+    memory_table: 6 * 1024,
+    table: 16 * 1024,
+    block: 256,
+    cache: 64 * 1024,
+    open_files: 256,
+};
 /// Small segments, so that a run fills and removes many.
 const SEGMENT_BYTES: u32 = 16 * 1024;
 /// The segment of a disk that lies: a lie about a whole segment is found as damage, which is not what

@@ -39,6 +39,7 @@ fn open(kind: EngineKind, dir: &Path, cipher: Option<Cipher>) -> Arc<dyn Engine>
     let options = EngineOptions {
         memory_bytes: 64 * mb,
         cache_bytes: 64 << 20,
+        open_files: 4096,
         has_peers: false,
         now: || STARTED.elapsed(),
         cipher,

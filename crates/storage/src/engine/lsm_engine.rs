@@ -75,6 +75,7 @@ pub(super) fn sizes(options: &EngineOptions) -> Sizes {
         table: TABLE_BYTES,
         block: BLOCK_BYTES,
         cache: options.cache_bytes,
+        open_files: options.open_files,
     }
 }
 

@@ -241,6 +241,8 @@ pub struct EngineOptions {
     pub memory_bytes: usize,
     /// What was read may take so much, bytes.
     pub cache_bytes: u64,
+    /// The number of table files that may be open.
+    pub open_files: usize,
     /// Other nodes hold the same data: an older release that finds the directory may ask them for it.
     pub has_peers: bool,
     /// Returns the time elapsed since some fixed moment. If it never advances, background work is
@@ -257,6 +259,7 @@ impl Default for EngineOptions {
         EngineOptions {
             memory_bytes: 16 * mb,
             cache_bytes: 8 << 20,
+            open_files: 256,
             has_peers: false,
             now: || Duration::ZERO,
             cipher: None,

@@ -147,6 +147,7 @@ impl Volume for SimVolume {
                 table: 1 << 18,
                 block: 1024,
                 cache: 1 << 20,
+                open_files: 256,
             },
             work_permille: 60,
             cipher: None,

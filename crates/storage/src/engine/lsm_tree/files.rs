@@ -1,19 +1,22 @@
-//! The table files of a tree, which are opened on demand, and their block cache.
+//! The table files of a tree, which are opened on demand, and their caches.
 //!
 //! # Invariants
 //!
 //! - Only completely read and verified blocks are cached.
+//! - Blocks get the part of the cache limit that Bloom filters and metadata do not use, and at least a quarter.
 
 use super::block::{Block, Place, Unread, data_key, unseal};
+use super::filter_cache::FilterCache;
+use super::lock;
 use crate::{Cipher, Disk, DiskFile, StorageError, fault};
 use quick_cache::Weighter;
 use quick_cache::sync::Cache;
 use std::io::ErrorKind;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
-/// Files kept open.
-const OPEN_FILES: usize = 256;
+/// The block cache is resized in steps of this fraction of the limit.
+const RESIZE_STEPS: u64 = 64;
 /// What a block costs in memory beside its content, bytes.
 const AROUND_BYTES: u64 = 96;
 /// Mean size of a block, for the cache to reckon with, bytes.
@@ -34,6 +37,10 @@ pub struct Files {
     cipher: Option<Cipher>,
     open: Cache<u64, Arc<dyn DiskFile>>,
     blocks: Cache<(u64, u64), Arc<Block>, Weight>,
+    filters: FilterCache,
+    cache_bytes: u64,
+    /// The capacity of `blocks`, in bytes.
+    block_bytes: Mutex<u64>,
 }
 
 /// The name of a table file.
@@ -42,15 +49,42 @@ pub fn table_name(number: u64) -> String {
 }
 
 impl Files {
-    /// Keeps up to so many bytes of blocks, decrypted; encrypts what is written if there is a cipher.
-    pub fn new(disk: Arc<dyn Disk>, cache_bytes: u64, cipher: Option<Cipher>) -> Files {
+    /// Keeps up to `cache_bytes` in memory, decrypted; encrypts what is written if there is a cipher.
+    pub fn new(
+        disk: Arc<dyn Disk>,
+        cache_bytes: u64,
+        open_files: usize,
+        cipher: Option<Cipher>,
+    ) -> Files {
         let blocks = usize::try_from(cache_bytes / BLOCK_BYTES).unwrap_or(usize::MAX).max(16);
         Files {
             disk,
             cipher,
-            open: Cache::new(OPEN_FILES),
+            open: Cache::new(open_files),
             blocks: Cache::with_weighter(blocks, cache_bytes, Weight),
+            filters: FilterCache::new(cache_bytes / 4 * 3),
+            cache_bytes,
+            block_bytes: Mutex::new(cache_bytes),
         }
+    }
+
+    pub fn filters(&self) -> &FilterCache {
+        &self.filters
+    }
+
+    /// Resizes the block cache after a change to the filters.
+    pub fn rebalance(&self) {
+        let mut block_bytes = lock(&self.block_bytes);
+        let step = (self.cache_bytes / RESIZE_STEPS).max(1);
+        let left = self.cache_bytes.saturating_sub(self.filters.bytes().next_multiple_of(step));
+        if std::mem::replace(&mut *block_bytes, left) != left {
+            self.blocks.set_capacity(left);
+        }
+    }
+
+    #[cfg(test)]
+    pub fn cached_bytes(&self) -> u64 {
+        self.blocks.weight() + self.filters.bytes()
     }
 
     pub fn disk(&self) -> &dyn Disk {

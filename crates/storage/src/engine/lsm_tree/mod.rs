@@ -17,6 +17,7 @@ mod bloom_filter;
 mod compaction;
 mod cursor;
 mod files;
+mod filter_cache;
 mod flush;
 #[cfg(test)]
 mod key_tests;
@@ -82,8 +83,10 @@ pub struct Sizes {
     pub table: u64,
     /// Of a block of rows, bytes.
     pub block: usize,
-    /// Of the blocks that are kept in memory, bytes.
+    /// Of the blocks, Bloom filters and metadata of table files that are kept in memory, bytes.
     pub cache: u64,
+    /// The number of table files that are kept open.
+    pub open_files: usize,
 }
 
 /// What readers see: the memtables, newest first, and the table files.
@@ -154,7 +157,7 @@ impl Tree {
         sizes: Sizes,
         cipher: Option<Cipher>,
     ) -> Result<Tree, StorageError> {
-        let files = Arc::new(Files::new(disk, sizes.cache, cipher));
+        let files = Arc::new(Files::new(disk, sizes.cache, sizes.open_files, cipher));
         if let Some(note) = files.open_optional(DAMAGED)? {
             let mut why = vec![0; usize::try_from(note.len().unwrap_or(0)).unwrap_or(0)];
             let _ = note.read_at(0, &mut why);
@@ -201,7 +204,7 @@ impl Tree {
     /// The numbers of the data keys that the rows of a tree need, which is not open. `own` has the tree's own key
     /// alone. Nothing is changed.
     pub fn data_keys(disk: Arc<dyn Disk>, own: Cipher) -> Result<BTreeSet<u32>, StorageError> {
-        let files = Arc::new(Files::new(disk, 0, Some(own)));
+        let files = Arc::new(Files::new(disk, 0, 16, Some(own)));
         let names = files.disk().list().map_err(|e| files.error("", 0, e))?;
         let mut found = BTreeSet::new();
         for number in manifest::numbers(&names, "table-") {

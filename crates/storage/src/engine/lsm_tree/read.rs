@@ -24,10 +24,8 @@ impl Shown {
         let hash = bloom_filter::hash(key);
         for run in &self.run_set.runs {
             let piece = run.pieces.get(run.piece_of(key));
-            let is_in = |piece: &&super::run_set::Piece<Arc<super::Table>>| {
-                piece.span.start.as_slice() <= key && piece.table.may_contain(hash)
-            };
-            if let Some(piece) = piece.filter(is_in)
+            if let Some(piece) = piece.filter(|piece| piece.span.start.as_slice() <= key)
+                && piece.table.may_contain(hash)?
                 && let Some(value) = piece.table.get(key)?
             {
                 return Ok(value);

@@ -2,8 +2,7 @@
 //!
 //! Blocks of rows are grouped in sections of about 1 MB, each followed by its block index. The file
 //! ends with a Bloom filter over all keys, the list of sections, and a footer of 40 bytes that
-//! locates both. The section list and the Bloom filter stay in memory; indexes and blocks are
-//! cached.
+//! locates both. The section list stays in memory; the Bloom filter, indexes and blocks are cached.
 //!
 //! # Invariants
 //!
@@ -14,6 +13,7 @@
 use super::block::{Block, Place, Row};
 use super::bloom_filter::BloomFilter;
 use super::files::{Files, table_name};
+use super::filter_cache::FilterSlot;
 use super::span::{Head, Span};
 use crate::key_choice::kind_of;
 use crate::{Cipher, StorageError};
@@ -129,7 +129,8 @@ pub struct Table {
     sections: Vec<Section>,
     /// The heads of their last keys, which are cheaper to search than the sections themselves.
     lasts: Vec<Head>,
-    filter: BloomFilter,
+    filter: Arc<FilterSlot>,
+    filter_place: Place,
     is_encrypted: bool,
     /// The kinds of its rows in order, each with the number of its data key; empty where there is only one key.
     kinds: Vec<(Vec<u8>, u32)>,
@@ -155,10 +156,8 @@ impl Table {
         read.map_err(|e| files.error(&name, end, e))?;
         let head = FileHead::decode(id.number, &head);
         let is_encrypted = head.ok_or_else(|| corrupt(0, "the head does not check"))?.is_encrypted;
-        let (filter, sections) =
+        let (filter_place, sections) =
             decode_foot(id.number, &foot).ok_or_else(|| corrupt(end, "the end does not check"))?;
-        let filter = BloomFilter::decode(&files.read(id.number, filter)?)
-            .ok_or_else(|| corrupt(filter.offset, "the filter is not one"))?;
         let list = files.read_block(id.number, sections)?;
         let section = |at| {
             let (last, place) = list.row(at);
@@ -169,7 +168,11 @@ impl Table {
         let lasts = sections.iter().map(|section| super::span::head(&section.last)).collect();
         let files = Arc::clone(files);
         let kinds = Vec::new();
-        let mut table = Table { id, sections, lasts, filter, is_encrypted, kinds, files };
+        let filter = FilterSlot::new(u64::from(filter_place.len));
+        let mut table =
+            Table { id, sections, lasts, filter, filter_place, is_encrypted, kinds, files };
+        table.files.filters().add_metadata(table.metadata_bytes());
+        table.load_filter()?;
         if is_encrypted && table.files.cipher().and_then(Cipher::choice).is_some() {
             let mut kinds = Vec::new();
             for section in &table.sections {
@@ -178,6 +181,23 @@ impl Table {
             table.kinds = kinds;
         }
         Ok(Arc::new(table))
+    }
+
+    fn metadata_bytes(&self) -> u64 {
+        let section = |one: &Section| size_of::<Section>() + size_of::<Head>() + one.last.len();
+        (size_of::<Table>() + self.sections.iter().map(section).sum::<usize>()) as u64
+    }
+
+    fn read_filter(&self) -> Result<BloomFilter, StorageError> {
+        let (number, place) = (self.id.number, self.filter_place);
+        let filter = BloomFilter::decode(&self.files.read(number, place)?);
+        filter.ok_or_else(|| self.files.corrupt(number, place.offset, "the filter is not one"))
+    }
+
+    fn load_filter(&self) -> Result<(), StorageError> {
+        self.files.filters().insert(self.id.number, &self.filter, self.read_filter()?);
+        self.files.rebalance();
+        Ok(())
     }
 
     /// Adds the kinds that begin in a section. Only the blocks in which one begins are read.
@@ -276,8 +296,14 @@ impl Table {
     }
 
     /// False when it surely does not hold a key with this hash.
-    pub fn may_contain(&self, hash: u64) -> bool {
-        self.filter.may_contain(hash)
+    pub fn may_contain(&self, hash: u64) -> Result<bool, StorageError> {
+        if let Some(may_contain) = self.filter.may_contain(hash) {
+            return Ok(may_contain);
+        }
+        if self.filter.count_miss() && self.files.filters().can_hold(&self.filter) {
+            self.load_filter()?;
+        }
+        Ok(true)
     }
 
     /// What it says of a key: nothing, that it was removed, or its value.
@@ -304,11 +330,14 @@ impl Table {
         end.saturating_sub(ends(&span.start))
     }
 
-    /// Reads a section from the disk, with its index and all blocks.
+    /// Reads a section from the disk, with its index and all blocks. The first section includes the Bloom filter.
     pub fn verify(&self, section: usize) -> Result<u64, StorageError> {
         let Some(place) = self.sections.get(section).map(|section| section.index) else {
             return Ok(0);
         };
+        if section == 0 {
+            self.read_filter()?;
+        }
         let index = self.files.read_block(self.id.number, place)?;
         let mut bytes = u64::from(place.len);
         for at in 0..index.count() {
@@ -317,5 +346,12 @@ impl Table {
             bytes += u64::from(place.len);
         }
         Ok(bytes)
+    }
+}
+
+impl Drop for Table {
+    fn drop(&mut self) {
+        self.files.filters().remove(self.id.number, self.metadata_bytes());
+        self.files.rebalance();
     }
 }

@@ -5,11 +5,13 @@ use crate::engine::{Control, Range, View};
 use crate::sim_disk::SimDisk;
 use crate::{Disk, DiskFile};
 use proptest::prelude::*;
+use std::ops::Bound;
 
 type Map = BTreeMap<Vec<u8>, Vec<u8>>;
 
 /// So small that a few hundred keys make files with several sections, and runs that are compacted.
-const SMALL: Sizes = Sizes { memory_table: 12_000, table: 16_000, block: 200, cache: 20_000 };
+const SMALL: Sizes =
+    Sizes { memory_table: 12_000, table: 16_000, block: 200, cache: 20_000, open_files: 16 };
 const KEYS: u16 = 300;
 
 pub(super) fn key(n: u16) -> Vec<u8> {
@@ -416,4 +418,30 @@ fn a_merge_brings_nothing_back_that_is_replaced_at_that_moment() {
         });
         assert_eq!(map(&tree).len(), 200, "round {round}");
     }
+}
+
+#[test]
+fn filters_and_blocks_stay_within_the_cache_limit() {
+    let sizes = Sizes { memory_table: 1 << 20, table: 1 << 20, block: 1024, ..SMALL };
+    let tree = Arc::new(Tree::open(Arc::new(SimDisk::new("tree")), sizes, None).unwrap());
+    let key = |n: u32| n.to_be_bytes().to_vec();
+    // Ten files, whose filters together are almost twice the limit.
+    for first in (0..40_000).step_by(4000) {
+        let (start, end) = (Bound::Included(key(first)), Bound::Excluded(key(first + 4000)));
+        let mut load = tree.load(&[Range { start, end, reverse: false }]);
+        (first..first + 4000).step_by(2).for_each(|n| load.push(&key(n), b"v").unwrap());
+        load.finish(None).unwrap();
+    }
+    let filtered = |n: u32| {
+        let hash = bloom_filter::hash(&key(n));
+        let shown = tree.shown();
+        let tables = shown.run_set.pieces().filter(|piece| piece.span.contains(&key(n)));
+        tables.filter(|piece| !piece.table.may_contain(hash).unwrap()).count()
+    };
+    assert_eq!(filtered(1), 0, "the filter of the first file was evicted");
+    for n in (0..40_000).step_by(7) {
+        assert_eq!(tree.get(&key(n)).unwrap().is_some(), n % 2 == 0);
+        assert!(tree.files.cached_bytes() <= sizes.cache);
+    }
+    assert!((1..200).step_by(2).map(filtered).sum::<usize>() > 80, "it is reloaded on demand");
 }
