@@ -3,14 +3,15 @@
 //! # Invariants
 //!
 //! - A table with a new stream is ACTIVE only once every partition retains its changes.
-//! - Changes are retained for a day, up to [`KEPT_MAX`]. The oldest are trimmed first.
+//! - Changes are retained for a day. They are trimmed earlier only while a node with a replica is short of disk, oldest
+//!   first, and that is always reported.
 //!
 //! Tested by `cluster_tests/tables/streams.rs`.
 
 use async_trait::async_trait;
 use meridian_base::Position;
 use meridian_control::region::{Command, RegionState, STREAM_KEPT_MS};
-use meridian_partition::{Consumer, ReadLimits, read_changes};
+use meridian_partition::{ChangesPage, Consumer, ReadLimits, read_changes};
 use meridian_replica::context::NodeContext;
 use meridian_replica::partitions::hosting::HostedPartition;
 use meridian_replica::partitions::pipeline::Order;
@@ -20,10 +21,14 @@ use std::time::Duration;
 
 /// Interval between scans for expired changes.
 const TRIM_INTERVAL: Duration = Duration::from_secs(10);
-/// Changes of a partition that are kept for its stream at most.
-const KEPT_MAX: u64 = 10_000_000;
-/// How much one scan reads.
-const TRIM_READ: ReadLimits = ReadLimits { records: 4096, bytes: 8 * 1024 * 1024 };
+/// The same while a disk is short.
+const TRIM_INTERVAL_SHORT: Duration = Duration::from_secs(2);
+/// One early trim removes this fraction of the retained changes.
+const EARLY_TRIM_DIVISOR: u64 = 10;
+/// Younger changes are never trimmed, so that consumers which keep up lose nothing; ms.
+const KEPT_MS_MIN: u64 = 10 * 60 * 1000;
+/// A stream whose retained changes fit into one such read is not trimmed early, because that would free little.
+const NEGLIGIBLE: ReadLimits = ReadLimits { records: 4096, bytes: 1024 * 1024 };
 
 /// Keeps the changes of a partition for its stream.
 pub struct StreamConsumer {
@@ -50,9 +55,7 @@ impl StreamConsumer {
         }
         match (record.keeps_changes(now_ms), cursor) {
             (true, None) => self.order(Order::StartConsumer(Consumer::Stream)).await?,
-            (true, Some(cursor)) => {
-                self.trim(cursor, now_ms.saturating_sub(STREAM_KEPT_MS)).await?
-            }
+            (true, Some(cursor)) => self.trim(cursor, now_ms).await?,
             (false, Some(_)) => {
                 let is_wanted = |state: &RegionState| {
                     state.table_by_id(table).is_some_and(|record| record.keeps_changes(now_ms))
@@ -76,25 +79,72 @@ impl StreamConsumer {
         self.hosted.order(order).await.map(|_| ()).map_err(|e| e.to_string())
     }
 
-    /// Lets go of changes from before a time, and of those that are too many.
-    async fn trim(&self, mut cursor: Position, before_ms: u64) -> Result<(), String> {
-        let (engine, partition) = (self.hosted.engine.as_ref(), self.hosted.spec.partition);
-        loop {
-            let page =
-                read_changes(engine, partition, cursor, TRIM_READ).map_err(|e| e.to_string())?;
-            let end = self.hosted.replica.header().position;
-            let least = end.0.saturating_sub(KEPT_MAX);
-            let old = page
-                .records
-                .iter()
-                .take_while(|record| record.commit_ms < before_ms || record.position.0 <= least);
-            let Some(last) = old.last() else { return Ok(()) };
-            self.order(Order::Cursor(Consumer::Stream, last.position)).await?;
-            if last.position < page.upto {
-                return Ok(());
-            }
-            cursor = last.position;
+    fn is_short_of_disk(&self) -> bool {
+        let catalog = self.node.catalog();
+        let record = catalog.partition(self.hosted.spec.partition);
+        record.is_some_and(|one| self.node.disk_space.is_short_on_any(one.replicas.nodes()))
+    }
+
+    /// Advances the stream's cursor past expired changes, and further if a disk is short.
+    async fn trim(&self, cursor: Position, now_ms: u64) -> Result<(), String> {
+        let header = self.hosted.replica.header();
+        let end = header.position;
+        let expired = self.last_before(cursor, end, now_ms.saturating_sub(STREAM_KEPT_MS))?;
+        let mut upto = expired;
+        // Until the change log is trimmed up to the cursor, advancing it frees nothing.
+        if header.trimmed >= cursor
+            && self.is_short_of_disk()
+            && self.read(expired, NEGLIGIBLE)?.upto < end
+        {
+            let most = expired.0 + end.0.saturating_sub(expired.0).div_ceil(EARLY_TRIM_DIVISOR);
+            upto = self.last_before(expired, Position(most), now_ms.saturating_sub(KEPT_MS_MIN))?;
         }
+        if upto > cursor {
+            self.order(Order::Cursor(Consumer::Stream, upto)).await?;
+        }
+        if upto > expired {
+            self.report_early_trim(upto.0 - expired.0);
+        }
+        Ok(())
+    }
+
+    fn report_early_trim(&self, records: u64) {
+        let table = self.node.table_name(self.hosted.spec.table);
+        if self.node.disk_space.note_early_trim(self.hosted.spec.table) {
+            tracing::warn!(
+                table,
+                "low disk space: stream records are trimmed before they are 24 hours old; see docs/operations/disk-full.md"
+            );
+        }
+        metrics::counter!("meridian_stream_records_trimmed_early_total", "table" => table)
+            .increment(records);
+    }
+
+    fn read(&self, after: Position, limits: ReadLimits) -> Result<ChangesPage, String> {
+        let (engine, partition) = (self.hosted.engine.as_ref(), self.hosted.spec.partition);
+        read_changes(engine, partition, after, limits).map_err(|e| e.to_string())
+    }
+
+    /// The last change after `low` and up to `high` that was committed before a time; `low` if there is none.
+    /// Commit times grow with positions.
+    fn last_before(
+        &self,
+        Position(mut low): Position,
+        Position(mut high): Position,
+        before_ms: u64,
+    ) -> Result<Position, String> {
+        // The oldest change comes first, because usually not even that has expired.
+        let mut probe = low + 1;
+        while low < high {
+            let page = self.read(Position(probe - 1), ReadLimits { records: 1, bytes: 0 })?;
+            if page.records.first().is_some_and(|record| record.commit_ms < before_ms) {
+                low = probe;
+            } else {
+                high = probe - 1;
+            }
+            probe = low + (high - low).div_ceil(2);
+        }
+        Ok(Position(low))
     }
 }
 
@@ -108,6 +158,7 @@ impl LeaderTask for StreamConsumer {
         if term.is_some() {
             self.adjust().await?;
         }
-        Ok(self.hosted.cursor(Consumer::Stream).map(|_| TRIM_INTERVAL))
+        let interval = || if self.is_short_of_disk() { TRIM_INTERVAL_SHORT } else { TRIM_INTERVAL };
+        Ok(self.hosted.cursor(Consumer::Stream).map(|_| interval()))
     }
 }

@@ -27,6 +27,7 @@ pub fn find(status: &Value, report: &mut Report) {
     let nodes = list(status, "nodes").iter().filter(|node| node["state"] != "Removed");
     nodes.for_each(|node| of_node(status, node, report));
     list(status, "identities").iter().for_each(|known| of_identities(known, report));
+    list(status, "trimmed_streams").iter().for_each(|stream| of_trimmed_stream(stream, report));
 }
 
 /// Reports the nodes that are not ready, except for the reason that [`find`] takes from `status` itself.
@@ -159,6 +160,15 @@ fn of_node(status: &Value, node: &Value, report: &mut Report) {
     }
 }
 
+fn of_trimmed_stream(stream: &Value, report: &mut Report) {
+    let (table, region) = (text(stream, "table"), text(stream, "region"));
+    report.warning(
+        Runbook::DiskFull,
+        format!("the stream of table {table} in {region} keeps less than 24 hours because a disk was short of space"),
+        "add disk space or nodes, and check whether its consumers missed records",
+    );
+}
+
 fn of_identities(known: &Value, report: &mut Report) {
     if let Some(why) = known["problem"].as_str() {
         report.problem(Runbook::RefusedAccessKeys,
@@ -183,6 +193,13 @@ fn of_identities(known: &Value, report: &mut Report) {
 mod tests {
     use super::*;
     use serde_json::json;
+
+    #[test]
+    fn a_stream_that_was_trimmed_early_is_a_warning() {
+        let mut report = Report::default();
+        find(&json!({"trimmed_streams": [{"region": "a", "table": "orders"}]}), &mut report);
+        assert!(report.warnings[0].what.starts_with("the stream of table orders in a keeps less"));
+    }
 
     #[test]
     fn the_command_fits_the_state_of_the_region() {

@@ -29,7 +29,7 @@ impl Node {
     /// The cluster, this region's groups and nodes, as this node knows them.
     pub(crate) async fn status_json(&self) -> Value {
         let (global, state) = (self.control.global_state(), self.control.region_state());
-        let (Seen { groups: observed, held_back, wrong_clocks, .. }, versions) =
+        let (Seen { groups: observed, held_back, wrong_clocks, trimmed_streams, .. }, versions) =
             tokio::join!(observe_region(self, &Scope::All), self.versions(&global));
         let nodes: Vec<Value> = global
             .nodes()
@@ -103,6 +103,11 @@ impl Node {
             "nodes": nodes,
             "partitions": partitions,
         });
+        if !trimmed_streams.is_empty() {
+            let tables = trimmed_streams.iter().filter_map(|id| state.table_by_id(*id));
+            let entry = |name| json!({"region": self.options.region, "table": name});
+            status["trimmed_streams"] = tables.map(|table| entry(&table.name)).collect();
+        }
         if !global.identities().is_unused() {
             let age = self.identities.age().map(|age| age.as_millis());
             status["identities"] = json!([{

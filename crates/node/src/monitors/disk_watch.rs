@@ -1,11 +1,16 @@
-//! Monitors free disk space, and transfers leaderships away when it is low.
+//! Monitors free disk space, and transfers leaderships away and frees trimmed change records when it is low.
 //!
 //! Tested by `cluster_tests/recovery/full_disk.rs`.
 
+use meridian_base::{PartitionId, Position};
+use meridian_partition::{Consumer, layout};
 use meridian_raft::rt;
 use meridian_replica::context::NodeContext;
 use meridian_replica::health::leaderships::hand_over;
 use meridian_replica::tasks::task_board::Report;
+use meridian_storage::Range;
+use std::collections::BTreeMap;
+use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,6 +21,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 pub async fn watch(node: Arc<NodeContext>, report: Arc<Report>) {
     let Some(volume) = node.options.data.volume() else { return };
     let least = node.options.disk_free_bytes_min;
+    let mut reclaimed = BTreeMap::new();
     loop {
         let (free_bytes, place) = (Arc::clone(&node.options.free_bytes), volume.path().to_owned());
         match rt::blocking(move || free_bytes(&place)).await {
@@ -42,7 +48,31 @@ pub async fn watch(node: Arc<NodeContext>, report: Arc<Report>) {
         if short {
             hand_over(&node).await;
             node.disk_space.refuse();
+            reclaim_change_logs(&node, &mut reclaimed).await;
         }
         rt::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Frees the files of trimmed stream records. Trimming only marks records as deleted, and the compaction that would
+/// drop them waits for further writes. `reclaimed` holds the position that each partition has reached.
+async fn reclaim_change_logs(node: &NodeContext, reclaimed: &mut BTreeMap<PartitionId, Position>) {
+    let mut hosted = node.hosting.partitions();
+    hosted.retain(|one| one.cursor(Consumer::Stream).is_some());
+    let trimmed: BTreeMap<PartitionId, Position> =
+        hosted.iter().map(|one| (one.spec.partition, one.replica.header().trimmed)).collect();
+    let advanced = trimmed.iter().filter(|(id, upto)| reclaimed.get(id) != Some(upto));
+    let range = |(id, upto): (&PartitionId, &Position)| Range {
+        end: Bound::Excluded(layout::change_key(*id, upto.next())),
+        ..layout::changes_from(*id, Position(0))
+    };
+    let ranges: Vec<Range> = advanced.map(range).collect();
+    if ranges.is_empty() {
+        return;
+    }
+    let Some(mut load) = node.engine.load(&ranges) else { return };
+    match rt::blocking(move || load.finish(None)).await {
+        Ok(()) => *reclaimed = trimmed,
+        Err(error) => tracing::debug!(%error, "trimmed change records are not freed yet"),
     }
 }

@@ -78,8 +78,12 @@ async fn is_removed_elsewhere(node: &NodeContext) -> bool {
 async fn check_health(node: &NodeContext) {
     let state = node.control.region_state();
     // A group that sleeps has nothing that a member lacks.
-    let answers = observe::ask_region(node, &Scope::Awake).await.into_iter();
-    let said = answers.filter_map(|(_, answer)| match answer {
+    let answers = observe::ask_region(node, &Scope::Awake).await;
+    let short = answers.iter().filter(|(_, answer)| {
+        matches!(answer, ControlAnswer::Observed { short_of_room: true, wrong_clock: false, .. })
+    });
+    node.disk_space.note_short_nodes(short.map(|(id, _)| *id).collect());
+    let said = answers.into_iter().filter_map(|(_, answer)| match answer {
         ControlAnswer::Observed { groups, .. } => Some(groups),
         _ => None,
     });

@@ -12,10 +12,17 @@
 //!
 //! Tested by `cluster_tests/recovery/full_disk.rs`, and on a small file system by `tests/operations`.
 
+use meridian_base::{NodeId, TableId};
+use meridian_raft::rt;
 use meridian_storage::StorageError;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+/// How long an early trim of a stream is reported.
+const EARLY_TRIM_REPORTED: Duration = Duration::from_secs(3600);
 
 /// Tells how many bytes are free where a directory is.
 pub type FreeBytes = Arc<dyn Fn(&Path) -> Result<u64, StorageError> + Send + Sync>;
@@ -26,6 +33,10 @@ pub struct DiskSpace {
     short: AtomicBool,
     refusing: AtomicBool,
     room_bytes: Mutex<Option<u64>>,
+    /// The nodes of the region that were short at the last health check, including this one.
+    short_nodes: Mutex<BTreeSet<NodeId>>,
+    /// When this node last trimmed the stream of each table early.
+    early_trims: Mutex<BTreeMap<TableId, rt::Instant>>,
 }
 
 impl DiskSpace {
@@ -47,6 +58,27 @@ impl DiskSpace {
     /// Refuses writes until there is room again.
     pub fn refuse(&self) {
         self.refusing.store(true, Ordering::Relaxed);
+    }
+
+    pub fn note_short_nodes(&self, nodes: BTreeSet<NodeId>) {
+        *self.short_nodes.lock().expect("no holder panics") = nodes;
+    }
+
+    pub fn is_short_on_any(&self, mut nodes: impl Iterator<Item = NodeId>) -> bool {
+        let short = self.short_nodes.lock().expect("no holder panics");
+        nodes.any(|node| short.contains(&node))
+    }
+
+    /// Records that a stream lost records for lack of space. Returns true unless that is being reported already.
+    pub fn note_early_trim(&self, table: TableId) -> bool {
+        self.early_trims.lock().expect("no holder panics").insert(table, rt::now()).is_none()
+    }
+
+    /// The tables whose streams this node has recently trimmed early.
+    pub fn early_trims(&self) -> Vec<TableId> {
+        let mut trims = self.early_trims.lock().expect("no holder panics");
+        trims.retain(|_, at| at.elapsed() < EARLY_TRIM_REPORTED);
+        trims.keys().copied().collect()
     }
 
     /// Records a reading. Writes resume only at a quarter above the minimum, so that a node near

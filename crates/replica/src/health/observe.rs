@@ -7,7 +7,7 @@ use crate::messages::control::{
 };
 use bytes::Bytes;
 use futures_util::future::join_all;
-use meridian_base::{GroupId, LogIndex, NodeId};
+use meridian_base::{GroupId, LogIndex, NodeId, TableId};
 use meridian_control::planner::{Limits, Observed, Progress};
 use meridian_raft::GroupStatus;
 use meridian_transport::{CallError, Kind, LinkState};
@@ -103,12 +103,14 @@ pub fn observed_here(node: &NodeContext, scope: &Scope) -> ControlAnswer {
     let wrong_clock = node.clock.is_wrong();
     // Nodes of release 0.1.0 know only this reason to hold one back.
     let short_of_room = node.disk_space.is_short() || wrong_clock;
+    let trimmed_streams = node.disk_space.early_trims().iter().map(|table| table.0).collect();
     ControlAnswer::Observed {
         groups: led.collect(),
         silent_ms: silent,
         short_of_room,
         wrong_clock,
         room_bytes: node.disk_space.room_bytes(),
+        trimmed_streams,
     }
 }
 
@@ -141,6 +143,8 @@ pub struct Seen {
     pub wrong_clocks: BTreeSet<NodeId>,
     /// The nodes that responded, with their free space above `disk_free_bytes_min` if they report it.
     pub room_bytes: BTreeMap<NodeId, Option<u64>>,
+    /// Tables whose streams were recently trimmed for lack of disk space.
+    pub trimmed_streams: BTreeSet<TableId>,
 }
 
 /// What each node of the region says of itself; those that do not answer are left out.
@@ -155,11 +159,19 @@ pub async fn ask_region(node: &NodeContext, scope: &Scope) -> Vec<(NodeId, Contr
 pub async fn observe_region(node: &NodeContext, scope: &Scope) -> Seen {
     let mut seen = Seen::default();
     for (leader, answer) in ask_region(node, scope).await {
-        let ControlAnswer::Observed { groups, short_of_room, wrong_clock, room_bytes, .. } = answer
+        let ControlAnswer::Observed {
+            groups,
+            short_of_room,
+            wrong_clock,
+            room_bytes,
+            trimmed_streams,
+            ..
+        } = answer
         else {
             continue;
         };
         seen.room_bytes.insert(leader, room_bytes);
+        seen.trimmed_streams.extend(trimmed_streams.into_iter().map(TableId));
         if short_of_room {
             seen.held_back.insert(leader);
         }

@@ -248,6 +248,9 @@ pub enum ControlAnswer {
         /// Its free space above `disk_free_bytes_min`; none from older versions and from nodes in memory.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         room_bytes: Option<u64>,
+        /// The tables whose streams the node has recently trimmed for lack of disk space.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        trimmed_streams: Vec<u64>,
     },
     /// The node does not lead the group; the leader, where it knows one.
     NotLeader {

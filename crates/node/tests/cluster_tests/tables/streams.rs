@@ -1,6 +1,6 @@
 //! Streams of whole regions: every change once and in order, over leaders and regions.
 
-use crate::cluster_tests::harness::region::Region;
+use crate::cluster_tests::harness::region::{FREE_MIN, Region};
 use crate::cluster_tests::harness::testing::{Cluster, answered, change, eventually, put};
 use crate::cluster_tests::sleep::idle::fall_asleep;
 use crate::node::Node;
@@ -11,11 +11,13 @@ use meridian_control::region::{RegionState, Setting, TableSettings};
 use meridian_control::table::{StreamView, TableStatus};
 use meridian_model::{AttributeValue, Item};
 use meridian_partition::Consumer;
+use meridian_raft::rt;
 use meridian_storage::EngineKind;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
 pub(crate) async fn turn_on(node: &Node) {
     let stream = Setting::Set(StreamView::NewAndOldImages);
@@ -191,5 +193,57 @@ async fn no_node_lets_go_of_changes_by_an_older_state_of_its_region() {
             assert!(!is_older.into_inner(), "round {round}: node {id} decided by an older state");
         }
     }
+    region.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_stream_is_trimmed_early_only_while_a_disk_is_short_and_that_is_reported() {
+    const HOUR_MS: u64 = 3600 * 1000;
+    let region = Region::start(EngineKind::Lsm).await;
+    let node = region.node(1);
+    turn_on(node).await;
+    for _ in 0..12 {
+        // Random, so that it is not compressed.
+        let value: String = (0..12_000).map(|_| format!("{:016x}", rt::random())).collect();
+        put(node, "large", &value).await;
+    }
+    let table = node.table("t").unwrap();
+    let retained = async || {
+        let mut retained = 0;
+        for partition in &table.partitions {
+            let read = || StreamRead { after: Position(0), limit: 0 };
+            let page = answered(async || node.stream_page(&table, *partition, read()).await).await;
+            retained += page.end.0 - page.kept_after.0;
+        }
+        retained
+    };
+    let tick = || {
+        let hosted = region.nodes.values().flat_map(|node| node.hosting.partitions());
+        hosted.for_each(|one| one.notify_tasks());
+    };
+    let written = retained().await;
+    region.pass(23 * HOUR_MS).await;
+    tick();
+    rt::sleep(Duration::from_millis(300)).await;
+    assert_eq!((written, retained().await), (12, 12));
+    assert!(node.status_json().await.get("trimmed_streams").is_none());
+
+    let engine = &region.node(3).engine;
+    engine.persist().unwrap();
+    let before = engine.disk_bytes();
+    region.set_free(3, FREE_MIN - 1);
+    eventually("the oldest records are trimmed, and the status shows it", async || {
+        tick();
+        retained().await < written && node.status_json().await["trimmed_streams"][0]["table"] == "t"
+    })
+    .await;
+    assert!(retained().await > 0);
+
+    region.pass(2 * HOUR_MS).await;
+    eventually("the other records expire, and the short node frees their files", async || {
+        tick();
+        retained().await == 0 && engine.disk_bytes() + 2_000_000 < before
+    })
+    .await;
     region.stop().await;
 }
