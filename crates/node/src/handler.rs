@@ -15,7 +15,7 @@ use meridian_replica::health::observe::{self, Scope};
 use meridian_replica::messages::control::{
     ControlAnswer, ControlRequest, GroupChange, GroupStep, decode, encode,
 };
-use meridian_replica::network::open_envelope;
+use meridian_replica::network::{HEARTBEATS, open_envelope};
 use meridian_replica::options::DataDir;
 use meridian_replication::receive::receive;
 use meridian_transport::{Chunks, Handler, Kind};
@@ -30,6 +30,9 @@ impl Handler for PeerHandler {
         match kind {
             Kind::Raft => {
                 let (group, message) = open_envelope(&payload)?;
+                if group == HEARTBEATS {
+                    return self.0.heartbeats.handle(from, &message).map_err(|e| e.to_string());
+                }
                 let Some(hosted) = self.0.group_of_message(group).await else {
                     let met = self.0.meet_global_group(from, group);
                     return Err(met.unwrap_or("no replica of the group here").into());

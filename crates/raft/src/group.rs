@@ -9,10 +9,14 @@
 //! Tested by `group/tests.rs` and every simulation seed.
 
 mod incoming;
+mod status;
 mod stuck_transfer;
+
+pub use status::GroupStatus;
 
 use crate::election_guard::ElectionGuard;
 use crate::group_log::GroupLog;
+use crate::heartbeats::Participant;
 use crate::log::NodeLog;
 use crate::machine::{Machine, StateMachine};
 use crate::network::{Links, Network};
@@ -20,7 +24,7 @@ use crate::purge::{self, Holds};
 use crate::rt;
 use crate::ticks::Ticks;
 use crate::timing::Timing;
-use crate::types::{CommittedLeader, Config, LogId, Payload, StoredMembership};
+use crate::types::{CommittedLeader, Config, LogId, Payload};
 use bytes::Bytes;
 use meridian_base::{GroupId, LogIndex, NodeId};
 use openraft::errors::{
@@ -101,12 +105,16 @@ pub struct Proposed {
 }
 
 /// A proposal under way.
-pub struct Proposal(Done);
+pub struct Proposal {
+    done: Done,
+    /// Marks the group as busy.
+    _token: Arc<()>,
+}
 
 impl Proposal {
     /// Waits until it is applied here, or known to be refused, or unknown.
     pub async fn wait(self) -> Result<Proposed, ProposeError> {
-        match self.0.await {
+        match self.done.await {
             Ok(Ok(done)) => {
                 Ok(Proposed { index: LogIndex(done.log_id.index), answer: done.data.0 })
             }
@@ -134,33 +142,6 @@ fn raft_error(error: RaftError<Config, ClientWriteError<Config>>) -> ProposeErro
     }
 }
 
-/// What a replica knows of its group.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct GroupStatus {
-    pub term: u64,
-    /// The leader, where one is known.
-    pub leader: Option<NodeId>,
-    /// The term in which this replica leads and may propose.
-    pub leading: Option<u64>,
-    /// The last applied log index.
-    pub applied: Option<LogIndex>,
-    /// The last log index in this replica's log.
-    pub last: Option<LogIndex>,
-    pub voters: Vec<NodeId>,
-    /// The voters; twice, old then new, while a change of voters is under way.
-    pub configs: Vec<BTreeSet<NodeId>>,
-    /// Members that do not.
-    pub learners: Vec<NodeId>,
-    /// True when these members are committed and applied here: a change of them is not under way.
-    pub members_settled: bool,
-    /// For the leader: what each member has, by log index.
-    pub matched: BTreeMap<NodeId, LogIndex>,
-    /// For the leader: the members that are receiving a snapshot, or have just installed one.
-    pub receiving_snapshot: BTreeSet<NodeId>,
-    /// False when the replica has stopped for good.
-    pub running: bool,
-}
-
 /// A replica that is being opened.
 pub type Opening = Pin<Box<dyn Future<Output = Result<Group, OpenError>> + Send>>;
 
@@ -177,6 +158,7 @@ pub struct Group {
     machine: Machine,
     ticks: Arc<Ticks>,
     election_guard: Arc<ElectionGuard>,
+    participant: Arc<Participant>,
     /// Whether this replica has ever proposed other voters.
     has_proposed_voters: Arc<AtomicBool>,
     expects_proposal: Arc<AtomicBool>,
@@ -211,12 +193,13 @@ impl Group {
         log.adopt(position, node).await?;
         let config = timing.config(group).validate().map_err(|e| OpenError::Raft(e.to_string()))?;
         let holds = Arc::new(Holds::default());
-        let expects_proposal = Arc::default();
+        let (expects_proposal, local_acks) = Default::default();
         let links = Links {
             group,
             network,
             holds: Arc::clone(&holds),
             expects_proposal: Arc::clone(&expects_proposal),
+            local_acks: Arc::clone(&local_acks),
         };
         let raft = Raft::new(node.0, Arc::new(config), links, log.clone(), machine.clone())
             .await
@@ -227,6 +210,9 @@ impl Group {
         let followed = Arc::clone(&ticks);
         rt::spawn(async move { followed.follow().await });
         let election_guard = ElectionGuard::open(raft.clone(), node).await;
+        let (timer, guard) = (Arc::clone(&ticks), Arc::clone(&election_guard));
+        let participant =
+            Participant::new((group, node), raft.clone(), timer, guard, timing, local_acks);
         let has_proposed_voters = Arc::default();
         Ok(Group {
             id: group,
@@ -238,6 +224,7 @@ impl Group {
             machine,
             ticks,
             election_guard,
+            participant,
             has_proposed_voters,
             expects_proposal,
             transfer_timeout: Duration::from_millis(2 * timing.election_ms_max),
@@ -246,6 +233,14 @@ impl Group {
 
     pub fn id(&self) -> GroupId {
         self.id
+    }
+
+    pub(crate) fn participant(&self) -> &Arc<Participant> {
+        &self.participant
+    }
+
+    async fn begin_proposal(&self) -> Result<Arc<()>, ProposeError> {
+        self.participant.begin_proposal().await.ok_or(ProposeError::NotLeader { hint: None })
     }
 
     /// Gives a group that never had members its first voters; other members are caught up by the
@@ -262,35 +257,6 @@ impl Group {
     /// True when the group never had members here.
     pub fn is_pristine(&self) -> bool {
         self.log.is_pristine()
-    }
-
-    /// What this replica knows now.
-    pub fn status(&self) -> GroupStatus {
-        let metrics =
-            openraft::async_runtime::WatchReceiver::borrow_watched(&self.raft.metrics()).clone();
-        let membership: &StoredMembership = &metrics.membership_config;
-        let matched = metrics.replication.unwrap_or_default();
-        GroupStatus {
-            term: metrics.current_term,
-            leader: metrics.current_leader.map(NodeId),
-            leading: self.leading(),
-            applied: metrics.last_applied.map(|id| LogIndex(id.index)),
-            last: metrics.last_log_index.map(LogIndex),
-            voters: membership.voter_ids().map(NodeId).collect(),
-            configs: membership
-                .get_joint_config()
-                .iter()
-                .map(|config| config.iter().copied().map(NodeId).collect())
-                .collect(),
-            learners: membership.membership().learner_ids().map(NodeId).collect(),
-            members_settled: *membership.log_id() <= metrics.last_applied,
-            matched: matched
-                .into_iter()
-                .filter_map(|(node, id)| Some((NodeId(node), LogIndex(id?.index))))
-                .collect(),
-            receiving_snapshot: self.holds.receivers(),
-            running: metrics.running_state.is_ok(),
-        }
     }
 
     /// The term in which this replica leads; none when it does not.
@@ -354,6 +320,7 @@ impl Group {
 
     /// Proposes bytes and waits for the state machine's answer.
     pub async fn propose(&self, command: Bytes) -> Result<Proposed, ProposeError> {
+        let _token = self.begin_proposal().await?;
         let done = self.raft.client_write(Payload(command)).await.map_err(raft_error)?;
         Ok(Proposed { index: LogIndex(done.log_id.index), answer: done.data.0 })
     }
@@ -365,11 +332,12 @@ impl Group {
         command: Bytes,
     ) -> Result<Proposal, ProposeError> {
         rt::preempt().await;
+        let token = self.begin_proposal().await?;
         let (responder, done) = ProgressResponder::complete_only();
         let request = self.raft.write(Payload(command));
         let request = request.with_leader(CommittedLeader::new(term)).responder(responder);
         request.await.map_err(|_: Fatal<Config>| ProposeError::Unknown)?;
-        Ok(Proposal(done))
+        Ok(Proposal { done, _token: token })
     }
 
     /// Says whether another proposal is likely to follow shortly after the last one is applied. If so, word
@@ -381,6 +349,7 @@ impl Group {
     /// Returns when this replica has applied everything that any leader had acknowledged before
     /// the call (one ReadIndex round).
     pub async fn read_barrier(&self) -> Result<(), ProposeError> {
+        let _read = self.participant.local_acks().begin_read();
         match self.raft.ensure_linearizable(ReadPolicy::ReadIndex).await {
             Ok(_) => Ok(()),
             Err(RaftError::APIError(error)) => {
@@ -394,8 +363,15 @@ impl Group {
         }
     }
 
+    /// As [`Group::read_barrier`], but shares its messages with other groups, which takes a few milliseconds longer.
+    /// Returns false if the group is busy, or no quorum confirms.
+    pub async fn batched_read_barrier(&self) -> bool {
+        self.participant.confirm_leadership().await
+    }
+
     /// Adds a member that does not vote; does not wait for it to catch up.
     pub async fn add_learner(&self, node: NodeId) -> Result<(), ProposeError> {
+        let _token = self.begin_proposal().await?;
         self.raft.add_learner(node.0, EmptyNode {}, false).await.map(|_| ()).map_err(raft_error)
     }
 
@@ -406,12 +382,14 @@ impl Group {
         retain: bool,
     ) -> Result<(), ProposeError> {
         self.has_proposed_voters.store(true, Ordering::SeqCst);
+        let _token = self.begin_proposal().await?;
         let change = ChangeMembers::ReplaceAllVoters(voters.iter().map(|n| n.0).collect());
         self.raft.change_membership(change, retain).await.map(|_| ()).map_err(raft_error)
     }
 
     /// Takes away a member that does not vote.
     pub async fn remove_learner(&self, node: NodeId) -> Result<(), ProposeError> {
+        let _token = self.begin_proposal().await?;
         let change = ChangeMembers::RemoveNodes(BTreeSet::from([node.0]));
         self.raft.change_membership(change, false).await.map(|_| ()).map_err(raft_error)
     }
@@ -419,6 +397,7 @@ impl Group {
     /// Asks another voter to take over. This replica steps down even if nobody does.
     pub async fn hand_over(&self, to: NodeId) -> Result<(), String> {
         if let Some(term) = self.leading().filter(|_| to != self.node) {
+            self.participant.note_transfer(term);
             rt::spawn(stuck_transfer::end_after(
                 self.raft.clone(),
                 term,
@@ -560,4 +539,4 @@ impl GroupWatch {
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

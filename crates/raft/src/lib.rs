@@ -13,6 +13,7 @@ pub mod codec;
 mod election_guard;
 mod group;
 mod group_log;
+pub mod heartbeats;
 pub mod log;
 pub mod machine;
 pub mod network;

@@ -17,6 +17,7 @@ use crate::codec::{
     Request, Response, decode_response, decode_snapshot_response, encode_request,
     encode_snapshot_head,
 };
+use crate::heartbeats::LocalAcks;
 use crate::purge::Holds;
 use crate::rt;
 use crate::snapshot::{Chunks, GroupSnapshot, SnapshotData};
@@ -85,6 +86,7 @@ pub(crate) struct Links {
     pub(crate) network: Arc<dyn Network>,
     pub(crate) holds: Arc<Holds>,
     pub(crate) expects_proposal: Arc<AtomicBool>,
+    pub(crate) local_acks: Arc<LocalAcks>,
 }
 
 /// One group's connection to one member.
@@ -94,6 +96,7 @@ pub(crate) struct Link {
     network: Arc<dyn Network>,
     holds: Arc<Holds>,
     expects_proposal: Arc<AtomicBool>,
+    local_acks: Arc<LocalAcks>,
     adaptive_timeout: AdaptiveTimeout,
 }
 
@@ -107,6 +110,7 @@ impl RaftNetworkFactory<Config> for Links {
             network: Arc::clone(&self.network),
             holds: Arc::clone(&self.holds),
             expects_proposal: Arc::clone(&self.expects_proposal),
+            local_acks: Arc::clone(&self.local_acks),
             adaptive_timeout: AdaptiveTimeout::default(),
         }
     }
@@ -154,6 +158,9 @@ impl RaftNetworkV2<Config> for Link {
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<Config>, RPCError<Config>> {
         let answer = if rpc.entries.is_empty() {
+            if self.local_acks.take(self.to, &rpc) {
+                return Ok(AppendEntriesResponse::Success);
+            }
             self.ask(Request::Append(rpc), option.hard_ttl()).await
         } else {
             let message = Bytes::from(encode_request(&Request::Append(rpc)));

@@ -1,36 +1,43 @@
-//! Suspends openraft's timer when no other member needs heartbeats from this replica.
+//! Stops openraft's timer while a replica needs neither its own heartbeats nor its election timeout.
 //!
 //! # Invariants
 //!
 //! - The timer runs if the group has another member or the replica is not the leader, unless it has
-//!   been suspended for sleep.
+//!   been suspended for sleep or replaced by [batched heartbeats](crate::heartbeats).
+//! - Any change of the vote ends that replacement.
 //!
 //! Tested by `group/tests.rs`.
 
 use crate::machine::Machine;
-use crate::types::{Config, StoredMembership};
+use crate::types::{Config, StoredMembership, Vote};
 use meridian_base::NodeId;
 use openraft::async_runtime::WatchReceiver;
 use openraft::metrics::RaftServerMetrics;
-use std::sync::Mutex;
+use std::sync::{Mutex, MutexGuard};
 
 /// The timer of one replica.
 pub(crate) struct Ticks {
     raft: openraft::Raft<Config, Machine>,
     node: NodeId,
-    is_suspended: Mutex<bool>,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    is_suspended: bool,
+    replaced_under: Option<Vote>,
 }
 
 impl Ticks {
     pub(crate) fn new(raft: openraft::Raft<Config, Machine>, node: NodeId) -> Self {
-        Ticks { raft, node, is_suspended: Mutex::new(false) }
+        Ticks { raft, node, state: Mutex::default() }
     }
 
     /// Follows leadership and members until the replica stops.
     pub(crate) async fn follow(&self) {
         let mut metrics = self.raft.server_metrics();
         loop {
-            self.adjust(None);
+            self.adjust(&self.state());
             if WatchReceiver::changed(&mut metrics).await.is_err() {
                 return;
             }
@@ -39,15 +46,33 @@ impl Ticks {
 
     /// Has the replica neither elect nor send heartbeats, or ends that.
     pub(crate) fn suspend_timers(&self, is_suspended: bool) {
-        self.adjust(Some(is_suspended));
+        let mut state = self.state();
+        state.is_suspended = is_suspended;
+        self.adjust(&state);
     }
 
-    fn adjust(&self, suspend: Option<bool>) {
-        let mut is_suspended = self.is_suspended.lock().expect("no holder panics");
-        *is_suspended = suspend.unwrap_or(*is_suspended);
+    pub(crate) fn is_suspended(&self) -> bool {
+        self.state().is_suspended
+    }
+
+    /// Stops the timer for as long as the replica has this vote.
+    pub(crate) fn replace_under(&self, vote: Option<Vote>) {
+        let mut state = self.state();
+        if std::mem::replace(&mut state.replaced_under, vote) != vote {
+            self.adjust(&state);
+        }
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().expect("no holder panics")
+    }
+
+    fn adjust(&self, state: &State) {
         let metrics = self.raft.server_metrics();
-        let leads_alone = leads_alone(&WatchReceiver::borrow_watched(&metrics), self.node);
-        self.raft.runtime_config().tick(!leads_alone && !*is_suspended);
+        let metrics = WatchReceiver::borrow_watched(&metrics);
+        let is_needed =
+            !leads_alone(&metrics, self.node) && state.replaced_under != Some(metrics.vote);
+        self.raft.runtime_config().tick(is_needed && !state.is_suspended);
     }
 }
 

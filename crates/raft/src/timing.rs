@@ -2,8 +2,10 @@
 //!
 //! Tested by every simulation seed.
 
+use crate::rt;
 use meridian_base::GroupId;
 use openraft::SnapshotPolicy;
+use std::time::Duration;
 
 /// Entries between two points at which the engine is made durable and the log may be purged.
 const SNAPSHOT_ENTRIES: u64 = 4096;
@@ -30,6 +32,21 @@ impl Timing {
     /// heartbeat.
     pub const GLOBAL: Timing =
         Timing { heartbeat_ms: 900, election_ms_min: 2500, election_ms_max: 4000 };
+
+    pub(crate) fn heartbeat(self) -> Duration {
+        Duration::from_millis(self.heartbeat_ms)
+    }
+
+    /// How long openraft refuses votes after it has heard a leader.
+    pub(crate) fn lease(self) -> Duration {
+        Duration::from_millis(self.election_ms_max)
+    }
+
+    /// A random election timeout, which begins when the lease ends.
+    pub(crate) fn election_timeout(self) -> Duration {
+        let jitter_ms = rt::random_below(self.election_ms_max - self.election_ms_min);
+        Duration::from_millis(self.election_ms_min + jitter_ms)
+    }
 
     /// What openraft is told of a group.
     pub(crate) fn config(self, group: GroupId) -> openraft::Config {

@@ -22,6 +22,7 @@ use meridian_control::feature_level::FeatureLevel;
 use meridian_control::region::{Catalog, Command, RegionState};
 use meridian_partition::Consumer;
 use meridian_raft::Group;
+use meridian_raft::heartbeats::Heartbeats;
 use meridian_raft::log::NodeLog;
 use meridian_storage::Engine;
 use meridian_transport::{Kind, Peers};
@@ -45,6 +46,8 @@ pub struct NodeContext {
     pub hosting: Arc<Hosting>,
     pub peers: Peers,
     pub network: Arc<PeerNetwork>,
+    /// The batched heartbeats of its partitions.
+    pub heartbeats: Arc<Heartbeats>,
     pub items: Items,
     pub control: ControlClient,
     /// The engine of all its replicas.

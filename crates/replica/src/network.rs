@@ -1,19 +1,23 @@
 //! Raft messages over the node-pair streams.
 //!
-//! A message is the group's id (fixed big-endian `u64`) and the Raft message's bytes.
+//! A message is the group's id (fixed big-endian `u64`) and the Raft message's bytes. A batch of heartbeats
+//! has the id [`HEARTBEATS`].
 
 use crate::pacer::Pacer;
 use bytes::{BufMut, Bytes, BytesMut};
 use futures_util::{Stream, StreamExt};
 use meridian_base::codec::Reader;
-use meridian_base::{GroupId, NodeId};
+use meridian_base::{GroupId, NodeId, PartitionId};
+use meridian_raft::heartbeats::HeartbeatNetwork;
 use meridian_raft::network::{Network, NetworkFuture, SendError};
 use meridian_raft::rt;
 use meridian_raft::snapshot::Chunks;
-use meridian_transport::{CallError, Kind, Peers};
+use meridian_transport::{CallError, Kind, NODE_BATCHES, Peers};
 use std::sync::Arc;
 use std::time::Duration;
 
+/// The address of batched heartbeats, which is below the id of every partition.
+pub const HEARTBEATS: GroupId = GroupId::Partition(PartitionId(2));
 /// Chunks of a snapshot read ahead of the network.
 const CHUNKS_AHEAD: usize = 4;
 
@@ -68,6 +72,25 @@ fn send_error(error: CallError) -> SendError {
         CallError::NotSent => SendError::Unreachable(error.to_string()),
         CallError::Refused(_) => SendError::Unreachable(error.to_string()),
         CallError::Unknown => SendError::NoAnswer(error.to_string()),
+    }
+}
+
+impl HeartbeatNetwork for PeerNetwork {
+    fn send(
+        &self,
+        to: NodeId,
+        batch: Bytes,
+        timeout: Duration,
+    ) -> NetworkFuture<'_, Option<Bytes>> {
+        Box::pin(async move {
+            if self.peers.protocol(to).ok_or(send_error(CallError::NotSent))? < NODE_BATCHES {
+                return Ok(None);
+            }
+            match self.peers.call(to, Kind::Raft, envelope(HEARTBEATS, &batch), timeout).await {
+                Err(CallError::Refused(_)) => Ok(None),
+                response => response.map(Some).map_err(send_error),
+            }
+        })
     }
 }
 
@@ -131,7 +154,6 @@ impl Network for PeerNetwork {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use meridian_base::PartitionId;
 
     /// Nodes of different releases exchange these bytes, so they never change.
     #[test]

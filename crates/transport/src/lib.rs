@@ -53,7 +53,7 @@ pub use kind::{CallError, Kind};
 pub use meridian_client::Secret;
 pub use meridian_client::tls::Encryption;
 pub use protocol::{
-    FEATURE_LEVELS, GLOBAL_GROUP_REPLACED, IDENTITIES, LIVENESS_ROUNDS, Payload,
+    FEATURE_LEVELS, GLOBAL_GROUP_REPLACED, IDENTITIES, LIVENESS_ROUNDS, NODE_BATCHES, Payload,
     SLEEPING_PARTITIONS,
 };
 pub use server::serve::{Handler, Listener, PeerServer, serve};

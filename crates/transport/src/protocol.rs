@@ -37,6 +37,8 @@ pub const GLOBAL_GROUP_REPLACED: u32 = 2;
 pub const LIVENESS_ROUNDS: u32 = 3;
 /// From this version on nodes support feature level 2, and report which level they support.
 pub const FEATURE_LEVELS: u32 = 4;
+/// From this version on nodes batch the heartbeats and closed timestamps of their partitions.
+pub const NODE_BATCHES: u32 = 4;
 
 /// The versions of `proto/peer.proto` that a node speaks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -268,6 +268,7 @@ async fn serve(
     })
     .await
     .map_err(|e| e.to_string())?;
+    node.heartbeats.add(&group);
     let barrier = Barrier::start(group.clone());
     let engine = Arc::clone(&node.engine);
     let mut evaluator = Evaluator::new(Arc::clone(&engine), spec.clone());

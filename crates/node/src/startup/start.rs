@@ -27,6 +27,7 @@ use meridian_backup::archive::Archive;
 use meridian_base::{Clock, GroupId, NodeId};
 use meridian_control::global::GlobalState;
 use meridian_control::region::RegionState;
+use meridian_raft::heartbeats::Heartbeats;
 use meridian_raft::machine::StateMachine;
 use meridian_raft::{Group, GroupOptions, Timing, rt};
 use meridian_replica::clock::NodeClock;
@@ -196,10 +197,12 @@ impl Node {
             Arc::clone(&disk_space),
             Arc::clone(&replica_health),
         );
+        let network = Arc::new(PeerNetwork::new(peers.clone(), options.snapshot_bytes_per_s_max));
         let context = Arc::new(NodeContext {
             liveness_round: Default::default(),
-            network: Arc::new(PeerNetwork::new(peers.clone(), options.snapshot_bytes_per_s_max)),
             request_rates: Default::default(),
+            heartbeats: Heartbeats::new(network.clone(), Timing::REGIONAL),
+            network,
             hosting,
             peers,
             items,

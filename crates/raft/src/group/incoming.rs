@@ -10,6 +10,7 @@ use crate::types::Config;
 use bytes::Bytes;
 use meridian_base::codec::DecodeError;
 use openraft::errors::RaftError;
+use openraft::raft::VoteResponse;
 
 impl Group {
     /// Answers a message of another member.
@@ -22,16 +23,22 @@ impl Group {
         let stopped = |e: RaftError<Config>| e.to_string();
         let response = match request {
             Request::Append(rpc) => {
+                self.participant.heard(&rpc.vote);
                 let is_alone = rpc.entries.iter().any(|e| self.election_guard.is_alone_after(e));
                 let raft = self.raft.clone();
                 let append = async move { raft.append_entries(rpc).await.map_err(stopped) };
                 Response::Append(self.election_guard.deliver(is_alone, append).await?)
             }
-            Request::Vote(rpc) => Response::Vote(self.raft.vote(rpc).await.map_err(stopped)?),
-            Request::PreVote(rpc) => {
-                Response::Vote(self.raft.pre_vote(rpc).await.map_err(stopped)?)
-            }
+            Request::Vote(rpc) => Response::Vote(match self.participant.refuses(&rpc, true) {
+                Some(vote) => VoteResponse::new(vote, self.log.last(), false),
+                None => self.raft.vote(rpc).await.map_err(stopped)?,
+            }),
+            Request::PreVote(rpc) => Response::Vote(match self.participant.refuses(&rpc, false) {
+                Some(vote) => VoteResponse::new(vote, self.log.last(), false),
+                None => self.raft.pre_vote(rpc).await.map_err(stopped)?,
+            }),
             Request::Transfer(rpc) => {
+                self.participant.note_transfer(rpc.from_leader().leader_id.term);
                 let taken = self.raft.handle_transfer_leader(rpc).await;
                 Response::Transfer(matches!(taken, Ok(Ok(()))))
             }
@@ -56,6 +63,7 @@ impl Group {
     /// Installs a snapshot that the leader sent.
     pub async fn handle_snapshot(&self, head: &[u8], chunks: Chunks) -> Result<Bytes, String> {
         let (vote, meta) = decode_snapshot_head(head).map_err(|e| e.to_string())?;
+        self.participant.heard(&vote);
         let is_alone = self.election_guard.is_alone_in(meta.last_membership.membership());
         let snapshot = GroupSnapshot { meta, snapshot: SnapshotData::new(chunks) };
         let raft = self.raft.clone();

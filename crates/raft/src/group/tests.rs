@@ -15,7 +15,7 @@ use std::time::Instant;
 
 /// Keeps the applied commands in order.
 #[derive(Default)]
-struct Journal {
+pub(crate) struct Journal {
     shared: Arc<Mutex<(Vec<Bytes>, Position)>>,
 }
 

@@ -1,0 +1,208 @@
+//! Batched heartbeats: one message per pair of nodes replaces the heartbeats of all idle groups.
+//!
+//! openraft runs a timer in every replica and sends a heartbeat to every member. Instead, a node lists the idle groups
+//! that it leads once per heartbeat interval, and each peer reports which of them it follows and has fully applied.
+//! Neither step enters openraft, whose timers stay off meanwhile ([`participant`]).
+//!
+//! # Invariants
+//!
+//! - Every message stands alone. A lost message has the effect of a lost heartbeat.
+//! - A group falls back to its own heartbeats while it is busy, or a member lags or does not support batches.
+//! - Leadership is confirmed only by a batch that was assembled after the confirmation was requested.
+//!
+//! Tested by `heartbeats/tests.rs` and every seed of the cluster simulation.
+
+mod lease;
+mod message;
+mod participant;
+#[cfg(test)]
+mod tests;
+
+pub(crate) use lease::LocalAcks;
+pub(crate) use participant::Participant;
+
+use crate::Group;
+use crate::network::NetworkFuture;
+use crate::rt;
+use crate::timing::Timing;
+use bytes::Bytes;
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use meridian_base::codec::DecodeError;
+use meridian_base::{GroupId, NodeId};
+use message::Beat;
+use participant::{Idle, Reply};
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
+use std::time::Duration;
+use tokio::sync::oneshot;
+
+/// Groups per message, which keeps it small enough for the connection of votes and heartbeats.
+const BEATS_MAX: usize = 512;
+/// How long requests to confirm leadership are collected.
+const BATCHING_DELAY: Duration = Duration::from_millis(5);
+
+/// Carries batches of heartbeats to [`Heartbeats::handle`] of another node.
+pub trait HeartbeatNetwork: Send + Sync + 'static {
+    /// Returns the response, or `None` if the peer's release does not support batches.
+    fn send(&self, to: NodeId, batch: Bytes, timeout: Duration)
+    -> NetworkFuture<'_, Option<Bytes>>;
+}
+
+/// The batched heartbeats of one node.
+pub struct Heartbeats {
+    network: Arc<dyn HeartbeatNetwork>,
+    timing: Timing,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    participants: BTreeMap<GroupId, Weak<Participant>>,
+    is_running: bool,
+    /// Requests to confirm leadership. A group's pipeline bounds how many it has.
+    waiting: Vec<(Arc<Participant>, oneshot::Sender<()>)>,
+}
+
+/// A group in a round.
+struct Listed {
+    participant: Arc<Participant>,
+    idle: Idle,
+    /// Other voters that must still confirm for a quorum.
+    missing: usize,
+    confirmed: Option<oneshot::Sender<()>>,
+}
+
+impl Listed {
+    fn of(participant: Arc<Participant>, confirmed: Option<oneshot::Sender<()>>) -> Option<Listed> {
+        let idle = participant.check_idle()?;
+        Some(Listed { missing: idle.confirmations_needed(), participant, idle, confirmed })
+    }
+
+    fn record(&mut self, from: NodeId, sent_at: rt::Instant, reply: Reply) {
+        self.participant.record(&self.idle, from, sent_at, reply);
+        if reply == Reply::Confirmed && self.idle.is_voter(from) {
+            self.missing = self.missing.saturating_sub(1);
+        }
+        if let Some(confirmed) = self.confirmed.take_if(|_| self.missing == 0) {
+            let _ = confirmed.send(());
+        }
+    }
+}
+
+impl Heartbeats {
+    /// All groups that are added must have this timing.
+    pub fn new(network: Arc<dyn HeartbeatNetwork>, timing: Timing) -> Arc<Heartbeats> {
+        Arc::new(Heartbeats { network, timing, state: Mutex::default() })
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().expect("no holder panics")
+    }
+
+    /// Includes a replica in the batches until it stops.
+    pub fn add(self: &Arc<Self>, group: &Group) {
+        let participant = group.participant();
+        participant.join(self);
+        let mut state = self.state();
+        state.participants.insert(group.id(), Arc::downgrade(participant));
+        if !std::mem::replace(&mut state.is_running, true) {
+            rt::spawn(Arc::clone(self).run());
+        }
+    }
+
+    /// Responds to a batch from another node.
+    ///
+    /// # Errors
+    ///
+    /// The bytes are not a batch.
+    pub fn handle(&self, from: NodeId, batch: &[u8]) -> Result<Bytes, DecodeError> {
+        let (beats, now) = (message::decode_beats(batch)?, rt::now());
+        let confirms = |beat: &Beat| {
+            let participant = self.state().participants.get(&beat.group).and_then(Weak::upgrade);
+            participant.is_some_and(|participant| participant.follow(from, beat, now))
+        };
+        Ok(message::encode_confirmations(beats.iter().map(confirms)))
+    }
+
+    /// Sends a round every heartbeat interval, as long as there are replicas.
+    async fn run(self: Arc<Self>) {
+        let interval = self.timing.heartbeat();
+        loop {
+            rt::sleep(interval).await;
+            let Some(participants) = self.running_participants() else { return };
+            let next = rt::now() + interval;
+            participants.iter().for_each(|participant| participant.schedule_election(next));
+            let idle = participants.into_iter().filter_map(|one| Listed::of(one, None));
+            let listed: Vec<Listed> = idle.collect();
+            if !listed.is_empty() {
+                rt::spawn(Arc::clone(&self).send_round(listed));
+            }
+        }
+    }
+
+    fn running_participants(&self) -> Option<Vec<Arc<Participant>>> {
+        let (mut state, mut running) = (self.state(), Vec::new());
+        state.participants.retain(|_, participant| {
+            let participant = participant.upgrade().filter(|one| one.is_running());
+            participant.map(|one| running.push(one)).is_some()
+        });
+        state.is_running = !running.is_empty();
+        state.is_running.then_some(running)
+    }
+
+    /// Returns true if a quorum has confirmed the leadership of an idle group since the call.
+    async fn confirm(self: &Arc<Self>, participant: Arc<Participant>) -> bool {
+        let (confirmed, confirmation) = oneshot::channel();
+        let is_first = {
+            let mut state = self.state();
+            state.waiting.push((participant, confirmed));
+            state.waiting.len() == 1
+        };
+        if is_first {
+            let heartbeats = Arc::clone(self);
+            rt::spawn(async move {
+                rt::sleep(BATCHING_DELAY).await;
+                let waiting = std::mem::take(&mut heartbeats.state().waiting).into_iter();
+                let listed =
+                    waiting.filter_map(|(one, confirmed)| Listed::of(one, Some(confirmed)));
+                heartbeats.send_round(listed.collect()).await;
+            });
+        }
+        confirmation.await.is_ok()
+    }
+
+    async fn send_round(self: Arc<Self>, mut listed: Vec<Listed>) {
+        let sent_at = rt::now();
+        let mut by_peer: BTreeMap<NodeId, Vec<usize>> = BTreeMap::new();
+        for (at, one) in listed.iter().enumerate() {
+            one.idle.others().for_each(|other| by_peer.entry(other).or_default().push(at));
+        }
+        let mut calls = FuturesUnordered::new();
+        for (to, all) in &by_peer {
+            for some in all.chunks(BEATS_MAX) {
+                let batch = message::encode_beats(some.iter().map(|at| listed[*at].idle.beat));
+                let call = self.call(*to, batch, some.len());
+                calls.push(async move { (*to, some, call.await) });
+            }
+        }
+        while let Some((from, some, replies)) = calls.next().await {
+            for (at, reply) in some.iter().zip(replies) {
+                listed[*at].record(from, sent_at, reply);
+            }
+        }
+    }
+
+    async fn call(&self, to: NodeId, batch: Bytes, beats: usize) -> Vec<Reply> {
+        let timeout = self.timing.lease();
+        let Ok(Ok(response)) = rt::timeout(timeout, self.network.send(to, batch, timeout)).await
+        else {
+            return vec![Reply::Unreachable; beats];
+        };
+        let reply = |is_confirmed| if is_confirmed { Reply::Confirmed } else { Reply::Declined };
+        match response.map(|response| message::decode_confirmations(&response, beats)) {
+            Some(Ok(confirmations)) => confirmations.into_iter().map(reply).collect(),
+            Some(Err(_)) | None => vec![Reply::Declined; beats],
+        }
+    }
+}
