@@ -1,7 +1,7 @@
 //! The encoding of change batches and their acknowledgements.
 
 use bytes::Bytes;
-use meridian_base::codec::{DecodeError, Reader, put_var};
+use meridian_base::codec::{DecodeError, Reader, put_bytes, put_var};
 use meridian_base::{NodeId, Position};
 use meridian_geo::{Ack, ReplicationBatch};
 use meridian_partition::transact::TokenRecord;
@@ -9,6 +9,27 @@ use meridian_partition::transact::TokenRecord;
 const FORMAT: u8 = 1;
 /// A batch with token records, which exist only in clusters whose feature level allows them.
 const FORMAT_WITH_TOKENS: u8 = 2;
+/// Several batches, or their acknowledgements in the same order. An empty acknowledgement is a rejection.
+const FORMAT_BUNDLE: u8 = 3;
+
+pub fn encode_bundle<'a>(parts: impl Iterator<Item = &'a [u8]>) -> Bytes {
+    let mut out = vec![FORMAT_BUNDLE];
+    parts.for_each(|part| put_bytes(&mut out, part));
+    Bytes::from(out)
+}
+
+/// `None` if the message is not a bundle.
+pub fn decode_bundle(bytes: &[u8]) -> Option<Result<Vec<&[u8]>, DecodeError>> {
+    let mut reader = Reader::new(bytes.strip_prefix(&[FORMAT_BUNDLE])?);
+    let mut parts = Vec::new();
+    while !reader.is_empty() {
+        match reader.bytes() {
+            Ok(part) => parts.push(part),
+            Err(error) => return Some(Err(error)),
+        }
+    }
+    Some(Ok(parts))
+}
 
 /// A batch as it travels: with its place in a chain. A chain starts where everything before is
 /// acknowledged; when one of its batches fails, the sender begins another.
@@ -109,6 +130,15 @@ mod tests {
             sent_ms: 70,
         };
         SequencedBatch { chain: 8, number: 5, tokens, batch }
+    }
+
+    #[test]
+    fn a_bundle_matches_its_sample() {
+        let (parts, sample) = ([&b"ab"[..], b"", b"c"], b"\x03\x02ab\x00\x01c");
+        assert_eq!(encode_bundle(parts.into_iter()), &sample[..]);
+        assert_eq!(decode_bundle(sample), Some(Ok(parts.to_vec())));
+        assert!(decode_bundle(&sample[..3]).unwrap().is_err());
+        assert_eq!(decode_bundle(&batch(Vec::new()).encode()), None);
     }
 
     /// Nodes of different releases exchange these bytes, so a recorded line never changes.

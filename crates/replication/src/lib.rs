@@ -17,6 +17,7 @@
 //!
 //! Tested by `meridian-node`, which runs whole regions in one process.
 
+mod announcements;
 pub mod batch;
 pub mod context;
 pub mod failover;

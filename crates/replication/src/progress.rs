@@ -38,6 +38,9 @@ const BACKLOG_MOVED_AFTER: Duration = Duration::from_secs(300);
 /// only announced.
 const STORE_BUSY: Duration = Duration::from_secs(1);
 const STORE_IDLE: Duration = Duration::from_secs(5);
+/// Announcements that are saved at a time. Each costs a Raft entry, so with many partitions the intervals grow instead
+/// of the load.
+const STORES_MAX: usize = 32;
 
 /// How far a partition got towards a region.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -290,19 +293,22 @@ impl ReplicationProgress {
         }
     }
 
-    /// The announcements that are to be noted durably now.
+    /// The announcements to store now: of those that are due, the ones that have waited longest.
     pub fn to_store(&self) -> Vec<(TableId, Received)> {
-        let mut due = Vec::new();
-        for ((table, ..), origin) in held(&self.origins).iter_mut() {
+        let is_due = |origin: &OriginProgress| {
             let interval = if origin.has_brought { STORE_BUSY } else { STORE_IDLE };
-            let is_due = origin.stored_at.is_none_or(|at| at.elapsed() >= interval);
-            if origin.received.closed > origin.stored && is_due {
-                (origin.stored, origin.stored_at) = (origin.received.closed, Some(rt::now()));
-                origin.has_brought = false;
-                due.push((*table, origin.received.clone()));
-            }
-        }
-        due
+            origin.received.closed > origin.stored
+                && origin.stored_at.is_none_or(|at| at.elapsed() >= interval)
+        };
+        let mut origins = held(&self.origins);
+        let mut due: Vec<_> = origins.iter_mut().filter(|(_, origin)| is_due(origin)).collect();
+        due.sort_by_key(|(_, origin)| origin.stored_at);
+        let stored = due.into_iter().take(STORES_MAX).map(|((table, ..), origin)| {
+            (origin.stored, origin.stored_at) = (origin.received.closed, Some(rt::now()));
+            origin.has_brought = false;
+            (*table, origin.received.clone())
+        });
+        stored.collect()
     }
 
     /// Forgets the origin partitions that nothing more is expected of through this node, which breaks their chains.
@@ -461,6 +467,24 @@ mod tests {
         let second = arrive(&replication_progress, sequenced(7, 1, 7, Some(90))).await.unwrap();
         assert_eq!(second.committed(), Hlc(0));
         assert_eq!(first.committed(), Hlc(90));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn many_announcements_are_stored_in_turn() {
+        let replication_progress = Arc::new(ReplicationProgress::default());
+        let mut stored = BTreeSet::new();
+        for round in 0..3 {
+            for partition in 0..3 * STORES_MAX as u64 {
+                let mut sent = sequenced(7, round, 7, Some(90 + round));
+                sent.batch.partition = PartitionId(partition);
+                arrive(&replication_progress, sent).await.unwrap().committed();
+            }
+            let due = replication_progress.to_store();
+            assert_eq!(due.len(), STORES_MAX);
+            stored.extend(due.into_iter().map(|(_, received)| received.partition));
+            tokio::time::advance(STORE_IDLE).await;
+        }
+        assert_eq!(stored.len(), 3 * STORES_MAX);
     }
 
     #[tokio::test]

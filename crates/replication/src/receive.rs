@@ -6,9 +6,10 @@
 //! - The amount being committed concurrently is bounded. Senders wait for their acknowledgements,
 //!   which provides backpressure.
 
-use crate::batch::{BatchAck, SequencedBatch};
+use crate::batch::{BatchAck, SequencedBatch, decode_bundle, encode_bundle};
 use crate::context::Replication;
 use bytes::Bytes;
+use futures_util::future::join_all;
 use meridian_base::{Change, Hlc, NodeId};
 use meridian_control::global::{GlobalState, RegionStatus};
 use meridian_geo::{Ack, ReplicationBatch};
@@ -30,8 +31,18 @@ struct Outcome {
     refused: bool,
 }
 
-/// Takes a batch of another region.
+/// Handles a batch from another region, or a bundle of them.
 pub async fn receive(node: &Replication, payload: &[u8]) -> Result<Bytes, String> {
+    let Some(bundle) = decode_bundle(payload) else { return receive_batch(node, payload).await };
+    let batches = bundle.map_err(|e| e.to_string())?.into_iter();
+    let acks = join_all(batches.map(|batch| receive_batch(node, batch))).await;
+    for why in acks.iter().filter_map(|ack| ack.as_ref().err()) {
+        tracing::debug!(why, "an announcement was rejected");
+    }
+    Ok(encode_bundle(acks.iter().map(|ack| ack.as_deref().unwrap_or_default())))
+}
+
+async fn receive_batch(node: &Replication, payload: &[u8]) -> Result<Bytes, String> {
     let sequenced = SequencedBatch::decode(payload).map_err(|e| e.to_string())?;
     if node.catalog().table_by_id(sequenced.batch.table).is_none() {
         return Err(format!("table {} is not here", node.table_name(sequenced.batch.table)));

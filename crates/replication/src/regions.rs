@@ -8,6 +8,7 @@
 //!
 //! Tested below and by `cluster_tests`.
 
+use crate::announcements::Announcements;
 use crate::paused::Pauses;
 use crate::progress::{Heard, ReplicationProgress};
 use crate::sleep::remote_partitions::Rosters;
@@ -47,6 +48,7 @@ pub struct Regions {
     /// Which partitions of the others sleep.
     pub rosters: Rosters,
     pub pauses: Pauses,
+    pub(crate) announcements: Announcements,
 }
 
 impl Regions {
@@ -57,6 +59,7 @@ impl Regions {
         global: channel::Receiver<Arc<GlobalState>>,
     ) -> Self {
         Regions {
+            announcements: Announcements::default(),
             pauses: Pauses::new(own.clone(), global.clone()),
             own,
             hosting,

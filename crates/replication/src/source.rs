@@ -13,6 +13,7 @@ use crate::housekeeping;
 use crate::regions::Target;
 use crate::replicator::Replicator;
 use async_trait::async_trait;
+use meridian_base::Clock;
 use meridian_control::global::RegionStatus;
 use meridian_partition::{ClosedTimestamp, Consumer};
 use meridian_raft::rt;
@@ -29,6 +30,8 @@ use tokio::sync::watch;
 const CLOSE_INTERVAL: Duration = Duration::from_millis(200);
 /// The same when it took none for [`IDLE_AFTER`].
 const CLOSE_INTERVAL_IDLE: Duration = Duration::from_millis(500);
+/// Partitions close versions at multiples of this wall time, so that they share messages; ms.
+const CLOSE_ALIGNMENT_MS: u64 = 100;
 const IDLE_AFTER: Duration = Duration::from_secs(5);
 /// Before an order that failed is given again.
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
@@ -92,7 +95,8 @@ impl Source {
         }
         match (&self.closer, self.feeds.is_empty() || is_sealed) {
             (None, false) => {
-                let closing = close(Arc::clone(&self.hosted), self.closed.clone());
+                let clock = Arc::clone(&self.node.options.clock);
+                let closing = close(clock, Arc::clone(&self.hosted), self.closed.clone());
                 self.closer = Some(Task::start(closing));
             }
             (Some(_), true) => self.closer = None,
@@ -206,13 +210,17 @@ impl LeaderTask for Source {
 }
 
 /// Closes versions of a partition that takes no writes; those that it takes close themselves.
-async fn close(hosted: Arc<HostedPartition>, told: watch::Sender<Option<ClosedTimestamp>>) {
+async fn close(
+    clock: Arc<dyn Clock>,
+    hosted: Arc<HostedPartition>,
+    told: watch::Sender<Option<ClosedTimestamp>>,
+) {
     let mut own = None;
     let mut busy_at = rt::now();
     loop {
         let interval =
             if busy_at.elapsed() < IDLE_AFTER { CLOSE_INTERVAL } else { CLOSE_INTERVAL_IDLE };
-        rt::sleep(interval).await;
+        rt::sleep(interval - Duration::from_millis(clock.now_ms() % CLOSE_ALIGNMENT_MS)).await;
         hosted.sleep_state.awake().await;
         let Ok(closed) = hosted.close().await else { continue };
         if own.replace(closed.position) != Some(closed.position) {

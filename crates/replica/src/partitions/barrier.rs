@@ -33,6 +33,15 @@ pub struct Barrier {
 
 const NO_TERM: u64 = u64::MAX;
 
+/// How soon a confirmation of leadership is needed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Urgency {
+    /// A client is waiting.
+    Immediate,
+    /// It may wait a few milliseconds to share a message with other partitions.
+    Batched,
+}
+
 impl Barrier {
     /// Starts the rounds of a group; they end when every handle is gone.
     pub fn start(group: Group) -> Barrier {
@@ -40,6 +49,14 @@ impl Barrier {
         let alone_in = Arc::new(AtomicU64::new(NO_TERM));
         rt::spawn(rounds(group.clone(), waiting, Arc::clone(&alone_in)));
         Barrier { queue, group, alone_in }
+    }
+
+    /// As [`Barrier::pass`].
+    pub async fn pass_with(&self, urgency: Urgency) -> Result<(), Refused> {
+        if urgency == Urgency::Batched && self.group.batched_read_barrier().await {
+            return Ok(());
+        }
+        self.pass().await
     }
 
     /// Returns when this replica leads and has applied everything acknowledged before the call.

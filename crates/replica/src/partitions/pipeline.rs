@@ -21,7 +21,7 @@ mod work;
 
 pub use work::{Order, Reply, TableSettings, Work};
 
-use crate::partitions::barrier::Barrier;
+use crate::partitions::barrier::{Barrier, Urgency};
 use crate::refused::Refused;
 use batching_delay::BatchingDelay;
 use bytes::Bytes;
@@ -409,12 +409,12 @@ impl Pipeline {
             Work::Close(reply) => {
                 let closed = self.options.evaluator.close(now_ms);
                 let evaluated = Ok(Evaluated::Answer { outcome: closed, after: None });
-                self.settle(evaluated, reply);
+                self.settle_with(Urgency::Batched, evaluated, reply);
             }
             Work::CloseCommits(reply) => {
                 let closed = self.options.evaluator.close_commit_time(closable_ms(now_ms));
                 let evaluated = Ok(Evaluated::Answer { outcome: closed, after: None });
-                self.settle(evaluated, reply);
+                self.settle_with(Urgency::Batched, evaluated, reply);
             }
             // It came with other work.
             Work::Sleep(reply) => drop(reply.send(false)),
@@ -488,6 +488,15 @@ impl Pipeline {
         evaluated: Result<Evaluated<T>, PartitionError>,
         reply: Reply<T>,
     ) {
+        self.settle_with(Urgency::Immediate, evaluated, reply);
+    }
+
+    fn settle_with<T: Send + 'static>(
+        &mut self,
+        urgency: Urgency,
+        evaluated: Result<Evaluated<T>, PartitionError>,
+        reply: Reply<T>,
+    ) {
         let (outcome, after) = match evaluated {
             Ok(Evaluated::Write { outcome, sequence: _ }) => {
                 return self.answers.add(reply, outcome);
@@ -511,7 +520,7 @@ impl Pipeline {
         }
         let after = after.map(|sequence| Settled { incarnation: self.incarnation, sequence });
         let (barrier, settled) = (self.options.barrier.clone(), self.settled.subscribe());
-        rt::spawn(settle_later(barrier, settled, after, outcome, reply));
+        rt::spawn(settle_later(barrier, urgency, settled, after, outcome, reply));
     }
 }
 

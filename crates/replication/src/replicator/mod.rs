@@ -9,6 +9,7 @@
 pub mod copy;
 pub mod idempotency_tokens;
 
+use crate::announcements;
 use crate::batch::{BatchAck, SequencedBatch};
 use crate::context::Replication;
 use crate::progress::Progress;
@@ -41,7 +42,7 @@ const SHARE_BYTES_MIN: usize = 16 * 1024;
 /// Batches of one partition on their way.
 const BATCHES_MAX: usize = 64;
 /// How long a batch may take while the answers come no nearer to it. That a node is gone is known before.
-const CALL_TIMEOUT: Duration = Duration::from_secs(60);
+pub const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// Initial and maximum backoff after a failure.
 pub const BACKOFF_MIN: Duration = Duration::from_millis(20);
 pub const BACKOFF_MAX: Duration = Duration::from_millis(250);
@@ -417,6 +418,8 @@ impl<'f> Stream<'f> {
     ) -> Result<(), String> {
         let (feed, to) = (self.feed, self.route()?);
         let closed = self.sender.closed_with(upto);
+        // Behind unacknowledged changes, it could delay the whole bundle.
+        let is_bundled = !self.is_probing && self.sender.acked_position() >= upto;
         let stable = feed.node.stable(&feed.hosted.spec);
         let batch = feed.batch((after, upto), changes, closed, stable);
         let payload =
@@ -427,7 +430,11 @@ impl<'f> Stream<'f> {
         if rt::is_planted(rt::Planted::EarlyCursor) {
             self.sender.acked(upto, closed.unwrap_or_default());
         }
-        self.in_flight.push_back(Box::pin(call(&feed.node, to, payload)));
+        self.in_flight.push_back(if is_bundled {
+            Box::pin(announcements::call(&feed.node, to, payload))
+        } else {
+            Box::pin(call(&feed.node, to, payload))
+        });
         Ok(())
     }
 

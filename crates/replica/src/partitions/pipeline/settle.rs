@@ -1,6 +1,6 @@
 //! Responses that wait for a command to be accepted or for leadership to be confirmed.
 
-use crate::partitions::barrier::Barrier;
+use crate::partitions::barrier::{Barrier, Urgency};
 use crate::partitions::pipeline::work::Reply;
 use crate::refused::Refused;
 use meridian_base::{Incarnation, Sequence};
@@ -37,12 +37,13 @@ impl Answers {
 /// Answers once leadership was confirmed and the decision depended on, if any, is applied.
 pub async fn settle_later<T>(
     barrier: Barrier,
+    urgency: Urgency,
     mut settled: watch::Receiver<Settled>,
     after: Option<Settled>,
     outcome: T,
     reply: Reply<T>,
 ) {
-    if let Err(refused) = barrier.pass().await {
+    if let Err(refused) = barrier.pass_with(urgency).await {
         let _ = reply.send(Err(refused));
         return;
     }

@@ -1,0 +1,78 @@
+//! Bundles announcements: batches that carry a closed timestamp but no changes.
+//!
+//! An idle partition sends several a second. Those for the same node travel in one call, and the receiver handles each
+//! as if it had arrived alone.
+//!
+//! # Invariants
+//!
+//! - Each batch has its own outcome, so one that is rejected does not affect the others.
+//!
+//! Tested by `cluster_tests/regions/two_regions.rs` of `meridian-node`.
+
+use crate::batch::{BatchAck, decode_bundle, encode_bundle};
+use crate::context::Replication;
+use crate::replicator::{self, CALL_TIMEOUT};
+use bytes::Bytes;
+use meridian_base::NodeId;
+use meridian_raft::rt;
+use meridian_transport::{Kind, NODE_BATCHES};
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+use tokio::sync::oneshot;
+
+/// How long announcements are collected.
+const BATCHING_DELAY: Duration = Duration::from_millis(5);
+/// Announcements per call.
+const BUNDLE_MAX: usize = 512;
+
+type Waiting = (Bytes, oneshot::Sender<Result<BatchAck, String>>);
+
+/// The announcements that wait for each node. A replicator's window bounds how many it has.
+#[derive(Default)]
+pub struct Announcements(Mutex<BTreeMap<NodeId, Vec<Waiting>>>);
+
+impl Announcements {
+    fn waiting(&self) -> MutexGuard<'_, BTreeMap<NodeId, Vec<Waiting>>> {
+        self.0.lock().expect("no holder panics")
+    }
+}
+
+/// As [`replicator::call`], for a batch that the receiver can acknowledge without waiting for a commit.
+pub async fn call(node: &Arc<Replication>, to: NodeId, batch: Bytes) -> Result<BatchAck, String> {
+    if node.peers.protocol(to) < Some(NODE_BATCHES) {
+        return replicator::call(node, to, batch).await;
+    }
+    let (reply, outcome) = oneshot::channel();
+    let is_first = {
+        let mut waiting = node.regions.announcements.waiting();
+        let waiting = waiting.entry(to).or_default();
+        waiting.push((batch, reply));
+        waiting.len() == 1
+    };
+    if is_first {
+        rt::spawn(flush(Arc::clone(node), to));
+    }
+    outcome.await.unwrap_or_else(|_| Err(format!("node {to}: no response to an announcement")))
+}
+
+async fn flush(node: Arc<Replication>, to: NodeId) {
+    rt::sleep(BATCHING_DELAY).await;
+    let mut waiting = node.regions.announcements.waiting().remove(&to).unwrap_or_default();
+    while waiting.len() > BUNDLE_MAX {
+        rt::spawn(send(Arc::clone(&node), to, waiting.drain(..BUNDLE_MAX).collect()));
+    }
+    send(node, to, waiting).await;
+}
+
+async fn send(node: Arc<Replication>, to: NodeId, waiting: Vec<Waiting>) {
+    let bundle = encode_bundle(waiting.iter().map(|(batch, _)| &batch[..]));
+    let Ok(response) = node.peers.call(to, Kind::Replicate, bundle, CALL_TIMEOUT).await else {
+        return;
+    };
+    let Some(Ok(acks)) = decode_bundle(&response) else { return };
+    for ((_, reply), ack) in waiting.into_iter().zip(acks) {
+        let ack = BatchAck::decode(ack).map_err(|_| format!("node {to} rejected an announcement"));
+        let _ = reply.send(ack);
+    }
+}
