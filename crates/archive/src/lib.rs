@@ -3,7 +3,8 @@
 //!
 //! A partition's archive consists of its change log, cut into segments, and periodic bases. A base
 //! contains all items at one position of that log. The state at a given time is an earlier base
-//! plus the changes since. This crate does no I/O; keys, nonces and times are passed as arguments.
+//! plus the changes since. After a split, the base may be that of an ancestor. This crate does no
+//! I/O; keys, nonces and times are passed as arguments.
 //!
 //! # Invariants
 //!
@@ -20,6 +21,7 @@ mod compaction;
 mod error;
 mod format;
 mod keys;
+mod lineage;
 mod restore;
 
 #[cfg(test)]
@@ -32,8 +34,11 @@ pub use format::meta::{ArchivedPartition, SleepingWatermarks, TableMeta, Waterma
 pub use format::names::{ObjectName, Prefix, Subject};
 pub use format::sealed::{PLAIN_BYTES_MAX, key_number, open, seal};
 pub use format::segment::{ArchivedChange, LogSegment};
+pub use format::split::Split;
 pub use keys::{DataKey, KeyId, MasterKey, NONCE_BYTES};
+pub use lineage::{Coverage, Lineage};
 pub use restore::fold::Fold;
 pub use restore::key_history::{Difference, KeyHistory};
-pub use restore::plan::{RestorePlan, expired, reach, serves, unbroken};
+pub use restore::part::{Listing, Part};
+pub use restore::plan::{RestorePlan, expired, expiry_marker, has_gap, reach, serves, unbroken};
 pub use restore::run_merge::RunMerge;

@@ -12,7 +12,7 @@
 //! Tested by `cluster_tests/backup/archive.rs`.
 
 use crate::buckets::Buckets;
-use crate::objects::{Objects, STALL_TIMEOUT};
+use crate::objects::{ObjectError, Objects, STALL_TIMEOUT, as_put};
 use crate::restore::rate_limit::RateLimit;
 use crate::restore::reading::archived_times;
 use crate::store::{Store, Traffic};
@@ -22,7 +22,8 @@ use meridian_api::backups::point_in_time::Restorable;
 use meridian_archive::{ArchivedPartition, MasterKey, Prefix, Subject, TableMeta};
 use meridian_base::TableId;
 use meridian_control::region::{
-    ArchiveOwner, BackupKind, BackupRecord, PartitionRecord, RestoreSource, TableRecord,
+    ArchiveOwner, BackupKind, BackupRecord, PartitionRecord, RegionState, RestoreSource,
+    TableRecord,
 };
 use meridian_control::shared::Shared;
 use meridian_control::stored::Stored;
@@ -171,9 +172,8 @@ impl Archive {
         Some(Arc::new(objects.held_to(self.rate_limit.clone())))
     }
 
-    /// What a table is now, as the archive keeps it.
-    pub fn table_meta(&self, table: &TableRecord) -> TableMeta {
-        let state = self.control.region_state();
+    /// What a table of `state` is, as the archive keeps it.
+    pub fn table_meta(&self, state: &RegionState, table: &TableRecord) -> TableMeta {
         let records = table.partitions.iter().filter_map(|id| state.partitions().get(id));
         let archived = |record: &Shared<PartitionRecord>| ArchivedPartition {
             partition: record.id,
@@ -184,6 +184,7 @@ impl Archive {
             at_ms: self.options.clock.now_ms(),
             name: table.name.clone(),
             definition: table.definition.encode(),
+            lineage_ms: records.clone().any(|one| one.parent.is_some()).then_some(table.created_ms),
             partitions: records.map(archived).collect(),
             own: table.own.encode(),
         }
@@ -199,16 +200,29 @@ impl Archive {
         else {
             return Ok(None);
         };
-        let range =
-            archived_times(&objects, table.partitions.iter().copied()).await.map_err(|why| {
-                tracing::warn!(table = table.name, %why, "the archive cannot be read");
-                BackendError::Internal
-            })?;
+        let range = self.archived_window(&objects, table.id).await.map_err(|why| {
+            tracing::warn!(table = table.name, %why, "the archive cannot be read");
+            BackendError::Internal
+        })?;
         let range = range.map(|range| Restorable {
             earliest_ms: range.earliest_ms.max(recovery.since_ms),
             latest_ms: range.latest_ms,
         });
         Ok(range.filter(|range| range.earliest_ms <= range.latest_ms))
+    }
+
+    /// Starts from the stored map of partitions: the catalog lists children before their split is in the store.
+    async fn archived_window(
+        &self,
+        objects: &Objects,
+        table: TableId,
+    ) -> Result<Option<Restorable>, ObjectError> {
+        let meta = as_put(objects.meta(u64::MAX).await)?.ok().flatten().or_else(|| {
+            let state = self.control.region_state();
+            Some(self.table_meta(&state, state.table_by_id(table)?))
+        });
+        let Some(meta) = meta else { return Ok(None) };
+        archived_times(objects, &objects.lineage(&meta.partitions).await?).await
     }
 }
 

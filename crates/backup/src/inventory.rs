@@ -59,8 +59,7 @@ pub async fn content(objects: &Objects) -> Result<Option<Content>, ObjectError> 
 
 /// Which times of what the objects hold can be brought back.
 async fn times(objects: &Objects, meta: &TableMeta) -> Result<Option<Restorable>, ObjectError> {
-    let partitions = meta.partitions.iter().map(|part| part.partition);
-    let mut times = archived_times(objects, partitions).await?;
+    let mut times = archived_times(objects, &objects.lineage(&meta.partitions).await?).await?;
     // Of what was archived before recovery was off for a while, a part is missing.
     let recovery = LocalSettings::decode(&meta.own).ok().and_then(|own| own.recovery);
     let is_history = matches!(objects.subject(), Subject::Table(_));

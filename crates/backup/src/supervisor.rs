@@ -24,8 +24,8 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 pub struct ArchiveSupervisor {
     node: Arc<Archive>,
     hosted: Arc<HostedPartition>,
-    /// The term and the settings with which it was started.
-    archiving: Option<(u64, Recovery, Task)>,
+    /// The term and the settings with which it was started, and whether the partition was sealed.
+    archiving: Option<((u64, Recovery, bool), Task)>,
     restoring: Option<(u64, Task)>,
     backing_up: BTreeMap<BackupId, (u64, Task)>,
 }
@@ -49,7 +49,13 @@ impl ArchiveSupervisor {
             let under_way = state.backups_under_way(table);
             under_way.filter(|one| one.kind == BackupKind::User).map(|one| one.id).collect()
         };
-        let wanted = of_user(state);
+        let mut wanted = of_user(state);
+        // The children of a split take over from their sealed parent once the catalog lists them.
+        let (partition, is_sealed) = (self.hosted.spec.partition, self.is_sealed());
+        let has_part = |id: &BackupId| {
+            state.all_backups().get(id).is_some_and(|one| one.parts.contains_key(&partition))
+        };
+        wanted.retain(|id| !is_sealed && has_part(id));
         self.backing_up.retain(|id, (old, _)| *old == term && wanted.contains(id));
         for backup in &wanted {
             if self.backing_up.contains_key(backup) {
@@ -73,6 +79,10 @@ impl ArchiveSupervisor {
             || self.node.drop_consumer(&self.hosted, Consumer::Backup, is_wanted).await
     }
 
+    fn is_sealed(&self) -> bool {
+        self.hosted.replica.marks().seal.is_some()
+    }
+
     fn warn_unarchived(&self, why: &str) {
         tracing::warn!(
             partition = self.hosted.spec.partition.0,
@@ -89,9 +99,8 @@ impl ArchiveSupervisor {
             };
             return self.node.drop_consumer(&self.hosted, Consumer::Archive, is_kept).await;
         };
-        let same =
-            |(old, settings, _): &(u64, Recovery, Task)| (*old, *settings) == (term, recovery);
-        if self.archiving.as_ref().is_some_and(same) {
+        let purpose = (term, recovery, self.is_sealed());
+        if self.archiving.as_ref().is_some_and(|(old, _)| *old == purpose) {
             return true;
         }
         self.archiving = None;
@@ -105,7 +114,7 @@ impl ArchiveSupervisor {
         let (node, hosted) = (Arc::clone(&self.node), Arc::clone(&self.hosted));
         let log = LogWriter { hosted: Arc::clone(&hosted), objects: Arc::clone(&objects) };
         let task = Archiver { node, hosted, objects, log, recovery }.start();
-        self.archiving = Some((term, recovery, task));
+        self.archiving = Some((purpose, task));
         true
     }
 

@@ -116,6 +116,13 @@ pub struct BaseBackupEnd {
 }
 
 impl BaseBackupEnd {
+    /// Stands for the items that a partition received from its parent, at the position and time of its birth.
+    /// It is never stored.
+    pub fn inherited(partition: PartitionId, position: Position, commit_ms: u64) -> Self {
+        let closed_ms = commit_ms;
+        BaseBackupEnd { partition, position, commit_ms, closed_ms, chunks: 0, items: 0, bytes: 0 }
+    }
+
     /// The plain content of the object.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Kind::End.start();

@@ -30,6 +30,8 @@ pub(crate) enum Kind {
     Sleeping,
     /// Key histories in a temporary file; never in the archive.
     SpillBlock,
+    /// How a partition was split.
+    Split,
 }
 
 impl Kind {
@@ -42,12 +44,17 @@ impl Kind {
             Kind::Meta => 5,
             Kind::Sleeping => 6,
             Kind::SpillBlock => 7,
+            Kind::Split => 8,
         }
     }
 
     /// Starts the plain bytes of an object of this kind.
     pub(crate) fn start(self) -> Vec<u8> {
-        vec![self.to_u8(), FORMAT]
+        self.start_in(FORMAT)
+    }
+
+    pub(crate) fn start_in(self, format: u8) -> Vec<u8> {
+        vec![self.to_u8(), format]
     }
 }
 
@@ -67,14 +74,25 @@ impl<'a> Body<'a> {
         reader: Reader<'a>,
         kind: Kind,
     ) -> Result<Self, ArchiveError> {
+        Ok(Body::up_to(object, reader, kind, FORMAT)?.0)
+    }
+
+    /// The same for a kind with several formats; also returns the format.
+    pub(crate) fn up_to(
+        object: &'a str,
+        reader: Reader<'a>,
+        kind: Kind,
+        newest: u8,
+    ) -> Result<(Self, u8), ArchiveError> {
         let mut body = Body { object, bytes: reader.rest().len(), reader };
         if body.read(Reader::u8)? != kind.to_u8() {
             return Err(damaged(object, 0, "it is not the kind of object that its name says"));
         }
-        if body.read(Reader::u8)? != FORMAT {
+        let format = body.read(Reader::u8)?;
+        if !(FORMAT..=newest).contains(&format) {
             return Err(damaged(object, 1, "its format is unknown"));
         }
-        Ok(body)
+        Ok((body, format))
     }
 
     pub(crate) fn read<T>(

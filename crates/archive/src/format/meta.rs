@@ -10,7 +10,11 @@ use crate::format::body::{Body, Kind};
 use meridian_base::change::{put_image, read_image};
 use meridian_base::codec::{Reader, put_bytes, put_var};
 use meridian_base::{PartitionId, Position, TableId};
+use meridian_model::KeyRange;
 use std::collections::BTreeMap;
+
+/// The format of the meta object of a table that has split. Releases that know no splits refuse it.
+const SPLIT_FORMAT: u8 = 2;
 
 /// How far a partition is archived. Everything committed at or before `commit_ms` stands at or
 /// before `position`, and every change up to `position` is in a base or in a segment.
@@ -93,6 +97,12 @@ pub struct ArchivedPartition {
     pub end: Option<Vec<u8>>,
 }
 
+impl ArchivedPartition {
+    pub fn range(&self) -> KeyRange {
+        KeyRange { start: self.start.clone(), end: self.end.clone() }
+    }
+}
+
 /// What a table was from some time on.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TableMeta {
@@ -104,12 +114,19 @@ pub struct TableMeta {
     pub partitions: Vec<ArchivedPartition>,
     /// The settings that the region's copy alone has, opaque here; empty where they were not kept.
     pub own: Vec<u8>,
+    /// When the table was created, if any of its partitions comes from a split. A replica that is deleted and
+    /// added again has the same prefix, and this tells the two lineages apart.
+    pub lineage_ms: Option<u64>,
 }
 
 impl TableMeta {
     /// The plain content of the object.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Kind::Meta.start();
+        if let Some(lineage_ms) = self.lineage_ms {
+            out = Kind::Meta.start_in(SPLIT_FORMAT);
+            put_var(&mut out, lineage_ms);
+        }
         put_var(&mut out, self.at_ms);
         put_bytes(&mut out, self.name.as_bytes());
         put_bytes(&mut out, &self.definition);
@@ -127,8 +144,9 @@ impl TableMeta {
 
     /// Reads the plain content of `object`. Error: `Damaged`.
     pub fn decode(object: &str, bytes: &[u8]) -> Result<Self, ArchiveError> {
-        let mut body = Body::new(object, Reader::new(bytes), Kind::Meta)?;
+        let (mut body, format) = Body::up_to(object, Reader::new(bytes), Kind::Meta, SPLIT_FORMAT)?;
         let mut meta = TableMeta {
+            lineage_ms: (format == SPLIT_FORMAT).then(|| body.var()).transpose()?,
             at_ms: body.var()?,
             name: body.read(|reader| Ok(reader.str()?.to_owned()))?,
             definition: body.bytes()?,

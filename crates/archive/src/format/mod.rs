@@ -8,3 +8,4 @@ pub(crate) mod names;
 pub(crate) mod samples;
 pub(crate) mod sealed;
 pub(crate) mod segment;
+pub(crate) mod split;

@@ -26,6 +26,8 @@ pub enum ObjectName {
         /// That time, ms since the epoch.
         at_ms: u64,
     },
+    /// How a partition was split.
+    Split { parent: PartitionId, children: [PartitionId; 2] },
     /// A segment of a change log; `first` is at least 1 and at most `last`.
     Log {
         partition: PartitionId,
@@ -67,6 +69,12 @@ impl ObjectName {
         let name = match *parts.as_slice() {
             ["keys", number] => ObjectName::Key { number: number.parse().ok()? },
             ["meta", at_ms] => ObjectName::Meta { at_ms: at_ms.parse().ok()? },
+            ["splits", ids] => {
+                let (parent, children) = ids.split_once('-')?;
+                let (left, right) = children.split_once('-')?;
+                let children = [PartitionId(number(left)?), PartitionId(number(right)?)];
+                ObjectName::Split { parent: PartitionId(number(parent)?), children }
+            }
             ["sleeping", node] => {
                 ObjectName::Sleeping { node: NodeId(number(node)?), is_spare: false }
             }
@@ -114,7 +122,10 @@ impl ObjectName {
     /// The partition whose object it is; none for those of the whole table.
     pub fn partition(&self) -> Option<PartitionId> {
         match *self {
-            ObjectName::Key { .. } | ObjectName::Meta { .. } | ObjectName::Sleeping { .. } => None,
+            ObjectName::Key { .. }
+            | ObjectName::Meta { .. }
+            | ObjectName::Split { .. }
+            | ObjectName::Sleeping { .. } => None,
             ObjectName::Log { partition, .. }
             | ObjectName::BaseBackupChunk { partition, .. }
             | ObjectName::BaseBackupEnd { partition, .. }
@@ -129,6 +140,9 @@ impl fmt::Display for ObjectName {
         match *self {
             ObjectName::Key { number } => write!(f, "keys/{number:010}"),
             ObjectName::Meta { at_ms } => write!(f, "meta/{at_ms:020}"),
+            ObjectName::Split { parent, children: [left, right] } => {
+                write!(f, "splits/{parent}-{left}-{right}")
+            }
             ObjectName::Log { partition, first, last } => {
                 write!(f, "p{partition}/log/{:020}-{:020}", first.0, last.0)
             }

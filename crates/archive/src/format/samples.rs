@@ -2,10 +2,11 @@
 
 use crate::{
     ArchivedChange, ArchivedItem, ArchivedPartition, BaseBackupChunk, BaseBackupEnd, DataKey,
-    LogSegment, MasterKey, SleepingWatermarks, TableMeta, Watermark, open, seal,
+    LogSegment, MasterKey, ObjectName, SleepingWatermarks, Split, TableMeta, Watermark, open, seal,
 };
 use bytes::Bytes;
 use meridian_base::{Cause, Hlc, PartitionId, Position, RegionId, TableId, Version};
+use meridian_model::KeyRange;
 
 const PARTITION: PartitionId = PartitionId(16);
 
@@ -74,7 +75,31 @@ fn meta() -> TableMeta {
         definition: b"{}".to_vec(),
         partitions: vec![partition(16, b"", Some(&[0x80])), partition(17, &[0x80], None)],
         own: Vec::new(),
+        lineage_ms: None,
     }
+}
+
+fn split() -> Split {
+    Split {
+        parent: PARTITION,
+        range: KeyRange { start: Vec::new(), end: Some(vec![0x80]) },
+        key: vec![0x40],
+        children: [PartitionId(18), PartitionId(19)],
+        position: Position(302),
+        commit_ms: 1_700_000_000_500,
+    }
+}
+
+#[test]
+fn objects_of_a_table_that_has_split_are_still_read_and_written() {
+    let sample = include_bytes!("../../samples/split.v1.bin");
+    assert_eq!(Split::decode("s", sample), Ok(split()));
+    assert_eq!(split().encode(), sample);
+    assert_eq!(ObjectName::parse("splits/16-18-19"), Some(split().name()));
+    let sample = include_bytes!("../../samples/meta.v2.bin");
+    let meta = TableMeta { lineage_ms: Some(1_600_000_000_000), ..meta() };
+    assert_eq!(TableMeta::decode("s", sample), Ok(meta.clone()));
+    assert_eq!(meta.encode(), sample);
 }
 
 #[test]

@@ -21,6 +21,7 @@ use crate::format::base_backup::{BaseBackupChunk, BaseBackupEnd};
 use crate::format::segment::LogSegment;
 use crate::restore::key_history::{KeyHistory, Write, Writes};
 use crate::restore::read_order::Course;
+use meridian_model::KeyRange;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::ops::Range;
@@ -30,6 +31,7 @@ use std::ops::Range;
 pub struct Fold {
     course: Course,
     period_ms: Range<u64>,
+    range: KeyRange,
     changed: BTreeMap<Vec<u8>, Writes>,
     memory_bytes: u64,
 }
@@ -43,7 +45,20 @@ impl Fold {
 
     /// For what was written in a period. The base backup contains nothing of the period.
     pub fn between(base: BaseBackupEnd, period_ms: Range<u64>) -> Self {
-        Fold { course: Course::new(base), period_ms, changed: BTreeMap::new(), memory_bytes: 0 }
+        let (course, range) = (Course::new(base), KeyRange::full());
+        Fold { course, period_ms, range, changed: BTreeMap::new(), memory_bytes: 0 }
+    }
+
+    /// Omits the keys outside `range`.
+    pub fn within(self, range: KeyRange) -> Self {
+        Fold { range, ..self }
+    }
+
+    /// Continues with the segments of the next generation, whose plan starts at `birth`.
+    ///
+    /// Error: `Missing` when the parent's change log was not read to its end.
+    pub fn enter(&mut self, birth: &BaseBackupEnd) -> Result<(), ArchiveError> {
+        self.course.enter(birth)
     }
 
     /// Adds the changes of the next segment; those that were added before are skipped.
@@ -51,10 +66,10 @@ impl Fold {
     /// Errors: `Missing` when positions were left out, `Damaged` when the segment is of another
     /// partition.
     pub fn add(&mut self, object: &str, segment: LogSegment) -> Result<(), ArchiveError> {
-        let Fold { course, period_ms, changed, memory_bytes } = self;
+        let Fold { course, period_ms, range, changed, memory_bytes } = self;
         course.read_segment(object, segment, |change| {
             let (commit_ms, key_bytes) = (change.commit_ms, change.key.len());
-            if commit_ms >= period_ms.end {
+            if commit_ms >= period_ms.end || !range.contains(&change.key) {
                 return;
             }
             let writes = match changed.entry(change.key) {
@@ -95,7 +110,8 @@ impl Fold {
         object: &str,
         chunk: BaseBackupChunk,
     ) -> Result<Vec<KeyHistory>, ArchiveError> {
-        Ok(self.course.read_chunk(object, chunk)?.into_iter().map(KeyHistory::from).collect())
+        let items = self.course.read_chunk(object, chunk)?.into_iter();
+        Ok(items.filter(|item| self.range.contains(&item.key)).map(KeyHistory::from).collect())
     }
 
     /// Error: `Damaged`, for `object` the end of the base backup, when the chunks were not all that it counts.

@@ -46,6 +46,17 @@ impl RestorePlan {
         watermark: &Watermark,
         at_ms: u64,
     ) -> Result<Self, ArchiveError> {
+        RestorePlan::between(names, bases, watermark, at_ms, at_ms)
+    }
+
+    /// The same, from a base that holds nothing committed after `base_ms`.
+    pub(crate) fn between(
+        names: &[ObjectName],
+        bases: &[BaseBackupEnd],
+        watermark: &Watermark,
+        base_ms: u64,
+        at_ms: u64,
+    ) -> Result<Self, ArchiveError> {
         let partition = watermark.partition;
         if watermark.commit_ms < at_ms {
             let latest_ms = watermark.commit_ms;
@@ -54,8 +65,21 @@ impl RestorePlan {
         let whole = whole_bases(partition, names, bases);
         let earliest = whole.iter().map(|base| base.commit_ms).min();
         let earliest_ms = earliest.ok_or(ArchiveError::NoBase { partition })?;
-        let base =
-            newest(&whole, at_ms).ok_or(ArchiveError::TooEarly { asked_ms: at_ms, earliest_ms })?;
+        let too_early = ArchiveError::TooEarly { asked_ms: base_ms, earliest_ms };
+        let base = newest(&whole, base_ms).ok_or(too_early)?;
+        RestorePlan::after(base, names, bases, watermark, at_ms)
+    }
+
+    /// The segments that lead from `base` to `at_ms`, which the watermark has reached.
+    pub(crate) fn after(
+        base: BaseBackupEnd,
+        names: &[ObjectName],
+        bases: &[BaseBackupEnd],
+        watermark: &Watermark,
+        at_ms: u64,
+    ) -> Result<Self, ArchiveError> {
+        let partition = watermark.partition;
+        let whole = whole_bases(partition, names, bases);
         // Behind a base at which the time was over, nothing of it follows.
         let over =
             whole.iter().filter(|later| later.closed_ms >= at_ms).map(|later| later.position);
@@ -103,6 +127,11 @@ pub fn serves(
     newest(&whole_bases(partition, names, bases), at_ms).is_some()
 }
 
+/// Whether a partition's objects include a gap marker.
+pub fn has_gap(names: &[ObjectName]) -> bool {
+    names.iter().any(|name| matches!(name, ObjectName::BaseAfterGap { .. }))
+}
+
 /// The end objects of a partition's bases after which the archive has no gap, oldest first: either
 /// all bases, or those starting with the last one that was taken after a gap.
 pub fn unbroken(names: &[ObjectName]) -> Vec<ObjectName> {
@@ -117,6 +146,18 @@ pub fn unbroken(names: &[ObjectName]) -> Vec<ObjectName> {
     }
     let first = ends.iter().rposition(|(position, _)| after_gaps.contains(position));
     ends.into_iter().skip(first.unwrap_or(0)).map(|(_, name)| name).collect()
+}
+
+/// The gap marker to store before [`expired`] objects are deleted, so that the partition no longer counts as
+/// continuing its parent's history.
+pub fn expiry_marker(
+    partition: PartitionId,
+    names: &[ObjectName],
+    bases: &[BaseBackupEnd],
+    keep_from_ms: u64,
+) -> Option<ObjectName> {
+    let kept = newest(&whole_bases(partition, names, bases), keep_from_ms)?;
+    Some(ObjectName::BaseAfterGap { partition, position: kept.position })
 }
 
 /// The objects of a partition that are needed for no time at or after `keep_from_ms`: bases before
@@ -138,6 +179,7 @@ pub fn expired(
         | ObjectName::BaseAfterGap { position, .. } => position < kept.position,
         ObjectName::Key { .. }
         | ObjectName::Meta { .. }
+        | ObjectName::Split { .. }
         | ObjectName::Watermark { .. }
         | ObjectName::Sleeping { .. } => false,
     };

@@ -12,7 +12,7 @@ use crate::error::ArchiveError;
 use crate::format::base_backup::{ArchivedItem, BaseBackupChunk, BaseBackupEnd};
 use crate::format::body::damaged;
 use crate::format::segment::{ArchivedChange, LogSegment};
-use meridian_base::Position;
+use meridian_base::{PartitionId, Position};
 
 /// How much of something there is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -33,6 +33,8 @@ impl Totals {
 #[derive(Debug, Clone)]
 pub(crate) struct Course {
     base: BaseBackupEnd,
+    /// The partition whose segments are being read: that of the base, or a descendant.
+    writer: PartitionId,
     covered: Position,
     next_chunk: u32,
     last_key: Option<Vec<u8>>,
@@ -42,7 +44,17 @@ pub(crate) struct Course {
 impl Course {
     pub(crate) fn new(base: BaseBackupEnd) -> Self {
         let (covered, read) = (base.position, Totals::default());
-        Course { base, covered, next_chunk: 0, last_key: None, read }
+        Course { base, writer: base.partition, covered, next_chunk: 0, last_key: None, read }
+    }
+
+    /// Continues with the segments of a child. Error: `Missing` unless the parent was read to its end.
+    pub(crate) fn enter(&mut self, birth: &BaseBackupEnd) -> Result<(), ArchiveError> {
+        let position = self.covered.next();
+        if position != birth.position {
+            return Err(ArchiveError::Missing { partition: self.writer, position });
+        }
+        (self.writer, self.covered) = (birth.partition, position);
+        Ok(())
     }
 
     /// Gives each change of the next segment that was not read before.
@@ -55,7 +67,7 @@ impl Course {
         segment: LogSegment,
         mut take: impl FnMut(ArchivedChange),
     ) -> Result<(), ArchiveError> {
-        let partition = self.base.partition;
+        let partition = self.writer;
         if segment.partition != partition {
             let what = format!("it is of partition {}, not {partition}", segment.partition);
             return Err(damaged(object, 0, what));

@@ -10,20 +10,25 @@
 //!
 //! Tested by `cluster_tests/backup/archive.rs` and `cluster_tests/backup/store_faults.rs`.
 
+mod splits;
+
 use crate::archive::Archive;
 use crate::archiving::base_backup::BaseBackupView;
+use crate::archiving::description::Description;
 use crate::archiving::log::{Interrupted, LogWriter};
 use crate::archiving::maintenance::{Kept, Maintenance};
 use crate::archiving::readback::{
     begin_history, begins_history, close_gaps, give_up_base, read_base, repair_log,
 };
-use crate::objects::{ObjectError, Objects, as_put, extent, note_damaged};
+use crate::objects::{ObjectError, Objects, extent, note_damaged};
 use crate::restore::reading::{Reached, stored};
-use meridian_archive::{ArchiveError, BaseBackupEnd, ObjectName, TableMeta, superseded};
+use meridian_archive::{ArchiveError, BaseBackupEnd, ObjectName, superseded};
 use meridian_base::{Position, closable_ms};
 use meridian_control::region::{
-    BackupCommand, BackupKind, BackupRecord, Command, HistoryRead, Recovery, TableRecord,
+    BackupCommand, BackupKind, BackupRecord, Command, HistoryRead, Recovery, RegionState,
+    TableRecord,
 };
+use meridian_control::table::TableStatus;
 use meridian_partition::{ClosedCommitTime, Consumer};
 use meridian_raft::rt;
 use meridian_replica::partitions::hosting::HostedPartition;
@@ -111,9 +116,17 @@ impl Archiver {
         let mut retries = Retries::new(report, BACKOFF_MIN, BACKOFF_MAX);
         let mut closed_ms = self.node.options.clock.now_ms();
         let (mut next_base, mut maintenance) = (None, Maintenance::default());
+        let _parent = self.awaits_parent().then(|| self.pass_birth());
         loop {
-            let attempt = self.attempt(&mut closed_ms, &mut next_base, &mut maintenance);
-            let Err(why) = retries.attempt(attempt).await;
+            let attempt = async {
+                let Some(seal) = self.hosted.replica.marks().seal.clone() else {
+                    let Err(why) =
+                        self.attempt(&mut closed_ms, &mut next_base, &mut maintenance).await;
+                    return Err(why);
+                };
+                self.drain(&seal).await
+            };
+            let Err(why) = retries.attempt(attempt).await else { return };
             // Otherwise nobody would see that it stands still.
             self.measure(closed_ms);
             let partition = self.hosted.spec.partition.0;
@@ -134,19 +147,26 @@ impl Archiver {
         let mut busy = Some(self.hosted.sleep_state.keep_awake());
         // Before that, the change log lacks its end and the cursor may be outdated.
         self.hosted.barrier.pass().await?;
-        let cursor = self.hosted.ensure_consumer(Consumer::Archive).await?;
-        let mut described = None;
-        let stored = as_put(self.objects.own_watermark(self.hosted.spec.partition).await)?;
-        let mut marked = stored.ok().flatten().as_ref().map(extent);
+        self.hosted.ensure_consumer(Consumer::Archive).await?;
+        let cursor = self.cursor().ok_or(Refused::Retry)?;
+        let inherited = tokio::select! {
+            biased;
+            inherited = self.inherit() => inherited?,
+            never = self.measure_while_behind(*closed_ms) => match never {},
+        };
+        let born_ms = self.hosted.replica.marks().birth.map_or(0, |birth| birth.commit_ms);
+        let mut described = Description::default();
+        let mut marked =
+            self.stored_watermark(self.hosted.spec.partition).await?.as_ref().map(extent);
         let watermark = marked.map(|(position, _)| position).unwrap_or_default();
-        let mut progress = self.resume(cursor, watermark).await?;
+        let mut progress = self.resume(cursor, watermark, inherited).await?;
         loop {
             let due = rt::now() + INTERVAL;
             if self.is_over() {
                 rt::sleep_until(due).await;
                 continue;
             }
-            self.describe(&mut described).await?;
+            self.describe(&mut described, false).await?;
             self.hosted.sleep_state.awake().await;
             let closed = self.hosted.close_commit_time().await?;
             tokio::select! {
@@ -156,12 +176,12 @@ impl Archiver {
             }
             // Clocks that are set back take no time away that was offered, as long as nothing is written.
             let same = marked.filter(|(position, _)| *position == progress.archived);
-            let commit_ms = same.map_or(0, |(_, ms)| ms).max(closed.commit_ms);
+            let commit_ms = same.map_or(0, |(_, ms)| ms).max(closed.commit_ms).max(born_ms);
             self.log.put_watermark(progress.archived, commit_ms).await?;
             marked = Some((progress.archived, commit_ms));
             self.measure(std::mem::replace(closed_ms, closed.commit_ms));
             if rt::now() >= progress.check_at
-                && self.check(&mut progress, described.as_ref(), next_base.is_some()).await?
+                && self.check(&mut progress, &described, next_base.is_some()).await?
             {
                 progress.checkpoint = ClosedCommitTime { position: progress.archived, ..closed };
                 progress.check_at = rt::now() + self.node.check_every();
@@ -170,7 +190,8 @@ impl Archiver {
             self.renew_base(&mut progress, next_base).await?;
             let (partition, saved) = (self.hosted.spec.partition, progress.saved);
             let kept = || self.kept();
-            let is_done = progress.check_base_at.is_none() && next_base.is_none();
+            let is_done =
+                progress.check_base_at.is_none() && next_base.is_none() && !self.awaits_parent();
             if is_done && saved >= progress.archived && self.hosted.sleep_state.is_idle() {
                 maintenance.schedule_now();
             }
@@ -185,8 +206,13 @@ impl Archiver {
     }
 
     /// Where to go on: after what the store holds, or with a new base.
-    async fn resume(&self, cursor: Position, watermark: Position) -> Result<Progress, Interrupted> {
-        let stored = match self.read_again(cursor, watermark).await? {
+    async fn resume(
+        &self,
+        cursor: Position,
+        watermark: Position,
+        inherited: Option<BaseBackupEnd>,
+    ) -> Result<Progress, Interrupted> {
+        let stored = match self.read_again(cursor, watermark, inherited).await? {
             Some(stored) => stored,
             None => {
                 let view = BaseBackupView::open(&self.hosted).await?;
@@ -197,8 +223,9 @@ impl Archiver {
         let Reached { base, archived, history_start: based, segments: unchecked } = stored;
         let since = self.objects.segment_sizes(base.partition, base.position).await?;
         // A base may be gigabytes, and was read back before the partition fell asleep.
+        let slept_ms = self.hosted.sleep_state.slept_ms();
         let is_checked =
-            self.hosted.sleep_state.slept_ms().is_some_and(|ms| base.closed_ms < closable_ms(ms));
+            Some(base) == inherited || slept_ms.is_some_and(|ms| base.closed_ms < closable_ms(ms));
         let now = rt::now();
         Ok(Progress {
             archived,
@@ -224,9 +251,12 @@ impl Archiver {
         &self,
         cursor: Position,
         watermark: Position,
+        inherited: Option<BaseBackupEnd>,
     ) -> Result<Option<Reached>, Interrupted> {
         let partition = self.hosted.spec.partition;
-        let Some(found) = stored(&self.objects, partition, cursor).await? else { return Ok(None) };
+        let Some(found) = stored(&self.objects, partition, cursor, inherited).await? else {
+            return Ok(None);
+        };
         let Reached { base, archived: reached, history_start, mut segments } = found;
         if reached < cursor
             && base.closed_ms.saturating_add(BASED_WITHIN_MS) < self.recovery.since_ms
@@ -255,7 +285,7 @@ impl Archiver {
                 tracing::warn!(
                     partition = partition.0,
                     %why,
-                    "the change log no longer holds what the archive has lost: taking a new base backup"
+                    "the change log no longer holds what the archive has lost: the history starts again with a new base backup"
                 );
                 Ok(None)
             }
@@ -288,13 +318,16 @@ impl Archiver {
 
     /// Reads back what had been archived at the previous check, and releases the change log up to
     /// that position if nothing had to be uploaded again. Returns false until the last base has
-    /// been read back.
+    /// been read back, and until a child has a base and its parent is done.
     async fn check(
         &self,
         progress: &mut Progress,
-        described: Option<&TableMeta>,
+        described: &Description,
         takes_base: bool,
     ) -> Result<bool, Interrupted> {
+        if self.lacks_base(progress) || self.awaits_parent() {
+            return Ok(false);
+        }
         if let Some(at) = progress.check_base_at {
             if rt::now() < at || takes_base || !self.has_base(progress).await? {
                 return Ok(false);
@@ -304,12 +337,7 @@ impl Archiver {
         if let Some(wrong) = self.objects.keep_keys().await? {
             note_damaged(&wrong);
         }
-        if let Some(meta) = described {
-            let name = ObjectName::Meta { at_ms: meta.at_ms };
-            if let Some(wrong) = self.objects.keep(&name, meta.encode()).await? {
-                note_damaged(&wrong);
-            }
-        }
+        described.check(&self.objects).await?;
         let (saved, upto) = (progress.saved, progress.checkpoint.position);
         if saved < upto {
             let (names, after) = (&mut progress.unchecked, saved.max(progress.based));
@@ -377,9 +405,13 @@ impl Archiver {
                 self.node.propose_to_region(&command).await.map_err(Interrupted::Control)?;
             } else if progress.checked_ms >= *at_ms {
                 // The last watermark is read back, too: none is put afterwards.
-                let watermark = as_put(self.objects.own_watermark(partition).await)?.ok().flatten();
+                let watermark = self.stored_watermark(partition).await?;
                 if watermark.is_none_or(|watermark| watermark.commit_ms < *at_ms) {
                     continue;
+                }
+                if self.hosted.replica.marks().birth.is_some() {
+                    // The first partition may have finished before this one was born.
+                    self.describe(&mut Description::default(), true).await?;
                 }
                 let (backup, covered_ms) = (*id, progress.checked_ms);
                 let command =
@@ -406,7 +438,10 @@ impl Archiver {
             backup.kind == BackupKind::System
                 && backup.table == table
                 && created_ms.is_none_or(|created_ms| created_ms == backup.table_created_ms)
-                && backup.parts.get(&partition).is_none_or(|part| part.covered_ms >= backup.at_ms)
+                && backup
+                    .parts
+                    .get(&partition)
+                    .map_or(backup.is_available(), |part| part.covered_ms >= backup.at_ms)
         })
     }
 
@@ -438,7 +473,10 @@ impl Archiver {
                 progress.base = base;
                 progress.log_bytes = 0;
                 progress.base_read = None;
-                progress.check_base_at = Some(rt::now() + self.node.check_every());
+                // The deletion of a table does not wait for the usual delay.
+                let is_deleted = self.is_deleted(&self.node.control.region_state());
+                let delay = if is_deleted { Duration::ZERO } else { self.node.check_every() };
+                progress.check_base_at = Some(rt::now() + delay);
             }
         }
         let outweighs = progress.log_bytes > progress.base.bytes.max(LOG_BYTES_MIN);
@@ -446,7 +484,8 @@ impl Archiver {
         let age_ms_max = u64::from(self.recovery.days.div_ceil(BASES_IN_TIME)) * DAY_MS;
         let is_old = age_ms > age_ms_max && progress.archived > progress.base.position;
         // The last one is read back first: otherwise a busy partition would never have one that counts.
-        let is_due = progress.check_base_at.is_none() && (outweighs || is_old);
+        let is_due =
+            progress.check_base_at.is_none() && (outweighs || is_old || self.lacks_base(progress));
         if (is_due || progress.damaged_base.is_some()) && next_base.is_none() {
             let (hosted, objects) = (Arc::clone(&self.hosted), Arc::clone(&self.objects));
             let damaged = progress.damaged_base.take();
@@ -468,47 +507,39 @@ impl Archiver {
         Ok(())
     }
 
-    /// Stores what the table is, where that is not what is stored; its first partition does.
-    async fn describe(&self, described: &mut Option<TableMeta>) -> Result<(), Interrupted> {
+    /// Brings the table's meta object up to date. That is up to its first partition, unless `is_last_chance`.
+    async fn describe(
+        &self,
+        description: &mut Description,
+        is_last_chance: bool,
+    ) -> Result<(), ObjectError> {
         let state = self.node.control.region_state();
         let table = state.table_by_id(self.hosted.spec.table);
-        let first =
-            |table: &&TableRecord| table.partitions.first() == Some(&self.hosted.spec.partition);
-        let Some(table) = table.filter(first) else { return Ok(()) };
-        let mut meta = self.node.table_meta(table);
-        let mut is_known = |known: &TableMeta| {
-            meta.at_ms = known.at_ms;
-            meta == *known
-        };
-        if described.as_ref().is_some_and(&mut is_known) {
+        let Some(table) = table.filter(|table| is_last_chance || self.is_first(table)) else {
             return Ok(());
-        }
-        let mut at_ms = self.node.options.clock.now_ms();
-        match self.objects.last_meta().await? {
-            Some((_, Ok(stored))) if is_known(&stored) => {
-                *described = Some(meta);
-                return Ok(());
-            }
-            Some((since_ms, Err(damaged))) => {
-                note_damaged(&damaged);
-                match described.take().filter(|known| known.at_ms == since_ms) {
-                    Some(known) => {
-                        let name = ObjectName::Meta { at_ms: since_ms };
-                        self.objects.put(&name, known.encode()).await?;
-                    }
-                    // Of its times nothing else is known than what the table is now.
-                    None => at_ms = since_ms,
-                }
-            }
-            // Of the replica that was here before: its description holds for no time of this one, whose first
-            // bases are older than now.
-            Some((since_ms, Ok(_))) if since_ms < table.created_ms => at_ms = table.created_ms,
-            Some((_, Ok(_))) | None => {}
-        }
-        meta.at_ms = at_ms;
-        self.objects.put(&ObjectName::Meta { at_ms }, meta.encode()).await?;
-        *described = Some(meta);
-        Ok(())
+        };
+        description.update((&self.node, &self.objects), &state, table).await
+    }
+
+    fn is_deleted(&self, state: &RegionState) -> bool {
+        let table = state.table_by_id(self.hosted.spec.table);
+        table.is_none_or(|table| table.status == TableStatus::Deleting)
+    }
+
+    fn is_first(&self, table: &TableRecord) -> bool {
+        table.partitions.first() == Some(&self.hosted.spec.partition)
+    }
+
+    /// The cursor, which for a child is at least its birth: there is no change to archive up to there.
+    fn cursor(&self) -> Option<Position> {
+        let born = self.hosted.replica.marks().birth.map(|birth| birth.position);
+        Some(self.hosted.cursor(Consumer::Archive)?.max(born.unwrap_or_default()))
+    }
+
+    /// Whether the history still rests on the base backup of an ancestor.
+    fn lacks_base(&self, progress: &Progress) -> bool {
+        let birth = self.hosted.replica.marks().birth;
+        birth.is_some_and(|birth| progress.base == self.inherited(birth))
     }
 
     /// What tidying has to leave.
@@ -520,6 +551,13 @@ impl Archiver {
         let reads: Vec<HistoryRead> = state.history_reads(self.hosted.spec.table).collect();
         let needed_ms = reads.iter().map(|one| one.from_ms).fold(offered_ms, u64::min);
         let from_ms = needed_ms.saturating_sub(KEPT_LONGER_MS);
-        Kept { from_ms, is_read: reads.iter().any(|one| one.gets_on) }
+        let table = state.table_by_id(self.hosted.spec.table).filter(|table| self.is_first(table));
+        let meta = table.map(|table| self.node.table_meta(&state, table));
+        let partitions = meta.filter(|meta| meta.lineage_ms.is_some()).map(|meta| meta.partitions);
+        Kept {
+            from_ms,
+            is_read: reads.iter().any(|one| one.gets_on),
+            partitions: partitions.unwrap_or_default(),
+        }
     }
 }

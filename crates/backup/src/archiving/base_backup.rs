@@ -28,6 +28,9 @@ impl BaseBackupView {
     pub async fn open(hosted: &HostedPartition) -> Result<Self, Interrupted> {
         let closed = hosted.close_commit_time().await?;
         let view = hosted.engine.view()?;
+        if !hosted.replica.owns_items() {
+            return Err(Interrupted::Sealed);
+        }
         let header = Header::of_view(view.as_ref(), &hosted.spec)?;
         let end = BaseBackupEnd {
             partition: hosted.spec.partition,
@@ -50,6 +53,10 @@ impl BaseBackupView {
         let (partition, position) = (end.partition, end.position);
         let mut from = Some(CopyFrom::default()).filter(CopyFrom::has_items);
         while let Some(place) = from {
+            // The children take their own.
+            if !hosted.replica.owns_items() {
+                return Err(Interrupted::Sealed);
+            }
             let begin = rt::now();
             let spec = hosted.spec.clone();
             let (back, page) = rt::blocking(move || {

@@ -27,6 +27,8 @@ pub enum Interrupted {
     Storage(#[from] meridian_storage::StorageError),
     #[error("the region group: {0}")]
     Control(String),
+    #[error("the partition was split, and its items belong to its children")]
+    Sealed,
     /// The change log lacks what is not archived.
     #[error("the change log after {after} begins only at {first}")]
     Hole {

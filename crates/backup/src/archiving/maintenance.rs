@@ -5,9 +5,10 @@
 
 use crate::archiving::compaction::merge;
 use crate::objects::{BaseBackups, First, ObjectError, Objects};
-use meridian_archive::expired;
+use meridian_archive::{ArchivedPartition, expired, expiry_marker, serves};
 use meridian_base::{PartitionId, Position};
 use meridian_raft::rt;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,12 +16,14 @@ use std::time::Duration;
 const INTERVAL: Duration = Duration::from_secs(600);
 
 /// What a round has to leave.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone)]
 pub struct Kept {
     /// Everything from this time on can be asked for, ms since the Unix epoch.
     pub from_ms: u64,
     /// A restore or an export of this region reads the history now, and has chosen its segments.
     pub is_read: bool,
+    /// For the table's first partition, which also expires the parents of splits: all partitions.
+    pub partitions: Vec<ArchivedPartition>,
 }
 
 /// When the next round is, and the one that is under way.
@@ -76,7 +79,8 @@ impl Maintenance {
             let (objects, kept) = (Arc::clone(objects), kept());
             self.under_way = Some(rt::spawn(async move {
                 expire(&objects, of, kept.from_ms).await?;
-                merge(&objects, of, upto, kept.is_read).await
+                merge(&objects, of, upto, kept.is_read).await?;
+                expire_parents(&objects, &kept.partitions, kept.from_ms).await
             }));
         }
     }
@@ -88,9 +92,50 @@ pub async fn expire(
     of: PartitionId,
     keep_from_ms: u64,
 ) -> Result<(), ObjectError> {
-    let past =
-        |bases: &BaseBackups| bases.ends.last().is_some_and(|end| end.commit_ms > keep_from_ms);
-    let BaseBackups { mut names, ends, .. } = objects.bases(of, First::Oldest, past).await?;
+    let BaseBackups { mut names, ends, .. } = bases_up_to(objects, of, keep_from_ms).await?;
     names.extend(objects.segments(of, Position(0)).await?);
-    objects.delete(&expired(of, &names, &ends, keep_from_ms)).await
+    let expired = expired(of, &names, &ends, keep_from_ms);
+    let marker = expiry_marker(of, &names, &ends, keep_from_ms);
+    if let Some(marker) = marker.filter(|marker| !expired.is_empty() && !names.contains(marker)) {
+        objects.put(&marker, Vec::new()).await?;
+    }
+    objects.delete(&expired).await
+}
+
+async fn bases_up_to(
+    objects: &Objects,
+    of: PartitionId,
+    at_ms: u64,
+) -> Result<BaseBackups, ObjectError> {
+    let past = |bases: &BaseBackups| bases.ends.last().is_some_and(|end| end.commit_ms > at_ms);
+    objects.bases(of, First::Oldest, past).await
+}
+
+/// Expires the objects of the ancestors of all of a table's partitions, which have no leader that would.
+pub async fn expire_parents(
+    objects: &Objects,
+    partitions: &[ArchivedPartition],
+    keep_from_ms: u64,
+) -> Result<(), ObjectError> {
+    if partitions.is_empty() {
+        return Ok(());
+    }
+    let lineage = objects.lineage(partitions).await?;
+    let mut based = BTreeSet::new();
+    for child in Vec::from_iter(lineage.born_before(keep_from_ms)) {
+        let BaseBackups { names, ends, .. } = bases_up_to(objects, child, keep_from_ms).await?;
+        based.extend(serves(child, &names, &ends, keep_from_ms).then_some(child));
+    }
+    let gone = lineage.expired_parents(&based);
+    for parent in Vec::from_iter(lineage.parents()) {
+        if gone.contains(&parent) {
+            objects.delete_partition(parent).await?;
+        } else {
+            expire(objects, parent, keep_from_ms).await?;
+        }
+    }
+    for split in lineage.expired_splits(&gone) {
+        objects.delete(&[split.name()]).await?;
+    }
+    Ok(())
 }

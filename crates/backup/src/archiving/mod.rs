@@ -3,6 +3,7 @@
 pub mod archiver;
 pub mod base_backup;
 pub mod compaction;
+mod description;
 pub mod log;
 pub mod maintenance;
 pub mod readback;

@@ -9,6 +9,8 @@
 //!
 //! - The change log is retained from before the view is opened until the backup is available.
 //! - A partition counts as covered only once its entire part of the backup has been read back.
+//! - The meta object lists exactly the partitions that take part. No split begins during a backup, and a
+//!   partition that retains its change log for one is not sealed.
 //!
 //! Tested by `cluster_tests/backup/backups.rs` and `cluster_tests/backup/store_faults.rs`.
 
@@ -19,7 +21,7 @@ use crate::archiving::readback::{give_up_base, read_base, repair_log};
 use crate::objects::{ObjectError, Objects, as_put, note_damaged};
 use crate::restore::reading::{Reached, stored};
 use meridian_archive::{BaseBackupEnd, ObjectName, TableMeta, Watermark};
-use meridian_base::{BackupId, Position};
+use meridian_base::{BackupId, PartitionId, Position};
 use meridian_control::region::{BackupCommand, BackupRecord, Command};
 use meridian_control::stored::Stored;
 use meridian_partition::Consumer;
@@ -149,7 +151,7 @@ impl BackupWriter {
         let partition = self.hosted.spec.partition;
         let begun = record.parts.get(&partition).is_some_and(|part| part.based_ms.is_some());
         if begun
-            && let Some(found) = stored(&self.objects, partition, cursor).await?
+            && let Some(found) = stored(&self.objects, partition, cursor, None).await?
             && found.base.position >= cursor
         {
             self.report_base_backup(found.base).await?;
@@ -173,11 +175,21 @@ impl BackupWriter {
         let state = self.node.control.region_state();
         // It does not go while a backup of it is taken.
         let Some(table) = state.table_by_id(record.table) else { return Ok(true) };
+        // The children of a partition that is being split may yet take its place, unless it has begun its part.
+        let is_final = |id: &PartitionId| {
+            record.parts.get(id).is_some_and(|part| part.based_ms.is_some())
+                || !table.splits.contains_key(id)
+        };
+        if !table.partitions.iter().all(is_final) {
+            return Ok(false);
+        }
         let meta = TableMeta {
             at_ms: record.created_ms,
             name: record.table_name.clone(),
             definition: record.definition.encode(),
-            ..self.node.table_meta(table)
+            // A backup has no history.
+            lineage_ms: None,
+            ..self.node.table_meta(&state, table)
         };
         let name = ObjectName::Meta { at_ms: record.created_ms };
         self.objects.put(&name, meta.encode()).await?;

@@ -14,14 +14,16 @@ use crate::jobs::{Attempts, Stop};
 use crate::objects::{ObjectError, Objects};
 use crate::restore::reading::{PartitionReader, archived_times};
 use meridian_api::import_export::exports;
-use meridian_archive::{ArchiveError, ArchivedItem, Difference, KeyHistory, Subject, TableMeta};
+use meridian_archive::{
+    ArchiveError, ArchivedItem, Difference, KeyHistory, Lineage, Part, Subject, TableMeta,
+};
 use meridian_base::PartitionId;
 use meridian_base::codec::Reader;
 use meridian_control::region::{Command, ExportCommand, ExportOutcome, ExportRecord, ExportScope};
 use meridian_control::stored::Stored;
 use meridian_control::table::TableDefinition;
 use meridian_interchange::{Change, DataFile, ExportLayout, FileEntry, checksum, files_manifest};
-use meridian_model::{Item, KeySchema, decode_item, item_bytes};
+use meridian_model::{Item, KeyRange, KeySchema, decode_item, item_bytes};
 use meridian_raft::rt;
 use meridian_replica::tasks::task::Task;
 use std::sync::Arc;
@@ -72,6 +74,14 @@ impl Times {
         match self {
             Times::Full { at_ms } => at_ms,
             Times::Incremental { to_ms, .. } => to_ms,
+        }
+    }
+
+    /// The latest moment whose writes are exported.
+    fn last_read_ms(self) -> u64 {
+        match self {
+            Times::Full { at_ms } => at_ms,
+            Times::Incremental { to_ms, .. } => to_ms.saturating_sub(1),
         }
     }
 }
@@ -131,18 +141,17 @@ impl Exporter {
         }
         let objects = objects.as_deref();
         let objects = objects.ok_or_else(|| Stop::again("this node keeps no archive"))?;
-        let (times, meta) = self.reached(objects).await?;
+        let (times, meta, lineage) = self.reached(objects).await?;
         let definition = TableDefinition::decode(&meta.definition).map_err(Stop::again)?;
         let mut written = Written { layout, files: Vec::new(), items: 0, bytes: 0 };
-        for part in &meta.partitions {
-            let partition = part.partition;
+        for part in &lineage.parts_at(times.last_read_ms()) {
             match times {
                 Times::Full { at_ms } => {
-                    self.full(objects, &files, partition, at_ms, &mut written).await?;
+                    self.full(objects, &files, part, at_ms, &mut written).await?;
                 }
                 Times::Incremental { .. } => {
                     let key = &definition.key;
-                    self.incremental(objects, &files, partition, times, key, &mut written).await?;
+                    self.incremental(objects, &files, part, times, key, &mut written).await?;
                 }
             }
         }
@@ -150,7 +159,7 @@ impl Exporter {
     }
 
     /// Waits until the archive has all of the time; gives what the table was then.
-    async fn reached(&self, objects: &Objects) -> Result<(Times, TableMeta), Stop> {
+    async fn reached(&self, objects: &Objects) -> Result<(Times, TableMeta, Lineage), Stop> {
         loop {
             if let Some(found) = self.archived_times(objects).await? {
                 return Ok(found);
@@ -169,13 +178,16 @@ impl Exporter {
     }
 
     /// The times to export, once all of them are archived.
-    async fn archived_times(&self, objects: &Objects) -> Result<Option<(Times, TableMeta)>, Stop> {
+    async fn archived_times(
+        &self,
+        objects: &Objects,
+    ) -> Result<Option<(Times, TableMeta, Lineage)>, Stop> {
         let asked = self.asked();
-        let Some(meta) = objects.meta(asked.last_ms()).await? else { return Ok(None) };
-        let partitions = meta.partitions.iter().map(|part| part.partition);
-        let Some(archived) = archived_times(objects, partitions).await? else { return Ok(None) };
+        let history = objects.history(asked.last_ms(), &KeyRange::full()).await?;
+        let Some((meta, lineage)) = history else { return Ok(None) };
+        let Some(archived) = archived_times(objects, &lineage).await? else { return Ok(None) };
         let times = self.moved(asked, archived.earliest_ms);
-        Ok((times.last_ms() <= archived.latest_ms).then_some((times, meta)))
+        Ok((times.last_ms() <= archived.latest_ms).then_some((times, meta, lineage)))
     }
 
     fn asked(&self) -> Times {
@@ -211,12 +223,12 @@ impl Exporter {
         &self,
         objects: &Objects,
         files: &Files,
-        partition: PartitionId,
+        part: &Part,
         at_ms: u64,
         written: &mut Written,
     ) -> Result<(), Stop> {
-        let mut reader = PartitionReader::at(objects, partition, at_ms).await?;
-        let mut output = Output { partition, number: 0, file: DataFile::default() };
+        let mut reader = PartitionReader::at(objects, part, at_ms).await?;
+        let mut output = Output { partition: part.partition, number: 0, file: DataFile::default() };
         while let Some(keys) = reader.next_batch().await? {
             let items = keys.into_iter().filter_map(KeyHistory::into_item).collect();
             output = add_items(files, output, items, written).await?;
@@ -229,14 +241,14 @@ impl Exporter {
         &self,
         objects: &Objects,
         files: &Files,
-        partition: PartitionId,
+        part: &Part,
         times: Times,
         key: &KeySchema,
         written: &mut Written,
     ) -> Result<(), Stop> {
         let Times::Incremental { from_ms, to_ms, old_images } = times else { return Ok(()) };
-        let mut reader = PartitionReader::between(objects, partition, from_ms..to_ms).await?;
-        let mut output = Output { partition, number: 0, file: DataFile::default() };
+        let mut reader = PartitionReader::between(objects, part, from_ms..to_ms).await?;
+        let mut output = Output { partition: part.partition, number: 0, file: DataFile::default() };
         while let Some(keys) = reader.next_batch().await? {
             let found = keys.into_iter().filter_map(KeyHistory::into_difference).collect();
             output = add_changes(files, output, found, (key, old_images), written).await?;

@@ -15,6 +15,7 @@ pub fn note_damaged(why: &ArchiveError) {
     metrics::counter!("meridian_archive_damaged_total").increment(1);
 }
 
+mod lineage;
 #[cfg(test)]
 mod tests;
 mod watermarks;
@@ -455,12 +456,14 @@ impl Objects {
         noted.retain(|name, _| name.partition() != Some(of));
     }
 
-    /// The end of the first base of a partition since which nothing is lost; none without a base. Error: all
-    /// there are are damaged.
-    pub async fn first_base(&self, of: PartitionId) -> Result<Option<BaseBackupEnd>, ObjectError> {
-        let names = self.names_of_bases(of).await?;
+    /// The end of the first base since which nothing is lost, among the objects of a partition's bases; none
+    /// without a base. Error: all there are are damaged.
+    pub async fn first_base(
+        &self,
+        names: &[ObjectName],
+    ) -> Result<Option<BaseBackupEnd>, ObjectError> {
         let mut damaged = None;
-        for name in unbroken(&names) {
+        for name in unbroken(names) {
             match as_put(self.base_end(name).await)? {
                 Ok(end) => return Ok(Some(end)),
                 Err(error) => damaged = Some(error),
@@ -519,7 +522,17 @@ impl Objects {
     }
 
     pub async fn delete_all(&self) -> Result<(), ObjectError> {
-        let all = Path::from(self.prefix.to_string());
+        self.delete_under(Path::from(self.prefix.to_string())).await
+    }
+
+    /// Deletes all objects of a partition. The watermark goes first, so that no reader relies on the rest.
+    pub async fn delete_partition(&self, partition: PartitionId) -> Result<(), ObjectError> {
+        self.delete(&[ObjectName::Watermark { partition }]).await?;
+        let under = ObjectName::partition_prefix(partition);
+        self.delete_under(Path::from(format!("{}/{under}", self.prefix))).await
+    }
+
+    async fn delete_under(&self, all: Path) -> Result<(), ObjectError> {
         let paths = self.store.list(&all, None, |meta| Some(meta.location)).await?;
         Ok(self.store.delete(paths).await?)
     }

@@ -22,7 +22,15 @@ pub fn extent(mark: &Watermark) -> (Position, u64) {
 impl Objects {
     /// How far a partition is archived; none before its first watermark.
     pub async fn watermark(&self, of: PartitionId) -> Result<Option<Watermark>, ObjectError> {
-        let asked = rt::now();
+        self.watermark_since(of, rt::now()).await
+    }
+
+    /// The same, from lists that were read at any time after `asked`.
+    pub async fn watermark_since(
+        &self,
+        of: PartitionId,
+        asked: rt::Instant,
+    ) -> Result<Option<Watermark>, ObjectError> {
         let own = as_put(self.own_watermark(of).await)?;
         if let Ok(Some(own)) = own
             && self.clock.now_ms().abs_diff(own.commit_ms) < AWAKE_MS

@@ -12,12 +12,11 @@ pub use reader::PartitionReader;
 use crate::objects::{
     BaseBackups, First, OBJECT_BYTES, ObjectError, Objects, as_put, note_damaged,
 };
-use futures_util::stream;
-use futures_util::stream::StreamExt;
+use futures_util::{StreamExt, TryStreamExt, stream};
 use meridian_api::backups::point_in_time::Restorable;
 use meridian_archive::{
-    ArchiveError, BaseBackupChunk, BaseBackupEnd, ObjectName, RestorePlan, Watermark, reach,
-    serves, unbroken,
+    ArchiveError, BaseBackupChunk, BaseBackupEnd, Coverage, Lineage, Listing, ObjectName, Part,
+    RestorePlan, Watermark, has_gap, reach, serves, unbroken,
 };
 use meridian_base::{PartitionId, Position};
 use meridian_raft::rt;
@@ -26,21 +25,60 @@ use std::collections::BTreeMap;
 /// Partitions of which it is asked at a time what the archive has.
 const PARTITIONS_AT_ONCE: usize = 16;
 
-/// The listing of a partition, as far as a time needs it.
-struct Listing {
-    names: Vec<ObjectName>,
+/// The listings of a partition and of as many ancestors as it takes to find a base backup for a time.
+struct Listings {
+    generations: Vec<Listing>,
     /// The stored bytes of each segment.
     sizes: BTreeMap<ObjectName, u64>,
-    ends: Vec<BaseBackupEnd>,
-    watermark: Watermark,
+    watermark: Option<Watermark>,
+    base_ms: u64,
     /// Why a base may not be among them.
     damaged: Option<ArchiveError>,
 }
 
-impl Listing {
-    fn plan(&self, at_ms: u64) -> Result<RestorePlan, ArchiveError> {
-        let plan = RestorePlan::new(&self.names, &self.ends, &self.watermark, at_ms);
-        plan.map_err(|error| match (error, &self.damaged) {
+impl Listings {
+    async fn of(objects: &Objects, part: &Part, base_ms: u64) -> Result<Self, ObjectError> {
+        let watermark = objects.watermark(part.partition).await?;
+        let (generations, sizes) = (Vec::new(), BTreeMap::new());
+        let mut listings = Listings { generations, sizes, watermark, base_ms, damaged: None };
+        for partition in part.line() {
+            if listings.add(objects, partition).await? {
+                return Ok(listings);
+            }
+        }
+        // The next plan tries all of them again.
+        part.line().for_each(|partition| objects.forget_unreadable(partition));
+        Ok(listings)
+    }
+
+    /// Lists the next older generation; true if it has the base backup.
+    async fn add(&mut self, objects: &Objects, of: PartitionId) -> Result<bool, ObjectError> {
+        let (base_ms, unreadable) = (self.base_ms, objects.unreadable(of));
+        let readable = |names: &[ObjectName]| -> Vec<ObjectName> {
+            names.iter().filter(|name| !unreadable.contains_key(name)).copied().collect()
+        };
+        let found = |bases: &BaseBackups| {
+            bases.ends.last().is_some_and(|end| end.commit_ms <= base_ms)
+                && serves(of, &readable(&bases.names), &bases.ends, base_ms)
+        };
+        let BaseBackups { names, ends, damaged } = objects.bases(of, First::Newest, found).await?;
+        let mut names = readable(&names);
+        let has_base = serves(of, &names, &ends, base_ms);
+        self.damaged = self.damaged.take().or(damaged).or_else(|| unreadable.into_values().next());
+        let early = ends.iter().filter(|end| has_base && end.commit_ms <= base_ms);
+        // The newest of them may have lost a part.
+        let after = early.map(|end| end.position).min().unwrap_or_default();
+        let sizes = objects.segment_sizes(of, after).await?;
+        names.extend(sizes.iter().map(|(name, _)| name));
+        self.sizes.extend(sizes);
+        self.generations.push(Listing { names, bases: ends });
+        Ok(has_base)
+    }
+
+    /// One plan for each generation, the oldest first; never none.
+    fn plan(&self, part: &Part, at_ms: u64) -> Result<Vec<RestorePlan>, ArchiveError> {
+        let plans = part.plan(&self.generations, self.watermark, (self.base_ms, at_ms));
+        plans.map_err(|error| match (error, &self.damaged) {
             (ArchiveError::NoBase { .. } | ArchiveError::TooEarly { .. }, Some(damaged)) => {
                 damaged.clone()
             }
@@ -49,39 +87,29 @@ impl Listing {
     }
 }
 
-async fn listing(objects: &Objects, of: PartitionId, at_ms: u64) -> Result<Listing, ObjectError> {
-    let watermark = objects.watermark(of).await?;
-    let watermark = watermark.ok_or(ArchiveError::NoBase { partition: of })?;
-    let unreadable = objects.unreadable(of);
-    let readable = |names: &[ObjectName]| -> Vec<ObjectName> {
-        names.iter().filter(|name| !unreadable.contains_key(name)).copied().collect()
-    };
-    let found = |bases: &BaseBackups| {
-        bases.ends.last().is_some_and(|end| end.commit_ms <= at_ms)
-            && serves(of, &readable(&bases.names), &bases.ends, at_ms)
-    };
-    let BaseBackups { names, ends, damaged } = objects.bases(of, First::Newest, found).await?;
-    let mut names = readable(&names);
-    if !serves(of, &names, &ends, at_ms) {
-        // The next plan tries all of them again.
-        objects.forget_unreadable(of);
-    }
-    let damaged = damaged.or_else(|| unreadable.into_values().next());
-    let early = ends.iter().filter(|end| end.commit_ms <= at_ms);
-    // The newest of them may have lost a part.
-    let after = early.map(|end| end.position).min().unwrap_or_default();
-    let sizes = BTreeMap::from_iter(objects.segment_sizes(of, after).await?);
-    names.extend(sizes.keys());
-    Ok(Listing { names, sizes, ends, watermark, damaged })
+/// An estimate of the bytes that some keys had at a time.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Size {
+    pub base_bytes: u64,
+    /// The stored bytes of the changes since the base backup.
+    pub log_bytes: u64,
 }
 
-/// The base backup from which a time is restored.
-pub async fn base_for(
-    objects: &Objects,
-    of: PartitionId,
-    at_ms: u64,
-) -> Result<BaseBackupEnd, ObjectError> {
-    Ok(listing(objects, of, at_ms).await?.plan(at_ms)?.base)
+/// The size of a part's wanted keys. Each split is assumed to have halved its partition.
+pub async fn size_at(objects: &Objects, part: &Part, at_ms: u64) -> Result<Size, ObjectError> {
+    let listings = Listings::of(objects, part, at_ms).await?;
+    let mut size = Size::default();
+    for plan in listings.plan(part, at_ms)? {
+        let log_bytes: u64 = plan.segments.iter().filter_map(|name| listings.sizes.get(name)).sum();
+        size.base_bytes = size.base_bytes / 2 + plan.base.bytes;
+        size.log_bytes = size.log_bytes / 2 + log_bytes;
+    }
+    let share = |bytes: u64| {
+        let wanted = u128::from(bytes) * part.wanted.hash_width();
+        let share = wanted.checked_div(part.range.hash_width());
+        share.and_then(|share| u64::try_from(share).ok()).unwrap_or(bytes)
+    };
+    Ok(Size { base_bytes: share(size.base_bytes), log_bytes: share(size.log_bytes) })
 }
 
 /// A chunk of a base, and its object's name. After one that is damaged later plans are for the base before.
@@ -126,16 +154,24 @@ impl Reached {
 }
 
 /// Finds that out; none where there is no whole base. Segments before the base are included if they end after
-/// `cursor`: they have yet to be read back.
+/// `cursor`: they have yet to be read back. `inherited` counts as the first base unless there is a gap marker.
 pub async fn stored(
     objects: &Objects,
     of: PartitionId,
     cursor: Position,
+    inherited: Option<BaseBackupEnd>,
 ) -> Result<Option<Reached>, ObjectError> {
     let found = |bases: &BaseBackups| reach(of, &bases.names, &bases.ends).is_some();
-    let BaseBackups { mut names, ends, damaged } = objects.bases(of, First::Newest, found).await?;
+    let BaseBackups { mut names, mut ends, damaged } =
+        objects.bases(of, First::Newest, found).await?;
     if let Some(damaged) = damaged {
         note_damaged(&damaged);
+    }
+    if let Some(inherited) = inherited.filter(|_| !has_gap(&names)) {
+        names.push(ObjectName::BaseBackupEnd { partition: of, position: inherited.position });
+        if reach(of, &names, &ends).is_none() {
+            ends.push(inherited);
+        }
     }
     let oldest = ends.iter().map(|end| end.position).min().unwrap_or_default();
     let segments = objects.segments(of, oldest.min(cursor)).await?;
@@ -148,20 +184,35 @@ pub async fn stored(
     Ok(Some(Reached { base, archived, history_start, segments }))
 }
 
-/// The times of which the archive has all of some partitions; none as long as it has none of one.
+/// The times of which the archive has all keys of a lineage; none as long as it has none of some.
 pub async fn archived_times(
     objects: &Objects,
-    partitions: impl Iterator<Item = PartitionId> + Send,
+    lineage: &Lineage,
 ) -> Result<Option<Restorable>, ObjectError> {
-    let (mut earliest_ms, mut latest_ms) = (0, u64::MAX);
-    let ends = partitions.map(|partition| async move {
-        tokio::try_join!(objects.watermark(partition), objects.first_base(partition))
+    let asked = rt::now();
+    let (leaves, parents) = (lineage.leaves(), lineage.parents());
+    let all: Vec<_> = leaves.map(|id| (id, true)).chain(parents.map(|id| (id, false))).collect();
+    let coverage = stream::iter(all).map(|(id, is_leaf)| async move {
+        match as_put(coverage(objects, id, asked).await)? {
+            Ok(coverage) => Ok((id, coverage)),
+            Err(damaged) if is_leaf => Err(ObjectError::from(damaged)),
+            // Nothing repairs the objects of a parent, so the window starts after it.
+            Err(_) => Ok((id, Coverage::default())),
+        }
     });
-    let mut ends = stream::iter(ends).buffer_unordered(PARTITIONS_AT_ONCE).boxed();
-    while let Some(ends) = ends.next().await {
-        let (Some(watermark), Some(first)) = ends? else { return Ok(None) };
-        earliest_ms = earliest_ms.max(first.commit_ms);
-        latest_ms = latest_ms.min(watermark.commit_ms);
-    }
-    Ok((latest_ms < u64::MAX).then_some(Restorable { earliest_ms, latest_ms }))
+    let coverage = coverage.buffer_unordered(PARTITIONS_AT_ONCE).boxed().try_collect().await?;
+    let window = lineage.window(&coverage);
+    Ok(window.map(|(earliest_ms, latest_ms)| Restorable { earliest_ms, latest_ms }))
+}
+
+async fn coverage(
+    objects: &Objects,
+    of: PartitionId,
+    asked: rt::Instant,
+) -> Result<Coverage, ObjectError> {
+    // In this order: a gap marker is stored before the watermark that it qualifies.
+    let watermark_ms = objects.watermark_since(of, asked).await?.map(|mark| mark.commit_ms);
+    let names = objects.names_of_bases(of).await?;
+    let first_base_ms = objects.first_base(&names).await?.map(|end| end.commit_ms);
+    Ok(Coverage { first_base_ms, watermark_ms, has_gap: has_gap(&names) })
 }

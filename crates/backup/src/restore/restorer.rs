@@ -15,13 +15,10 @@
 
 use crate::archive::Archive;
 use crate::objects::{ObjectError, Objects};
-use crate::restore::reading::{PartitionReader, base_for};
-use meridian_archive::{ArchiveError, ArchivedItem, ArchivedPartition, KeyHistory};
-use meridian_base::{
-    Cause, Change, Hlc, Incarnation, Origin, PartitionId, Position, Version, VersionVector,
-};
+use crate::restore::reading::{PartitionReader, size_at};
+use meridian_archive::{ArchiveError, ArchivedItem, KeyHistory, Part};
+use meridian_base::{Cause, Change, Hlc, Incarnation, Origin, Position, Version, VersionVector};
 use meridian_control::region::{Command, RestoreSource, Restored};
-use meridian_model::KeyRange;
 use meridian_partition::{Consumer, Replicated, ReplicatedOutcome, layout};
 use meridian_raft::rt;
 use meridian_replica::partitions::hosting::HostedPartition;
@@ -147,11 +144,15 @@ impl Restorer {
     }
 
     async fn attempt(&self) -> Result<(), Interrupted> {
-        let meta = self.objects.meta(self.source.at_ms).await?.ok_or(Interrupted::Undescribed)?;
+        let (at_ms, range) = (self.source.at_ms, &self.hosted.spec.range);
+        let (_, lineage) =
+            self.objects.history(at_ms, range).await?.ok_or(Interrupted::Undescribed)?;
+        let parts = lineage.parts_at(at_ms).into_iter().filter_map(|part| part.within(range));
+        let parts: Vec<Part> = parts.collect();
         *self.restored.lock().expect("no holder panics") = Restored::default();
         tokio::select! {
             biased;
-            filled = self.fill(meta.partitions) => filled?,
+            filled = self.fill(&parts) => filled?,
             never = self.report_progress() => match never {},
         }
         self.await_indexes().await;
@@ -161,14 +162,15 @@ impl Restorer {
         self.node.propose_to_region(&restored).await.map_err(Interrupted::Control)
     }
 
-    async fn fill(&self, mut parts: Vec<ArchivedPartition>) -> Result<(), Interrupted> {
-        let range = &self.hosted.spec.range;
+    async fn fill(&self, parts: &[Part]) -> Result<(), Interrupted> {
         let done = self.last_key().await?;
-        parts.sort_by(|one, other| one.start.cmp(&other.start));
+        // Before the wait for memory, so that the progress of the table counts partitions that wait.
         for part in parts {
-            if range.overlaps(&KeyRange { start: part.start, end: part.end }) {
-                self.copy(part.partition, done.as_deref()).await?;
-            }
+            let size = size_at(&self.objects, part, self.source.at_ms).await?;
+            self.restored.lock().expect("no holder panics").bytes_total += size.base_bytes;
+        }
+        for part in parts {
+            self.copy(part, done.as_deref()).await?;
         }
         Ok(())
     }
@@ -200,8 +202,8 @@ impl Restorer {
         }
     }
 
-    /// Writes what a partition of the source held, as far as it belongs here and is not `done`.
-    async fn copy(&self, from: PartitionId, done: Option<&[u8]>) -> Result<(), Interrupted> {
+    /// Writes what a partition of the source held, as far as it is not `done`.
+    async fn copy(&self, from: &Part, done: Option<&[u8]>) -> Result<(), Interrupted> {
         let (batches, mut read) = mpsc::channel(BATCHES_AHEAD);
         let write = async {
             while let Some(batch) = read.recv().await {
@@ -216,13 +218,10 @@ impl Restorer {
     /// Reads what a partition of the source held, in order of key.
     async fn read(
         &self,
-        from: PartitionId,
+        from: &Part,
         done: Option<&[u8]>,
         batches: mpsc::Sender<Vec<ArchivedItem>>,
     ) -> Result<(), Interrupted> {
-        // Before the wait for memory, so that the progress of the table counts partitions that wait.
-        let base = base_for(&self.objects, from, self.source.at_ms).await?;
-        self.restored.lock().expect("no holder panics").bytes_total += base.bytes;
         let mut reader = PartitionReader::at(&self.objects, from, self.source.at_ms).await?;
         while let Some(keys) = reader.next_batch().await? {
             let items = keys.into_iter().filter_map(KeyHistory::into_item).collect();
@@ -240,7 +239,7 @@ impl Restorer {
         let there =
             done.map_or(0, |done| items.partition_point(|item| item.key.as_slice() <= done));
         for item in items.drain(..there) {
-            self.count(usize::from(self.hosted.spec.range.contains(&item.key)), item.bytes());
+            self.count(1, item.bytes());
         }
         let bytes_max = self.node.rate_limit.as_ref().map_or(BATCH_BYTES_MAX, |rate_limit| {
             (rate_limit.limit / HELD_BATCHES_PER_S).clamp(HELD_BATCH_BYTES_MIN, BATCH_BYTES_MAX)
@@ -258,12 +257,7 @@ impl Restorer {
         if let Some(rate_limit) = &self.node.rate_limit {
             rate_limit.write(bytes).await;
         }
-        let here = items.into_iter().filter(|item| self.hosted.spec.range.contains(&item.key));
-        let changes: Vec<Change> = here.map(|item| self.change(item)).collect();
-        if changes.is_empty() {
-            self.count(0, bytes);
-            return Ok(());
-        }
+        let changes: Vec<Change> = items.into_iter().map(|item| self.change(item)).collect();
         loop {
             match self.hosted.replicate(changes.clone(), false).await {
                 Ok(outcomes) if !outcomes.iter().any(waits) => break,

@@ -213,8 +213,8 @@ async fn own_watermark(
     let id = sleeping.spec.partition;
     let Some(objects) = node.objects_of(Subject::Table(table.id)) else { return Ok(None) };
     if table.partitions.first() == Some(&id) {
-        let is_true =
-            |meta: TableMeta| meta == TableMeta { at_ms: meta.at_ms, ..node.table_meta(&table) };
+        let now = node.table_meta(&node.control.region_state(), &table);
+        let is_true = |meta: TableMeta| meta == TableMeta { at_ms: meta.at_ms, ..now };
         if !objects.meta(u64::MAX).await?.is_some_and(is_true) {
             return Ok(None);
         }
@@ -231,8 +231,10 @@ async fn passed(
 ) -> Result<Option<PartitionId>, ObjectError> {
     let partition = listed.partition;
     let Some(objects) = node.objects_of(Subject::Table(table)) else { return Ok(None) };
-    let is_archived =
-        node.catalog().table_by_id(table).is_some_and(|one| one.own.recovery.is_some());
+    let is_archived = node
+        .catalog()
+        .table_by_id(table)
+        .is_some_and(|one| one.own.recovery.is_some() && one.family().any(|id| id == partition));
     match as_put(objects.own_watermark(partition).await)? {
         Ok(Some(own)) if extent(&own) >= extent(&listed) => {}
         _ if is_archived => return Ok(None),

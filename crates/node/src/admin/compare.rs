@@ -14,13 +14,13 @@ use crate::admin::restores::{Found, from_object, own_backup};
 use crate::node::Node;
 use meridian_api::admin::{AdminError, ArchivedSource};
 use meridian_api::backend::Backend;
-use meridian_archive::{ArchiveError, ArchivedItem, ArchivedPartition, KeyHistory, Subject};
+use meridian_archive::{ArchiveError, ArchivedItem, KeyHistory, Part, Subject};
 use meridian_backup::objects::{ObjectError, Objects};
-use meridian_backup::restore::reading::PartitionReader;
+use meridian_backup::restore::reading::{PartitionReader, archived_times};
 use meridian_base::codec::Reader;
-use meridian_base::{PartitionId, hex};
+use meridian_base::hex;
 use meridian_control::region::TableRecord;
-use meridian_model::{Item, KeySchema, decode_item};
+use meridian_model::{Item, KeyRange, KeySchema, decode_item};
 use meridian_partition::PageRequest;
 use meridian_raft::rt;
 use meridian_replica::errors::unavailable;
@@ -48,7 +48,7 @@ struct ArchivedItems<'a> {
 }
 
 impl<'a> ArchivedItems<'a> {
-    async fn open(objects: &'a Objects, of: PartitionId, at_ms: u64) -> Result<Self, AdminError> {
+    async fn open(objects: &'a Objects, of: &Part, at_ms: u64) -> Result<Self, AdminError> {
         let reader = PartitionReader::at(objects, of, at_ms).await.map_err(from_object)?;
         Ok(ArchivedItems { reader, ready: VecDeque::new() })
     }
@@ -78,9 +78,9 @@ struct TableItems<'a> {
 }
 
 impl<'a> TableItems<'a> {
-    fn open(node: &'a Node, table: Arc<TableRecord>, part: &ArchivedPartition) -> Self {
-        let end = part.end.clone().map_or(Bound::Unbounded, Bound::Excluded);
-        let from = Some(Bound::Included(part.start.clone()));
+    fn open(node: &'a Node, table: Arc<TableRecord>, range: &KeyRange) -> Self {
+        let end = range.end.clone().map_or(Bound::Unbounded, Bound::Excluded);
+        let from = Some(Bound::Included(range.start.clone()));
         TableItems { node, table, from, end, ready: VecDeque::new() }
     }
 
@@ -157,8 +157,8 @@ impl Node {
         at_ms: u64,
     ) -> Result<Value, AdminError> {
         let found = self.archived_source(from).await?;
-        let meta = found.objects.meta(at_ms).await.map_err(from_object)?;
-        let parts = meta.map(|meta| meta.partitions).unwrap_or_default();
+        let history = found.objects.history(at_ms, &KeyRange::full()).await.map_err(from_object)?;
+        let parts = history.map(|(_, lineage)| lineage.parts_at(at_ms)).unwrap_or_default();
         let part =
             parts.into_iter().find(|part| part.partition.0 == partition).ok_or_else(|| {
                 AdminError::NotFound(format!("the archive has no partition {partition} of it"))
@@ -169,10 +169,11 @@ impl Node {
         let live = self.live_table(&found).filter(|table| table.serves());
 
         let mut report = Report::default();
-        let mut archive = ArchivedItems::open(&found.objects, part.partition, at_ms).await?;
-        let mut copy = TableItems::open(self, table, &part);
+        let mut archive = ArchivedItems::open(&found.objects, &part, at_ms).await?;
+        let mut copy = TableItems::open(self, table, &part.range);
         let mut differing = Vec::new();
-        let mut now = live.as_ref().map(|live| TableItems::open(self, Arc::clone(live), &part));
+        let mut now =
+            live.as_ref().map(|live| TableItems::open(self, Arc::clone(live), &part.range));
         let (mut a, mut c) = (archive.next().await?, copy.next().await?);
         let mut l = next_of(&mut now).await?;
         while let Some(key) = [&a, &c, &l].into_iter().flatten().map(|(key, _)| key).min().cloned()
@@ -207,7 +208,7 @@ impl Node {
         drop(archive);
         let since = match &live {
             Some(live) if !differing.is_empty() => {
-                self.written_since(live, part.partition, at_ms).await?
+                self.written_since(live, &part.range, at_ms).await?
             }
             Some(_) | None => Some(BTreeSet::new()),
         };
@@ -232,7 +233,7 @@ impl Node {
     async fn written_since(
         &self,
         live: &TableRecord,
-        partition: PartitionId,
+        range: &KeyRange,
         at_ms: u64,
     ) -> Result<Option<BTreeSet<Vec<u8>>>, AdminError> {
         let Some(objects) = self.archive.objects_of(Subject::Table(live.id)) else {
@@ -240,28 +241,35 @@ impl Node {
         };
         let until_ms = self.options.clock.now_ms().saturating_add(CLOCKS_MS);
         let deadline = rt::now() + ARCHIVED_TIMEOUT;
-        let reached_ms = loop {
-            let reached = objects.watermark(partition).await.map_err(from_object)?;
-            if let Some(mark) = reached.filter(|mark| mark.commit_ms >= until_ms) {
-                break mark.commit_ms;
+        let (lineage, reached_ms) = loop {
+            // The partition may split meanwhile.
+            if let Some((_, lineage)) =
+                objects.history(u64::MAX, range).await.map_err(from_object)?
+                && let Some(times) =
+                    archived_times(&objects, &lineage).await.map_err(from_object)?
+                && times.latest_ms >= until_ms
+            {
+                break (lineage, times.latest_ms);
             }
             if live.own.recovery.is_none() || rt::now() > deadline {
                 return Ok(None);
             }
             rt::sleep(POLL_INTERVAL).await;
         };
-        let period_ms = at_ms + 1..reached_ms + 1;
-        let mut reader = match PartitionReader::between(&objects, partition, period_ms).await {
-            Ok(found) => found,
-            // A backup of a time before recovery was turned on.
-            Err(ObjectError::Archive(
-                ArchiveError::TooEarly { .. } | ArchiveError::NoBase { .. },
-            )) => return Ok(None),
-            Err(error) => return Err(from_object(error)),
-        };
         let mut keys = BTreeSet::new();
-        while let Some(batch) = reader.next_batch().await.map_err(from_object)? {
-            keys.extend(batch.into_iter().filter(KeyHistory::is_written).map(|one| one.key));
+        for part in lineage.parts_at(reached_ms).into_iter().filter_map(|part| part.within(range)) {
+            let period_ms = at_ms + 1..reached_ms + 1;
+            let mut reader = match PartitionReader::between(&objects, &part, period_ms).await {
+                Ok(found) => found,
+                // A backup of a time before recovery was turned on.
+                Err(ObjectError::Archive(
+                    ArchiveError::TooEarly { .. } | ArchiveError::NoBase { .. },
+                )) => return Ok(None),
+                Err(error) => return Err(from_object(error)),
+            };
+            while let Some(batch) = reader.next_batch().await.map_err(from_object)? {
+                keys.extend(batch.into_iter().filter(KeyHistory::is_written).map(|one| one.key));
+            }
         }
         Ok(Some(keys))
     }

@@ -18,6 +18,7 @@ use meridian_control::region::{
 use meridian_control::stored::Stored;
 use meridian_control::table::{TableDefinition, TableStatus};
 use meridian_control::time::iso_label;
+use meridian_model::KeyRange;
 use meridian_replica::control::tables::TableOrigin;
 use meridian_replica::errors::unavailable;
 use meridian_wire::arn::table_arn;
@@ -224,8 +225,8 @@ impl Node {
                 iso_label(times.latest_ms)
             )));
         }
-        let meta = found.objects.meta(at_ms).await.map_err(from_object)?;
-        let meta = meta.ok_or_else(nothing_yet)?;
+        let history = found.objects.history(at_ms, &KeyRange::full()).await.map_err(from_object)?;
+        let (meta, lineage) = history.ok_or_else(nothing_yet)?;
         let definition = TableDefinition::decode(&meta.definition).map_err(unavailable)?;
         let definition = definition.in_region(&found.owner.region);
         if let Some(key) = self.table_keys.lacks(definition.key_in(&found.owner.region)) {
@@ -264,7 +265,8 @@ impl Node {
         };
         let made = self.make_table(to, definition, TableOrigin::Restore(source, own)).await;
         made.map_err(not_made)?.map_err(|refusal| AdminError::Refused(refusal.to_string()))?;
-        let partitions: Vec<u64> = meta.partitions.iter().map(|part| part.partition.0).collect();
+        let partitions: Vec<u64> =
+            lineage.parts_at(at_ms).iter().map(|part| part.partition.0).collect();
         Ok(json!({
             "table": to,
             "at": format!("{}Z", iso_label(at_ms)),

@@ -22,6 +22,10 @@ pub enum Planted {
     SkippedIndexUpdate,
     /// A node looks for its peers only among the nodes of its bootstrap record.
     OnlyInitialPeers,
+    /// The child of a split publishes watermarks before its parent's history is in the archive.
+    EarlyChildWatermark,
+    /// A restore reads the child of a split without the history of its parent.
+    ForgottenParent,
 }
 
 /// The default changes nothing.

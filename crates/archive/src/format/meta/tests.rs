@@ -17,7 +17,8 @@ proptest! {
             .into_iter()
             .map(|(n, start, end)| ArchivedPartition { partition: PartitionId(n), start, end })
             .collect();
-        let meta = TableMeta { at_ms: n[2], name, definition, partitions, own };
+        let lineage_ms = n[2].is_multiple_of(2).then_some(n[1]);
+        let meta = TableMeta { at_ms: n[2], name, definition, partitions, own, lineage_ms };
         prop_assert_eq!(TableMeta::decode("m", &meta.encode()), Ok(meta.clone()));
         let cut = meta.encode().len() - 1;
         prop_assert!(TableMeta::decode("m", &meta.encode()[..cut]).is_err());

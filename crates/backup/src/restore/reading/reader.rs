@@ -1,6 +1,6 @@
 //! Reads the archived keys of one partition in order, in bounded memory.
 //!
-//! The segments of the plan are folded first. Whenever the sort buffer is full it is spilled as a sorted run.
+//! The segments of the plans are folded first. Whenever the sort buffer is full it is spilled as a sorted run.
 //! Then the runs are merged with the chunks of the base backup.
 //!
 //! # Invariants
@@ -11,14 +11,13 @@
 //! Tested by `reading/tests.rs` and `cluster_tests/backup/store_faults.rs`.
 
 use super::spill::{Spill, next_block};
-use super::{Listing, chunk, listing};
+use super::{Listings, chunk};
 use crate::objects::{OBJECT_BYTES, ObjectError, Objects, as_put, note_damaged};
 use crate::workspace::Reservation;
 use futures_util::stream::{FuturesOrdered, StreamExt};
 use meridian_archive::{
-    ArchiveError, BaseBackupEnd, Fold, KeyHistory, LogSegment, ObjectName, RestorePlan, RunMerge,
+    ArchiveError, Fold, KeyHistory, LogSegment, ObjectName, Part, RestorePlan, RunMerge,
 };
-use meridian_base::PartitionId;
 use meridian_raft::rt;
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -55,46 +54,35 @@ pub struct PartitionReader<'a> {
 
 impl<'a> PartitionReader<'a> {
     /// Reads the state at a time: see [`KeyHistory::into_item`]. Waits until memory is available.
-    pub async fn at(
-        objects: &'a Objects,
-        of: PartitionId,
-        at_ms: u64,
-    ) -> Result<Self, ObjectError> {
-        let memory = objects.workspace().reserve_for_reader().await;
-        let listing = listing(objects, of, at_ms).await?;
-        Self::open(objects, memory, listing, at_ms, |base| Fold::at(base, at_ms)).await
+    pub async fn at(objects: &'a Objects, part: &Part, at_ms: u64) -> Result<Self, ObjectError> {
+        let next_ms = at_ms.saturating_add(1);
+        Self::between(objects, part, next_ms..next_ms).await
     }
 
-    /// Reads what was written in a period: see [`KeyHistory::into_difference`]. Waits until memory is available.
+    /// Reads what was written in a period, which ends in the lifetime of the part: see
+    /// [`KeyHistory::into_difference`]. Waits until memory is available.
+    ///
+    /// A damaged segment is avoided if others contain its changes: a merged segment and its parts coexist for
+    /// a while.
     pub async fn between(
         objects: &'a Objects,
-        of: PartitionId,
+        part: &Part,
         period_ms: Range<u64>,
     ) -> Result<Self, ObjectError> {
         let memory = objects.workspace().reserve_for_reader().await;
         let (before_ms, last_ms) =
             (period_ms.start.saturating_sub(1), period_ms.end.saturating_sub(1));
-        let mut listing = listing(objects, of, before_ms).await?;
-        // The plan takes the newest of the base backups that contain nothing of the period.
-        listing.ends.retain(|end| end.commit_ms <= before_ms);
-        let begin = |base| Fold::between(base, period_ms.clone());
-        Self::open(objects, memory, listing, last_ms, begin).await
-    }
-
-    /// A damaged segment is avoided if others contain its changes: a merged segment and its parts coexist for
-    /// a while.
-    async fn open(
-        objects: &'a Objects,
-        memory: Reservation<'a>,
-        mut listing: Listing,
-        at_ms: u64,
-        begin: impl Fn(BaseBackupEnd) -> Fold,
-    ) -> Result<Self, ObjectError> {
+        let mut listings = Listings::of(objects, part, before_ms).await?;
         let mut damaged = None;
         loop {
-            let plan = listing.plan(at_ms).map_err(|error| damaged.take().unwrap_or(error))?;
-            let mut fold = begin(plan.base);
-            match fold_segments(objects, &listing, &plan, &mut fold).await? {
+            let mut plans =
+                listings.plan(part, last_ms).map_err(|error| damaged.take().unwrap_or(error))?;
+            if rt::is_planted(rt::Planted::ForgottenParent) {
+                plans.drain(..plans.len() - 1);
+            }
+            let plan = plans.first().expect("a part has a plan or an error");
+            let mut fold = Fold::between(plan.base, period_ms.clone()).within(part.wanted.clone());
+            match fold_segments(objects, &listings, &plans, &mut fold).await? {
                 Ok(changes) => {
                     let runs = match &changes {
                         Changes::InMemory(_) => 1,
@@ -112,7 +100,10 @@ impl<'a> PartitionReader<'a> {
                 }
                 Err((name, why)) => {
                     note_damaged(&why);
-                    listing.names.retain(|one| *one != name);
+                    listings
+                        .generations
+                        .iter_mut()
+                        .for_each(|of| of.names.retain(|one| *one != name));
                     damaged.get_or_insert(why);
                 }
             }
@@ -166,22 +157,24 @@ impl<'a> PartitionReader<'a> {
     }
 }
 
-/// Sorts the changes of a plan's segments by key. The inner error is a segment that is damaged.
+/// Sorts the changes of the plans' segments by key. The inner error is a segment that is damaged.
 async fn fold_segments(
     objects: &Objects,
-    listing: &Listing,
-    plan: &RestorePlan,
+    listings: &Listings,
+    plans: &[RestorePlan],
     fold: &mut Fold,
 ) -> Result<Result<Changes, (ObjectName, ArchiveError)>, ObjectError> {
     let workspace = objects.workspace();
-    let mut names = plan.segments.iter().copied();
+    let names: Vec<ObjectName> = plans.iter().flat_map(|plan| &plan.segments).copied().collect();
+    let (mut names, mut births) =
+        (names.into_iter(), plans.iter().skip(1).map(|plan| plan.base).collect::<VecDeque<_>>());
     let (mut ahead, mut ahead_bytes) = (FuturesOrdered::new(), 0);
     let mut spill = None;
     loop {
         while ahead_bytes < READ_AHEAD_BYTES
             && let Some(name) = names.next()
         {
-            let stored = listing.sizes.get(&name).copied().unwrap_or(OBJECT_BYTES);
+            let stored = listings.sizes.get(&name).copied().unwrap_or(OBJECT_BYTES);
             let bytes = stored.saturating_mul(COMPRESSION_MAX);
             let bytes = bytes.clamp(READ_AHEAD_BYTES / READ_AHEAD_SEGMENTS_MAX, OBJECT_BYTES);
             ahead_bytes += bytes;
@@ -192,6 +185,9 @@ async fn fold_segments(
         let Some((name, bytes, plain)) = ahead.next().await else { break };
         ahead_bytes -= bytes;
         let object = objects.name_of(&name);
+        if let Some(last) = births.iter().position(|one| Some(one.partition) == name.partition()) {
+            births.drain(..=last).try_for_each(|birth| fold.enter(&birth))?;
+        }
         match as_put(plain)?.and_then(|plain| LogSegment::decode(&object, &plain)) {
             Ok(segment) => fold.add(&object, segment)?,
             Err(why) => return Ok(Err((name, why))),
@@ -207,6 +203,7 @@ async fn fold_segments(
             spill = Some(rt::blocking(write).await.map_err(ObjectError::Spill)?);
         }
     }
+    births.iter().try_for_each(|birth| fold.enter(birth))?;
     let last = fold.take_run();
     let Some(mut spill) = spill else { return Ok(Ok(Changes::InMemory(Box::new(last)))) };
     // A merge pass can take minutes, and must not outlive a restore that is cancelled.

@@ -9,6 +9,7 @@ use meridian_archive::{
     ArchivedChange, ArchivedItem, KeyHistory, LogSegment, MasterKey, Prefix, Subject,
 };
 use meridian_base::{Cause, TableId, Version};
+use meridian_model::KeyRange;
 use meridian_replica::options::SystemClock;
 use object_store::memory::InMemory;
 use std::collections::BTreeSet;
@@ -25,6 +26,10 @@ const LAST_MS: u64 = SEGMENTS * SEGMENT_CHANGES;
 /// Every segment overflows the sort buffer.
 const SMALL_MEMORY_BYTES: u64 = 4096;
 const SECRET: &str = "confidential";
+
+fn part() -> Part {
+    Part::whole(PARTITION, KeyRange::full())
+}
 
 fn change(position: u64) -> ArchivedChange {
     let image = (!position.is_multiple_of(7)).then(|| format!("{SECRET} {position}").into());
@@ -107,7 +112,7 @@ async fn states_and_differences_are_the_same_with_and_without_spilling() {
     for memory_bytes in [SMALL_MEMORY_BYTES, 100_000, u64::MAX] {
         let objects = archive(memory_bytes, folder.path(), u64::MAX).await;
         for at_ms in [0, 333, LAST_MS] {
-            let read = read_all(PartitionReader::at(&objects, PARTITION, at_ms).await).await;
+            let read = read_all(PartitionReader::at(&objects, &part(), at_ms).await).await;
             let items = read.into_iter().filter_map(KeyHistory::into_item);
             assert!(items.map(|item| (item.key, item.image)).eq(replay(at_ms)), "at {at_ms}");
         }
@@ -118,7 +123,7 @@ async fn states_and_differences_are_the_same_with_and_without_spilling() {
             .into_iter()
             .map(|key| (old.get(&key).cloned(), new.get(&key).cloned(), key))
             .filter(|(old, new, _)| old.is_some() || new.is_some());
-        let read = read_all(PartitionReader::between(&objects, PARTITION, period_ms).await).await;
+        let read = read_all(PartitionReader::between(&objects, &part(), period_ms).await).await;
         let found = read.into_iter().filter_map(KeyHistory::into_difference);
         assert!(found.map(|one| (one.old, one.new, one.key)).eq(expected));
     }
@@ -128,7 +133,7 @@ async fn states_and_differences_are_the_same_with_and_without_spilling() {
 async fn a_spill_file_is_encrypted_and_has_no_name() {
     let folder = tempfile::tempdir().unwrap();
     let objects = archive(SMALL_MEMORY_BYTES, folder.path(), u64::MAX).await;
-    let reader = PartitionReader::at(&objects, PARTITION, LAST_MS).await.unwrap();
+    let reader = PartitionReader::at(&objects, &part(), LAST_MS).await.unwrap();
     let [file] = &open_files(folder.path())[..] else { panic!("one spill file is expected") };
     let bytes = std::fs::read(file).unwrap();
     assert!(bytes.len() > 1000);
@@ -142,7 +147,7 @@ async fn a_spill_file_is_encrypted_and_has_no_name() {
 async fn spilling_does_not_fill_the_disk() {
     let folder = tempfile::tempdir().unwrap();
     let objects = archive(SMALL_MEMORY_BYTES, folder.path(), 1 << 30).await;
-    let error = PartitionReader::at(&objects, PARTITION, LAST_MS).await.err().unwrap();
+    let error = PartitionReader::at(&objects, &part(), LAST_MS).await.err().unwrap();
     assert!(matches!(error, ObjectError::Spill(_)), "{error}");
     assert!(error.to_string().contains("free disk space"), "{error}");
 }
@@ -152,9 +157,9 @@ async fn readers_and_compactions_wait_for_memory() {
     const WAIT: Duration = Duration::from_secs(60);
     let folder = tempfile::tempdir().unwrap();
     let objects = archive(SMALL_MEMORY_BYTES, folder.path(), u64::MAX).await;
-    let first = PartitionReader::at(&objects, PARTITION, LAST_MS).await.unwrap();
-    let mut second =
-        PartitionReader::at(&objects, PARTITION, LAST_MS).map(read_all).flatten().boxed();
+    let first = PartitionReader::at(&objects, &part(), LAST_MS).await.unwrap();
+    let part = part();
+    let mut second = PartitionReader::at(&objects, &part, LAST_MS).map(read_all).flatten().boxed();
     let mut compaction = merge(&objects, PARTITION, Position(LAST_MS), false).boxed();
     assert!(rt::timeout(WAIT, &mut second).await.is_err());
     assert!(rt::timeout(WAIT, &mut compaction).await.is_err());

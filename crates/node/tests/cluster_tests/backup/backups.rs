@@ -26,12 +26,12 @@ async fn numbers(node: &Node, table: &str) -> Vec<Option<u64>> {
     found
 }
 
-async fn is_available(node: &Node, backup: BackupId) -> bool {
+pub(crate) async fn is_available(node: &Node, backup: BackupId) -> bool {
     node.backups().iter().any(|one| one.id == backup && one.is_available())
 }
 
 /// Begins a backup of the table `t` under a name that no other has.
-async fn begin_backup(node: &Node, name: &str) -> BackupId {
+pub(crate) async fn begin_backup(node: &Node, name: &str) -> BackupId {
     let table = node.table("t").unwrap();
     answered(async || {
         let made = node.create_backup(&table, name).await.map(|backup| backup.id);

@@ -19,11 +19,11 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-fn from(source: &str) -> ArchivedSource {
+pub(crate) fn from(source: &str) -> ArchivedSource {
     ArchivedSource { source: source.to_owned(), is_backup: false, cluster: None, region: None }
 }
 
-async fn restored(
+pub(crate) async fn restored(
     node: &Node,
     from: ArchivedSource,
     to: &str,
@@ -124,7 +124,7 @@ async fn a_cluster_that_is_gone_comes_back_from_its_archive() {
     other.stop().await;
 }
 
-async fn compared(node: &Node, begun: &Value, table: &str) -> (u64, u64, u64) {
+pub(crate) async fn compared(node: &Node, begun: &Value, table: &str) -> (u64, u64, u64) {
     let (mut items, mut since, mut wrong) = (0, 0, 0);
     for partition in begun["partitions"].as_array().unwrap() {
         let call = AdminCall::Compare {

@@ -48,7 +48,7 @@ fn place(prefix: &str) -> BucketPlace {
     BucketPlace { bucket: "bucket".to_owned(), owner: None, prefix: Some(prefix.to_owned()) }
 }
 
-fn export_of(scope: ExportScope, prefix: &str) -> ExportRequest {
+pub(crate) fn export_of(scope: ExportScope, prefix: &str) -> ExportRequest {
     ExportRequest { token: None, to: place(prefix), sse_algorithm: None, sse_key: None, scope }
 }
 
@@ -65,7 +65,7 @@ fn import_of(table: &str, prefix: &str) -> ImportRequest {
 }
 
 /// Begins an export of the table `t`. Asked again it is found by its token.
-async fn begin_export(node: &Node, request: ExportRequest) -> JobId {
+pub(crate) async fn begin_export(node: &Node, request: ExportRequest) -> JobId {
     let table = node.table("t").unwrap();
     let request = ExportRequest { token: Some(rt::random().to_string()), ..request };
     let mut asked = 0;
@@ -92,7 +92,7 @@ async fn begin_import(node: &Node, request: ImportRequest) -> JobId {
     .await
 }
 
-async fn exported(node: &Node, id: JobId) -> ExportRecord {
+pub(crate) async fn exported(node: &Node, id: JobId) -> ExportRecord {
     eventually("the export has ended", async || {
         node.export(id).is_some_and(|export| export.ended.is_some())
     })
@@ -114,7 +114,7 @@ async fn object(region: &Region, name: &str) -> Vec<u8> {
 }
 
 /// The lines of an export's data files, in the order of its manifest.
-async fn lines(region: &Region, export: &ExportRecord) -> Vec<Value> {
+pub(crate) async fn lines(region: &Region, export: &ExportRecord) -> Vec<Value> {
     let layout = meridian_api::import_export::exports::layout(export);
     let listed = String::from_utf8(object(region, &layout.files()).await).unwrap();
     let mut lines = Vec::new();

@@ -6,4 +6,5 @@ pub(crate) mod backups;
 pub(crate) mod catalogue;
 pub(crate) mod jobs;
 pub(crate) mod restore_progress;
+pub(crate) mod splits;
 pub(crate) mod store_faults;

@@ -12,7 +12,7 @@ use crate::cluster_tests::harness::testing::{change, definition, eventually, put
 use crate::node::Node;
 use meridian_api::admin::{AdminBackend, AdminCall, AdminError};
 use meridian_api::backend::{Backend, Consistency};
-use meridian_archive::{ArchiveError, Subject};
+use meridian_archive::{ArchiveError, Part, Subject};
 use meridian_backup::archiving::base_backup::BaseBackupView;
 use meridian_backup::archiving::compaction::merge;
 use meridian_backup::objects::{ObjectError, Objects};
@@ -20,6 +20,7 @@ use meridian_backup::restore::reading::PartitionReader;
 use meridian_base::{PartitionId, Position};
 use meridian_control::region::BackupKind;
 use meridian_control::table::TableStatus;
+use meridian_model::KeyRange;
 use meridian_model::{AttributeValue, Key};
 use meridian_partition::Consumer;
 use meridian_storage::EngineKind;
@@ -173,7 +174,8 @@ impl Faults {
 
 /// Reads all of a partition's state at a time.
 async fn read_state(objects: &Objects, of: PartitionId, at_ms: u64) -> Result<(), ObjectError> {
-    let mut reader = PartitionReader::at(objects, of, at_ms).await?;
+    let mut reader =
+        PartitionReader::at(objects, &Part::whole(of, KeyRange::full()), at_ms).await?;
     while reader.next_batch().await?.is_some() {}
     Ok(())
 }

@@ -13,7 +13,7 @@ use crate::sleep::{Idle, sleep_idle_partitions};
 use meridian_api::admin::{AdminBackend, AdminCall};
 use meridian_api::backend::{Backend, ReplicaChange};
 use meridian_archive::{ObjectName, Subject};
-use meridian_backup::restore::reading::archived_times;
+use meridian_backup::inventory::content;
 use meridian_base::NodeId;
 use meridian_control::region::LocalSettings;
 use meridian_control::stored::Stored;
@@ -109,7 +109,7 @@ async fn a_table_is_restored_to_moments_at_which_it_slept() {
     for id in 1..=3 {
         lists.put(&name(id, false), b"damaged".to_vec()).await.unwrap();
     }
-    let times = archived_times(&objects, partitions.into_iter()).await.unwrap().unwrap();
+    let times = content(&objects).await.unwrap().unwrap().times.unwrap();
     assert!(times.latest_ms > last_ms);
 }
 
@@ -145,14 +145,14 @@ async fn a_node_that_is_cut_off_closes_no_time() {
 async fn the_archive_of_a_table_that_sleeps_is_maintained_and_outlives_it() {
     let region = archived_region().await;
     let (node, slept_ms) = (region.node(1), archived_in_sleep(&region).await);
-    let (objects, partitions) = (objects_of(node), node.table("t").unwrap().partitions.clone());
+    let objects = objects_of(node);
     // First it takes a base backup; when that is older than what is kept, the one before goes.
     for _ in 0..2 {
         region.pass(2 * 24 * 3600 * 1000).await;
         eventually("it wakes", async || !node.hosting.partitions().is_empty()).await;
         archived_in_sleep(&region).await;
     }
-    let times = archived_times(&objects, partitions.into_iter()).await.unwrap().unwrap();
+    let times = content(&objects).await.unwrap().unwrap().times.unwrap();
     for partition in node.table("t").unwrap().partitions.iter().copied() {
         assert_eq!(objects.segment_sizes(partition, meridian_base::Position(0)).await.unwrap(), []);
     }

@@ -1,0 +1,147 @@
+//! The partitions of a table over time: which ones held the keys at a given time, which times can be restored,
+//! and which split partitions are no longer needed.
+//!
+//! # Invariants
+//!
+//! - The commit time of a split decides whether a time belongs to the parent or to its children. The map of
+//!   partitions in a meta object is only the place where the search starts.
+//! - A split leaves the recovery window unchanged, unless a child has a gap marker.
+//! - A parent expires only when every one of its keys is in a descendant's base backup that is old enough.
+//!
+//! Tested by `tests.rs`, against a replay of random histories with random splits.
+
+#[cfg(test)]
+mod tests;
+
+use crate::format::meta::ArchivedPartition;
+use crate::format::split::Split;
+use crate::restore::part::Part;
+use meridian_base::PartitionId;
+use meridian_model::KeyRange;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// What the archive holds of one partition's own history.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Coverage {
+    /// The time of the first base backup since the last gap.
+    pub first_base_ms: Option<u64>,
+    /// The time of the watermark.
+    pub watermark_ms: Option<u64>,
+    /// Whether it has a gap marker, and therefore does not continue its parent's history.
+    pub has_gap: bool,
+}
+
+/// Partitions and the splits that lead to them.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Lineage {
+    /// The partitions without a known split, in key order.
+    leaves: Vec<(PartitionId, KeyRange)>,
+    /// By parent.
+    splits: BTreeMap<PartitionId, Split>,
+    /// The parent of each child.
+    parents: BTreeMap<PartitionId, PartitionId>,
+}
+
+impl Lineage {
+    /// `partitions` may be of any generation. `splits` are those of their ancestors and descendants.
+    pub fn new(partitions: &[ArchivedPartition], splits: Vec<Split>) -> Self {
+        let splits: BTreeMap<_, _> = splits.into_iter().map(|one| (one.parent, one)).collect();
+        let parents = splits.values().flat_map(|one| one.children.map(|id| (id, one.parent)));
+        let parents = parents.collect();
+        let mut open: Vec<_> = partitions.iter().map(|one| (one.partition, one.range())).collect();
+        let mut leaves = Vec::new();
+        while let Some((id, range)) = open.pop() {
+            match splits.get(&id) {
+                Some(split) => open.extend(split.child_ranges()),
+                None => leaves.push((id, range)),
+            }
+        }
+        leaves.sort_by(|(_, one), (_, other)| one.start.cmp(&other.start));
+        Lineage { leaves, splits, parents }
+    }
+
+    /// The partitions that have not been split, in key order.
+    pub fn leaves(&self) -> impl Iterator<Item = PartitionId> {
+        self.leaves.iter().map(|(id, _)| *id)
+    }
+
+    /// The partitions that have been split.
+    pub fn parents(&self) -> impl Iterator<Item = PartitionId> {
+        self.splits.keys().copied()
+    }
+
+    /// The splits that led to a partition, the most recent first.
+    fn ancestry(&self, of: PartitionId) -> impl Iterator<Item = &Split> {
+        let made = |child: PartitionId| self.splits.get(self.parents.get(&child)?);
+        std::iter::successors(made(of), move |split| made(split.parent))
+    }
+
+    /// The partitions that held the keys at a time, in key order.
+    pub fn parts_at(&self, at_ms: u64) -> Vec<Part> {
+        let mut parts: Vec<Part> = Vec::new();
+        for (leaf, range) in &self.leaves {
+            let later = self.ancestry(*leaf).take_while(|split| at_ms <= split.commit_ms);
+            let (partition, range) = later.last().map_or((*leaf, range), |s| (s.parent, &s.range));
+            if parts.last().is_none_or(|last| last.partition != partition) {
+                let ancestry = self.ancestry(partition).cloned().collect();
+                parts.push(Part { ancestry, ..Part::whole(partition, range.clone()) });
+            }
+        }
+        parts
+    }
+
+    /// The earliest and the latest time that can be restored; none while some keys have no history.
+    pub fn window(&self, coverage: &BTreeMap<PartitionId, Coverage>) -> Option<(u64, u64)> {
+        let mut window: Option<(u64, u64)> = None;
+        for leaf in self.leaves() {
+            let line = [leaf].into_iter().chain(self.ancestry(leaf).map(|split| split.parent));
+            // Until a child has a watermark, its keys are archived as far as its parent is.
+            let mut line = line
+                .map(|id| coverage.get(&id).copied().unwrap_or_default())
+                .skip_while(|one| one.watermark_ms.is_none());
+            let mut oldest = line.next()?;
+            let (mut earliest_ms, latest_ms) = (oldest.first_base_ms, oldest.watermark_ms?);
+            while !oldest.has_gap
+                && let Some(parent) = line.next().filter(|one| one.watermark_ms.is_some())
+            {
+                earliest_ms = parent.first_base_ms.or(earliest_ms);
+                oldest = parent;
+            }
+            let (from_ms, to_ms) = window.unwrap_or((0, u64::MAX));
+            window = Some((from_ms.max(earliest_ms?), to_ms.min(latest_ms)));
+        }
+        window
+    }
+
+    /// The children of splits before a time. Only they can have a base backup for that time.
+    pub fn born_before(&self, at_ms: u64) -> impl Iterator<Item = PartitionId> {
+        self.splits.values().filter(move |one| one.commit_ms < at_ms).flat_map(|one| one.children)
+    }
+
+    /// The parents whose histories are not needed for the earliest time to retain or later. `based` are the
+    /// partitions with a complete base backup for that time.
+    pub fn expired_parents(&self, based: &BTreeSet<PartitionId>) -> BTreeSet<PartitionId> {
+        let mut needed = BTreeSet::new();
+        for leaf in self.leaves() {
+            let mut child = leaf;
+            for split in self.ancestry(leaf) {
+                if based.contains(&child) {
+                    break;
+                }
+                child = split.parent;
+                needed.insert(child);
+            }
+        }
+        self.parents().filter(|parent| !needed.contains(parent)).collect()
+    }
+
+    /// The splits of expired parents whose ancestors have all expired too, ancestors first. The others still
+    /// connect a needed partition with its descendants.
+    pub fn expired_splits(&self, expired: &BTreeSet<PartitionId>) -> Vec<&Split> {
+        let is_expired = |split: &Split| expired.contains(&split.parent);
+        let mut splits: Vec<&Split> = self.splits.values().collect();
+        splits.retain(|split| is_expired(split) && self.ancestry(split.parent).all(is_expired));
+        splits.sort_by_key(|split| split.position);
+        splits
+    }
+}
