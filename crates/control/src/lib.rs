@@ -21,6 +21,7 @@ pub mod global;
 pub mod identities;
 pub mod key_name;
 pub mod node;
+pub mod partition_count;
 pub mod planner;
 pub mod region;
 pub mod replica_settings;

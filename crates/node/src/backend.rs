@@ -226,7 +226,9 @@ impl Backend for Node {
         definition: TableDefinition,
         source: RestoreSource,
     ) -> Result<Arc<TableRecord>, ChangeError> {
-        self.make_table(name, definition, TableOrigin::Restore(source, Vec::new())).await??;
+        let ranges = self.archive.ranges_for_restore(&definition, &source).await;
+        self.make_table(name, definition, TableOrigin::Restore(source, Vec::new(), ranges))
+            .await??;
         Ok(with_status(&*self.record(name)?, TableStatus::Creating))
     }
 

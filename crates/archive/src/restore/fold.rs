@@ -101,6 +101,16 @@ impl Fold {
         changed.into_iter().map(|(key, writes)| KeyHistory { key, writes })
     }
 
+    /// Omits the chunks before `number`. [`Fold::check_end`] is then of no use.
+    pub fn skip_to_chunk(&mut self, number: u32) {
+        self.course.skip_to_chunk(number);
+    }
+
+    /// Whether the remaining chunks hold only keys after the range.
+    pub fn is_past_range(&self) -> bool {
+        self.course.last_key().zip(self.range.end.as_deref()).is_some_and(|(last, end)| last >= end)
+    }
+
     /// The items of the next chunk of the base backup.
     ///
     /// Error: `Damaged` when it is not the next chunk of this base backup, or its keys are not above those

@@ -86,6 +86,15 @@ impl Course {
         Ok(())
     }
 
+    pub(crate) fn skip_to_chunk(&mut self, number: u32) {
+        self.next_chunk = number;
+    }
+
+    /// The greatest key of the chunks that were read.
+    pub(crate) fn last_key(&self) -> Option<&[u8]> {
+        self.last_key.as_deref()
+    }
+
     /// Gives the items of the base's next chunk.
     ///
     /// Error: `Damaged` when it is not the next chunk of this base, or its keys are not above those

@@ -115,12 +115,13 @@ impl Files {
 
     /// Lists the non-empty objects with this prefix in name order. Some tools represent a folder as
     /// an empty object such as `in/2024/`, which cannot be read under its listed name.
-    pub async fn under(&self, prefix: &str) -> Result<Vec<Path>, Stop> {
+    pub async fn under(&self, prefix: &str) -> Result<Vec<(Path, u64)>, Stop> {
         let prefix = prefix.trim_start_matches('/');
         // The store lists whole folders, which may hold much else: the limit is for each answer of it.
         let folder = prefix.rsplit_once('/').map(|(folder, _)| path(folder)).transpose()?;
         let select = |one: ObjectMeta| {
-            (one.size > 0 && one.location.as_ref().starts_with(prefix)).then_some(one.location)
+            (one.size > 0 && one.location.as_ref().starts_with(prefix))
+                .then_some((one.location, one.size))
         };
         let mut found =
             self.store.list(&folder.unwrap_or_default(), None, select).await.map_err(stop)?;

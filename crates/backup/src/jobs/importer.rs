@@ -20,7 +20,7 @@ use meridian_api::backend::BackendError;
 use meridian_api::import_export::imports;
 use meridian_base::Position;
 use meridian_control::region::{
-    Command, Done, Failure, ImportCommand, ImportCounts, ImportRecord, Refusal,
+    Command, Done, Failure, ImportCommand, ImportCompression, ImportCounts, ImportRecord, Refusal,
 };
 use meridian_control::table::{IndexStatus, TableStatus};
 use meridian_expression::{Condition, Predicate};
@@ -36,6 +36,8 @@ use std::time::Duration;
 
 /// Most objects of an import (AWS: 50,000).
 const OBJECTS_MAX: usize = 50_000;
+/// The assumed size of the items in a compressed file, as a multiple of its size.
+const COMPRESSION_RATIO: u64 = 3;
 /// Writes under way at a time.
 const IN_FLIGHT_MAX: usize = 64;
 /// How long a write is tried again while its partition has no leader or no room.
@@ -194,20 +196,28 @@ impl Importer {
         let files = self.files().await?;
         let prefix = self.import.request.from.prefix.as_deref();
         let mut objects = files.under(prefix.unwrap_or_default()).await?;
-        objects.retain(|path| !path.as_ref().starts_with(IMPORT_ERRORS_FOLDER));
+        objects.retain(|(path, _)| !path.as_ref().starts_with(IMPORT_ERRORS_FOLDER));
         if objects.len() > OBJECTS_MAX {
             let what = format!("There are more than {OBJECTS_MAX} objects to import");
             return Err(Stop::failed("LimitExceeded", what));
         }
-        self.make_table().await?;
-        for path in &objects {
+        self.make_table(objects.iter().map(|(_, bytes)| bytes).sum()).await?;
+        for (path, _) in &objects {
             self.read(&files, path, progress).await?;
         }
         Ok(())
     }
 
-    async fn make_table(&self) -> Result<(), Stop> {
-        let partitions = self.node.placement().await;
+    async fn make_table(&self, stored_bytes: u64) -> Result<(), Stop> {
+        let request = &self.import.request;
+        let bytes = match request.compression {
+            ImportCompression::None => stored_bytes,
+            ImportCompression::Gzip | ImportCompression::Zstd => {
+                stored_bytes.saturating_mul(COMPRESSION_RATIO)
+            }
+        };
+        let ranges = self.node.ranges_for_bytes(&request.definition, bytes);
+        let partitions = self.node.placement(&ranges).await;
         let partitions = partitions.ok_or_else(|| Stop::again("no node takes partitions"))?;
         let (id, at_ms) = (self.import.id, self.node.options.clock.now_ms());
         let make = Command::Import(ImportCommand::MakeTable { id, partitions, at_ms });

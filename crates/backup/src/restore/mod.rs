@@ -4,3 +4,4 @@ pub mod progress;
 pub mod rate_limit;
 pub mod reading;
 pub mod restorer;
+mod sizing;

@@ -23,7 +23,7 @@ use meridian_raft::rt;
 use std::collections::BTreeMap;
 
 /// Partitions of which it is asked at a time what the archive has.
-const PARTITIONS_AT_ONCE: usize = 16;
+pub(crate) const PARTITIONS_AT_ONCE: usize = 16;
 
 /// The listings of a partition and of as many ancestors as it takes to find a base backup for a time.
 struct Listings {

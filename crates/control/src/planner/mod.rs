@@ -270,7 +270,9 @@ fn missing_indexes(view: &View<'_>) -> Vec<Step> {
     for table in view.state.tables().values().filter(|t| t.status != TableStatus::Deleting) {
         let wanted = table.definition.global_indexes.iter().map(|one| &one.index.name);
         for index in wanted.filter(|name| table.index(name).is_none()) {
-            let parts = u32::try_from(table.partitions.len()).unwrap_or(u32::MAX);
+            let definition = table.definition.in_region(view.state.name());
+            let (partitions, nodes) = (table.partitions.len(), view.state.nodes().len());
+            let parts = crate::partition_count::for_index(&definition, index, partitions, nodes);
             let ranges = KeyRange::full().split_evenly(parts);
             let Ok(partitions) = place_table(view, &ranges) else { continue };
             let (table, index) = (table.id, index.clone());

@@ -17,14 +17,12 @@ use super::{
     StreamRecord, TableRecord,
 };
 use crate::change_history;
+use crate::partition_count::INITIAL_PARTITIONS_MAX;
 use crate::shared::Shared;
 use crate::table::{BillingMode, GlobalSnapshot, IndexStatus, TableDefinition, TableStatus};
 use meridian_base::limits::TABLES_MAX;
 use meridian_base::{LogIndex, PartitionId, RegionId, TableId};
 use std::collections::{BTreeMap, BTreeSet};
-
-/// Most partitions of one table in one region: keeps a CreateTable command within one log entry.
-pub const TABLE_PARTITIONS_MAX: usize = 1024;
 
 /// Bits of a table id that hold the table's number in the region that made it.
 const TABLE_NUMBER_BITS: u32 = 48;
@@ -154,7 +152,7 @@ impl RegionState {
         }
         let known = || self.tables.values().filter(|table| table.index_of.is_none()).count();
         let is_full = self.tables.len() >= TABLES_MAX && known() >= TABLES_MAX;
-        if is_full || new.partitions.len() > TABLE_PARTITIONS_MAX {
+        if is_full || new.partitions.len() > INITIAL_PARTITIONS_MAX as usize {
             return Err(Refusal::LimitExceeded);
         }
         new.definition.check().map_err(Refusal::Definition)?;

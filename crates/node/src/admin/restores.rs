@@ -263,7 +263,8 @@ impl Node {
             later,
             is_scratch: kind == RestoreKind::Scratch,
         };
-        let made = self.make_table(to, definition, TableOrigin::Restore(source, own)).await;
+        let ranges = self.archive.ranges_for_restore(&definition, &source).await;
+        let made = self.make_table(to, definition, TableOrigin::Restore(source, own, ranges)).await;
         made.map_err(not_made)?.map_err(|refusal| AdminError::Refused(refusal.to_string()))?;
         let partitions: Vec<u64> =
             lineage.parts_at(at_ms).iter().map(|part| part.partition.0).collect();

@@ -7,6 +7,7 @@ use crate::health::observe::{Scope, observe_region, planner_limits, silent_ms};
 use meridian_api::backend::{BackendError, ChangeError, Size, TableSize};
 use meridian_base::{CLOCK_APART_MS_MAX, TableId};
 use meridian_control::global::Command as GlobalCommand;
+use meridian_control::partition_count::for_throughput;
 use meridian_control::planner::{View, place_table};
 use meridian_control::region::{
     Command, CommandResult, Done, IndexRecord, LastBackup, LocalChange, PartitionPlacement,
@@ -28,7 +29,8 @@ pub enum TableOrigin {
     New(Vec<LocalChange>),
     /// It is this region's copy of a global table.
     Replica(TableId, GlobalSnapshot),
-    Restore(RestoreSource, Vec<LocalChange>),
+    /// It is restored, into partitions with these ranges.
+    Restore(RestoreSource, Vec<LocalChange>, Vec<KeyRange>),
 }
 
 impl NodeContext {
@@ -45,13 +47,16 @@ impl NodeContext {
         origin: TableOrigin,
     ) -> Result<CommandResult, ChangeError> {
         let (mut forced, mut global, mut own, mut restore) = (None, None, Vec::new(), None);
+        let mut ranges = KeyRange::full().split_evenly(self.partitions_min(&definition));
         match origin {
             TableOrigin::New(settings) => own = settings,
             TableOrigin::Replica(id, replicas) => (forced, global) = (Some(id), Some(replicas)),
-            TableOrigin::Restore(source, settings) => (restore, own) = (Some(source), settings),
+            TableOrigin::Restore(source, settings, sized) => {
+                (restore, own, ranges) = (Some(source), settings, sized)
+            }
         }
         for _ in 0..STALE_ATTEMPTS {
-            let Some(partitions) = self.placement().await else {
+            let Some(partitions) = self.placement(&ranges).await else {
                 rt::sleep(Duration::from_millis(100)).await;
                 continue;
             };
@@ -73,9 +78,15 @@ impl NodeContext {
         Err(ChangeError::Backend(BackendError::Unavailable { maybe_applied: false }))
     }
 
+    /// How many partitions a new table has, however little data it starts with.
+    pub fn partitions_min(&self, definition: &TableDefinition) -> u32 {
+        let nodes = self.control.region_state().nodes().len();
+        let own = definition.in_region(&self.options.region);
+        self.options.partitions.max(for_throughput(&own, None, nodes))
+    }
+
     /// Where the partitions of a new table go; none while no node takes them.
-    pub async fn placement(&self) -> Option<Vec<PartitionPlacement>> {
-        let ranges = KeyRange::full().split_evenly(self.options.partitions);
+    pub async fn placement(&self, ranges: &[KeyRange]) -> Option<Vec<PartitionPlacement>> {
         let state = self.control.region_state();
         let view = View {
             state: &state,
@@ -86,7 +97,7 @@ impl NodeContext {
             usage: Default::default(),
             limits: planner_limits(self),
         };
-        place_table(&view, &ranges).ok()
+        place_table(&view, ranges).ok()
     }
 
     pub async fn change(&self, command: &Command) -> Result<Done, ChangeError> {

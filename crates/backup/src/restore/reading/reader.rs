@@ -6,7 +6,8 @@
 //! # Invariants
 //!
 //! - Nothing large is read before memory is reserved, and the memory does not depend on the partition's size.
-//! - The end is reported only after the base backup was compared with the counts of its end.
+//! - The end is reported only after the base backup was compared with the counts of its end. If several readers
+//!   divide a partition's keys, the one with its first keys does that, and the others read only their own chunks.
 //!
 //! Tested by `reading/tests.rs` and `cluster_tests/backup/store_faults.rs`.
 
@@ -16,7 +17,8 @@ use crate::objects::{OBJECT_BYTES, ObjectError, Objects, as_put, note_damaged};
 use crate::workspace::Reservation;
 use futures_util::stream::{FuturesOrdered, StreamExt};
 use meridian_archive::{
-    ArchiveError, Fold, KeyHistory, LogSegment, ObjectName, Part, RestorePlan, RunMerge,
+    ArchiveError, BaseBackupEnd, Fold, KeyHistory, LogSegment, ObjectName, Part, RestorePlan,
+    RunMerge,
 };
 use meridian_raft::rt;
 use std::collections::VecDeque;
@@ -45,7 +47,8 @@ pub struct PartitionReader<'a> {
     objects: &'a Objects,
     fold: Fold,
     chunks: VecDeque<ObjectName>,
-    end: ObjectName,
+    /// None if another reader checks the counts.
+    end: Option<ObjectName>,
     /// None after an error.
     changes: Option<Changes>,
     merge: RunMerge,
@@ -88,11 +91,18 @@ impl<'a> PartitionReader<'a> {
                         Changes::InMemory(_) => 1,
                         Changes::Spilled(spill) => spill.run_count(),
                     };
+                    let mut chunks: VecDeque<ObjectName> = plan.chunks().collect();
+                    let is_partial = plans.len() == 1 && part.wanted.start > part.range.start;
+                    if is_partial {
+                        let first = first_chunk(objects, plan.base, &part.wanted.start).await?;
+                        fold.skip_to_chunk(first);
+                        chunks.drain(..first as usize);
+                    }
                     return Ok(PartitionReader {
                         objects,
                         fold,
-                        chunks: plan.chunks().collect(),
-                        end: plan.end(),
+                        chunks,
+                        end: (!is_partial).then(|| plan.end()),
                         changes: Some(changes),
                         merge: RunMerge::new(1 + runs),
                         _memory: memory,
@@ -133,8 +143,9 @@ impl<'a> PartitionReader<'a> {
     }
 
     async fn base_block(&mut self) -> Result<Option<Vec<KeyHistory>>, ObjectError> {
-        let Some(name) = self.chunks.pop_front() else {
-            self.fold.check_end(&self.objects.name_of(&self.end))?;
+        let is_done = self.end.is_none() && self.fold.is_past_range();
+        let Some(name) = self.chunks.pop_front().filter(|_| !is_done) else {
+            self.end.map_or(Ok(()), |end| self.fold.check_end(&self.objects.name_of(&end)))?;
             return Ok(None);
         };
         let (object, chunk) = chunk(self.objects, name).await?;
@@ -155,6 +166,27 @@ impl<'a> PartitionReader<'a> {
         self.changes = Some(changes);
         Ok(block)
     }
+}
+
+/// Bisects a base backup for a chunk before which all keys are below `start`.
+async fn first_chunk(
+    objects: &Objects,
+    base: BaseBackupEnd,
+    start: &[u8],
+) -> Result<u32, ObjectError> {
+    let BaseBackupEnd { partition, position, chunks, .. } = base;
+    let (mut low, mut high) = (0, chunks);
+    while high - low > 1 {
+        let middle = low + (high - low) / 2;
+        let name = ObjectName::BaseBackupChunk { partition, position, chunk: middle };
+        let (_, read) = chunk(objects, name).await?;
+        if read.items.first().is_some_and(|first| first.key.as_slice() <= start) {
+            low = middle;
+        } else {
+            high = middle;
+        }
+    }
+    Ok(low)
 }
 
 /// Sorts the changes of the plans' segments by key. The inner error is a segment that is damaged.

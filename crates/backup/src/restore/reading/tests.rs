@@ -71,14 +71,14 @@ async fn archive(memory_bytes: u64, folder: &Path, free_bytes: u64) -> Objects {
     );
     let put = async |name, plain| objects.put(&name, plain).await.unwrap();
     let (partition, position, items) = (PARTITION, Position(0), base_items());
-    for (number, items) in (0..).zip(items.chunks(40)) {
+    for (number, items) in (0..).zip(items.chunks(10)) {
         let chunk = BaseBackupChunk { partition, position, number, items: items.to_vec() };
         put(ObjectName::BaseBackupChunk { partition, position, chunk: number }, chunk.encode())
             .await;
     }
     let (bytes, items) = (items.iter().map(ArchivedItem::bytes).sum(), items.len() as u64);
     let end =
-        BaseBackupEnd { partition, position, commit_ms: 0, closed_ms: 0, chunks: 2, items, bytes };
+        BaseBackupEnd { partition, position, commit_ms: 0, closed_ms: 0, chunks: 8, items, bytes };
     put(ObjectName::BaseBackupEnd { partition, position }, end.encode()).await;
     for after in (0..SEGMENTS).map(|n| n * SEGMENT_CHANGES) {
         let (first, last) = (Position(after + 1), Position(after + SEGMENT_CHANGES));
@@ -127,6 +127,32 @@ async fn states_and_differences_are_the_same_with_and_without_spilling() {
         let found = read.into_iter().filter_map(KeyHistory::into_difference);
         assert!(found.map(|one| (one.old, one.new, one.key)).eq(expected));
     }
+}
+
+#[tokio::test]
+async fn readers_that_divide_a_partition_skip_chunks_and_the_first_checks_all() {
+    let folder = tempfile::tempdir().unwrap();
+    let objects = archive(u64::MAX, folder.path(), u64::MAX).await;
+    let keys = |start: &str, end: &str| {
+        part().within(&KeyRange { start: start.into(), end: Some(end.into()) }).unwrap()
+    };
+    let check = async |part: Part| {
+        let read = read_all(PartitionReader::at(&objects, &part, 99).await).await;
+        let items = read.into_iter().filter_map(KeyHistory::into_item);
+        let expected = replay(99).into_iter().filter(|(key, _)| part.wanted.contains(key));
+        assert!(items.map(|item| (item.key, item.image)).eq(expected), "{part:?}");
+    };
+    for bounds in ["", "001", "050", "051", "149", "395", "999"].windows(2) {
+        check(keys(bounds[0], bounds[1])).await;
+    }
+    let name =
+        |chunk| ObjectName::BaseBackupChunk { partition: PARTITION, position: Position(0), chunk };
+    for chunk in [1, 7] {
+        objects.put(&name(chunk), b"damaged".to_vec()).await.unwrap();
+        check(keys("120", "230")).await;
+    }
+    let mut first = PartitionReader::at(&objects, &keys("", "020"), 99).await.unwrap();
+    assert!(first.next_batch().await.is_err());
 }
 
 #[tokio::test]

@@ -9,6 +9,7 @@ use crate::node::Node;
 use meridian_api::backend::Backend;
 use meridian_base::BackupId;
 use meridian_control::region::{BackupKind, Command, LastBackup, LaterSettings, RestoreSource};
+use meridian_model::KeyRange;
 use meridian_storage::EngineKind;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -183,7 +184,8 @@ async fn a_replica_that_comes_back_has_backups_of_its_own() {
     for life in ["first", "second"] {
         // As a region gets a replica again that was deleted there.
         let add = async || {
-            let (partitions, created_ms) = (node.placement().await.unwrap(), node.now_ms());
+            let ranges = KeyRange::full().split_evenly(2);
+            let (partitions, created_ms) = (node.placement(&ranges).await.unwrap(), node.now_ms());
             let add = Command::CreateTable {
                 name: "t".to_owned(),
                 definition: Box::new(definition()),

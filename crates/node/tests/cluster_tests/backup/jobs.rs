@@ -52,7 +52,7 @@ pub(crate) fn export_of(scope: ExportScope, prefix: &str) -> ExportRequest {
     ExportRequest { token: None, to: place(prefix), sse_algorithm: None, sse_key: None, scope }
 }
 
-fn import_of(table: &str, prefix: &str) -> ImportRequest {
+pub(crate) fn import_of(table: &str, prefix: &str) -> ImportRequest {
     ImportRequest {
         token: None,
         from: place(prefix),
@@ -79,7 +79,7 @@ pub(crate) async fn begin_export(node: &Node, request: ExportRequest) -> JobId {
 }
 
 /// Begins an import. Asked again it is found by its token, but not once its table is there.
-async fn begin_import(node: &Node, request: ImportRequest) -> JobId {
+pub(crate) async fn begin_import(node: &Node, request: ImportRequest) -> JobId {
     let request = ImportRequest { token: Some(rt::random().to_string()), ..request };
     answered(async || {
         let begun = Backend::begin_import(node, request.clone()).await.map(|import| import.id);
@@ -100,7 +100,7 @@ pub(crate) async fn exported(node: &Node, id: JobId) -> ExportRecord {
     node.export(id).unwrap()
 }
 
-async fn imported(node: &Node, id: JobId) -> ImportRecord {
+pub(crate) async fn imported(node: &Node, id: JobId) -> ImportRecord {
     eventually("the import has ended", async || {
         node.import(id).is_some_and(|import| import.ended.is_some())
     })

@@ -6,5 +6,6 @@ pub(crate) mod backups;
 pub(crate) mod catalogue;
 pub(crate) mod jobs;
 pub(crate) mod restore_progress;
+pub(crate) mod sizing;
 pub(crate) mod splits;
 pub(crate) mod store_faults;
