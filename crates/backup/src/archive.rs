@@ -12,6 +12,7 @@
 //! Tested by `cluster_tests/backup/archive.rs`.
 
 use crate::buckets::Buckets;
+use crate::idle_watermarks::IdleWatermarks;
 use crate::objects::{ObjectError, Objects, STALL_TIMEOUT, as_put};
 use crate::restore::rate_limit::RateLimit;
 use crate::restore::reading::archived_times;
@@ -65,6 +66,7 @@ pub struct Archive {
     pub(crate) bucket_traffic: Arc<Traffic>,
     archive_traffic: Arc<Traffic>,
     workspace: Arc<Workspace>,
+    pub(crate) idle_watermarks: IdleWatermarks,
 }
 
 impl Deref for Archive {
@@ -96,6 +98,7 @@ impl Archive {
             buckets,
             bucket_traffic: Traffic::new(BUCKET_STALL_TIMEOUT),
             archive_traffic: Traffic::new(STALL_TIMEOUT),
+            idle_watermarks: IdleWatermarks::default(),
         }
     }
 

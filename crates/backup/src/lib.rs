@@ -18,6 +18,7 @@ pub mod archiving;
 pub mod backups;
 pub mod buckets;
 mod folder_store;
+mod idle_watermarks;
 pub mod inventory;
 pub mod jobs;
 pub mod objects;

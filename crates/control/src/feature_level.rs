@@ -55,6 +55,8 @@ pub enum Feature {
     TokenRecords,
     /// Claims to node ids, and incarnations of nodes.
     AutoJoin,
+    /// Watermarks of idle partitions in the list of their node, which release 0.1.0 does not read.
+    IdleWatermarks,
     /// Removing the record of a global table whose only replica was deleted. Older nodes refuse that command.
     SoleReplicaRemoval,
     /// Partition splits: their commands, the seal, and lineage in the catalog and the archive.
@@ -67,6 +69,7 @@ impl Feature {
             Feature::ExtendedPolicies => FeatureLevel(2),
             Feature::TokenRecords => FeatureLevel(2),
             Feature::AutoJoin => FeatureLevel(2),
+            Feature::IdleWatermarks => FeatureLevel(2),
             Feature::SoleReplicaRemoval => FeatureLevel(2),
             Feature::Splits => FeatureLevel(2),
         }
@@ -78,6 +81,7 @@ impl Feature {
             Feature::ExtendedPolicies => "a policy with statements about other services",
             Feature::TokenRecords => "recognizing a ClientRequestToken in another region",
             Feature::AutoJoin => "`auto_join`",
+            Feature::IdleWatermarks => "batching the watermarks of idle partitions",
             Feature::SoleReplicaRemoval => "removing a global table's only replica",
             Feature::Splits => "splitting a partition",
         }

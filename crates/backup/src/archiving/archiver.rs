@@ -22,8 +22,9 @@ use crate::archiving::readback::{
 };
 use crate::objects::{ObjectError, Objects, extent, note_damaged};
 use crate::restore::reading::{Reached, stored};
-use meridian_archive::{ArchiveError, BaseBackupEnd, ObjectName, superseded};
+use meridian_archive::{ArchiveError, BaseBackupEnd, ObjectName, Watermark, superseded};
 use meridian_base::{Position, closable_ms};
+use meridian_control::feature_level::Feature;
 use meridian_control::region::{
     BackupCommand, BackupKind, BackupRecord, Command, HistoryRead, Recovery, RegionState,
     TableRecord,
@@ -160,6 +161,7 @@ impl Archiver {
             self.stored_watermark(self.hosted.spec.partition).await?.as_ref().map(extent);
         let watermark = marked.map(|(position, _)| position).unwrap_or_default();
         let mut progress = self.resume(cursor, watermark, inherited).await?;
+        let mut has_watermark = false;
         loop {
             let due = rt::now() + INTERVAL;
             if self.is_over() {
@@ -177,7 +179,14 @@ impl Archiver {
             // Clocks that are set back take no time away that was offered, as long as nothing is written.
             let same = marked.filter(|(position, _)| *position == progress.archived);
             let commit_ms = same.map_or(0, |(_, ms)| ms).max(closed.commit_ms).max(born_ms);
-            self.log.put_watermark(progress.archived, commit_ms).await?;
+            // The first watermark of a term is always the partition's own.
+            let is_idle = has_watermark
+                && same.is_some()
+                && self.list_watermark(progress.archived, commit_ms);
+            if !is_idle {
+                self.log.put_watermark(progress.archived, commit_ms).await?;
+                has_watermark = true;
+            }
             marked = Some((progress.archived, commit_ms));
             self.measure(std::mem::replace(closed_ms, closed.commit_ms));
             if rt::now() >= progress.check_at
@@ -201,8 +210,23 @@ impl Archiver {
             } else {
                 busy.get_or_insert_with(|| self.hosted.sleep_state.keep_awake());
             }
-            rt::sleep_until(due).await;
+            if is_idle {
+                // The node's list is uploaded just after each liveness round.
+                let _ =
+                    rt::timeout(2 * INTERVAL, self.node.liveness_round.subscribe().changed()).await;
+            } else {
+                rt::sleep_until(due).await;
+            }
         }
+    }
+
+    /// Leaves a watermark that differs from the stored one only in its time to the node's list, if possible. The
+    /// backup of a deleted table needs the partition's own.
+    fn list_watermark(&self, position: Position, commit_ms: u64) -> bool {
+        let watermark = Watermark { partition: self.hosted.spec.partition, position, commit_ms };
+        self.node.feature_level().allows(Feature::IdleWatermarks)
+            && !self.is_deleted(&self.node.control.region_state())
+            && self.node.idle_watermarks.offer(self.hosted.spec.table, watermark)
     }
 
     /// Where to go on: after what the store holds, or with a new base.

@@ -1,5 +1,5 @@
 //! How far a partition is archived, according to its own watermark or the list of the node that
-//! represented it while it slept.
+//! represented it while it was idle or slept.
 
 use super::{ObjectError, Objects, as_put, note_damaged};
 use futures_util::future::try_join_all;
@@ -8,7 +8,7 @@ use meridian_base::{PartitionId, Position};
 use meridian_raft::rt;
 use std::sync::Arc;
 
-/// A watermark that is younger is that of a partition which is awake: no list is read for it.
+/// A watermark that is younger is that of a partition which is being written: no list is read for it.
 const AWAKE_MS: u64 = 1_500;
 
 /// The lists of a region's nodes, and when their reading began.

@@ -20,7 +20,7 @@ const SIZING_TIMEOUT: Duration = Duration::from_secs(4);
 impl Archive {
     /// Half the size at which a partition splits, which leaves room to grow.
     fn initial_partition_bytes(&self) -> u64 {
-        self.options.split_bytes / 2
+        self.options.splits.bytes / 2
     }
 
     /// The ranges for about `bytes` of items whose keys are not known.

@@ -1,9 +1,9 @@
-//! Advances the watermarks of the sleeping partitions that this node represents. It writes them all
-//! in one object after each liveness round.
+//! Advances the watermarks of the sleeping partitions that this node represents, and of the idle
+//! ones that it leads. It writes them all in one object after each liveness round.
 //!
 //! # Invariants
 //!
-//! - A partition is listed only after its own watermark has been read and found at the end of its
+//! - A sleeping partition is listed only after its own watermark has been read and found at the end of its
 //!   change log. If the archive lacks that watermark or the table's description, the partition is
 //!   woken.
 //! - A watermark stays listed, even across restarts, until the partition's own watermark is newer,
@@ -12,6 +12,7 @@
 //! Tested by `cluster_tests/sleep/followed.rs` of `meridian-node`.
 
 use crate::archive::Archive;
+use crate::idle_watermarks::Watermarks;
 use crate::objects::{ObjectError, Objects, as_put, extent, note_damaged};
 use futures_util::future::try_join_all;
 use meridian_archive::{ObjectName, SleepingWatermarks, Subject, TableMeta, Watermark};
@@ -32,13 +33,22 @@ const CHECKS_TIMEOUT: Duration = Duration::from_millis(250);
 /// before that passed it.
 const KEPT_MS: u64 = 60_000;
 
+/// How long the list waits for idle partitions, which close a commit time when a liveness round ends.
+const BATCHING_DELAY: Duration = Duration::from_millis(100);
+
 /// Runs until it is dropped.
 pub async fn run(node: Arc<Archive>) {
     let (mut rounds, mut watermark_list, mut report) =
         (node.liveness_round.subscribe(), None, None);
+    let mut has_idle = false;
     while node.is_kept() && rounds.changed().await.is_ok() {
         let round = Arc::clone(&rounds.borrow_and_update());
-        if watermark_list.is_none() && archived(&round).next().is_some() {
+        if has_idle {
+            rt::sleep(BATCHING_DELAY).await;
+        }
+        let idle = node.idle_watermarks.take();
+        has_idle = !idle.is_empty();
+        if watermark_list.is_none() && (has_idle || archived(&round).next().is_some()) {
             watermark_list =
                 node.objects_of(Subject::REGION).map(|objects| WatermarkList::new(&node, objects));
         }
@@ -46,7 +56,7 @@ pub async fn run(node: Arc<Archive>) {
         let report =
             report.get_or_insert_with(|| node.tasks.begin("archive", "sleeping partitions"));
         watermark_list.measure(&round);
-        match watermark_list.follow(&round).await {
+        match watermark_list.follow(&round, idle).await {
             Ok(()) => report.works(true),
             Err(why) => {
                 tracing::warn!(%why, "archiving sleeping partitions failed and will be retried");
@@ -93,7 +103,7 @@ impl WatermarkList {
         }
     }
 
-    async fn follow(&mut self, round: &LivenessRound) -> Result<(), ObjectError> {
+    async fn follow(&mut self, round: &LivenessRound, idle: Watermarks) -> Result<(), ObjectError> {
         let node = self.node.id();
         let [spare, name] = [true, false].map(|is_spare| ObjectName::Sleeping { node, is_spare });
         if !self.is_loaded {
@@ -114,8 +124,13 @@ impl WatermarkList {
                 moved.push((mark.partition, mark.commit_ms));
             }
         }
-        if !moved.is_empty() {
+        for (id, (table, new)) in &idle {
+            let (_, mark) = self.listed.0.entry(*id).or_insert((*table, *new));
+            *mark = std::cmp::max_by_key(*mark, *new, extent);
+        }
+        if !moved.is_empty() || !idle.is_empty() {
             self.objects.put(&name, self.listed.encode()).await?;
+            self.node.idle_watermarks.uploaded();
             self.stored_ms.extend(moved);
         }
         if rt::now() >= self.tidy_at && !self.listed.0.is_empty() {

@@ -1,5 +1,6 @@
 //! The archive of a whole region, over leaders that stop: what was at any moment comes back.
 
+use crate::cluster_tests::harness::faulty_store::FaultyStore;
 use crate::cluster_tests::harness::region::Region;
 use crate::cluster_tests::harness::testing::{
     answered, change, definition, delete, eventually, make_table, put, set_recovery, strong_get,
@@ -189,6 +190,30 @@ async fn turning_recovery_off_lets_the_change_log_go() {
     set_recovery(region.node(1), None).await;
     eventually("nobody reads the change log", async || readers() == 0).await;
     eventually("every node knows", async || latest_ms(region.node(2)).await == 0).await;
+    region.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn idle_partitions_upload_no_watermarks_of_their_own() {
+    let store = Arc::new(FaultyStore::new());
+    let region =
+        Region::start_with(EngineKind::Memory, Arc::clone(&store) as _, CHECK_INTERVAL).await;
+    let node = region.node(1);
+    set_recovery(node, Some(1)).await;
+    put(node, "k", "idle").await;
+    let mut at_ms = 0;
+    // A new leader uploads its own once.
+    eventually("the window advances through the lists alone", async || {
+        let own = store.puts("/watermark");
+        at_ms = node.now_ms() + 1_500;
+        eventually("it advances", async || latest_ms(node).await > at_ms).await;
+        store.puts("/watermark") == own
+    })
+    .await;
+    assert!(region.nodes.values().all(|node| node.hosting.sleeping_partitions().is_empty()));
+    put(node, "k", "later").await;
+    restore(node, "r", at_ms).await;
+    assert_eq!(strong_get(node, "r", "k").await.as_deref(), Some("idle"));
     region.stop().await;
 }
 

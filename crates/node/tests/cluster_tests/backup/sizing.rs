@@ -27,7 +27,7 @@ async fn tables_start_with_enough_partitions_for_their_data_and_throughput() {
     };
     let cluster = Cluster::start_with(1, |options| {
         (options.archive, options.buckets) = (Some(archive.clone()), Buckets::in_memory());
-        options.split_bytes = 1 << 20;
+        options.splits.bytes = 1 << 20;
     })
     .await;
     cluster.make_table().await;

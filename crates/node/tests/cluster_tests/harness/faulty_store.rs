@@ -35,6 +35,7 @@ pub struct FaultyStore {
     fault: Mutex<Fault>,
     reads: Mutex<BTreeMap<Path, u32>>,
     forgotten: Mutex<BTreeSet<Path>>,
+    puts: Mutex<BTreeMap<Path, u32>>,
 }
 
 impl fmt::Display for FaultyStore {
@@ -46,7 +47,13 @@ impl fmt::Display for FaultyStore {
 impl FaultyStore {
     pub fn new() -> Self {
         let (fault, reads) = (Mutex::new(Fault::None), Mutex::default());
-        FaultyStore { inner: InMemory::new(), fault, reads, forgotten: Mutex::default() }
+        FaultyStore {
+            inner: InMemory::new(),
+            fault,
+            reads,
+            forgotten: Mutex::default(),
+            puts: Mutex::default(),
+        }
     }
 
     /// Fails so from now on. A call that hangs already goes on hanging.
@@ -66,6 +73,12 @@ impl FaultyStore {
     /// How often an object was asked for.
     pub fn reads(&self, name: &Path) -> u32 {
         self.reads.lock().unwrap().get(name).copied().unwrap_or_default()
+    }
+
+    /// How often objects were uploaded that have a part in their names.
+    pub fn puts(&self, part: &str) -> u32 {
+        let puts = self.puts.lock().unwrap();
+        puts.iter().filter(|(name, _)| name.as_ref().contains(part)).map(|(_, count)| count).sum()
     }
 
     /// Loses an object that was acknowledged.
@@ -120,6 +133,7 @@ impl ObjectStore for FaultyStore {
         options: PutOptions,
     ) -> Result<PutResult> {
         self.passing(true).await?;
+        *self.puts.lock().unwrap().entry(location.clone()).or_default() += 1;
         let forgets = *self.fault.lock().unwrap() == Fault::Forgets;
         if forgets && self.forgotten.lock().unwrap().insert(location.clone()) {
             return Ok(PutResult { e_tag: None, version: None, extensions: Extensions::new() });
