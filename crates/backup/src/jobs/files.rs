@@ -182,7 +182,10 @@ mod tests {
             files.put(key, bytes.into()).await.unwrap();
         }
         let found = files.under("in/").await.unwrap();
-        assert_eq!(found.iter().map(|(path, _)| path.as_ref()).collect::<Vec<_>>(), ["in/2024/a", "in/b"]);
+        assert_eq!(
+            found.iter().map(|(path, _)| path.as_ref()).collect::<Vec<_>>(),
+            ["in/2024/a", "in/b"]
+        );
     }
 
     #[tokio::test]

@@ -147,7 +147,8 @@ impl Restorer {
         let (at_ms, range) = (self.source.at_ms, &self.hosted.spec.range);
         let (_, lineage) =
             self.objects.history(at_ms, range).await?.ok_or(Interrupted::Undescribed)?;
-        let parts = lineage.parts_at(at_ms).into_iter().filter_map(|part| part.within(range));
+        let parts_ms = if rt::is_planted(rt::Planted::ForgottenParent) { u64::MAX } else { at_ms };
+        let parts = lineage.parts_at(parts_ms).into_iter().filter_map(|part| part.within(range));
         let parts: Vec<Part> = parts.collect();
         *self.restored.lock().expect("no holder panics") = Restored::default();
         tokio::select! {

@@ -22,8 +22,8 @@ pub enum Planted {
     SkippedIndexUpdate,
     /// A node looks for its peers only among the nodes of its bootstrap record.
     OnlyInitialPeers,
-    /// The child of a split publishes watermarks before its parent's history is in the archive.
-    EarlyChildWatermark,
+    /// A sealed parent lets its children publish watermarks without archiving its last changes.
+    UnarchivedParent,
     /// A restore reads the child of a split without the history of its parent.
     ForgottenParent,
 }

@@ -51,9 +51,7 @@ impl Archiver {
         let mut interval = POLL_INTERVAL_MIN;
         loop {
             let is_last_try = !self.awaits_parent();
-            if self.is_parent_archived(birth).await?
-                || rt::is_planted(rt::Planted::EarlyChildWatermark)
-            {
+            if self.is_parent_archived(birth).await? {
                 return Ok(Some(self.inherited(birth)));
             }
             if is_last_try {
@@ -124,6 +122,10 @@ impl Archiver {
         let Some(mut reached) = self.read_again(cursor, promised, inherited).await? else {
             return Ok(false);
         };
+        if rt::is_planted(rt::Planted::UnarchivedParent) {
+            self.log.put_watermark(split.position, split.commit_ms).await?;
+            return Ok(true);
+        }
         while reached.archived < split.position {
             let put = self.log.put_segment(reached.archived).await?;
             reached.archived = put.last;

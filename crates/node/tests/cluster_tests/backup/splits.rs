@@ -9,6 +9,7 @@ use crate::cluster_tests::harness::region::Region;
 use crate::cluster_tests::harness::testing::{
     answered, change, delete, eventually, put, set_recovery,
 };
+use crate::cluster_tests::splits::split;
 use crate::node::Node;
 use meridian_api::admin::{ArchivedSource, RestoreKind};
 use meridian_api::backend::Backend;
@@ -93,14 +94,6 @@ impl Table {
         restore(self.node(), &name, *at_ms).await;
         assert_eq!(items(self.node(), &name).await, *expected, "{name}");
     }
-}
-
-async fn split(node: &Arc<Node>, partition: PartitionId) {
-    eventually("the partition is split", async || {
-        let _ = node.split_partition(partition).await;
-        !node.table("t").unwrap().partitions.contains(&partition)
-    })
-    .await;
 }
 
 async fn items(node: &Node, table: &str) -> Content {
@@ -264,7 +257,8 @@ async fn backups_and_the_deletion_of_a_table_race_with_splits() {
     let is_splitting = async || {
         // Briefly, because the split may be over before it is seen.
         let mut state = node.control.watch_region();
-        let begun = state.wait_for(|state| state.tables()["t"].has_split_in_progress());
+        let begun =
+            state.wait_for(|state| state.tables().get("t").unwrap().has_split_in_progress());
         let _ = tokio::time::timeout(Duration::from_secs(2), begun).await;
     };
     for (delay_ms, partition) in [0, 15].into_iter().zip(table.partitions()) {
