@@ -225,10 +225,9 @@ async fn a_new_master_key_opens_everything_once_the_data_keys_are_wrapped_again(
     let (cluster, name) = (Some(own.cluster.clone()), Some(own.region.clone()));
     let rewrap = AdminCall::Rewrap { cluster: cluster.clone(), region: name.clone() };
     let failed = blind.node(1).call(rewrap.clone()).await.unwrap();
-    assert_eq!(
-        (failed["wrapped_again"].as_u64(), failed["failed"].as_array().unwrap().len()),
-        (Some(0), 1)
-    );
+    // The lists of the nodes have a data key too, once a partition was idle.
+    assert!((1..=2).contains(&failed["failed"].as_array().unwrap().len()), "{failed}");
+    assert_eq!(failed["wrapped_again"].as_u64(), Some(0));
     blind.stop().await;
 
     let both = ArchiveOptions { key: MasterKey::new([8; 32]).after(vec![old]), ..archive.clone() };
