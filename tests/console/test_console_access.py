@@ -105,6 +105,7 @@ def test_a_key_can_do_only_what_it_may(program, folder, monkeypatch):
                 "fail-back": region,
                 "drill": region | {"scenario": "region-loss"},
                 "stop-drill": {"id": "1"},
+                "split": music | {"partition": "16"},
                 "drain": {"node": "1", "confirm": "node 1"},
                 "remove": {"node": "1", "confirm": "node 1"},
             }.items():

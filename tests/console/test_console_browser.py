@@ -273,6 +273,21 @@ def test_evacuate_fail_back_and_list_stranded_writes(program, folder, page):
         expect(page.locator("#stranded tbody")).to_contain_text(MARKUP)
 
 
+@pytest.mark.soak(minutes=1)
+def test_split_a_partition(program, folder, page):
+    with playground(program, folder, regions=1) as cluster:
+        create_table(cluster.endpoint(), "music")
+        page.goto(cluster.url)
+        page.goto(cluster.url + "table?table=music")
+        expect(page.locator("#partitions")).to_contain_text("4000000000000000")
+        click(page, "Split partition 16")
+        confirm(page, "music", "Split partition 16 of music")
+        expect(page.locator("#job")).to_contain_text("children")
+        page.goto(cluster.url + "table?table=music")
+        expect(page.locator("#partitions")).to_contain_text("2000000000000000")
+        expect(page.locator("#partitions tbody tr")).to_have_count(5)
+
+
 @pytest.mark.soak(minutes=2)
 def test_drain_and_remove_a_node(program, folder, page):
     with playground(program, folder, regions=1, nodes=4) as cluster:

@@ -221,6 +221,15 @@ pub enum AdminCall {
         /// At once: its replicas are rebuilt elsewhere.
         force: bool,
     },
+    /// The partitions of a table in this region, with their sizes and request rates.
+    Partitions {
+        table: String,
+    },
+    /// Splits one partition, and returns when its children serve requests.
+    PartitionSplit {
+        table: String,
+        partition: u64,
+    },
     Identities(IdentityCall),
 }
 
@@ -235,6 +244,7 @@ impl AdminCall {
             | AdminCall::Lag
             | AdminCall::Tasks
             | AdminCall::Replicas { .. }
+            | AdminCall::Partitions { .. }
             | AdminCall::Digest { .. }
             | AdminCall::Archived
             | AdminCall::Restoring { .. } => AdminPermission::Read,
@@ -247,6 +257,7 @@ impl AdminCall {
             | AdminCall::Compare { .. }
             | AdminCall::TableSwap { .. }
             | AdminCall::TableDrop { .. }
+            | AdminCall::PartitionSplit { .. }
             | AdminCall::ClusterInit { .. }
             | AdminCall::FinalizeUpgrade
             | AdminCall::RegionFail { .. }

@@ -1,4 +1,4 @@
-//! Plans the actions on regions, nodes and faults. Every argument is one that the cluster itself has reported.
+//! Plans the actions on regions, nodes, partitions and faults. Every argument is one that the cluster itself has reported.
 
 use super::plan::{Plan, Work};
 use crate::scenarios::REGION_LOSS;
@@ -51,6 +51,28 @@ pub fn remove(visit: &Visit) -> Result<Plan, Refusal> {
                        drained first.";
     let plan = Plan::new(format!("Remove node {id}"), explanation, admin(&["node", "remove", &id]));
     Ok(plan.confirmed_by(&format!("node {id}")))
+}
+
+pub fn split(visit: &Visit) -> Result<Plan, Refusal> {
+    visit.require_read()?;
+    let (region, table) = (visit.region("region")?, visit.parameters.text("table"));
+    let known = visit.snapshot.latest_region(region).and_then(|view| view.tables.get(table));
+    let mut ids =
+        known.into_iter().flat_map(|table| &table.partitions).map(|one| one.id.to_string());
+    let id = ids.find(|id| id == visit.parameters.text("partition"));
+    let id = id.ok_or_else(|| {
+        Refusal::not_found("The table has no such partition. It may have been split.")
+    })?;
+    // Flags follow these words, so the name cannot be protected with `--`.
+    if table.starts_with('-') {
+        return Err("This table's name resembles a flag. Run \"meridian admin partition split\"."
+            .to_owned()
+            .into());
+    }
+    let explanation = "The partition is replaced by two of half its size, and its writes pause briefly. Partitions are \
+                       never merged again.";
+    let work = admin(&["partition", "split", table, "--partition", &id, "--in", region]);
+    Ok(Plan::new(format!("Split partition {id} of {table}"), explanation, work).confirmed_by(table))
 }
 
 pub fn stop_fault(visit: &Visit) -> Result<Plan, Refusal> {

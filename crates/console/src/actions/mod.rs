@@ -32,6 +32,7 @@ pub async fn plan(visit: &Visit<'_>, action: &str) -> Result<Plan, Refusal> {
         "fail-back" => cluster::fail_back(visit),
         "drain" => cluster::drain(visit),
         "remove" => cluster::remove(visit),
+        "split" => cluster::split(visit),
         "stop-fault" => cluster::stop_fault(visit),
         "drill" => cluster::drill(visit),
         "create-table" => tables::create_table(visit),

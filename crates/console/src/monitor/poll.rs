@@ -134,6 +134,7 @@ fn digest(mut status: Value, tables: &Value, lag: &Value) -> RegionView {
         table.replicas =
             list(listed, "replicas").iter().map(|one| text(one, "region").to_owned()).collect();
     }
+    view.moves = replicas::moves(list(&status, "partitions"));
     for listed in list(&status, "partitions") {
         let partition = Partition {
             id: listed["partition"].as_u64().unwrap_or(0),
@@ -141,15 +142,24 @@ fn digest(mut status: Value, tables: &Value, lag: &Value) -> RegionView {
             replicas: list(listed, "replicas").iter().filter_map(Value::as_u64).collect(),
             is_asleep: listed["asleep"] == true,
             lacks_leader: replicas::lacks_leader(listed),
+            start: text(listed, "start").to_owned(),
+            is_splitting: listed["state"] == "Splitting",
+            is_moving: !list(listed, "learners").is_empty(),
         };
         for node in &partition.replicas {
-            let (held, led) = view.placement.entry(*node).or_default();
-            *held += 1;
-            *led += usize::from(partition.leader == Some(*node));
+            let placement = view.placement.entry(*node).or_default();
+            placement.replicas += 1;
+            placement.leaders += usize::from(partition.leader == Some(*node));
+            if let Some(bytes) = listed["bytes"].as_u64() {
+                *placement.bytes.get_or_insert(0) += bytes;
+            }
         }
         if let Some(table) = view.tables.get_mut(text(listed, "table")) {
             table.partitions.push(partition);
         }
+    }
+    for table in view.tables.values_mut() {
+        table.partitions.sort_by(|one, other| one.start.cmp(&other.start));
     }
     for listed in list(lag, "lag") {
         let (origin, lag_ms) = (text(listed, "origin").to_owned(), listed["lag_ms"].as_f64());

@@ -100,10 +100,21 @@ pub struct RegionView {
     pub findings: Report,
     /// A global index is a table named TABLE/INDEX.
     pub tables: BTreeMap<String, TableView>,
-    /// The number of replicas and leaders of each node.
-    pub placement: BTreeMap<u64, (usize, usize)>,
+    /// By node.
+    pub placement: BTreeMap<u64, Placement>,
+    /// The replicas that are being copied, as `admin status` lists them.
+    pub moves: Vec<Value>,
     /// The longest lag of any table behind each origin region; none if a table's lag is unknown.
     pub lag_ms: BTreeMap<String, Option<f64>>,
+}
+
+/// What a node holds.
+#[derive(Clone, Copy, Default)]
+pub struct Placement {
+    pub replicas: usize,
+    pub leaders: usize,
+    /// None if the leaders' release does not report sizes.
+    pub bytes: Option<u64>,
 }
 
 #[derive(Default)]
@@ -111,6 +122,7 @@ pub struct TableView {
     pub status: String,
     /// The regions of a global table.
     pub replicas: Vec<String>,
+    /// Those that serve requests, in the order of their ranges.
     pub partitions: Vec<Partition>,
     /// By origin region.
     pub lag_ms: BTreeMap<String, Option<f64>>,
@@ -122,6 +134,10 @@ pub struct Partition {
     pub replicas: Vec<u64>,
     pub is_asleep: bool,
     pub lacks_leader: bool,
+    /// The hash at which its range starts; empty from older releases.
+    pub start: String,
+    pub is_splitting: bool,
+    pub is_moving: bool,
 }
 
 pub struct RouterView {

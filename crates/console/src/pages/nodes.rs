@@ -1,4 +1,4 @@
-//! The nodes of each region, and their background tasks.
+//! The nodes of each region, the replicas that move between them, and their background tasks.
 //!
 //! Tested by `tests/console`.
 
@@ -12,7 +12,7 @@ use meridian_drill::health::{list, members, text};
 use serde_json::Value;
 use std::collections::BTreeSet;
 
-const HEADINGS: [&str; 11] = [
+const HEADINGS: [&str; 12] = [
     "Node",
     "State",
     "Zone",
@@ -20,6 +20,7 @@ const HEADINGS: [&str; 11] = [
     "#Free disk",
     "#Clock offset",
     "#Replicas",
+    "#Size",
     "#Leaders",
     "#Requests/s",
     "Tasks",
@@ -37,6 +38,7 @@ pub fn page(visit: &Visit) -> Result<Page, Refusal> {
     };
     let body = html! {
         section.card #nodes data-live { (widgets::table("Nodes", &HEADINGS, rows)) }
+        section.card #moves data-live { (moves(snapshot)) }
         section.card #tasks data-live { (failing_tasks(snapshot)) }
     };
     Ok(Page::new(Section::Nodes, "Nodes", body).live(visit, 2, &[]))
@@ -76,8 +78,9 @@ fn row(snapshot: &Snapshot, region: &str, id: u64) -> Markup {
             td { (record["version"].as_str().unwrap_or(UNKNOWN)) }
             td.number { (known(view.and_then(|view| view.disk_free_bytes), format::bytes)) }
             td.number { (known(view.and_then(|view| view.clock_ahead_ms), format::milliseconds)) }
-            td.number { (known(placement, |(held, _)| count(held as f64))) }
-            td.number { (known(placement, |(_, led)| count(led as f64))) }
+            td.number { (known(placement, |held| count(held.replicas as f64))) }
+            td.number { (known(placement.and_then(|held| held.bytes), |bytes| format::bytes(bytes as f64))) }
+            td.number { (known(placement, |held| count(held.leaders as f64))) }
             td.number { (known(current.and_then(|view| view.rates.as_ref()), |rates| count(rates.all))) }
             td { (tasks(current)) }
             td.actions {
@@ -118,6 +121,31 @@ fn tasks(view: Option<&NodeView>) -> Markup {
     html! {
         (count(total("working"))) " running"
         @if total("failing") > 0.0 { " " (badge(Tone::Bad, &format!("{} failing", count(total("failing"))))) }
+    }
+}
+
+fn moves(snapshot: &Snapshot) -> Markup {
+    let views = snapshot.regions.values().filter_map(Observed::current);
+    let moves: Vec<&Value> = views.flat_map(|view| &view.moves).collect();
+    let node = |id: &Value| known(id.as_u64(), |id| format!("node {id}"));
+    let rows = html! {
+        @for one in &moves {
+            tr {
+                td.value { (text(one, "table")) }
+                td { (one["partition"]) }
+                td { (node(&one["from"])) }
+                td { (node(&one["to"])) }
+                td.number { (known(one["bytes"].as_f64(), format::bytes)) }
+            }
+        }
+    };
+    html! {
+        h2 { "Moves" }
+        @if moves.is_empty() {
+            (widgets::empty("No replica is being moved or recreated."))
+        } @else {
+            (widgets::table("Moves", &["Table", "Partition", "From", "To", "#Size"], rows))
+        }
     }
 }
 

@@ -2,6 +2,7 @@
 
 use super::model::{LIVE, Luck, Model};
 use super::*;
+use crate::region::{Sealed, SplitCommand};
 use proptest::prelude::*;
 
 const MIB: u64 = 1 << 20;
@@ -185,6 +186,26 @@ fn nothing_is_balanced_while_a_live_node_does_not_report() {
     assert!(!plan(&view).is_empty());
     view.usage.is_partial = true;
     assert_eq!(plan(&view), []);
+}
+
+#[test]
+fn a_split_fixes_its_replicas_and_a_retired_parent_is_neither_moved_nor_counted() {
+    let mut model = region(3, [0]);
+    let parent = *model.groups.keys().next().unwrap();
+    let epoch = |model: &Model| model.region.state.partitions()[&parent].epoch;
+    let (expected_epoch, leader) = (epoch(&model), model.groups[&parent].leader.unwrap());
+    let begin = SplitCommand::Begin { parent, expected_epoch, key: vec![0x80], leader };
+    model.region.done(Command::Split(begin));
+    join(&mut model, 4..=6);
+    model.converge();
+    assert_eq!(model.moved, (0, 0));
+    let sealed = Sealed { at_ms: 1, position: 0, has_findings: false };
+    let finish = SplitCommand::Finish { parent, expected_epoch: epoch(&model), sealed };
+    model.region.done(Command::Split(finish));
+    model.converge();
+    assert_eq!(*model.groups[&parent].voters(), [1, 2, 3].map(NodeId).into());
+    let counts = [1, 2, 3, 4, 5, 6].map(|node| model.region.state.replica_count(NodeId(node)));
+    assert_eq!(counts, [2, 2, 2, 1, 1, 1]);
 }
 
 /// A deterministic factor between `1 - amplitude` and `1 + amplitude`.

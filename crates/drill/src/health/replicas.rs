@@ -62,6 +62,7 @@ pub fn tables(partitions: &[Value]) -> Vec<Value> {
             "region": region,
             "table": table,
             "partitions": partitions.len(),
+            "splitting": partitions.iter().filter(|one| one["state"] == "Splitting").count(),
             "without_leader": partitions.iter().filter(|one| lacks_leader(one)).count(),
             "fewest_replicas": partitions.iter().map(|one| live_replicas(one)).min(),
             "sharing_a_zone": partitions.iter().filter(|one| one["shares_a_zone"] == true).count(),

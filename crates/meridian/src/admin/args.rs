@@ -19,7 +19,7 @@ pub struct AdminArgs {
     /// MERIDIAN_ADMIN_SECRET_FILE are then ignored.
     #[arg(long, global = true, help_heading = ADMIN, value_name = "URL", conflicts_with = "cluster")]
     pub endpoint: Vec<String>,
-    /// Contact only this region; required by archive, restore, backup and table if there are several.
+    /// Contact only this region; required by archive, restore, backup, table and partition split if there are several.
     #[arg(long = "in", global = true, help_heading = ADMIN, value_name = "REGION")]
     pub in_region: Option<String>,
     /// The file that contains the cluster secret [default: $MERIDIAN_ADMIN_SECRET_FILE].
@@ -100,6 +100,9 @@ pub enum AdminCommand {
     /// Swap two tables, or drop an unfinished restore.
     #[command(subcommand)]
     Table(TableCommand),
+    /// List or split the partitions of a table.
+    #[command(subcommand)]
+    Partition(PartitionCommand),
     /// Manage users.
     #[command(subcommand)]
     User(HolderCommand),
@@ -129,12 +132,32 @@ impl AdminCommand {
         use AdminCommand::*;
         match self {
             Status { .. } | Tables | Regions | Conflicts { .. } | Lag | Tasks => true,
-            Archive(_) | Restore(_) | Backup(_) | Table(_) | DebugBundle { .. } => true,
+            Archive(_) | Restore(_) | Backup(_) | Table(_) | Partition(_) | DebugBundle { .. } => {
+                true
+            }
             Node(command) => !matches!(command, NodeCommand::Start { .. }),
             ClusterFile | Cluster(_) | Upgrade(_) | Region(_) | Fault(_) => false,
             User(_) | Group(_) | Role(_) | Policy(_) | Key(_) => false,
         }
     }
+}
+
+/// The partitions of a table.
+#[derive(Debug, Subcommand)]
+pub enum PartitionCommand {
+    /// Show each partition's range, state, size, load and replicas.
+    List {
+        /// Name of the table, or TABLE/INDEX for a global index.
+        table: String,
+    },
+    /// Split every partition of a table in two, in one region. Partitions are never merged again.
+    Split {
+        /// Name of the table, or TABLE/INDEX for a global index.
+        table: String,
+        /// Split only this partition.
+        #[arg(long, value_name = "ID")]
+        partition: Option<u64>,
+    },
 }
 
 /// The cluster as a whole.
@@ -225,7 +248,7 @@ pub enum RegionCommand {
 /// One node.
 #[derive(Debug, Subcommand)]
 pub enum NodeCommand {
-    /// Restart a node of a running playground.
+    /// Restart a node of a running playground, or start a new one.
     Start {
         /// Id of the node.
         node: u64,

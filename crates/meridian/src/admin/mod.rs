@@ -7,7 +7,7 @@
 //! - The exit status is 0 only if the cluster confirms that the command is complete.
 //!
 //! `args`, `archive_args` and `identity_args` are the command line, `ask` finds a responsive node,
-//! `show` formats tables; `debug_bundle`, `faults`, `regions`, `restore`, `verify` and `tables` are commands that
+//! `show` formats tables; `debug_bundle`, `faults`, `partitions`, `regions`, `restore`, `verify` and `tables` are commands that
 //! take several calls.
 
 mod archive_args;
@@ -18,6 +18,7 @@ mod faults;
 mod identities;
 mod identity_args;
 mod init;
+mod partitions;
 mod regions;
 mod restore;
 mod show;
@@ -90,6 +91,7 @@ pub async fn run(args: &AdminArgs, shell: &Shell) -> anyhow::Result<()> {
             return verify::run(&cluster, args, shell).await;
         }
         AdminCommand::Table(command) => tables::run(&cluster, command).await?,
+        AdminCommand::Partition(command) => partitions::run(&cluster, command).await?,
         AdminCommand::User(command) => identities::holder(&cluster, "user", command).await?,
         AdminCommand::Group(command) => identities::group(&cluster, command).await?,
         AdminCommand::Role(command) => return identities::role(&cluster, command, shell).await,

@@ -121,6 +121,7 @@ fn shortened(mut answer: Value) -> Value {
         Some(Value::Array(partitions)) => partitions,
         _ => Vec::new(),
     };
+    fields.remove("unrouted_partitions");
     if let Some(Value::Array(nodes)) = fields.get_mut("nodes") {
         for node in nodes {
             let id = node["id"].clone();
@@ -193,7 +194,7 @@ mod tests {
         assert_eq!((&short["nodes"][1]["bytes"], short.get("moves")), (&json!(70), None));
         let table = json!([{
             "region": "eu", "table": "t", "partitions": 1, "without_leader": 1, "fewest_replicas": 1,
-            "sharing_a_zone": 1, "bytes": 70,
+            "sharing_a_zone": 1, "bytes": 70, "splitting": 0,
         }]);
         assert_eq!((&short["tables"], short.get("partitions")), (&table, None));
     }

@@ -16,6 +16,7 @@ use meridian_server::config::{
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddr};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -121,8 +122,17 @@ impl Shape {
 
     /// Every node, in order of regions.
     pub(super) fn nodes(&self) -> impl Iterator<Item = Spot> + '_ {
+        self.spots(0..self.nodes_per_region)
+    }
+
+    /// The nodes that `admin node start` can create in addition.
+    pub(super) fn spares(&self) -> impl Iterator<Item = Spot> + '_ {
+        self.spots(self.nodes_per_region..NODES_PER_REGION_MAX)
+    }
+
+    fn spots(&self, numbers: Range<u16>) -> impl Iterator<Item = Spot> + '_ {
         (0u16..).zip(&self.regions).flat_map(move |(i, region)| {
-            (0..self.nodes_per_region).map(move |j| Spot {
+            numbers.clone().map(move |j| Spot {
                 id: u64::from(10 * i + j) + 1,
                 region: region.clone(),
                 number: j,
@@ -151,7 +161,8 @@ impl Shape {
         NodeConfig {
             node_id: spot.id,
             region: spot.region.clone(),
-            zone: zone(spot.number),
+            // Further nodes go to the existing zones in turn.
+            zone: zone(spot.number % self.nodes_per_region),
             listen_client: client,
             listen_admin: admin,
             listen_peer: peer,

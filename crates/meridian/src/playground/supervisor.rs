@@ -119,9 +119,15 @@ impl Supervisor {
         self.node_folder(id).join("node.log")
     }
 
+    /// The nodes of the shape, and those that have been started in addition, now or in an earlier run.
+    fn spots(&self) -> impl Iterator<Item = Spot> + '_ {
+        let started = self.shape.spares().filter(|spot| self.node_folder(spot.id).exists());
+        self.shape.nodes().chain(started)
+    }
+
     /// Starts every node and waits until each process answers.
     pub(super) async fn start_all(&self) -> anyhow::Result<()> {
-        let spots: Vec<Spot> = self.shape.nodes().collect();
+        let spots: Vec<Spot> = self.spots().collect();
         {
             let mut inner = self.inner.lock().await;
             for spot in &spots {
@@ -228,14 +234,27 @@ impl Supervisor {
         control: SocketAddr,
     ) -> anyhow::Result<Cluster> {
         let mut inner = self.inner.lock().await;
+        let cluster = Cluster {
+            router: self.url(router.local()),
+            router_regional: router.local_regional().map(|address| self.url(address)),
+            router_admin: Some(self.url(router.local_admin())),
+            control: Some(self.url(control)),
+            regions: self.regions(&inner.children),
+            secret: None,
+        };
+        self.write(&cluster)?;
+        inner.cluster = Some(cluster.clone());
+        Ok(cluster)
+    }
+
+    fn regions(&self, children: &BTreeMap<u64, Kept>) -> Vec<Region> {
         let regions = self.shape.regions.iter().map(|name| {
             let nodes: Vec<Node> = self
-                .shape
-                .nodes()
+                .spots()
                 .filter(|spot| spot.region == *name)
                 .map(|spot| Node {
                     id: spot.id,
-                    pid: inner.children.get(&spot.id).map(Kept::pid),
+                    pid: children.get(&spot.id).map(Kept::pid),
                     endpoint: self.url(local(spot.ports.client)),
                     admin: self.url(local(spot.ports.admin)),
                     data_dir: self.node_folder(spot.id).join("data").display().to_string(),
@@ -244,17 +263,7 @@ impl Supervisor {
             let endpoints = nodes.iter().map(|n| n.endpoint.clone()).collect();
             Region { name: name.clone(), endpoints, nodes }
         });
-        let cluster = Cluster {
-            router: self.url(router.local()),
-            router_regional: router.local_regional().map(|address| self.url(address)),
-            router_admin: Some(self.url(router.local_admin())),
-            control: Some(self.url(control)),
-            regions: regions.collect(),
-            secret: None,
-        };
-        self.write(&cluster)?;
-        inner.cluster = Some(cluster.clone());
-        Ok(cluster)
+        regions.collect()
     }
 
     fn write(&self, cluster: &Cluster) -> anyhow::Result<()> {
@@ -265,9 +274,9 @@ impl Supervisor {
             .with_context(|| format!("cannot write the cluster file {}", file.display()))
     }
 
-    /// Starts a node that has ended, and returns when its process answers.
+    /// Starts a node that has ended or a new one, and returns when its process answers.
     async fn restart(&self, id: u64) -> Result<Value, AdminError> {
-        let spot = self.shape.nodes().find(|spot| spot.id == id);
+        let spot = self.shape.nodes().chain(self.shape.spares()).find(|spot| spot.id == id);
         let spot = spot.ok_or_else(|| AdminError::NotFound(format!("there is no node {id}")))?;
         let failed = |error: anyhow::Error| AdminError::Unavailable(format!("{error:#}"));
         let old = self.inner.lock().await.children.get(&id).cloned();
@@ -281,15 +290,14 @@ impl Supervisor {
                 return Err(AdminError::Refused(format!("node {id} is running")));
             }
             let pid = self.spawn(&mut inner, &spot).await.map_err(failed)?;
+            let regions = self.regions(&inner.children);
             if let Some(cluster) = &mut inner.cluster {
-                if let Some(node) = cluster.node_mut(id) {
-                    node.pid = Some(pid);
-                }
+                cluster.regions = regions;
                 self.write(cluster).map_err(failed)?;
             }
             pid
         };
-        tracing::info!(node = id, pid, "node started again");
+        tracing::info!(node = id, pid, "node started");
         self.live(&spot).await.map_err(failed)?;
         Ok(json!({ "node": id, "pid": pid }))
     }
@@ -343,7 +351,7 @@ impl Supervisor {
 
     async fn status(&self) -> Value {
         let inner = self.inner.lock().await;
-        let nodes = self.shape.nodes().map(|spot| {
+        let nodes = self.spots().map(|spot| {
             let child = inner.children.get(&spot.id);
             json!({
                 "node": spot.id,

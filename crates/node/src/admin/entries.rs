@@ -38,6 +38,7 @@ impl Node {
         } else {
             return Err(missing(format!("partition {partition} of the table or the index")));
         };
+        super::inspect::ensure_unsealed(&hosted)?;
         let entries = entries.into_iter().map(|(key, hash)| {
             json!({"key": hex::encode(&key), "hash": format!("{:016x}", hash.unwrap_or_default())})
         });

@@ -1,6 +1,7 @@
 //! Inspection calls for operators: status, tables, digests and dumps.
 
 use super::names;
+use super::partitions::by_routing;
 use crate::node::Node;
 use futures_util::future::join_all;
 use meridian_api::admin::AdminError;
@@ -10,6 +11,7 @@ use meridian_partition::{layout, record, replica};
 use meridian_raft::Group;
 use meridian_replica::health::observe::{Scope, Seen, observe_region};
 use meridian_replica::partitions::hosting::HostedPartition;
+use meridian_replica::partitions::partition_machine::Access;
 use meridian_storage::{Control, Range, View};
 use serde_json::{Value, json};
 use std::ops::Bound;
@@ -23,6 +25,14 @@ const DUMP_ITEMS: usize = 1_000;
 
 pub(super) fn broken(error: impl ToString) -> AdminError {
     AdminError::Unavailable(error.to_string())
+}
+
+/// To be called after opening a view: the items of a sealed parent belong to its children, and may have changed.
+pub(super) fn ensure_unsealed(hosted: &HostedPartition) -> Result<(), AdminError> {
+    if hosted.replica.access() == Access::Disowned {
+        return Err(broken(format!("partition {} is being split", hosted.spec.partition)));
+    }
+    Ok(())
 }
 
 impl Node {
@@ -56,30 +66,19 @@ impl Node {
                 })
             })
             .collect();
-        let partitions: Vec<Value> = state
-            .partitions()
-            .values()
-            .map(|record| {
-                let table = state.table_by_id(record.table).map(|table| table.name.clone());
-                let said = observed.get(&GroupId::Partition(record.id));
-                let applied = self.hosting.applied(GroupId::Partition(record.id));
-                json!({
-                    "table": table,
-                    "partition": record.id.0,
-                    "region": self.options.region,
-                    "leader": said.map(|(_, said)| said.leader.0),
-                    "replicas": record.replicas.nodes().map(|n| n.0).collect::<Vec<_>>(),
-                    "learners": record.replicas.learners.iter().map(|l| l.node.0).collect::<Vec<_>>(),
-                    "replaces": record.replicas.learners.iter().map(|l| l.replaces.map(|n| n.0)).collect::<Vec<_>>(),
-                    "bytes": said.and_then(|(_, said)| said.bytes),
-                    "requests_per_s": said.and_then(|(_, said)| said.requests_per_s),
-                    "epoch": record.epoch,
-                    "applied": applied.map(|index| index.0),
-                    "asleep": self.hosting.sleeping_partition(record.id).is_some(),
-                    "has_majority": self.majority_answers(&record.replicas.voters),
-                })
-            })
-            .collect();
+        let partitions = state.partitions().values().map(|record| {
+            let table = state.table_by_id(record.table).map(|table| table.name.clone());
+            let said = observed.get(&GroupId::Partition(record.id));
+            let applied = self.hosting.applied(GroupId::Partition(record.id));
+            let mut row = self.partition_json(record, said.map(|(_, said)| said));
+            row["table"] = json!(table);
+            row["epoch"] = json!(record.epoch);
+            row["applied"] = json!(applied.map(|index| index.0));
+            row["asleep"] = json!(self.hosting.sleeping_partition(record.id).is_some());
+            row["has_majority"] = json!(self.majority_answers(&record.replicas.voters));
+            row
+        });
+        let (partitions, unrouted) = by_routing(partitions);
         let leader = |group: Option<Group>| group.and_then(|g| g.leader()).map(|n| n.0);
         let own = self.hosting.group(GroupId::Region);
         let regions: Vec<Value> = global
@@ -102,6 +101,7 @@ impl Node {
             "regions": regions,
             "nodes": nodes,
             "partitions": partitions,
+            "unrouted_partitions": unrouted,
         });
         if !trimmed_streams.is_empty() {
             let tables = trimmed_streams.iter().filter_map(|id| state.table_by_id(*id));
@@ -189,6 +189,7 @@ impl Node {
     fn digest(&self, hosted: &HostedPartition) -> Result<Value, AdminError> {
         // The header that goes with the view is the one in the view.
         let view = hosted.engine.view().map_err(broken)?;
+        ensure_unsealed(hosted)?;
         let key = layout::header_key(hosted.spec.partition);
         let header = view.get(&key).map_err(broken)?;
         let header = header.map(|bytes| meridian_partition::Header::decode(&bytes));
@@ -222,6 +223,7 @@ impl Node {
         let bad = || AdminError::Invalid("after must be what the last page named as next".into());
         let after = after.map(|text| hex::decode(text).ok_or_else(bad)).transpose()?;
         let view = hosted.engine.view().map_err(broken)?;
+        ensure_unsealed(hosted)?;
         let (items, next) = dump_page(view.as_ref(), hosted, after)?;
         Ok(json!({"partition": partition, "node": self.id().0, "items": items, "next": next}))
     }

@@ -7,6 +7,7 @@ mod init;
 mod inspect;
 mod names;
 mod nodes;
+mod partitions;
 mod refound;
 mod region_members;
 mod regions;
@@ -49,6 +50,10 @@ impl AdminBackend for Node {
             AdminCall::Lag => Ok(self.lag_json().await),
             AdminCall::Tasks => Ok(self.tasks_json()),
             AdminCall::Replicas { table } => self.replicas_json(&table),
+            AdminCall::Partitions { table } => self.partitions_json(&table).await,
+            AdminCall::PartitionSplit { table, partition } => {
+                self.partition_split(&table, partition).await
+            }
             AdminCall::Digest { table, partition } => self.digest_json(&table, partition).await,
             AdminCall::Dump { table, partition, after } => {
                 self.dump_json(&table, partition, after.as_deref()).await

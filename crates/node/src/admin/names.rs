@@ -1,6 +1,7 @@
 //! The names of states in admin responses. Scripts depend on these exact words.
 
 use meridian_control::NodeState;
+use meridian_control::region::Stage;
 use meridian_control::table::{ReplicaStatus, TableStatus};
 
 pub fn node_state(state: NodeState) -> &'static str {
@@ -9,6 +10,15 @@ pub fn node_state(state: NodeState) -> &'static str {
         NodeState::Draining => "Draining",
         NodeState::LostLog { .. } => "LostLog",
         NodeState::Removed { .. } => "Removed",
+    }
+}
+
+pub fn stage(stage: Stage) -> &'static str {
+    match stage {
+        Stage::Active => "Active",
+        Stage::Splitting => "Splitting",
+        Stage::Pending => "Pending",
+        Stage::Retired => "Retired",
     }
 }
 

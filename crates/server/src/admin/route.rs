@@ -70,6 +70,7 @@ fn reading(path: &[&str], query: &Query<'_>) -> Result<AdminCall, Unroutable> {
         ["admin", "lag"] => AdminCall::Lag,
         ["admin", "tasks"] => AdminCall::Tasks,
         ["admin", "replicas", table] => AdminCall::Replicas { table: table.to_owned() },
+        ["admin", "partitions", table] => AdminCall::Partitions { table: table.to_owned() },
         ["admin", "archive"] => AdminCall::Archived,
         ["admin", "identities"] => AdminCall::Identities(IdentityCall::List),
         ["admin", "restoring", table] => AdminCall::Restoring { table: table.to_owned() },
@@ -155,6 +156,10 @@ fn doing(path: &[&str], body: &Value) -> Result<AdminCall, Unroutable> {
             second: needed_text(body, "second")?,
         },
         ["admin", "table", "drop"] => AdminCall::TableDrop { table: needed_text(body, "table")? },
+        ["admin", "partition", "split"] => AdminCall::PartitionSplit {
+            table: needed_text(body, "table")?,
+            partition: needed_number(body, "partition")?,
+        },
         ["admin", "fault"] => AdminCall::Fault {
             clock_ahead_ms: match body.get("clock_ahead_ms") {
                 None | Some(Value::Null) => None,

@@ -1,9 +1,9 @@
-//! The partitions of a table: their leaders, their size, and the request rate of each replica.
+//! The partitions of a table: their ranges, states, leaders and sizes, and the request rate of each replica.
 
 use crate::monitor::partition_load::TableLoad;
 use crate::monitor::snapshot::Partition;
-use crate::pages::format::{self, count, known};
-use crate::pages::widgets::{self, Tone, badge};
+use crate::pages::format::{self, UNKNOWN, count, known};
+use crate::pages::widgets::{self, Tone, badge, review_button};
 use crate::visit::Visit;
 use maud::{Markup, html};
 use std::collections::BTreeSet;
@@ -31,18 +31,23 @@ pub async fn section(visit: &Visit<'_>, region: &str, table: &str) -> Markup {
         load.values().filter_map(|replica| replica.requests_per_s).fold(HOT_PER_S_MIN, f64::max);
     let is_current = visit.snapshot.region(region).is_some();
     let node_headings: Vec<String> = nodes.iter().map(|node| format!("#Node {node}")).collect();
-    let headings = ["Partition", "Leader", "#Items", "#Size"]
+    let headings = ["Partition", "First hash", "State", "Leader", "#Items", "#Size"]
         .into_iter()
-        .chain(node_headings.iter().map(String::as_str));
+        .chain(node_headings.iter().map(String::as_str))
+        .chain([""]);
     let rows = html! {
         @for partition in &view.partitions {
             @let largest = partition.replicas.iter().filter_map(|node| load.get(&(partition.id, *node))).max_by_key(|one| one.bytes);
             tr.stale[!is_current] {
                 th scope="row" { (partition.id) }
+                td.value { @if partition.start.is_empty() { (UNKNOWN) } @else { (partition.start) } }
+                td { (state(partition)) }
                 td { (leader(partition)) }
                 td.number { (known(largest, |replica| count(replica.items as f64))) }
                 td.number { (known(largest, |replica| format::bytes(replica.bytes as f64))) }
                 @for node in &nodes { (cell(partition, *node, &load, hottest)) }
+                @let id = partition.id.to_string();
+                td.actions { (review_button("split", &[("region", region), ("table", table), ("partition", &id)], "Split", &format!("partition {id}"))) }
             }
         }
     };
@@ -52,6 +57,14 @@ pub async fn section(visit: &Visit<'_>, region: &str, table: &str) -> Markup {
             p.dim { "Each cell shows a replica's requests per second, shaded relative to the busiest. ★ marks the leader." }
             (widgets::table("Partitions", &headings.collect::<Vec<_>>(), rows))
         }
+    }
+}
+
+fn state(partition: &Partition) -> Markup {
+    match (partition.is_splitting, partition.is_moving) {
+        (true, _) => badge(Tone::Doubtful, "Splitting"),
+        (false, true) => badge(Tone::Doubtful, "Moving"),
+        (false, false) => html! { "Active" },
     }
 }
 

@@ -1,0 +1,92 @@
+//! Lists and splits the partitions of a table.
+
+use super::names;
+use crate::node::Node;
+use meridian_api::admin::AdminError;
+use meridian_base::{GroupId, PartitionId, hex};
+use meridian_control::planner::Observed;
+use meridian_control::region::{PartitionRecord, Stage};
+use meridian_model::key::HASH_BYTES;
+use meridian_replica::health::observe::{Scope, observe_region};
+use serde_json::{Value, json};
+use std::sync::Weak;
+
+/// Only the hash of a boundary is shown. The rest is an item's key, which the read permission does not reveal.
+fn hash_of(boundary: &[u8]) -> String {
+    let padded = boundary.iter().copied().chain(std::iter::repeat(0));
+    hex::encode(&padded.take(HASH_BYTES).collect::<Vec<u8>>())
+}
+
+/// Separates the partitions that serve requests from retired parents and the children of unfinished splits. Tools
+/// rely on the former to cover each table exactly once.
+pub(super) fn by_routing(rows: impl Iterator<Item = Value>) -> (Vec<Value>, Vec<Value>) {
+    let routed = [Stage::Active, Stage::Splitting].map(names::stage);
+    rows.partition(|row| routed.iter().any(|state| row["state"] == *state))
+}
+
+impl Node {
+    /// A partition as the catalog records it and as its leader reports it.
+    pub(super) fn partition_json(
+        &self,
+        record: &PartitionRecord,
+        observed: Option<&Observed>,
+    ) -> Value {
+        let learners = || record.replicas.learners.iter();
+        json!({
+            "region": self.options.region,
+            "partition": record.id.0,
+            "state": names::stage(record.stage),
+            "parent": record.parent.map(|parent| parent.0),
+            "start": hash_of(&record.range.start),
+            "end": record.range.end.as_deref().map(hash_of),
+            "bytes": observed.and_then(|observed| observed.bytes),
+            "requests_per_s": observed.and_then(|observed| observed.requests_per_s),
+            "leader": observed.map(|observed| observed.leader.0),
+            "replicas": record.replicas.nodes().map(|node| node.0).collect::<Vec<_>>(),
+            "learners": learners().map(|learner| learner.node.0).collect::<Vec<_>>(),
+            "replaces": learners().map(|learner| learner.replaces.map(|node| node.0)).collect::<Vec<_>>(),
+        })
+    }
+
+    /// Those that serve requests are in the order of their ranges. This wakes no partition.
+    pub(super) async fn partitions_json(&self, table: &str) -> Result<Value, AdminError> {
+        let catalog = self.catalog();
+        let table = catalog.table(table).ok_or_else(|| self.no_table(table))?;
+        let seen =
+            observe_region(self, &Scope::Some(table.family().map(GroupId::Partition).collect()))
+                .await;
+        let rows = table.family().filter_map(|id| {
+            let observed = seen.groups.get(&GroupId::Partition(id)).map(|(_, observed)| observed);
+            Some(self.partition_json(catalog.partition(id)?, observed))
+        });
+        let (routed, unrouted) = by_routing(rows);
+        Ok(json!({"table": table.name, "partitions": routed, "unrouted_partitions": unrouted}))
+    }
+
+    pub(super) async fn partition_split(
+        &self,
+        table: &str,
+        partition: u64,
+    ) -> Result<Value, AdminError> {
+        let (catalog, id) = (self.catalog(), PartitionId(partition));
+        let table_id = catalog.table(table).ok_or_else(|| self.no_table(table))?.id;
+        let hint = format!("see `meridian admin partition list {table}`");
+        let Some(record) = catalog.partition(id).filter(|record| record.table == table_id) else {
+            let region = &self.options.region;
+            let text = format!("table {table} has no partition {partition} in {region}; {hint}");
+            return Err(AdminError::NotFound(text));
+        };
+        if record.stage == Stage::Retired {
+            return Err(AdminError::Refused(format!(
+                "the partition has been split already; {hint}"
+            )));
+        }
+        let node = self.this.get().and_then(Weak::upgrade).expect("a node that serves has started");
+        let children = node.split_partition(id).await.map_err(AdminError::Refused)?;
+        Ok(json!({"partition": partition, "children": children.map(|child| child.0)}))
+    }
+
+    fn no_table(&self, table: &str) -> AdminError {
+        AdminError::NotFound(format!("there is no table {table} in {}", self.options.region))
+    }
+}
