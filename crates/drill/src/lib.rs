@@ -16,6 +16,7 @@ pub mod bench;
 pub mod cli;
 pub mod cluster;
 mod faults;
+mod growth;
 pub mod health;
 pub mod measure;
 pub mod monitor;

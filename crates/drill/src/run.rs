@@ -23,6 +23,7 @@ use crate::cli::progress::Progress;
 use crate::cluster::admin;
 use crate::cluster::playground::Shape;
 use crate::faults::plan;
+use crate::growth;
 use crate::measure::rpo_rto::Past;
 use crate::report::{Ending, Report, TrialReport};
 use crate::restore;
@@ -58,6 +59,10 @@ pub async fn run(args: DrillArgs, shell: Shell) -> anyhow::Result<ExitCode> {
         DrillCommand::Restore(args) => {
             let directory = args.report.clone();
             return conclude(&restore::run(args, &shell).await?, &directory, &shell);
+        }
+        DrillCommand::Growth(args) => {
+            let directory = args.report.clone();
+            return conclude(&growth::run(args, &shell).await?, &directory, &shell);
         }
         DrillCommand::Cleanup(args) => return cleanup::run(args, shell).await,
     };
@@ -97,8 +102,7 @@ async fn perform(
         latency_ms: u64::try_from(common.latency.as_millis())?,
         engine: common.engine.clone(),
         data_dir: common.data_dir.clone(),
-        partitions: None,
-        restore_bytes_per_s_max: 0,
+        ..Shape::default()
     };
     let progress =
         Progress::new(u64::from(load.trials) * STEPS_PER_TRIAL + 2).verbose(common.verbose);

@@ -5,6 +5,7 @@ use clap::{Args, Subcommand};
 use crate::cli::args::{
     AccessArgs, ChaosArgs, EvacuateArgs, NodeLossArgs, RegionLossArgs, RunArgs, TransactionsArgs,
 };
+use crate::growth::GrowthArgs;
 use crate::restore::RestoreArgs;
 
 /// Arguments of `meridian drill`.
@@ -35,4 +36,7 @@ pub enum DrillCommand {
     /// A faulty application overwrites and deletes half of the items under load, and the table is
     /// restored to the preceding second.
     Restore(RestoreArgs),
+    /// Grow a table under load so that its partitions split, add nodes, then check its items, index, stream, replica
+    /// and restore points.
+    Growth(GrowthArgs),
 }

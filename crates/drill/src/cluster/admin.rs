@@ -125,6 +125,10 @@ impl Admin {
         self.send(Method::GET, path, None, QUICK_TIMEOUT).await
     }
 
+    pub async fn post(&self, path: &str, body: Value) -> anyhow::Result<Value> {
+        self.send(Method::POST, path, Some(body), SLOW_TIMEOUT).await
+    }
+
     /// Gets a page of text.
     pub async fn text(&self, path: &str) -> anyhow::Result<String> {
         let body = self.answer(Method::GET, path, None, QUICK_TIMEOUT).await?;
@@ -143,8 +147,7 @@ impl Admin {
 
     /// Asks for `fail`, `restore` or `evacuate` of a region; answers when it is done.
     pub async fn region(&self, region: &str, verb: &str, body: Value) -> anyhow::Result<Value> {
-        self.send(Method::POST, &format!("/admin/region/{region}/{verb}"), Some(body), SLOW_TIMEOUT)
-            .await
+        self.post(&format!("/admin/region/{region}/{verb}"), body).await
     }
 
     /// Starts or ends a fault through the routes that need no `allow_faults` and have no deadline.

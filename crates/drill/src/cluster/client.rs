@@ -21,6 +21,8 @@ use crate::cluster::operator_key;
 /// How long a client waits for an answer, connecting included.
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(1);
 
+const STREAM_OPERATIONS: [&str; 3] = ["DescribeStream", "GetRecords", "GetShardIterator"];
+
 /// Errors for a request with an invalid signature or insufficient permissions. Retrying does not
 /// help.
 const REFUSALS: [&str; 6] = [
@@ -152,10 +154,12 @@ impl Client {
 
     fn request(&self, operation: &str, body: String) -> http::Result<Request<Full<Bytes>>> {
         let host = self.endpoint.address();
+        let api =
+            if STREAM_OPERATIONS.contains(&operation) { "DynamoDBStreams" } else { "DynamoDB" };
         let mut request = Request::post("/")
             .header("host", host)
             .header("content-type", "application/x-amz-json-1.0")
-            .header("x-amz-target", format!("DynamoDB_20120810.{operation}"));
+            .header("x-amz-target", format!("{api}_20120810.{operation}"));
         for (name, value) in proof(self.signer.as_ref(), host, body.as_bytes()) {
             request = request.header(name, value);
         }

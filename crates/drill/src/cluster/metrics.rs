@@ -1,5 +1,7 @@
 //! Reads the Prometheus text that nodes and routers serve at `/metrics`.
 
+use std::collections::BTreeMap;
+
 /// One line of the page.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Series<'a> {
@@ -27,9 +29,63 @@ pub fn series<'a>(page: &'a str, metric: &'a str) -> impl Iterator<Item = Series
     })
 }
 
+/// A histogram of seconds, summed over pages: the number of samples up to each bound, in microseconds.
+#[derive(Debug, Default)]
+pub struct Histogram(BTreeMap<u64, u64>);
+
+impl Histogram {
+    /// Adds the buckets on one page: those of one table, or all.
+    pub fn add(&mut self, page: &str, metric: &str, table: Option<&str>) {
+        let metric = format!("{metric}_bucket");
+        for one in
+            series(page, &metric).filter(|one| table.is_none() || one.label("table") == table)
+        {
+            let Some(bound) = one.label("le") else { continue };
+            let micros = match bound.parse::<f64>() {
+                Ok(bound) if bound.is_finite() => (bound * 1e6).round() as u64,
+                Ok(_) | Err(_) => u64::MAX,
+            };
+            *self.0.entry(micros).or_default() += one.value as u64;
+        }
+    }
+
+    /// The samples that an earlier reading did not have.
+    pub fn since(mut self, earlier: &Histogram) -> Histogram {
+        for (bound, count) in &mut self.0 {
+            *count = count.saturating_sub(earlier.0.get(bound).copied().unwrap_or(0));
+        }
+        self
+    }
+
+    pub fn count(&self) -> u64 {
+        self.0.get(&u64::MAX).copied().unwrap_or(0)
+    }
+
+    /// The upper bound of the bucket that contains a percentile, in seconds; none without samples.
+    pub fn bound(&self, percent: f64) -> Option<f64> {
+        let wanted = percent / 100.0 * Some(self.count()).filter(|all| *all > 0)? as f64;
+        let (micros, _) = self.0.iter().find(|(_, count)| **count as f64 >= wanted)?;
+        Some(if *micros == u64::MAX { f64::INFINITY } else { *micros as f64 / 1e6 })
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_histogram_gives_the_bound_of_a_percentile_over_all_nodes() {
+        let page = "m_bucket{table=\"t\",le=\"1\"} 0\nm_bucket{table=\"t\",le=\"2.5\"} 98\n\
+            m_bucket{table=\"t\",le=\"5\"} 100\nm_bucket{table=\"t\",le=\"+Inf\"} 100\n\
+            m_bucket{table=\"other\",le=\"+Inf\"} 7\nm_count{table=\"t\"} 100\n";
+        let [mut one, mut all] = [(); 2].map(|()| Histogram::default());
+        assert_eq!(one.bound(99.0), None);
+        one.add(page, "m", Some("t"));
+        assert_eq!((one.bound(50.0), one.bound(99.0)), (Some(2.5), Some(5.0)));
+        all.add(page, "m", None);
+        assert_eq!((all.count(), all.bound(99.0)), (107, Some(f64::INFINITY)));
+        assert_eq!(all.since(&one).count(), 7);
+    }
 
     #[test]
     fn neither_a_longer_metric_nor_a_longer_label_matches() {

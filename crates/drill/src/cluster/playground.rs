@@ -35,7 +35,7 @@ const LOG_FILE: &str = "playground.log";
 const REGION_STRIDE: u16 = 10;
 
 /// What to start.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub struct Shape {
     /// Names of the regions, the router's preferred one first.
     pub regions: Vec<String>,
@@ -51,6 +51,10 @@ pub struct Shape {
     pub partitions: Option<u32>,
     /// Bytes a second that restores write at most on each node; 0 for no limit.
     pub restore_bytes_per_s_max: u64,
+    /// Size at which partitions split, the server's default when absent.
+    pub split_bytes: Option<u64>,
+    /// Nodes that will be added to a region, and need free ports too.
+    pub added_nodes: u16,
 }
 
 /// A cluster under drill: one that was started here, or one that was there.
@@ -83,7 +87,7 @@ impl Ground {
         };
         std::fs::create_dir_all(&data_dir)?;
         let log = data_dir.join(LOG_FILE);
-        let port = free_base_port(shape.regions.len(), shape.nodes_per_region)?;
+        let port = free_base_port(shape.regions.len(), shape.nodes_per_region + shape.added_nodes)?;
         let mut child = command(shape, port, &data_dir, &log)?
             .spawn()
             .context("cannot start the playground")?;
@@ -146,6 +150,9 @@ fn command(shape: &Shape, port: u16, data_dir: &Path, log: &Path) -> anyhow::Res
     }
     if let Some(partitions) = shape.partitions {
         command.args(["--partitions", &partitions.to_string()]);
+    }
+    if let Some(bytes) = shape.split_bytes {
+        command.args(["--split-bytes", &bytes.to_string()]);
     }
     if shape.restore_bytes_per_s_max > 0 {
         let limit = shape.restore_bytes_per_s_max.to_string();

@@ -130,7 +130,7 @@ impl Reports {
             window: Duration::from_nanos(outage.window),
             latency_limit: self.args.p99_limit,
             settings: settings.map(|(name, value)| (name.to_owned(), value)).to_vec(),
-            objectives: Objectives { rto_max, rpo_max, failed_requests_max: None },
+            objectives: Objectives { rto_max, rpo_max, ..Objectives::default() },
             warnings: self.warnings(outage),
             trials: vec![trial],
             ..Report::default()

@@ -68,6 +68,30 @@ rpo_ms: Always 0: the table is restored to the chosen second, and any deviation 
 rpo_writes: The same as lost.
 lost: Restored items that lack a write that was acknowledged before the chosen second. Must be 0.
 regions_equal: Every restored item matches the clients' history.";
+const GROWTH: &str = "\
+T0: The start of the load.
+lost: Items that lack an acknowledged write, in the region that lacks the most. Must be 0.
+failed: Requests that had no effect although they were retried as an SDK does: ten attempts with exponential backoff.
+unknown: Writes whose outcome was still unknown after those attempts.
+gap_ms_max: The longest time without a successful response.
+regions_equal: The items, index entries, stream records and restored tables all match the clients' history.
+retries: Attempts after the first, over all requests.
+write_p99_ms: The 99th percentile of the latency of all writes, including their retries.
+write_max_ms: The slowest of those writes.
+partitions_at_start: Partitions of the table in the region that takes the writes, before the load.
+partitions_at_end: The same after the load.
+index_partitions_at_end: Partitions of its global index after the load.
+splits: Splits in the whole cluster during the load.
+split_pause_p50_ms: Upper bound of the bucket of meridian_partition_split_pause_seconds that contains the median of those splits.
+split_pause_p99_ms: The same for the 99th percentile.
+nodes_at_end: Active nodes of the region that takes the writes. The figures named node_ give each one's bytes and its deviation.
+bytes_deviation_percent: The largest distance between the size of a node's replicas, of all tables, and the mean of those nodes.
+balanced_after_ms: From the end of the growth until that distance met its objective and no replica was moving.
+items_checked: Items that were compared with the clients' history, in both regions together.
+index_entries: The same for the entries of the global index.
+stream_shards: Shards of the stream, open and closed. Each was read after its parent.
+stream_records: Stream records that were compared with the clients' history.
+restore_points: Past seconds to which the table was restored, and then compared with the clients' history.";
 const TRANSACTIONS: &str = "\
 rto_ms: The longest time without a completed transaction while the node was away.
 rpo_ms: Always 0: within a region, a missing acknowledged write counts as a violation.
@@ -79,6 +103,7 @@ impl Report {
     pub(super) fn definitions(&self) -> Vec<(String, String)> {
         let own = match self.kind() {
             Kind::Fault => "",
+            Kind::Growth => GROWTH,
             Kind::Monitor => MONITOR,
             Kind::Restore => RESTORE,
             Kind::Transactions => TRANSACTIONS,

@@ -35,10 +35,19 @@ const FIELDS: [Field; 10] = [
 pub(super) type Rows = Vec<Vec<String>>;
 
 impl Report {
+    /// The growth drill injects no fault, so it has nothing to say about recovery.
+    fn fields(&self) -> &'static [Field] {
+        let from = FIELDS.iter().position(|field| self.kind() != Kind::Growth || field.0 == "lost");
+        &FIELDS[from.unwrap_or(0)..]
+    }
+
     /// Every measure with its values over the trials.
     pub(super) fn all_measures(&self) -> Vec<(String, Vec<f64>)> {
-        let mut all: Vec<(String, Vec<f64>)> =
-            FIELDS.iter().map(|(name, ..)| ((*name).to_owned(), self.values(name))).collect();
+        let mut all: Vec<(String, Vec<f64>)> = self
+            .fields()
+            .iter()
+            .map(|(name, ..)| ((*name).to_owned(), self.values(name)))
+            .collect();
         let mut further: BTreeMap<String, Vec<f64>> = BTreeMap::new();
         for (name, value) in self.trials.iter().flat_map(|one| &one.measures) {
             further.entry(name.clone()).or_default().push(*value);
@@ -119,6 +128,15 @@ impl Report {
         const RPO: (&str, &str) = ("rpo_ms", "Recovery point (RPO)");
         const FAILED: (&str, &str) = ("failed_requests", "Requests failed or with unknown outcome");
         match self.kind() {
+            Kind::Growth => &[
+                ("partitions_at_start", "Partitions at the start"),
+                ("partitions_at_end", "Partitions at the end"),
+                ("nodes_at_end", "Nodes at the end"),
+                ("lost", "Items that lack a write"),
+                FAILED,
+                ("split_pause_p99_ms", "Pause of writes at a split, p99, at most"),
+                ("bytes_deviation_percent", "Largest deviation of a node's bytes, in percent"),
+            ],
             Kind::Restore => &[RTO, RPO, ("lost", "Items that lack a write"), FAILED],
             Kind::Transactions => &[RTO, RPO, ("lost", "Violations found"), FAILED],
             Kind::Fault | Kind::Monitor => &[
@@ -153,11 +171,14 @@ impl Report {
 
     /// One row a trial.
     pub(super) fn trial_rows(&self) -> Rows {
-        let head = ["trial"].into_iter().chain(FIELDS.iter().map(|field| field.1)).chain(["equal"]);
+        let head =
+            ["trial"].into_iter().chain(self.fields().iter().map(|field| field.1)).chain(["equal"]);
         let mut rows = vec![head.map(str::to_owned).collect::<Vec<_>>()];
         for (number, one) in (1..).zip(&self.trials) {
             let mut row = vec![format!("{number}")];
-            row.extend(FIELDS.iter().map(|(name, _, of)| self.show(name, Some(of(&one.trial)))));
+            row.extend(
+                self.fields().iter().map(|(name, _, of)| self.show(name, Some(of(&one.trial)))),
+            );
             let equal = if one.trial.regions_equal { "yes" } else { "NO" };
             row.push(if self.kind() == Kind::Monitor { "not checked" } else { equal }.to_owned());
             rows.push(row);

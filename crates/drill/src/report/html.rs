@@ -70,6 +70,7 @@ fn timelines(report: &Report) -> String {
     let draw = |one: &TrialReport| timeline(one, from_t0 && !one.has_many_faults());
     let t0 = match report.kind() {
         Kind::Monitor => "the last response before the outage",
+        Kind::Growth => "the start of the load",
         _ => "the start of the fault",
     };
     if report.trials.len() == 1 {

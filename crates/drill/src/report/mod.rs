@@ -91,7 +91,7 @@ pub struct TrialReport {
 /// A whole drill, or one outage that `meridian monitor` observed.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Report {
-    /// For example `region-loss`. `restore` and `transactions` have definitions of their own.
+    /// For example `region-loss`. `growth`, `restore` and `transactions` have definitions of their own.
     pub scenario: String,
     pub fault: String,
     /// One sentence about the scenario; may be empty.
@@ -144,6 +144,7 @@ impl Report {
 
     fn kind(&self) -> Kind {
         match self.scenario.as_str() {
+            "growth" => Kind::Growth,
             "restore" => Kind::Restore,
             "transactions" => Kind::Transactions,
             "monitor" => Kind::Monitor,
@@ -156,6 +157,7 @@ impl Report {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Kind {
     Fault,
+    Growth,
     Monitor,
     Restore,
     Transactions,

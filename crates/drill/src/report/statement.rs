@@ -76,6 +76,16 @@ impl Report {
         let failed = self.sum(|one| one.failed + one.unknown);
         let worst = self.trials.iter().find(|one| one.trial.rto_ms == Some(at(100.0)));
         match self.kind() {
+            Kind::Growth => {
+                let [start, end, nodes] =
+                    ["partitions_at_start", "partitions_at_end", "nodes_at_end"]
+                        .map(|name| self.values(name).first().copied().unwrap_or(0.0));
+                let failed =
+                    if failed == 0 { "no request".to_owned() } else { count_of(failed, "request") };
+                format!(
+                    "The table grew from {start} to {end} partitions on {nodes} nodes, and {failed} failed."
+                )
+            }
             Kind::Restore => format!("The restored table was readable after {time}."),
             Kind::Transactions => format!("The longest pause in transactions was {time}."),
             _ if at(100.0) <= ordinary && failed == 0 => {
@@ -99,6 +109,8 @@ impl Report {
         let equal = self.trials.iter().all(|one| one.trial.regions_equal);
         let clean = lost == 0 && equal && self.trials.iter().all(|one| one.findings.is_empty());
         match (self.kind(), clean) {
+            (Kind::Growth, true) => "Nothing was lost, duplicated or reordered.".into(),
+            (Kind::Growth, false) => "The checks against the clients' history failed.".into(),
             (Kind::Restore, true) => "Every item was as it had been at the chosen second.".into(),
             (Kind::Restore, false) => "It did not match the clients' history.".into(),
             (Kind::Transactions, true) => "All were atomic and serializable.".into(),

@@ -69,8 +69,12 @@ fn every_format_carries_the_same_verdict() {
     let limit = |ms| Some(Duration::from_millis(ms));
     let none = Objectives::default();
     let strict = Objectives { rto_max: limit(303), ..none };
-    let exact =
-        Objectives { rto_max: limit(304), rpo_max: limit(120), failed_requests_max: Some(0) };
+    let exact = Objectives {
+        rto_max: limit(304),
+        rpo_max: limit(120),
+        failed_requests_max: Some(0),
+        ..none
+    };
     let with =
         |objectives, change| Report { objectives, ..report(vec![trial(|_| {}), trial(change)]) };
     let odd = TrialReport { findings: vec!["the fault had no effect".into()], ..trial(|_| {}) };

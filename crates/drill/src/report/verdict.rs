@@ -34,6 +34,10 @@ pub struct Objectives {
     pub rpo_max: Option<Duration>,
     /// Failed requests plus those with an unknown outcome.
     pub failed_requests_max: Option<u64>,
+    /// For the 99th percentile of the pause of writes to a splitting partition.
+    pub split_pause_max: Option<Duration>,
+    /// For the distance of any node's bytes from the mean.
+    pub deviation_percent_max: Option<u32>,
 }
 
 /// What a report concludes.
@@ -140,13 +144,25 @@ impl Report {
 
     /// The stated objectives.
     pub(super) fn checks(&self) -> Vec<Check> {
-        let Objectives { rto_max, rpo_max, failed_requests_max } = self.objectives;
+        let Objectives {
+            rto_max,
+            rpo_max,
+            failed_requests_max,
+            split_pause_max,
+            deviation_percent_max,
+        } = self.objectives;
         let ms = |limit: Duration| limit.as_micros() as f64 / 1e3;
         let missing = self.trials.iter().any(|one| one.trial.rpo_writes > 0);
         let stated = [
             ("rto_ms", "RTO", rto_max.map(ms)),
             ("rpo_ms", "RPO", rpo_max.map(ms)),
             ("failed_requests", "Failed requests", failed_requests_max.map(|limit| limit as f64)),
+            ("split_pause_p99_ms", "Pause of writes at a split", split_pause_max.map(ms)),
+            (
+                "bytes_deviation_percent",
+                "Deviation from the mean, in percent",
+                deviation_percent_max.map(f64::from),
+            ),
         ];
         let check = |(name, label, limit): (&'static str, &'static str, Option<f64>)| {
             let limit = limit?;

@@ -15,8 +15,9 @@ use tokio::time::Instant;
 
 use super::site::Site;
 use crate::cluster::client::{Client, Outcome};
+use crate::safety::operator::Operator;
 use crate::workload::load::eventually;
-use crate::workload::record::{Key, Nanos};
+use crate::workload::record::{Clock, Key, Nanos};
 use crate::workload::table;
 
 /// Longest wait for one answer.
@@ -54,10 +55,14 @@ pub struct Backups {
 impl Backups {
     /// Those of the drill's table, asked of the first node.
     pub fn of(site: &Site) -> anyhow::Result<Backups> {
-        let endpoints = site.endpoints()?;
-        let client = Client::with_timeout(&endpoints[0], ANSWER_TIMEOUT)?;
-        let (table, timeout) = (site.table.clone(), site.args.recovery_timeout);
-        Ok(Backups { client: Arc::new(client), table, timeout })
+        Backups::new(&site.endpoints()?, &site.table, site.args.recovery_timeout)
+    }
+
+    /// Those of any table. `timeout` applies to a restore or a backup.
+    pub fn new(endpoints: &[String], table: &str, timeout: Duration) -> anyhow::Result<Backups> {
+        let endpoint = endpoints.first().context("a region without endpoint")?;
+        let client = Client::with_timeout(endpoint, ANSWER_TIMEOUT)?;
+        Ok(Backups { client: Arc::new(client), table: table.to_owned(), timeout })
     }
 
     /// Turns recovery on, and waits until there is a moment that can be restored.
@@ -81,18 +86,18 @@ impl Backups {
     /// expires.
     pub async fn restore(
         &self,
-        site: &Site,
+        (operator, clock): (&Operator, Clock),
         target: &str,
         to: To,
         probe: Key,
     ) -> anyhow::Result<Restored> {
-        site.operator.record_table(target)?;
+        operator.record_table(target)?;
         let mut body = json!({ "SourceTableName": self.table, "TargetTableName": target });
         match to {
             To::Second(epoch_s) => body["RestoreDateTime"] = json!(epoch_s),
             To::Latest => body["UseLatestRestorableTime"] = json!(true),
         }
-        let asked = site.clock.now();
+        let asked = clock.now();
         let deadline = Instant::now() + self.timeout;
         loop {
             match self.client.call("RestoreTableToPointInTime", &body).await {
@@ -107,13 +112,13 @@ impl Backups {
             }
         }
         table::await_active(&self.client, target, self.timeout).await?;
-        let active = site.clock.now();
+        let active = clock.now();
         let key = json!({ "pk": { "S": probe.to_string() } });
         let get = json!({ "TableName": target, "Key": key, "ConsistentRead": true });
         let served = async || matches!(self.client.call("GetItem", &get).await, Outcome::Ok(_));
         let read = eventually(self.timeout, served).await;
         anyhow::ensure!(read, "table {target} is ACTIVE and cannot be read");
-        Ok(Restored { asked, active, read: site.clock.now() })
+        Ok(Restored { asked, active, read: clock.now() })
     }
 
     /// Makes a backup on demand, and returns its ARN when it is AVAILABLE.

@@ -13,14 +13,14 @@
 //! Tested by the tests of its parts and by running it.
 
 mod args;
-mod backups;
+pub mod backups;
 mod bulk;
-mod judge;
+pub mod judge;
 mod lateness;
-mod ledger;
-mod moment;
+pub mod ledger;
+pub mod moment;
 mod pairs;
-mod scan;
+pub mod scan;
 mod site;
 mod trial;
 
@@ -71,6 +71,7 @@ pub async fn run(args: RestoreArgs, shell: &Shell) -> anyhow::Result<Report> {
         data_dir: args.data_dir.clone(),
         partitions: Some(args.partitions),
         restore_bytes_per_s_max: args.restore_bytes_per_s_max,
+        ..Shape::default()
     };
     let mut report = Report {
         scenario: "restore".to_owned(),

@@ -115,7 +115,7 @@ async fn beside(
     let target = format!("{}-pair-{number}", site.table);
     let from = site.clock.now();
     let (restored, backup) = tokio::join!(
-        backups.restore(site, &target, To::Latest, Key::Pool(0)),
+        backups.restore((&site.operator, site.clock), &target, To::Latest, Key::Pool(0)),
         backups.back_up(&target),
     );
     let until = site.clock.now();

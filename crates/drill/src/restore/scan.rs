@@ -1,4 +1,4 @@
-//! Reads a whole restored table by a parallel, strongly consistent Scan.
+//! Reads a whole table or global index by a parallel Scan.
 //!
 //! # Invariants
 //!
@@ -34,16 +34,30 @@ pub struct Table {
     pub odd: Vec<String>,
 }
 
-/// Reads all of a table.
+/// Reads all of a table, with strong consistency.
 ///
 /// # Errors
 ///
 /// If a page is not answered, again and again.
 pub async fn read(endpoints: &[String], name: &str, item_bytes: usize) -> anyhow::Result<Table> {
+    let request = json!({ "TableName": name, "ConsistentRead": true });
+    scan(endpoints, &request, Some(item_bytes)).await
+}
+
+/// Reads all entries of a global index that projects only the keys.
+pub async fn read_index(endpoints: &[String], table: &str, index: &str) -> anyhow::Result<Table> {
+    scan(endpoints, &json!({ "TableName": table, "IndexName": index }), None).await
+}
+
+async fn scan(
+    endpoints: &[String],
+    request: &Value,
+    item_bytes: Option<usize>,
+) -> anyhow::Result<Table> {
     let mut segments = JoinSet::new();
     for (segment, url) in (0..SEGMENTS).zip(endpoints.iter().cycle()) {
         let client = Arc::new(Client::with_timeout(url, ANSWER_TIMEOUT)?);
-        segments.spawn(read_segment(client, name.to_owned(), segment, item_bytes));
+        segments.spawn(read_segment(client, request.clone(), segment, item_bytes));
     }
     let mut table = Table::default();
     while let Some(read) = segments.join_next().await {
@@ -63,23 +77,21 @@ type Segment = (Vec<(String, Shown)>, u64, Vec<String>);
 
 async fn read_segment(
     client: Arc<Client>,
-    name: String,
+    mut body: Value,
     segment: usize,
-    item_bytes: usize,
+    item_bytes: Option<usize>,
 ) -> anyhow::Result<Segment> {
-    let mut body = json!({
-        "TableName": name,
-        "ConsistentRead": true,
-        "Segment": segment,
-        "TotalSegments": SEGMENTS,
-    });
+    (body["Segment"], body["TotalSegments"]) = (json!(segment), json!(SEGMENTS));
     let (mut found, mut bytes, mut odd) = (Vec::new(), 0, Vec::new());
     loop {
         let page = items::scan_page(&client, &body).await?;
         for item in page.get("Items").and_then(Value::as_array).context("a page without items")? {
             bytes += bytes_of(item);
             match item.get("pk").and_then(text) {
-                Some(key) => found.push((key.to_owned(), shown(item, item_bytes))),
+                Some(key) => found.push((
+                    key.to_owned(),
+                    item_bytes.map_or_else(|| entry(item), |bytes| shown(item, bytes)),
+                )),
                 None => odd.push(item.to_string()),
             }
         }
@@ -101,6 +113,13 @@ fn shown(item: &Value, item_bytes: usize) -> Shown {
         padded.is_some_and(|pad| pad.len() == item_bytes && pad.bytes().all(|b| b == b'x'));
     let attributes = item.as_object().map_or(0, serde_json::Map::len);
     Shown { write: items::write_of(item), whole: padded && attributes == 3 }
+}
+
+fn entry(item: &Value) -> Shown {
+    Shown {
+        write: items::write_of(item),
+        whole: item.as_object().is_some_and(|all| all.len() == 2),
+    }
 }
 
 /// The size of an item of texts: those of the names and of the values.

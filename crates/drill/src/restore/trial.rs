@@ -42,7 +42,9 @@ pub async fn run(site: &mut Site, number: u32) -> anyhow::Result<(TrialReport, V
     let damaged = site.clock.now();
     site.progress.step("restoring to the second before");
     let probe = keys.first().copied().unwrap_or(Key::Pool(0));
-    let restored = backups.restore(site, &target, To::Second(chosen.epoch_s), probe).await?;
+    let restored = backups
+        .restore((&site.operator, site.clock), &target, To::Second(chosen.epoch_s), probe)
+        .await?;
     let records = load.finish().await;
     let lag_samples = lateness.stop().await?;
     site.note(&damage);

@@ -121,7 +121,7 @@ fn parse(text: &str, default_name: &str) -> anyhow::Result<Scenario> {
         description: file.description,
         variants: vec![steps],
         load: file.load,
-        objectives: Objectives { rto_max, rpo_max, failed_requests_max },
+        objectives: Objectives { rto_max, rpo_max, failed_requests_max, ..Objectives::default() },
         ..Scenario::default()
     })
 }

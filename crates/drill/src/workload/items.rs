@@ -42,7 +42,7 @@ pub async fn perform(
         Asked::Get => ("GetItem", get(call)),
         Asked::Put(new) => ("PutItem", put(call, new)),
         Asked::Delete => ("DeleteItem", delete(call)),
-        Asked::PutIf { expected, new } => ("PutItem", put_if(call, expected, new)),
+        Asked::PutIf { expected, new } => ("PutItem", expecting(put(call, new), expected)),
     };
     let (outcome, region) = client.call_with_region(operation, &body).await;
     let (fate, seen) = match outcome {
@@ -57,7 +57,7 @@ pub async fn perform(
     (fate, seen, region)
 }
 
-fn get(call: &Call<'_>) -> Value {
+pub fn get(call: &Call<'_>) -> Value {
     json!({
         "TableName": call.table,
         "Key": { "pk": { "S": call.key.to_string() } },
@@ -65,7 +65,7 @@ fn get(call: &Call<'_>) -> Value {
     })
 }
 
-fn delete(call: &Call<'_>) -> Value {
+pub fn delete(call: &Call<'_>) -> Value {
     json!({ "TableName": call.table, "Key": { "pk": { "S": call.key.to_string() } } })
 }
 
@@ -78,7 +78,7 @@ pub fn item(key: Key, new: Write, item_bytes: usize) -> Value {
     })
 }
 
-fn put(call: &Call<'_>, new: Write) -> Value {
+pub fn put(call: &Call<'_>, new: Write) -> Value {
     let item = item(call.key, new, call.item_bytes);
     let mut body = json!({ "TableName": call.table, "Item": item });
     // A hot key tells what the region knew when it was written there.
@@ -88,8 +88,8 @@ fn put(call: &Call<'_>, new: Write) -> Value {
     body
 }
 
-fn put_if(call: &Call<'_>, expected: Option<Write>, new: Write) -> Value {
-    let mut body = put(call, new);
+/// Makes a write conditional on the item's content.
+pub fn expecting(mut body: Value, expected: Option<Write>) -> Value {
     body["ReturnValuesOnConditionCheckFailure"] = json!("ALL_OLD");
     match expected {
         Some(expected) => {

@@ -49,18 +49,27 @@ pub async fn prepare(
     }
     create_table(&client, &create).await?;
     for region in cluster.others(home) {
-        let name = region.name.as_str();
-        let update = json!({
-            "TableName": table,
-            "ReplicaUpdates": [{ "Create": { "RegionName": name } }],
-        });
-        change(&client, "UpdateTable", &update, |description| {
-            is_active(description) && replica_is_active(description, name)
-        })
-        .await?;
-        await_table(&client_of(cluster, name)?, table, is_active).await?;
+        add_replica(cluster, home, table, &region.name).await?;
     }
     Ok(())
+}
+
+/// Returns when `region` serves the table.
+pub async fn add_replica(
+    cluster: &Cluster,
+    home: &str,
+    table: &str,
+    region: &str,
+) -> anyhow::Result<()> {
+    let update = json!({
+        "TableName": table,
+        "ReplicaUpdates": [{ "Create": { "RegionName": region } }],
+    });
+    change(&client_of(cluster, home)?, "UpdateTable", &update, |description| {
+        is_active(description) && replica_is_active(description, region)
+    })
+    .await?;
+    await_table(&client_of(cluster, region)?, table, is_active).await
 }
 
 /// Both are keyed by what every write changes.
