@@ -423,6 +423,31 @@ fn claims_to_node_ids_match_their_samples() {
 }
 
 #[test]
+fn splits_match_their_samples() {
+    use region::SplitCommand::{Abort, Begin, Finish, Remove};
+    let (first, second) = (PartitionId(16), PartitionId(17));
+    let sealed = region::Sealed { at_ms: 5_000, position: 7, has_findings: true };
+    let commands = [
+        Begin { parent: first, expected_epoch: 1, key: vec![0x40], leader: NodeId(1) },
+        Finish { parent: first, expected_epoch: 2, sealed },
+        Begin { parent: second, expected_epoch: 1, key: vec![0xc0], leader: NodeId(1) },
+        Abort { parent: second, expected_epoch: 2 },
+        Remove { parent: first },
+    ]
+    .map(region::Command::Split);
+    let mut region = region::tests::Region::with_nodes(1);
+    let created = region.done(region::tests::create("t", region::tests::placed(2, &[1])));
+    let region::Done::Table(table) = created else { panic!("{created:?}") };
+    region.done(region::Command::TableActive { table });
+    for command in &commands[..3] {
+        region.done(command.clone());
+    }
+    for (name, lines) in [("split-commands-1", commands.iter().map(Stored::encode).collect::<Vec<_>>()), ("split-state-1", vec![region.state.encode()])] { let path = format!("{}/samples/{name}.bin", env!("CARGO_MANIFEST_DIR")); if std::fs::read(&path).unwrap().is_empty() { std::fs::write(path, [lines.join(&b'\n'), vec![b'\n']].concat()).unwrap(); } } // GENERATE
+    check("split-commands-1", include_bytes!("../samples/split-commands-1.bin"), &commands);
+    check("split-state-1", include_bytes!("../samples/split-state-1.bin"), &[region.state]);
+}
+
+#[test]
 fn a_replaced_global_group_round_trips() {
     let mut next = global::tests::Cluster::of(&["a", "b"], 1).state.for_successor();
     assert_eq!(GlobalState::decode(&next.encode()), Ok(next.clone()));

@@ -8,7 +8,7 @@ mod recovery;
 mod regions;
 mod security;
 mod sleep;
-mod splits;
+pub(crate) mod splits;
 mod tables;
 mod tasks;
 

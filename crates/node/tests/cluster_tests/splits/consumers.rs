@@ -55,7 +55,8 @@ async fn children_replicate_only_after_their_ancestors() {
     assert_eq!(cluster.get(2, "k0").await, None);
     assert_eq!(cluster.get(2, "k1").await.as_deref(), Some("after"));
     assert_eq!(cluster.get(2, "k19").await.as_deref(), Some("before"));
-    parents_are_removed(here).await;
+    let is_drained = |id| !here.hosting.marks(id).unwrap().is_draining();
+    assert!(table.retired().filter(|id| here.hosting.holds(*id)).all(is_drained));
     eventually("only the leaves are remembered", async || {
         let heard = there.replication.regions.received_of(table.id);
         !heard.is_empty() && heard.iter().all(|one| table.partitions.contains(&one.partition))

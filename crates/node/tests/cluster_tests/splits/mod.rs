@@ -20,7 +20,8 @@ pub(crate) async fn split(node: &Arc<Node>, id: PartitionId) {
 
 /// Splits each partition of a table once.
 pub(crate) async fn split_all(node: &Arc<Node>, table: &str) {
-    for id in node.table(table).unwrap().partitions.clone() {
+    let state = answered(async || node.region_as_of_now().await.ok_or("no leader")).await;
+    for id in state.tables().get(table).unwrap().partitions.clone() {
         split(node, id).await;
     }
 }

@@ -45,6 +45,7 @@ fn control_requests_match_their_samples() {
         ControlRequest::Version,
         ControlRequest::StoreFeatureLevel(_),
         ControlRequest::Join { .. },
+        ControlRequest::Split { .. },
     );
     let changes = requests.iter().filter_map(|request| match request {
         ControlRequest::Step(step) => Some(&step.change),
@@ -77,6 +78,7 @@ fn control_requests_match_their_samples() {
         RegionsRequest::Table { .. },
         RegionsRequest::Contents { .. },
         RegionsRequest::WasRemoved { .. },
+        RegionsRequest::SealedMarks { .. },
     );
 }
 
@@ -87,6 +89,7 @@ fn control_responses_match_their_samples() {
         &responses,
         ControlAnswer::Hello { .. },
         ControlAnswer::Done,
+        ControlAnswer::Split { .. },
         ControlAnswer::Proposed { .. },
         ControlAnswer::Observed { .. },
         ControlAnswer::NotLeader { .. },
@@ -118,6 +121,7 @@ fn control_responses_match_their_samples() {
         RegionsAnswer::Contents(_),
         RegionsAnswer::Sleepers { .. },
         RegionsAnswer::Removed(_),
+        RegionsAnswer::Marks(_),
         RegionsAnswer::NotHere,
     );
 }

@@ -126,6 +126,7 @@ fn transaction_steps() -> Vec<Transact> {
         Transact::PrepareRecorded(head, token(), writes()),
         Transact::StoreTokenRecords(vec![record()]),
         Transact::DropTokenRecords(vec![(Position(9), record())]),
+        Transact::Recall(token(), vec![vec![5]]),
     ]
 }
 
@@ -229,6 +230,7 @@ fn every_item_request_has_a_sample() {
         Transact::PrepareRecorded(..),
         Transact::StoreTokenRecords(_),
         Transact::DropTokenRecords(_),
+        Transact::Recall(..),
     );
 }
 
@@ -280,6 +282,7 @@ fn transaction_responses() -> Vec<TransactAnswer> {
         TransactAnswer::Recorded(true),
         TransactAnswer::Recorded(false),
         TransactAnswer::Noted,
+        TransactAnswer::Records(vec![TokenRecord { token: token(), key: vec![5], version: version(), expires_ms: 99 }]),
     ]
 }
 
@@ -422,6 +425,7 @@ fn every_item_response_has_a_sample() {
         TransactAnswer::OtherParameters,
         TransactAnswer::Recorded(_),
         TransactAnswer::Noted,
+        TransactAnswer::Records(_),
     );
 }
 
