@@ -303,6 +303,11 @@ pub trait Backend: Send + Sync {
     /// Now, ms since the epoch, by the clock that stamps changes.
     fn now_ms(&self) -> u64;
 
+    /// Waits until [`Backend::table`] shows everything that the region had decided before the call.
+    async fn catch_up(&self) -> Result<(), BackendError> {
+        Ok(())
+    }
+
     /// Reads the changes of a partition, for a stream of its table.
     async fn stream_page(
         &self,

@@ -116,6 +116,22 @@ impl Stream {
         })
     }
 
+    /// Finds the stream of an ARN for a request about one of its shards. Another node may have listed a child shard
+    /// that this one does not know yet, and consumers take a missing shard for one that has ended.
+    pub async fn find_for_shard(
+        backend: &dyn Backend,
+        context: &RequestContext,
+        arn: &str,
+        partition: impl Fn(&Stream) -> Option<PartitionId>,
+    ) -> Result<Stream, ApiError> {
+        let stream = Stream::find(backend, context, arn)?;
+        if partition(&stream).is_none_or(|partition| stream.has_shard(partition)) {
+            return Ok(stream);
+        }
+        backend.catch_up().await.map_err(crate::errors::backend)?;
+        Stream::find(backend, context, arn)
+    }
+
     pub fn arn(&self, context: &RequestContext) -> String {
         stream_arn(&context.region, &self.table.name, &self.record.label())
     }

@@ -431,6 +431,14 @@ impl Backend for Node {
         self.options.clock.now_ms()
     }
 
+    async fn catch_up(&self) -> Result<(), BackendError> {
+        let unavailable = || BackendError::Unavailable { maybe_applied: false };
+        let applied = self.region_as_of_now().await.ok_or_else(unavailable)?.applied();
+        let mut catalog = self.control.watch_catalog();
+        let shown = catalog.wait_for(|catalog| catalog.applied() >= applied).await;
+        shown.map(drop).map_err(|_| unavailable())
+    }
+
     async fn stream_page(
         &self,
         table: &Arc<TableRecord>,

@@ -231,9 +231,19 @@ impl ReplicationProgress {
             return None;
         }
         let is_known = origins.contains_key(&id);
-        let origin = origins
-            .entry(id)
-            .or_insert_with(|| OriginProgress::new(batch.region, batch.partition, now_ms));
+        if !is_known {
+            let mut new = OriginProgress::new(batch.region, batch.partition, now_ms);
+            (new.received.start, new.received.end) = (batch.start.clone(), batch.end.clone());
+            // A child's changes waited for those of its parent, which does not make them late.
+            let earlier =
+                origins.range((batch.table, batch.region, PartitionId(0))..id).map(|(_, one)| one);
+            let mut recent = earlier.filter(|one| one.heard.elapsed() < SILENCE_MIN);
+            if let Some(parent) = recent.rfind(|one| new.received.supersedes(&one.received)) {
+                new.late_before_ms = parent.late_before_ms;
+            }
+            origins.insert(id, new);
+        }
+        let origin = origins.get_mut(&id)?;
         if is_known && origin.heard.elapsed() >= SILENCE_MIN {
             origin.late_before_ms = now_ms;
         }

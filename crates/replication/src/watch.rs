@@ -207,9 +207,11 @@ fn elsewhere(node: &Replication, catalog: &Catalog, heard: &Heard) -> Elsewhere 
     }
 }
 
-/// Whether a descendant of an origin partition has been heard here, or by a replica here.
+/// Whether a descendant of an origin partition has been heard by a replica here, or in a roster.
 fn is_split(node: &Replication, heard: &Heard) -> bool {
+    let sleeping = || node.regions.rosters.heard(&(heard.table..=heard.table));
     node.marks_to_notify(heard).iter().any(|marks| marks.has_superseded(&heard.received))
+        || sleeping().iter().any(|one| one.received.supersedes(&heard.received))
 }
 
 /// The newest closed timestamp of an origin partition: it may have fallen asleep, or another node of the region may

@@ -28,7 +28,8 @@ pub async fn run(
     let children_of = fields
         .take_fields("ShardFilter")
         .map(|mut filter| (filter.take_text("Type"), filter.take_text("ShardId")));
-    let stream = Stream::find(backend, context, &arn)?;
+    let parent = |stream: &Stream| stream.named(children_of.as_ref()?.1.as_ref()?);
+    let stream = Stream::find_for_shard(backend, context, &arn, parent).await?;
     let mut shards = stream.shards();
     match children_of {
         None => {}

@@ -30,7 +30,9 @@ pub async fn run(
     let limit = take_limit(&mut fields, LIMIT_MAX)?;
     let text = fields.take_text("ShardIterator").unwrap_or_default();
     let iterator = ShardIterator::parse(&text, now_ms)?;
-    let stream = Stream::find(backend, context, &iterator.stream)?;
+    let stream =
+        Stream::find_for_shard(backend, context, &iterator.stream, |_| Some(iterator.partition))
+            .await?;
     if !stream.has_shard(iterator.partition) {
         return Err(no_shard(&iterator.partition.to_string(), &iterator.stream));
     }

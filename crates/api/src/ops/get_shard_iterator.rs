@@ -28,7 +28,8 @@ pub async fn run(
         Some(Node::Decimal(seconds)) => Some(seconds),
         _ => None,
     };
-    let stream = Stream::find(backend, context, &arn)?;
+    let stream =
+        Stream::find_for_shard(backend, context, &arn, |stream| stream.named(&shard)).await?;
     let partition = stream.partition(&shard).ok_or_else(|| no_shard(&shard, &arn))?;
     let numbered = matches!(kind.as_str(), "AT_SEQUENCE_NUMBER" | "AFTER_SEQUENCE_NUMBER");
     if !numbered && number.is_some() {

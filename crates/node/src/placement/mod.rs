@@ -4,6 +4,6 @@ pub(crate) mod assigned;
 pub mod children;
 pub(crate) mod confirm;
 pub(crate) mod orphans;
-mod ownership;
+pub mod ownership;
 pub(crate) mod partitions;
 pub(crate) mod planner;

@@ -17,8 +17,13 @@ use std::sync::Arc;
 
 /// Whether no ancestor of a partition owns its items on this node.
 pub fn may_open(node: &Node, state: &RegionState, record: &PartitionRecord) -> bool {
-    if record.parent.is_none() {
-        return true;
+    let Some(parent) = record.parent else { return true };
+    // A lagging catalog may show the children of an aborted split. Opening them would delete the items of the
+    // children for which the parent was sealed later.
+    let seal = node.hosting.marks(parent).and_then(|marks| marks.seal.clone());
+    if record.stage == Stage::Pending && seal.is_none_or(|seal| !seal.children.contains(&record.id))
+    {
+        return false;
     }
     // An ancestor that has left the catalog is inert once it is closed and no longer being rebuilt.
     let mut busy = Vec::from_iter(node.moving.lock().expect("no holder panics").iter().copied());

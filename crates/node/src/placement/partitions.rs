@@ -77,16 +77,19 @@ pub async fn reconcile(node: Arc<Node>, report: Arc<Report>) {
     let mut seen: Option<Arc<RegionState>> = None;
     loop {
         let now = Arc::clone(&state.borrow_and_update());
-        seals.mark_unchanged();
+        let has_sealed = seals.borrow_and_update().has_changed();
         // With thousands of tables, a change to one must not cause a scan of all the others.
         let changed = seen.map_or(Changed::All, |seen| now.changed_since(&seen));
-        let complete = reconcile_once(&node, &now, &changed, &report).await;
+        let complete = reconcile_once(&node, &now, &changed, has_sealed, &report).await;
         seen = complete.then_some(now);
         let is_open = async {
             tokio::select! {
                 biased;
                 changed = state.changed() => changed.is_ok(),
-                _ = seals.changed(), if !complete => true,
+                _ = seals.changed() => {
+                    seals.mark_changed();
+                    true
+                }
                 () = rt::sleep(RETRY), if !complete => true,
             }
         };
@@ -99,6 +102,7 @@ async fn reconcile_once(
     node: &Arc<Node>,
     state: &RegionState,
     changed: &Changed,
+    has_sealed: bool,
     report: &Report,
 ) -> bool {
     // Read before the catalog, which is then at least as new.
@@ -112,14 +116,17 @@ async fn reconcile_once(
     node.table_keys.follow(node);
     let (mut complete, mut outcome) = (true, Ok(()));
     let mut held = held(node, &catalog, changed);
-    let mut may_have_orphans = *changed == Changed::All;
+    // A seal creates children even if they are no longer assigned to this node.
+    let mut may_have_orphans = *changed == Changed::All || has_sealed;
     // Items stand by their table: what an earlier replica of it held goes before another one is opened.
     let here = node.hosting.ids_of(|table| changed.concerns(table));
-    for id in here.into_iter().filter(|id| !held.contains_key(id)) {
+    // A child may have been opened from a newer catalog.
+    for id in
+        here.into_iter().filter(|id| !held.contains_key(id) && !catalog.state().is_to_come(*id))
+    {
         // The records of a table that is being deleted still list this node.
         let has_moved =
             state.partitions().get(&id).is_some_and(|one| !one.replicas.holds(node.id()));
-        // Its seal may have created children that are no longer assigned to this node.
         may_have_orphans |= node.hosting.marks(id).is_some_and(|marks| marks.seal.is_some());
         match Moving::begin(node, id) {
             Some(_moving) => complete &= close(node, id, has_moved).await,

@@ -8,7 +8,7 @@
 //!   Until then the parent keeps its Raft log.
 
 use crate::node::Node;
-use meridian_base::{GroupId, Incarnation, PartitionId};
+use meridian_base::{GroupId, Incarnation, NodeId, PartitionId};
 use meridian_control::feature_level::Feature;
 use meridian_control::region::{
     Command, Done, PartitionRecord, RegionState, Sealed, SplitCommand, Stage,
@@ -246,6 +246,17 @@ impl Splitter {
         };
         if !self.hosted.replica.inspect(is_drained).await {
             return Err("the parent is not drained yet".to_owned());
+        }
+        // A member that misses the seal loses its items, and needs snapshots of both children.
+        let (status, marks) = (self.hosted.group.status(), self.hosted.replica.marks());
+        let lags = |voter: &NodeId| {
+            *voter != self.node.id() && status.matched.get(voter).copied() < status.last
+        };
+        let sealed_ms = marks.seal.as_ref().map_or(0, |seal| seal.commit_ms);
+        let is_recent = self.node.options.clock.now_ms()
+            < sealed_ms.saturating_add(self.node.options.repair_delay_ms);
+        if is_recent && status.voters.iter().any(lags) {
+            return Err("a member has not received the seal yet".to_owned());
         }
         self.propose(SplitCommand::Remove { parent: self.hosted.spec.partition }).await.map(drop)
     }

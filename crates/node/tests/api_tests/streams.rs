@@ -63,10 +63,17 @@ async fn read_shard(served: &Served, arn: &Value, shard: &Value) -> (Vec<(String
     let from = json!({"StreamArn": arn, "ShardId": shard["ShardId"], "ShardIteratorType": "AT_SEQUENCE_NUMBER",
         "SequenceNumber": shard["SequenceNumberRange"]["StartingSequenceNumber"]});
     let iterator = told(served, Operation::GetShardIterator, from).await;
-    let read = told(served, Operation::GetRecords, json!({"ShardIterator": iterator["ShardIterator"]})).await;
+    let read =
+        told(served, Operation::GetRecords, json!({"ShardIterator": iterator["ShardIterator"]}))
+            .await;
     let text = |value: &Value| value.as_str().unwrap().to_owned();
-    let record = |one: &Value| (text(&one["dynamodb"]["Keys"]["a"]["S"]), text(&one["dynamodb"]["SequenceNumber"]));
-    (read["Records"].as_array().unwrap().iter().map(record).collect(), read["NextShardIterator"].is_null())
+    let record = |one: &Value| {
+        (text(&one["dynamodb"]["Keys"]["a"]["S"]), text(&one["dynamodb"]["SequenceNumber"]))
+    };
+    (
+        read["Records"].as_array().unwrap().iter().map(record).collect(),
+        read["NextShardIterator"].is_null(),
+    )
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -94,12 +101,20 @@ async fn shards_and_a_scan_in_progress_continue_across_splits() {
     let mut numbers: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for (at, shard) in shards.iter().enumerate() {
         let filter = json!({"StreamArn": arn, "ShardFilter": {"Type": "CHILD_SHARDS", "ShardId": shard["ShardId"]}});
-        let children = told(&served, Operation::DescribeStream, filter).await["StreamDescription"]["Shards"].clone();
-        let listed = Vec::from_iter(shards[at..].iter().filter(|one| one["ParentShardId"] == shard["ShardId"]));
+        let children = told(&served, Operation::DescribeStream, filter).await["StreamDescription"]
+            ["Shards"]
+            .clone();
+        let listed = Vec::from_iter(
+            shards[at..].iter().filter(|one| one["ParentShardId"] == shard["ShardId"]),
+        );
         assert_eq!(children, json!(listed));
         let (records, has_ended) = read_shard(&served, &arn, shard).await;
         let is_closed = shard["SequenceNumberRange"]["EndingSequenceNumber"].is_string();
-        assert_eq!((has_ended, listed.len()), (is_closed, if is_closed { 2 } else { 0 }), "{shard}");
+        assert_eq!(
+            (has_ended, listed.len()),
+            (is_closed, if is_closed { 2 } else { 0 }),
+            "{shard}"
+        );
         for (key, number) in records {
             numbers.entry(key).or_default().push(number);
         }

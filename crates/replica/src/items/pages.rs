@@ -25,6 +25,20 @@ fn range_of(request: &PageRequest) -> KeyRange {
     KeyRange { start, end }
 }
 
+/// The part of a request that lies in a partition's range.
+pub(super) fn within(request: &PageRequest, range: &KeyRange) -> PageRequest {
+    let (asked, mut part) = (range_of(request), request.clone());
+    if asked.start < range.start {
+        part.start = Bound::Included(range.start.clone());
+    }
+    if let Some(end) =
+        range.end.as_ref().filter(|end| asked.end.as_ref().is_none_or(|asked| asked > *end))
+    {
+        part.end = Bound::Excluded(end.clone());
+    }
+    part
+}
+
 impl Items {
     /// Reads a page; it goes on in the next partition until a limit ends it.
     pub async fn page(

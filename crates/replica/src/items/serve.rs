@@ -5,7 +5,7 @@
 //! - A request held by a frozen partition is forwarded only once the target region has everything
 //!   that was written here, so no condition is evaluated on stale state.
 
-use crate::items::{BACKOFF_MAX, CALL_TIMEOUT, Items, REQUEST_TIMEOUT, on_replica};
+use crate::items::{BACKOFF_MAX, CALL_TIMEOUT, Items, REQUEST_TIMEOUT, on_replica, pages};
 use crate::messages::items::{
     Destination, ItemAnswer, ItemRequest, decode_answer, decode_request, encode_answer,
     encode_request,
@@ -157,7 +157,15 @@ impl Items {
         if rt::timeout(REQUEST_TIMEOUT, drained).await.is_err() {
             return Err(Refused::Retry);
         }
-        let message = encode_request(Destination::Table(hosted.spec.table), request);
+        let to = Destination::Table(hosted.spec.table);
+        let message = match request {
+            // The sender reads the other partitions itself.
+            ItemRequest::Page(page, strong) => encode_request(
+                to,
+                &ItemRequest::Page(Box::new(pages::within(page, &hosted.spec.range)), *strong),
+            ),
+            _ => encode_request(to, request),
+        };
         let message = Bytes::from(message);
         for node in self.gate.nodes_of(&freeze) {
             match self.peers.call(node, Kind::Item, message.clone(), CALL_TIMEOUT).await {

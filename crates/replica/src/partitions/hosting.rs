@@ -215,7 +215,8 @@ impl HostedPartition {
         freeze.map_or(Ok(()), |freeze| Err(Refused::Held(freeze)))
     }
 
-    /// Refuses a read of items that are not this replica's. It must follow the read, or the opening of the view.
+    /// Refuses a read of items that are not this replica's. It must both precede and follow the read, or the opening of
+    /// the view, because a seal or a snapshot may intervene.
     fn check_access(&self) -> Result<(), Refused> {
         match self.replica.access() {
             Access::Owner => Ok(()),
@@ -229,6 +230,7 @@ impl HostedPartition {
         if strong {
             self.strong().await?;
         }
+        self.check_access()?;
         let found = read::get(self.engine.as_ref(), &self.spec, get);
         self.check_access()?;
         found.map_err(|e| broken(&e))
@@ -238,6 +240,7 @@ impl HostedPartition {
         if strong {
             self.strong().await?;
         }
+        self.check_access()?;
         let view = self.engine.view().map_err(|e| Refused::Broken(e.to_string()))?;
         self.check_access()?;
         read::page(view.as_ref(), &self.spec, request).map_err(|e| broken(&e))

@@ -2,7 +2,7 @@
 
 use super::{fill, parents_are_removed, split_all};
 use crate::cluster_tests::harness::testing::{Cluster, answered, delete, eventually};
-use crate::cluster_tests::tables::indexes::{added, equals_the_table, is_active, update};
+use crate::cluster_tests::tables::indexes::{added, all, equals_the_table, is_active, update};
 use crate::node::Node;
 use meridian_api::admin::{AdminBackend, AdminCall};
 use meridian_api::backend::Backend;
@@ -55,6 +55,12 @@ async fn children_replicate_only_after_their_ancestors() {
     assert_eq!(cluster.get(2, "k0").await, None);
     assert_eq!(cluster.get(2, "k1").await.as_deref(), Some("after"));
     assert_eq!(cluster.get(2, "k19").await.as_deref(), Some("before"));
+    let forwarded = answered(async || all(here, None).await.ok_or("no answer")).await;
+    assert_eq!(
+        forwarded.len(),
+        19,
+        "each frozen partition forwards only its part of a strong scan"
+    );
     let is_drained = |id| !here.hosting.marks(id).unwrap().is_draining();
     assert!(table.retired().filter(|id| here.hosting.holds(*id)).all(is_drained));
     eventually("only the leaves are remembered", async || {

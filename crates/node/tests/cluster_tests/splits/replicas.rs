@@ -4,8 +4,11 @@ use super::{fill, holds, parents_are_removed, split_all};
 use crate::cluster_tests::harness::region::Region;
 use crate::cluster_tests::harness::testing::{Cluster, eventually, put};
 use crate::cluster_tests::tables::streams::turn_on;
+use crate::placement::ownership::may_open;
 use meridian_api::backend::Backend;
+use meridian_base::PartitionId;
 use meridian_control::feature_level::FeatureLevel;
+use meridian_control::region::{PartitionRecord, Stage};
 use meridian_partition::leftovers;
 use meridian_storage::EngineKind;
 use std::collections::BTreeSet;
@@ -51,6 +54,12 @@ async fn a_node_misses_two_generations(engine: EngineKind, has_stream: bool, los
     split_all(region.node(1), "t").await;
     fill(region.node(1), 20, "after").await;
     if !has_stream {
+        assert_eq!(
+            region.node(1).table("t").unwrap().retired().count(),
+            6,
+            "they wait for the absent member"
+        );
+        region.pass(region.repair_delay_ms).await;
         parents_are_removed(region.node(1)).await;
     }
     region.start_node(3).await;
@@ -102,5 +111,21 @@ async fn a_growing_table_splits_by_itself_once_the_feature_level_allows_it() {
     })
     .await;
     holds(node, 100, &"x".repeat(100)).await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_child_of_an_aborted_split_is_never_opened() {
+    let cluster = Cluster::start(1).await;
+    cluster.make_table().await;
+    let node = cluster.node(1);
+    turn_on(node).await;
+    split_all(node, "t").await;
+    let state = node.control.region_state();
+    let real = &state.partitions()[&node.table("t").unwrap().partitions[0]];
+    let pending =
+        |id| PartitionRecord { id, stage: Stage::Pending, ..PartitionRecord::clone(real) };
+    assert!(may_open(node, &state, &pending(real.id)));
+    assert!(!may_open(node, &state, &pending(PartitionId(99))));
     cluster.stop().await;
 }

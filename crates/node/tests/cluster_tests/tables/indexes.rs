@@ -12,7 +12,6 @@ use meridian_model::{
 };
 use meridian_partition::PageRequest;
 use meridian_storage::EngineKind;
-use std::collections::BTreeSet;
 use std::ops::Bound;
 
 pub(crate) fn added(name: &str) -> TableSettings {
@@ -48,7 +47,7 @@ pub(crate) async fn update(node: &Node, settings: &TableSettings) {
 }
 
 /// Key and value of every item of the table, or of every entry of an index.
-async fn all(node: &Node, index: Option<&str>) -> Option<BTreeSet<(String, String)>> {
+pub(crate) async fn all(node: &Node, index: Option<&str>) -> Option<Vec<(String, String)>> {
     let table = node.table("t")?;
     let request = PageRequest {
         start: Bound::Unbounded,
@@ -67,7 +66,9 @@ async fn all(node: &Node, index: Option<&str>) -> Option<BTreeSet<(String, Strin
         _ => String::new(),
     };
     let items = page.items.into_iter().map(|item| item.into_item().unwrap());
-    Some(items.map(|item| (text(&item, "pk"), text(&item, "v"))).collect())
+    let mut found = Vec::from_iter(items.map(|item| (text(&item, "pk"), text(&item, "v"))));
+    found.sort();
+    Some(found)
 }
 
 pub(crate) async fn is_active(node: &Node, name: &str) {

@@ -282,7 +282,12 @@ fn transaction_responses() -> Vec<TransactAnswer> {
         TransactAnswer::Recorded(true),
         TransactAnswer::Recorded(false),
         TransactAnswer::Noted,
-        TransactAnswer::Records(vec![TokenRecord { token: token(), key: vec![5], version: version(), expires_ms: 99 }]),
+        TransactAnswer::Records(vec![TokenRecord {
+            token: token(),
+            key: vec![5],
+            version: version(),
+            expires_ms: 99,
+        }]),
     ]
 }
 
