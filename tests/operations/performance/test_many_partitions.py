@@ -16,19 +16,19 @@ import pytest
 from support.figures import Figures
 from support.meridian import call, cpu_seconds, create_table, insist, playground, put, resident_mb, until
 
-TABLE_PARTITIONS = 100
+TABLE_PARTITIONS_MAX = 100
 PERIOD_S = 10
 
 
-def key_of_each_partition(url, table):
+def key_of_each_partition(url, table, partitions):
     """The segments of a Scan divide the hash space as the partitions of a new table do."""
-    for start in range(0, 15 * TABLE_PARTITIONS, 25):
+    for start in range(0, 15 * partitions, 25):
         puts = [{"PutRequest": {"Item": {"id": {"S": f"key{start + n}"}}}} for n in range(25)]
         left = {table: puts}
         while left:
             left = insist(url, "BatchWriteItem", {"RequestItems": left})["UnprocessedItems"]
-    scan = {"TableName": table, "TotalSegments": TABLE_PARTITIONS, "Limit": 1}
-    pages = [insist(url, "Scan", {**scan, "Segment": segment}) for segment in range(TABLE_PARTITIONS)]
+    scan = {"TableName": table, "TotalSegments": partitions, "Limit": 1}
+    pages = [insist(url, "Scan", {**scan, "Segment": segment}) for segment in range(partitions)]
     return [page["Items"][0]["id"]["S"] for page in pages]
 
 
@@ -86,17 +86,17 @@ def check_failover(figures, victim, url, targets):
 
 @pytest.mark.soak(minutes=3)
 def test_awake_partitions(program, folder, partitions=400, regions=1, rounds=3, percent_max=25):
-    names = ",".join("ab"[:regions])
-    shape = ["--regions", names, "--nodes-per-region", 3, "--partitions", TABLE_PARTITIONS, "--no-console"]
+    names, per_table = ",".join("ab"[:regions]), min(partitions, TABLE_PARTITIONS_MAX)
+    shape = ["--regions", names, "--nodes-per-region", 3, "--partitions", per_table, "--no-console"]
     with Figures() as figures, playground(program, folder, *shape) as running:
         nodes = [node for region in json.loads(running.line)["regions"] for node in region["nodes"]]
         urls = [node["endpoint"] for node in nodes[:3]]
-        tables = [f"table{n}" for n in range(partitions // TABLE_PARTITIONS)]
+        tables = [f"table{n}" for n in range(partitions // per_table)]
         for table in tables:
             create_table(urls[0], table)
             if regions > 1:
                 add_replica(urls[0], table)
-        keys = key_of_each_partition(urls[0], tables[0])
+        keys = key_of_each_partition(urls[0], tables[0], per_table)
         targets = [(table, key) for key in keys for table in tables]
         check_load(figures, nodes, urls, targets, rounds, percent_max)
         check_failover(figures, nodes.pop(2), urls[0], targets)
