@@ -12,13 +12,11 @@
 //!
 //! Tested by `heartbeats/tests.rs` and every seed of the cluster simulation.
 
-mod lease;
 mod message;
 mod participant;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use lease::LocalAcks;
 pub(crate) use participant::Participant;
 
 use crate::Group;

@@ -10,14 +10,16 @@
 
 mod adaptive_timeout;
 mod commit_notice;
+mod local_acks;
 #[cfg(test)]
 mod tests;
+
+pub(crate) use local_acks::LocalAcks;
 
 use crate::codec::{
     Request, Response, decode_response, decode_snapshot_response, encode_request,
     encode_snapshot_head,
 };
-use crate::heartbeats::LocalAcks;
 use crate::purge::Holds;
 use crate::rt;
 use crate::snapshot::{Chunks, GroupSnapshot, SnapshotData};

@@ -10,12 +10,10 @@
 //! Tested by `cluster_tests/regions/two_regions.rs` of `meridian-node`.
 
 use crate::batch::{BatchAck, decode_bundle, encode_bundle};
-use crate::context::Replication;
-use crate::replicator::{self, CALL_TIMEOUT};
 use bytes::Bytes;
 use meridian_base::NodeId;
 use meridian_raft::rt;
-use meridian_transport::{Kind, NODE_BATCHES};
+use meridian_transport::{Kind, Peers};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -36,38 +34,41 @@ impl Announcements {
     fn waiting(&self) -> MutexGuard<'_, BTreeMap<NodeId, Vec<Waiting>>> {
         self.0.lock().expect("no holder panics")
     }
+
+    /// Sends a batch that the receiver can acknowledge without waiting for a commit. The receiver must support bundles.
+    pub async fn call(
+        self: &Arc<Self>,
+        peers: &Peers,
+        to: NodeId,
+        batch: Bytes,
+        timeout: Duration,
+    ) -> Result<BatchAck, String> {
+        let (reply, outcome) = oneshot::channel();
+        let is_first = {
+            let mut waiting = self.waiting();
+            let waiting = waiting.entry(to).or_default();
+            waiting.push((batch, reply));
+            waiting.len() == 1
+        };
+        if is_first {
+            rt::spawn(Arc::clone(self).flush(peers.clone(), to, timeout));
+        }
+        outcome.await.unwrap_or_else(|_| Err(format!("node {to}: no response to an announcement")))
+    }
+
+    async fn flush(self: Arc<Self>, peers: Peers, to: NodeId, timeout: Duration) {
+        rt::sleep(BATCHING_DELAY).await;
+        let mut waiting = self.waiting().remove(&to).unwrap_or_default();
+        while waiting.len() > BUNDLE_MAX {
+            rt::spawn(send(peers.clone(), to, waiting.drain(..BUNDLE_MAX).collect(), timeout));
+        }
+        send(peers, to, waiting, timeout).await;
+    }
 }
 
-/// As [`replicator::call`], for a batch that the receiver can acknowledge without waiting for a commit.
-pub async fn call(node: &Arc<Replication>, to: NodeId, batch: Bytes) -> Result<BatchAck, String> {
-    if node.peers.protocol(to) < Some(NODE_BATCHES) {
-        return replicator::call(node, to, batch).await;
-    }
-    let (reply, outcome) = oneshot::channel();
-    let is_first = {
-        let mut waiting = node.regions.announcements.waiting();
-        let waiting = waiting.entry(to).or_default();
-        waiting.push((batch, reply));
-        waiting.len() == 1
-    };
-    if is_first {
-        rt::spawn(flush(Arc::clone(node), to));
-    }
-    outcome.await.unwrap_or_else(|_| Err(format!("node {to}: no response to an announcement")))
-}
-
-async fn flush(node: Arc<Replication>, to: NodeId) {
-    rt::sleep(BATCHING_DELAY).await;
-    let mut waiting = node.regions.announcements.waiting().remove(&to).unwrap_or_default();
-    while waiting.len() > BUNDLE_MAX {
-        rt::spawn(send(Arc::clone(&node), to, waiting.drain(..BUNDLE_MAX).collect()));
-    }
-    send(node, to, waiting).await;
-}
-
-async fn send(node: Arc<Replication>, to: NodeId, waiting: Vec<Waiting>) {
+async fn send(peers: Peers, to: NodeId, waiting: Vec<Waiting>, timeout: Duration) {
     let bundle = encode_bundle(waiting.iter().map(|(batch, _)| &batch[..]));
-    let Ok(response) = node.peers.call(to, Kind::Replicate, bundle, CALL_TIMEOUT).await else {
+    let Ok(response) = peers.call(to, Kind::Replicate, bundle, timeout).await else {
         return;
     };
     let Some(Ok(acks)) = decode_bundle(&response) else { return };

@@ -48,7 +48,7 @@ pub struct Regions {
     /// Which partitions of the others sleep.
     pub rosters: Rosters,
     pub pauses: Pauses,
-    pub(crate) announcements: Announcements,
+    pub(crate) announcements: Arc<Announcements>,
 }
 
 impl Regions {
@@ -59,7 +59,7 @@ impl Regions {
         global: channel::Receiver<Arc<GlobalState>>,
     ) -> Self {
         Regions {
-            announcements: Announcements::default(),
+            announcements: Arc::default(),
             pauses: Pauses::new(own.clone(), global.clone()),
             own,
             hosting,

@@ -9,10 +9,11 @@
 //!
 //! Tested by `tests.rs`.
 
+use super::Heartbeats;
 use super::message::Beat;
-use super::{Heartbeats, LocalAcks};
 use crate::election_guard::ElectionGuard;
 use crate::machine::Machine;
+use crate::network::LocalAcks;
 use crate::rt;
 use crate::ticks::Ticks;
 use crate::timing::Timing;

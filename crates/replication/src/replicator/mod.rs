@@ -9,7 +9,6 @@
 pub mod copy;
 pub mod idempotency_tokens;
 
-use crate::announcements;
 use crate::batch::{BatchAck, SequencedBatch};
 use crate::context::Replication;
 use crate::progress::Progress;
@@ -25,7 +24,7 @@ use meridian_raft::rt;
 use meridian_replica::partitions::hosting::HostedPartition;
 use meridian_replica::partitions::pipeline::Order;
 use meridian_replica::tasks::attempts::Retries;
-use meridian_transport::Kind;
+use meridian_transport::{Kind, NODE_BATCHES};
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -42,7 +41,7 @@ const SHARE_BYTES_MIN: usize = 16 * 1024;
 /// Batches of one partition on their way.
 const BATCHES_MAX: usize = 64;
 /// How long a batch may take while the answers come no nearer to it. That a node is gone is known before.
-pub const CALL_TIMEOUT: Duration = Duration::from_secs(60);
+const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// Initial and maximum backoff after a failure.
 pub const BACKOFF_MIN: Duration = Duration::from_millis(20);
 pub const BACKOFF_MAX: Duration = Duration::from_millis(250);
@@ -419,7 +418,9 @@ impl<'f> Stream<'f> {
         let (feed, to) = (self.feed, self.route()?);
         let closed = self.sender.closed_with(upto);
         // Behind unacknowledged changes, it could delay the whole bundle.
-        let is_bundled = !self.is_probing && self.sender.acked_position() >= upto;
+        let is_bundled = !self.is_probing
+            && self.sender.acked_position() >= upto
+            && feed.node.peers.protocol(to) >= Some(NODE_BATCHES);
         let stable = feed.node.stable(&feed.hosted.spec);
         let batch = feed.batch((after, upto), changes, closed, stable);
         let payload =
@@ -431,7 +432,8 @@ impl<'f> Stream<'f> {
             self.sender.acked(upto, closed.unwrap_or_default());
         }
         self.in_flight.push_back(if is_bundled {
-            Box::pin(announcements::call(&feed.node, to, payload))
+            let (announcements, peers) = (&feed.node.regions.announcements, &feed.node.peers);
+            Box::pin(announcements.call(peers, to, payload, CALL_TIMEOUT))
         } else {
             Box::pin(call(&feed.node, to, payload))
         });

@@ -43,7 +43,7 @@ impl LocalAcks {
     }
 
     /// Allows one local acknowledgement for each of these members, and none for the others.
-    pub(super) fn offer(&self, members: BTreeMap<NodeId, (Vote, u64)>) {
+    pub(crate) fn offer(&self, members: BTreeMap<NodeId, (Vote, u64)>) {
         let mut state = self.state();
         if state.pending_reads == 0 {
             state.offered = members;
