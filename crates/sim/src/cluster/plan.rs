@@ -6,6 +6,7 @@
 use crate::cluster::record::event::{Event, Kind};
 use crate::random::Dice;
 use meridian_raft::rt::Planted;
+use meridian_replica::options::SplitLimits;
 use std::collections::BTreeSet;
 use std::fmt;
 use std::time::Duration;
@@ -58,6 +59,7 @@ pub struct Plan {
     pub idle_before_sleep: Option<Duration>,
     /// The run lasts until the property `cleanup` holds, which takes several more seconds.
     pub awaits_cleanup: bool,
+    pub splits: SplitLimits,
     enabled: BTreeSet<Event>,
 }
 
@@ -96,7 +98,8 @@ impl Plan {
             auto_fail_ms: dice.chance(250).then_some(3_000),
             repair_delay_ms: if dice.chance(300) { 4_000 } else { 300_000 },
             idle_before_sleep: dice.chance(700).then_some(Duration::from_secs(2)),
-            awaits_cleanup: dice.chance(400),
+            awaits_cleanup: dice.chance(500),
+            splits: split_limits(&mut dice),
             enabled,
         }
     }
@@ -110,6 +113,18 @@ impl Plan {
         let enabled: Vec<Event> = events.iter().copied().filter(|e| self.enables(*e)).collect();
         dice.pick(&enabled)
     }
+}
+
+/// An item has about 15 bytes, and a busy table gets about 20 requests per second.
+fn split_limits(dice: &mut Dice) -> SplitLimits {
+    let mut limits = SplitLimits::default();
+    if dice.chance(300) {
+        limits.bytes = dice.between(300, 700);
+    }
+    if dice.chance(200) {
+        (limits.requests_per_second, limits.sustained) = (10, Duration::from_secs(6));
+    }
+    limits
 }
 
 /// A bug that can be planted in the nodes.

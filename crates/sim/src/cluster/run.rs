@@ -4,7 +4,7 @@
 use crate::cluster::faults;
 use crate::cluster::hosts::surroundings::Surroundings;
 use crate::cluster::operator::session::Session;
-use crate::cluster::operator::{nodes, regions, setup, tables};
+use crate::cluster::operator::{nodes, regions, setup, splits, tables};
 use crate::cluster::outcome::{Coverage, Outcome};
 use crate::cluster::plan::{Bug, Plan, REGIONS};
 use crate::cluster::properties::{cleanup, contents, health, monitor};
@@ -131,6 +131,7 @@ async fn scenario(world: Arc<World>) {
     let operators = vec![
         rt::spawn(regions::run(Arc::clone(&world), items)),
         rt::spawn(nodes::run(Arc::clone(&world))),
+        rt::spawn(splits::run(Arc::clone(&world))),
         rt::spawn(tables::change(Arc::clone(&world))),
         rt::spawn(tables::restore(Arc::clone(&world), items)),
     ];

@@ -6,7 +6,7 @@ use crate::cluster::plan::{REGIONS, Site};
 use crate::cluster::router::Router;
 use meridian_base::NodeId;
 use meridian_control::global::{GlobalState, RegionStatus};
-use meridian_control::region::TableRecord;
+use meridian_control::region::{RegionState, TableRecord};
 use meridian_raft::rt;
 use std::collections::BTreeSet;
 use std::ops::Deref;
@@ -126,10 +126,13 @@ impl World {
         Some(self.global()?.regions().get(REGIONS[region])?.status.clone())
     }
 
-    /// A table in the newest state that a running node of a region has.
-    pub fn table(&self, region: usize, name: &str) -> Option<Arc<TableRecord>> {
+    /// The newest state that a running node of a region has.
+    pub fn region_state(&self, region: usize) -> Option<Arc<RegionState>> {
         let nodes = self.hosts_of(region).into_iter().filter_map(|host| host.node());
-        let newest = nodes.map(|node| node.control.region_state()).max_by_key(|s| s.applied())?;
-        newest.tables().get(name).map(|table| table.arc())
+        nodes.map(|node| node.control.region_state()).max_by_key(|state| state.applied())
+    }
+
+    pub fn table(&self, region: usize, name: &str) -> Option<Arc<TableRecord>> {
+        self.region_state(region)?.tables().get(name).map(|table| table.arc())
     }
 }

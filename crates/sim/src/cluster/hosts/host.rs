@@ -250,7 +250,7 @@ impl Host {
             snapshot_bytes_per_s_max: 1 << 20,
             rollback_check_timeout: ROLLBACK_CHECK_TIMEOUT,
             index_read_wait: Duration::ZERO,
-            splits: Default::default(),
+            splits: plan.splits,
             disk_free_bytes_min: RESERVE_BYTES,
             free_bytes: Arc::new(move |_| {
                 let is_short = faults.short.load(Relaxed) + faults.full.load(Relaxed) > 0;

@@ -9,4 +9,5 @@ pub mod rebuild;
 pub mod regions;
 pub mod session;
 pub mod setup;
+pub mod splits;
 pub mod tables;

@@ -1,10 +1,12 @@
-//! The property `cleanup`: a healthy cluster without writes deletes all tombstones, and every node deletes the
-//! replicas that it no longer holds.
+//! The property `cleanup`: a healthy cluster without writes deletes all tombstones and drains the parents of splits,
+//! and every node holds exactly the replicas that are assigned to it and the items that they have counted.
 
+use crate::cluster::workload::tables::ACCOUNTS;
 use crate::cluster::world::World;
-use meridian_base::GroupId;
+use meridian_base::{GroupId, TableId};
+use meridian_control::region::{PartitionRecord, RegionState, Stage};
 use meridian_node::Node;
-use meridian_partition::{layout, leftovers};
+use meridian_partition::{Consumer, Header, layout, leftovers};
 use meridian_storage::{Control, Range};
 
 /// Describes the first thing that is not deleted yet.
@@ -17,31 +19,69 @@ pub fn check(world: &World) -> Result<(), String> {
 
 fn check_node(node: &Node) -> Result<(), String> {
     let (state, engine) = (node.control.region_state(), node.engine.as_ref());
-    let held = || state.partitions().values().filter(|record| record.replicas.holds(node.id()));
+    let records = state.partitions().values().map(|record| &**record);
+    let held: Vec<&PartitionRecord> =
+        records.filter(|record| record.replicas.holds(node.id())).collect();
     for table in leftovers::tables_held(engine).map_err(|e| e.to_string())? {
-        if !held().any(|record| record.table == table) {
-            return Err(format!("the items of table {table} are left"));
-        }
-        let mut has_tombstone = false;
-        let scanned =
-            engine.scan(Range::prefix(&layout::tombstone_key(table, &[])), &mut |_, _| {
-                has_tombstone = true;
-                Control::Break(())
-            });
-        scanned.map_err(|error| error.to_string())?;
-        if has_tombstone {
-            let name = state.table_by_id(table).map(|table| &table.name);
-            return Err(format!("tombstones of {name:?} are left"));
-        }
+        check_table(node, table, &held).map_err(|why| {
+            format!("table {:?}: {why}", state.table_by_id(table).map(|table| &table.name))
+        })?;
+    }
+    for parent in held.iter().filter(|record| record.stage == Stage::Retired) {
+        check_parent(node, &state, parent)?;
     }
     let in_engine = leftovers::partitions_held(engine).map_err(|e| e.to_string())?;
     let in_engine = in_engine.into_iter().map(GroupId::Partition);
     for group in in_engine.chain(node.log.unopened().into_iter().map(GroupId::from_u64)) {
         if let GroupId::Partition(id) = group
-            && !held().any(|record| record.id == id)
+            && !held.iter().any(|record| record.id == id)
         {
             return Err(format!("the replica of partition {id} is left"));
         }
     }
     Ok(())
+}
+
+fn check_table(node: &Node, table: TableId, held: &[&PartitionRecord]) -> Result<(), String> {
+    let mut owned = 0;
+    for record in held.iter().filter(|record| record.table == table && record.stage.is_active()) {
+        let header = node.engine.get(&layout::header_key(record.id)).map_err(|e| e.to_string())?;
+        let header = header.map(|bytes| Header::decode(&bytes)).transpose();
+        let counted = header.map_err(|e| e.to_string())?.unwrap_or_default().items;
+        let found = count(node, layout::items(table, &record.range))?;
+        if found != counted {
+            return Err(format!("partition {} counts {counted} of {found} items", record.id));
+        }
+        owned += found;
+    }
+    let items = count(node, Range::prefix(&layout::item_key(table, &[])))?;
+    let tombstones = count(node, Range::prefix(&layout::tombstone_key(table, &[])))?;
+    if items != owned || tombstones > 0 {
+        return Err(format!("{} items and {tombstones} tombstones are left", items - owned));
+    }
+    Ok(())
+}
+
+/// Only a stream or findings may keep a parent.
+fn check_parent(node: &Node, state: &RegionState, parent: &PartitionRecord) -> Result<(), String> {
+    let marks = node.hosting.marks(parent.id).unwrap_or_default();
+    if marks.cursors.keys().any(|consumer| *consumer != Consumer::Stream) {
+        return Err(format!("the parent {} is still read: {:?}", parent.id, marks.cursors));
+    }
+    // Transactions leave decisions and tokens, which are kept for longer than a run lasts.
+    let has_transactions =
+        state.table_by_id(parent.table).is_some_and(|table| table.name == ACCOUNTS);
+    if state.may_remove(parent, node.options.clock.now_ms()) && !has_transactions {
+        return Err(format!("the parent {} is not removed", parent.id));
+    }
+    Ok(())
+}
+
+fn count(node: &Node, range: Range) -> Result<u64, String> {
+    let mut keys = 0;
+    let scanned = node.engine.scan(range, &mut |_, _| {
+        keys += 1;
+        Control::Continue(())
+    });
+    scanned.map(|()| keys).map_err(|error| error.to_string())
 }

@@ -115,7 +115,8 @@ pub async fn check_replicas(world: &Arc<World>) {
             let state = host.node()?.control.region_state();
             let missing = state.partitions().values().find(|record| {
                 let voters = &record.replicas.voters;
-                voters.len() > 1
+                record.stage.is_active()
+                    && voters.len() > 1
                     && voters.contains(&host.id)
                     && !compared.contains(&(Some(host.id.0), Some(record.id.0)))
             });

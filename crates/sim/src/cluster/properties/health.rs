@@ -65,7 +65,7 @@ pub fn redundancy(world: &World) -> Result<(), String> {
     })
 }
 
-/// [`redundancy`], and every region, table, index and table replica is active.
+/// [`redundancy`], and every region, table, index and table replica is active, and every split has ended.
 pub fn health(world: &World) -> Result<(), String> {
     redundancy(world)?;
     let newest = world.global().ok_or("no node runs")?;
@@ -92,6 +92,7 @@ pub fn health(world: &World) -> Result<(), String> {
         }
         for table in state.tables().values() {
             let name = &table.name;
+            require(!table.has_split_in_progress(), || format!("{name} has {:?}", table.splits))?;
             require(table.status == TableStatus::Active, || {
                 format!("{name} is {:?}", table.status)
             })?;

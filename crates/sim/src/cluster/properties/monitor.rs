@@ -1,4 +1,4 @@
-//! Samples the nodes' internal state throughout a run: leaders, announced closed timestamps and
+//! Samples the nodes' internal state throughout a run: leaders, splits, announced closed timestamps and
 //! region statuses. It checks the property `one-leader`: no term of a group has two leaders.
 
 use crate::cluster::plan::{REGIONS, Site};
@@ -6,6 +6,7 @@ use crate::cluster::record::event::Event;
 use crate::cluster::world::World;
 use meridian_base::{GroupId, Hlc, NodeId};
 use meridian_control::global::RegionStatus;
+use meridian_control::region::{RegionState, Stage};
 use meridian_node::Node;
 use meridian_raft::rt;
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,6 +22,8 @@ type Term = (Option<Site>, GroupId, u64);
 struct Monitor {
     leaders: BTreeMap<Term, NodeId>,
     snapshots: BTreeSet<(Term, NodeId)>,
+    /// The newest state of each site.
+    states: BTreeMap<Site, Arc<RegionState>>,
 }
 
 pub async fn run(world: Arc<World>) {
@@ -30,6 +33,7 @@ pub async fn run(world: Arc<World>) {
         for host in world.hosts() {
             let Some(node) = host.node() else { continue };
             monitor.sample_leaders(&world, host.site, &node);
+            monitor.sample_splits(&world, host.site, node.control.region_state());
             sample_closed_timestamps(&world, &node);
         }
         let lost =
@@ -39,6 +43,30 @@ pub async fn run(world: Arc<World>) {
 }
 
 impl Monitor {
+    fn sample_splits(&mut self, world: &World, site: Site, state: Arc<RegionState>) {
+        let known = self.states.entry(site).or_insert_with(|| Arc::clone(&state));
+        if state.applied() <= known.applied() {
+            return;
+        }
+        let before = std::mem::replace(known, Arc::clone(&state));
+        for record in before.partitions().values() {
+            let has_table = state.table_by_id(record.table).is_some();
+            match (record.stage, state.partitions().get(&record.id).map(|now| now.stage)) {
+                (Stage::Splitting, Some(Stage::Active)) => world.journal.count(Event::SplitAborted),
+                (Stage::Active | Stage::Splitting, Some(Stage::Retired)) => {
+                    world.journal.count(Event::SplitFinished);
+                }
+                (Stage::Retired, None) if has_table => world.journal.count(Event::ParentRemoved),
+                _ => {}
+            }
+        }
+        for record in state.partitions().values() {
+            if let (Some(region), Some(parent)) = (state.region(), record.parent) {
+                world.changes.descends(region, record.id, parent);
+            }
+        }
+    }
+
     fn sample_leaders(&mut self, world: &World, site: Site, node: &Node) {
         let global = node.hosting.global().map(|group| group.id());
         for group in node.hosting.groups() {

@@ -38,6 +38,7 @@ struct Seen {
     /// In the order in which they were first applied.
     tables: BTreeMap<TableId, Vec<Change>>,
     closed: BTreeMap<(RegionId, PartitionId), Hlc>,
+    parents: BTreeMap<(RegionId, PartitionId), PartitionId>,
     /// The versions of each partition's own writes, by their positions.
     written: BTreeMap<(RegionId, PartitionId), BTreeMap<Position, Hlc>>,
     destroyed: BTreeSet<Site>,
@@ -118,7 +119,11 @@ impl Changes {
             let detail = format!("replicas differ at position {}: {change:?}", record.position);
             return self.journal.violation("replicas-agree", detail);
         }
-        let closed = seen.closed.get(&(record.origin.region, record.origin.partition));
+        let region = record.origin.region;
+        let lineage = std::iter::successors(Some(record.origin.partition), |id| {
+            seen.parents.get(&(region, *id)).copied()
+        });
+        let closed = lineage.filter_map(|id| seen.closed.get(&(region, id))).max();
         if let Some(closed) = closed.filter(|w| change.is_local && change.version.hlc <= **w) {
             let detail = format!(
                 "{site} wrote {} at {}, but had announced the closed timestamp {closed}",
@@ -135,6 +140,11 @@ impl Changes {
             self.entry(site, format_args!("{verb} {:?} at {}", change.value, change.version));
         seen.histories.entry((table, change.key.clone())).or_default().push(entry);
         seen.tables.entry(table).or_default().push(change);
+    }
+
+    /// A child must keep the promises of its parent.
+    pub fn descends(&self, region: RegionId, child: PartitionId, parent: PartitionId) {
+        self.seen().parents.insert((region, child), parent);
     }
 
     /// A partition has promised to write nothing more at or below `closed`.

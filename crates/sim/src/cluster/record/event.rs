@@ -79,6 +79,7 @@ events! {
         IndexAdded
         IndexRemoved
         Restore
+        PartitionSplit
     }
     State {
         WriteAcknowledged
@@ -101,11 +102,19 @@ events! {
         SleepingTimestampClosed
         Backfill
         CleanupFinished
+        SplitFinished
+        SplitBySize
+        SplitByLoad
+        SplitAborted
+        ParentRemoved
+        ChildShardRead
     }
 }
 
-/// The states that are recognized by the start of a node's log message.
-pub const LOGGED: [(&str, Event); 6] = [
+/// The states that are recognized by a part of a node's log line.
+pub const LOGGED: [(&str, Event); 8] = [
+    ("cause=\"size\"", Event::SplitBySize),
+    ("cause=\"load\"", Event::SplitByLoad),
     ("a transaction that was left behind is finished", Event::TransactionRecovered),
     ("a majority of the other regions cannot reach the region", Event::RegionLostAutomatically),
     ("a replica was rebuilt from a peer", Event::ReplicaRebuilt),

@@ -36,10 +36,10 @@ impl<S: Subscriber> Layer<S> for Capture {
             };
         });
         let (journal, process, level) = (&self.0, rt::current_process(), *event.metadata().level());
-        if let Some((_, state)) = LOGGED.iter().find(|(start, _)| message.starts_with(start)) {
+        let line = format!("node {} {level} {message}{fields}", node_of(process));
+        if let Some((_, state)) = LOGGED.iter().find(|(part, _)| line.contains(part)) {
             journal.count(*state);
         }
-        let line = format!("node {} {level} {message}{fields}", node_of(process));
         journal.log(&line, level <= Level::WARN);
         let is_ours = event.metadata().target().starts_with("meridian");
         if level == Level::ERROR && is_ours && !journal.is_excused(process) {

@@ -1,5 +1,5 @@
 //! A consumer of the stream of [`ITEMS`] in the home region, and the property `streams`: it gets
-//! every state of every item once and in order.
+//! every state of every item once and in order, if it reads each shard after its parent.
 
 use crate::cluster::record::event::Event;
 use crate::cluster::workload::client::{Client, Failure};
@@ -18,10 +18,19 @@ fn append(states: &mut States, key: String, value: Option<u64>) {
     }
 }
 
+struct Shard {
+    id: Value,
+    parent: Value,
+    /// Null once the shard has been read to its end.
+    iterator: Value,
+    /// The sequence number of its last record.
+    last: u128,
+}
+
 pub struct Consumer {
     client: Client,
-    /// The iterator of each shard, and the sequence number of its last record.
-    shards: Vec<(Value, u128)>,
+    /// The shards that have been opened, each after its parent.
+    shards: Vec<Shard>,
     states: States,
 }
 
@@ -36,28 +45,39 @@ impl Consumer {
         consumer
     }
 
-    async fn open(&mut self) -> Result<Vec<(Value, u128)>, Failure> {
+    /// Opens the shards that have no parent, or whose parent has been read to its end.
+    async fn open(&mut self) -> Result<(), Failure> {
         let client = &mut self.client;
         let table = client.send(Operation::DescribeTable, &json!({"TableName": ITEMS})).await?;
         let arn = &table["Table"]["LatestStreamArn"];
         let stream = client.send(Operation::DescribeStream, &json!({"StreamArn": arn})).await?;
-        let mut shards = Vec::new();
+        let mut opened = Vec::new();
         for shard in stream["StreamDescription"]["Shards"].as_array().into_iter().flatten() {
-            let body = json!({"StreamArn": arn, "ShardId": shard["ShardId"], "ShardIteratorType": "TRIM_HORIZON"});
-            shards.push((
-                client.send(Operation::GetShardIterator, &body).await?["ShardIterator"].take(),
-                0,
-            ));
+            let (id, parent) = (shard["ShardId"].clone(), shard["ParentShardId"].clone());
+            let ended = self.shards.iter().find(|one| one.id == parent && one.iterator.is_null());
+            if self.shards.iter().any(|one| one.id == id) || !parent.is_null() && ended.is_none() {
+                continue;
+            }
+            let last = ended.map_or(0, |parent| parent.last);
+            let body =
+                json!({"StreamArn": arn, "ShardId": id, "ShardIteratorType": "TRIM_HORIZON"});
+            let mut response = client.send(Operation::GetShardIterator, &body).await?;
+            opened.push(Shard { id, parent, iterator: response["ShardIterator"].take(), last });
         }
-        Ok(shards)
+        self.shards.extend(opened);
+        Ok(())
     }
 
-    /// Reads one page of each shard.
+    /// Reads one page of each open shard.
     async fn read(&mut self) -> Result<(), Failure> {
-        if self.shards.is_empty() {
-            self.shards = self.open().await?;
+        let lacks_children = |shard: &Shard| {
+            shard.iterator.is_null() && !self.shards.iter().any(|other| other.parent == shard.id)
+        };
+        if self.shards.is_empty() || self.shards.iter().any(lacks_children) {
+            self.open().await?;
         }
-        for (iterator, last) in &mut self.shards {
+        let open = self.shards.iter_mut().filter(|shard| !shard.iterator.is_null());
+        for Shard { parent, iterator, last, .. } in open {
             let body = json!({"ShardIterator": iterator});
             let mut page = self.client.send(Operation::GetRecords, &body).await?;
             *iterator = page["NextShardIterator"].take();
@@ -66,6 +86,9 @@ impl Consumer {
                 page["Records"].as_array().into_iter().flatten().map(|one| &one["dynamodb"])
             {
                 journal.count(Event::StreamRecordRead);
+                if !parent.is_null() {
+                    journal.count(Event::ChildShardRead);
+                }
                 let number = record["SequenceNumber"].as_str().and_then(|text| text.parse().ok());
                 let (key, old) = (key_of(&record["Keys"]), value_of(&record["OldImage"]));
                 let before = self.states.get(&key).and_then(|states| *states.last()?);

@@ -1,0 +1,47 @@
+//! Splits partitions of any table or index, in any region. Each request is sent once; whatever comes of it, the
+//! split must end.
+
+use crate::cluster::operator::session::Session;
+use crate::cluster::record::event::Event;
+use crate::cluster::world::World;
+use meridian_base::NodeId;
+use meridian_raft::rt;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+pub async fn run(world: Arc<World>) {
+    let mut operator = Session::new(&world, "splits");
+    while operator.next_action(&[Event::PartitionSplit]).await.is_some() {
+        let Some(host) = operator.dice.pick(&world.hosts()) else { continue };
+        let Some(state) = world.region_state(host.site.region) else { continue };
+        let active = state.partitions().values().filter(|record| record.stage.is_active());
+        let active: Vec<_> =
+            active.map(|record| (record.id, record.replicas.voters.clone())).collect();
+        let Some((id, voters)) = operator.dice.pick(&active) else { continue };
+        let Some(response) = host.call(|node| async move { node.split_partition(id).await }) else {
+            continue;
+        };
+        let what = format!("partition {id} of {}, on node {}", host.site, host.id);
+        world.journal.event(Event::PartitionSplit, &what);
+        world.journal.set_waiting("splits", Some(what));
+        if operator.dice.chance(300) {
+            crash_one_of(&mut operator, &voters).await;
+        }
+        let result = response.await.unwrap_or_else(|_| Err("the process ended".to_owned()));
+        world.journal.note(format_args!("the split of partition {id} returns {result:?}"));
+    }
+}
+
+/// A split takes milliseconds, so a random fault would rarely interrupt it.
+async fn crash_one_of(operator: &mut Session, voters: &[NodeId]) {
+    let world = Arc::clone(&operator.world);
+    rt::sleep(operator.dice.millis(0, 20 + 10 * world.plan.sync_ms_max)).await;
+    let hosts = world.hosts_where(|host| voters.contains(&host.id));
+    let Some(host) = operator.dice.pick(&hosts) else { return };
+    if world.is_turbulent.load(Relaxed) && world.calm.try_read().is_ok() {
+        let is_power_loss = operator.dice.chance(500);
+        let fault = if is_power_loss { Event::PowerLoss } else { Event::Kill };
+        world.journal.event(fault, format_args!("node {}, during a split", host.id));
+        host.crash(is_power_loss);
+    }
+}
