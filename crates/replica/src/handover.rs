@@ -50,6 +50,12 @@ impl NodeContext {
         consumer: Consumer,
         prefers_local: bool,
     ) -> bool {
+        if matches!(consumer, Consumer::Index(_)) && rt::is_planted(rt::Planted::EarlyIndexHandover)
+            || matches!(consumer, Consumer::Region(_))
+                && rt::is_planted(rt::Planted::EarlyRegionHandover)
+        {
+            return true;
+        }
         let proves = |marks: &Marks| marks.seal.is_some() && !marks.cursors.contains_key(&consumer);
         // The child is in the catalog, so a parent that is not has been removed.
         let Some(record) = self.catalog().partition(parent).cloned() else { return true };

@@ -11,12 +11,16 @@ use crate::node::Node;
 use meridian_base::PartitionId;
 use meridian_control::region::{PartitionRecord, RegionState, Stage};
 use meridian_partition::{PartitionError, PartitionReplica, PartitionSpec, ownership};
+use meridian_raft::rt;
 use meridian_replica::partitions::partition_machine::Access;
 use meridian_storage::Engine;
 use std::sync::Arc;
 
 /// Whether no ancestor of a partition owns its items on this node.
 pub fn may_open(node: &Node, state: &RegionState, record: &PartitionRecord) -> bool {
+    if rt::is_planted(rt::Planted::EarlyChild) {
+        return true;
+    }
     let Some(parent) = record.parent else { return true };
     // A lagging catalog may show the children of an aborted split. Opening them would delete the items of the
     // children for which the parent was sealed later.
@@ -55,14 +59,19 @@ pub fn open(
     has_log: bool,
     stage: Stage,
 ) -> Result<PartitionReplica, PartitionError> {
-    if !has_log && ownership::is_newborn(engine.as_ref(), &spec)? {
+    if !has_log
+        && ownership::is_newborn(engine.as_ref(), &spec)?
+        && !rt::is_planted(rt::Planted::NewbornDeleted)
+    {
         // Its log begins after the seal, so it cannot restore the parent's writes after a crash.
-        engine.persist()?;
+        if !rt::is_planted(rt::Planted::UnpersistedBirth) {
+            engine.persist()?;
+        }
     } else if !has_log {
         // What the engine holds was left by a replica whose log was dropped.
         PartitionReplica::for_install(Arc::clone(&engine), spec.clone()).destroy()?;
     }
-    if stage == Stage::Retired {
+    if stage == Stage::Retired && !rt::is_planted(rt::Planted::RetiredOwner) {
         ownership::disown_if_empty(engine.as_ref(), spec.partition)?;
     }
     PartitionReplica::open_or_empty(engine, spec)

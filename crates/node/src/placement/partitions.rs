@@ -359,6 +359,11 @@ pub(crate) async fn close(node: &Node, partition: PartitionId, has_moved: bool) 
         return false;
     }
     let (Some(spec), engine) = (spec, Arc::clone(&node.engine)) else { return true };
+    if rt::is_planted(rt::Planted::ParentDeletesItems) {
+        let mut batch = meridian_storage::Batch::new();
+        batch.delete(meridian_partition::layout::disowned_key(partition));
+        let _ = engine.write(batch);
+    }
     let gone = rt::blocking(move || PartitionReplica::for_install(engine, spec).destroy()).await;
     if let Err(why) = gone {
         tracing::warn!(partition = partition.0, %why, "cannot delete the data of a removed replica");

@@ -225,7 +225,11 @@ impl Splitter {
             return Ok(None);
         };
         let ((header, marks), expected_epoch) = (self.hosted.replica.state(), record.epoch);
-        let Some(seal) = &marks.seal else {
+        let is_overlooked = |seal: &Seal| {
+            rt::is_planted(rt::Planted::AbortAfterSeal)
+                && !seal.children.into_iter().all(|child| has_committed(&self.node, child))
+        };
+        let Some(seal) = marks.seal.as_ref().filter(|seal| !is_overlooked(seal)) else {
             return self
                 .propose(SplitCommand::Abort { parent, expected_epoch })
                 .await
@@ -244,7 +248,9 @@ impl Splitter {
             replica.marks().seal.is_some()
                 && can_sleep(replica, &Default::default()).unwrap_or(false)
         };
-        if !self.hosted.replica.inspect(is_drained).await {
+        if !self.hosted.replica.inspect(is_drained).await
+            && !rt::is_planted(rt::Planted::EarlyParentRemoval)
+        {
             return Err("the parent is not drained yet".to_owned());
         }
         // A member that misses the seal loses its items, and needs snapshots of both children.

@@ -9,6 +9,7 @@ use futures_util::future::join_all;
 use meridian_api::transactions::transact::TransactWriteOutcome;
 use meridian_control::region::PartitionRecord;
 use meridian_partition::transact::{KEPT_MS, Place, Token, Transact, TransactAnswer};
+use meridian_raft::rt;
 use meridian_replica::refused::ItemError;
 
 /// Added to the lifetime of tokens, for the difference between clocks.
@@ -22,6 +23,9 @@ impl Node {
         token: &Token,
         parts: &Parts,
     ) -> Result<Option<TransactWriteOutcome>, Failure> {
+        if rt::is_planted(rt::Planted::ForgottenToken) {
+            return Ok(None);
+        }
         let (catalog, now_ms) = (self.catalog(), self.options.clock.now_ms());
         let state = catalog.state();
         let is_recent = |ancestor: &&PartitionRecord| {

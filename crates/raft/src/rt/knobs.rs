@@ -26,6 +26,30 @@ pub enum Planted {
     UnarchivedParent,
     /// A restore reads the child of a split without the history of its parent.
     ForgottenParent,
+    /// A child updates an index without waiting for its parent.
+    EarlyIndexHandover,
+    /// A child replicates to other regions without waiting for its parent.
+    EarlyRegionHandover,
+    /// A sealed parent serves reads.
+    DisownedRead,
+    /// A replica that has no state yet serves reads.
+    EmptyRead,
+    /// A child is opened while its parent still owns the items.
+    EarlyChild,
+    /// A child without a Raft log is deleted as a leftover.
+    NewbornDeleted,
+    /// A new replica of a retired parent owns the items of its range.
+    RetiredOwner,
+    /// Removing a parent's replica deletes the items of its range.
+    ParentDeletesItems,
+    /// A retried transaction is not looked up in the ancestors of its partitions.
+    ForgottenToken,
+    /// A split whose children have no leaders yet is aborted although the parent is sealed.
+    AbortAfterSeal,
+    /// A retired parent is removed before it is drained.
+    EarlyParentRemoval,
+    /// A child is opened before its parent's writes are durable in the engine.
+    UnpersistedBirth,
 }
 
 /// The default changes nothing.

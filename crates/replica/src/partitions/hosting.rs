@@ -220,6 +220,8 @@ impl HostedPartition {
     fn check_access(&self) -> Result<(), Refused> {
         match self.replica.access() {
             Access::Owner => Ok(()),
+            Access::Empty if rt::is_planted(rt::Planted::EmptyRead) => Ok(()),
+            Access::Disowned if rt::is_planted(rt::Planted::DisownedRead) => Ok(()),
             Access::Empty => Err(Refused::NotLeader { hint: None }),
             Access::Disowned => Err(Refused::Elsewhere),
         }

@@ -2,6 +2,7 @@
 //!
 //! Tested by `tests.rs`: a planted bug is found, and its seed replays.
 
+pub mod bugs;
 mod faults;
 mod hosts;
 mod operator;

@@ -4,8 +4,8 @@
 //! that an even mix of all faults would rarely produce.
 
 use crate::cluster::record::event::{Event, Kind};
+use crate::cluster::workload::tables::{ACCOUNTS, COLD, ITEMS, REGISTERS, SCRATCH};
 use crate::random::Dice;
-use meridian_raft::rt::Planted;
 use meridian_replica::options::SplitLimits;
 use std::collections::BTreeSet;
 use std::fmt;
@@ -15,9 +15,6 @@ use xxhash_rust::xxh64::xxh64;
 pub const REGIONS: [&str; 3] = ["ap-sim-1", "eu-sim-1", "us-sim-1"];
 /// Wall clocks are off by at most this, so that any two are within the documented 250 ms.
 pub const CLOCK_OFFSET_MS_MAX: u64 = 100;
-
-/// How many seeds a search for a planted bug may take.
-const SEARCH_SEEDS_MAX: usize = 40;
 
 /// A region until it is rebuilt without its data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -60,6 +57,8 @@ pub struct Plan {
     /// The run lasts until the property `cleanup` holds, which takes several more seconds.
     pub awaits_cleanup: bool,
     pub splits: SplitLimits,
+    /// The table whose partitions in the home region get most of the operator's splits.
+    pub split_table: &'static str,
     enabled: BTreeSet<Event>,
 }
 
@@ -100,6 +99,7 @@ impl Plan {
             idle_before_sleep: dice.chance(700).then_some(Duration::from_secs(2)),
             awaits_cleanup: dice.chance(500),
             splits: split_limits(&mut dice),
+            split_table: [ITEMS, ITEMS, COLD, REGISTERS, ACCOUNTS, SCRATCH][dice.place(6)],
             enabled,
         }
     }
@@ -125,66 +125,4 @@ fn split_limits(dice: &mut Dice) -> SplitLimits {
         (limits.requests_per_second, limits.sustained) = (10, Duration::from_secs(6));
     }
     limits
-}
-
-/// A bug that can be planted in the nodes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Bug {
-    /// Its name on the command line.
-    pub name: &'static str,
-    /// The property whose violation reveals it.
-    pub property: &'static str,
-    pub(super) planted: Planted,
-    /// What a seed must enable to have a fair chance of revealing it.
-    needs: &'static [Event],
-}
-
-pub const BUGS: [Bug; 6] = [
-    Bug {
-        name: "early-cursor",
-        property: "convergence",
-        planted: Planted::EarlyCursor,
-        needs: &[Event::RegionOutage],
-    },
-    Bug {
-        name: "early-tombstone-drop",
-        property: "convergence",
-        planted: Planted::EarlyTombstoneDrop,
-        needs: &[Event::RegionOutage],
-    },
-    Bug {
-        name: "evacuation-without-proof",
-        property: "evacuation",
-        planted: Planted::EvacuationWithoutProof,
-        needs: &[Event::Evacuation],
-    },
-    Bug {
-        name: "early-sleeping-timestamp",
-        property: "closed-timestamps",
-        planted: Planted::EarlySleepingTimestamp,
-        needs: &[Event::NodeIsolated],
-    },
-    Bug {
-        name: "skipped-index-update",
-        property: "indexes",
-        planted: Planted::SkippedIndexUpdate,
-        needs: &[Event::PowerLoss],
-    },
-    Bug {
-        name: "only-initial-peers",
-        property: "liveness",
-        planted: Planted::OnlyInitialPeers,
-        needs: &[Event::AllNodesReplaced],
-    },
-];
-
-/// The seeds that a search for a planted bug tries: small clusters that enable what it needs.
-pub fn seeds_for(bug: Bug) -> impl Iterator<Item = u64> {
-    let is_promising = move |seed: &u64| {
-        let plan = Plan::of(*seed);
-        let sleeps =
-            plan.idle_before_sleep.is_some() || bug.planted != Planted::EarlySleepingTimestamp;
-        sleeps && bug.needs.iter().all(|event| plan.enables(*event))
-    };
-    (1..).step_by(2).filter(is_promising).take(SEARCH_SEEDS_MAX)
 }

@@ -1,12 +1,13 @@
 //! One run: the cluster is set up, faults and operator actions hit it under load, and then it must
 //! become healthy and hold the right data. The run ends at the first violation.
 
+use crate::cluster::bugs::Bug;
 use crate::cluster::faults;
 use crate::cluster::hosts::surroundings::Surroundings;
 use crate::cluster::operator::session::Session;
 use crate::cluster::operator::{nodes, regions, setup, splits, tables};
 use crate::cluster::outcome::{Coverage, Outcome};
-use crate::cluster::plan::{Bug, Plan, REGIONS};
+use crate::cluster::plan::{Plan, REGIONS};
 use crate::cluster::properties::{cleanup, contents, health, monitor};
 use crate::cluster::record::event::Event;
 use crate::cluster::record::journal::Journal;
@@ -14,7 +15,7 @@ use crate::cluster::record::log_capture::capture;
 use crate::cluster::workload::client::{Client, Route};
 use crate::cluster::workload::stream::Consumer;
 use crate::cluster::workload::tables::ITEMS;
-use crate::cluster::workload::{accounts, global, registers};
+use crate::cluster::workload::{accounts, fixed, global, registers};
 use crate::cluster::world::World;
 use crate::environment::disk;
 use crate::environment::runtime::simulate;
@@ -127,6 +128,7 @@ async fn scenario(world: Arc<World>) {
     }
     let histories = (1..=3).map(|number| rt::spawn(registers::run(at_home(), number))).collect();
     let receipts = (0..2).map(|_| rt::spawn(accounts::run(at_home()))).collect();
+    rt::spawn(fixed::read(at_home()));
     let consumer = rt::spawn(Consumer::run(at_home()));
     let operators = vec![
         rt::spawn(regions::run(Arc::clone(&world), items)),

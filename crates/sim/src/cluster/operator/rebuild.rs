@@ -6,7 +6,6 @@
 
 use crate::cluster::hosts::host::Host;
 use crate::cluster::operator::nodes::lose_log;
-use crate::cluster::operator::regions::fail_back;
 use crate::cluster::operator::session::Session;
 use crate::cluster::plan::{REGIONS, Site};
 use crate::cluster::record::event::Event;
@@ -79,7 +78,7 @@ async fn return_if_lost(operator: &mut Session, region: usize, new: &[NodeId]) {
         matches!(world.status(region), Some(RegionStatus::Lost | RegionStatus::Recovering));
     if is_lost && world.hosts().iter().any(has_joined) {
         // The caller tries again.
-        let _ = fail_back(operator, region).await;
+        let _ = operator.fail_back(region).await;
     }
 }
 

@@ -49,7 +49,7 @@ pub async fn return_all(operator: &mut Session) {
             let result = match world.status(region) {
                 Some(RegionStatus::Active) if !world.router.has_abandoned(region) => continue,
                 Some(RegionStatus::Draining { .. }) => abort(operator, region).await,
-                _ => fail_back(operator, region).await,
+                _ => operator.fail_back(region).await,
             };
             is_done = false;
             if let Err(why) = result {
@@ -65,14 +65,6 @@ async fn abort(operator: &mut Session, region: usize) -> Result<Value, String> {
     let aborted = operator.call(|_| true, call).await?;
     operator.world.journal.count(Event::EvacuationAborted);
     Ok(aborted)
-}
-
-pub async fn fail_back(operator: &mut Session, region: usize) -> Result<Value, String> {
-    let call = AdminCall::RegionRestore { region: REGIONS[region].to_owned() };
-    let returned = operator.call(|host| host.site.region != region, call).await?;
-    operator.world.journal.count(Event::Failback);
-    operator.world.router.readmit(region);
-    Ok(returned)
 }
 
 async fn evacuate(operator: &mut Session, region: usize, items: TableId) {
@@ -160,7 +152,7 @@ async fn outage(operator: &mut Session, region: usize, items: TableId) {
     let is_listed = is_failed && newest == newest_host() && world.plan.auto_fail_ms.is_none();
     drop((partition, not_calm));
     operator.pause(0, 3_000).await;
-    if is_listed && let Ok(returned) = fail_back(operator, region).await {
+    if is_listed && let Ok(returned) = operator.fail_back(region).await {
         let stranded =
             during.into_iter().filter(|change| change.is_local && change.site.region == region);
         check_listed(&world, items, stranded, &returned);

@@ -95,6 +95,14 @@ impl Session {
         Ok(())
     }
 
+    pub async fn fail_back(&mut self, region: usize) -> Result<Value, String> {
+        let call = AdminCall::RegionRestore { region: REGIONS[region].to_owned() };
+        let returned = self.call(|host| host.site.region != region, call).await?;
+        self.world.journal.count(Event::Failback);
+        self.world.router.readmit(region);
+        Ok(returned)
+    }
+
     /// Repeats a call until it succeeds.
     pub async fn insist(
         &mut self,

@@ -4,6 +4,7 @@ use crate::cluster::operator::session::Session;
 use crate::cluster::plan::REGIONS;
 use crate::cluster::properties::health::health;
 use crate::cluster::workload::client::{Client, Route};
+use crate::cluster::workload::fixed;
 use crate::cluster::workload::tables::{self, ACCOUNTS, COLD, ITEMS, REGISTERS};
 use crate::cluster::world::World;
 use meridian_api::admin::AdminCall;
@@ -43,6 +44,8 @@ pub async fn run(world: &Arc<World>) {
             ensure(&operator, &mut client, request, exists).await;
         }
     }
+    ensure(&operator, &mut client, (Operation::TransactWriteItems, fixed::create()), || false)
+        .await;
     let recovery = json!({
         "TableName": ITEMS,
         "PointInTimeRecoverySpecification": {"PointInTimeRecoveryEnabled": true},

@@ -12,9 +12,14 @@ use std::sync::atomic::Ordering::Relaxed;
 pub async fn run(world: Arc<World>) {
     let mut operator = Session::new(&world, "splits");
     while operator.next_action(&[Event::PartitionSplit]).await.is_some() {
-        let Some(host) = operator.dice.pick(&world.hosts()) else { continue };
+        let is_focused = operator.dice.chance(700);
+        let hosts = if is_focused { world.hosts_of(world.plan.home) } else { world.hosts() };
+        let Some(host) = operator.dice.pick(&hosts) else { continue };
         let Some(state) = world.region_state(host.site.region) else { continue };
-        let active = state.partitions().values().filter(|record| record.stage.is_active());
+        let focus = state.tables().get(world.plan.split_table).filter(|_| is_focused);
+        let active = state.partitions().values().filter(|record| {
+            record.stage.is_active() && focus.is_none_or(|table| table.id == record.table)
+        });
         let active: Vec<_> =
             active.map(|record| (record.id, record.replicas.voters.clone())).collect();
         let Some((id, voters)) = operator.dice.pick(&active) else { continue };
@@ -24,7 +29,7 @@ pub async fn run(world: Arc<World>) {
         let what = format!("partition {id} of {}, on node {}", host.site, host.id);
         world.journal.event(Event::PartitionSplit, &what);
         world.journal.set_waiting("splits", Some(what));
-        if operator.dice.chance(300) {
+        if operator.dice.chance(400) {
             crash_one_of(&mut operator, &voters).await;
         }
         let result = response.await.unwrap_or_else(|_| Err("the process ended".to_owned()));

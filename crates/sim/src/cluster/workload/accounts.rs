@@ -30,18 +30,23 @@ fn number(item: &Value) -> i64 {
 }
 
 pub async fn run(mut client: Client) -> Vec<Receipt> {
-    let mut receipts = Vec::new();
+    let (mut receipts, mut committed) = (Vec::new(), Vec::new());
     while client.think(600).await {
         if client.dice.chance(300) {
             audit(&mut client).await;
+        } else if let Some(body) = client.dice.pick(&committed).filter(|_| client.dice.chance(150))
+        {
+            // A late retry, which may find other partitions than the first attempt did.
+            let _ = client.attempt(Operation::TransactWriteItems, &body).await;
         } else {
-            receipts.push(transfer(&mut client).await);
+            receipts.push(transfer(&mut client, &mut committed).await);
         }
     }
     receipts
 }
 
-async fn transfer(client: &mut Client) -> Receipt {
+/// Adds the request to `committed` if it succeeds.
+async fn transfer(client: &mut Client, committed: &mut Vec<Value>) -> Receipt {
     let from = client.dice.below(COUNT);
     let to = (from + client.dice.between(1, COUNT - 1)) % COUNT;
     let (amount, receipt) =
@@ -57,8 +62,10 @@ async fn transfer(client: &mut Client) -> Receipt {
     if plan.enables(Event::Kill) && plan.partitions > 1 && client.dice.chance(30) {
         client.kill_after = Some(client.dice.millis(1, 4 + 2 * plan.sync_ms_max));
     }
-    let times = match client.send(Operation::TransactWriteItems, &body).await {
+    let result = client.send(Operation::TransactWriteItems, &body).await;
+    let times = match result {
         Ok(_) => {
+            committed.push(body);
             client.world.journal.count(Event::TransactionCommitted);
             client.world.journal.count(Event::WriteAcknowledged);
             1..=1

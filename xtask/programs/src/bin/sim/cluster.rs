@@ -3,8 +3,8 @@
 use crate::arguments::{Arguments, SHOWN_MAX};
 use anyhow::{Context, Result};
 use meridian_sim::Violation;
+use meridian_sim::cluster::bugs::{BUGS, Bug};
 use meridian_sim::cluster::outcome::{Coverage, Outcome};
-use meridian_sim::cluster::plan::{BUGS, Bug, seeds_for};
 use meridian_sim::cluster::run::{Settings, run as run_seed};
 use std::process::Command;
 
@@ -14,14 +14,13 @@ const COVERAGE_SEEDS_MIN: usize = 100;
 
 pub fn run(arguments: &Arguments) -> Result<bool> {
     let bug = arguments.bug.as_ref().map(|name| {
-        let known = BUGS.map(|bug| bug.name).join(", ");
-        let bug = BUGS.into_iter().find(|bug| bug.name == name);
-        bug.with_context(|| format!("there is no bug {name}; there are {known}"))
+        let known = BUGS.iter().map(|bug| bug.name).collect::<Vec<_>>().join(", ");
+        Bug::named(name).with_context(|| format!("there is no bug {name}; there are {known}"))
     });
     let log = arguments.log.as_ref().map(|filter| filter.parse()).transpose()?;
     let settings = Settings { bug: bug.transpose()?, log };
     if arguments.find_bugs {
-        let bugs = BUGS.into_iter().filter(|bug| settings.bug.is_none_or(|only| only == *bug));
+        let bugs = BUGS.iter().copied().filter(|bug| settings.bug.is_none_or(|only| only == *bug));
         return Ok(bugs.filter(|bug| !find(*bug)).count() == 0);
     }
     let run = |seed, replays| {
@@ -52,8 +51,8 @@ pub fn run(arguments: &Arguments) -> Result<bool> {
 /// Searches until a seed reveals a planted bug; false if none does, or if it does not replay.
 fn find(bug: Bug) -> bool {
     let settings = Settings { bug: Some(bug), log: None };
-    let mut outcomes = (1..).zip(seeds_for(bug).map(|seed| run_seed(seed, &settings)));
-    let Some((tried, found)) = outcomes.find(|(_, outcome)| outcome.violates(bug.property)) else {
+    let mut outcomes = (1..).zip(bug.seeds().map(|seed| run_seed(seed, &settings)));
+    let Some((tried, found)) = outcomes.find(|(_, outcome)| bug.is_revealed_by(outcome)) else {
         println!("{} was NOT found", bug.name);
         return false;
     };

@@ -1,0 +1,101 @@
+//! The bugs that can be planted in the nodes, and the seeds that are likely to reveal them.
+
+use crate::cluster::outcome::Outcome;
+use crate::cluster::plan::Plan;
+use crate::cluster::record::event::Event;
+use crate::cluster::workload::tables::{ACCOUNTS, ITEMS, REGISTERS};
+use meridian_raft::rt::Planted;
+
+/// How many seeds a search may take.
+const SEARCH_SEEDS_MAX: usize = 40;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Bug {
+    /// Its name on the command line.
+    pub name: &'static str,
+    pub(super) planted: Planted,
+    /// The property whose violation reveals it. A bug that damages replicas has none, since any may come first.
+    property: Option<&'static str>,
+    /// What a seed must enable to have a fair chance of revealing it.
+    needs: &'static [Event],
+    /// The table that the seed must split.
+    split_table: Option<&'static str>,
+}
+
+pub const BUGS: &[Bug] = &[
+    bug("early-cursor", Planted::EarlyCursor, &[Event::RegionOutage]).violating("convergence"),
+    bug("early-tombstone-drop", Planted::EarlyTombstoneDrop, &[Event::RegionOutage])
+        .violating("convergence"),
+    bug("evacuation-without-proof", Planted::EvacuationWithoutProof, &[Event::Evacuation])
+        .violating("evacuation"),
+    bug("early-sleeping-timestamp", Planted::EarlySleepingTimestamp, &[Event::NodeIsolated])
+        .violating("closed-timestamps"),
+    bug("skipped-index-update", Planted::SkippedIndexUpdate, &[Event::PowerLoss])
+        .violating("indexes"),
+    bug("only-initial-peers", Planted::OnlyInitialPeers, &[Event::AllNodesReplaced])
+        .violating("liveness"),
+    bug("early-index-handover", Planted::EarlyIndexHandover, &[Event::PowerLoss])
+        .splitting(ITEMS)
+        .violating("indexes"),
+    bug("early-region-handover", Planted::EarlyRegionHandover, &[Event::RegionOutage])
+        .splitting(ITEMS),
+    bug("disowned-read", Planted::DisownedRead, &[Event::Delay]).splitting(REGISTERS),
+    bug("empty-read", Planted::EmptyRead, &[Event::NodeReplaced])
+        .splitting(REGISTERS)
+        .violating("reads"),
+    bug("early-child", Planted::EarlyChild, &[]).splitting(REGISTERS),
+    bug("newborn-deleted", Planted::NewbornDeleted, &[]).splitting(REGISTERS),
+    bug("retired-owner", Planted::RetiredOwner, &[Event::AllNodesReplaced]).splitting(ITEMS),
+    bug("parent-deletes-items", Planted::ParentDeletesItems, &[]).splitting(REGISTERS),
+    bug("forgotten-token", Planted::ForgottenToken, &[])
+        .splitting(ACCOUNTS)
+        .violating("transactions"),
+    bug("abort-after-seal", Planted::AbortAfterSeal, &[]).splitting(REGISTERS),
+    bug("early-parent-removal", Planted::EarlyParentRemoval, &[])
+        .splitting(ACCOUNTS)
+        .violating("transactions"),
+    bug("unpersisted-birth", Planted::UnpersistedBirth, &[Event::RegionPowerLoss])
+        .splitting(REGISTERS),
+    bug("unarchived-parent", Planted::UnarchivedParent, &[Event::Restore]).splitting(ITEMS),
+    bug("forgotten-parent", Planted::ForgottenParent, &[Event::Restore])
+        .splitting(ITEMS)
+        .violating("restore"),
+];
+
+const fn bug(name: &'static str, planted: Planted, needs: &'static [Event]) -> Bug {
+    Bug { name, planted, property: None, needs, split_table: None }
+}
+
+impl Bug {
+    const fn violating(self, property: &'static str) -> Bug {
+        Bug { property: Some(property), ..self }
+    }
+
+    const fn splitting(self, table: &'static str) -> Bug {
+        Bug { split_table: Some(table), ..self }
+    }
+
+    pub fn named(name: &str) -> Option<Bug> {
+        BUGS.iter().copied().find(|bug| bug.name == name)
+    }
+
+    pub fn is_revealed_by(self, outcome: &Outcome) -> bool {
+        self.property.map_or(!outcome.violations.is_empty(), |property| outcome.violates(property))
+    }
+
+    /// The seeds that a search tries: small clusters that enable what it needs, and no other splits, which are slow.
+    pub fn seeds(self) -> impl Iterator<Item = u64> {
+        let is_promising = move |seed: &u64| {
+            let plan = Plan::of(*seed);
+            let sleeps =
+                plan.idle_before_sleep.is_some() || self.planted != Planted::EarlySleepingTimestamp;
+            let split_table = plan.enables(Event::PartitionSplit).then_some(plan.split_table);
+            sleeps
+                && plan.nodes.iter().sum::<usize>() == 5
+                && plan.splits == Default::default()
+                && split_table == self.split_table
+                && self.needs.iter().all(|event| plan.enables(*event))
+        };
+        (1..).step_by(2).filter(is_promising).take(SEARCH_SEEDS_MAX)
+    }
+}
