@@ -134,8 +134,12 @@ pub async fn expire_parents(
             expire(objects, parent, keep_from_ms).await?;
         }
     }
-    for split in lineage.expired_splits(&gone) {
-        objects.delete(&[split.name()]).await?;
+    // Readers start from the newest meta object, which a former leader may have written from an older catalog.
+    let listed = objects.meta(u64::MAX).await?.map(|meta| meta.partitions).unwrap_or_default();
+    if listed.iter().all(|one| !gone.contains(&one.partition)) {
+        for split in lineage.expired_splits(&gone) {
+            objects.delete(&[split.name()]).await?;
+        }
     }
     Ok(())
 }

@@ -13,6 +13,7 @@ use crate::cluster_tests::splits::split;
 use crate::node::Node;
 use meridian_api::admin::{ArchivedSource, RestoreKind};
 use meridian_api::backend::Backend;
+use meridian_archive::{ObjectName, TableMeta};
 use meridian_backup::archiving::maintenance::expire_parents;
 use meridian_base::PartitionId;
 use meridian_control::region::{BackupKind, ExportScope};
@@ -197,6 +198,17 @@ async fn generations_that_split_while_the_store_is_down_are_archived_and_expire(
     let before = held().await;
     expire_parents(&objects, &leaves.partitions, table.moments[0].0).await.unwrap();
     assert_eq!(held().await, before);
+    // As long as the newest meta object lists parents, their splits stay.
+    let (at_ms, first) = (u64::MAX, objects.meta(0).await.unwrap().unwrap());
+    let stale = ObjectName::Meta { at_ms };
+    objects.put(&stale, TableMeta { at_ms, ..first }.encode()).await.unwrap();
+    eventually("only the splits are left", async || {
+        expire_parents(&objects, &leaves.partitions, node.now_ms()).await.unwrap();
+        held().await == parents.len()
+    })
+    .await;
+    assert!(latest_ms(&node).await > table.moments[3].0);
+    objects.delete(&[stale]).await.unwrap();
     eventually("the parents have expired", async || {
         expire_parents(&objects, &leaves.partitions, node.now_ms()).await.unwrap();
         held().await == 0
