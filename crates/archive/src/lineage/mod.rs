@@ -84,7 +84,12 @@ impl Lineage {
             let (partition, range) = later.last().map_or((*leaf, range), |s| (s.parent, &s.range));
             if parts.last().is_none_or(|last| last.partition != partition) {
                 let ancestry = self.ancestry(partition).cloned().collect();
-                parts.push(Part { ancestry, ..Part::whole(partition, range.clone()) });
+                let last_watermark = self.splits.get(&partition).map(Split::last_watermark);
+                parts.push(Part {
+                    ancestry,
+                    last_watermark,
+                    ..Part::whole(partition, range.clone())
+                });
             }
         }
         parts

@@ -326,3 +326,14 @@ fn a_lost_segment_of_a_parent_is_an_error_and_a_gap_marker_moves_the_window() {
     assert_eq!(archive.window(&lineage), Some((archive.now_ms, archive.now_ms)));
     archive.check(&lineage, archive.now_ms);
 }
+
+#[test]
+fn a_parent_is_restored_to_its_seal_although_an_older_watermark_arrived_last() {
+    let mut archive = Archive::new(&[Step::Write(1, Some(1), 3), Step::Split(5)]);
+    let partition = PartitionId(1);
+    let delayed = Watermark { partition, position: Position(0), commit_ms: START_MS };
+    archive.objects.insert(ObjectName::Watermark { partition }, delayed.encode());
+    let lineage = archive.newest_lineage();
+    assert_eq!(archive.window(&lineage), Some((START_MS, archive.now_ms)));
+    archive.check(&lineage, START_MS);
+}

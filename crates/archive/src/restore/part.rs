@@ -26,6 +26,8 @@ pub struct Part {
     pub wanted: KeyRange,
     /// The splits that led to the partition, the most recent first.
     pub ancestry: Vec<Split>,
+    /// The end of its history, if it has been split.
+    pub last_watermark: Option<Watermark>,
 }
 
 /// The objects of one partition, as far as a plan needs them.
@@ -38,7 +40,7 @@ pub struct Listing {
 impl Part {
     /// All keys of a partition without ancestors.
     pub fn whole(partition: PartitionId, range: KeyRange) -> Part {
-        Part { partition, wanted: range.clone(), range, ancestry: Vec::new() }
+        Part { partition, wanted: range.clone(), range, ancestry: Vec::new(), last_watermark: None }
     }
 
     /// The keys that are also in `range`; none if there are none.
@@ -68,6 +70,9 @@ impl Part {
             .ancestry
             .first()
             .map(|split| ArchiveError::NotArchived { asked_ms: at_ms, latest_ms: split.commit_ms });
+        // A former leader's delayed upload may have replaced a parent's last watermark, and nothing repairs that.
+        let is_reached = |mark: &Watermark| mark.commit_ms >= at_ms;
+        let watermark = watermark.filter(is_reached).or(self.last_watermark).or(watermark);
         let watermark = watermark.ok_or_else(|| unborn.unwrap_or(no_base.clone()))?;
         let Listing { names, bases } = listings.first().ok_or(no_base)?;
         let own = RestorePlan::between(names, bases, &watermark, base_ms, at_ms);

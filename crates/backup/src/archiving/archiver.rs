@@ -198,7 +198,7 @@ impl Archiver {
             self.end_history(&mut progress, closed).await?;
             self.renew_base(&mut progress, next_base).await?;
             let (partition, saved) = (self.hosted.spec.partition, progress.saved);
-            let kept = || self.kept();
+            let kept = || self.kept(&described);
             let is_done =
                 progress.check_base_at.is_none() && next_base.is_none() && !self.awaits_parent();
             if is_done && saved >= progress.archived && self.hosted.sleep_state.is_idle() {
@@ -567,7 +567,7 @@ impl Archiver {
     }
 
     /// What tidying has to leave.
-    fn kept(&self) -> Kept {
+    fn kept(&self, description: &Description) -> Kept {
         let kept_ms = u64::from(self.recovery.days).saturating_mul(DAY_MS);
         let offered_ms = self.node.options.clock.now_ms().saturating_sub(kept_ms);
         let offered_ms = offered_ms.max(self.recovery.since_ms);
@@ -575,13 +575,7 @@ impl Archiver {
         let reads: Vec<HistoryRead> = state.history_reads(self.hosted.spec.table).collect();
         let needed_ms = reads.iter().map(|one| one.from_ms).fold(offered_ms, u64::min);
         let from_ms = needed_ms.saturating_sub(KEPT_LONGER_MS);
-        let table = state.table_by_id(self.hosted.spec.table).filter(|table| self.is_first(table));
-        let meta = table.map(|table| self.node.table_meta(&state, table));
-        let partitions = meta.filter(|meta| meta.lineage_ms.is_some()).map(|meta| meta.partitions);
-        Kept {
-            from_ms,
-            is_read: reads.iter().any(|one| one.gets_on),
-            partitions: partitions.unwrap_or_default(),
-        }
+        let is_read = reads.iter().any(|one| one.gets_on);
+        Kept { from_ms, is_read, partitions: description.split_partitions() }
     }
 }

@@ -4,7 +4,7 @@
 
 use crate::archive::Archive;
 use crate::objects::{ObjectError, Objects, note_damaged};
-use meridian_archive::{ObjectName, Split, TableMeta};
+use meridian_archive::{ArchivedPartition, ObjectName, Split, TableMeta};
 use meridian_base::{PartitionId, Position};
 use meridian_control::region::{RegionState, TableRecord};
 
@@ -64,6 +64,12 @@ impl Description {
         objects.put(&ObjectName::Meta { at_ms }, meta.encode()).await?;
         self.0 = Some(meta);
         Ok(())
+    }
+
+    /// The partitions of a table that has split. Unlike those of the catalog, their splits are stored.
+    pub fn split_partitions(&self) -> Vec<ArchivedPartition> {
+        let meta = self.0.as_ref().filter(|meta| meta.lineage_ms.is_some());
+        meta.map(|meta| meta.partitions.clone()).unwrap_or_default()
     }
 
     /// Reads the meta object back, and uploads it again if necessary.

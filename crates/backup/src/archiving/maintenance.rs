@@ -120,7 +120,8 @@ pub async fn expire_parents(
     if partitions.is_empty() {
         return Ok(());
     }
-    let lineage = objects.lineage(partitions).await?;
+    // Behind a split that cannot be read, there may be descendants that still need an ancestor.
+    let Some(lineage) = objects.whole_lineage(partitions).await? else { return Ok(()) };
     let mut based = BTreeSet::new();
     for child in Vec::from_iter(lineage.born_before(keep_from_ms)) {
         let BaseBackups { names, ends, .. } = bases_up_to(objects, child, keep_from_ms).await?;

@@ -12,6 +12,8 @@ use super::{ObjectError, Objects, as_put};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use meridian_archive::{ArchivedPartition, Lineage, ObjectName, Split, TableMeta};
 use meridian_base::PartitionId;
+use meridian_control::region::LocalSettings;
+use meridian_control::stored::Stored;
 use meridian_model::KeyRange;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -40,6 +42,10 @@ impl Objects {
         let names = self.list("meta").await?;
         for name in names.iter().rev().take_while(|name| **name > own) {
             let Ok(later) = as_put(self.described(name).await)? else { continue };
+            // Splits while recovery was disabled are not in the archive, so a later period does not lead back.
+            if since_ms(&later) > since_ms(meta).max(at_ms) {
+                continue;
+            }
             let is_same_table = later.lineage_ms.is_some_and(|ms| ms <= at_ms.max(meta.at_ms));
             if is_same_table || later.partitions == meta.partitions {
                 return Ok(later.partitions);
@@ -50,10 +56,22 @@ impl Objects {
 
     /// The lineage of some partitions: their ancestors and their descendants.
     pub async fn lineage(&self, of: &[ArchivedPartition]) -> Result<Lineage, ObjectError> {
+        Ok(Lineage::new(of, self.splits_of(of).await?.into_iter().flatten().collect()))
+    }
+
+    /// The same; none if one of its splits cannot be read.
+    pub async fn whole_lineage(
+        &self,
+        of: &[ArchivedPartition],
+    ) -> Result<Option<Lineage>, ObjectError> {
+        let splits: Option<Vec<Split>> = self.splits_of(of).await?.into_iter().collect();
+        Ok(splits.map(|splits| Lineage::new(of, splits)))
+    }
+
+    async fn splits_of(&self, of: &[ArchivedPartition]) -> Result<Vec<Option<Split>>, ObjectError> {
         let names = related(&self.list("splits").await?, of);
         let read = stream::iter(names).map(|name| self.split(name)).buffered(SPLITS_AT_ONCE);
-        let splits: Vec<Option<Split>> = read.boxed().try_collect().await?;
-        Ok(Lineage::new(of, splits.into_iter().flatten().collect()))
+        read.boxed().try_collect().await
     }
 
     /// None if it has expired since the listing or is damaged: the history then starts with the children.
@@ -76,6 +94,12 @@ impl Objects {
         }
         Ok(())
     }
+}
+
+/// When the period of recovery began that a meta object belongs to; 0 if it does not tell.
+fn since_ms(meta: &TableMeta) -> u64 {
+    let recovery = LocalSettings::decode(&meta.own).ok().and_then(|own| own.recovery);
+    recovery.map_or(0, |recovery| recovery.since_ms)
 }
 
 /// The splits that lead to some partitions, and those that follow from them.

@@ -218,7 +218,7 @@ async fn idle_partitions_upload_no_watermarks_of_their_own() {
 }
 
 /// Disables recovery for long enough that the recovery window restarts afterwards.
-async fn turn_off(region: &Region) {
+pub(crate) async fn turn_off(region: &Region) {
     set_recovery(region.node(1), None).await;
     eventually("nobody archives", async || {
         let mut hosted = region.nodes.values().flat_map(|node| node.hosting.partitions());

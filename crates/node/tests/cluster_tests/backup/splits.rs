@@ -198,6 +198,12 @@ async fn generations_that_split_while_the_store_is_down_are_archived_and_expire(
     let before = held().await;
     expire_parents(&objects, &leaves.partitions, table.moments[0].0).await.unwrap();
     assert_eq!(held().await, before);
+    let split = objects.list("splits").await.unwrap().pop().unwrap();
+    let plain = objects.must(&split).await.unwrap();
+    objects.put(&split, b"damaged".to_vec()).await.unwrap();
+    expire_parents(&objects, &leaves.partitions, node.now_ms()).await.unwrap();
+    assert_eq!(held().await, before, "the lineage is incomplete");
+    objects.put(&split, plain).await.unwrap();
     // As long as the newest meta object lists parents, their splits stay.
     let (at_ms, first) = (u64::MAX, objects.meta(0).await.unwrap().unwrap());
     let stale = ObjectName::Meta { at_ms };
@@ -235,6 +241,25 @@ async fn a_parent_without_a_base_backup_leaves_the_history_to_its_children() {
     table.write().await;
     table.is_archived().await;
     table.check(2).await;
+    table.region.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_split_while_recovery_is_disabled_hides_neither_period() {
+    let mut table = Table::archived().await;
+    table.is_archived().await;
+    super::archive::turn_off(&table.region).await;
+    table.split_all().await;
+    let node = Arc::clone(table.node());
+    eventually("the parents are removed", async || node.table("t").unwrap().splits.is_empty())
+        .await;
+    set_recovery(&node, Some(1)).await;
+    eventually("the archive has begun", async || latest_ms(&node).await > 0).await;
+    table.write().await;
+    table.is_archived().await;
+    for moment in 0..2 {
+        table.check(moment).await;
+    }
     table.region.stop().await;
 }
 
