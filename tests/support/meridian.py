@@ -27,12 +27,12 @@ class Failed(Exception):
         self.status, self.body = status, body
 
 
-def call(endpoint, operation, body, timeout=10):
+def call(endpoint, operation, body, timeout=10, service="DynamoDB"):
     """Calls an operation of the API; raises `Failed`, or `OSError` if there is no response."""
     host = urllib.parse.urlparse(endpoint).netloc
     connection = http.client.HTTPConnection(host, timeout=timeout)
     try:
-        headers = {"X-Amz-Target": f"DynamoDB_20120810.{operation}"}
+        headers = {"X-Amz-Target": f"{service}_20120810.{operation}"}
         connection.request("POST", "/", json.dumps(body), headers)
         answer = connection.getresponse()
         text = answer.read().decode()

@@ -3,7 +3,9 @@
 use super::procedure::{Cause, obstacle};
 use crate::node::Node;
 use meridian_base::PartitionId;
-use meridian_control::region::{PartitionRecord, RegionState};
+use meridian_control::partition_count::for_throughput;
+use meridian_control::region::{IndexRecord, PartitionRecord, RegionState};
+use meridian_model::KeyRange;
 use meridian_partition::split::boundary;
 use meridian_raft::rt;
 use meridian_replica::partitions::hosting::HostedPartition;
@@ -60,11 +62,15 @@ impl Policy {
     ) -> Option<Cause> {
         let is_large = hosted.replica.header().item_bytes >= node.options.splits.bytes;
         let is_hot = self.0.get(&record.id).is_some_and(|rate| rate.hot_windows >= WINDOWS);
-        if !is_large && !is_hot || obstacle(node, state, record, hosted).is_some() {
+        let is_wide = is_too_wide(node, state, record);
+        if !(is_large || is_hot || is_wide) || obstacle(node, state, record, hosted).is_some() {
             return None;
         }
         if is_large {
             return Some(Cause::Size);
+        }
+        if is_wide {
+            return Some(Cause::Throughput);
         }
         // On a single node, two partitions serve no more requests than one.
         state.nodes().values().filter(|one| one.state.takes_replicas()).nth(1)?;
@@ -72,4 +78,20 @@ impl Policy {
         let key = boundary::by_requests(&hosted.spec, &sample)?;
         record.range.split_at(&key).map(|_| Cause::Load(key))
     }
+}
+
+/// Whether the table has fewer partitions than its stated throughput needs, and this one covers more than its share.
+fn is_too_wide(node: &Node, state: &RegionState, record: &PartitionRecord) -> bool {
+    let Some(table) = state.table_by_id(record.table) else { return false };
+    let Some(base) = table.index_of.map_or(Some(table), |id| state.table_by_id(id)) else {
+        return false;
+    };
+    let index = base.indexes.iter().find(|index| index.id == table.id).map(IndexRecord::name);
+    let needed = for_throughput(
+        &base.in_region(&node.options.region).definition,
+        index,
+        state.nodes().len(),
+    );
+    table.partitions.len() < needed as usize
+        && record.range.hash_width() * u128::from(needed) > KeyRange::full().hash_width()
 }

@@ -32,6 +32,7 @@ pub enum Cause {
     Size,
     /// With the key that halves the requests.
     Load(Vec<u8>),
+    Throughput,
     Manual,
 }
 
@@ -40,6 +41,7 @@ impl Cause {
         match self {
             Cause::Size => "size",
             Cause::Load(_) => "load",
+            Cause::Throughput => "throughput",
             Cause::Manual => "manual",
         }
     }
@@ -189,6 +191,7 @@ impl Splitter {
             match cause {
                 Cause::Size => boundary::by_bytes(view.as_ref(), spec),
                 Cause::Load(key) => at(Some(key)),
+                Cause::Throughput => at(boundary::by_hash(&spec.range)),
                 Cause::Manual => match boundary::by_bytes(view.as_ref(), spec)? {
                     None => at(boundary::by_hash(&spec.range)),
                     found => Ok(found),

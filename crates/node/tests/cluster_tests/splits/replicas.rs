@@ -2,13 +2,14 @@
 
 use super::{fill, holds, parents_are_removed, split_all};
 use crate::cluster_tests::harness::region::Region;
-use crate::cluster_tests::harness::testing::{Cluster, eventually, put};
+use crate::cluster_tests::harness::testing::{Cluster, change, eventually, put};
 use crate::cluster_tests::tables::streams::turn_on;
 use crate::placement::ownership::may_open;
 use meridian_api::backend::Backend;
 use meridian_base::PartitionId;
 use meridian_control::feature_level::FeatureLevel;
-use meridian_control::region::{PartitionRecord, Stage};
+use meridian_control::region::{PartitionRecord, Stage, TableSettings};
+use meridian_control::table::Throughput;
 use meridian_partition::leftovers;
 use meridian_storage::EngineKind;
 use std::collections::BTreeSet;
@@ -127,5 +128,22 @@ async fn the_child_of_an_aborted_split_is_never_opened() {
         |id| PartitionRecord { id, stage: Stage::Pending, ..PartitionRecord::clone(real) };
     assert!(may_open(node, &state, &pending(real.id)));
     assert!(!may_open(node, &state, &pending(PartitionId(99))));
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_table_splits_when_its_warm_throughput_is_raised() {
+    let cluster = Cluster::start(1).await;
+    cluster.make_table().await;
+    let node = cluster.node(1);
+    let warm = Some(Throughput { read_units: 12_000, write_units: 8_000 });
+    let settings = TableSettings { warm, ..TableSettings::default() };
+    let is_set = || node.table("t").unwrap().definition.warm == warm;
+    change(async || node.update_table("t", settings.clone()).await, is_set).await;
+    eventually("it has a partition for each 1,000 write units", async || {
+        let table = node.table("t").unwrap();
+        table.partitions.len() == 8 && table.splits.is_empty()
+    })
+    .await;
     cluster.stop().await;
 }
