@@ -82,7 +82,9 @@ impl StreamConsumer {
     fn is_short_of_disk(&self) -> bool {
         let catalog = self.node.catalog();
         let record = catalog.partition(self.hosted.spec.partition);
-        record.is_some_and(|one| self.node.disk_space.is_short_on_any(one.replicas.nodes()))
+        record.is_some_and(|one| {
+            self.node.disk_space.is_short_on_any(one.replicas.voters.iter().copied())
+        })
     }
 
     /// Advances the stream's cursor past expired changes, and further if a disk is short.

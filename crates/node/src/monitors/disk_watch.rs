@@ -16,12 +16,14 @@ use std::time::Duration;
 
 /// Interval between checks of the free disk space.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Each reclamation flushes the memtable and discards the compactions that it overlaps.
+const RECLAIM_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Runs until the node stops; at once for a node in memory.
 pub async fn watch(node: Arc<NodeContext>, report: Arc<Report>) {
     let Some(volume) = node.options.data.volume() else { return };
     let least = node.options.disk_free_bytes_min;
-    let mut reclaimed = BTreeMap::new();
+    let (mut reclaimed, mut reclaim_at) = (BTreeMap::new(), rt::now());
     loop {
         let (free_bytes, place) = (Arc::clone(&node.options.free_bytes), volume.path().to_owned());
         match rt::blocking(move || free_bytes(&place)).await {
@@ -48,7 +50,10 @@ pub async fn watch(node: Arc<NodeContext>, report: Arc<Report>) {
         if short {
             hand_over(&node).await;
             node.disk_space.refuse();
-            reclaim_change_logs(&node, &mut reclaimed).await;
+            if rt::now() >= reclaim_at {
+                reclaim_change_logs(&node, &mut reclaimed).await;
+                reclaim_at = rt::now() + RECLAIM_INTERVAL;
+            }
         }
         rt::sleep(POLL_INTERVAL).await;
     }

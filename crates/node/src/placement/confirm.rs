@@ -16,6 +16,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 const TIMEOUT: Duration = Duration::from_secs(3);
+const ELECTION_TIMEOUT: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Whether the planner may propose a command that it derived from the reports of these leaders.
 pub async fn is_current(
@@ -30,9 +32,14 @@ pub async fn is_current(
     if leader == node.id() {
         return rt::timeout(TIMEOUT, node.has_voters(group, &voters)).await.unwrap_or(false);
     }
-    // A node of an earlier release cannot confirm it.
+    // A node of an earlier release cannot confirm it. A voter that the record does not hold shows a stale report,
+    // because a replica is recorded before it is added.
     if node.peers.protocol(leader).is_some_and(|protocol| protocol < FEATURE_LEVELS) {
-        return true;
+        let state = node.control.region_state();
+        let record = state.partitions().get(partition);
+        return record.is_some_and(|record| {
+            replicas.voters.iter().all(|voter| record.replicas.holds(*voter))
+        });
     }
     let request = ControlRequest::ConfirmVoters { group: group.to_u64(), voters };
     let answer =
@@ -43,9 +50,17 @@ pub async fn is_current(
 impl Node {
     /// Whether a majority confirms that this node leads a group, and these are its committed voters.
     pub(crate) async fn has_voters(&self, group: GroupId, voters: &BTreeSet<u64>) -> bool {
-        let Some(group) = self.hosting.wake_group(group).await else { return false };
-        if group.read_barrier().await.is_err() {
-            return false;
+        let GroupId::Partition(id) = group else { return false };
+        // A replica that slept must be elected again first.
+        let deadline = rt::now()
+            + self.hosting.sleeping_partition(id).map_or(Duration::ZERO, |_| ELECTION_TIMEOUT);
+        let Some(hosted) = self.hosting.wake(id).await else { return false };
+        let group = &hosted.group;
+        while group.read_barrier().await.is_err() {
+            if rt::now() >= deadline {
+                return false;
+            }
+            rt::sleep(POLL_INTERVAL).await;
         }
         let status = group.status();
         let known: BTreeSet<u64> = status.voters.iter().map(|voter| voter.0).collect();

@@ -186,6 +186,11 @@ pub async fn report(node: &Arc<Node>, confirmed: &mut BTreeSet<NodeId>) {
     let said: BTreeMap<NodeId, u64> = join_all(reports).await.into_iter().flatten().collect();
     *confirmed = said.keys().copied().collect();
     if let Some(remembered) = said.into_values().max().filter(|remembered| *remembered > own) {
+        tracing::warn!(
+            own,
+            remembered,
+            "a peer remembers a later start of this node; if its data directory was restored from a copy, replace the node: see docs/operations/damaged-data.md"
+        );
         advance(node, remembered).await;
     }
 }
