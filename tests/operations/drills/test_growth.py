@@ -28,7 +28,7 @@ def grow(program, folder, partitions, *words):
     return status, figures
 
 
-@pytest.mark.ci
+@pytest.mark.soak(minutes=2)
 def test_a_small_table_grows(program, folder):
     small = ["--split-bytes", 32768, "--rate", 60, "--restore-points", 2, "--deviation-max", 35]
     _, figures = grow(program, folder, 12, *small)

@@ -37,8 +37,7 @@ pub(super) fn plan(
     let targets =
         view.fit_nodes().filter(|node| view.takes_more(*node) && !view.has_stalled(*node));
     let targets: Vec<NodeId> = targets.collect();
-    let idle =
-        view.partitions().filter(|record| record.stage.is_active() && !busy.contains(&record.id));
+    let idle = view.movable_partitions().filter(|record| !busy.contains(&record.id));
     let useful =
         idle.filter_map(|record| Some((best_move(view, loads, &targets, record)?, record)));
     let mut useful: Vec<(Move, &PartitionRecord)> = useful.collect();

@@ -2,6 +2,7 @@
 
 use super::model::{LIVE, Luck, Model};
 use super::*;
+use crate::region::tests::{create, placed, restore_source};
 use crate::region::{Sealed, SplitCommand};
 use proptest::prelude::*;
 
@@ -206,6 +207,40 @@ fn a_split_fixes_its_replicas_and_a_retired_parent_is_neither_moved_nor_counted(
     assert_eq!(*model.groups[&parent].voters(), [1, 2, 3].map(NodeId).into());
     let counts = [1, 2, 3, 4, 5, 6].map(|node| model.region.state.replica_count(NodeId(node)));
     assert_eq!(counts, [2, 2, 2, 1, 1, 1]);
+}
+
+#[test]
+fn a_split_moves_nothing_until_it_is_finished_and_its_busy_children_then_part_at_once() {
+    let mut model = region(6, [100 * MIB; 12]);
+    let parent = heat(&mut model, 1, 2000)[0];
+    run(&mut model, 120, |_| {});
+    let epoch = |model: &Model| model.region.state.partitions()[&parent].epoch;
+    let key = [&model.region.state.partitions()[&parent].range.start[..], &[0, 1]].concat();
+    let begin =
+        SplitCommand::Begin { parent, expected_epoch: epoch(&model), key, leader: NodeId(1) };
+    model.region.done(Command::Split(begin));
+    model.groups.get_mut(&parent).unwrap().bytes = Some(0);
+    let before = model.moved;
+    model.converge();
+    assert_eq!(model.moved, before);
+    let sealed = Sealed { at_ms: 1, position: 0, has_findings: false };
+    let finish = SplitCommand::Finish { parent, expected_epoch: epoch(&model), sealed };
+    model.region.done(Command::Split(finish));
+    model.converge();
+    let children = model.region.state.tables()["t"].splits[&parent].children;
+    assert_eq!(leaders(&model, &children).len(), 2);
+}
+
+#[test]
+fn a_table_that_is_being_restored_is_not_balanced() {
+    let mut model = Model::with_nodes(6);
+    let mut create = create("t", placed(4, &[1, 2, 3]));
+    if let Command::CreateTable { restore, .. } = &mut create {
+        *restore = Some(Box::new(restore_source()));
+    }
+    model.region.done(create);
+    model.converge();
+    assert_eq!(model.moved, (0, 0));
 }
 
 /// A deterministic factor between `1 - amplitude` and `1 + amplitude`.

@@ -19,11 +19,7 @@ pub(super) fn plan(
     loads: &mut Loads<'_>,
     busy: &BTreeSet<PartitionId>,
 ) -> Vec<Step> {
-    let idle = view
-        .partitions()
-        .filter(|one| one.stage.is_active())
-        .map(|one| one.id)
-        .filter(|id| !busy.contains(id));
+    let idle = view.movable_partitions().map(|one| one.id).filter(|id| !busy.contains(id));
     let useful = idle.filter_map(|id| Some((Reverse(best_transfer(view, loads, id)?.0), id)));
     let useful: BTreeSet<_> = useful.collect();
     let moved = useful.into_iter().filter_map(|(_, id)| {

@@ -69,8 +69,9 @@ impl<const N: usize> Balance<N> {
         let (unit, nodes) = (weight(&PartitionUsage::default()), BTreeMap::new());
         let mut balance = Balance { dimensions, factors: [0.0; N], weights, unit, nodes };
         for partition in view.partitions() {
-            // It is never balanced, and its nodes must not give away other partitions to make up for it.
-            if partition.stage == Stage::Retired {
+            // A splitting parent stands for its children. A retired one is never balanced, and its nodes must not give
+            // away other partitions to make up for it.
+            if matches!(partition.stage, Stage::Pending | Stage::Retired) {
                 balance.weights.insert(partition.id, [0.0; N]);
             }
             holders(partition).for_each(|node| balance.add(Some(partition.id), node));

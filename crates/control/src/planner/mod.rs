@@ -230,6 +230,12 @@ impl View<'_> {
         partitions.filter(move |p| !going.contains(&p.table))
     }
 
+    /// The partitions that may move for balance. A change of leader would restart a restore or an import.
+    pub(crate) fn movable_partitions(&self) -> impl Iterator<Item = &PartitionRecord> {
+        let serves = |id| self.state.table_by_id(id).is_some_and(|table| table.serves());
+        self.partitions().filter(move |one| one.stage.is_active() && serves(one.table))
+    }
+
     /// The nodes that may keep replicas, in order of id.
     pub(crate) fn fit_nodes(&self) -> impl Iterator<Item = NodeId> + '_ {
         self.state.nodes().keys().copied().filter(|node| self.is_fit(*node))

@@ -6,6 +6,7 @@
 //! Tested by `planner/balance_tests.rs`.
 
 use super::View;
+use crate::region::Stage;
 use meridian_base::{NodeId, PartitionId};
 use std::collections::BTreeMap;
 
@@ -20,6 +21,17 @@ pub struct PartitionUsage {
     pub bytes: u64,
     pub recent_requests_per_s: f64,
     pub sustained_requests_per_s: f64,
+}
+
+impl PartitionUsage {
+    /// What a child is assumed to cost until it has been measured.
+    fn half(&self) -> Self {
+        PartitionUsage {
+            bytes: self.bytes / 2,
+            recent_requests_per_s: self.recent_requests_per_s / 2.0,
+            sustained_requests_per_s: self.sustained_requests_per_s / 2.0,
+        }
+    }
 }
 
 /// What the planner balances besides counts. The default value balances counts only.
@@ -48,8 +60,12 @@ impl UsageHistory {
             *average += (rate as f64 - *average) * elapsed_ms / (elapsed_ms + constant_ms);
         };
         let (before, mut unmeasured) = (std::mem::take(&mut self.partitions), Vec::new());
-        for id in view.partitions().map(|partition| partition.id) {
-            let (known, observed) = (before.get(&id).copied(), view.groups.get(&id));
+        for partition in view.partitions() {
+            let inherited = || Some(before.get(&partition.parent?)?.half());
+            let (id, observed) = (partition.id, view.groups.get(&partition.id));
+            let known = before.get(&id).copied().or_else(inherited);
+            // A sealed parent reports no items, but stands for its children until the split is finished.
+            let observed = observed.filter(|_| partition.stage != Stage::Splitting);
             let reported = observed.and_then(|observed| observed.bytes);
             let Some(bytes) = reported.or(known.map(|known| known.bytes)) else {
                 unmeasured.extend(observed.map(|_| id));
