@@ -102,7 +102,7 @@ mod tests {
         table.warm = units(u64::MAX, 1);
         assert_eq!(for_throughput(&table, None, 100), INITIAL_PARTITIONS_MAX);
 
-        let keys = KeyAttributes { partition: table.key.partition.clone(), sort: None };
+        let keys = KeyAttributes { partition: vec![table.key.partition.clone()], sort: Vec::new() };
         table.global_indexes.push(GlobalIndexDefinition {
             index: GlobalIndex { name: "i".to_owned(), keys, projection: IndexProjection::All },
             throughput: units(1, 9_000),

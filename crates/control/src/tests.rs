@@ -442,15 +442,6 @@ fn splits_match_their_samples() {
     for command in &commands[..3] {
         region.done(command.clone());
     }
-    for (name, lines) in [
-        ("split-commands-1", commands.iter().map(Stored::encode).collect::<Vec<_>>()),
-        ("split-state-1", vec![region.state.encode()]),
-    ] {
-        let path = format!("{}/samples/{name}.bin", env!("CARGO_MANIFEST_DIR"));
-        if std::fs::read(&path).unwrap().is_empty() {
-            std::fs::write(path, [lines.join(&b'\n'), vec![b'\n']].concat()).unwrap();
-        }
-    } // GENERATE
     check("split-commands-1", include_bytes!("../samples/split-commands-1.bin"), &commands);
     check("split-state-1", include_bytes!("../samples/split-state-1.bin"), &[region.state]);
 }

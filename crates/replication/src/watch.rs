@@ -194,9 +194,8 @@ fn elsewhere(node: &Replication, catalog: &Catalog, heard: &Heard) -> Elsewhere 
     let Received { region, partition, closed, .. } = heard.received;
     if catalog.table_by_id(heard.table).is_none()
         || !node.regions.is_replica(heard.table, region.number)
+        || heard.silent >= MOVED_AFTER && is_split(node, heard)
     {
-        Elsewhere::Gone
-    } else if heard.silent >= MOVED_AFTER && is_split(node, heard) {
         Elsewhere::Gone
     } else if heard.silent < MOVED_AFTER || newest(node, heard) == closed {
         Elsewhere::NothingNewer

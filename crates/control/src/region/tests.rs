@@ -463,7 +463,7 @@ pub(crate) fn check_invariants(state: &RegionState) {
         assert!(ranges[0].start.is_empty() && ranges[ranges.len() - 1].end.is_none());
         assert!(ranges.windows(2).all(|w| w[0].end.as_ref() == Some(&w[1].start)), "a gap");
         assert!(table.partitions.iter().all(|id| state.partitions[id].table == table.id));
-        assert!(table.partitions.iter().all(|id| owned.insert(*id)), "shared by two tables");
+        assert!(table.family().all(|id| owned.insert(id)), "shared by two tables");
         if let Some(restore) = &table.restore {
             assert!(restore.pending.iter().all(|id| table.partitions.contains(id)));
             assert_eq!(restore.pending.is_empty(), restore.done_ms.is_some());

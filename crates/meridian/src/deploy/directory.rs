@@ -98,10 +98,20 @@ impl Directory {
     }
 }
 
+const LOCK_RETRIES: u32 = 20;
+const LOCK_RETRY_INTERVAL: std::time::Duration = std::time::Duration::from_millis(50);
+
 fn lock(root: &Path) -> anyhow::Result<File> {
     let name = root.display();
     anyhow::ensure!(root.is_dir(), "{name} is not a directory");
     let file = File::open(root).with_context(|| format!("cannot open {name}"))?;
+    // A process that another thread is starting inherits a released lock until it executes its program.
+    for _ in 0..LOCK_RETRIES {
+        if file.try_lock().is_ok() {
+            return Ok(file);
+        }
+        std::thread::sleep(LOCK_RETRY_INTERVAL);
+    }
     match file.try_lock() {
         Err(TryLockError::WouldBlock) => bail!("another `deploy render` is using {name}"),
         // Some network file systems cannot lock a directory.

@@ -94,6 +94,8 @@ fn marks() -> Marks {
         stable: Hlc(4),
     };
     Marks {
+        birth: None,
+        seal: None,
         cursors: [(Consumer::Region(2), Position(4)), (Consumer::Stream, Position(5))]
             .into_iter()
             .collect(),

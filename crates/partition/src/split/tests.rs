@@ -240,9 +240,6 @@ fn a_seal_and_its_marks_match_their_samples() {
         [("seal.v1", batch.command), ("marks-sealed.v3", sealed), ("marks-born.v3", born)]
     {
         let path = format!("{}/samples/{name}.bin", env!("CARGO_MANIFEST_DIR"));
-        if !std::path::Path::new(&path).exists() {
-            std::fs::write(&path, &bytes).unwrap();
-        } // GENERATE
         assert_eq!(std::fs::read(path).unwrap(), bytes, "{name}");
     }
 }

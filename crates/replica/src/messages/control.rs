@@ -193,7 +193,6 @@ pub struct LearnerProgress {
 
 /// An answer.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-#[expect(clippy::large_enum_variant, reason = "a response exists only while it is sent or read")]
 pub enum ControlAnswer {
     /// To `Split`.
     Split {
