@@ -74,6 +74,8 @@ async fn admin_tasks_lists_all_tasks_and_a_stop_ends_them() {
         "sleep",
         "sleeping timestamps",
         "sleeping watermarks",
+        "split children",
+        "splits",
         "start report",
         "state changes",
         "wake",

@@ -60,7 +60,7 @@ impl Table {
         let mut now = self.moments.last().map(|(_, content)| content.clone()).unwrap_or_default();
         for n in 0..KEYS {
             let key = format!("k{n}");
-            if (n + round) % 6 == 0 {
+            if (n + round).is_multiple_of(6) {
                 delete(self.node(), &key).await;
                 now.remove(&key);
             } else if (n + round) % 3 != 1 {
