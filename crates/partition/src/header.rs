@@ -272,6 +272,11 @@ impl Marks {
         self.seal.is_some() && self.cursors.keys().any(|consumer| *consumer != Consumer::Stream)
     }
 
+    /// Whether a backup or a backfill of another region is reading the items.
+    pub fn is_being_copied(&self) -> bool {
+        self.cursors.keys().any(|consumer| matches!(consumer, Consumer::Backup | Consumer::Copy(_)))
+    }
+
     /// The parent and the birth position, while a consumer has not passed that position.
     pub fn awaited_birth(&self, consumer: Consumer) -> Option<Birth> {
         self.birth

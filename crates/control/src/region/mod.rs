@@ -431,6 +431,11 @@ impl RegionState {
         self.tables.by_id(id).map(|table| &**table)
     }
 
+    /// The table of which `table` holds a global index, or else `table` itself.
+    pub fn base_table<'a>(&'a self, table: &'a TableRecord) -> Option<&'a TableRecord> {
+        table.index_of.map_or(Some(table), |id| self.table_by_id(id))
+    }
+
     /// The partitions of all tables.
     pub fn partitions(&self) -> &SharedMap<PartitionId, Shared<PartitionRecord>> {
         &self.partitions

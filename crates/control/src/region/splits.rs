@@ -120,9 +120,7 @@ impl TableRecord {
 impl RegionState {
     /// Whether the partitions of a table or of a global index may begin to split.
     pub fn may_split(&self, table: &TableRecord) -> bool {
-        let Some(base) = table.index_of.map_or(Some(table), |id| self.table_by_id(id)) else {
-            return false;
-        };
+        let Some(base) = self.base_table(table) else { return false };
         let is_filled = |name: &str| {
             let status = base.index(name).map(|index| index.status);
             matches!(status, Some(IndexStatus::Active | IndexStatus::Updating))

@@ -40,7 +40,7 @@ struct Followed {
 
 /// The `KMSMasterKeyId` of a table in this region. A global index has that of its table.
 fn key_of<'a>(state: &'a RegionState, table: &'a TableRecord) -> Option<&'a str> {
-    let owner = table.index_of.and_then(|id| state.table_by_id(id)).unwrap_or(table);
+    let owner = state.base_table(table).unwrap_or(table);
     owner.definition.key_in(state.name())
 }
 

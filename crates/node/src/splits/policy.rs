@@ -83,9 +83,7 @@ impl Policy {
 /// Whether the table has fewer partitions than its stated throughput needs, and this one covers more than its share.
 fn is_too_wide(node: &Node, state: &RegionState, record: &PartitionRecord) -> bool {
     let Some(table) = state.table_by_id(record.table) else { return false };
-    let Some(base) = table.index_of.map_or(Some(table), |id| state.table_by_id(id)) else {
-        return false;
-    };
+    let Some(base) = state.base_table(table) else { return false };
     let index = base.indexes.iter().find(|index| index.id == table.id).map(IndexRecord::name);
     let needed = for_throughput(
         &base.in_region(&node.options.region).definition,

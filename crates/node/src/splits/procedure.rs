@@ -14,7 +14,7 @@ use meridian_control::region::{
     Command, Done, PartitionRecord, RegionState, Sealed, SplitCommand, Stage,
 };
 use meridian_partition::split::boundary::{self, Boundary};
-use meridian_partition::{Consumer, PartitionReplica, Seal};
+use meridian_partition::{PartitionReplica, Seal};
 use meridian_raft::rt;
 use meridian_replica::partitions::hosting::HostedPartition;
 use meridian_replica::partitions::pipeline::Order;
@@ -61,7 +61,6 @@ pub fn obstacle(
         (hosted.replica.marks(), hosted.group.status(), node.control.global_state());
     let is_active =
         global.regions().get(&node.options.region).is_some_and(|own| own.status.is_active());
-    let is_copy = |consumer: &Consumer| matches!(consumer, Consumer::Backup | Consumer::Copy(_));
     let is_moving = !record.replicas.learners.is_empty()
         || !members.members_settled
         || members.configs.len() != 1
@@ -73,7 +72,7 @@ pub fn obstacle(
         "the table is being created, deleted, filled or backed up, or one of its indexes is being built"
     } else if !is_active || marks.freeze.is_some() {
         "the region is not Active, or its replica of the table is being removed"
-    } else if marks.cursors.keys().any(is_copy) {
+    } else if marks.is_being_copied() {
         "the partition is being copied to another region or to a backup"
     } else if is_moving {
         "a replica of the partition is being moved"

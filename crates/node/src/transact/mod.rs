@@ -75,6 +75,20 @@ impl From<ItemError> for Failure {
     }
 }
 
+/// Repeats an attempt for as long as it meets a split.
+async fn across_splits<T, F: Future<Output = Result<T, Failure>>>(
+    attempt: impl Fn() -> F,
+) -> Result<T, BackendError> {
+    let mut rerouting = Rerouting::default();
+    loop {
+        match attempt().await {
+            Ok(outcome) => return Ok(outcome),
+            Err(Failure::Final(error)) => return Err(error),
+            Err(Failure::Moved) => rerouting.wait().await.map_err(item_error)?,
+        }
+    }
+}
+
 fn unavailable() -> BackendError {
     BackendError::Unavailable { maybe_applied: false }
 }
@@ -133,14 +147,7 @@ impl Node {
         writes: Vec<TransactWrite>,
         token: Option<Token>,
     ) -> Result<TransactWriteOutcome, BackendError> {
-        let mut rerouting = Rerouting::default();
-        loop {
-            match self.attempt_transaction(&writes, token.clone()).await {
-                Ok(outcome) => return Ok(outcome),
-                Err(Failure::Final(error)) => return Err(error),
-                Err(Failure::Moved) => rerouting.wait().await.map_err(item_error)?,
-            }
-        }
+        across_splits(|| self.attempt_transaction(&writes, token.clone())).await
     }
 
     async fn attempt_transaction(

@@ -9,7 +9,7 @@
 //!
 //! Tested by `cluster_tests/tables/transact.rs`.
 
-use super::Failure;
+use super::{Failure, across_splits};
 use crate::node::Node;
 use futures_util::future::join_all;
 use meridian_api::backend::BackendError;
@@ -19,8 +19,6 @@ use meridian_model::Key;
 use meridian_partition::read::Stamped;
 use meridian_partition::transact::Place;
 use meridian_raft::rt;
-use meridian_replica::errors::item_error;
-use meridian_replica::items::Rerouting;
 use meridian_replica::messages::items::{ItemAnswer, ItemRequest};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -39,15 +37,8 @@ impl Node {
         &self,
         reads: Vec<(TableId, Key)>,
     ) -> Result<TransactGetOutcome, BackendError> {
-        let mut rerouting = Rerouting::default();
-        loop {
-            // Stamps of different partitions are not comparable, so both rounds are repeated after a split.
-            match self.read_in_rounds(&reads).await {
-                Ok(outcome) => return Ok(outcome),
-                Err(Failure::Final(error)) => return Err(error),
-                Err(Failure::Moved) => rerouting.wait().await.map_err(item_error)?,
-            }
-        }
+        // Stamps of different partitions are not comparable, so both rounds are repeated after a split.
+        across_splits(|| self.read_in_rounds(&reads)).await
     }
 
     async fn read_in_rounds(

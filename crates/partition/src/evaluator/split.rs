@@ -10,7 +10,7 @@
 
 use super::{Evaluated, Evaluator};
 use crate::command::{ItemMutation, Mutation};
-use crate::header::{Consumer, Seal};
+use crate::header::Seal;
 use crate::split::SealMutation;
 use crate::split::boundary::Boundary;
 use crate::split::counts::Counts;
@@ -58,13 +58,11 @@ impl Evaluator {
         boundary: Boundary,
         children: [PartitionId; 2],
     ) -> Option<Sequence> {
-        let is_copy =
-            |consumer: &Consumer| matches!(consumer, Consumer::Backup | Consumer::Copy(_));
         let is_possible = self.transactions.is_quiet()
             && self.parked.is_empty()
             && self.marks.freeze.is_none()
             && self.marks.seal.is_none()
-            && !self.marks.cursors.keys().any(is_copy)
+            && !self.marks.is_being_copied()
             && self.spec.range.split_at(&boundary.key).is_some();
         let recorded = self.splitting.recorded.take_if(|_| is_possible)?;
         let Boundary { key, left, position } = boundary;

@@ -227,6 +227,15 @@ async fn generations_that_split_while_the_store_is_down_are_archived_and_expire(
     table.region.stop().await;
 }
 
+/// The first moment is no longer restorable, and a new one is.
+async fn window_restarts(table: &mut Table) {
+    table.is_archived().await;
+    assert!(table.earliest_ms().await > table.moments[0].0);
+    table.write().await;
+    table.is_archived().await;
+    table.check(2).await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_parent_without_a_base_backup_leaves_the_history_to_its_children() {
     let mut table = Table::start().await;
@@ -236,11 +245,7 @@ async fn a_parent_without_a_base_backup_leaves_the_history_to_its_children() {
     table.split_all().await;
     table.write().await;
     table.store.set(Fault::None);
-    table.is_archived().await;
-    assert!(table.earliest_ms().await > table.moments[0].0);
-    table.write().await;
-    table.is_archived().await;
-    table.check(2).await;
+    window_restarts(&mut table).await;
     table.region.stop().await;
 }
 
@@ -279,11 +284,7 @@ async fn a_parent_that_lost_its_history_restarts_the_window() {
     table.split_all().await;
     table.store.set(Fault::None);
     table.write().await;
-    table.is_archived().await;
-    assert!(table.earliest_ms().await > table.moments[0].0);
-    table.write().await;
-    table.is_archived().await;
-    table.check(2).await;
+    window_restarts(&mut table).await;
     table.region.stop().await;
 }
 
