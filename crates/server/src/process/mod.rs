@@ -12,10 +12,13 @@ use std::net::SocketAddr;
 use std::os::fd::AsFd;
 use std::path::Path;
 use std::time::Duration;
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpSocket};
 use tokio::signal::unix::{self, SignalKind, signal};
 
 const BLOCKED_ACCEPT_TIMEOUT: Duration = Duration::from_millis(10);
+/// Connections that the kernel queues until they are accepted; `net.core.somaxconn` may lower it. After a failover all
+/// clients connect at once, and a connection that does not fit is delayed by at least a second.
+const LISTEN_BACKLOG: u32 = 4096;
 
 /// Names the parent whose end ends this process; set by whoever starts it as a child.
 pub const PARENT_VARIABLE: &str = "MERIDIAN_PARENT_PID";
@@ -65,9 +68,13 @@ pub fn hangups() -> io::Result<unix::Signal> {
 
 /// Listens on `address`; an error names it.
 pub async fn bind(address: SocketAddr) -> io::Result<TcpListener> {
-    TcpListener::bind(address)
-        .await
-        .map_err(|e| io::Error::new(e.kind(), format!("cannot listen on {address}: {e}")))
+    let listen = || {
+        let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+        socket.set_reuseaddr(true)?;
+        socket.bind(address)?;
+        socket.listen(LISTEN_BACKLOG)
+    };
+    listen().map_err(|e| io::Error::new(e.kind(), format!("cannot listen on {address}: {e}")))
 }
 
 /// The socket on which the process that started this one listens for it: its standard input, as systemd hands it over
@@ -123,6 +130,17 @@ mod tests {
         let error = bind(address).await.unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::AddrInUse);
         assert!(error.to_string().contains(&address.to_string()), "{error}");
+    }
+
+    #[tokio::test]
+    async fn a_burst_of_connections_waits_in_the_backlog() {
+        let listener = bind("127.0.0.1:0".parse().unwrap()).await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let kernel_max = std::fs::read_to_string("/proc/sys/net/core/somaxconn").unwrap();
+        // A connection stays in the backlog after its client has closed it.
+        for _ in 0..kernel_max.trim().parse::<usize>().unwrap().min(1000) {
+            std::net::TcpStream::connect_timeout(&address, Duration::from_secs(20)).unwrap();
+        }
     }
 
     #[test]
