@@ -240,7 +240,10 @@ impl RaftStateMachine<Config> for Machine {
         S: Stream<Item = Result<EntryResponder<Config>, io::Error>> + Unpin + OptionalSend,
     {
         let mut batches = entries.ready_chunks(APPLY_ENTRIES_MAX);
+        // openraft asks for at least one entry, and may still do so after the log has been closed.
+        let mut outcome = Err(io::Error::other("the replica is closed"));
         while let Some(batch) = batches.next().await {
+            outcome = Ok(());
             let batch = batch.into_iter().collect::<Result<Vec<_>, _>>()?;
             if self.at_once(&batch) {
                 self.apply_batch(batch)?;
@@ -249,7 +252,7 @@ impl RaftStateMachine<Config> for Machine {
                 rt::blocking(move || machine.apply_batch(batch)).await?;
             }
         }
-        Ok(())
+        outcome
     }
 
     async fn get_snapshot_builder(&mut self) -> Machine {
