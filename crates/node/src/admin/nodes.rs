@@ -219,7 +219,11 @@ impl Node {
                     return Err(error);
                 }
             }
-            NodeState::Draining => {}
+            // An interrupted drain may not have reached the global group.
+            NodeState::Draining => {
+                let command = GlobalCommand::DrainNode { node, drain: true };
+                refused(self.control.global(&command).await)?;
+            }
             NodeState::LostLog { .. } | NodeState::Removed { .. } => return Ok(()),
         }
         let deadline = rt::now() + DRAIN_TIMEOUT;

@@ -58,7 +58,11 @@ impl Node {
         let given_up =
             if gives_up { self.region_remove(region, false).await? } else { Value::Null };
         self.open_region(region).await?;
-        for (id, founder) in &self.callers_of(region).await {
+        let mut callers = Vec::from_iter(self.callers_of(region).await);
+        // An interrupted call may have registered the region's first node without inviting it.
+        let global = self.control.global_state();
+        callers.sort_by_key(|(id, _)| !global.nodes().contains_key(&NodeId(*id)));
+        for (id, founder) in &callers {
             let global = self.control.global_state();
             let is_first = global.nodes_of(region).all(|(known, _)| known.0 == *id);
             self.register(NodeId(*id), founder, founded.cluster, is_first).await?;

@@ -10,7 +10,7 @@
 //!
 //! - Between the loss and rejoining, the node responds to no group's messages.
 //! - A node may rejoin only when the partition map and the committed memberships of the region
-//!   group and the global group no longer name it.
+//!   group and the global group have ceased to name it.
 //!
 //! Tested by `cluster_tests/recovery/damage.rs`, with a damaged log, and by
 //! `cluster_tests/membership/replaced_founders.rs`.
@@ -135,7 +135,7 @@ impl Node {
         if self.shows_loss(node, loss) != (true, true) {
             return Ok(Some("its loss is not recorded yet".to_owned()));
         }
-        if let Some(why) = self.still_member(node) {
+        if let Some(why) = self.still_member(node, loss) {
             return Ok(Some(why));
         }
         let back = GlobalCommand::ReturnNode { node, loss };
@@ -172,7 +172,7 @@ impl Node {
     }
 
     /// A group of which a node is a member, as far as this node has applied.
-    fn still_member(&self, node: NodeId) -> Option<String> {
+    fn still_member(&self, node: NodeId, loss: u64) -> Option<String> {
         let state = self.control.region_state();
         let mut held = state.partitions().values().filter(|p| p.replicas.holds(node));
         if let Some(partition) = held.next() {
@@ -181,8 +181,13 @@ impl Node {
                 self.describe_group(GroupId::Partition(partition.id))
             ));
         }
-        let region = self.hosting.group(GroupId::Region);
-        for (name, group) in [("region", region), ("global", self.hosting.global())] {
+        let mut groups = vec![("region", self.hosting.group(GroupId::Region))];
+        // The global group records the return first, and then adds the node as a new learner.
+        let global = self.control.global_state();
+        if global.nodes().get(&node).is_none_or(|known| known.returned != Some(loss)) {
+            groups.push(("global", self.hosting.global()));
+        }
+        for (name, group) in groups {
             let Some(group) = group else {
                 return Some(format!("the peer has not opened the {name} group"));
             };

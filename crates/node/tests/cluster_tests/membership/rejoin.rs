@@ -5,11 +5,14 @@ use crate::cluster_tests::harness::testing::{
     TIMEOUT, answered, eventually, make_table, put, strong_get,
 };
 use crate::cluster_tests::recovery::damage::quarantined_at;
+use crate::placement::planner::carry_out;
 use crate::startup::options::NodeOptions;
 use crate::startup::start_error::StartError;
 use meridian_api::admin::AdminError;
 use meridian_api::backend::{Backend, Consistency};
 use meridian_base::NodeId;
+use meridian_control::global::Command as GlobalCommand;
+use meridian_control::planner::Step;
 use meridian_model::{AttributeValue, Key};
 use meridian_raft::rt;
 use std::fs;
@@ -34,6 +37,12 @@ async fn claim_three(fleet: &mut Fleet, slot: u64, silence: Duration) {
         (options.auto_join, options.predecessor_silence) = (true, silence);
     };
     fleet.try_start(slot, as_three).await.unwrap();
+}
+
+fn suspend_planners(fleet: &Fleet, is_suspended: bool) {
+    for id in [1, 2] {
+        fleet.node(id).planner_suspended.store(is_suspended, Ordering::Relaxed);
+    }
 }
 
 /// Stops a node and moves its data directory to that of slot `100 + id`.
@@ -144,11 +153,6 @@ async fn a_live_predecessor_keeps_its_id_and_one_of_two_claimants_gets_it_afterw
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_crashes_while_rejoining_opens_no_group_before_it_has_left_them() {
     let mut fleet = with_item(&[1, 2, 3]).await;
-    let suspend_planners = |fleet: &Fleet, is_suspended| {
-        for id in [1, 2] {
-            fleet.node(id).planner_suspended.store(is_suspended, Ordering::Relaxed);
-        }
-    };
     suspend_planners(&fleet, true);
     fleet.wipe(3).await;
     // Its claim is committed, and it cannot store that.
@@ -173,6 +177,39 @@ async fn a_node_that_crashes_while_rejoining_opens_no_group_before_it_has_left_t
     fleet.start_auto(3, &[1]).await;
     fleet.is_ready().await;
     assert_eq!(strong_get(fleet.node(3), "t", "k").await.as_deref(), Some("first"));
+    fleet.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_rejoins_if_only_the_global_group_has_recorded_its_return() {
+    let mut fleet = with_item(&[1, 2, 3]).await;
+    suspend_planners(&fleet, true);
+    fleet.wipe(3).await;
+    fleet.start_auto(3, &[1]).await;
+    fleet.waits_for(3, "still counts it as a member").await;
+    let loss = fleet.node(3).identity_file.loss().unwrap();
+    fleet.stop_node(3).await;
+    suspend_planners(&fleet, false);
+    let global = |id| fleet.node(id).hosting.global().unwrap();
+    eventually("it has left the global group", async || {
+        let status = global(1).status();
+        status.configs == [[NodeId(1), NodeId(2)].into()] && status.learners.is_empty()
+    })
+    .await;
+    let back = GlobalCommand::ReturnNode { node: THREE, loss };
+    answered(async || fleet.node(1).control.global(&back).await).await.unwrap();
+    // The planner takes this step as soon as the node runs.
+    eventually("it is a learner", async || {
+        for id in [1, 2] {
+            let step = Step::AddLearner { group: global(id).id(), node: THREE };
+            carry_out(fleet.node(id), step, &Default::default()).await;
+        }
+        [1, 2].iter().all(|id| global(*id).status().learners.contains(&THREE))
+    })
+    .await;
+
+    fleet.start_auto(3, &[1]).await;
+    fleet.is_ready().await;
     fleet.stop().await;
 }
 

@@ -5,7 +5,7 @@ use crate::cluster_tests::harness::testing::{answered, eventually, make_table, p
 use crate::cluster_tests::recovery::damage::{copy, quarantined_at};
 use crate::startup::start_error::StartError;
 use meridian_api::admin::{AdminBackend, AdminCall};
-use meridian_base::GroupId;
+use meridian_base::{GroupId, NodeId};
 use std::fs;
 
 /// Node 1, the only initial member of its region, after nodes 2 and 3 have joined.
@@ -103,5 +103,16 @@ async fn the_leader_of_another_region_does_not_make_a_node_give_up_the_only_copy
         fleet.start(1, &[FAR]).await;
     }
     assert!(quarantined_at(&fleet.data(1), "engine").is_none());
+    fleet.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_is_removed_if_only_the_region_group_has_recorded_its_drain() {
+    let mut fleet = Fleet::bootstrap(&[1, 2, 3]).await;
+    fleet.add(4).await;
+    let drain = meridian_control::region::Command::DrainNode { node: NodeId(1) };
+    answered(async || fleet.node(2).control.region(&drain).await).await.unwrap();
+    answered(async || fleet.node(2).node_remove(1, false).await).await;
+    assert!(!fleet.node(2).global_voters().0.contains(&NodeId(1)));
     fleet.stop().await;
 }
