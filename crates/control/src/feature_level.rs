@@ -57,8 +57,8 @@ pub enum Feature {
     AutoJoin,
     /// Watermarks of idle partitions in the list of their node, which release 0.1.0 does not read.
     IdleWatermarks,
-    /// Removing the record of a global table whose only replica was deleted. Older nodes refuse that command.
-    SoleReplicaRemoval,
+    /// Removing the record of an Active replica that its region has deleted. Older nodes refuse that command.
+    DeletedReplicaRemoval,
     /// Partition splits: their commands, the seal, and lineage in the catalog and the archive.
     Splits,
 }
@@ -70,7 +70,7 @@ impl Feature {
             Feature::TokenRecords => FeatureLevel(2),
             Feature::AutoJoin => FeatureLevel(2),
             Feature::IdleWatermarks => FeatureLevel(2),
-            Feature::SoleReplicaRemoval => FeatureLevel(2),
+            Feature::DeletedReplicaRemoval => FeatureLevel(2),
             Feature::Splits => FeatureLevel(2),
         }
     }
@@ -82,7 +82,7 @@ impl Feature {
             Feature::TokenRecords => "recognizing a ClientRequestToken in another region",
             Feature::AutoJoin => "`auto_join`",
             Feature::IdleWatermarks => "batching the watermarks of idle partitions",
-            Feature::SoleReplicaRemoval => "removing a global table's only replica",
+            Feature::DeletedReplicaRemoval => "removing the record of a deleted replica",
             Feature::Splits => "splitting a partition",
         }
     }

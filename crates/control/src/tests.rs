@@ -174,7 +174,7 @@ fn global_commands() -> Vec<global::Command> {
         Command::ReplicaActive { name: name(), region: region(), at_ms },
         Command::ReplicaFailed { name: name(), region: region(), at_ms },
         Command::RemoveReplica { name: name(), region: region(), at_ms },
-        Command::ReplicaRemoved { name: name(), region: region(), table: None },
+        Command::ReplicaRemoved { name: name(), region: region(), table: None, since_ms: None },
         Command::UpdateTableDefinition {
             name: name(),
             expected_version: 2,

@@ -299,6 +299,7 @@ impl Backend for Node {
 
     async fn delete_table(&self, name: &str) -> Result<Arc<TableRecord>, ChangeError> {
         let table = self.record(name)?;
+        self.replication.confirm_replicas(name, table.id).await?;
         if self.replication.has_replicas(name, table.id) {
             if table.definition.deletion_protection {
                 return Err(Refusal::DeletionProtected.into());

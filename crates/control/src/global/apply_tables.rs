@@ -2,7 +2,7 @@
 //!
 //! # Invariants
 //!
-//! - At least one replica of a global table is Active.
+//! - No request removes the last Active replica of a global table.
 //! - Each change of a global table raises its version by one.
 //!
 //! Tested by `global/tests.rs`.
@@ -31,8 +31,8 @@ impl GlobalState {
             Command::RemoveReplica { name, region, at_ms } => {
                 self.remove_replica(name, region, *at_ms)
             }
-            Command::ReplicaRemoved { name, region, table } => {
-                self.replica_removed(name, region, *table)
+            Command::ReplicaRemoved { name, region, table, since_ms } => {
+                self.replica_removed(name, region, table.zip(*since_ms))
             }
             Command::UpdateTableDefinition { name, expected_version, definition } => {
                 self.update_definition(name, *expected_version, definition)
@@ -132,22 +132,38 @@ impl GlobalState {
         Ok(table.changed())
     }
 
-    /// The command that reports a region's replica of a table as deleted. It names the table's id only at a feature
+    /// The command that reports a region's replica of a table as deleted. It identifies the replica only at a feature
     /// level at which no node ignores that.
     pub fn removal_of(&self, name: &str, region: &str) -> Command {
-        let is_understood = self.feature_level().allows(Feature::SoleReplicaRemoval);
-        let table = self.tables.get(name).map(|known| known.table).filter(|_| is_understood);
-        Command::ReplicaRemoved { name: name.to_owned(), region: region.to_owned(), table }
+        let is_understood = self.feature_level().allows(Feature::DeletedReplicaRemoval);
+        let known = self.tables.get(name).filter(|_| is_understood);
+        let replica = known.and_then(|known| known.replicas.get(region));
+        let (table, since_ms) = (known.map(|known| known.table), replica.map(|one| one.since_ms));
+        Command::ReplicaRemoved {
+            name: name.to_owned(),
+            region: region.to_owned(),
+            table,
+            since_ms,
+        }
     }
 
-    fn replica_removed(&mut self, name: &str, region: &str, id: Option<TableId>) -> CommandResult {
-        let removes_sole = self.feature_level().allows(Feature::SoleReplicaRemoval);
-        let table = self.tables.get_mut(name).filter(|known| id.is_none_or(|id| id == known.table));
+    /// `id` is the table's id and the time of the replica's status, as the proposer saw them.
+    fn replica_removed(
+        &mut self,
+        name: &str,
+        region: &str,
+        id: Option<(TableId, u64)>,
+    ) -> CommandResult {
+        let removes_active = self.feature_level().allows(Feature::DeletedReplicaRemoval);
+        let table =
+            self.tables.get_mut(name).filter(|known| id.is_none_or(|id| id.0 == known.table));
         let table = table.ok_or(Refusal::TableNotFound)?;
-        let status = table.replicas.get(region).ok_or(Refusal::ReplicaNotFound)?.status;
+        let replica =
+            table.replicas.get(region).filter(|one| id.is_none_or(|id| id.1 == one.since_ms));
+        let status = replica.ok_or(Refusal::ReplicaNotFound)?.status;
         match status {
             ReplicaStatus::Deleting => {}
-            ReplicaStatus::Active if removes_sole && id.is_some() && table.replicas.len() == 1 => {}
+            ReplicaStatus::Active if removes_active && id.is_some() => {}
             ReplicaStatus::Creating | ReplicaStatus::CreationFailed | ReplicaStatus::Active => {
                 return Err(Refusal::ReplicaInUse { status });
             }

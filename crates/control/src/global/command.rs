@@ -92,14 +92,17 @@ pub enum Command {
     ReplicaFailed { name: String, region: String, at_ms: u64 },
     /// Begins to delete a replica.
     RemoveReplica { name: String, region: String, at_ms: u64 },
-    /// The replica is deleted. A table with one replica left is global no more. A table's only
-    /// replica is deleted without having been marked Deleting.
+    /// The replica is deleted. A table with one replica left is global no more. A region that knows of
+    /// no other replica deletes its own without marking it Deleting.
     ReplicaRemoved {
         name: String,
         region: String,
         /// Protects a later table of that name from a delayed command. See [`GlobalState::removal_of`].
         #[serde(with = "stored::id_option", default, skip_serializing_if = "Option::is_none")]
         table: Option<TableId>,
+        /// Protects a later replica of that table in the region in the same way.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        since_ms: Option<u64>,
     },
     /// Changes the settings that all replicas share.
     UpdateTableDefinition {

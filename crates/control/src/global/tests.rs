@@ -247,7 +247,7 @@ fn table(kind: &str, region: &str) -> Command {
         "active" => Command::ReplicaActive { name, region, at_ms },
         "failed" => Command::ReplicaFailed { name, region, at_ms },
         "remove" => Command::RemoveReplica { name, region, at_ms },
-        "removed" => Command::ReplicaRemoved { name, region, table: None },
+        "removed" => Command::ReplicaRemoved { name, region, table: None, since_ms: None },
         other => panic!("no command {other}"),
     }
 }

@@ -168,6 +168,51 @@ fn share_alone(pair: &mut Pair, id: Option<TableId>) -> TableId {
 }
 
 #[test]
+fn a_delayed_removal_does_not_detach_a_replica_that_was_added_again() {
+    let mut pair = Pair::new();
+    finalize(&mut pair);
+    pair.add();
+    pair.remove();
+    let delayed = pair.global.state.removal_of("orders", HERE);
+    pair.run();
+    let (name, definition) = ("orders".to_owned(), definition());
+    let region = REGIONS[0].to_owned();
+    pair.global.done(global::Command::CreateGlobalTable {
+        name,
+        table: ORDERS,
+        definition,
+        region,
+        at_ms: 4,
+    });
+    pair.add();
+    let (name, region) = ("orders".to_owned(), HERE.to_owned());
+    pair.global.done(global::Command::ReplicaActive { name, region, at_ms: 5 });
+    assert_eq!(pair.global.refused(delayed), global::Refusal::ReplicaNotFound);
+}
+
+fn finalize(pair: &mut Pair) {
+    let confirmed = pair.global.state.members().collect();
+    let level = crate::feature_level::FeatureLevel::LATEST;
+    pair.global.done(global::Command::RaiseFeatureLevel { level, confirmed });
+}
+
+#[test]
+fn a_replica_that_was_added_while_its_source_was_deleted_does_not_wait_for_it() {
+    let mut pair = Pair::new();
+    finalize(&mut pair);
+    let (table, name) = (share_alone(&mut pair, None), "alone".to_owned());
+    pair.region.done(region::Command::DeleteTable {
+        name: name.clone(),
+        force: true,
+        backup: None,
+    });
+    pair.region.done(region::Command::TableGone { table });
+    pair.global.done(global::Command::AddReplica { name, region: REGIONS[0].to_owned(), at_ms: 3 });
+    assert_eq!(pair.run(), 1);
+    assert!(!pair.global.state.tables().contains_key("alone"));
+}
+
+#[test]
 fn the_record_of_a_deleted_table_without_other_replicas_is_removed_after_finalizing() {
     // A table that was created here, and one that came from another region.
     for id in [None, Some(TableId(ORDERS.0 + 1))] {
@@ -177,9 +222,7 @@ fn the_record_of_a_deleted_table_without_other_replicas_is_removed_after_finaliz
         pair.region.done(region::Command::TableGone { table });
         assert_eq!(pair.steps(), [], "older nodes would refuse the command");
 
-        let confirmed = pair.global.state.members().collect();
-        let level = crate::feature_level::FeatureLevel::LATEST;
-        pair.global.done(global::Command::RaiseFeatureLevel { level, confirmed });
+        finalize(&mut pair);
         let Some(ReplicaStep::Global(delayed)) = pair.steps().pop() else { panic!("{id:?} stays") };
         assert_eq!(pair.run(), 1);
         assert!(!pair.global.state.tables().contains_key("alone"));

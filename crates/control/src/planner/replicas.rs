@@ -58,10 +58,11 @@ pub fn replica_steps(
     for (name, table, replica) in global.tables_of(state.name()) {
         let local = state.tables().get(name).map(|table| &**table);
         let here = Here { global, name, region: state.name(), table, local, now_ms };
-        // DeleteTable does not involve the global group if no other region has a replica.
-        let is_orphan = table.replicas.len() == 1
+        // DeleteTable does not involve the global group if the region knows of no other replica. One may be added
+        // concurrently.
+        let is_orphan = replica.status == ReplicaStatus::Active
             && state.table_by_id(table.table).is_none()
-            && global.feature_level().allows(Feature::SoleReplicaRemoval);
+            && global.feature_level().allows(Feature::DeletedReplicaRemoval);
         steps.extend(if is_orphan { Some(here.removed()) } else { here.step(replica, ripe) });
     }
     let left = state

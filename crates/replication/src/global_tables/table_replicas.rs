@@ -99,6 +99,20 @@ impl Replication {
         })
     }
 
+    /// Waits until this node's global state shows the replicas of a table that the region knows of. A deletion that
+    /// overlooked one would not hand over the last writes.
+    pub async fn confirm_replicas(&self, name: &str, table: TableId) -> Result<(), ChangeError> {
+        let unavailable = || BackendError::Unavailable { maybe_applied: false };
+        let state = self.region_as_of_now().await.ok_or_else(unavailable)?;
+        let shown = state.table_by_id(table).and_then(|table| table.global.as_ref());
+        let is_behind =
+            shown.is_some_and(|shown| shown.replicas.len() > 1) && !self.has_replicas(name, table);
+        if is_behind && !self.confirm_global().await {
+            return Err(unavailable().into());
+        }
+        Ok(())
+    }
+
     /// Whether a region that serves still has to hand over what was written in its replica, which is being
     /// taken away.
     pub fn is_awaited(&self, name: &str, table: TableId) -> bool {

@@ -1,8 +1,11 @@
 //! Replicas that are taken away.
 
-use crate::cluster_tests::harness::testing::{Cluster, eventually, get, put, write_with_retries};
+use crate::cluster_tests::harness::testing::{
+    Cluster, answered, eventually, get, put, write_with_retries,
+};
 use meridian_api::backend::{Backend, ChangeError, ReplicaChange};
-use meridian_control::region::{Refusal, TableSettings};
+use meridian_control::region::{Command, Refusal, TableSettings};
+use meridian_control::table::{GlobalSnapshot, ReplicaStatus};
 use meridian_model::{AttributeValue, Item};
 use meridian_partition::Action;
 use meridian_transport::Delays;
@@ -85,4 +88,20 @@ async fn no_replica_leaves_while_another_region_is_silent() {
     assert!(cluster.node(2).table("t").is_some_and(|table| table.serves()));
     cluster.node(3).options.switch.set(false);
     cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_lags_in_the_global_group_does_not_delete_a_global_table_as_a_regional_one() {
+    let cluster = Cluster::start(3).await;
+    cluster.make_table().await;
+    futures_util::future::join(cluster.node(2).stop(), cluster.node(3).stop()).await;
+    // What another node of the region records once it has added a replica.
+    let replicas = ["region-1", "region-2"].map(|name| (name.to_owned(), ReplicaStatus::Active));
+    let global = Some(GlobalSnapshot { version: 3, replicas: replicas.into() });
+    let node = cluster.node(1);
+    let shown = Command::SetGlobal { table: node.table("t").unwrap().id, global };
+    answered(async || node.control.region(&shown).await).await.unwrap();
+    assert!(node.delete_table("t").await.is_err());
+    cluster.put(1, "k", "kept").await;
+    node.stop().await;
 }
