@@ -79,7 +79,8 @@ fn best_move(
         let has_room = loads.has_room(Some(record.id), to);
         let relieves_disk = loads.should_shed(record.id, from);
         let gain = loads.replicas.gain(record.id, from, to);
-        let is_useful = adds_zone || has_room && (relieves_disk || gain.is_positive());
+        let is_useful = adds_zone && !loads.would_fill(record.id, to)
+            || has_room && (relieves_disk || gain.is_positive());
         let (keeps_leader, from, to) = (from != leader, Reverse(from), Reverse(to));
         is_useful.then_some(Move {
             adds_zone,

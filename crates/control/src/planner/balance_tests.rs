@@ -133,6 +133,42 @@ fn sustained_load_moves_replicas_and_a_burst_does_not() {
 }
 
 #[test]
+fn a_new_planner_keeps_what_was_balanced_by_load() {
+    let mut model = region(3, [MIB; 30]);
+    heat(&mut model, 2, 1000);
+    run(&mut model, 600, |_| {});
+    model.history = Default::default();
+    let mut view = model.view();
+    let mut history = super::UsageHistory::default();
+    history.update(&mut view, model.now_ms);
+    let rates = view.usage.partitions.values().map(|usage| usage.sustained_requests_per_s);
+    assert!((rates.sum::<f64>() - 2000.0).abs() < 1.0);
+    model.now_ms += 1000;
+    assert_eq!(model.round(|| Luck::Works), 0);
+}
+
+#[test]
+fn a_new_zone_is_not_given_more_than_its_disk_holds() {
+    let mut model = region(2, [100 * MIB; 20]);
+    let (addresses, zone) = (Default::default(), model.view().zone(NodeId(1)).to_owned());
+    model.region.done(crate::region::Command::JoinNode { node: NodeId(4), zone, addresses });
+    model.silent_ms.insert(NodeId(4), LIVE);
+    model.converge();
+    join(&mut model, [3]);
+    model.capacity_bytes.insert(NodeId(3), 1_000 * MIB);
+    model.converge();
+    assert!((600 * MIB..=900 * MIB).contains(&model.bytes_on(NodeId(3))));
+}
+
+#[test]
+fn a_new_table_has_three_voters_while_one_of_three_nodes_is_dead() {
+    let mut model = Model::with_nodes(3);
+    model.silent_ms.insert(NodeId(2), super::model::DEAD);
+    model.create("t", 2).unwrap();
+    assert!(model.groups.values().all(|group| group.voters().len() == 3));
+}
+
+#[test]
 fn a_new_leader_that_reports_no_rate_yet_does_not_look_idle() {
     let mut model = region(3, [MIB; 30]);
     let heated = heat(&mut model, 6, 1000);

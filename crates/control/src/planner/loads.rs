@@ -252,6 +252,11 @@ impl<'v> Loads<'v> {
         self.bytes(partition) > 0 && self.has_less_room(node, 0, FILLING_ROOM)
     }
 
+    /// Whether a replica and the spool file of its snapshot would leave a node's disk filling.
+    pub(super) fn would_fill(&self, partition: PartitionId, node: NodeId) -> bool {
+        self.has_less_room(node, self.bytes(partition).saturating_mul(2), FILLING_ROOM)
+    }
+
     /// Whether a node has ample room for a replica, and for the spool file of its snapshot.
     pub(super) fn has_room(&self, partition: Option<PartitionId>, node: NodeId) -> bool {
         let bytes = partition.map_or(0, |id| self.bytes(id));

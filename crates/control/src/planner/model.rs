@@ -135,7 +135,7 @@ pub(super) struct Model {
     /// How many replicas and leaderships have moved.
     pub(super) moved: (usize, usize),
     stalls: Stalls,
-    history: UsageHistory,
+    pub(super) history: UsageHistory,
 }
 
 pub(super) const LIVE: u64 = 0;

@@ -3,7 +3,8 @@
 //! # Invariants
 //!
 //! - A new partition has min(replicas, eligible nodes) replicas on different nodes. A majority of
-//!   them, including the first leader, are live and have free disk space.
+//!   them, including the first leader, are live and have free disk space. A dead node is eligible
+//!   only as the third.
 //!
 //! Tested by `planner/tests.rs`.
 
@@ -73,6 +74,11 @@ fn place_partition(
     }
     if !has_quorum(&voters, |node| view.takes_more(node)) {
         return Err(PlaceError::TooFewNodes);
+    }
+    // A dead node as the third voter costs nothing, and lets the group form if it returns and another is lost.
+    if voters.len() == 2 && view.limits.replicas > 2 {
+        let dead = view.state.nodes().keys().copied().filter(|node| view.takes_replicas(*node));
+        voters.extend(best(view, loads, None, dead, &voters));
     }
     let able = voters.iter().copied().filter(|node| view.takes_more(*node));
     // Among equals the last one leads, so that a region's first node, which often leads the control

@@ -55,9 +55,11 @@ pub struct UsageHistory {
 impl UsageHistory {
     /// Adds the reports in a view of all partitions, and sets [`Usage::partitions`]. `now_ms` is any monotonic time.
     pub fn update(&mut self, view: &mut View<'_>, now_ms: u64) {
-        let elapsed_ms = now_ms.saturating_sub(self.updated_ms.unwrap_or(now_ms)) as f64;
+        let elapsed_ms = self.updated_ms.map(|at| now_ms.saturating_sub(at) as f64);
         let smooth = |average: &mut f64, rate: u64, constant_ms: f64| {
-            *average += (rate as f64 - *average) * elapsed_ms / (elapsed_ms + constant_ms);
+            // A new planner starts from the current rates. From zero, it would undo its predecessor's moves.
+            let weight = elapsed_ms.map_or(1.0, |elapsed| elapsed / (elapsed + constant_ms));
+            *average += (rate as f64 - *average) * weight;
         };
         let (before, mut unmeasured) = (std::mem::take(&mut self.partitions), Vec::new());
         for partition in view.partitions() {
