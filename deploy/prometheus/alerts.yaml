@@ -142,6 +142,37 @@ groups:
         annotations:
           summary: 'One partition of {{ $labels.table }} gets {{ $value | humanize }} requests a second'
           runbook: docs/operations/slow-requests.md
+      - alert: MeridianPartitionOversized
+        expr: meridian_partitions_oversized > 0
+        for: 30m
+        labels:
+          severity: warning
+        annotations:
+          summary: '{{ $labels.instance }} leads partitions that are too large and do not split; its log says why'
+          runbook: docs/operations/scaling.md
+      - alert: MeridianSplitStuck
+        expr: meridian_partitions_splitting > 0
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'A split on {{ $labels.instance }} does not end'
+          runbook: docs/operations/scaling.md
+      - alert: MeridianMoveStuck
+        expr: meridian_replicas_incoming > 0 unless on () sum(increase(meridian_replica_moves_total[1h])) > 0
+        for: 60m
+        labels:
+          severity: warning
+        annotations:
+          summary: '{{ $labels.instance }} is receiving replicas, but no move has ended for an hour'
+          runbook: docs/operations/scaling.md
+      - alert: MeridianStreamTrimmedEarly
+        expr: increase(meridian_stream_records_trimmed_early_total[5m]) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: 'Stream records of {{ $labels.table }} are dropped before 24 hours because a disk is short of space'
+          runbook: docs/operations/disk-full.md
       - alert: MeridianArchiveBehind
         expr: histogram_quantile(0.99, sum by (table, le) (rate(meridian_archive_lag_seconds_bucket[5m]))) > 5
         for: 5m

@@ -28,12 +28,16 @@ GAUGES = {
     "MeridianReplicasBehind": ("meridian_replicas_behind", 2, 0),
     "MeridianCertificateExpires": ("meridian_tls_certificate_days_left", 3, 300),
     "MeridianAccessKeysUnusable": ("meridian_identities_usable", 0, 1),
+    "MeridianPartitionOversized": ("meridian_partitions_oversized", 1, 0),
+    "MeridianSplitStuck": ("meridian_partitions_splitting", 1, 0),
+    "MeridianMoveStuck": ("meridian_replicas_incoming", 1, 0),
     "MeridianPartitionHot": ('meridian_hot_partition_requests_per_second{table="t"}', 5000, 10),
 }
 COUNTERS = {
     "MeridianArchiveFails": "meridian_archive_failures_total",
     "MeridianArchiveDamaged": "meridian_archive_damaged_total",
     "MeridianRestoreNeedsObject": 'meridian_restore_failures_total{cause="archive"}',
+    "MeridianStreamTrimmedEarly": 'meridian_stream_records_trimmed_early_total{table="t"}',
     "MeridianPanic": "meridian_http_panics_total",
     "MeridianAuditLogIncomplete": "meridian_audit_lines_dropped_total",
     "MeridianRequestsFail": 'meridian_requests_total{operation="PutItem",outcome="failed"}',

@@ -4,6 +4,7 @@
 //! Tested by `cluster_tests/splits` and by the cluster simulation.
 
 mod manual;
+mod overdue;
 mod policy;
 pub mod procedure;
 
@@ -15,6 +16,7 @@ use meridian_base::PartitionId;
 use meridian_control::region::Stage;
 use meridian_raft::rt;
 use meridian_replica::partitions::hosting::HostedPartition;
+use overdue::Overdue;
 use policy::Policy;
 use procedure::{Cause, Splitter};
 use std::collections::BTreeMap;
@@ -37,20 +39,29 @@ enum Job {
     Remove,
 }
 
+struct Failure {
+    why: String,
+    /// The delay before the partition's next job.
+    backoff: Duration,
+}
+
 /// Runs until it is dropped.
 pub async fn run(node: Arc<Node>) {
-    let mut policy = Policy::default();
-    // Each yields its partition, whether it was a split, and the delay before the partition's next job.
-    let mut jobs: FuturesUnordered<BoxFuture<'_, (PartitionId, bool, Duration)>> =
-        FuturesUnordered::new();
+    let (mut policy, mut overdue) = (Policy::default(), Overdue::default());
+    // Each yields its partition, whether it was a split, and its result.
+    let mut jobs = FuturesUnordered::<BoxFuture<'_, (PartitionId, bool, _)>>::new();
     let mut not_before: BTreeMap<PartitionId, rt::Instant> = BTreeMap::new();
     let (mut splits, mut check_at) = (0, rt::now() + INTERVAL);
     loop {
         tokio::select! {
             biased;
-            Some((id, was_split, delay)) = jobs.next() => {
+            Some((id, was_split, done)) = jobs.next() => {
                 splits -= usize::from(was_split);
-                not_before.insert(id, rt::now() + delay);
+                if let Err(Failure { why, backoff }) = done {
+                    tracing::debug!(partition = %id, why, "a step of a split will be retried");
+                    not_before.insert(id, rt::now() + backoff);
+                    overdue.note_failure(id, why);
+                }
                 if !was_split {
                     continue;
                 }
@@ -62,6 +73,7 @@ pub async fn run(node: Arc<Node>) {
         let mut led = node.hosting.partitions();
         led.retain(|hosted| hosted.group.leading().is_some());
         policy.observe(&node, &led);
+        overdue.report(&node, &state, &led);
         // The largest first, so that none is starved while the table grows.
         led.sort_by_cached_key(|hosted| std::cmp::Reverse(hosted.replica.header().item_bytes));
         for hosted in led.into_iter().filter(|one| !not_before.contains_key(&one.spec.partition)) {
@@ -87,20 +99,19 @@ pub async fn run(node: Arc<Node>) {
     }
 }
 
-/// Returns how long the partition is left alone afterwards.
-async fn perform(splitter: Splitter, hosted: &HostedPartition, job: Job) -> Duration {
+async fn perform(splitter: Splitter, hosted: &HostedPartition, job: Job) -> Result<(), Failure> {
     let done = match job {
-        Job::Split(cause) => splitter.split(cause).await.map(|children| match children {
-            Some(_) => Duration::ZERO,
-            None => {
-                RETRY + Duration::from_secs(hosted.replica.header().item_bytes / RESCAN_BYTES_PER_S)
+        Job::Split(cause) => match splitter.split(cause).await {
+            Ok(None) => {
+                let rescan_s = hosted.replica.header().item_bytes / RESCAN_BYTES_PER_S;
+                let why = "it holds a single item, or a single item collection with local indexes";
+                let backoff = RETRY + Duration::from_secs(rescan_s);
+                return Err(Failure { why: why.to_owned(), backoff });
             }
-        }),
-        Job::Conclude => splitter.conclude().await.map(|_| Duration::ZERO),
-        Job::Remove => splitter.remove_if_drained().await.map(|()| Duration::ZERO),
+            done => done.map(drop),
+        },
+        Job::Conclude => splitter.conclude().await.map(drop),
+        Job::Remove => splitter.remove_if_drained().await,
     };
-    done.unwrap_or_else(|why| {
-        tracing::debug!(partition = %hosted.spec.partition, why, "a step of a split will be retried");
-        RETRY
-    })
+    done.map_err(|why| Failure { why, backoff: RETRY })
 }

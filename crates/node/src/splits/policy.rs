@@ -44,7 +44,9 @@ impl Policy {
             if elapsed >= limits.sustained / WINDOWS {
                 let per_second = next.keys.saturating_sub(rate.keys) as f64 / elapsed.as_secs_f64();
                 let is_hot = per_second >= limits.requests_per_second as f64;
-                hosted.load.set_sampling(is_hot);
+                // At the limit, each second yields enough keys for a boundary.
+                let period = (limits.requests_per_second / SAMPLE_KEYS_MIN as u64).max(1);
+                hosted.load.set_sampling(is_hot.then_some(period));
                 *rate = Rate {
                     hot_windows: if is_hot { rate.hot_windows.saturating_add(1) } else { 0 },
                     ..next

@@ -166,10 +166,10 @@ impl Splitter {
             let began = rt::now();
             if self.order(Order::Seal(Box::new(boundary.clone()), children)).await? {
                 self.hosted.notify_tasks();
-                self.await_children(children).await?;
+                let awaited = self.await_children(children).await;
                 metrics::histogram!("meridian_partition_split_pause_seconds")
                     .record(began.elapsed());
-                return Ok(Some(()));
+                return awaited.map(Some);
             }
             if rt::now() >= deadline {
                 return Err(

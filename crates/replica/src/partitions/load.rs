@@ -6,17 +6,16 @@ use meridian_raft::rt;
 use std::collections::VecDeque;
 use std::ops::Bound;
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 
-/// One key in this many is sampled, on average.
-const SAMPLING_PERIOD: u64 = 32;
 /// The newest sampled keys that are kept.
 const SAMPLE_KEYS_MAX: usize = 512;
 
 #[derive(Default)]
 pub struct Load {
     keys: AtomicU64,
-    is_sampling: AtomicBool,
+    /// One key in this many is sampled, on average; none if it is 0.
+    sampling_period: AtomicU64,
     sample: Mutex<VecDeque<Vec<u8>>>,
 }
 
@@ -53,10 +52,11 @@ impl Load {
     ) {
         let all = all.into_iter();
         self.keys.fetch_add(all.len() as u64, Ordering::Relaxed);
-        if !self.is_sampling.load(Ordering::Relaxed) {
+        let period = self.sampling_period.load(Ordering::Relaxed);
+        if period == 0 {
             return;
         }
-        for one in all.filter(|_| rt::random().is_multiple_of(SAMPLING_PERIOD)) {
+        for one in all.filter(|_| rt::random().is_multiple_of(period)) {
             let mut sample = self.sample.lock().expect("no holder panics");
             if sample.len() == SAMPLE_KEYS_MAX {
                 sample.pop_front();
@@ -70,8 +70,10 @@ impl Load {
         self.keys.load(Ordering::Relaxed)
     }
 
-    pub fn set_sampling(&self, is_sampling: bool) {
-        if self.is_sampling.swap(is_sampling, Ordering::Relaxed) != is_sampling {
+    /// Samples one key in `period`, or none. A change discards the sample.
+    pub fn set_sampling(&self, period: Option<u64>) {
+        let period = period.unwrap_or(0);
+        if self.sampling_period.swap(period, Ordering::Relaxed) != period {
             *self.sample.lock().expect("no holder panics") = VecDeque::new();
         }
     }
