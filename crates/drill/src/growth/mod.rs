@@ -184,6 +184,10 @@ async fn perform(site: &Site<'_>, seed: u64, report: &mut Report) -> anyhow::Res
     if let Some(error) = history.errors.first() {
         warn(report, site.progress, format!("a request failed after its retries: {error}"));
     }
+    if pauses.count() == 0 && course.last.partitions(&site.table).len() > course.partitions_at_start
+    {
+        checked.findings.push(format!("no node reports {PAUSE_METRIC}"));
+    }
     let mut trial = trial(site, began, &course, &history, checked);
     let pause_ms = |percent| Some(pauses.bound(percent)? * 1e3);
     let further = [

@@ -81,7 +81,8 @@ impl Reader {
         let before = (self.shards(), self.records());
         self.list_shards().await?;
         let mut has_ended = false;
-        for id in self.shards.keys().cloned().collect::<Vec<_>>() {
+        // Newest first, so that only `ParentShardId` keeps a child behind its parent.
+        for id in self.shards.keys().rev().cloned().collect::<Vec<_>>() {
             let is_done =
                 |id: &String| self.shards.get(id).is_some_and(|one| one.position == Position::End);
             if !is_done(&id) && self.shards[&id].parent.as_ref().is_none_or(is_done) {
