@@ -122,7 +122,7 @@ fn split_limits(dice: &mut Dice) -> SplitLimits {
         limits.bytes = dice.between(300, 700);
     }
     if dice.chance(200) {
-        (limits.requests_per_second, limits.sustained) = (10, Duration::from_secs(6));
+        (limits.requests_per_second, limits.sustained) = (4, Duration::from_secs(6));
     }
     limits
 }

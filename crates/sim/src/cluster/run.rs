@@ -201,7 +201,7 @@ async fn converge(world: &Arc<World>, consumers: &mut [Consumer]) {
 
 async fn await_cleanup(world: &World) {
     let deadline = rt::now() + CLEANUP_TIMEOUT;
-    while let Err(why) = cleanup::check(world) {
+    while let Err(why) = cleanup::check(world).await {
         if rt::now() >= deadline {
             return world.journal.violation("cleanup", why);
         }

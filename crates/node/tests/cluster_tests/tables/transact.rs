@@ -1,5 +1,5 @@
-//! Transactions on a region of three nodes: totals that hold while nodes go, and what a coordinator
-//! leaves behind.
+//! Transactions on a region of three nodes: atomicity, and what a coordinator leaves behind. The cluster
+//! simulation checks them under load and faults.
 
 use crate::cluster_tests::backup::archive::{latest_ms, restore};
 use crate::cluster_tests::harness::region::Region;
@@ -14,7 +14,6 @@ use meridian_expression::{Condition, ExpressionKind, Placeholders, Update};
 use meridian_model::{AttributeValue, Item, Key, Number};
 use meridian_partition::transact::{Place, Transact, TransactAnswer, TransactId, TransactRef};
 use meridian_partition::{Action, ChangeRecord, ReadLimits, Returns, Write, read_changes};
-use meridian_raft::rt;
 use meridian_storage::EngineKind;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -93,67 +92,6 @@ async fn balances_in(node: &Node, table: &str) -> Option<Vec<u64>> {
 /// All balances of one moment, as soon as there is one.
 async fn balances_now(node: &Node, table: &str) -> Vec<u64> {
     answered(async || balances_in(node, table).await.ok_or("there was no such moment")).await
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn totals_hold_while_nodes_go_and_come_back() {
-    let mut region = Region::start(EngineKind::Memory).await;
-    fill(region.node(1)).await;
-    let (done, reads) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
-    let ends = Arc::new(AtomicBool::new(false));
-    let mut tasks = Vec::new();
-    for client in 0..4 {
-        let (node, done) = (Arc::clone(region.node(1)), Arc::clone(&done));
-        let (ends, reads) = (Arc::clone(&ends), Arc::clone(&reads));
-        tasks.push(tokio::spawn(async move {
-            let mut step = client;
-            while !ends.load(Ordering::Relaxed) {
-                step += 7;
-                let (from, to) = (step % ACCOUNTS, (step * 5 + 1) % ACCOUNTS);
-                if from == to {
-                    continue;
-                }
-                match node.transact_write(transfer(&node, from, to), None).await {
-                    Ok(TransactWriteOutcome::Done(_)) => drop(done.fetch_add(1, Ordering::Relaxed)),
-                    Ok(_) | Err(_) => rt::sleep(Duration::from_millis(2)).await,
-                }
-                if let Some(balances) = balances(&node).await {
-                    assert_eq!(balances.iter().sum::<u64>(), ACCOUNTS * EACH, "{balances:?}");
-                    reads.fetch_add(1, Ordering::Relaxed);
-                }
-            }
-        }));
-    }
-    for stopped in [2, 3] {
-        region.stop_node(stopped).await;
-        let before = done.load(Ordering::Relaxed);
-        eventually("transfers go on without a node", async || {
-            done.load(Ordering::Relaxed) > before + 20
-        })
-        .await;
-        region.start_node(stopped).await;
-        region.is_ready().await;
-    }
-    ends.store(true, Ordering::Relaxed);
-    for task in tasks {
-        task.await.unwrap();
-    }
-    eventually("all is resolved", async || {
-        let held = region.nodes.values().flat_map(|node| node.hosting.partitions());
-        let mut left = 0;
-        for hosted in held.collect::<Vec<_>>() {
-            if let Ok(behind) = hosted.abandoned(u64::MAX).await {
-                left += behind.held.len() + behind.unfinished.len();
-            }
-        }
-        left == 0 && balances(region.node(3)).await.is_some()
-    })
-    .await;
-    let balances = balances_now(region.node(2), "t").await;
-    assert_eq!(balances.iter().sum::<u64>(), ACCOUNTS * EACH, "{balances:?}");
-    assert!(reads.load(Ordering::Relaxed) > 20);
-    region.is_whole().await;
-    region.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -23,6 +23,11 @@ pub async fn run(world: Arc<World>) {
         let active: Vec<_> =
             active.map(|record| (record.id, record.replicas.voters.clone())).collect();
         let Some((id, voters)) = operator.dice.pick(&active) else { continue };
+        if operator.dice.chance(250) {
+            // The parent is then sealed with changes that its consumers have not received.
+            crash_one_of(&mut operator, &voters).await;
+            rt::sleep(operator.dice.millis(100, 400)).await;
+        }
         let Some(response) = host.call(|node| async move { node.split_partition(id).await }) else {
             continue;
         };

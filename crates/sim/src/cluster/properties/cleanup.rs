@@ -1,7 +1,6 @@
-//! The property `cleanup`: a healthy cluster without writes deletes all tombstones and drains the parents of splits,
-//! and every node holds exactly the replicas that are assigned to it and the items that they have counted.
+//! The property `cleanup`: a healthy cluster without writes resolves all transactions, deletes all tombstones and drains
+//! the parents of splits. Every node holds exactly the replicas that are assigned to it and the items that they have counted.
 
-use crate::cluster::workload::tables::ACCOUNTS;
 use crate::cluster::world::World;
 use meridian_base::{GroupId, TableId};
 use meridian_control::region::{PartitionRecord, RegionState, Stage};
@@ -10,11 +9,25 @@ use meridian_partition::{Consumer, Header, layout, leftovers};
 use meridian_storage::{Control, Range};
 
 /// Describes the first thing that is not deleted yet.
-pub fn check(world: &World) -> Result<(), String> {
-    world.hosts().iter().try_for_each(|host| {
-        let node = host.node().ok_or_else(|| "does not run".to_owned());
-        node.and_then(|node| check_node(&node)).map_err(|why| format!("node {}: {why}", host.id))
-    })
+pub async fn check(world: &World) -> Result<(), String> {
+    for host in world.hosts() {
+        let node = host.node().ok_or_else(|| format!("node {} does not run", host.id))?;
+        let checked = check_transactions(&node).await.and_then(|()| check_node(&node));
+        checked.map_err(|why| format!("node {}: {why}", host.id))?;
+    }
+    Ok(())
+}
+
+async fn check_transactions(node: &Node) -> Result<(), String> {
+    for hosted in node.hosting.partitions() {
+        // Only a leader responds.
+        if let Ok(left) = hosted.abandoned(u64::MAX).await
+            && !(left.held.is_empty() && left.unfinished.is_empty())
+        {
+            return Err(format!("partition {} has unresolved transactions", hosted.spec.partition));
+        }
+    }
+    Ok(())
 }
 
 fn check_node(node: &Node) -> Result<(), String> {
@@ -69,9 +82,9 @@ fn check_parent(node: &Node, state: &RegionState, parent: &PartitionRecord) -> R
         return Err(format!("the parent {} is still read: {:?}", parent.id, marks.cursors));
     }
     // Transactions leave decisions and tokens, which are kept for longer than a run lasts.
-    let has_transactions =
-        state.table_by_id(parent.table).is_some_and(|table| table.name == ACCOUNTS);
-    if state.may_remove(parent, node.options.clock.now_ms()) && !has_transactions {
+    let kept =
+        count(node, layout::decisions(parent.id))? + count(node, layout::token_records(parent.id))?;
+    if state.may_remove(parent, node.options.clock.now_ms()) && kept == 0 {
         return Err(format!("the parent {} is not removed", parent.id));
     }
     Ok(())

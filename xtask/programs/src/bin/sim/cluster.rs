@@ -48,11 +48,15 @@ pub fn run(arguments: &Arguments) -> Result<bool> {
     Ok(report(arguments, &outcomes))
 }
 
-/// Searches until a seed reveals a planted bug; false if none does, or if it does not replay.
+/// Searches for a seed that fails with a planted bug and passes without it; false if none does, or if it does not replay.
 fn find(bug: Bug) -> bool {
     let settings = Settings { bug: Some(bug), log: None };
     let mut outcomes = (1..).zip(bug.seeds().map(|seed| run_seed(seed, &settings)));
-    let Some((tried, found)) = outcomes.find(|(_, outcome)| bug.is_revealed_by(outcome)) else {
+    let passes_otherwise =
+        |seed| run_seed(seed, &Settings { bug: None, log: None }).violations.is_empty();
+    let is_found =
+        |outcome: &Outcome| bug.is_revealed_by(outcome) && passes_otherwise(outcome.seed);
+    let Some((tried, found)) = outcomes.find(|(_, outcome)| is_found(outcome)) else {
         println!("{} was NOT found", bug.name);
         return false;
     };
