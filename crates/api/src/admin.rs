@@ -11,6 +11,7 @@
 use crate::identities::IdentityCall;
 use async_trait::async_trait;
 use meridian_control::identities::AdminPermission;
+use meridian_control::rpo_limit::RpoLimit;
 use serde_json::Value;
 
 /// What a restored table is to be.
@@ -139,6 +140,11 @@ pub enum AdminCall {
         /// Name of the table.
         table: String,
     },
+    /// Sets or removes the RPO limit of a global table.
+    TableSetRpo {
+        table: String,
+        limit: Option<RpoLimit>,
+    },
     /// Bootstraps the cluster from the nodes that have discovered each other.
     ClusterInit {
         /// Refuses unless exactly this many nodes are known.
@@ -257,6 +263,7 @@ impl AdminCall {
             | AdminCall::Compare { .. }
             | AdminCall::TableSwap { .. }
             | AdminCall::TableDrop { .. }
+            | AdminCall::TableSetRpo { .. }
             | AdminCall::PartitionSplit { .. }
             | AdminCall::ClusterInit { .. }
             | AdminCall::FinalizeUpgrade

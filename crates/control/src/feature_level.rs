@@ -61,6 +61,8 @@ pub enum Feature {
     DeletedReplicaRemoval,
     /// Partition splits: their commands, the seal, and lineage in the catalog and the archive.
     Splits,
+    /// The RPO limit of a global table, and the refusals and acknowledgements that enforce it.
+    RpoLimit,
 }
 
 impl Feature {
@@ -72,6 +74,7 @@ impl Feature {
             Feature::IdleWatermarks => FeatureLevel(2),
             Feature::DeletedReplicaRemoval => FeatureLevel(2),
             Feature::Splits => FeatureLevel(2),
+            Feature::RpoLimit => FeatureLevel(2),
         }
     }
 
@@ -84,6 +87,7 @@ impl Feature {
             Feature::IdleWatermarks => "batching the watermarks of idle partitions",
             Feature::DeletedReplicaRemoval => "removing the record of a deleted replica",
             Feature::Splits => "splitting a partition",
+            Feature::RpoLimit => "an RPO limit",
         }
     }
 }

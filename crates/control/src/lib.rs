@@ -25,6 +25,7 @@ pub mod partition_count;
 pub mod planner;
 pub mod region;
 pub mod replica_settings;
+pub mod rpo_limit;
 pub mod shared;
 pub mod shared_map;
 pub mod stored;

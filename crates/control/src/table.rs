@@ -11,6 +11,7 @@
 //! Tested beside the code and by `region/tests.rs`.
 
 use crate::replica_settings::{Dimension, ReplicaOverrides, Scaling};
+use crate::rpo_limit::RpoLimit;
 use crate::stored;
 use meridian_model::{GlobalIndex, KeyAttribute, KeyKind, KeySchema, LocalIndex};
 use serde::{Deserialize, Serialize};
@@ -254,6 +255,9 @@ pub struct GlobalSnapshot {
     pub version: u64,
     /// Status by region name, this region's own included.
     pub replicas: BTreeMap<String, ReplicaStatus>,
+    /// The region enforces this copy, which it knows even while it cannot reach the global group.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rpo_limit: Option<RpoLimit>,
 }
 
 /// `GlobalTableVersion` of every global table here.

@@ -13,6 +13,7 @@ use crate::region::{
     TableSettings,
 };
 use crate::replica_settings::{Dimension, ReadOverride, ReplicaOverrides, Scaling};
+use crate::rpo_limit::RpoLimit;
 use crate::stored::Stored;
 use crate::table::{
     BillingMode, DefinitionError, Encryption, GlobalSnapshot, OnDemandMaximum, ReplicaStatus,
@@ -38,7 +39,7 @@ fn snapshot() -> GlobalSnapshot {
     use ReplicaStatus::{Active, Creating, CreationFailed, Deleting};
     let replicas = [("a", Active), ("b", Creating), ("c", CreationFailed), ("d", Deleting)];
     let replicas = replicas.map(|(region, status)| (region.to_owned(), status));
-    GlobalSnapshot { version: 2, replicas: replicas.into() }
+    GlobalSnapshot { version: 2, replicas: replicas.into(), rpo_limit: None }
 }
 
 fn full_definition() -> TableDefinition {
@@ -444,6 +445,17 @@ fn splits_match_their_samples() {
     }
     check("split-commands-1", include_bytes!("../samples/split-commands-1.bin"), &commands);
     check("split-state-1", include_bytes!("../samples/split-state-1.bin"), &[region.state]);
+}
+
+#[test]
+fn rpo_limits_match_their_samples() {
+    let (table, rpo_limit) = (TableId(7), Some(RpoLimit::MIN));
+    let set = |limit| global::Command::SetRpoLimit { name: "t".to_owned(), table, limit };
+    let sample = include_bytes!("../samples/rpo-limit-commands-1.bin");
+    check("rpo-limit-commands-1", sample, &[set(rpo_limit), set(None)]);
+    let global = Some(GlobalSnapshot { version: 3, replicas: BTreeMap::new(), rpo_limit });
+    let sample = include_bytes!("../samples/rpo-limit-snapshot-1.bin");
+    check("rpo-limit-snapshot-1", sample, &[region::Command::SetGlobal { table, global }]);
 }
 
 #[test]

@@ -257,6 +257,8 @@ mod tests {
             "admin backup verify music --every 1d",
             "admin table swap music music-restored",
             "admin table drop music-restored",
+            "admin table set-rpo music 10s",
+            "admin table set-rpo music off",
             "admin user add alice --admin look,operate",
             "admin user list",
             "admin user rights alice",

@@ -65,6 +65,7 @@ impl GlobalState {
             | Command::ReplicaFailed { .. }
             | Command::RemoveReplica { .. }
             | Command::ReplicaRemoved { .. }
+            | Command::SetRpoLimit { .. }
             | Command::UpdateTableDefinition { .. } => self.apply_to_tables(command),
         }
     }

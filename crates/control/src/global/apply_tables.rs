@@ -9,6 +9,7 @@
 
 use super::{Command, CommandResult, Done, GlobalState, GlobalTable, Refusal, Replica};
 use crate::feature_level::Feature;
+use crate::rpo_limit::RpoLimit;
 use crate::table::{ReplicaStatus, TableDefinition};
 use meridian_base::TableId;
 use std::collections::BTreeMap;
@@ -37,6 +38,7 @@ impl GlobalState {
             Command::UpdateTableDefinition { name, expected_version, definition } => {
                 self.update_definition(name, *expected_version, definition)
             }
+            Command::SetRpoLimit { name, table, limit } => self.set_rpo_limit(name, *table, *limit),
             Command::InitCluster { .. }
             | Command::Refound { .. }
             | Command::AddRegion { .. }
@@ -78,6 +80,7 @@ impl GlobalState {
             definition: shared(definition),
             replicas: BTreeMap::from([(region.to_owned(), home)]),
             version: 1,
+            rpo_limit: None,
         };
         self.tables.insert(name.to_owned(), table);
         Ok(Done::Version(1))
@@ -192,6 +195,19 @@ impl GlobalState {
         }
         definition.check().map_err(Refusal::Definition)?;
         table.definition = shared(definition);
+        Ok(table.changed())
+    }
+
+    fn set_rpo_limit(&mut self, name: &str, id: TableId, limit: Option<RpoLimit>) -> CommandResult {
+        if !self.feature_level().allows(Feature::RpoLimit) {
+            return Err(Refusal::NotFinalized);
+        }
+        let table = self.tables.get_mut(name).filter(|known| known.table == id);
+        let table = table.ok_or(Refusal::TableNotFound)?;
+        if table.rpo_limit == limit {
+            return Ok(Done::Version(table.version));
+        }
+        table.rpo_limit = limit;
         Ok(table.changed())
     }
 }

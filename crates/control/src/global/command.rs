@@ -10,6 +10,7 @@ use super::{Claim, GlobalState, RegionStatus};
 use crate::feature_level::FeatureLevel;
 use crate::identities;
 use crate::node::NodeAddresses;
+use crate::rpo_limit::RpoLimit;
 use crate::stored;
 use crate::table::{DefinitionError, ReplicaStatus, TableDefinition};
 use meridian_base::{NodeId, RegionId, TableId};
@@ -149,6 +150,14 @@ pub enum Command {
         region: String,
         zone: String,
         addresses: NodeAddresses,
+    },
+    /// Sets or removes the RPO limit of a global table.
+    SetRpoLimit {
+        name: String,
+        /// Protects a later table of that name from a delayed command.
+        #[serde(with = "stored::id")]
+        table: TableId,
+        limit: Option<RpoLimit>,
     },
 }
 

@@ -31,6 +31,7 @@ pub use status::RegionStatus;
 use crate::feature_level::FeatureLevel;
 use crate::identities::Identities;
 use crate::node::{NodeAddresses, NodeState};
+use crate::rpo_limit::RpoLimit;
 use crate::shared::Shared;
 use crate::shared_map::SharedMap;
 use crate::stored::{self, Stored};
@@ -104,6 +105,8 @@ pub struct GlobalTable {
     pub replicas: BTreeMap<String, Replica>,
     /// Grows with every change of this record, from 1.
     pub version: u64,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rpo_limit: Option<RpoLimit>,
 }
 
 impl HasTableId for GlobalTable {
@@ -119,6 +122,7 @@ impl GlobalTable {
         GlobalSnapshot {
             version: self.version,
             replicas: self.replicas.iter().map(status).collect(),
+            rpo_limit: self.rpo_limit,
         }
     }
 }

@@ -286,6 +286,32 @@ fn a_table_becomes_global_and_single_again() {
 }
 
 #[test]
+fn an_rpo_limit_needs_its_feature_level_and_ends_with_the_last_other_replica() {
+    let [a, b, _] = REGIONS;
+    let mut cluster = Cluster::of(&REGIONS, 1);
+    let set = |id, limit| Command::SetRpoLimit { name: "t".to_owned(), table: TableId(id), limit };
+    let limit = Some(RpoLimit::MIN);
+    for (kind, region) in [("create", a), ("add", b), ("active", b)] {
+        cluster.done(table(kind, region));
+    }
+    assert_eq!(cluster.refused(set(7, limit)), Refusal::NotFinalized);
+    let (level, confirmed) = (FeatureLevel(2), cluster.state.members().collect());
+    cluster.done(Command::RaiseFeatureLevel { level, confirmed });
+    assert_eq!(cluster.refused(set(8, limit)), Refusal::TableNotFound);
+    assert_eq!(cluster.done(set(7, limit)), Done::Version(4));
+    assert_eq!(cluster.done(set(7, limit)), Done::Version(4));
+    assert_eq!(cluster.state.tables()["t"].snapshot().rpo_limit, limit);
+    assert_eq!(GlobalState::decode(&cluster.state.encode()).as_ref(), Ok(&cluster.state));
+
+    for (kind, region) in [("remove", b), ("removed", b)] {
+        cluster.done(table(kind, region));
+    }
+    assert_eq!(cluster.refused(set(7, limit)), Refusal::TableNotFound);
+    cluster.done(table("create", a));
+    assert_eq!(cluster.state.tables()["t"].rpo_limit, None);
+}
+
+#[test]
 fn replicas_are_added_only_where_traffic_is() {
     let [a, b, _] = REGIONS;
     let mut cluster = Cluster::of(&REGIONS, 1);

@@ -61,6 +61,7 @@ pub use settings::{IndexChange, OnDemandChange, Setting, TableSettings};
 pub use splits::{FINDINGS_KEPT_MS, Sealed, Split, SplitCommand, Stage};
 
 use crate::node::{NodeAddresses, NodeState};
+use crate::rpo_limit::RpoLimit;
 use crate::shared::Shared;
 use crate::shared_map::SharedMap;
 use crate::stored;
@@ -212,6 +213,11 @@ impl TableRecord {
     /// The global index of that name, whatever its status.
     pub fn index(&self, name: &str) -> Option<&IndexRecord> {
         self.indexes.iter().find(|index| index.name() == name)
+    }
+
+    /// Only a global table can have one.
+    pub fn rpo_limit(&self) -> Option<RpoLimit> {
+        self.global.as_ref()?.rpo_limit
     }
 
     /// `LatestStreamLabel`: when the latest stream was turned on, in ISO 8601.

@@ -1,7 +1,8 @@
-//! The command line of what `meridian admin` does with the archive and with restored tables.
+//! The command line of what `meridian admin` does with the archive and with tables.
 
 use crate::cli::span;
 use clap::{Args, Subcommand};
+use meridian_control::rpo_limit::RpoLimit;
 use std::time::{Duration, UNIX_EPOCH};
 
 /// What is restored.
@@ -106,6 +107,29 @@ pub enum TableCommand {
         /// Name of the table.
         table: String,
     },
+    /// Limit the writes that a global table can lose with a region.
+    ///
+    /// A region refuses writes to the table while no other region has acknowledged them to within the limit.
+    SetRpo {
+        /// Name of the global table.
+        table: String,
+        /// A duration from 5s to 24h, or `off`.
+        #[arg(value_parser = rpo_setting)]
+        limit: RpoSetting,
+    },
+}
+
+/// An RPO limit, or none for `off`.
+#[derive(Debug, Clone, Copy)]
+pub struct RpoSetting(pub Option<RpoLimit>);
+
+fn rpo_setting(text: &str) -> Result<RpoSetting, String> {
+    if text == "off" {
+        return Ok(RpoSetting(None));
+    }
+    let duration = span(text).map_err(|_| "give a duration such as 10s or 2m, or `off`")?;
+    let limit = RpoLimit::try_from(duration).map_err(|error| error.to_string())?;
+    Ok(RpoSetting(Some(limit)))
 }
 
 /// The first second that has a year of five digits: whoever writes more means milliseconds.

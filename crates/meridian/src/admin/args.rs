@@ -19,7 +19,7 @@ pub struct AdminArgs {
     /// MERIDIAN_ADMIN_SECRET_FILE are then ignored.
     #[arg(long, global = true, help_heading = ADMIN, value_name = "URL", conflicts_with = "cluster")]
     pub endpoint: Vec<String>,
-    /// Contact only this region; required by archive, restore, backup, table and partition split if there are several.
+    /// Contact only this region; required by archive, restore, backup, table swap, table drop and partition split if there are several.
     #[arg(long = "in", global = true, help_heading = ADMIN, value_name = "REGION")]
     pub in_region: Option<String>,
     /// The file that contains the cluster secret [default: $MERIDIAN_ADMIN_SECRET_FILE].
@@ -97,7 +97,7 @@ pub enum AdminCommand {
     /// Verify that a backup or a table's archive can be restored.
     #[command(subcommand)]
     Backup(BackupCommand),
-    /// Swap two tables, or drop an unfinished restore.
+    /// Set a table's RPO limit, swap two tables, or drop an unfinished restore.
     #[command(subcommand)]
     Table(TableCommand),
     /// List or split the partitions of a table.

@@ -117,6 +117,11 @@ impl Cluster {
         Ok(())
     }
 
+    /// Whether the nodes of a region are asked, according to the cluster file.
+    pub(super) fn lists(&self, region: &str) -> bool {
+        self.regions.iter().any(|(name, _)| name == region)
+    }
+
     /// The cluster, if it is narrowed to one region.
     pub(super) fn only(&self) -> anyhow::Result<&Cluster> {
         if let [_] = self.regions.as_slice() {

@@ -1,7 +1,9 @@
-//! `admin table`: renames tables and discards unwanted restored ones.
+//! `admin table`: sets RPO limits, renames tables and discards unwanted restored ones.
 
 use super::archive_args::TableCommand;
 use super::ask::Cluster;
+use meridian_control::rpo_limit::RpoLimit;
+use meridian_drill::health::list;
 use serde_json::{Value, json};
 use std::time::Duration;
 
@@ -16,6 +18,73 @@ pub(super) async fn run(cluster: &Cluster, command: &TableCommand) -> anyhow::Re
             let cluster = cluster.only()?;
             cluster.change("/admin/table/drop", &json!({ "table": table }), None).await
         }
+        TableCommand::SetRpo { table, limit } => set_rpo(cluster, table, limit.0).await,
+    }
+}
+
+/// Sets the limit, and waits until every node of the table's regions enforces it.
+async fn set_rpo(cluster: &Cluster, table: &str, limit: Option<RpoLimit>) -> anyhow::Result<Value> {
+    let limit_ms = json!(limit.map(RpoLimit::ms));
+    let body = json!({ "table": table, "rpo_limit_ms": limit_ms });
+    let mut answer = cluster.change_where_known("/admin/table/set-rpo", &body).await?;
+    let regions = list(&answer, "regions").to_vec();
+    let has_limit = |tables: &Value| {
+        let mut rows = list(tables, "tables").iter();
+        rows.any(|row| row["name"] == table && row["rpo_limit_ms"] == limit_ms)
+    };
+    let is_current = |tables: &Value| !regions.contains(&tables["region"]) || has_limit(tables);
+    let (responses, behind) = propagation(cluster, is_current).await;
+    let unchecked = unchecked_regions(&regions, &responses, has_limit, |name| cluster.lists(name))?;
+    answer["unchecked_regions"] = json!(unchecked);
+    answer["nodes_that_have_not_heard"] = json!(behind);
+    Ok(answer)
+}
+
+/// The regions of which no node was asked, because of `--endpoint` or `--in`. Fails if a region was asked and none of
+/// its nodes has the limit.
+fn unchecked_regions<'r>(
+    regions: &'r [Value],
+    responses: &[Value],
+    has_limit: impl Fn(&Value) -> bool,
+    is_listed: impl Fn(&str) -> bool,
+) -> anyhow::Result<Vec<&'r str>> {
+    let (mut pending, mut unchecked) = (Vec::new(), Vec::new());
+    for region in regions.iter().filter_map(Value::as_str) {
+        let mut own = responses.iter().filter(|tables| tables["region"] == region).peekable();
+        if own.peek().is_none() && !is_listed(region) {
+            unchecked.push(region);
+        } else if !own.any(&has_limit) {
+            pending.push(region);
+        }
+    }
+    anyhow::ensure!(
+        pending.is_empty(),
+        "the change is recorded, but no node of {} has confirmed it; a region applies it when it reaches the global \
+         group, see `meridian admin status`",
+        pending.join(", ")
+    );
+    Ok(unchecked)
+}
+
+/// Waits for a while until every node's list of tables is current. Returns the last lists, and the nodes without a
+/// current one.
+async fn propagation(
+    cluster: &Cluster,
+    is_current: impl Fn(&Value) -> bool,
+) -> (Vec<Value>, Vec<String>) {
+    let deadline = tokio::time::Instant::now() + PROPAGATION_TIMEOUT;
+    loop {
+        let (mut responses, mut behind) = (Vec::new(), Vec::new());
+        for (node, tables) in cluster.each("/admin/tables").await {
+            if !tables.as_ref().is_some_and(&is_current) {
+                behind.push(node);
+            }
+            responses.extend(tables);
+        }
+        if behind.is_empty() || tokio::time::Instant::now() > deadline {
+            return (responses, behind);
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -27,19 +96,8 @@ async fn swap(cluster: &Cluster, first: &str, second: &str) -> anyhow::Result<Va
         let id = id_of(answer.get("tables"), "table", name);
         id.is_some() && id_of(tables.get("tables"), "name", name) == id
     };
-    let deadline = tokio::time::Instant::now() + PROPAGATION_TIMEOUT;
-    let behind = loop {
-        let said = cluster.each("/admin/tables").await;
-        let knows = |said: &Option<Value>| {
-            said.as_ref().is_some_and(|tables| wanted(tables, first) && wanted(tables, second))
-        };
-        let behind: Vec<String> =
-            said.into_iter().filter(|(_, said)| !knows(said)).map(|(node, _)| node).collect();
-        if behind.is_empty() || tokio::time::Instant::now() > deadline {
-            break behind;
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-    };
+    let is_current = |tables: &Value| wanted(tables, first) && wanted(tables, second);
+    let (_, behind) = propagation(cluster, is_current).await;
     if let Value::Object(fields) = &mut answer {
         fields.insert("nodes_that_have_not_heard".to_owned(), json!(behind));
     }
@@ -50,4 +108,25 @@ fn id_of(tables: Option<&Value>, field: &str, name: &str) -> Option<u64> {
     let mut tables = tables?.as_array()?.iter();
     let table = tables.find(|table| table.get(field).and_then(Value::as_str) == Some(name));
     table?.get("id")?.as_u64()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_region_has_the_limit_lacks_it_or_is_reported_as_unchecked() {
+        let regions = [json!("a"), json!("b")];
+        let check = |responses: &[(&str, bool)], listed: &[&str]| {
+            let responses =
+                responses.iter().map(|(region, has)| json!({"region": region, "has": has}));
+            let (responses, has_limit) =
+                (Vec::from_iter(responses), |it: &Value| it["has"] == true);
+            unchecked_regions(&regions, &responses, has_limit, |name| listed.contains(&name)).ok()
+        };
+        assert_eq!(check(&[("a", true), ("b", false), ("b", true)], &["a", "b"]), Some(vec![]));
+        assert_eq!(check(&[("a", true)], &["a"]), Some(vec!["b"]));
+        assert_eq!(check(&[("a", true)], &["a", "b"]), None);
+        assert_eq!(check(&[("a", true), ("b", false)], &[]), None);
+    }
 }

@@ -2,6 +2,7 @@
 
 use super::names;
 use super::partitions::by_routing;
+use super::rpo_limit::limits_json;
 use crate::node::Node;
 use futures_util::future::join_all;
 use meridian_api::admin::AdminError;
@@ -103,6 +104,10 @@ impl Node {
             "partitions": partitions,
             "unrouted_partitions": unrouted,
         });
+        let rpo_limits = limits_json(&state);
+        if !rpo_limits.is_empty() {
+            status["rpo_limits"] = rpo_limits.into();
+        }
         if !trimmed_streams.is_empty() {
             let tables = trimmed_streams.iter().filter_map(|id| state.table_by_id(*id));
             let entry = |name| json!({"region": self.options.region, "table": name});
@@ -140,6 +145,7 @@ impl Node {
                     "status": names::table_status(table.status),
                     "partitions": table.partitions.iter().map(|p| p.0).collect::<Vec<_>>(),
                     "replicas": replicas,
+                    "rpo_limit_ms": table.rpo_limit().map(|limit| limit.ms()),
                 })
             })
             .collect();

@@ -12,6 +12,7 @@ mod refound;
 mod region_members;
 mod regions;
 mod restores;
+mod rpo_limit;
 mod tasks;
 
 use crate::node::Node;
@@ -72,6 +73,7 @@ impl AdminBackend for Node {
             }
             AdminCall::TableSwap { first, second } => self.table_swap(&first, &second).await,
             AdminCall::TableDrop { table } => self.table_drop(&table).await,
+            AdminCall::TableSetRpo { table, limit } => self.table_set_rpo(&table, limit).await,
             AdminCall::ClusterInit { nodes } => self.cluster_init(nodes).await,
             AdminCall::FinalizeUpgrade => self.finalize_upgrade().await,
             AdminCall::RegionFail { region, override_epoch, without_majority, force } => {

@@ -24,7 +24,6 @@ use std::time::Duration;
 pub const STALE_ATTEMPTS: usize = 8;
 
 /// Where a table comes from.
-#[expect(clippy::large_enum_variant, reason = "it exists only while a table is proposed")]
 pub enum TableOrigin {
     /// A user makes it, with what belongs to this region's copy alone.
     New(Vec<LocalChange>),

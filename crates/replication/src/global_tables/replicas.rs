@@ -3,7 +3,8 @@
 //!
 //! # Invariants
 //!
-//! - Nothing is created or deleted based on a global state that was not confirmed as current.
+//! - Nothing is created or deleted, and no RPO limit is changed, based on a global state that was not confirmed as
+//!   current.
 //! - A replica is reported as removed only on a region state that was confirmed after the global state.
 
 use crate::context::Replication;
@@ -34,7 +35,7 @@ pub async fn step(node: &Replication) -> bool {
         Ripe { filled: filled(node, &global).await, drained: drained(node, &global, &state).await };
     let now_ms = node.options.clock.now_ms();
     let mut steps = replica_steps(&global, &state, &ripe, now_ms);
-    if steps.iter().any(needs_confirmation) {
+    if steps.iter().any(|step| needs_confirmation(step, &state)) {
         if !node.confirm_global().await {
             return false;
         }
@@ -49,9 +50,15 @@ pub async fn step(node: &Replication) -> bool {
     any
 }
 
-fn needs_confirmation(step: &ReplicaStep) -> bool {
+fn needs_confirmation(step: &ReplicaStep, state: &RegionState) -> bool {
     match step {
         ReplicaStep::Create { .. } => true,
+        // A previous leader of the region may have known a newer global state.
+        ReplicaStep::Region(Command::SetGlobal { table, global: Some(next) }) => {
+            let known = state.table_by_id(*table).and_then(|table| table.global.as_ref());
+            known.is_some_and(|known| next.version < known.version)
+                || next.rpo_limit != known.and_then(|known| known.rpo_limit)
+        }
         ReplicaStep::Region(command) => {
             matches!(command, Command::DeleteTable { .. } | Command::SetGlobal { global: None, .. })
         }

@@ -7,6 +7,7 @@ use http::{Method, Uri};
 use meridian_api::admin::{AdminCall, ArchivedSource, RestoreKind};
 use meridian_api::identities::IdentityCall;
 use meridian_control::identities::AdminPermission;
+use meridian_control::rpo_limit::RpoLimit;
 use serde_json::Value;
 
 /// What a request wants done.
@@ -156,6 +157,9 @@ fn doing(path: &[&str], body: &Value) -> Result<AdminCall, Unroutable> {
             second: needed_text(body, "second")?,
         },
         ["admin", "table", "drop"] => AdminCall::TableDrop { table: needed_text(body, "table")? },
+        ["admin", "table", "set-rpo"] => {
+            AdminCall::TableSetRpo { table: needed_text(body, "table")?, limit: rpo_limit(body)? }
+        }
         ["admin", "partition", "split"] => AdminCall::PartitionSplit {
             table: needed_text(body, "table")?,
             partition: needed_number(body, "partition")?,
@@ -195,6 +199,15 @@ fn archived_source(body: &Value) -> Result<ArchivedSource, Unroutable> {
         cluster: text(body, "cluster")?,
         region: text(body, "region")?,
     })
+}
+
+/// The member must be present, so that a misspelled name does not remove the limit.
+fn rpo_limit(body: &Value) -> Result<Option<RpoLimit>, Unroutable> {
+    if body.get("rpo_limit_ms").is_none() {
+        return Err(invalid("`rpo_limit_ms` is needed; null removes the limit"));
+    }
+    let limit = number(body, "rpo_limit_ms")?.map(RpoLimit::from_ms);
+    limit.transpose().map_err(|error| invalid(&error.to_string()))
 }
 
 fn node(body: &Value) -> Result<u64, Unroutable> {

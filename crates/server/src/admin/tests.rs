@@ -12,6 +12,7 @@ use meridian_client::AccessKey;
 use meridian_client::admin::{AdminClient, CallError};
 use meridian_client::http::Endpoint;
 use meridian_control::identities::{AdminPermission, Change, Holder, Kind};
+use meridian_control::rpo_limit::RpoLimit;
 use meridian_wire::sigv4::Credential;
 use tokio::net::TcpListener;
 
@@ -201,10 +202,43 @@ async fn calls_reach_the_backend() {
             AdminCall::TableSwap { first: "t".to_owned(), second: "u".to_owned() },
         ),
         ("table/drop", json!({"table": "u"}), AdminCall::TableDrop { table: "u".to_owned() }),
+        (
+            "table/set-rpo",
+            json!({"table": "t", "rpo_limit_ms": 5000}),
+            set_rpo(Some(RpoLimit::MIN)),
+        ),
+        ("table/set-rpo", json!({"table": "t", "rpo_limit_ms": null}), set_rpo(None)),
     ] {
         let answer = client.post(&format!("/admin/{path}"), &body).await.unwrap();
         assert_eq!(answer, json!(format!("{call:?}")), "{path}");
     }
+}
+
+fn set_rpo(limit: Option<RpoLimit>) -> AdminCall {
+    AdminCall::TableSetRpo { table: "t".to_owned(), limit }
+}
+
+#[tokio::test]
+async fn an_rpo_limit_is_validated_and_needs_the_operate_permission() {
+    let running = start(None).await;
+    let client = running.client(None);
+    for (body, why) in [
+        (
+            json!({"table": "t", "limit_ms": 5000}),
+            "`rpo_limit_ms` is needed; null removes the limit",
+        ),
+        (json!({"table": "t", "rpo_limit_ms": "5s"}), "`rpo_limit_ms` must be a whole number"),
+        (
+            json!({"table": "t", "rpo_limit_ms": 4999}),
+            "an RPO limit must be at least 5s and at most 24h",
+        ),
+    ] {
+        assert_eq!(
+            refusal(client.post("/admin/table/set-rpo", &body).await),
+            (400, why.to_owned())
+        );
+    }
+    assert_eq!(set_rpo(None).needs(), AdminPermission::Operate);
 }
 
 #[tokio::test]
