@@ -56,6 +56,13 @@ groups:
         annotations:
           summary: 'Writes of {{ $labels.origin }} to {{ $labels.table }} are {{ $value }} ms old when they arrive: the loss of the region would cost so much now'
           runbook: docs/operations/lost-region.md
+      - alert: MeridianRpoLimitReached
+        expr: increase(meridian_rpo_refusals_total[2m]) > 0
+        labels:
+          severity: critical
+        annotations:
+          summary: '{{ $labels.instance }} refuses writes to {{ $labels.table }}, because no other region has acknowledged them within the RPO limit'
+          runbook: docs/operations/lost-region.md
       - alert: MeridianClockWrong
         expr: abs(meridian_clock_ahead_ms) > 250
         for: 1m

@@ -83,6 +83,9 @@ pub enum BackendError {
     /// The disk of whoever could write it is full; surely not applied.
     #[error("short of disk")]
     ShortOfDisk,
+    /// Replication is behind by more than the table's RPO limit; surely not applied.
+    #[error("the RPO limit is reached")]
+    RpoLimit,
     /// The table is gone.
     #[error("no such table")]
     ResourceNotFound,

@@ -109,6 +109,11 @@ pub fn backend(error: BackendError) -> ApiError {
             "The node that leads this partition is short of disk. Nothing was written: try again."
                 .to_owned(),
         ),
+        BackendError::RpoLimit => ApiError::RpoLimitReached(
+            "The table's RPO limit is reached: no other region has acknowledged this region's writes recently \
+             enough. Nothing was written: try again, or write in another region."
+                .to_owned(),
+        ),
         BackendError::Throttled => ApiError::ProvisionedThroughputExceeded(
             "The level of configured provisioned throughput for the table was exceeded. Consider \
              increasing your provisioning level with the UpdateTable API."

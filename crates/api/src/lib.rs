@@ -36,4 +36,4 @@ pub use backend::{
 };
 pub use request::context::RequestContext;
 pub use request::dispatch::handle;
-pub use request::subjects::named_tables;
+pub use request::subjects::{named_tables, replica_regions};

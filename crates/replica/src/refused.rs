@@ -24,6 +24,9 @@ pub enum Refused {
     /// The leader is short of disk, and nobody else can lead: nothing was done.
     #[error("short of disk")]
     ShortOfDisk,
+    /// Replication is behind by more than the table's RPO limit: nothing was done.
+    #[error("the RPO limit is reached")]
+    RpoLimit,
     /// The write may be applied, now or later, or never.
     #[error("the outcome is unknown")]
     Unknown,
@@ -50,6 +53,9 @@ pub enum ItemError {
     /// The leader is short of disk; it was surely not applied.
     #[error("the leader is short of disk")]
     ShortOfDisk,
+    /// Replication is behind by more than the table's RPO limit; it was surely not applied.
+    #[error("the RPO limit is reached")]
+    RpoLimit,
     /// A replica is broken.
     #[error("{0}")]
     Broken(String),

@@ -11,6 +11,8 @@ const FORMAT: u8 = 1;
 const FORMAT_WITH_TOKENS: u8 = 2;
 /// Several batches, or their acknowledgements in the same order. An empty acknowledgement is a rejection.
 const FORMAT_BUNDLE: u8 = 3;
+/// An acknowledgement to a Lost region, at the feature level of RPO limits.
+const FORMAT_ACK_TO_LOST: u8 = 2;
 
 pub fn encode_bundle<'a>(parts: impl Iterator<Item = &'a [u8]>) -> Bytes {
     let mut out = vec![FORMAT_BUNDLE];
@@ -84,11 +86,13 @@ pub struct BatchAck {
     pub ack: Ack,
     /// The node that leads where the changes went; none where it is not known.
     pub better: Option<NodeId>,
+    /// The receiver has the sender's region as Lost, so this does not count towards an RPO limit.
+    pub origin_is_lost: bool,
 }
 
 impl BatchAck {
     pub fn encode(&self) -> Bytes {
-        let mut out = vec![FORMAT];
+        let mut out = vec![if self.origin_is_lost { FORMAT_ACK_TO_LOST } else { FORMAT }];
         put_var(&mut out, self.better.map_or(0, |node| node.0));
         out.extend(self.ack.encode());
         Bytes::from(out)
@@ -97,12 +101,14 @@ impl BatchAck {
     /// Reads the sent form.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let mut reader = Reader::new(bytes);
-        if reader.u8()? != FORMAT {
-            return Err(DecodeError::Unknown("receipt format"));
-        }
+        let origin_is_lost = match reader.u8()? {
+            FORMAT => false,
+            FORMAT_ACK_TO_LOST => true,
+            _ => return Err(DecodeError::Unknown("receipt format")),
+        };
         let better = reader.var()?;
         let better = (better != 0).then_some(NodeId(better));
-        Ok(BatchAck { ack: Ack::decode(reader.rest())?, better })
+        Ok(BatchAck { ack: Ack::decode(reader.rest())?, better, origin_is_lost })
     }
 }
 
@@ -152,10 +158,10 @@ mod tests {
             lines += &format!("{}\n", sent.encode().escape_ascii());
             assert_eq!(SequencedBatch::decode(&sent.encode()), Ok(sent));
         }
-        for better in [None, Some(NodeId(5))] {
+        for (better, origin_is_lost) in [(None, false), (Some(NodeId(5)), false), (None, true)] {
             let (table, partition) = (TableId(7), PartitionId(16));
             let ack = Ack { table, partition, upto: Position(9), closed: Hlc(90) };
-            let sent = BatchAck { ack, better };
+            let sent = BatchAck { ack, better, origin_is_lost };
             lines += &format!("{}\n", sent.encode().escape_ascii());
             assert_eq!(BatchAck::decode(&sent.encode()), Ok(sent));
         }

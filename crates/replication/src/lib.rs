@@ -29,6 +29,7 @@ pub mod receive;
 pub mod regions;
 pub mod replication_status;
 pub mod replicator;
+mod rpo_peers;
 pub mod sleep;
 pub mod source;
 mod token_order;

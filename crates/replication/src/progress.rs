@@ -465,7 +465,7 @@ mod tests {
         for better in [None, Some(NodeId(5))] {
             let (table, partition) = (TableId(1), PartitionId(16));
             let ack = Ack { table, partition, upto: Position(9), closed: Hlc(90) };
-            let told = BatchAck { ack, better };
+            let told = BatchAck { ack, better, origin_is_lost: false };
             assert_eq!(BatchAck::decode(&told.encode()), Ok(told));
         }
     }

@@ -48,10 +48,10 @@ async fn receive_batch(node: &Replication, payload: &[u8]) -> Result<Bytes, Stri
         return Err(format!("table {} is not here", node.table_name(sequenced.batch.table)));
     }
     check_sender(node, &sequenced.batch)?;
-    let origin_is_lost = is_lost(&node.control.global_state(), &sequenced.batch);
+    let is_late = may_be_stranded(&node.control.global_state(), &sequenced.batch);
     let closed = if sequenced.is_copy() {
         commit_tokens(node, &sequenced).await?;
-        commit(node, &sequenced.batch, origin_is_lost).await?;
+        commit(node, &sequenced.batch, is_late).await?;
         Hlc(0)
     } else {
         let replication_progress = &node.regions.replication_progress;
@@ -59,7 +59,7 @@ async fn receive_batch(node: &Replication, payload: &[u8]) -> Result<Bytes, Stri
         let mut arrival = replication_progress.arrive(&sequenced, now_ms, REORDER_TIMEOUT).await?;
         commit_tokens(node, &sequenced).await?;
         arrival.tokens_committed().await?;
-        commit(node, &sequenced.batch, origin_is_lost || arrival.late).await?;
+        commit(node, &sequenced.batch, is_late || arrival.late).await?;
         let closed = arrival.committed();
         measure(node, &sequenced.batch);
         closed
@@ -67,7 +67,8 @@ async fn receive_batch(node: &Replication, payload: &[u8]) -> Result<Bytes, Stri
     let batch = &sequenced.batch;
     let (table, partition, upto) = (batch.table, batch.partition, batch.upto);
     let ack = Ack { table, partition, upto, closed };
-    Ok(BatchAck { ack, better: better(node, batch) }.encode())
+    let origin_is_lost = node.regions.withholds_renewal(batch.region.number);
+    Ok(BatchAck { ack, better: better(node, batch), origin_is_lost }.encode())
 }
 
 /// Rejects batches from an abandoned region, or from nodes that predate its rebuild, because they
@@ -94,7 +95,7 @@ fn better(node: &Replication, batch: &ReplicationBatch) -> Option<NodeId> {
 }
 
 /// True while what a region sends may be what only it had.
-fn is_lost(global: &GlobalState, batch: &ReplicationBatch) -> bool {
+fn may_be_stranded(global: &GlobalState, batch: &ReplicationBatch) -> bool {
     let region = global.region_numbered(batch.region.number);
     batch.late
         || region.is_some_and(|(_, record)| match record.status {

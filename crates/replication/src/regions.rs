@@ -42,7 +42,7 @@ pub struct Target {
 pub struct Regions {
     own: String,
     hosting: Arc<Hosting>,
-    global: channel::Receiver<Arc<GlobalState>>,
+    pub(crate) global: channel::Receiver<Arc<GlobalState>>,
     /// Both ends of the streams between regions.
     pub replication_progress: Arc<ReplicationProgress>,
     /// Which partitions of the others sleep.

@@ -19,6 +19,7 @@ use meridian_partition::{ClosedTimestamp, Consumer};
 use meridian_raft::rt;
 use meridian_replica::partitions::hosting::HostedPartition;
 use meridian_replica::partitions::pipeline::Order;
+use meridian_replica::partitions::rpo_gate::{self, RpoPeers};
 use meridian_replica::tasks::leader_tasks::{LeaderTask, Next};
 use meridian_replica::tasks::task::Task;
 use std::collections::BTreeMap;
@@ -64,6 +65,17 @@ impl Source {
             relays: BTreeMap::new(),
             closed: watch::Sender::new(None),
             closer: None,
+        }
+    }
+
+    /// Tells the RPO gate whose acknowledgements count.
+    fn adjust_rpo_gate(&self) {
+        let state = self.node.control.region_state();
+        let Some(table) = state.table_by_id(self.hosted.spec.table) else { return };
+        self.hosted.rpo_gate.set_peers(self.node.regions.rpo_peers(table));
+        if table.rpo_limit().is_some() {
+            // Prometheus sees an increase only of what it has read before.
+            rpo_gate::refusals(&table.name).increment(0);
         }
     }
 
@@ -189,6 +201,7 @@ impl LeaderTask for Source {
             self.relays.clear();
             self.closer = None;
             self.term = term;
+            self.hosted.rpo_gate.set_peers(RpoPeers::default());
             let (partition, progress) =
                 (self.hosted.spec.partition, &self.node.regions.replication_progress);
             progress.forget(partition);
@@ -199,6 +212,7 @@ impl LeaderTask for Source {
         if term.is_none() {
             return Ok(None);
         }
+        self.adjust_rpo_gate();
         self.adjust();
         if self.hosted.replica.marks().seal.is_none() && !self.follow_status().await {
             return Ok(Some(RETRY_INTERVAL));
@@ -217,10 +231,14 @@ async fn close(
 ) {
     let mut own = None;
     let mut busy_at = rt::now();
+    // With an RPO limit, writes wait until the first timestamp is acknowledged.
+    let mut is_awaited = hosted.rpo_gate.version_limit().is_some();
     loop {
         let interval =
             if busy_at.elapsed() < IDLE_AFTER { CLOSE_INTERVAL } else { CLOSE_INTERVAL_IDLE };
-        rt::sleep(interval - Duration::from_millis(clock.now_ms() % CLOSE_ALIGNMENT_MS)).await;
+        if !std::mem::take(&mut is_awaited) {
+            rt::sleep(interval - Duration::from_millis(clock.now_ms() % CLOSE_ALIGNMENT_MS)).await;
+        }
         hosted.sleep_state.awake().await;
         let Ok(closed) = hosted.close().await else { continue };
         if own.replace(closed.position) != Some(closed.position) {

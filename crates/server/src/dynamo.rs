@@ -3,8 +3,10 @@
 use crate::http::{HttpAnswer, RequestHandler};
 use async_trait::async_trait;
 use bytes::Bytes;
+use http::HeaderValue;
 use meridian_api::admin::AdminBackend;
-use meridian_api::{Backend, RequestContext, Sender};
+use meridian_api::{Backend, RequestContext, Sender, replica_regions};
+use meridian_wire::{ApiError, Operation};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -23,6 +25,14 @@ impl ApiHandler {
     pub fn new<B: Backend + AdminBackend>(backend: Arc<B>, context: RequestContext) -> Self {
         ApiHandler { backend: backend.clone(), admin: backend, context }
     }
+
+    /// The other regions that could serve a request; none if there is no such region.
+    fn resend_to(&self, target: &str, body: &[u8]) -> Option<HeaderValue> {
+        let mut regions = replica_regions(&*self.backend, Operation::from_target(target)?, body);
+        regions.remove(&self.context.region);
+        let list = Vec::from_iter(regions).join(",");
+        list.parse().ok().filter(|list: &HeaderValue| !list.is_empty())
+    }
 }
 
 #[async_trait]
@@ -37,7 +47,12 @@ impl RequestHandler for ApiHandler {
         let (backend, sender) = (&*self.backend, sender.as_ref());
         let context = &self.context;
         match meridian_api::handle(backend, context, sender, target, &body, resources).await {
-            Ok(answer) => HttpAnswer { status: 200, body: Bytes::from(answer), error: None },
+            Ok(answer) => {
+                HttpAnswer { status: 200, body: Bytes::from(answer), error: None, resend_to: None }
+            }
+            Err(error @ ApiError::RpoLimitReached(_)) => {
+                HttpAnswer { resend_to: self.resend_to(target, &body), ..HttpAnswer::of(&error) }
+            }
             Err(error) => HttpAnswer::of(&error),
         }
     }

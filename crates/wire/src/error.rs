@@ -108,6 +108,8 @@ pub enum ApiError {
     InternalServerError,
     /// It cannot be served now; nothing was applied.
     ServiceUnavailable(String),
+    /// [`ApiError::ServiceUnavailable`] for a write that would exceed a table's RPO limit. Another region may accept it.
+    RpoLimitReached(String),
 }
 
 /// Why one action of a transaction cancelled it.
@@ -265,7 +267,7 @@ impl ApiError {
             Self::InternalServerError => {
                 row(DYNAMODB, "InternalServerError", Fault::Server, Retry::Unknown)
             }
-            Self::ServiceUnavailable(_) => row(
+            Self::ServiceUnavailable(_) | Self::RpoLimitReached(_) => row(
                 AVAILABILITY,
                 "ServiceUnavailableException",
                 Fault::ServerUnavailable,
@@ -331,6 +333,7 @@ impl ApiError {
             | Self::PolicyNotFound(text)
             | Self::TrimmedDataAccess(text)
             | Self::ExpiredIterator(text)
+            | Self::RpoLimitReached(text)
             | Self::ServiceUnavailable(text) => Some(text.clone()),
         }
     }

@@ -38,6 +38,7 @@ COUNTERS = {
     "MeridianArchiveDamaged": "meridian_archive_damaged_total",
     "MeridianRestoreNeedsObject": 'meridian_restore_failures_total{cause="archive"}',
     "MeridianStreamTrimmedEarly": 'meridian_stream_records_trimmed_early_total{table="t"}',
+    "MeridianRpoLimitReached": 'meridian_rpo_refusals_total{table="t"}',
     "MeridianPanic": "meridian_http_panics_total",
     "MeridianAuditLogIncomplete": "meridian_audit_lines_dropped_total",
     "MeridianRequestsFail": 'meridian_requests_total{operation="PutItem",outcome="failed"}',

@@ -131,7 +131,9 @@ fn code(error: &ApiError) -> &'static str {
         ApiError::TransactionConflict(_) => "TransactionConflict",
         ApiError::AccessDenied(_) => "AccessDenied",
         // Surely not applied, to be sent again: the one code that says so.
-        ApiError::Throttling(..) | ApiError::ServiceUnavailable(_) => "ThrottlingError",
+        ApiError::Throttling(..)
+        | ApiError::ServiceUnavailable(_)
+        | ApiError::RpoLimitReached(_) => "ThrottlingError",
         _ => "InternalServerError",
     }
 }

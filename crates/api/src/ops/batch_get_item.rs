@@ -184,6 +184,7 @@ impl Answer {
                     | BackendError::Exceeded(_)
                     | BackendError::Timeout
                     | BackendError::ShortOfDisk
+                    | BackendError::RpoLimit
                     | BackendError::Unavailable { .. }),
                 ) => {
                     self.failed = Some(error);

@@ -203,6 +203,7 @@ impl Answer {
                     error @ (BackendError::Throttled
                     | BackendError::Exceeded(_)
                     | BackendError::ShortOfDisk
+                    | BackendError::RpoLimit
                     | BackendError::Unavailable { maybe_applied: false }),
                 ) => {
                     self.refused = Some(error);

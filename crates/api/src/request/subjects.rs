@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 
+use meridian_control::table::ReplicaStatus;
 use meridian_wire::{Fields, Node, Operation, read_request, table_name};
 
 use crate::backend::Backend;
@@ -14,6 +15,23 @@ use crate::streams::ShardIterator;
 /// The tables that a request names, directly or by an index, stream or backup. Empty for an invalid request.
 pub fn named_tables(operation: Operation, body: &[u8]) -> BTreeSet<String> {
     read_request(operation, body).map(|fields| tables_of(&fields)).unwrap_or_default()
+}
+
+/// The regions that have an Active replica of every table that a request names. Elsewhere, a name may be missing or
+/// belong to an unrelated table.
+pub fn replica_regions(
+    backend: &dyn Backend,
+    operation: Operation,
+    body: &[u8],
+) -> BTreeSet<String> {
+    let regions_of = |name: String| -> BTreeSet<String> {
+        let table = backend.table(&name);
+        let replicas = table.iter().flat_map(|table| &table.global).flat_map(|it| &it.replicas);
+        let active = replicas.filter(|(_, status)| **status == ReplicaStatus::Active);
+        active.map(|(region, _)| region.clone()).collect()
+    };
+    let each = named_tables(operation, body).into_iter().map(regions_of);
+    each.reduce(|common, next| &common & &next).unwrap_or_default()
 }
 
 fn tables_of(fields: &Fields) -> BTreeSet<String> {

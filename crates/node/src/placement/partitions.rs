@@ -30,6 +30,7 @@ use meridian_replica::partitions::hosting::{HostedPartition, SettingsSender};
 use meridian_replica::partitions::partition_machine::{PartitionMachine, SharedReplica};
 use meridian_replica::partitions::pipeline;
 use meridian_replica::partitions::pipeline::{PipelineOptions, TableSettings};
+use meridian_replica::partitions::rpo_gate::RpoGate;
 use meridian_replica::sleep::closed_replicas::{self, SleepingPartition};
 use meridian_replica::sleep::sleep_state::SleepState;
 use meridian_replica::tasks::leader_tasks;
@@ -280,7 +281,8 @@ async fn serve(
     let engine = Arc::clone(&node.engine);
     let mut evaluator = Evaluator::new(Arc::clone(&engine), spec.clone());
     let settings = TableSettings::of(&table);
-    settings.clone().apply_to(&mut evaluator);
+    let rpo_gate = Arc::new(RpoGate::default());
+    settings.clone().apply_to(&mut evaluator, &rpo_gate);
     let queue = pipeline::start(PipelineOptions {
         group: group.clone(),
         evaluator,
@@ -288,6 +290,7 @@ async fn serve(
         clock: Arc::clone(&node.options.clock),
         region: spec.region,
         barrier: barrier.clone(),
+        rpo_gate: Arc::clone(&rpo_gate),
         answers_at_once: false,
     });
     let settings = SettingsSender::new(settings);
@@ -305,6 +308,7 @@ async fn serve(
         settings,
         uses: AtomicU64::new(0),
         load: Default::default(),
+        rpo_gate,
         sleep_state: SleepState::new(node.hosting.sleeping_partition(record.id)),
     };
     let hosted = Arc::new(hosted);

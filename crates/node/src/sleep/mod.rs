@@ -147,6 +147,7 @@ async fn sleep_together(node: &Arc<Node>, led: &[Arc<HostedPartition>]) {
 
 fn stay_awake(hosted: &HostedPartition) {
     hosted.group.suspend_timers(false);
+    hosted.rpo_gate.begin_grace_period();
     hosted.sleep_state.set_falling_asleep(false);
 }
 

@@ -111,9 +111,11 @@ impl Node {
         let outcome = self.run_transaction(writes, Some(token.clone())).await;
         let phase = match &outcome {
             Ok(TransactWriteOutcome::Cancelled(_))
-            | Err(BackendError::Unavailable { maybe_applied: false } | BackendError::ShortOfDisk) => {
-                TokenPhase::Failed
-            }
+            | Err(
+                BackendError::Unavailable { maybe_applied: false }
+                | BackendError::ShortOfDisk
+                | BackendError::RpoLimit,
+            ) => TokenPhase::Failed,
             Ok(_) | Err(_) => TokenPhase::Done,
         };
         // What is not noted ages by itself.
@@ -238,11 +240,19 @@ impl Transaction<'_> {
                 return outcome;
             }
         };
-        let committed_ms = match self.commit(token, &places, held_ms).await? {
+        let commit = Transact::Commit(self.head, token, places.clone(), held_ms);
+        let (decision, if_aborted) = match self.decide(commit).await {
+            // An earlier copy of the commit may still arrive, so only a recorded abort rules it out.
+            Err(BackendError::RpoLimit) => {
+                (self.decide(Transact::Abort(self.head)).await?, BackendError::RpoLimit)
+            }
+            decision => (decision?, unavailable()),
+        };
+        let committed_ms = match decision {
             TransactAnswer::Committed(at_ms) => at_ms,
             TransactAnswer::Aborted => {
                 self.release(&places).await;
-                return Err(unavailable().into());
+                return Err(if_aborted.into());
             }
             answer => {
                 self.release(&places).await;
@@ -305,6 +315,8 @@ impl Transaction<'_> {
                 // Nothing is committed: whatever is held is let go, here or by recovery.
                 Err(ItemError::NoTable) => failed = Some(BackendError::ResourceNotFound),
                 Err(ItemError::ShortOfDisk) => failed = Some(BackendError::ShortOfDisk),
+                // It invites a retry in another region, so any other failure takes precedence.
+                Err(ItemError::RpoLimit) => failed = failed.or(Some(BackendError::RpoLimit)),
                 Err(_) => failed = Some(unavailable()),
             }
         }
@@ -316,17 +328,12 @@ impl Transaction<'_> {
         failed.map_or(Ok((done, last_ms)), |error| Err(Err(error.into())))
     }
 
-    /// Has the home commit; asks until it says what it is.
-    async fn commit(
-        &self,
-        token: Option<Token>,
-        places: &[Place],
-        held_ms: u64,
-    ) -> Result<TransactAnswer, BackendError> {
+    /// Asks the home to commit or abort, until it reports its decision or its RPO limit refuses the commit.
+    async fn decide(&self, step: Transact) -> Result<TransactAnswer, BackendError> {
         loop {
-            let step = Transact::Commit(self.head, token.clone(), places.to_vec(), held_ms);
-            match self.node.transact_at(self.head.home, step).await {
+            match self.node.transact_at(self.head.home, step.clone()).await {
                 Ok(answer) => return Ok(answer),
+                Err(ItemError::RpoLimit) => return Err(BackendError::RpoLimit),
                 Err(_) if rt::now() < self.deadline => rt::sleep(RETRY_INTERVAL).await,
                 Err(_) => return Err(BackendError::Timeout),
             }

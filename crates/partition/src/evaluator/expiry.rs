@@ -155,7 +155,7 @@ impl Evaluator {
         let mut sequence = None;
         for (kept, key) in due {
             let held = self.marks.freeze.is_some() || self.transactions.holds(&key);
-            if held || self.foreign::<()>(&key).is_some() {
+            if held || self.foreign::<()>(&key).is_some() || self.is_over_limit(now_ms) {
                 continue;
             }
             let (state, _) = self.current(&key)?;

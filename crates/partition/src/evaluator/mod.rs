@@ -12,6 +12,8 @@
 //!   arrived.
 //! - A closed version never exceeds an unapplied local write, nor both the clock and every applied
 //!   version, so a successor's floor can exceed it.
+//! - No client write or expiry is stamped at or above the version limit, except the writes of a transaction that
+//!   was already committed.
 //! - Commit times never decrease within a partition, even across leaders. The exception is
 //!   multi-partition transactions, whose writes share one commit time; the commit times of a single
 //!   item still never decrease. No commit time is assigned at or below a closed one.
@@ -73,6 +75,8 @@ pub enum Evaluated<T> {
     /// A transaction holds what it is about, or the partition waits for transactions to end: nothing
     /// was decided of it that may not be decided again. Ask again.
     Busy,
+    /// The write would get a version at or above the [limit](Evaluator::set_version_limit). Nothing was decided.
+    OverLimit,
 }
 
 /// A sealed drain.
@@ -110,6 +114,7 @@ pub struct Evaluator {
     global: Vec<(TableId, GlobalIndex)>,
     /// The attribute that says when an item expires, where time to live is on.
     ttl: Option<String>,
+    version_limit: Option<Hlc>,
     incarnation: Incarnation,
     /// The sequence of the open drain.
     sequence: Sequence,
@@ -160,6 +165,7 @@ impl Evaluator {
             engine,
             global: Vec::new(),
             ttl: None,
+            version_limit: None,
             spec,
             incarnation: Incarnation(0),
             sequence: Sequence(1),
@@ -197,6 +203,15 @@ impl Evaluator {
     /// Sets the attribute that says when an item expires; none turns time to live off.
     pub fn set_ttl(&mut self, attribute: Option<String>) {
         self.ttl = attribute;
+    }
+
+    /// Refuses writes whose versions would not be below `limit`, which enforces an RPO limit.
+    pub fn set_version_limit(&mut self, limit: Option<Hlc>) {
+        self.version_limit = limit;
+    }
+
+    fn is_over_limit(&self, now_ms: u64) -> bool {
+        self.version_limit.is_some_and(|limit| Hlc::next(self.last, now_ms) >= limit)
     }
 
     /// Whether the change log gets old images: whoever moves index entries needs them.

@@ -15,6 +15,7 @@ mod commits;
 mod expiry;
 mod model;
 mod replicated;
+mod version_limit;
 
 fn absent() -> meridian_expression::Condition {
     condition("attribute_not_exists(p)", &[])

@@ -276,6 +276,7 @@ impl Evaluator {
         }
         match self.marks.freeze {
             Some(freeze) => Some(Evaluated::Held(freeze)),
+            None if self.is_over_limit(now_ms) => Some(Evaluated::OverLimit),
             None => (now_ms < self.transactions.refused_until_ms).then_some(Evaluated::Busy),
         }
     }
@@ -375,6 +376,9 @@ impl Evaluator {
         // Whoever asked before, and was told that it is aborted, may have been forgotten by then.
         if head.began_ms.saturating_add(COMMIT_MS_MAX) < at_ms {
             return Ok(self.answered(TransactAnswer::Aborted));
+        }
+        if self.is_over_limit(at_ms) {
+            return Ok(Evaluated::OverLimit);
         }
         let decision = Decision { committed: true, at_ms, token, places };
         let sequence = self.decide_transaction(head.id, decision);

@@ -74,6 +74,9 @@ impl Evaluator {
         if let Some(freeze) = self.marks.freeze {
             return Ok(Evaluated::Held(freeze));
         }
+        if self.is_over_limit(now_ms) {
+            return Ok(Evaluated::OverLimit);
+        }
         if self.transactions.holds(&key) {
             let outcome = WriteOutcome::Conflict;
             return Ok(Evaluated::Answer { outcome, after: self.pending() });

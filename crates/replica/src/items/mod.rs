@@ -258,6 +258,7 @@ fn attempt_of(answer: Result<ItemAnswer, Refused>) -> Attempt {
         Err(Refused::Retry | Refused::Held(_)) => Attempt::Again(None),
         Err(Refused::Elsewhere) => Attempt::Moved,
         Err(Refused::ShortOfDisk) => Attempt::Failed(ItemError::ShortOfDisk),
+        Err(Refused::RpoLimit) => Attempt::Failed(ItemError::RpoLimit),
         Err(Refused::Unknown) => Attempt::Failed(ItemError::Unknown),
         Err(Refused::Broken(why)) => Attempt::Failed(ItemError::Broken(why)),
     }

@@ -11,6 +11,7 @@ use crate::messages::items::{
     encode_request,
 };
 use crate::partitions::hosting::HostedPartition;
+use crate::partitions::rpo_gate;
 use crate::refused::{ItemError, Refused};
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -98,6 +99,7 @@ impl Items {
         done.map_err(|error| match error {
             ItemError::Unavailable | ItemError::NoTable | ItemError::Moved => Refused::Retry,
             ItemError::ShortOfDisk => Refused::ShortOfDisk,
+            ItemError::RpoLimit => Refused::RpoLimit,
             ItemError::Unknown => Refused::Unknown,
             ItemError::Broken(why) => Refused::Broken(why),
         })
@@ -129,8 +131,21 @@ impl Items {
         }
         match on_replica(hosted, request).await {
             Err(Refused::Held(freeze)) => Box::pin(self.forward(hosted, freeze, request)).await,
+            Err(Refused::RpoLimit) => Err(self.rpo_refusal(hosted)),
             answer => answer,
         }
+    }
+
+    /// A leader that has had no chance to be acknowledged makes the sender wait instead. One that is falling asleep
+    /// has stopped announcing closed timestamps.
+    fn rpo_refusal(&self, hosted: &HostedPartition) -> Refused {
+        if hosted.rpo_gate.is_in_grace_period() || hosted.sleep_state.is_falling_asleep() {
+            return Refused::Retry;
+        }
+        if let Some(table) = self.catalog().table_by_id(hosted.spec.table) {
+            rpo_gate::refusals(&table.name).increment(1);
+        }
+        Refused::RpoLimit
     }
 
     async fn forward(

@@ -346,6 +346,7 @@ pub fn encode_answer(answer: &Result<ItemAnswer, Refused>, position: Position) -
         Err(Refused::Retry | Refused::Held(_)) => out.push(17),
         Err(Refused::Elsewhere) => out.push(18),
         Err(Refused::ShortOfDisk) => out.push(21),
+        Err(Refused::RpoLimit) => out.push(22),
         Err(Refused::Unknown) => out.push(19),
         Err(Refused::Broken(why)) => {
             out.push(20);
@@ -396,6 +397,7 @@ fn read_answer(reader: &mut Reader<'_>) -> Result<Result<ItemAnswer, Refused>, D
         17 => Err(Refused::Retry),
         18 => Err(Refused::Elsewhere),
         21 => Err(Refused::ShortOfDisk),
+        22 => Err(Refused::RpoLimit),
         19 => Err(Refused::Unknown),
         20 => Err(Refused::Broken(reader.str()?.to_owned())),
         _ => return Err(DecodeError::Unknown("answer")),

@@ -11,6 +11,7 @@ use crate::partitions::barrier::Barrier;
 use crate::partitions::load::Load;
 use crate::partitions::partition_machine::{Access, SharedReplica};
 use crate::partitions::pipeline::{Order, TableSettings, Work};
+use crate::partitions::rpo_gate::RpoGate;
 use crate::refused::Refused;
 use crate::sleep::closed_replicas::SleepingPartition;
 use crate::sleep::sleep_state::SleepState;
@@ -56,6 +57,8 @@ pub struct HostedPartition {
     /// How many requests it had.
     pub uses: AtomicU64,
     pub load: Load,
+    /// Shared with the pipeline.
+    pub rpo_gate: Arc<RpoGate>,
     pub sleep_state: SleepState,
 }
 

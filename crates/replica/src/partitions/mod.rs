@@ -5,3 +5,4 @@ pub mod hosting;
 pub mod load;
 pub mod partition_machine;
 pub mod pipeline;
+pub mod rpo_gate;

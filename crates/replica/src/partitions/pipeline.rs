@@ -22,6 +22,7 @@ mod work;
 pub use work::{Order, Reply, TableSettings, Work};
 
 use crate::partitions::barrier::{Barrier, Urgency};
+use crate::partitions::rpo_gate::RpoGate;
 use crate::refused::Refused;
 use batching_delay::BatchingDelay;
 use bytes::Bytes;
@@ -67,6 +68,7 @@ pub struct PipelineOptions {
     pub region: meridian_base::RegionId,
     /// The group's read rounds.
     pub barrier: Barrier,
+    pub rpo_gate: Arc<RpoGate>,
     /// Answers refused conditions at once: a planted bug that the simulation must find.
     pub answers_at_once: bool,
 }
@@ -298,6 +300,7 @@ impl Pipeline {
         match self.options.evaluator.reset(self.incarnation, floor) {
             Ok(()) => {
                 self.state = State::Leading { term };
+                self.options.rpo_gate.begin_grace_period();
                 let sequence = Sequence(self.options.evaluator.open_sequence().0 - 1);
                 self.settled.send_replace(Settled { incarnation: self.incarnation, sequence });
             }
@@ -336,7 +339,7 @@ impl Pipeline {
     /// Evaluates what is queued, up to the limits, and proposes it.
     async fn drain(&mut self, first: Work) {
         let first = match first {
-            Work::Settings(settings) => return settings.apply_to(&mut self.options.evaluator),
+            Work::Settings(settings) => return self.configure(settings),
             first => first,
         };
         if matches!(self.state, State::Following) {
@@ -344,6 +347,7 @@ impl Pipeline {
             return first.refuse(Refused::NotLeader { hint });
         }
         self.batching.yield_for_batching().await;
+        self.options.evaluator.set_version_limit(self.options.rpo_gate.version_limit());
         let mut next = Some(first);
         let (mut taken, mut full) = (0, false);
         while let Some(work) = next.take() {
@@ -362,6 +366,10 @@ impl Pipeline {
         if self.in_flight.len() > under_way {
             self.batching.proposed(rt::now(), taken, full);
         }
+    }
+
+    fn configure(&mut self, settings: TableSettings) {
+        settings.apply_to(&mut self.options.evaluator, &self.options.rpo_gate);
     }
 
     async fn seal(&mut self) {
@@ -401,7 +409,7 @@ impl Pipeline {
                 let evaluated = self.options.evaluator.feed(feed);
                 self.settle(evaluated, reply);
             }
-            Work::Settings(settings) => settings.apply_to(&mut self.options.evaluator),
+            Work::Settings(settings) => self.configure(settings),
             Work::Order(order, reply) => {
                 let evaluated = self.order(order, now_ms);
                 self.settle(evaluated, reply);
@@ -442,6 +450,7 @@ impl Pipeline {
                 Evaluated::Held(freeze) => return Ok(Evaluated::Held(freeze)),
                 Evaluated::Elsewhere => return Ok(Evaluated::Elsewhere),
                 Evaluated::Busy => return Ok(Evaluated::Busy),
+                Evaluated::OverLimit => return Ok(Evaluated::OverLimit),
             }
         }
         Ok(Evaluated::Answer { outcome: outcomes, after })
@@ -505,6 +514,7 @@ impl Pipeline {
             Ok(Evaluated::Held(freeze)) => return drop(reply.send(Err(Refused::Held(freeze)))),
             Ok(Evaluated::Elsewhere) => return drop(reply.send(Err(Refused::Elsewhere))),
             Ok(Evaluated::Busy) => return drop(reply.send(Err(Refused::Retry))),
+            Ok(Evaluated::OverLimit) => return drop(reply.send(Err(Refused::RpoLimit))),
             Err(error) => {
                 tracing::error!(%error, "a request cannot be evaluated");
                 return drop(reply.send(Err(Refused::Broken(error.to_string()))));

@@ -314,9 +314,13 @@ impl<'f> Stream<'f> {
 
     async fn answered(&mut self, answer: Result<BatchAck, String>) {
         match answer {
-            Ok(BatchAck { ack, better }) => {
+            Ok(BatchAck { ack, better, origin_is_lost }) => {
                 self.is_probing = false;
                 self.sender.acked(ack.upto, ack.closed);
+                if !origin_is_lost {
+                    let Replicator { hosted, target, .. } = self.feed;
+                    hosted.rpo_gate.acknowledge(target.number, self.sender.acked_closed());
+                }
                 let moves = better.is_some_and(|node| self.route.last != Some(node));
                 if moves && self.in_flight.is_empty() {
                     self.route.last = better;

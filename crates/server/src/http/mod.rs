@@ -51,6 +51,8 @@ pub struct HttpAnswer {
     pub body: Bytes,
     /// The name of the error, if it is one.
     pub error: Option<&'static str>,
+    /// With a refusal by an RPO limit: the value of [`RESEND_TO`].
+    pub resend_to: Option<HeaderValue>,
 }
 
 /// Answers the operations of the DynamoDB API.
@@ -100,6 +102,8 @@ pub struct DynamoEdge {
 }
 
 static CRC32: HeaderName = HeaderName::from_static("x-amz-crc32");
+/// Marks a request that had no effect, and lists the regions that have all of its tables, separated by commas.
+pub(crate) static RESEND_TO: HeaderName = HeaderName::from_static("x-meridian-resend-to");
 static TARGET: HeaderName = HeaderName::from_static("x-amz-target");
 pub(crate) const JSON_1_0: &str = "application/x-amz-json-1.0";
 /// The error for a caller who lacks a required permission.
@@ -326,7 +330,12 @@ impl HttpAnswer {
     /// The answer to an error of the API.
     pub(crate) fn of(error: &ApiError) -> HttpAnswer {
         let body = Bytes::from(error.body());
-        HttpAnswer { status: status_of(error), body, error: Some(error.row().name) }
+        HttpAnswer {
+            status: status_of(error),
+            body,
+            error: Some(error.row().name),
+            resend_to: None,
+        }
     }
 }
 

@@ -1,6 +1,6 @@
 //! The two protocols of a client port, and the form that errors take in each.
 
-use super::{HttpAnswer, JSON_1_0, NO_MEMORY, dynamo, refused, sts};
+use super::{HttpAnswer, JSON_1_0, NO_MEMORY, RESEND_TO, dynamo, refused, sts};
 use crate::answers::BodyError;
 use crate::listener::{HttpResponse, closing};
 use http::request::Parts;
@@ -51,7 +51,12 @@ impl Protocol {
             Protocol::DynamoDb(kind) => kind,
             Protocol::Sts => sts::CONTENT_TYPE,
         };
-        dynamo(status.unwrap_or(StatusCode::INTERNAL_SERVER_ERROR), kind, answer.body)
+        let mut response =
+            dynamo(status.unwrap_or(StatusCode::INTERNAL_SERVER_ERROR), kind, answer.body);
+        if let Some(regions) = answer.resend_to {
+            response.headers_mut().insert(RESEND_TO.clone(), regions);
+        }
+        response
     }
 
     /// The response to a request whose body was not read. It closes the connection.

@@ -90,7 +90,12 @@ pub(super) fn respond(
         element("Account", ACCOUNT_ID),
         request_id(id),
     );
-    HttpAnswer { status: 200, body: document("GetCallerIdentityResponse", &content), error: None }
+    HttpAnswer {
+        status: 200,
+        body: document("GetCallerIdentityResponse", &content),
+        error: None,
+        resend_to: None,
+    }
 }
 
 /// An error that is common to both services, under the status and the code that STS has for it.
@@ -122,7 +127,12 @@ pub(super) fn error(
         element("Message", message),
         request_id(id),
     );
-    HttpAnswer { status, body: document("ErrorResponse", &content), error: Some(code) }
+    HttpAnswer {
+        status,
+        body: document("ErrorResponse", &content),
+        error: Some(code),
+        resend_to: None,
+    }
 }
 
 fn document(root: &str, content: &str) -> Bytes {

@@ -30,7 +30,12 @@ impl RequestHandler for Echo {
             return HttpAnswer::of(&ApiError::AccessDenied("no right".to_owned()));
         }
         let status = if target.is_empty() { 400 } else { 200 };
-        HttpAnswer { status, body: Bytes::from(format!("{target} {}", body.len())), error: None }
+        HttpAnswer {
+            status,
+            body: Bytes::from(format!("{target} {}", body.len())),
+            error: None,
+            resend_to: None,
+        }
     }
 
     async fn ready(&self) -> Result<(), String> {

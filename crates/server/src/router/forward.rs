@@ -6,14 +6,16 @@
 //! - While no node is reachable, a request waits for one until its deadline.
 //! - A pinned request reaches no other region than its own.
 
+pub(super) mod resend;
+
 use super::node::Node;
 use super::regional::{self, Route};
 use super::tables::{self, TableUnavailable};
 use super::{Course, Shared};
-use crate::http::{Protocol, target};
+use crate::http::{Protocol, RESEND_TO, target};
 use bytes::Bytes;
 use http::request::Parts;
-use http::{Method, Response};
+use http::{Method, Response, StatusCode};
 use meridian_client::http::NoAnswer as SendError;
 use meridian_wire::{ApiError, Operation};
 use std::io::ErrorKind;
@@ -47,6 +49,10 @@ fn is_read(target: &str) -> bool {
     ["Get", "BatchGet", "TransactGet", "Query", "Scan", "Describe", "List"]
         .iter()
         .any(|prefix| operation.starts_with(prefix))
+}
+
+fn is_resendable(answer: &Response<Bytes>) -> bool {
+    answer.status() == StatusCode::SERVICE_UNAVAILABLE && answer.headers().contains_key(&RESEND_TO)
 }
 
 /// How one attempt ended.
@@ -102,6 +108,16 @@ pub(super) async fn forward(
         let guarded = operation.filter(|_| route == Route::Current);
         tables::check_request(shared, region, guarded, &body).map_err(NoAnswer::Table)?;
         match attempt(shared, &node, route, head, body.clone(), (read, deadline)).await {
+            Attempt::Answer(answer) if route == Route::Current && is_resendable(&answer) => {
+                return Box::pin(resend::elsewhere(
+                    shared,
+                    (region, answer),
+                    head,
+                    &body,
+                    deadline,
+                ))
+                .await;
+            }
             Attempt::Answer(mut answer) => {
                 tables::record(shared, region, operation, &body, answer.status());
                 let checked = tables::check_response(shared, region, guarded, &body, &mut answer);

@@ -5,7 +5,8 @@
 //! # Invariants
 //!
 //! - A write that may have been received is never sent again; its outcome is unknown.
-//! - A write goes to another node or region only when no byte of it was sent.
+//! - A write goes to another node or region only when no byte of it was sent, or when a node refused it because
+//!   of an RPO limit.
 //! - The router needs no control group: its own probes are enough to leave a region.
 //! - An abandoned region takes no traffic of the global listener before it is restored, also
 //!   after a restart of the router when it has a state file.
@@ -256,6 +257,7 @@ impl Router {
     ) -> std::io::Result<Self> {
         // Prometheus sees an increase only of what it has read before.
         metrics::counter!("meridian_router_moves_total").increment(0);
+        forward::resend::counter().increment(0);
         let guard = Guard::new(config.cluster_secret.clone());
         let tls = config.tls.clone();
         let shared = Arc::new(Shared::new(config));

@@ -265,7 +265,7 @@ impl RegionSelector {
     }
 
     /// Whether the region could take the traffic.
-    fn is_usable(&self, at: usize, now: Duration) -> bool {
+    pub fn is_usable(&self, at: usize, now: Duration) -> bool {
         self.regions.get(at).is_some_and(|region| {
             let taken = region.record.as_ref().is_none_or(|r| r.status.takes_traffic());
             // Proven for as long as it takes to be left, so that of regions that start together

@@ -2,6 +2,7 @@
 
 mod fast_failover;
 mod regional;
+mod resend;
 mod unavailable_tables;
 
 use super::*;
@@ -27,6 +28,8 @@ struct Script {
     writes: AtomicU64,
     reads: AtomicU64,
     mute: std::sync::atomic::AtomicBool,
+    /// Refuses writes as an RPO limit does, and lists these regions.
+    resend_to: Mutex<Option<&'static str>>,
     records: Mutex<Value>,
     tables: Mutex<Value>,
     /// Calls of `/admin/regions` and of `/admin/tables`.
@@ -58,6 +61,11 @@ impl Answer for Script {
         if read { &self.reads } else { &self.writes }.fetch_add(1, Ordering::SeqCst);
         if self.mute.load(Ordering::SeqCst) {
             std::future::pending::<()>().await;
+        }
+        if let Some(regions) = self.resend_to.lock().unwrap().filter(|_| !read) {
+            let mut response = text(StatusCode::SERVICE_UNAVAILABLE, self.name.clone());
+            response.headers_mut().insert(&crate::http::RESEND_TO, regions.parse().unwrap());
+            return response;
         }
         if let Some(operation) = target.as_deref().and_then(meridian_wire::Operation::from_target) {
             return unavailable_tables::without_tables(operation);

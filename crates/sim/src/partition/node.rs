@@ -225,6 +225,7 @@ impl Site {
             clock,
             region: spec().region,
             barrier: barrier.clone(),
+            rpo_gate: Arc::default(),
             answers_at_once: self.bug == Some(Bug::AnswersAtOnce),
         });
         let hosted = HostedPartition {
@@ -242,6 +243,7 @@ impl Site {
             transactions: tokio::sync::watch::Sender::new(0),
             uses: AtomicU64::new(0),
             load: Default::default(),
+            rpo_gate: Arc::default(),
         };
         Ok(Endpoint { life: Arc::clone(&self.life), hosted: Arc::new(hosted), site: self })
     }

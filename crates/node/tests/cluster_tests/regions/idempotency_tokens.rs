@@ -1,77 +1,23 @@
 //! `ClientRequestToken` across regions. Every region has another partition map.
 
+use crate::cluster_tests::harness::accounts::{
+    KEYS, Request, TABLES, add, add_replica, balance, deposit, key, send, start, succeeds,
+    transaction,
+};
 use crate::cluster_tests::harness::testing::{
-    Cluster, answered, change, definition, eventually, pause_replication, region_fault,
+    Cluster, answered, eventually, pause_replication, region_fault,
 };
 use meridian_api::admin::{AdminBackend, AdminCall};
-use meridian_api::backend::{Backend, ReplicaChange};
-use meridian_api::{RequestContext, handle};
+use meridian_api::backend::Backend;
 use meridian_base::{Hlc, Position, RegionId, Version};
 use meridian_client::fault::FaultKind;
 use meridian_control::feature_level::FeatureLevel;
-use meridian_control::table::ReplicaStatus::Active;
 use meridian_model::{AttributeValue, Key};
 use meridian_partition::transact::{KEPT_MS, Token, TokenRecord, Transact};
 use meridian_partition::{ReadLimits, layout, read_token_log};
 use meridian_replica::messages::items::ItemRequest;
 use meridian_wire::{ApiError, Operation};
-use serde_json::{Value, json};
-
-/// Names are at least three characters long in the API.
-const TABLES: [&str; 2] = ["accounts", "ledger"];
-const KEYS: [&str; 6] = ["a", "b", "c", "d", "e", "f"];
-
-type Request = (Operation, Value);
-
-/// A cluster whose first `replicas` regions have the tables.
-async fn start(level: FeatureLevel, regions: u64, replicas: usize, tables: &[&str]) -> Cluster {
-    let cluster = Cluster::start_at(level, regions, |options| {
-        options.partitions = [2, 3, 1][usize::try_from(options.node.0).unwrap() - 1];
-    });
-    let cluster = cluster.await;
-    let node = cluster.node(1);
-    for table in tables {
-        let create = async || node.create_table(table, definition(), Vec::new()).await;
-        change(create, || node.table(table).is_some()).await;
-        eventually("it serves", async || node.table(table).is_some_and(|it| it.serves())).await;
-        for region in 2..=replicas {
-            add_replica(&cluster, table, region).await;
-        }
-    }
-    cluster
-}
-
-async fn add_replica(cluster: &Cluster, table: &str, region: usize) {
-    let create = vec![ReplicaChange::Create(format!("region-{region}"))];
-    let replica = || cluster.node(region).table(table);
-    let add = async || cluster.node(1).update_replicas(table, create.clone()).await;
-    change(add, || replica().is_some()).await;
-    eventually("every region serves the table", async || {
-        (1..=region).all(|each| {
-            cluster.node(each).table(table).is_some_and(|table| {
-                let replicas = table.global.iter().flat_map(|global| global.replicas.values());
-                table.serves() && replicas.filter(|it| **it == Active).count() == region
-            })
-        })
-    })
-    .await;
-}
-
-async fn send(cluster: &Cluster, region: usize, request: &Request) -> Result<Value, ApiError> {
-    let context = RequestContext {
-        region: format!("region-{region}"),
-        endpoint: String::new(),
-        require_s3_permissions: true,
-    };
-    let (node, target, body) = (cluster.node(region), request.0.target(), request.1.to_string());
-    let response = handle(&**node, &context, None, &target, body.as_bytes(), None).await?;
-    Ok(serde_json::from_slice(&response).unwrap())
-}
-
-/// Retries as an SDK does.
-async fn succeeds(cluster: &Cluster, region: usize, request: &Request) -> Value {
-    answered(async || send(cluster, region, request).await).await
-}
+use serde_json::json;
 
 async fn is_in_progress(cluster: &Cluster, region: usize, request: &Request) {
     eventually("the retry is in progress", async || {
@@ -80,34 +26,6 @@ async fn is_in_progress(cluster: &Cluster, region: usize, request: &Request) {
         matches!(response, Err(ApiError::TransactionInProgress(_)))
     })
     .await;
-}
-
-fn key(table: &str, key: &str) -> Value {
-    json!({"TableName": table, "Key": {"pk": {"S": key}}})
-}
-
-fn add(table: &str, name: &str) -> Value {
-    let mut update = key(table, name);
-    update["UpdateExpression"] = json!("ADD n :n");
-    update["ExpressionAttributeValues"] = json!({":n": {"N": "100"}});
-    update
-}
-
-fn transaction(token: &str, actions: impl IntoIterator<Item = Value>) -> Request {
-    let actions: Vec<Value> = actions.into_iter().collect();
-    (Operation::TransactWriteItems, json!({"ClientRequestToken": token, "TransactItems": actions}))
-}
-
-/// Adds 100 to each of these accounts.
-fn deposit(token: &str, keys: &[&str]) -> Request {
-    transaction(token, keys.iter().map(|key| json!({"Update": add(TABLES[0], key)})))
-}
-
-async fn balance(cluster: &Cluster, region: usize, table: &str, name: &str) -> Option<u64> {
-    let mut get = key(table, name);
-    get["ConsistentRead"] = json!(true);
-    let found = succeeds(cluster, region, &(Operation::GetItem, get)).await;
-    found["Item"]["n"]["N"].as_str().map(|n| n.parse().unwrap())
 }
 
 async fn reach(cluster: &Cluster, region: usize, keys: &[&str], wanted: u64) {

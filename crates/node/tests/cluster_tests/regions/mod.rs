@@ -3,6 +3,7 @@
 pub(crate) mod housekeeping;
 pub(crate) mod idempotency_tokens;
 pub(crate) mod region_members;
+pub(crate) mod rpo_limit;
 pub(crate) mod silence;
 pub(crate) mod survivors;
 pub(crate) mod two_regions;

@@ -357,6 +357,7 @@ fn refusals() -> Vec<Refused> {
         Refused::ShortOfDisk,
         Refused::Unknown,
         Refused::Broken("damaged".to_owned()),
+        Refused::RpoLimit,
     ]
 }
 
@@ -445,6 +446,7 @@ fn every_refusal_has_a_sample() {
         Refused::ShortOfDisk,
         Refused::Unknown,
         Refused::Broken(_),
+        Refused::RpoLimit,
     );
     let outcomes = write_outcomes();
     assert_every_variant!(

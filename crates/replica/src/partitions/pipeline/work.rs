@@ -1,8 +1,10 @@
 //! The requests that a pipeline accepts, and its reasons for rejecting them.
 
+use crate::partitions::rpo_gate::RpoGate;
 use crate::refused::Refused;
 use meridian_base::{Change, PartitionId, Position, Received, RegionId, TableId, Version};
 use meridian_control::region::TableRecord;
+use meridian_control::rpo_limit::RpoLimit;
 use meridian_control::table::IndexStatus;
 use meridian_model::GlobalIndex;
 use meridian_partition::header::Consumer;
@@ -21,6 +23,7 @@ pub struct TableSettings {
     pub indexes: Vec<(TableId, GlobalIndex)>,
     /// The attribute that says when an item expires.
     pub ttl: Option<String>,
+    pub rpo_limit: Option<RpoLimit>,
 }
 
 impl TableSettings {
@@ -30,12 +33,14 @@ impl TableSettings {
         TableSettings {
             indexes: staying.map(|one| (one.id, one.definition.index.clone())).collect(),
             ttl: table.definition.ttl.clone(),
+            rpo_limit: table.rpo_limit(),
         }
     }
 
-    pub fn apply_to(self, evaluator: &mut Evaluator) {
+    pub fn apply_to(self, evaluator: &mut Evaluator, rpo_gate: &RpoGate) {
         evaluator.set_global_indexes(self.indexes);
         evaluator.set_ttl(self.ttl);
+        rpo_gate.set_limit(self.rpo_limit);
     }
 }
 

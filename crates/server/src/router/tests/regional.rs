@@ -111,6 +111,14 @@ async fn a_region_that_is_out_of_service_is_refused() {
 }
 
 #[tokio::test]
+async fn a_write_that_an_rpo_limit_refuses_is_not_resent() {
+    let world = world(|_| ()).await;
+    let (a, b) = world.nodes.split_at(2);
+    a.iter().for_each(|node| *node.script.resend_to.lock().unwrap() = Some("b"));
+    assert_eq!((send(&world, call("D.PutItem", "a")).await.0, writes(b)), (503, 0));
+}
+
+#[tokio::test]
 async fn an_unreachable_region_is_not_replaced_by_another() {
     let mut world = world(|config| config.request_timeout = Duration::from_millis(500)).await;
     world.nodes.drain(..2);

@@ -247,6 +247,7 @@ impl Client {
                     Refused::Held(_)
                     | Refused::Elsewhere
                     | Refused::ShortOfDisk
+                    | Refused::RpoLimit
                     | Refused::Broken(_) => {
                         self.strange(format!("node {} answered: {refused}", self.at));
                         return Ended::Unknown;

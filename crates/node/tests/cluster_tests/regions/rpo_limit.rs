@@ -1,0 +1,243 @@
+//! RPO limits.
+
+use crate::cluster_tests::harness::accounts::{
+    KEYS, Request, TABLES, add, balance, deposit, send, start, succeeds, transaction,
+};
+use crate::cluster_tests::harness::testing::{
+    Cluster, answered, change, definition, eventually, pause_replication,
+};
+use meridian_api::admin::{AdminBackend, AdminCall, AdminError};
+use meridian_api::backend::{Backend, ReplicaChange};
+use meridian_api::replica_regions;
+use meridian_control::feature_level::FeatureLevel;
+use meridian_control::rpo_limit::RpoLimit;
+use meridian_partition::transact::{Transact, TransactAnswer};
+use meridian_replica::partitions::hosting::HostedPartition;
+use meridian_replica::partitions::rpo_gate::RpoPeers;
+use meridian_wire::{ApiError, Operation};
+use serde_json::json;
+use std::sync::Arc;
+
+const BOUNDED: &str = TABLES[0];
+const UNBOUNDED: &str = TABLES[1];
+
+fn set_rpo(table: &str, limit: Option<RpoLimit>) -> AdminCall {
+    AdminCall::TableSetRpo { table: table.to_owned(), limit }
+}
+
+fn open_partitions(cluster: &Cluster, table: &str) -> Vec<Arc<HostedPartition>> {
+    let (node, id) = (cluster.node(1), cluster.node(1).table(table).unwrap().id);
+    node.hosting.partitions().into_iter().filter(|it| it.spec.table == id).collect()
+}
+
+/// Sets the limit, and waits until the first region enforces it.
+async fn set_limit(cluster: &Cluster, limit: Option<RpoLimit>) {
+    let node = cluster.node(1);
+    answered(async || node.call(set_rpo(BOUNDED, limit)).await).await;
+    eventually("the region has the limit", async || {
+        let mut open = open_partitions(cluster, BOUNDED).into_iter();
+        node.table(BOUNDED).unwrap().rpo_limit() == limit
+            && open.all(|it| it.settings.borrow().rpo_limit == limit)
+    })
+    .await;
+}
+
+async fn bounded(regions: u64, replicas: usize, tables: &[&str]) -> Cluster {
+    let cluster = start(FeatureLevel::LATEST, regions, replicas, tables).await;
+    set_limit(&cluster, Some(RpoLimit::MIN)).await;
+    cluster
+}
+
+fn update(table: &str, key: &str) -> Request {
+    (Operation::UpdateItem, add(table, key))
+}
+
+/// Waits until every partition of the bounded table refuses writes in the first region.
+async fn await_refusals(cluster: &Cluster) {
+    for key in (0..16).map(|number| format!("probe-{number}")) {
+        is_refused(cluster, &update(BOUNDED, &key)).await;
+    }
+}
+
+async fn is_refused(cluster: &Cluster, request: &Request) {
+    eventually("the RPO limit refuses the request", async || {
+        matches!(send(cluster, 1, request).await, Err(ApiError::RpoLimitReached(_)))
+    })
+    .await;
+}
+
+async fn fail(cluster: &Cluster, region: usize, through: usize) {
+    let (region, node) = (format!("region-{region}"), cluster.node(through));
+    let call = AdminCall::RegionFail {
+        region,
+        override_epoch: None,
+        without_majority: false,
+        force: true,
+    };
+    answered(async || node.call(call.clone()).await).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_limit_needs_a_global_table_and_the_feature_level() {
+    let cluster = start(FeatureLevel::BASELINE, 2, 1, &[BOUNDED]).await;
+    let node = cluster.node(1);
+    let refusal = async |table| {
+        answered(async || match node.call(set_rpo(table, Some(RpoLimit::MIN))).await {
+            Err(AdminError::Refused(why) | AdminError::NotFound(why)) => Ok(why),
+            other => Err(other),
+        })
+        .await
+    };
+    assert!(refusal(BOUNDED).await.contains("admin upgrade finalize"));
+    answered(async || node.call(AdminCall::FinalizeUpgrade).await).await;
+    assert!(refusal(BOUNDED).await.contains("needs a replica in another region"));
+    assert_eq!(refusal("missing").await, "there is no global table missing");
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_kind_of_write_is_refused_without_effect_while_replication_is_paused() {
+    let cluster = bounded(2, 2, &TABLES).await;
+    let node = cluster.node(1);
+    let listed = json!([{"region": "region-1", "table": BOUNDED, "rpo_limit_ms": 5000}]);
+    assert_eq!(node.call(AdminCall::Status).await.unwrap()["rpo_limits"], listed);
+    change(
+        async || node.create_table("regional", definition(), Vec::new()).await,
+        || node.table("regional").is_some(),
+    )
+    .await;
+    let committed = deposit("committed", &KEYS);
+    succeeds(&cluster, 1, &committed).await;
+
+    node.set_network_faults(&[pause_replication(2)]);
+    await_refusals(&cluster).await;
+    let with = |table| {
+        transaction(
+            table,
+            [json!({"Update": add(table, "a")}), json!({"Update": add(BOUNDED, "a")})],
+        )
+    };
+    let delete = json!({"DeleteRequest": {"Key": {"pk": {"S": "a"}}}});
+    let statement = format!("DELETE FROM {BOUNDED} WHERE pk = 'a'");
+    succeeds(&cluster, 1, &update("regional", "ready")).await;
+    for (request, other_regions) in [
+        (update(BOUNDED, "a"), 1),
+        (deposit("one partition", &["a"]), 1),
+        (deposit("two phases", &KEYS), 1),
+        (with(UNBOUNDED), 1),
+        (with("regional"), 0),
+        ((Operation::BatchWriteItem, json!({"RequestItems": {BOUNDED: [delete]}})), 1),
+        ((Operation::ExecuteStatement, json!({"Statement": statement})), 1),
+    ] {
+        is_refused(&cluster, &request).await;
+        let regions = replica_regions(&**node, request.0, request.1.to_string().as_bytes());
+        assert_eq!(usize::from(regions.contains("region-2")), other_regions, "{request:?}");
+    }
+    succeeds(&cluster, 1, &committed).await;
+    for key in KEYS {
+        assert_eq!(balance(&cluster, 1, BOUNDED, key).await, Some(100));
+    }
+    assert_eq!(balance(&cluster, 1, UNBOUNDED, "a").await, None);
+    succeeds(&cluster, 1, &update(UNBOUNDED, "a")).await;
+
+    set_limit(&cluster, None).await;
+    succeeds(&cluster, 1, &update(BOUNDED, "a")).await;
+    set_limit(&cluster, Some(RpoLimit::MIN)).await;
+    await_refusals(&cluster).await;
+    node.set_network_faults(&[]);
+    succeeds(&cluster, 1, &deposit("two phases", &KEYS)).await;
+    cluster.stop().await;
+}
+
+/// The other participant's prepare is delayed until the home has prepared and then reached its limit.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_refused_commit_cannot_take_effect_later() {
+    let cluster = bounded(2, 2, &TABLES).await;
+    let set_gates = |table, limit| {
+        for hosted in open_partitions(&cluster, table) {
+            hosted.rpo_gate.set_limit(limit);
+            hosted.rpo_gate.set_peers(RpoPeers::default());
+        }
+    };
+    let mut attempts = 0;
+    // Replication reopens the gates every few seconds, which can spoil an attempt.
+    eventually("a commit is refused", async || {
+        attempts += 1;
+        let key = format!("key-{attempts}");
+        for table in TABLES {
+            set_gates(table, None);
+            succeeds(&cluster, 1, &update(table, &key)).await;
+        }
+        set_gates(UNBOUNDED, Some(RpoLimit::MIN));
+        let request = transaction(&key, TABLES.map(|table| json!({"Update": add(table, &key)})));
+        let mut prepared = None;
+        let interfere = async {
+            while prepared.is_none() {
+                for home in open_partitions(&cluster, BOUNDED) {
+                    let held = home.abandoned(u64::MAX).await.unwrap_or_default().held;
+                    prepared = held.first().map(|head| (home, *head)).or(prepared.take());
+                }
+            }
+            set_gates(BOUNDED, Some(RpoLimit::MIN));
+            set_gates(UNBOUNDED, None);
+            std::future::pending().await
+        };
+        let response = tokio::select! {
+            biased;
+            response = send(&cluster, 1, &request) => response,
+            never = interfere => never,
+        };
+        let (Err(ApiError::RpoLimitReached(_)), Some((home, head))) = (response, prepared) else {
+            return false;
+        };
+        for table in TABLES {
+            assert_eq!(balance(&cluster, 1, table, &key).await, Some(100));
+        }
+        set_gates(BOUNDED, None);
+        let delayed = Transact::Commit(head, None, Vec::new(), head.began_ms);
+        home.transact(delayed).await == Ok(TransactAnswer::Aborted)
+    })
+    .await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_limit_is_waived_while_the_only_other_replica_is_lost_and_ends_with_that_replica() {
+    let cluster = bounded(3, 2, &[BOUNDED]).await;
+    let node = cluster.node(1);
+    cluster.node(2).options.switch.set(true);
+    await_refusals(&cluster).await;
+    fail(&cluster, 2, 1).await;
+    succeeds(&cluster, 1, &deposit("alone", &KEYS)).await;
+
+    cluster.node(2).options.switch.set(false);
+    answered(async || node.call(AdminCall::RegionRestore { region: "region-2".into() }).await)
+        .await;
+    node.set_network_faults(&[pause_replication(2)]);
+    await_refusals(&cluster).await;
+    node.set_network_faults(&[]);
+
+    let removal = vec![ReplicaChange::Delete("region-2".into())];
+    let is_regional = || node.table(BOUNDED).unwrap().global.is_none();
+    change(async || node.update_replicas(BOUNDED, removal.clone()).await, is_regional).await;
+    eventually("the table is regional", async || is_regional()).await;
+    assert!(node.call(AdminCall::Status).await.unwrap()["rpo_limits"].is_null());
+    succeeds(&cluster, 1, &deposit("regional", &KEYS)).await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_lost_region_stops_although_its_writes_still_arrive() {
+    let cluster = bounded(3, 3, &[BOUNDED]).await;
+    fail(&cluster, 1, 2).await;
+    await_refusals(&cluster).await;
+    let written = balance(&cluster, 1, BOUNDED, "probe-0").await;
+    eventually("they arrive", async || balance(&cluster, 2, BOUNDED, "probe-0").await == written)
+        .await;
+    succeeds(&cluster, 2, &deposit("survivor", &KEYS)).await;
+
+    let failback = AdminCall::RegionRestore { region: "region-1".into() };
+    answered(async || cluster.node(2).call(failback.clone()).await).await;
+    succeeds(&cluster, 1, &deposit("returned", &KEYS)).await;
+    cluster.stop().await;
+}

@@ -1,0 +1,161 @@
+//! Derives the highest version that a partition's leader may assign from its table's RPO limit.
+//!
+//! The replicators report the closed timestamps that other regions acknowledge, and the pipeline passes the resulting
+//! version limit to the evaluator.
+//!
+//! # Invariants
+//!
+//! - With a limit, only an acknowledgement or a waiver opens the gate. It is closed while nothing is known.
+//! - Without a limit, the pipeline pays one atomic load per batch.
+//!
+//! Tested below, by `cluster_tests/regions/rpo_limit.rs` of `meridian-node`, and by the cluster simulation.
+
+use meridian_base::Hlc;
+use meridian_control::rpo_limit::RpoLimit;
+use meridian_raft::rt;
+use metrics::Counter;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, MutexGuard};
+use std::time::Duration;
+
+/// How long writes wait for a leader's first acknowledgement. It covers the round trips that follow a split, and ends
+/// before a transaction's prepare times out, so that the client learns the cause.
+const GRACE_PERIOD: Duration = Duration::from_secs(2);
+const UNLIMITED: u64 = u64::MAX;
+
+/// The other regions of a table, as far as they matter to its RPO limit.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct RpoPeers {
+    /// The numbers of the regions whose acknowledgements count.
+    pub counted: BTreeSet<u16>,
+    /// No other region is expected to acknowledge, so the limit does not apply.
+    pub is_waived: bool,
+}
+
+#[derive(Default)]
+struct State {
+    limit: Option<RpoLimit>,
+    peers: RpoPeers,
+    /// The newest closed timestamp that each counted region has acknowledged.
+    acknowledged: BTreeMap<u16, Hlc>,
+    grace_until: Option<rt::Instant>,
+}
+
+pub struct RpoGate {
+    state: Mutex<State>,
+    /// Derived from the state, so that the pipeline takes no lock.
+    version_limit: AtomicU64,
+}
+
+impl Default for RpoGate {
+    fn default() -> Self {
+        RpoGate { state: Mutex::default(), version_limit: AtomicU64::new(UNLIMITED) }
+    }
+}
+
+/// Counts the writes to a table that the gates of this node refused.
+pub fn refusals(table: &str) -> Counter {
+    metrics::counter!("meridian_rpo_refusals_total", "table" => table.to_owned())
+}
+
+impl RpoGate {
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().expect("no holder panics")
+    }
+
+    fn update(&self, change: impl FnOnce(&mut State)) {
+        let mut state = self.state();
+        change(&mut state);
+        let newest_ms = state.acknowledged.values().max().map_or(0, |closed| closed.ms());
+        let limit = state.limit.filter(|_| !state.peers.is_waived);
+        let limit = limit.map(|limit| Hlc::from_ms(newest_ms.saturating_add(limit.ms())).0);
+        self.version_limit.store(limit.unwrap_or(UNLIMITED), Ordering::Relaxed);
+    }
+
+    /// The first version that a write must not get.
+    pub fn version_limit(&self) -> Option<Hlc> {
+        let limit = self.version_limit.load(Ordering::Relaxed);
+        (limit != UNLIMITED).then_some(Hlc(limit))
+    }
+
+    pub fn set_limit(&self, limit: Option<RpoLimit>) {
+        self.update(|state| state.limit = limit);
+    }
+
+    /// Forgets the acknowledgements of regions that no longer count, because their copies may be gone.
+    pub fn set_peers(&self, peers: RpoPeers) {
+        self.update(|state| {
+            if state.peers != peers {
+                state.acknowledged.retain(|region, _| peers.counted.contains(region));
+                state.peers = peers;
+                state.begin_grace_period();
+            }
+        });
+    }
+
+    /// A region has committed all of the partition's writes up to `closed`.
+    pub fn acknowledge(&self, region: u16, closed: Hlc) {
+        self.update(|state| {
+            if state.peers.counted.contains(&region) {
+                let known = state.acknowledged.entry(region).or_default();
+                *known = closed.max(*known);
+            }
+        });
+    }
+
+    /// The leader starts or resumes its announcements.
+    pub fn begin_grace_period(&self) {
+        self.state().begin_grace_period();
+    }
+
+    /// Whether a write that is over the limit waits instead of being refused.
+    pub fn is_in_grace_period(&self) -> bool {
+        self.state().grace_until.is_some_and(|until| rt::now() < until)
+    }
+}
+
+impl State {
+    fn begin_grace_period(&mut self) {
+        self.grace_until = Some(rt::now() + GRACE_PERIOD);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn counting(regions: &[u16]) -> RpoPeers {
+        RpoPeers { counted: regions.iter().copied().collect(), is_waived: false }
+    }
+
+    #[tokio::test]
+    async fn the_newest_acknowledgement_of_a_counted_region_sets_the_limit() {
+        let gate = RpoGate::default();
+        let limit_ms = || gate.version_limit().map(Hlc::ms);
+        gate.set_peers(counting(&[2, 3]));
+        assert_eq!(limit_ms(), None);
+        gate.set_limit(Some(RpoLimit::MIN));
+        assert_eq!(limit_ms(), Some(5_000));
+        for (region, ms) in [(2, 20_000), (3, 10_000), (2, 15_000), (4, 90_000)] {
+            gate.acknowledge(region, Hlc::from_ms(ms));
+        }
+        assert_eq!(limit_ms(), Some(25_000));
+        gate.set_peers(counting(&[3]));
+        assert_eq!(limit_ms(), Some(15_000));
+        gate.set_peers(RpoPeers { is_waived: true, ..counting(&[]) });
+        assert_eq!(limit_ms(), None);
+        gate.set_peers(counting(&[2, 3]));
+        assert_eq!(limit_ms(), Some(5_000));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_change_begins_a_grace_period() {
+        let gate = RpoGate::default();
+        gate.set_peers(counting(&[2]));
+        assert!(gate.is_in_grace_period());
+        tokio::time::advance(GRACE_PERIOD).await;
+        gate.set_peers(counting(&[2]));
+        assert!(!gate.is_in_grace_period());
+    }
+}
