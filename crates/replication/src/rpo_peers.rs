@@ -11,6 +11,7 @@ use meridian_control::feature_level::Feature;
 use meridian_control::global::{GlobalState, RegionStatus};
 use meridian_control::region::TableRecord;
 use meridian_control::table::ReplicaStatus;
+use meridian_raft::rt;
 use meridian_replica::partitions::rpo_gate::RpoPeers;
 use std::collections::BTreeMap;
 
@@ -46,7 +47,7 @@ fn peers(global: &GlobalState, own: &str, replicas: &BTreeMap<String, ReplicaSta
             (ReplicaStatus::Active, _) => (true, true),
         };
         peers.counted.extend(region.filter(|_| counts).map(|region| region.id.number));
-        peers.is_waived &= !is_expected;
+        peers.is_waived &= !is_expected || rt::is_planted(rt::Planted::RpoByStatus);
     }
     peers
 }

@@ -13,7 +13,7 @@ use crate::housekeeping;
 use crate::regions::Target;
 use crate::replicator::Replicator;
 use async_trait::async_trait;
-use meridian_base::Clock;
+use meridian_base::{Clock, Hlc};
 use meridian_control::global::RegionStatus;
 use meridian_partition::{ClosedTimestamp, Consumer};
 use meridian_raft::rt;
@@ -137,6 +137,10 @@ impl Source {
     }
 
     fn feed(&self, target: Target) -> Task {
+        if rt::is_planted(rt::Planted::RpoOpenAtStart) {
+            let now = Hlc::from_ms(self.node.options.clock.now_ms());
+            self.hosted.rpo_gate.acknowledge(target.number, now);
+        }
         Task::start(self.replicator(target).run())
     }
 

@@ -50,6 +50,14 @@ pub enum Planted {
     EarlyParentRemoval,
     /// A child is opened before its parent's writes are durable in the engine.
     UnpersistedBirth,
+    /// An RPO limit stops a region only once that region knows that it is Lost.
+    RpoByStatus,
+    /// A new or woken leader assumes that the other regions have just acknowledged.
+    RpoOpenAtStart,
+    /// Acknowledgements to a Lost region count towards its RPO limit.
+    RpoRenewedWhileLost,
+    /// A new or woken leader refuses writes instead of waiting for its first acknowledgement.
+    RpoWithoutGrace,
 }
 
 /// The default changes nothing.

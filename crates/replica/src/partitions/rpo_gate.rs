@@ -112,6 +112,7 @@ impl RpoGate {
     /// Whether a write that is over the limit waits instead of being refused.
     pub fn is_in_grace_period(&self) -> bool {
         self.state().grace_until.is_some_and(|until| rt::now() < until)
+            && !rt::is_planted(rt::Planted::RpoWithoutGrace)
     }
 }
 

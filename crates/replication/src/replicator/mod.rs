@@ -317,7 +317,7 @@ impl<'f> Stream<'f> {
             Ok(BatchAck { ack, better, origin_is_lost }) => {
                 self.is_probing = false;
                 self.sender.acked(ack.upto, ack.closed);
-                if !origin_is_lost {
+                if !origin_is_lost || rt::is_planted(rt::Planted::RpoRenewedWhileLost) {
                     let Replicator { hosted, target, .. } = self.feed;
                     hosted.rpo_gate.acknowledge(target.number, self.sender.acked_closed());
                 }

@@ -20,6 +20,8 @@ pub struct Bug {
     needs: &'static [Event],
     /// The table that the seed must split.
     split_table: Option<&'static str>,
+    /// Whether the seed must set an RPO limit. Otherwise it must not, because a limit reduces the writes under faults.
+    is_bounded: bool,
 }
 
 pub const BUGS: &[Bug] = &[
@@ -60,10 +62,20 @@ pub const BUGS: &[Bug] = &[
     bug("forgotten-parent", Planted::ForgottenParent, &[Event::Restore])
         .splitting(ITEMS)
         .violating("restore"),
+    bug("rpo-by-status", Planted::RpoByStatus, &[Event::RegionOutage])
+        .bounded()
+        .violating("rpo-limit"),
+    bug("rpo-open-at-start", Planted::RpoOpenAtStart, &[Event::IsolationBeyondRpoLimit])
+        .bounded()
+        .violating("rpo-stop"),
+    bug("rpo-renewed-while-lost", Planted::RpoRenewedWhileLost, &[Event::ReachableRegionFailed])
+        .bounded()
+        .violating("rpo-stop"),
+    bug("rpo-without-grace", Planted::RpoWithoutGrace, &[]).bounded().violating("rpo-availability"),
 ];
 
 const fn bug(name: &'static str, planted: Planted, needs: &'static [Event]) -> Bug {
-    Bug { name, planted, property: None, needs, split_table: None }
+    Bug { name, planted, property: None, needs, split_table: None, is_bounded: false }
 }
 
 impl Bug {
@@ -73,6 +85,10 @@ impl Bug {
 
     const fn splitting(self, table: &'static str) -> Bug {
         Bug { split_table: Some(table), ..self }
+    }
+
+    const fn bounded(self) -> Bug {
+        Bug { is_bounded: true, ..self }
     }
 
     pub fn named(name: &str) -> Option<Bug> {
@@ -87,12 +103,13 @@ impl Bug {
     pub fn seeds(self) -> impl Iterator<Item = u64> {
         let is_promising = move |seed: &u64| {
             let plan = Plan::of(*seed);
-            let sleeps =
-                plan.idle_before_sleep.is_some() || self.planted != Planted::EarlySleepingTimestamp;
+            let needs_sleep = self.is_bounded || self.planted == Planted::EarlySleepingTimestamp;
+            let sleeps = plan.idle_before_sleep.is_some() || !needs_sleep;
             let split_table = plan.enables(Event::PartitionSplit).then_some(plan.split_table);
             sleeps
                 && plan.nodes.iter().sum::<usize>() == 5
                 && plan.splits == Default::default()
+                && plan.rpo_limit.is_some() == self.is_bounded
                 && split_table == self.split_table
                 && self.needs.iter().all(|event| plan.enables(*event))
         };

@@ -6,6 +6,7 @@
 use crate::cluster::record::event::{Event, Kind};
 use crate::cluster::workload::tables::{ACCOUNTS, COLD, ITEMS, REGISTERS, SCRATCH};
 use crate::random::Dice;
+use meridian_control::rpo_limit::RpoLimit;
 use meridian_replica::options::SplitLimits;
 use std::collections::BTreeSet;
 use std::fmt;
@@ -59,6 +60,8 @@ pub struct Plan {
     pub splits: SplitLimits,
     /// The table whose partitions in the home region get most of the operator's splits.
     pub split_table: &'static str,
+    /// The RPO limit of the tables that have a replica in every region.
+    pub rpo_limit: Option<RpoLimit>,
     enabled: BTreeSet<Event>,
 }
 
@@ -100,6 +103,7 @@ impl Plan {
             awaits_cleanup: dice.chance(500),
             splits: split_limits(&mut dice),
             split_table: [ITEMS, ITEMS, COLD, REGISTERS, ACCOUNTS, SCRATCH][dice.place(6)],
+            rpo_limit: dice.chance(300).then_some(RpoLimit::MIN),
             enabled,
         }
     }

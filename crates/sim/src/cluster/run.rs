@@ -5,7 +5,7 @@ use crate::cluster::bugs::Bug;
 use crate::cluster::faults;
 use crate::cluster::hosts::surroundings::Surroundings;
 use crate::cluster::operator::session::Session;
-use crate::cluster::operator::{nodes, regions, setup, splits, tables};
+use crate::cluster::operator::{nodes, regions, rpo_limit, setup, splits, tables};
 use crate::cluster::outcome::{Coverage, Outcome};
 use crate::cluster::plan::{Plan, REGIONS};
 use crate::cluster::properties::{cleanup, contents, health, monitor};
@@ -110,6 +110,7 @@ async fn scenario(world: Arc<World>) {
     let early = if plan.has_early_faults { plan.duration / 2 } else { Duration::ZERO };
     let early_faults = faults::run(&world, rt::now() + early);
     tokio::join!(biased; early_faults, bounded(&world, "the setup", setup::run(&world)));
+    bounded(&world, "setting the RPO limit", rpo_limit::set(&world)).await;
     let items = loop {
         match world.table(plan.home, ITEMS) {
             Some(table) => break table.id,

@@ -3,6 +3,7 @@
 use crate::cluster::hosts::host::Host;
 use crate::cluster::hosts::surroundings::Surroundings;
 use crate::cluster::plan::{REGIONS, Site};
+use crate::cluster::record::waivers::Waivers;
 use crate::cluster::router::Router;
 use meridian_base::NodeId;
 use meridian_control::global::{GlobalState, RegionStatus};
@@ -36,6 +37,7 @@ pub struct World {
     pub end_load: watch::Sender<bool>,
     /// The regions that were marked Lost at some time.
     pub ever_lost: Mutex<BTreeSet<usize>>,
+    pub waivers: Waivers,
 }
 
 impl Deref for World {
@@ -60,6 +62,7 @@ impl World {
             is_turbulent: false.into(),
             end_load: watch::Sender::new(false),
             ever_lost: Mutex::default(),
+            waivers: Waivers::default(),
         });
         let seeds: Vec<NodeId> = (1..).map(NodeId).take(world.plan.nodes.iter().sum()).collect();
         for (region, count) in world.plan.nodes.into_iter().enumerate() {

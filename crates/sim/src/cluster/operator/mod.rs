@@ -7,6 +7,7 @@
 pub mod nodes;
 pub mod rebuild;
 pub mod regions;
+pub mod rpo_limit;
 pub mod session;
 pub mod setup;
 pub mod splits;

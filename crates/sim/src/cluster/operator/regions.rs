@@ -6,6 +6,7 @@
 use crate::cluster::faults::Partition;
 use crate::cluster::hosts::host::Host;
 use crate::cluster::operator::rebuild::destroy_and_rebuild;
+use crate::cluster::operator::rpo_limit;
 use crate::cluster::operator::session::Session;
 use crate::cluster::plan::REGIONS;
 use crate::cluster::record::changes::Change;
@@ -22,10 +23,15 @@ use std::time::Duration;
 
 const ACTIONS: [Event; 4] =
     [Event::Evacuation, Event::RegionOutage, Event::RegionOutage, Event::RegionDestroyed];
+const RPO_ACTIONS: [Event; 2] = [Event::IsolationBeyondRpoLimit, Event::ReachableRegionFailed];
 
 pub async fn run(world: Arc<World>, items: TableId) {
     let mut operator = Session::new(&world, "regions");
-    while let Some(action) = operator.next_action(&ACTIONS).await {
+    let mut actions = ACTIONS.to_vec();
+    if world.plan.rpo_limit.is_some() {
+        actions.extend(RPO_ACTIONS);
+    }
+    while let Some(action) = operator.next_action(&actions).await {
         let away = (world.plan.home + 1 + operator.dice.place(2)) % REGIONS.len();
         match action {
             Event::Evacuation => evacuate(&mut operator, away, items).await,
@@ -33,6 +39,10 @@ pub async fn run(world: Arc<World>, items: TableId) {
                 let region = operator.dice.place(REGIONS.len());
                 outage(&mut operator, region, items).await;
             }
+            Event::IsolationBeyondRpoLimit => {
+                rpo_limit::isolate(&world, operator.dice.place(REGIONS.len())).await;
+            }
+            Event::ReachableRegionFailed => rpo_limit::fail_reachable(&mut operator, away).await,
             _ => destroy_and_rebuild(&mut operator, away).await,
         }
         return_all(&mut operator).await;

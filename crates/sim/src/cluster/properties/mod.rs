@@ -4,3 +4,4 @@ pub mod cleanup;
 pub mod contents;
 pub mod health;
 pub mod monitor;
+pub mod rpo_limit;

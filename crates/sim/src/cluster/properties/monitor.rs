@@ -2,6 +2,7 @@
 //! region statuses. It checks the property `one-leader`: no term of a group has two leaders.
 
 use crate::cluster::plan::{REGIONS, Site};
+use crate::cluster::properties::rpo_limit;
 use crate::cluster::record::event::Event;
 use crate::cluster::world::World;
 use meridian_base::{GroupId, Hlc, NodeId};
@@ -36,6 +37,7 @@ pub async fn run(world: Arc<World>) {
             monitor.sample_splits(&world, host.site, node.control.region_state());
             sample_closed_timestamps(&world, &node);
         }
+        rpo_limit::check(&world);
         let lost =
             (0..REGIONS.len()).filter(|region| world.status(*region) == Some(RegionStatus::Lost));
         world.ever_lost.lock().expect("no holder panics").extend(lost);

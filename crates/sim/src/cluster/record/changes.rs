@@ -8,8 +8,10 @@
 
 use crate::cluster::plan::Site;
 use crate::cluster::record::journal::Journal;
+use crate::cluster::record::unreplicated::{Exposure, Unreplicated};
 use meridian_base::{Cause, Hlc, PartitionId, Position, RegionId, TableId, Version};
 use meridian_model::{AttributeValue, KeyKind, KeySchema, item_of};
+use meridian_partition::record::{ParkedChange, Tombstone};
 use meridian_partition::{ChangeRecord, PartitionSpec, layout};
 use meridian_storage::{Batch, Op};
 use std::collections::{BTreeMap, BTreeSet};
@@ -46,6 +48,9 @@ struct Seen {
     histories: BTreeMap<(TableId, String), Vec<String>>,
     /// The engine keys of the tombstones that exist.
     tombstones: BTreeSet<(Site, Vec<u8>)>,
+    /// The tables whose RPO limit is in force.
+    bounded: BTreeSet<TableId>,
+    unreplicated: Unreplicated,
 }
 
 pub struct Changes {
@@ -64,6 +69,7 @@ impl Changes {
 
     /// Takes the change records from an engine batch. The items in the batch identify the table.
     pub fn observe(&self, site: Site, batch: &Batch) {
+        self.observe_parked(site, batch);
         let tag = layout::change_key(PartitionId(0), Position(0)).first().copied();
         let table = batch.ops.iter().find_map(|(Op::Put(key, _) | Op::Delete(key))| {
             let is_of_table = key.first().is_some_and(|tag| layout::OF_TABLES.contains(tag));
@@ -76,8 +82,13 @@ impl Changes {
                 Op::Put(key, record) if key.first().copied() == tag => {
                     self.applied(site, table, key, record)
                 }
-                Op::Put(key, _) if key.starts_with(&tombstones) => {
-                    self.seen().tombstones.insert((site, key.clone()));
+                Op::Put(key, record) if key.starts_with(&tombstones) => {
+                    let mut seen = self.seen();
+                    seen.tombstones.insert((site, key.clone()));
+                    let stone =
+                        Tombstone::decode(record).expect("a replica writes valid tombstones");
+                    let key = key_of(layout::encoded_of(key));
+                    seen.unreplicated.holds(site, Some(table), key, stone.version);
                 }
                 Op::Delete(key) if key.starts_with(&tombstones) => {
                     let mut seen = self.seen();
@@ -92,6 +103,30 @@ impl Changes {
                 Op::Put(..) | Op::Delete(_) => {}
             }
         }
+    }
+
+    /// A change from the future is acknowledged before it has a change record.
+    fn observe_parked(&self, site: Site, batch: &Batch) {
+        let tag = layout::parked_key(PartitionId(0), Version::default(), &[]).first().copied();
+        for op in &batch.ops {
+            if let Op::Put(key, record) = op
+                && key.first().copied() == tag
+            {
+                let parked = ParkedChange::decode(record).expect("a replica parks valid changes");
+                let key = key_of(&parked.change.key);
+                self.seen().unreplicated.holds(site, None, key, parked.change.version);
+            }
+        }
+    }
+
+    /// Begins to track the unreplicated writes of a table.
+    pub fn bound(&self, table: TableId) {
+        self.seen().bounded.insert(table);
+    }
+
+    /// Those of bounded tables since the last call.
+    pub fn take_exposures(&self) -> Vec<Exposure> {
+        self.seen().unreplicated.take_exposures()
     }
 
     fn entry(&self, site: Site, what: impl Display) -> String {
@@ -123,7 +158,8 @@ impl Changes {
         let lineage = std::iter::successors(Some(record.origin.partition), |id| {
             seen.parents.get(&(region, *id)).copied()
         });
-        let closed = lineage.filter_map(|id| seen.closed.get(&(region, id))).max();
+        let lineage: Vec<PartitionId> = lineage.collect();
+        let closed = lineage.iter().filter_map(|id| seen.closed.get(&(region, *id))).max();
         if let Some(closed) = closed.filter(|w| change.is_local && change.version.hlc <= **w) {
             let detail = format!(
                 "{site} wrote {} at {}, but had announced the closed timestamp {closed}",
@@ -134,6 +170,17 @@ impl Changes {
         if change.is_local {
             let written = seen.written.entry((record.origin.region, record.origin.partition));
             written.or_default().insert(record.position, change.version.hlc);
+        }
+        if seen.bounded.contains(&table) {
+            seen.unreplicated.holds(site, Some(table), change.key.clone(), change.version);
+            if change.is_local {
+                seen.unreplicated.wrote(
+                    site,
+                    table,
+                    &lineage,
+                    (change.key.clone(), change.version),
+                );
+            }
         }
         let verb = if change.is_local { "writes" } else { "receives" };
         let entry =

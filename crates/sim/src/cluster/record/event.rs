@@ -80,6 +80,8 @@ events! {
         IndexRemoved
         Restore
         PartitionSplit
+        IsolationBeyondRpoLimit
+        ReachableRegionFailed
     }
     State {
         WriteAcknowledged
@@ -108,6 +110,7 @@ events! {
         SplitAborted
         ParentRemoved
         ChildShardRead
+        RpoRefusal
     }
 }
 

@@ -128,6 +128,10 @@ impl Journal {
         entries.excused.contains(&process) || until.is_some_and(|until| rt::now() <= *until)
     }
 
+    pub fn has_occurred(&self, event: Event) -> bool {
+        self.entries().counts.contains_key(&event)
+    }
+
     pub fn counts(&self) -> BTreeMap<Event, u64> {
         self.entries().counts.clone()
     }

@@ -4,3 +4,5 @@ pub mod changes;
 pub mod event;
 pub mod journal;
 pub mod log_capture;
+pub mod unreplicated;
+pub mod waivers;

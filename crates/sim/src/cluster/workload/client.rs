@@ -87,6 +87,10 @@ impl Client {
             Ok(Ok(Ok(body))) => {
                 return Ok(serde_json::from_slice(&body).expect("a response is JSON"));
             }
+            Ok(Ok(Err(ApiError::RpoLimitReached(_)))) => {
+                self.world.journal.count(Event::RpoRefusal);
+                Failure::NotApplied
+            }
             Ok(Ok(Err(error))) => match error.row().retry {
                 Retry::Never => Failure::Rejected(error),
                 Retry::Later => Failure::NotApplied,

@@ -54,8 +54,12 @@ pub async fn write_rarely(mut client: Client) -> Vec<Told> {
 
 /// Puts a new item into [`COLD`].
 pub async fn wake(client: &mut Client) -> Option<Told> {
+    put_new(client, COLD).await
+}
+
+pub async fn put_new(client: &mut Client, table: &str) -> Option<Told> {
     let key = format!("k{}", client.world.next_number());
-    put(client, COLD, &key).await
+    put(client, table, &key).await
 }
 
 /// Puts items into [`SCRATCH`], where it exists. It does not retry, since the retry could reach the

@@ -1,0 +1,40 @@
+//! The property `rpo-limit`: the writes of a partition that no other region holds span at most the RPO limit.
+
+use crate::cluster::plan::REGIONS;
+use crate::cluster::workload::tables::{COLD, ITEMS};
+use crate::cluster::world::World;
+use meridian_control::global::{GlobalState, RegionStatus};
+use meridian_control::table::ReplicaStatus;
+use meridian_raft::rt;
+
+/// The tables that have the plan's limit.
+pub const BOUNDED: [&str; 2] = [ITEMS, COLD];
+
+fn is_alone(global: &GlobalState, region: usize, table: &str) -> bool {
+    let Some(table) = global.tables().get(table) else { return false };
+    table.replicas.iter().filter(|(name, _)| *name != REGIONS[region]).all(|(name, replica)| {
+        let status = &global.regions()[name].status;
+        replica.status != ReplicaStatus::Active
+            || matches!(status, RegionStatus::Lost | RegionStatus::Recovering)
+    })
+}
+
+/// Checks the writes since the last call.
+pub fn check(world: &World) {
+    let Some(limit) = world.plan.rpo_limit else { return };
+    for host in world.hosts() {
+        let Some(global) = host.node().map(|node| node.control.global_state()) else { continue };
+        if BOUNDED.iter().any(|table| is_alone(&global, host.site.region, table)) {
+            world.waivers.note(host.site.region);
+        }
+    }
+    for exposure in world.changes.take_exposures() {
+        if exposure.span_ms() > limit.ms() && !world.waivers.apply(exposure.site.region, rt::now())
+        {
+            let history = world.changes.history(exposure.table, &exposure.oldest.0);
+            let span_ms = exposure.span_ms();
+            let detail = format!("{span_ms} ms of writes are unreplicated: {exposure:?}{history}");
+            return world.journal.violation("rpo-limit", detail);
+        }
+    }
+}

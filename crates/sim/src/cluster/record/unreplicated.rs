@@ -1,0 +1,65 @@
+//! The writes that only their own region holds, which its loss would strand. They are observed at the engines, and
+//! nothing here relies on a closed timestamp or an acknowledgement.
+
+use crate::cluster::plan::Site;
+use meridian_base::{PartitionId, TableId, Version};
+use std::collections::BTreeMap;
+
+/// A write whose partition already held an older unreplicated one.
+#[derive(Debug)]
+pub struct Exposure {
+    pub site: Site,
+    pub table: TableId,
+    pub oldest: (String, Version),
+    pub newest: (String, Version),
+}
+
+impl Exposure {
+    pub fn span_ms(&self) -> u64 {
+        self.newest.1.hlc.ms().saturating_sub(self.oldest.1.hlc.ms())
+    }
+}
+
+#[derive(Default)]
+pub struct Unreplicated {
+    /// The newest version of each key that each site has held. A parked change does not name its table.
+    held: BTreeMap<(Option<TableId>, String), BTreeMap<Site, Version>>,
+    /// The writes of each partition that no other site held at its last write, oldest first.
+    writes: BTreeMap<(Site, PartitionId), Vec<(String, Version)>>,
+    exposures: Vec<Exposure>,
+}
+
+impl Unreplicated {
+    /// A site has stored a version of an item as a change, a tombstone or a parked change.
+    pub fn holds(&mut self, site: Site, table: Option<TableId>, key: String, version: Version) {
+        let known = self.held.entry((table, key)).or_default().entry(site).or_default();
+        *known = version.max(*known);
+    }
+
+    /// A partition has committed a write of its own. `lineage` is that partition, followed by its ancestors.
+    pub fn wrote(
+        &mut self,
+        site: Site,
+        table: TableId,
+        lineage: &[PartitionId],
+        write: (String, Version),
+    ) {
+        // A write is safe as well if a newer version of its item has superseded it elsewhere.
+        let is_elsewhere = |(key, version): &(String, Version)| {
+            let held = [Some(table), None].map(|table| self.held.get(&(table, key.clone())));
+            held.into_iter().flatten().flatten().any(|(at, held)| *at != site && held >= version)
+        };
+        let mut oldest = None;
+        for partition in lineage {
+            let writes = self.writes.entry((site, *partition)).or_default();
+            writes.retain(|write| !is_elsewhere(write));
+            oldest = writes.first().cloned().or(oldest);
+        }
+        self.writes.entry((site, lineage[0])).or_default().push(write.clone());
+        self.exposures.extend(oldest.map(|oldest| Exposure { site, table, oldest, newest: write }));
+    }
+
+    pub fn take_exposures(&mut self) -> Vec<Exposure> {
+        std::mem::take(&mut self.exposures)
+    }
+}
