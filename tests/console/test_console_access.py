@@ -106,6 +106,7 @@ def test_a_key_can_do_only_what_it_may(program, folder, monkeypatch):
                 "drill": region | {"scenario": "region-loss"},
                 "stop-drill": {"id": "1"},
                 "split": music | {"partition": "16"},
+                "set-rpo": music | {"limit": "10s"},
                 "drain": {"node": "1", "confirm": "node 1"},
                 "remove": {"node": "1", "confirm": "node 1"},
             }.items():

@@ -140,6 +140,31 @@ def test_scan_query_and_partiql(program, folder, page):
 
 
 @pytest.mark.soak
+def test_set_and_remove_an_rpo_limit(program, folder, page):
+    with playground(program, folder, regions=2) as cluster:
+        cluster.create_global_table("music")
+
+        def review(limit):
+            page.goto(f"{cluster.url}table?table=music")
+            page.get_by_label("RPO limit").fill(limit)
+            click(page, "Set RPO limit")
+
+        def shows(text):
+            page.goto(f"{cluster.url}table?table=music")
+            return text in page.locator("main").inner_text()
+
+        until("the table is shown as global", lambda: shows("Eventual, without an RPO limit"))
+        review("1s")
+        expect(page.locator("main")).to_contain_text("at least 5s")
+        review("30s")
+        confirm(page, "music", "Set the RPO limit of music to 30s")
+        until("the limit is shown", lambda: shows("Bounded, with an RPO limit of 30 s"))
+        review("off")
+        confirm(page, "music", "Remove the RPO limit of music")
+        until("the limit is gone", lambda: shows("Eventual, without an RPO limit"))
+
+
+@pytest.mark.soak
 def test_cause_and_find_a_conflict(program, folder, page):
     with playground(program, folder, regions=2) as cluster:
         cluster.create_global_table("music")

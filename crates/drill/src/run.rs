@@ -34,7 +34,7 @@ use crate::trials::stage::{POOL_KEYS, Stage};
 use crate::trials::{node_loss, region_trial, transactions};
 use crate::workload::load::Writers;
 use crate::workload::record::Clock;
-use crate::workload::table;
+use crate::workload::{rpo_limit, table};
 
 /// Regions of a playground for region drills, as `meridian playground` has them.
 const REGIONS: [&str; 3] = ["us-east-1", "eu-west-1", "ap-northeast-1"];
@@ -81,6 +81,12 @@ async fn perform(
     shell: &Shell,
     report: &mut Report,
 ) -> anyhow::Result<()> {
+    common.consistency.check()?;
+    // Clients measure true time, and the limit applies to the clocks of the nodes.
+    if scenario.chaos.is_none() && !scenario.has_clock_fault() {
+        let stated = scenario.objectives.rpo_max.into_iter();
+        scenario.objectives.rpo_max = stated.chain(common.consistency.rpo_max()).min();
+    }
     let (load, seed) = (common.load.over(scenario.load), common.seed.unwrap_or_else(rand::random));
     *report = Report {
         scenario: scenario.name.clone(),
@@ -144,12 +150,13 @@ fn regions(
     shell: &Shell,
 ) -> anyhow::Result<Vec<String>> {
     let is_about_regions = scenario.workload == Workload::Writes;
+    let is_bounded = common.consistency.limit().is_some();
     let mut names = match &shell.cluster {
         Some(file) => {
             Cluster::read_whole(file, None)?.regions.into_iter().map(|region| region.name).collect()
         }
         None if !common.regions.is_empty() => common.regions.clone(),
-        None if is_about_regions || scenario.has_clock_fault() => {
+        None if is_about_regions || is_bounded || scenario.has_clock_fault() => {
             REGIONS.map(str::to_owned).to_vec()
         }
         None => vec![REGIONS[0].to_owned()],
@@ -164,6 +171,7 @@ fn regions(
         !(scenario.is_preset && is_about_regions) || names.len() > 1,
         "a region can only be left for another one"
     );
+    anyhow::ensure!(!is_bounded || names.len() > 1, "--consistency bounded needs a second region");
     Ok(names)
 }
 
@@ -191,6 +199,9 @@ async fn trials(stage: &mut Stage, trials: &mut Vec<TrialReport>) -> anyhow::Res
     stage.progress.say(&format!("table {}", stage.table));
     stage.operator.record_table(&stage.table)?;
     table::prepare(&stage.cluster()?, &stage.home, &stage.table, stage.load.indexes).await?;
+    if let Some(limit) = stage.common.consistency.limit() {
+        rpo_limit::set(&stage.cluster()?, &stage.table, Some(limit)).await?;
+    }
     let (workload, mut history) = (stage.scenario.workload, transactions::History::default());
     match workload {
         Workload::Writes => {}
@@ -255,7 +266,8 @@ fn settings(stage: &Stage) -> Vec<(String, String)> {
         ("hot writes", format!("{hot_percent} %")),
         ("table", stage.table.clone()),
     ];
-    settings.into_iter().map(|(name, value)| (name.to_owned(), value)).collect()
+    let settings = settings.into_iter().map(|(name, value)| (name.to_owned(), value));
+    settings.chain(stage.common.consistency.setting()).collect()
 }
 
 /// Writes and prints the report, and returns the exit status.

@@ -1,8 +1,10 @@
-//! Plans the actions on regions, nodes, partitions and faults. Every argument is one that the cluster itself has reported.
+//! Plans the actions on regions, nodes, partitions, RPO limits and faults. Every argument is one that the cluster itself
+//! has reported, or a duration that has been parsed.
 
 use super::plan::{Plan, Work};
 use crate::scenarios::REGION_LOSS;
 use crate::visit::{Refusal, Visit};
+use meridian_drill::cli::args::rpo_limit;
 use meridian_drill::health::list;
 
 fn admin(words: &[&str]) -> Work {
@@ -63,16 +65,48 @@ pub fn split(visit: &Visit) -> Result<Plan, Refusal> {
     let id = id.ok_or_else(|| {
         Refusal::not_found("The table has no such partition. It may have been split.")
     })?;
-    // Flags follow these words, so the name cannot be protected with `--`.
-    if table.starts_with('-') {
-        return Err("This table's name resembles a flag. Run \"meridian admin partition split\"."
-            .to_owned()
-            .into());
-    }
+    check_is_no_flag(table, "partition split")?;
     let explanation = "The partition is replaced by two of half its size, and its writes pause briefly. Partitions are \
                        never merged again.";
     let work = admin(&["partition", "split", table, "--partition", &id, "--in", region]);
     Ok(Plan::new(format!("Split partition {id} of {table}"), explanation, work).confirmed_by(table))
+}
+
+/// Flags follow the words of a command, so a name cannot be protected with `--`.
+fn check_is_no_flag(table: &str, command: &str) -> Result<(), String> {
+    if table.starts_with('-') {
+        return Err(format!(
+            "This table's name resembles a flag. Run \"meridian admin {command}\"."
+        ));
+    }
+    Ok(())
+}
+
+pub fn set_rpo(visit: &Visit) -> Result<Plan, Refusal> {
+    visit.require_read()?;
+    let (region, table) = (visit.region("region")?, visit.parameters.text("table"));
+    if !visit.snapshot.latest_region(region).is_some_and(|view| view.tables.contains_key(table)) {
+        return Err(Refusal::not_found("The region has no such table."));
+    }
+    check_is_no_flag(table, "table set-rpo")?;
+    let (title, limit, explanation) = match visit.parameters.text("limit").trim() {
+        "off" => (
+            format!("Remove the RPO limit of {table}"),
+            "off".to_owned(),
+            "A region that is cut off then accepts writes for as long as clients reach it.",
+        ),
+        text => {
+            let limit = rpo_limit(text).map_err(|why| format!("The limit is not valid: {why}."))?;
+            (
+                format!("Set the RPO limit of {table} to {limit}"),
+                limit.to_string(),
+                "A region refuses writes to the table while its replication is behind by more than the limit. With \
+                 two replicas, a cut between them stops both until one is marked Lost.",
+            )
+        }
+    };
+    let work = admin(&["table", "set-rpo", table, &limit]);
+    Ok(Plan::new(title, explanation, work).confirmed_by(table))
 }
 
 pub fn stop_fault(visit: &Visit) -> Result<Plan, Refusal> {

@@ -33,6 +33,7 @@ pub async fn plan(visit: &Visit<'_>, action: &str) -> Result<Plan, Refusal> {
         "drain" => cluster::drain(visit),
         "remove" => cluster::remove(visit),
         "split" => cluster::split(visit),
+        "set-rpo" => cluster::set_rpo(visit),
         "stop-fault" => cluster::stop_fault(visit),
         "drill" => cluster::drill(visit),
         "create-table" => tables::create_table(visit),

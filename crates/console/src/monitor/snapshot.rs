@@ -122,6 +122,7 @@ pub struct TableView {
     pub status: String,
     /// The regions of a global table.
     pub replicas: Vec<String>,
+    pub rpo_limit_ms: Option<f64>,
     /// Those that serve requests, in the order of their ranges.
     pub partitions: Vec<Partition>,
     /// By origin region.

@@ -128,8 +128,10 @@ impl<'a, 'stage> Observer<'a, 'stage> {
     fn moved(&self, from: Nanos) -> Option<(u8, Nanos, Nanos)> {
         let (serving, since) = self.serving;
         let served = |from| self.load.ended_since(from).into_iter().filter(Record::served);
-        // A late response from the previous region is no move back.
+        // A late response from the previous region is no move back, and neither is a write that was resent.
+        let may_resend = self.stage.common.consistency.limit().is_some();
         let elsewhere = served(from)
+            .filter(|call| !may_resend || call.write().is_none())
             .filter(|call| call.started >= since && call.region.is_some_and(|at| at != serving));
         if let Some(first) = elsewhere.min_by_key(|call| call.ended) {
             return Some((first.region?, first.ended, self.stage.clock.now()));

@@ -53,6 +53,8 @@ struct Shared {
     clock: Clock,
     table: String,
     regions: Vec<String>,
+    /// The router may resend writes, so only reads show that it has moved.
+    is_bounded: bool,
     router: Arc<Client>,
     metrics: Metrics,
     state: Mutex<State>,
@@ -94,6 +96,7 @@ impl Canary {
         let shared = Arc::new(Shared {
             clock,
             table: args.table.clone(),
+            is_bounded: args.consistency.limit().is_some(),
             regions: cluster.regions.iter().map(|region| region.name.clone()).collect(),
             router: Arc::new(Client::new(&cluster.router)?),
             metrics: metrics.clone(),
@@ -249,9 +252,16 @@ impl Shared {
         let region = self.regions.iter().position(|name| Some(name) == region.as_ref());
         let region = region.and_then(|position| u8::try_from(position).ok());
         let (mut state, ended) = (self.lock(), self.clock.now());
-        let record = Record { client: 0, key, asked, fate, seen, intended, started, ended, region };
+        let mut record =
+            Record { client: 0, key, asked, fate, seen, intended, started, ended, region };
         self.metrics.request(&record);
         state.ledger.completed(&record);
+        if self.is_bounded && record.write().is_some() {
+            if record.region != state.detector.region() {
+                state.ledger.resent(&record);
+            }
+            record.region = None;
+        }
         if state.detector.completed(&record) {
             state.ledger.begin_epoch();
             self.moved.notify_one();

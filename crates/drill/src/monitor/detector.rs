@@ -96,6 +96,11 @@ impl Detector {
         now >= self.last_response + SILENCE && self.has_waited(now)
     }
 
+    /// The region that serves the clients, once one has responded.
+    pub(super) fn region(&self) -> Option<u8> {
+        self.region.0
+    }
+
     fn has_waited(&self, now: Nanos) -> bool {
         self.waiting.get(REQUESTS_MIN - 1).is_some_and(|sent| now >= sent + WAIT_MIN)
     }

@@ -5,7 +5,8 @@
 //!
 //! # Invariants
 //!
-//! - A write is missing only if a strongly consistent read through the router did not return it.
+//! - A write is missing only if a strongly consistent read through the router did not return it. One that the router
+//!   resent is not missing while the region that accepted it responds with it.
 //! - A write is lost only if every region responded without it.
 //!
 //! Tested by `monitor/tests.rs`.
@@ -63,6 +64,8 @@ struct Entry {
     /// The epoch in which the router returned the write.
     confirmed: Option<u64>,
     missing: bool,
+    /// The region that accepted the write, if the router was sending reads to another one.
+    resent_to: Option<usize>,
 }
 
 #[derive(Default)]
@@ -143,8 +146,23 @@ impl Ledger {
             self.quarantined.push_back((slot, record.ended + QUARANTINE));
         } else if record.served() {
             let contents = vec![None; self.responding.len()];
-            let entry = Entry { record: *record, contents, confirmed: None, missing: false };
+            let entry = Entry {
+                record: *record,
+                contents,
+                confirmed: None,
+                missing: false,
+                resent_to: None,
+            };
             self.slots.insert(slot, Some(entry));
+        }
+    }
+
+    /// The router resent a completed write because of an RPO limit.
+    pub(super) fn resent(&mut self, record: &Record) {
+        if let Key::Hot { slot, .. } = record.key
+            && let Some(Some(entry)) = self.slots.get_mut(&slot)
+        {
+            entry.resent_to = record.region.map(usize::from);
         }
     }
 
@@ -189,7 +207,10 @@ impl Ledger {
                 (Reader::Region(region), _) => entry.contents[region] = content,
                 (Reader::Router, None) => {}
                 (Reader::Router, Some(content)) => {
-                    entry.confirmed = (content == Some(*write)).then_some(query.epoch);
+                    let holds =
+                        |at: usize| self.responding[at] && entry.shown_in(at) != Some(false);
+                    let is_found = content == Some(*write) || entry.resent_to.is_some_and(holds);
+                    entry.confirmed = is_found.then_some(query.epoch);
                     let is_due = in_outage || now > entry.record.ended + TRANSIT;
                     if entry.confirmed.is_none() && !entry.missing && is_due {
                         entry.missing = true;

@@ -5,7 +5,8 @@
 //!
 //! # Invariants
 //!
-//! - It injects nothing and writes only its own keys. Admin endpoints are optional, and only read.
+//! - It injects nothing and writes only its own keys. Admin endpoints are optional, and only read unless
+//!   `--consistency` is given.
 //! - Memory and the table are bounded however long it runs.
 //! - The exit status is that of the worst report.
 //!
@@ -31,7 +32,7 @@ use clap::Args;
 use meridian_client::cluster_file::Cluster;
 use serde_json::json;
 
-use crate::cli::args::{Output, Shell, span};
+use crate::cli::args::{ConsistencyArgs, Output, Shell, span};
 use crate::cli::interrupts::Interrupts;
 use crate::report::Verdict;
 use canary::Canary;
@@ -57,6 +58,8 @@ pub struct MonitorArgs {
     /// The monitor's global table; created if it does not exist. Monitors can share it.
     #[arg(long, value_name = "NAME", default_value = "meridian-monitor")]
     pub table: String,
+    #[command(flatten)]
+    pub consistency: ConsistencyArgs,
     /// Stop after this time; without it, run until SIGINT or SIGTERM.
     #[arg(long = "for", value_name = "DURATION", value_parser = span)]
     pub duration: Option<Duration>,
@@ -85,6 +88,7 @@ fn window(text: &str) -> Result<Duration, String> {
 
 /// Monitors the cluster until `--for` has passed or a signal arrives.
 pub async fn run(args: MonitorArgs, shell: Shell) -> anyhow::Result<ExitCode> {
+    args.consistency.check()?;
     let file = shell.cluster.context("monitor needs --cluster FILE or MERIDIAN_CLUSTER")?;
     let cluster = Cluster::read_whole(&file, args.cluster_secret_file.as_deref())?;
     let cluster = meridian_client::members::refreshed(cluster).await;
@@ -99,7 +103,7 @@ pub async fn run(args: MonitorArgs, shell: Shell) -> anyhow::Result<ExitCode> {
     let mut interrupts = Interrupts::install()?;
     let mut signal = std::pin::pin!(interrupts.next());
     tokio::select! {
-        prepared = setup::prepare(&cluster, &args.table) => prepared?,
+        prepared = setup::prepare(&cluster, &args.table, args.consistency) => prepared?,
         () = &mut signal => return Ok(Verdict::Interrupted.exit_code()),
     }
     let canary = Canary::start(&cluster, &args, metrics)?;

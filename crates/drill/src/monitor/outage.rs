@@ -118,7 +118,9 @@ impl Reports {
             ("table", self.args.table.clone()),
             ("client", "open loop, 1 s timeout, no retries".to_owned()),
         ];
-        let (rto_max, rpo_max) = (self.args.rto_max, self.args.rpo_max);
+        let settings = settings.into_iter().map(|(name, value)| (name.to_owned(), value));
+        let consistency = self.args.consistency;
+        let (rto_max, rpo_max) = (self.args.rto_max, self.args.rpo_max.or(consistency.rpo_max()));
         let report = Report {
             scenario: "monitor".to_owned(),
             fault: "observed outage".to_owned(),
@@ -129,7 +131,7 @@ impl Reports {
             rate: f64::from(self.args.rate),
             window: Duration::from_nanos(outage.window),
             latency_limit: self.args.p99_limit,
-            settings: settings.map(|(name, value)| (name.to_owned(), value)).to_vec(),
+            settings: settings.chain(consistency.setting()).collect(),
             objectives: Objectives { rto_max, rpo_max, ..Objectives::default() },
             warnings: self.warnings(outage),
             trials: vec![trial],

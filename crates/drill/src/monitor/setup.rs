@@ -6,9 +6,10 @@ use anyhow::{Context as _, bail, ensure};
 use meridian_client::cluster_file::{Cluster, Region};
 use serde_json::{Value, json};
 
+use crate::cli::args::ConsistencyArgs;
 use crate::cluster::client::{Client, Outcome, is_refusal};
 use crate::measure::lag;
-use crate::workload::{items, table};
+use crate::workload::{items, rpo_limit, table};
 
 /// Longest wait for one response.
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
@@ -18,7 +19,11 @@ const ATTEMPTS: u32 = 5;
 const BACKOFF: Duration = Duration::from_secs(1);
 
 /// Returns when the table exists in every region that responds, and the router serves it.
-pub(super) async fn prepare(cluster: &Cluster, name: &str) -> anyhow::Result<()> {
+pub(super) async fn prepare(
+    cluster: &Cluster,
+    name: &str,
+    consistency: ConsistencyArgs,
+) -> anyhow::Result<()> {
     let mut responding = Cluster { regions: Vec::new(), ..cluster.clone() };
     let (mut holders, mut silent) = (Vec::new(), Vec::new());
     for region in &cluster.regions {
@@ -39,6 +44,9 @@ pub(super) async fn prepare(cluster: &Cluster, name: &str) -> anyhow::Result<()>
         let home = holders.first().copied().unwrap_or(&cluster.regions[0].name);
         let created = retry(async || table::prepare(&responding, home, name, 0).await).await;
         created.with_context(|| format!("cannot create table {name} in every region"))?;
+    }
+    if consistency.is_given() {
+        rpo_limit::set(cluster, name, consistency.limit()).await?;
     }
     if !silent.is_empty() {
         meridian_client::stderr::line(format!("warning: no response from {silent}"));

@@ -143,6 +143,19 @@ fn read(
 }
 
 #[test]
+fn a_resent_write_is_missing_only_if_the_region_that_accepted_it_fails() {
+    let (mut ledger, mut regions) = (Ledger::new(7, 2), [Contents::new(), Contents::new()]);
+    let (key, _) = write(&mut ledger, &mut regions[1..], 0);
+    ledger.resent(&Record { key, region: Some(1), ..record(0, 0, Fate::Ok) });
+    for accepting in [Some(&regions[1]), Some(&regions[1]), None] {
+        ledger.begin_epoch();
+        assert_eq!(read(&mut ledger, &regions[0], [Some(&regions[0]), accepting], SECOND), 0);
+    }
+    ledger.begin_epoch();
+    assert_eq!(read(&mut ledger, &regions[0], [Some(&regions[0]), None], SECOND), 1);
+}
+
+#[test]
 fn a_stranded_write_keeps_its_key_until_its_region_returns_with_or_without_it() {
     let (mut ledger, mut regions) = (Ledger::new(7, 2), [Contents::new(), Contents::new()]);
     let kept = write(&mut ledger, &mut regions[..1], 0);

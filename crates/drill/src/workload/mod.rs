@@ -3,5 +3,6 @@
 pub mod items;
 pub mod load;
 pub mod record;
+pub mod rpo_limit;
 pub(crate) mod succession;
 pub mod table;

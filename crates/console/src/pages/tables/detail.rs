@@ -1,4 +1,4 @@
-//! One table in one region: settings, indexes, replicas and partitions.
+//! One table in one region: settings, indexes, replicas, RPO limit and partitions.
 //!
 //! Tested by `tests/console`.
 
@@ -46,6 +46,7 @@ pub async fn page(visit: &Visit<'_>) -> Result<Page, Refusal> {
                 }
             }
         }
+        (rpo_limit(visit, region, name))
         div #partitions data-live { (partitions) }
     };
     let controls = html! {
@@ -118,6 +119,26 @@ fn replicas(visit: &Visit, own: &str, table: &Value) -> Markup {
         return widgets::empty("The cluster has only one region.");
     }
     widgets::table("Replicas", &["Region", "Status", "#Lag to it", "#Lag from it"], rows)
+}
+
+/// Empty for a regional table, or if the session may not see the cluster. The form is not live, which would discard input.
+fn rpo_limit(visit: &Visit, region: &str, name: &str) -> Markup {
+    let table = visit.snapshot.latest_region(region).and_then(|view| view.tables.get(name));
+    let Some(table) = table.filter(|table| table.replicas.len() > 1) else { return html! {} };
+    html! {
+        section.card {
+            h2 { "Consistency between regions" }
+            p #rpo-limit data-live {
+                @if let Some(ms) = table.rpo_limit_ms { "Bounded, with an RPO limit of " (format::milliseconds(ms)) "." }
+                @else { "Eventual, without an RPO limit." }
+            }
+            form.row method="get" action="/review/set-rpo" {
+                (widgets::hidden(&[("region", region), ("table", name)]))
+                label { "RPO limit, such as 10s, or off" input name="limit" required autocomplete="off" spellcheck="false"; }
+                button { "Set RPO limit" }
+            }
+        }
+    }
 }
 
 fn index_list(table: &Value) -> Markup {
