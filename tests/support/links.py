@@ -120,11 +120,25 @@ class Links:
         writer.close()
 
 
+class DirectLinks:
+    """Nodes connect to each other without a forwarder, which could not keep up with many of them."""
+
+    def __init__(self):
+        self.pids = {}
+
+    def host(self, _region):
+        return "127.0.0.1", []
+
+    def forward(self, _node, _region, _port, target):
+        return f"127.0.0.1:{target}"
+
+
 class Nodes:
     """Nodes whose peers reach them through `links`; `regions` has the region of each, by node."""
 
     def __init__(self, program, folder, links, regions):
         self.program, self.folder, self.links, self.processes = program, folder, links, {}
+        self.regions = dict(enumerate(regions, 1))
         ports = free_ports(4 * len(regions))
         kinds = [ports[at :: len(regions)] for at in range(len(regions))]
         self.ports = dict(enumerate(kinds, 1))
@@ -192,6 +206,30 @@ cluster_secret_file = "{self.secret}"
         until("the cluster is initialized", lambda: self.command(1, "cluster", "init", "--nodes", count))
         for node in self.ports:
             until(f"node {node} is ready", lambda node=node: self.is_ready(node))
+
+    def of(self, region):
+        return [node for node, name in self.regions.items() if name == region]
+
+    def start_router(self, stack, leave_after_ms=10_000, latency_ms=0):
+        """Starts a router that prefers the first region and ends with `stack`, and returns its endpoint."""
+        client, admin = free_ports(2)
+        text = f'listen = "127.0.0.1:{client}"\nlisten_admin = "127.0.0.1:{admin}"\n'
+        # A busy machine must not cause a failover. A crash still does, at once.
+        text += f"leave_after_ms = {leave_after_ms}\nleave_refused_after_ms = 100\n"
+        text += f'cluster_secret_file = "{self.secret}"\nlog_level = "error"\n'
+        text += f"latency_ms = {latency_ms}\n"
+        for region in dict.fromkeys(self.regions.values()):
+            text += f'[[regions]]\nname = "{region}"\n'
+            for key, url in ("endpoints", self.endpoint), ("admin_endpoints", self.admin):
+                addresses = [url(node).removeprefix("http://") for node in self.of(region)]
+                text += f"{key} = {json.dumps(addresses)}\n"
+        config = f"{self.folder}/router-{client}.toml"
+        with open(config, "w") as file:
+            file.write(text)
+        router = stack.enter_context(subprocess.Popen([self.program, "router", "--config", config]))
+        stack.callback(router.kill)
+        until("a router is ready", lambda: get(f"http://127.0.0.1:{admin}/health/ready"))
+        return f"http://127.0.0.1:{client}"
 
     def add_replicas(self, table, regions):
         """Gives a table of the first node's region replicas in others."""

@@ -3,34 +3,14 @@ router. None is applied twice. One has replicated only in part: it is in progres
 """
 
 import contextlib
-import subprocess
-from pathlib import Path
 
 import pytest
 
 from support.links import Links, Nodes
-from support.meridian import Failed, call, create_table, free_ports, get, insist, until
+from support.meridian import Failed, call, create_table, insist, until
 
 REGIONS = ["east", "west"]
 TABLES = ["accounts", "ledger"]
-
-
-def start_router(nodes, stack):
-    """Starts a router that prefers the first region, and returns its endpoint."""
-    client, admin = free_ports(2)
-    text = f'listen = "127.0.0.1:{client}"\nlisten_admin = "127.0.0.1:{admin}"\n'
-    # A busy machine must not cause a failover. A crash still does, at once.
-    text += "leave_after_ms = 10000\nleave_refused_after_ms = 100\n"
-    text += f'cluster_secret_file = "{nodes.secret}"\nlog_level = "error"\n'
-    for node, region in enumerate(REGIONS, 1):
-        at, admin_at = (url.removeprefix("http://") for url in (nodes.endpoint(node), nodes.admin(node)))
-        text += f'[[regions]]\nname = "{region}"\nendpoints = ["{at}"]\nadmin_endpoints = ["{admin_at}"]\n'
-    config = Path(nodes.folder, f"router-{client}.toml")
-    config.write_text(text)
-    router = stack.enter_context(subprocess.Popen([nodes.program, "router", "--config", config]))
-    stack.callback(router.kill)
-    until("a router is ready", lambda: get(f"http://127.0.0.1:{admin}/health/ready"))
-    return f"http://127.0.0.1:{client}"
 
 
 def deposit(name, tables):
@@ -75,7 +55,7 @@ def run(nodes, stack):
     for table in TABLES:
         create_table(nodes.endpoint(1), table)
         nodes.add_replicas(table, REGIONS[1:])
-    first, second = start_router(nodes, stack), start_router(nodes, stack)
+    first, second = nodes.start_router(stack), nodes.start_router(stack)
     west = nodes.endpoint(2)
 
     whole, partial = deposit("whole", TABLES), deposit("partial", TABLES)
