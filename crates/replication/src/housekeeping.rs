@@ -62,9 +62,9 @@ impl Cleaner {
         let (header, marks) = self.hosted.replica.state();
         self.drop_consumers(&marks).await;
         self.trim(marks.slowest().unwrap_or(header.position), rt::now() + ROUND).await;
-        let until = rt::now() + ROUND;
+        let (until, mut confirmed) = (rt::now() + ROUND, None);
         loop {
-            match self.drop_tombstones(&marks).await {
+            match self.drop_tombstones(&marks, &mut confirmed).await {
                 Ok(more) if more && rt::now() < until => {}
                 Ok(_) => return,
                 Err(error) => {
@@ -123,8 +123,13 @@ impl Cleaner {
         }
     }
 
-    /// Examines the next tombstones. Returns true if some were dropped and there may be more.
-    async fn drop_tombstones(&mut self, marks: &Marks) -> Result<bool, String> {
+    /// Examines the next tombstones. Returns true if some were dropped and there may be more. `confirmed` keeps
+    /// the rule of a round, so that the global state is confirmed only once.
+    async fn drop_tombstones(
+        &mut self,
+        marks: &Marks,
+        confirmed: &mut Option<TombstoneRule>,
+    ) -> Result<bool, String> {
         let spec = &self.hosted.spec;
         let view = self.hosted.engine.view().map_err(|e| e.to_string())?;
         if !self.hosted.replica.owns_items() {
@@ -144,11 +149,15 @@ impl Cleaner {
             // The cluster's state is not known yet, or the readers are still to be dropped.
             return Ok(false);
         }
+        if self.node.regions.may_be_relayed(spec.table) {
+            return Ok(false);
+        }
         let heard = self.node.regions.received_of(spec.table);
         let received = ReceivedTimestamps::new(marks.received.values().chain(&heard));
         let range = (spec.range.start.as_slice(), spec.range.end.as_deref());
         let stable = self.node.stable(spec);
         let rule = TombstoneRule::new(spec.region.number, stable, &others, &received, range);
+        let rule = confirmed.unwrap_or(rule);
         let may_go =
             |version| rule.may_go(version) || rt::is_planted(rt::Planted::EarlyTombstoneDrop);
         let going: Vec<(Vec<u8>, Version)> = found
@@ -156,9 +165,20 @@ impl Cleaner {
             .filter(|(_, stone)| may_go(stone.version))
             .map(|(key, stone)| (key, stone.version))
             .collect();
-        let any = !going.is_empty();
-        let dropped = any && self.hosted.order(Order::DropTombstones(going)).await.is_ok();
+        if going.is_empty() || confirmed.is_none() && !self.excludes_relays().await {
+            return Ok(false);
+        }
+        *confirmed = Some(rule);
+        let dropped = self.hosted.order(Order::DropTombstones(going)).await.is_ok();
         Ok(dropped && self.after.is_some())
+    }
+
+    /// Whether no relay has begun, which another region may learn of first. Every region has the deletes that the rule
+    /// allows to drop, so a relay that begins later sends nothing older.
+    async fn excludes_relays(&self) -> bool {
+        let (regions, table) = (&self.node.regions, self.hosted.spec.table);
+        !regions.can_relay(table)
+            || self.node.confirm_global().await && !regions.may_be_relayed(table)
     }
 }
 
@@ -166,6 +186,10 @@ impl Replication {
     /// The version up to which every replica region has everything of a partition that sends from
     /// here, and below which none is sent anything again.
     pub fn stable(&self, spec: &PartitionSpec) -> Hlc {
+        if self.regions.can_relay(spec.table) && !self.regions.lost(spec.table).is_empty() {
+            // This region relays old changes for as long as it has their origin as Lost, even after a failback.
+            return Hlc(0);
+        }
         let progress = self.regions.replication_progress.progress_of(spec.partition);
         let targets = self.regions.targets(spec.table);
         let reached = |number: u16| progress.get(&number).map_or(Hlc(0), |p| p.saved_closed);

@@ -169,6 +169,22 @@ impl Regions {
         members.into_iter().filter(is_lost).collect()
     }
 
+    /// Whether a table has enough replicas for one to relay the changes of a second to a third.
+    pub fn can_relay(&self, table: TableId) -> bool {
+        self.members(table).len() > 1
+    }
+
+    /// Whether relayed changes of another region may still arrive. No closed timestamp covers them: a Lost region that
+    /// is reachable announces its own, while a survivor relays older changes.
+    pub fn may_be_relayed(&self, table: TableId) -> bool {
+        let (can_relay, members) = (self.can_relay(table), self.members(table));
+        let global = self.global.borrow();
+        let mut others = members.into_iter().filter_map(|number| global.region_numbered(number));
+        can_relay
+            && others
+                .any(|(_, it)| matches!(it.status, RegionStatus::Lost | RegionStatus::Recovering))
+    }
+
     /// Refuses a region as it was before it was rebuilt.
     pub fn check_incarnation(&self, region: RegionId) -> Result<(), String> {
         match self.global.borrow().region_numbered(region.number) {

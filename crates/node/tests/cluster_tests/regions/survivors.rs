@@ -1,8 +1,18 @@
 //! What a lost region had sent to one of the others only.
 
-use crate::cluster_tests::harness::testing::{Cluster, delete, eventually, pause_replication};
+use crate::cluster_tests::harness::testing::{
+    Cluster, answered, change, delete, eventually, pause_replication, region_fault,
+};
 use crate::cluster_tests::list;
 use meridian_api::admin::{AdminBackend, AdminCall};
+use meridian_api::backend::Backend;
+use meridian_base::{Hlc, TableId};
+use meridian_client::fault::{FaultKind, Traffic};
+use meridian_control::global::RegionStatus;
+use meridian_geo::ReceivedTimestamps;
+use meridian_partition::logs::findings;
+use meridian_replication::housekeeping::Cleaner;
+use std::sync::Arc;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn survivors_have_what_either_had_of_a_lost_region() {
@@ -71,5 +81,111 @@ async fn survivors_have_what_either_had_of_a_lost_region() {
         .collect();
     assert_eq!(stranded, [("newer", "overwritten"), ("stranded", "merged")], "{restored}");
     cluster.shows(3, "stranded", "only in 1").await;
+    cluster.stop().await;
+}
+
+/// Marks region 1 Lost while it stays reachable.
+async fn fail_reachable(cluster: &Cluster) {
+    let region = "region-1".to_owned();
+    let fail = AdminCall::RegionFail {
+        region,
+        override_epoch: None,
+        without_majority: false,
+        force: true,
+    };
+    answered(async || cluster.node(2).call(fail.clone()).await).await;
+    eventually("region 2 knows it", async || {
+        !cluster.node(2).replication.regions.lost(table(cluster)).is_empty()
+    })
+    .await;
+}
+
+fn table(cluster: &Cluster) -> TableId {
+    cluster.node(2).table("t").unwrap().id
+}
+
+async fn write_and_delete(cluster: &Cluster) {
+    cluster.put(1, "gone", "v").await;
+    cluster.shows(2, "gone", "v").await;
+    delete(cluster.node(2), "gone").await;
+}
+
+/// Whether region 2 has a tombstone after a round of cleaning.
+async fn keeps_tombstone(cluster: &Cluster) -> bool {
+    let (node, mut count) = (cluster.node(2), 0);
+    for hosted in node.hosting.partitions() {
+        let mut cleaner = Cleaner::new(Arc::clone(&node.replication), Arc::clone(&hosted));
+        cleaner.schedule_now();
+        cleaner.clean().await;
+        let view = hosted.engine.view().unwrap();
+        count += findings::tombstones(view.as_ref(), &hosted.spec, None, 1).unwrap().len();
+    }
+    count > 0
+}
+
+/// Waits until the timestamps that region 2 sends and receives would allow it to drop its tombstones.
+async fn await_stable(cluster: &Cluster) {
+    let node = cluster.node(2);
+    let deleted = Hlc::from_ms(node.options.clock.now_ms() + 1_000);
+    eventually("the stable timestamps pass the delete", async || {
+        let heard = node.replication.regions.received_of(table(cluster));
+        let own = node.hosting.partitions().into_iter().map(|it| node.replication.stable(&it.spec));
+        let received = ReceivedTimestamps::new(&heard);
+        let others = [1, 3].map(|region| received.stable(region, &[], None).unwrap_or_default());
+        own.chain(others).all(|stable| stable > deleted)
+    })
+    .await;
+}
+
+/// A relayed write that arrived after the tombstone was dropped would resurrect its item.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn tombstones_stay_while_a_reachable_region_is_lost() {
+    let cluster = Cluster::global_table(3).await;
+    let node = cluster.node(2);
+    await_stable(&cluster).await;
+    fail_reachable(&cluster).await;
+    write_and_delete(&cluster).await;
+    for hosted in node.hosting.partitions() {
+        assert_eq!(node.replication.stable(&hosted.spec), Hlc(0));
+    }
+    assert!(keeps_tombstone(&cluster).await);
+
+    let region = || node.control.global_state().regions()["region-1"].clone();
+    let recover = async || {
+        node.replication.move_region("region-1", RegionStatus::Recovering, region().epoch).await
+    };
+    change(recover, || region().status == RegionStatus::Recovering).await;
+    await_stable(&cluster).await;
+    assert!(keeps_tombstone(&cluster).await);
+    answered(async || node.call(AdminCall::RegionRestore { region: "region-1".into() }).await)
+        .await;
+    eventually("the tombstone is dropped", async || !keeps_tombstone(&cluster).await).await;
+    cluster.stop().await;
+}
+
+/// The other regions may have marked one of them Lost meanwhile.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn tombstones_stay_while_the_global_state_cannot_be_confirmed() {
+    let cluster = Cluster::global_table(3).await;
+    let fault = region_fault(FaultKind::Isolate { traffic: Traffic::Control }, 2);
+    cluster.nodes.iter().for_each(|node| node.set_network_faults(std::slice::from_ref(&fault)));
+    eventually("it cannot be confirmed", async || {
+        !cluster.node(2).replication.confirm_global().await
+    })
+    .await;
+    write_and_delete(&cluster).await;
+    await_stable(&cluster).await;
+    assert!(keeps_tombstone(&cluster).await);
+    cluster.nodes.iter().for_each(|node| node.set_network_faults(&[]));
+    eventually("the tombstone is dropped", async || !keeps_tombstone(&cluster).await).await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_table_with_two_replicas_has_no_relay_to_wait_for() {
+    let cluster = Cluster::global_table(2).await;
+    fail_reachable(&cluster).await;
+    write_and_delete(&cluster).await;
+    eventually("the tombstone is dropped", async || !keeps_tombstone(&cluster).await).await;
     cluster.stop().await;
 }
