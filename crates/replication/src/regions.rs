@@ -22,6 +22,7 @@ use meridian_replica::items::RegionGate;
 use meridian_replica::partitions::hosting::Hosting;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 use tokio::sync::watch as channel;
 
@@ -43,6 +44,8 @@ pub struct Regions {
     own: String,
     hosting: Arc<Hosting>,
     pub(crate) global: channel::Receiver<Arc<GlobalState>>,
+    /// Whether the global state has been confirmed as current since the node started.
+    pub(crate) was_confirmed: AtomicBool,
     /// Both ends of the streams between regions.
     pub replication_progress: Arc<ReplicationProgress>,
     /// Which partitions of the others sleep.
@@ -65,6 +68,7 @@ impl Regions {
             hosting,
             global,
             replication_progress: Arc::default(),
+            was_confirmed: AtomicBool::new(false),
             rosters: Rosters::default(),
         }
     }

@@ -2,26 +2,32 @@
 //!
 //! # Invariants
 //!
-//! - A waiver needs knowledge. A region that the global state does not list is expected to acknowledge.
+//! - A waiver needs knowledge. A region that the global state does not list is expected to acknowledge, and a node
+//!   that may be replaying an old period of the global state grants none.
 //!
 //! Tested below.
 
 use crate::regions::Regions;
+use meridian_base::TableId;
 use meridian_control::feature_level::Feature;
 use meridian_control::global::{GlobalState, RegionStatus};
-use meridian_control::region::TableRecord;
-use meridian_control::table::ReplicaStatus;
+use meridian_control::table::{GlobalSnapshot, ReplicaStatus};
 use meridian_raft::rt;
 use meridian_replica::partitions::rpo_gate::RpoPeers;
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 
 impl Regions {
-    pub(crate) fn rpo_peers(&self, table: &TableRecord) -> RpoPeers {
+    /// `cataloged` is the region's copy of the table's record. The result includes a waiver only once the global state
+    /// has been confirmed; the flag tells that a waiver is waiting for that.
+    pub(crate) fn rpo_peers(&self, table: TableId, cataloged: &GlobalSnapshot) -> (RpoPeers, bool) {
+        let was_confirmed = self.was_confirmed.load(Ordering::Acquire);
         let global = self.global.borrow();
-        // The global state is newer than the catalog, except while a restarted node replays it.
-        let snapshot = global.table_by_id(table.id).map(|known| known.snapshot());
-        let snapshot = snapshot.as_ref().or(table.global.as_ref());
-        snapshot.map(|known| peers(&global, self.own(), &known.replicas)).unwrap_or_default()
+        let snapshot = global.table_by_id(table).map(|known| known.snapshot());
+        let newer = snapshot.as_ref().filter(|known| known.version > cataloged.version);
+        let peers = peers(&global, self.own(), &newer.unwrap_or(cataloged).replicas);
+        let is_withheld = peers.is_waived && !was_confirmed;
+        (RpoPeers { is_waived: peers.is_waived && was_confirmed, ..peers }, is_withheld)
     }
 
     /// Whether acknowledgements to a region are marked so that they do not count. This stops a Lost region that still
@@ -40,10 +46,14 @@ fn peers(global: &GlobalState, own: &str, replicas: &BTreeMap<String, ReplicaSta
     for (name, replica) in replicas.iter().filter(|(name, _)| *name != own) {
         let region = global.regions().get(name);
         let (counts, is_expected) = match (replica, region.map(|region| &region.status)) {
-            (ReplicaStatus::CreationFailed | ReplicaStatus::Deleting, _)
+            // Only an Active replica relays what it holds if this region is lost.
+            (
+                ReplicaStatus::Creating | ReplicaStatus::CreationFailed | ReplicaStatus::Deleting,
+                _,
+            )
             | (_, Some(RegionStatus::Lost)) => (false, false),
-            // Waiting for a backfill or a failback would stop the only region that serves the table.
-            (ReplicaStatus::Creating, _) | (_, Some(RegionStatus::Recovering)) => (true, false),
+            // Waiting for a failback would stop the only region that serves the table.
+            (_, Some(RegionStatus::Recovering)) => (true, false),
             (ReplicaStatus::Active, _) => (true, true),
         };
         peers.counted.extend(region.filter(|_| counts).map(|region| region.id.number));
@@ -59,9 +69,14 @@ mod tests {
     use ReplicaStatus::{Active, Creating, Deleting};
     use meridian_base::LogIndex;
     use meridian_control::global::Command;
+    use meridian_control::table::{BillingMode, TableDefinition};
+    use meridian_model::{KeyAttribute, KeyKind, KeySchema};
+    use std::sync::Arc;
 
-    /// The peers of `a`, whose table is also in `b`. The third region has no replica.
-    fn after(moves: &[(&str, RegionStatus)], replica: ReplicaStatus) -> (Vec<u16>, bool) {
+    const TABLE: TableId = TableId(7);
+
+    /// Three regions after these changes of status.
+    fn state_after(moves: &[(&str, RegionStatus)]) -> GlobalState {
         let mut global = GlobalState::new();
         let regions = ["a", "b", "c"].map(str::to_owned).to_vec();
         let init = Command::InitCluster { cluster: "c".to_owned(), regions, at_ms: 1 };
@@ -71,9 +86,65 @@ mod tests {
             let step = Command::SetRegionState { region, to: to.clone(), expected_epoch, at_ms: 2 };
             global.apply(LogIndex(index), &step).unwrap();
         }
-        let replicas = [("a".to_owned(), Active), ("b".to_owned(), replica)].into();
-        let peers = peers(&global, "a", &replicas);
+        global
+    }
+
+    /// The table is in `a` and `b`.
+    fn replicas(other: ReplicaStatus) -> BTreeMap<String, ReplicaStatus> {
+        [("a".to_owned(), Active), ("b".to_owned(), other)].into()
+    }
+
+    fn after(moves: &[(&str, RegionStatus)], replica: ReplicaStatus) -> (Vec<u16>, bool) {
+        let peers = peers(&state_after(moves), "a", &replicas(replica));
         (peers.counted.into_iter().collect(), peers.is_waived)
+    }
+
+    /// Region `a`, whose global state has the table at version 2, with the replica in `b` being created.
+    fn region_that_saw_the_backfill() -> Regions {
+        let mut global = state_after(&[]);
+        let definition = TableDefinition {
+            attributes: vec![KeyAttribute::new("pk", KeyKind::S)],
+            key: KeySchema::simple("pk", KeyKind::S),
+            local_indexes: Vec::new(),
+            global_indexes: Vec::new(),
+            billing: BillingMode::PayPerRequest,
+            throughput: None,
+            stream: None,
+            class: None,
+            deletion_protection: false,
+            on_demand: Default::default(),
+            warm: None,
+            encryption: None,
+            ttl: None,
+            overrides: BTreeMap::new(),
+            scaling: Vec::new(),
+        };
+        let (name, at_ms) = (|| "t".to_owned(), 3);
+        let create = Command::CreateGlobalTable {
+            name: name(),
+            table: TABLE,
+            definition,
+            region: "a".to_owned(),
+            at_ms,
+        };
+        global.apply(LogIndex(2), &create).unwrap();
+        let add = Command::AddReplica { name: name(), region: "b".to_owned(), at_ms };
+        global.apply(LogIndex(3), &add).unwrap();
+        let (_, global) = tokio::sync::watch::channel(Arc::new(global));
+        Regions::new("a".to_owned(), Arc::default(), global)
+    }
+
+    #[test]
+    fn a_waiver_needs_the_newer_record_and_a_confirmed_global_state() {
+        let regions = region_that_saw_the_backfill();
+        let waiver = |version| {
+            let cataloged = GlobalSnapshot { version, replicas: replicas(Active), rpo_limit: None };
+            let (peers, is_withheld) = regions.rpo_peers(TABLE, &cataloged);
+            (peers.is_waived, is_withheld)
+        };
+        assert_eq!((waiver(1), waiver(3)), ((false, true), (false, false)));
+        regions.was_confirmed.store(true, Ordering::Release);
+        assert_eq!((waiver(1), waiver(3)), ((true, false), (false, false)));
     }
 
     #[test]
@@ -83,14 +154,13 @@ mod tests {
         assert_eq!(after(&[("b", draining), ("b", Evacuated)], Active), (vec![2], false));
         assert_eq!(after(&[("b", Lost)], Active), (vec![], true));
         assert_eq!(after(&[("b", Lost), ("b", Recovering)], Active), (vec![2], true));
-        assert_eq!(after(&[], Creating), (vec![2], true));
+        assert_eq!(after(&[], Creating), (vec![], true));
         assert_eq!(after(&[], Deleting), (vec![], true));
     }
 
     #[test]
     fn a_region_that_is_lost_or_knows_nothing_has_no_waiver() {
         assert_eq!(after(&[("b", Lost), ("a", Lost)], Active), (vec![], false));
-        let replicas = [("a".to_owned(), Active), ("b".to_owned(), Active)].into();
-        assert_eq!(peers(&GlobalState::new(), "a", &replicas), RpoPeers::default());
+        assert_eq!(peers(&GlobalState::new(), "a", &replicas(Active)), RpoPeers::default());
     }
 }

@@ -36,6 +36,8 @@ const CLOSE_ALIGNMENT_MS: u64 = 100;
 const IDLE_AFTER: Duration = Duration::from_secs(5);
 /// Before an order that failed is given again.
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
+/// Interval between attempts to confirm the global state for a waiver of the RPO limit.
+const CONFIRM_INTERVAL: Duration = Duration::from_millis(500);
 /// Polling interval while idle. Readers that are to be dropped wait for the next poll.
 const IDLE_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -68,15 +70,19 @@ impl Source {
         }
     }
 
-    /// Tells the RPO gate whose acknowledgements count.
-    fn adjust_rpo_gate(&self) {
+    /// Tells the RPO gate whose acknowledgements count. Returns true if the table's limit would be waived once the
+    /// global state is confirmed.
+    fn adjust_rpo_gate(&self) -> bool {
         let state = self.node.control.region_state();
-        let Some(table) = state.table_by_id(self.hosted.spec.table) else { return };
-        self.hosted.rpo_gate.set_peers(self.node.regions.rpo_peers(table));
-        if table.rpo_limit().is_some() {
+        let Some(table) = state.table_by_id(self.hosted.spec.table) else { return false };
+        let Some(cataloged) = &table.global else { return false };
+        let (peers, is_withheld) = self.node.regions.rpo_peers(table.id, cataloged);
+        self.hosted.rpo_gate.set_peers(peers);
+        if cataloged.rpo_limit.is_some() {
             // Prometheus sees an increase only of what it has read before.
             rpo_gate::refusals(&table.name).increment(0);
         }
+        is_withheld && cataloged.rpo_limit.is_some()
     }
 
     /// Starts and ends feeds.
@@ -216,10 +222,14 @@ impl LeaderTask for Source {
         if term.is_none() {
             return Ok(None);
         }
-        self.adjust_rpo_gate();
+        let needs_confirmation = self.adjust_rpo_gate();
         self.adjust();
         if self.hosted.replica.marks().seal.is_none() && !self.follow_status().await {
             return Ok(Some(RETRY_INTERVAL));
+        }
+        if needs_confirmation {
+            let is_confirmed = self.node.confirm_global().await;
+            return Ok(Some(if is_confirmed { Duration::ZERO } else { CONFIRM_INTERVAL }));
         }
         // It takes its time, which a region that drains does not have.
         self.cleaner.clean().await;

@@ -80,7 +80,11 @@ impl RpoGate {
     }
 
     pub fn set_limit(&self, limit: Option<RpoLimit>) {
-        self.update(|state| state.limit = limit);
+        self.update(|state| {
+            if std::mem::replace(&mut state.limit, limit) != limit {
+                state.begin_grace_period();
+            }
+        });
     }
 
     /// Forgets the acknowledgements of regions that no longer count, because their copies may be gone.

@@ -20,6 +20,7 @@ use meridian_replica::control::tables::TableOrigin;
 use meridian_replica::messages::regions::{RegionsAnswer, RegionsRequest};
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// How long confirming the global state may take.
@@ -178,6 +179,8 @@ impl Replication {
         };
         let mut state = self.control.watch_global();
         let shown = state.wait_for(|state| state.revision() >= revision);
-        matches!(rt::timeout(CONFIRM_TIMEOUT, shown).await, Ok(Ok(_)))
+        let is_confirmed = matches!(rt::timeout(CONFIRM_TIMEOUT, shown).await, Ok(Ok(_)));
+        self.regions.was_confirmed.fetch_or(is_confirmed, Ordering::Release);
+        is_confirmed
     }
 }

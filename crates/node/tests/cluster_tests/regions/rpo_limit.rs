@@ -4,19 +4,24 @@ use crate::cluster_tests::harness::accounts::{
     KEYS, Request, TABLES, add, balance, deposit, send, start, succeeds, transaction,
 };
 use crate::cluster_tests::harness::testing::{
-    Cluster, answered, change, definition, eventually, pause_replication,
+    Cluster, answered, change, definition, eventually, pause_replication, region_fault,
 };
 use meridian_api::admin::{AdminBackend, AdminCall, AdminError};
 use meridian_api::backend::{Backend, ReplicaChange};
 use meridian_api::replica_regions;
+use meridian_client::fault::{FaultKind, Traffic};
 use meridian_control::feature_level::FeatureLevel;
+use meridian_control::region::Command;
 use meridian_control::rpo_limit::RpoLimit;
+use meridian_control::table::GlobalSnapshot;
 use meridian_partition::transact::{Transact, TransactAnswer};
+use meridian_raft::rt;
 use meridian_replica::partitions::hosting::HostedPartition;
 use meridian_replica::partitions::rpo_gate::RpoPeers;
 use meridian_wire::{ApiError, Operation};
 use serde_json::json;
 use std::sync::Arc;
+use std::time::Duration;
 
 const BOUNDED: &str = TABLES[0];
 const UNBOUNDED: &str = TABLES[1];
@@ -239,5 +244,31 @@ async fn a_lost_region_stops_although_its_writes_still_arrive() {
     let failback = AdminCall::RegionRestore { region: "region-1".into() };
     answered(async || cluster.node(2).call(failback.clone()).await).await;
     succeeds(&cluster, 1, &deposit("returned", &KEYS)).await;
+    cluster.stop().await;
+}
+
+/// Keeps a region's global replica where it is.
+fn isolate_control(cluster: &Cluster, region: u64) {
+    let fault = region_fault(FaultKind::Isolate { traffic: Traffic::Control }, region);
+    cluster.nodes.iter().for_each(|node| node.set_network_faults(std::slice::from_ref(&fault)));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_region_leader_with_a_stale_global_state_keeps_the_limit() {
+    let cluster = start(FeatureLevel::LATEST, 3, 2, &[BOUNDED]).await;
+    let (node, table) = (cluster.node(1), cluster.node(1).table(BOUNDED).unwrap());
+    isolate_control(&cluster, 1);
+    // What a previous leader of the region has recorded.
+    let known = table.global.clone().unwrap();
+    let newer =
+        GlobalSnapshot { version: known.version + 1, rpo_limit: Some(RpoLimit::MIN), ..known };
+    let record = Command::SetGlobal { table: table.id, global: Some(newer) };
+    answered(async || node.control.region(&record).await).await.unwrap();
+    let limit = || node.table(BOUNDED).unwrap().rpo_limit();
+    eventually("the catalog has it", async || limit().is_some()).await;
+    rt::sleep(Duration::from_secs(3)).await;
+    assert_eq!(limit(), Some(RpoLimit::MIN));
+    cluster.nodes.iter().for_each(|node| node.set_network_faults(&[]));
+    eventually("a confirmed state replaces it", async || limit().is_none()).await;
     cluster.stop().await;
 }
