@@ -86,14 +86,16 @@ impl Sender {
 
     /// Notes a closed version of the partition, to be announced with the position given.
     pub fn close(&mut self, version: Hlc, position: Position) {
-        if self.closing.back().is_some_and(|(_, newest)| *newest >= version) {
+        // The pages of a backlog close older versions than those that wait for the end of the log.
+        let at = self.closing.partition_point(|(_, known)| *known < version);
+        if self.closing.get(at).is_some_and(|(due, _)| *due <= position) {
             return;
         }
+        self.closing.insert(at, (position, version));
         // The oldest are announced first; between them any may be left out.
-        if self.closing.len() >= CLOSED_MAX {
-            self.closing.pop_back();
+        if self.closing.len() > CLOSED_MAX {
+            self.closing.remove(CLOSED_MAX - 1);
         }
-        self.closing.push_back((position, version));
     }
 
     /// The closed version that a batch up to `upto` may announce, if it is news.

@@ -46,6 +46,23 @@ fn a_closed_version_waits_for_its_position() {
 }
 
 #[test]
+fn a_backlog_closes_versions_before_it_reaches_the_end_of_the_log() {
+    let mut sender = sender();
+    for step in 0..2 * CLOSED_MAX as u64 {
+        sender.close(Hlc(9_000 + step), Position(500));
+    }
+    for page in 11..200 {
+        let (upto, version) = (Position(page), Hlc(10 * page));
+        sender.close(version, upto);
+        assert_eq!(sender.closed_with(upto), Some(version));
+        sender.sent(upto, 10, Some(version));
+        sender.acked(upto, version);
+        assert_eq!(sender.acked_closed(), version);
+    }
+    assert_eq!(sender.closed_with(Position(500)), Some(Hlc(8_999 + 2 * CLOSED_MAX as u64)));
+}
+
+#[test]
 fn pages_without_own_changes_move_the_cursor() {
     let mut sender = sender();
     sender.skipped(Position(14));
