@@ -30,8 +30,6 @@ pub enum Planted {
     EarlyIndexHandover,
     /// A child replicates to other regions without waiting for its parent.
     EarlyRegionHandover,
-    /// A sealed parent serves reads.
-    DisownedRead,
     /// A replica that has no state yet serves reads.
     EmptyRead,
     /// A child is opened while its parent still owns the items.

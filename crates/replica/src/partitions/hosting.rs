@@ -224,7 +224,6 @@ impl HostedPartition {
         match self.replica.access() {
             Access::Owner => Ok(()),
             Access::Empty if rt::is_planted(rt::Planted::EmptyRead) => Ok(()),
-            Access::Disowned if rt::is_planted(rt::Planted::DisownedRead) => Ok(()),
             Access::Empty => Err(Refused::NotLeader { hint: None }),
             Access::Disowned => Err(Refused::Elsewhere),
         }

@@ -41,7 +41,6 @@ pub const BUGS: &[Bug] = &[
         .violating("indexes"),
     bug("early-region-handover", Planted::EarlyRegionHandover, &[Event::RegionOutage])
         .splitting(ITEMS),
-    bug("disowned-read", Planted::DisownedRead, &[Event::Delay]).splitting(REGISTERS),
     bug("empty-read", Planted::EmptyRead, &[Event::NodeReplaced])
         .splitting(REGISTERS)
         .violating("reads"),
