@@ -1,5 +1,6 @@
 //! Bootstraps the cluster and creates its permanent tables. Faults may interrupt any step.
 
+use crate::cluster::operator::regions;
 use crate::cluster::operator::session::Session;
 use crate::cluster::plan::REGIONS;
 use crate::cluster::properties::health::health;
@@ -8,11 +9,31 @@ use crate::cluster::workload::fixed;
 use crate::cluster::workload::tables::{self, ACCOUNTS, COLD, ITEMS, REGISTERS};
 use crate::cluster::world::World;
 use meridian_api::admin::AdminCall;
+use meridian_raft::rt;
 use meridian_wire::Operation;
 use serde_json::{Value, json};
 use std::sync::Arc;
+use std::time::Duration;
 
 pub async fn run(world: &Arc<World>) {
+    tokio::select! {
+        biased;
+        () = set_up(world) => {}
+        () = return_lost_regions(world), if world.plan.has_early_faults => {}
+    }
+}
+
+/// Fails back the regions that early faults cause to be marked Lost. It never returns.
+async fn return_lost_regions(world: &Arc<World>) {
+    loop {
+        rt::sleep(Duration::from_secs(1)).await;
+        if (0..REGIONS.len()).any(|region| world.status(region).is_some_and(|of| !of.is_active())) {
+            regions::return_all(&mut Session::new(world, "failback")).await;
+        }
+    }
+}
+
+async fn set_up(world: &Arc<World>) {
     let (mut operator, home) = (Session::new(world, "setup"), world.plan.home);
     let hosts = world.hosts();
     let has_joined = || {
