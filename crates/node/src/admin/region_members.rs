@@ -41,8 +41,8 @@ impl Node {
         let Some(founded) = self.identity_file.founding() else {
             return Err(AdminError::Refused("this node belongs to no cluster".into()));
         };
-        self.replication.confirm_global().await;
-        let global = self.control.global_state();
+        // On a stale state, new nodes would be added to the region that they are to replace.
+        let global = self.confirmed_global().await.map_err(unavailable)?;
         let has_nodes = global.nodes_of(region).next().is_some();
         let is_lost = |region: &RegionRecord| {
             matches!(region.status, RegionStatus::Lost | RegionStatus::Recovering)
@@ -227,8 +227,7 @@ impl Node {
         region: &str,
         force: bool,
     ) -> Result<Value, AdminError> {
-        self.replication.confirm_global().await;
-        let global = self.control.global_state();
+        let global = self.confirmed_global().await.map_err(unavailable)?;
         let known = record(&global, region)?;
         if !matches!(known.status, RegionStatus::Lost | RegionStatus::Recovering) {
             return Err(AdminError::Refused(format!(

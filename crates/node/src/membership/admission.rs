@@ -83,7 +83,7 @@ impl Node {
         Ok(Admission::Added)
     }
 
-    async fn confirmed_global(&self) -> Result<Arc<GlobalState>, String> {
+    pub(crate) async fn confirmed_global(&self) -> Result<Arc<GlobalState>, String> {
         if !self.global_standing().await.works {
             return Err(format!("the global group has no quorum: {RECOVER}"));
         }

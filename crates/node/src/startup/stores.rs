@@ -5,7 +5,7 @@
 //! - Only verified corruption quarantines data. Any other error aborts the start.
 //! - Damaged data is never deleted. It is quarantined under another name, which is logged.
 //! - The loss of the log is recorded in the identity file before the log is quarantined. The engine
-//!   is quarantined first. As long as it exists, every start detects the loss again.
+//!   is quarantined first. Every start resumes an interrupted quarantine.
 //! - A node without peers in its region leaves a damaged log in place and does not start.
 //!
 //! Tested by `cluster_tests/recovery/damage.rs`.
@@ -57,6 +57,10 @@ pub fn open_log(options: &Options, identity: &IdentityFile) -> Result<OpenedLog,
     match read_log(options, volume.as_ref(), !identity.log_made()) {
         Err(error @ StorageError::Corrupt { .. }) if has_region_peers(options, identity) => {
             lose(options, identity, volume.as_ref(), &error.to_string())
+        }
+        // A node opens no group between a loss and its return, so this is still the log that was given up.
+        Ok(opened) if identity.loss().is_some() && !opened.1.is_empty() => {
+            forget(options, identity, opened, "its quarantine was interrupted")
         }
         opened => Ok(opened?),
     }

@@ -136,6 +136,20 @@ async fn a_loss_that_was_noted_and_no_more_takes_the_engine_along() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_interrupted_quarantine_of_a_readable_log_is_resumed() {
+    let mut region = Region::start(EngineKind::Lsm).await;
+    region.stop_node(2).await;
+    // The process detected a rollback, and exited immediately after recording it.
+    let data = DataDir::Path(region.data(2));
+    IdentityFile::open(&data, NodeId(2), "region-1").unwrap().lose_log(7).unwrap();
+    region.start_node(2).await;
+    assert!(["log", "engine"].iter().all(|what| quarantined_at(&region.data(2), what).is_some()));
+    region.is_ready().await;
+    region.is_whole().await;
+    region.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_without_peers_keeps_its_damaged_log() {
     let folder = tempfile::tempdir().unwrap();
     let start = async || {

@@ -151,3 +151,16 @@ async fn with_a_witness_either_of_two_regions_can_be_lost() {
     cluster.nodes.push(witness);
     cluster.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn regions_are_not_rebuilt_or_removed_on_an_unconfirmed_global_state() {
+    let cluster = Cluster::start(3).await;
+    futures_util::future::join(cluster.node(2).stop(), cluster.node(3).stop()).await;
+    let node = cluster.node(1);
+    for done in
+        [node.region_add("region-2", true).await, node.region_remove("region-2", false).await]
+    {
+        assert!(done.unwrap_err().to_string().contains("the global group has no quorum"));
+    }
+    node.stop().await;
+}
