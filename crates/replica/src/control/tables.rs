@@ -88,10 +88,14 @@ impl NodeContext {
     /// Where the partitions of a new table go; none while no node takes them.
     pub async fn placement(&self, ranges: &[KeyRange]) -> Option<Vec<PartitionPlacement>> {
         let state = self.control.region_state();
+        let seen = observe_region(self, &Scope::Some(Vec::new())).await;
+        // An empty process counts as dead: once it is a voter, `node add` must refuse it.
+        let mut silent_ms = silent_ms(self);
+        silent_ms.extend(seen.without_cluster.iter().map(|node| (*node, u64::MAX)));
         let view = View {
             state: &state,
-            silent_ms: silent_ms(self),
-            held_back: observe_region(self, &Scope::Some(Vec::new())).await.held_back,
+            silent_ms,
+            held_back: seen.held_back,
             groups: BTreeMap::new(),
             stalled: Default::default(),
             usage: Default::default(),

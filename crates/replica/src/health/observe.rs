@@ -111,6 +111,7 @@ pub fn observed_here(node: &NodeContext, scope: &Scope) -> ControlAnswer {
         wrong_clock,
         room_bytes: node.disk_space.room_bytes(),
         trimmed_streams,
+        has_no_cluster: node.identity_file.founding().is_none(),
     }
 }
 
@@ -141,6 +142,8 @@ pub struct Seen {
     pub held_back: BTreeSet<NodeId>,
     /// Those whose clock is wrong.
     pub wrong_clocks: BTreeSet<NodeId>,
+    /// Nodes whose addition is not complete, or whose data directory was emptied.
+    pub without_cluster: BTreeSet<NodeId>,
     /// The nodes that responded, with their free space above `disk_free_bytes_min` if they report it.
     pub room_bytes: BTreeMap<NodeId, Option<u64>>,
     /// Tables whose streams were recently trimmed for lack of disk space.
@@ -165,6 +168,7 @@ pub async fn observe_region(node: &NodeContext, scope: &Scope) -> Seen {
             wrong_clock,
             room_bytes,
             trimmed_streams,
+            has_no_cluster,
             ..
         } = answer
         else {
@@ -174,6 +178,9 @@ pub async fn observe_region(node: &NodeContext, scope: &Scope) -> Seen {
         seen.trimmed_streams.extend(trimmed_streams.into_iter().map(TableId));
         if short_of_room {
             seen.held_back.insert(leader);
+        }
+        if has_no_cluster {
+            seen.without_cluster.insert(leader);
         }
         if wrong_clock {
             seen.wrong_clocks.insert(leader);

@@ -250,6 +250,9 @@ pub enum ControlAnswer {
         /// The tables whose streams the node has recently trimmed for lack of disk space.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         trimmed_streams: Vec<u64>,
+        /// True if its data directory belongs to no cluster yet.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        has_no_cluster: bool,
     },
     /// The node does not lead the group; the leader, where it knows one.
     NotLeader {

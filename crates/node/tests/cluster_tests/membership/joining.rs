@@ -2,6 +2,7 @@
 
 use crate::cluster_tests::harness::fleet::Fleet;
 use crate::cluster_tests::harness::testing::{TIMEOUT, answered, definition, eventually};
+use crate::membership::bootstrap;
 use crate::node::Node;
 use meridian_api::RequestContext;
 use meridian_api::admin::{AdminBackend, AdminCall};
@@ -9,6 +10,7 @@ use meridian_api::backend::Backend;
 use meridian_api::identities::IdentityCall;
 use meridian_control::identities::{Change, Holder, Kind};
 use meridian_raft::rt;
+use meridian_replica::health::observe::{Scope, observe_region};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -96,5 +98,27 @@ async fn without_a_quorum_a_restarted_node_serves_what_it_knows_and_denies_nothi
     fleet.is_ready().await;
     assert_eq!(get_item(fleet.node(1), "absent").await, NOT_FOUND);
     assert_eq!(request(fleet.node(1), "ListTables", "{}").await, Ok(()));
+    fleet.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_table_avoids_a_node_whose_addition_was_interrupted() {
+    let mut fleet = Fleet::bootstrap(&[1, 2, 3]).await;
+    fleet.start(4, &[1]).await;
+    let (member, new) = (fleet.node(1), fleet.node(4));
+    let register = bootstrap::upsert_command(new.id(), &new.founder());
+    answered(async || member.control.global(&register).await).await.unwrap();
+    eventually("the new node is registered and responds", async || {
+        observe_region(member, &Scope::All).await.room_bytes.contains_key(&new.id())
+    })
+    .await;
+    let ranges = meridian_model::KeyRange::full().split_evenly(8);
+    eventually("a table avoids it", async || {
+        let placed = member.placement(&ranges).await;
+        placed.is_some_and(|all| all.iter().all(|one| !one.voters.contains(&new.id())))
+    })
+    .await;
+    answered(async || member.node_add(4).await).await;
+    fleet.is_ready().await;
     fleet.stop().await;
 }
