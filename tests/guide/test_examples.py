@@ -26,6 +26,7 @@ from support.meridian import ROOT, Failed, Running, call, playground, until
 GUIDE = ROOT / "docs/guide"
 # The languages of the blocks on each page. A block that is added to a page needs a test below.
 BLOCKS = {
+    "bounded-rpo": "sh ",
     "conflicts": "python sh python sh sh",
     "consistency": "python",
     "errors": "python python python",
@@ -358,3 +359,16 @@ def test_migration(meridian, folder):
         create_table(db, "copied", "id")
         page.copy_table(db, "source", db, "copied")
         assert page.checksum(db, "copied") == page.checksum(db, "source")
+
+
+@pytest.mark.soak
+def test_setting_an_rpo_limit(meridian, folder, monkeypatch):
+    monkeypatch.chdir(folder)
+    with playground(meridian, "play", "--regions", "us-east-1,eu-west-1", "--nodes-per-region", 1) as cluster:
+        endpoint = json.loads(cluster.line)["regions"][0]["endpoints"][0]
+        db = boto3.client("dynamodb", endpoint_url=endpoint)
+        create_table(db, "orders", "id")
+        db.update_table(TableName="orders", ReplicaUpdates=[{"Create": {"RegionName": "eu-west-1"}}])
+        status = lambda: db.describe_table(TableName="orders")["Table"]["TableStatus"]
+        until("the replica is added", lambda: status() == "ACTIVE")
+        run(folder, "sh", "-ec", *sources("bounded-rpo", "sh"), MERIDIAN_CLUSTER="play/cluster.json")
