@@ -85,6 +85,19 @@ impl Backend for Nowhere {
         Vec::new()
     }
 
+    async fn make_strong(
+        &self,
+        _: &str,
+        _: Vec<String>,
+        _: Option<String>,
+    ) -> Result<Arc<TableRecord>, ChangeError> {
+        Err(NOT_HERE.into())
+    }
+
+    async fn make_regional(&self, _: &str) -> Result<Arc<TableRecord>, ChangeError> {
+        Err(NOT_HERE.into())
+    }
+
     async fn update_replicas(
         &self,
         _: &str,

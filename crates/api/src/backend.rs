@@ -86,6 +86,9 @@ pub enum BackendError {
     /// Replication is behind by more than the table's RPO limit; surely not applied.
     #[error("the RPO limit is reached")]
     RpoLimit,
+    /// This region reaches no majority of the voters of a strong table's partition; surely not applied.
+    #[error("no majority of the table's regions is reachable")]
+    NoQuorum,
     /// The table is gone.
     #[error("no such table")]
     ResourceNotFound,
@@ -195,6 +198,17 @@ pub trait Backend: Send + Sync {
         name: &str,
         changes: Vec<ReplicaChange>,
     ) -> Result<Arc<TableRecord>, ChangeError>;
+
+    /// Begins to convert a regional table to multi-region strong consistency, with replicas in these other regions.
+    async fn make_strong(
+        &self,
+        name: &str,
+        replicas: Vec<String>,
+        witness: Option<String>,
+    ) -> Result<Arc<TableRecord>, ChangeError>;
+
+    /// Begins to undo that conversion. This region keeps the table.
+    async fn make_regional(&self, name: &str) -> Result<Arc<TableRecord>, ChangeError>;
 
     /// Returns the names of the keys that `KMSMasterKeyId` chooses among.
     fn key_names(&self) -> Vec<String> {

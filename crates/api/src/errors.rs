@@ -109,7 +109,8 @@ pub fn backend(error: BackendError) -> ApiError {
             "The node that leads this partition is short of disk. Nothing was written: try again."
                 .to_owned(),
         ),
-        BackendError::RpoLimit => ApiError::RpoLimitReached(
+        BackendError::NoQuorum => backend(BackendError::Unavailable { maybe_applied: false }),
+BackendError::RpoLimit => ApiError::RpoLimitReached(
             "The table's RPO limit is reached: no other region has acknowledged this region's writes recently \
              enough. Nothing was written: try again, or write in another region."
                 .to_owned(),
@@ -270,6 +271,7 @@ fn by_global(refusal: global::Refusal, table: &str) -> ApiError {
         | Refusal::Unconfirmed { .. }
         | Refusal::NodeTaken
         | Refusal::NotFinalized
+        | Refusal::Strong
         | Refusal::Identities(_) => unavailable(),
     }
 }

@@ -95,6 +95,30 @@ impl Founding {
     }
 }
 
+impl PartitionId {
+    /// The bits of a cluster-wide id that hold the counter of the region that assigned it.
+    const COUNTER_BITS: u32 = 31;
+
+    /// An id that no other region assigns, so that the partition's group can span regions.
+    pub fn cluster_wide(region: RegionId, counter: u64) -> PartitionId {
+        PartitionId(u64::from(region.to_u32()) << Self::COUNTER_BITS | counter)
+    }
+
+    pub const fn is_cluster_wide(self) -> bool {
+        self.0 >> Self::COUNTER_BITS != 0
+    }
+
+    /// The region that assigned a cluster-wide id.
+    pub fn assigned_by(self) -> Option<RegionId> {
+        let region = u32::try_from(self.0 >> Self::COUNTER_BITS).ok();
+        region.filter(|_| self.is_cluster_wide()).map(RegionId::from_u32)
+    }
+
+    pub const fn counter(self) -> u64 {
+        self.0 & ((1 << Self::COUNTER_BITS) - 1)
+    }
+}
+
 /// A Raft group as a node knows it. Global groups come first in order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum GroupId {

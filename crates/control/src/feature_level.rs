@@ -63,6 +63,8 @@ pub enum Feature {
     Splits,
     /// The RPO limit of a global table, and the refusals and acknowledgements that enforce it.
     RpoLimit,
+    /// Strong tables: their commands, cluster-wide partition ids, and the messages of groups that span regions.
+    StrongTables,
 }
 
 impl Feature {
@@ -75,6 +77,7 @@ impl Feature {
             Feature::DeletedReplicaRemoval => FeatureLevel(2),
             Feature::Splits => FeatureLevel(2),
             Feature::RpoLimit => FeatureLevel(2),
+            Feature::StrongTables => FeatureLevel(2),
         }
     }
 
@@ -88,6 +91,7 @@ impl Feature {
             Feature::DeletedReplicaRemoval => "removing the record of a deleted replica",
             Feature::Splits => "splitting a partition",
             Feature::RpoLimit => "an RPO limit",
+            Feature::StrongTables => "multi-region strong consistency",
         }
     }
 }

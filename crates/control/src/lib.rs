@@ -29,6 +29,7 @@ pub mod rpo_limit;
 pub mod shared;
 pub mod shared_map;
 pub mod stored;
+pub mod strong;
 pub mod table;
 pub mod table_map;
 pub mod time;

@@ -13,6 +13,7 @@
 use crate::replica_settings::{Dimension, ReplicaOverrides, Scaling};
 use crate::rpo_limit::RpoLimit;
 use crate::stored;
+use crate::strong::{Phase, Strong};
 use meridian_model::{GlobalIndex, KeyAttribute, KeyKind, KeySchema, LocalIndex};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -258,6 +259,23 @@ pub struct GlobalSnapshot {
     /// The region enforces this copy, which it knows even while it cannot reach the global group.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rpo_limit: Option<RpoLimit>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub strong: Option<Strong>,
+}
+
+impl GlobalSnapshot {
+    /// The regions that store the table, including a witness.
+    pub fn statuses(&self) -> impl Iterator<Item = (&str, ReplicaStatus)> {
+        let witness = self.strong.iter().flat_map(|strong| &strong.witness);
+        let replicas = self.replicas.iter().map(|(region, status)| (region.as_str(), *status));
+        replicas.chain(witness.map(|witness| (witness.region.as_str(), witness.status)))
+    }
+
+    /// Whether regions are joining a strong table, or its conversion is being undone.
+    pub fn is_changing_mode(&self) -> bool {
+        let is_joining = || self.statuses().any(|(_, status)| status == ReplicaStatus::Creating);
+        self.strong.as_ref().is_some_and(|strong| strong.phase != Phase::Shared || is_joining())
+    }
 }
 
 /// `GlobalTableVersion` of every global table here.

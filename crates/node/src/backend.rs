@@ -117,7 +117,7 @@ impl Backend for Node {
     }
 
     fn table(&self, name: &str) -> Option<Arc<TableRecord>> {
-        let table = self.catalog().table(name).filter(|table| table.index_of.is_none()).cloned()?;
+        let table = self.catalog().table(name).filter(|table| table.is_visible()).cloned()?;
         let own = table.global.as_ref().and_then(|all| all.replicas.get(&self.options.region));
         // It stays until the other regions have what was written here.
         let is_going = own == Some(&ReplicaStatus::Deleting);
@@ -189,6 +189,21 @@ impl Backend for Node {
         changes: Vec<ReplicaChange>,
     ) -> Result<Arc<TableRecord>, ChangeError> {
         self.replication.change_replicas(name, changes).await?;
+        Ok(with_status(&*self.record(name)?, TableStatus::Updating))
+    }
+
+    async fn make_strong(
+        &self,
+        name: &str,
+        replicas: Vec<String>,
+        witness: Option<String>,
+    ) -> Result<Arc<TableRecord>, ChangeError> {
+        self.replication.make_strong(name, replicas, witness).await?;
+        Ok(with_status(&*self.record(name)?, TableStatus::Updating))
+    }
+
+    async fn make_regional(&self, name: &str) -> Result<Arc<TableRecord>, ChangeError> {
+        self.replication.make_regional(name).await?;
         Ok(with_status(&*self.record(name)?, TableStatus::Updating))
     }
 
@@ -299,6 +314,7 @@ impl Backend for Node {
 
     async fn delete_table(&self, name: &str) -> Result<Arc<TableRecord>, ChangeError> {
         let table = self.record(name)?;
+        self.replication.check_not_strong(name, &table)?;
         self.replication.confirm_replicas(name, table.id).await?;
         if self.replication.has_replicas(name, table.id) {
             if table.definition.deletion_protection {

@@ -185,6 +185,7 @@ impl Answer {
                     | BackendError::Timeout
                     | BackendError::ShortOfDisk
                     | BackendError::RpoLimit
+                    | BackendError::NoQuorum
                     | BackendError::Unavailable { .. }),
                 ) => {
                     self.failed = Some(error);

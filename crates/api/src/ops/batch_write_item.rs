@@ -204,6 +204,7 @@ impl Answer {
                     | BackendError::Exceeded(_)
                     | BackendError::ShortOfDisk
                     | BackendError::RpoLimit
+                    | BackendError::NoQuorum
                     | BackendError::Unavailable { maybe_applied: false }),
                 ) => {
                     self.refused = Some(error);

@@ -56,7 +56,7 @@ pub fn shown(before: &TableRecord, after: &TableRecord) -> (TableRecord, Underwa
     table.definition.class = before.definition.class;
     table.definition.overrides.clone_from(&before.definition.overrides);
     // The first replica makes the table a global one that has none yet.
-    let none = |made: &GlobalSnapshot| GlobalSnapshot { replicas: BTreeMap::new(), ..*made };
+    let none = |made: &GlobalSnapshot| GlobalSnapshot { replicas: BTreeMap::new(), ..made.clone() };
     table.global = before.global.clone().or_else(|| after.global.as_ref().map(none));
     let is_billed_alike = before.definition.billing == after.definition.billing;
     if is_billed_alike {

@@ -59,7 +59,8 @@ impl GlobalState {
             Command::RaiseFeatureLevel { level, confirmed } => {
                 self.raise_feature_level(*level, confirmed)
             }
-            Command::CreateGlobalTable { .. }
+            Command::Strong { .. }
+            | Command::CreateGlobalTable { .. }
             | Command::AddReplica { .. }
             | Command::ReplicaActive { .. }
             | Command::ReplicaFailed { .. }
@@ -276,6 +277,8 @@ impl GlobalState {
         let node = self.nodes.get_mut(&id).ok_or(Refusal::NodeNotFound)?;
         if !node.state.is_removed() {
             node.state = NodeState::Removed { replaced_by };
+            let region = node.region.clone();
+            self.release_strong_tables(&region);
         }
         Ok(Done::Changed)
     }

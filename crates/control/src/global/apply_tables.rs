@@ -18,6 +18,20 @@ impl GlobalState {
     /// Applies a command about a global table; other commands change nothing.
     pub(super) fn apply_to_tables(&mut self, command: &Command) -> CommandResult {
         match command {
+            Command::Strong { name, table, since_ms, change } => {
+                self.change_strong(name, *table, *since_ms, change)
+            }
+            Command::CreateGlobalTable { name, .. }
+            | Command::AddReplica { name, .. }
+            | Command::ReplicaActive { name, .. }
+            | Command::ReplicaFailed { name, .. }
+            | Command::RemoveReplica { name, .. }
+            | Command::ReplicaRemoved { name, .. }
+            | Command::SetRpoLimit { name, .. }
+                if self.tables.get(name).is_some_and(|table| table.strong.is_some()) =>
+            {
+                Err(Refusal::Strong)
+            }
             Command::CreateGlobalTable { name, table, definition, region, at_ms } => {
                 let home = Replica { status: ReplicaStatus::Active, since_ms: *at_ms };
                 self.create_global_table(name, *table, definition, (region, home))
@@ -67,7 +81,7 @@ impl GlobalState {
             return Err(Refusal::RegionNotFound);
         }
         let named = self.tables.get(name);
-        if let Some(known) = named.or_else(|| self.table_by_id(id)) {
+        if let Some(known) = named.or_else(|| self.tables.by_id(id)) {
             let same = named.is_some()
                 && known.table == id
                 && known.replicas.get(region).is_some_and(|r| r.status == ReplicaStatus::Active);
@@ -81,6 +95,7 @@ impl GlobalState {
             replicas: BTreeMap::from([(region.to_owned(), home)]),
             version: 1,
             rpo_limit: None,
+            strong: None,
         };
         self.tables.insert(name.to_owned(), table);
         Ok(Done::Version(1))
@@ -190,6 +205,9 @@ impl GlobalState {
         if table.version != expected_version {
             return Err(Refusal::StaleVersion { current: table.version });
         }
+        if table.strong.is_some() && definition.ttl.is_some() {
+            return Err(Refusal::Strong);
+        }
         if table.definition.key != definition.key {
             return Err(Refusal::KeysChanged);
         }
@@ -213,13 +231,13 @@ impl GlobalState {
 }
 
 impl GlobalTable {
-    fn changed(&mut self) -> Done {
+    pub(super) fn changed(&mut self) -> Done {
         self.version += 1;
         Done::Version(self.version)
     }
 }
 
 /// The part of a definition that all replicas share.
-fn shared(definition: &TableDefinition) -> TableDefinition {
+pub(super) fn shared(definition: &TableDefinition) -> TableDefinition {
     TableDefinition { deletion_protection: false, ..definition.clone() }
 }

@@ -159,6 +159,15 @@ pub enum Command {
         table: TableId,
         limit: Option<RpoLimit>,
     },
+    /// Requires `Feature::StrongTables`.
+    Strong {
+        name: String,
+        #[serde(with = "stored::id")]
+        table: TableId,
+        /// Protects a later conversion from a delayed command.
+        since_ms: u64,
+        change: super::StrongChange,
+    },
 }
 
 stored::stored!(Command);
@@ -276,6 +285,9 @@ pub enum Refusal {
     /// The command is above the cluster's feature level.
     #[error("the cluster's feature level is too low: run `meridian admin upgrade finalize`")]
     NotFinalized,
+    /// The change does not apply to a strong table, or the table cannot become one.
+    #[error("not possible for a table with multi-region strong consistency")]
+    Strong,
 }
 
 /// The answer to a command.

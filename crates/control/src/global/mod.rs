@@ -19,14 +19,17 @@ mod command;
 mod refound;
 mod silence;
 mod status;
+mod strong;
 #[cfg(test)]
 pub(crate) mod tests;
 
+use crate::strong::Strong;
 pub use claims::Claim;
 pub use command::{Command, CommandResult, Done, Refusal};
 use refound::Predecessors;
 pub use silence::{AutoPolicy, Silence};
 pub use status::RegionStatus;
+pub use strong::StrongChange;
 
 use crate::feature_level::FeatureLevel;
 use crate::identities::Identities;
@@ -107,6 +110,8 @@ pub struct GlobalTable {
     pub version: u64,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rpo_limit: Option<RpoLimit>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub strong: Option<Strong>,
 }
 
 impl HasTableId for GlobalTable {
@@ -123,6 +128,7 @@ impl GlobalTable {
             version: self.version,
             replicas: self.replicas.iter().map(status).collect(),
             rpo_limit: self.rpo_limit,
+            strong: self.strong.clone(),
         }
     }
 }
@@ -245,18 +251,19 @@ impl GlobalState {
         &self.tables
     }
 
-    /// The global table of an id.
+    /// The asynchronously replicated table of an id.
     pub fn table_by_id(&self, id: TableId) -> Option<&GlobalTable> {
-        self.tables.by_id(id)
+        self.tables.by_id(id).filter(|table| table.strong.is_none())
     }
 
-    /// The global tables that have or should have a replica in `region`, by name.
+    /// The asynchronously replicated tables that have or should have a replica in `region`, by name.
     pub fn tables_of<'a>(
         &'a self,
         region: &'a str,
     ) -> impl Iterator<Item = (&'a String, &'a GlobalTable, Replica)> + 'a {
         self.tables
             .iter()
+            .filter(|(_, table)| table.strong.is_none())
             .filter_map(move |(name, table)| Some((name, table, *table.replicas.get(region)?)))
     }
 }

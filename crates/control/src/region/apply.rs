@@ -115,6 +115,7 @@ impl RegionState {
                 self.partition_replicas(*partition, *expected_epoch, replicas)
             }
             Command::Split(command) => self.split(command),
+            Command::Strong(command) => self.change_strong(command),
             Command::JoinNode { node, zone, addresses } => self.join_node(*node, zone, addresses),
             Command::DrainNode { node } => self.drain_node(*node),
             Command::ActivateNode { node } => self.activate_node(*node),
@@ -160,14 +161,17 @@ impl RegionState {
         if let Some(backup) = new.restore.and_then(own_backup) {
             self.check_restorable(backup)?;
         }
-        if !self.placement_fits(new.partitions) {
+        let joined = new.global.and_then(|global| global.strong.as_ref());
+        if joined.is_none() && !self.placement_fits(new.partitions) {
             return Err(Refusal::StalePlacement);
         }
         let mut own = LocalSettings::default();
         new.own.iter().try_for_each(|change| own.change(change, new.created_ms))?;
         let id = self.claim_table_id(region, new.forced)?;
-        let partitions: Vec<PartitionId> =
-            new.partitions.iter().map(|p| self.add_partition(id, p)).collect();
+        let partitions: Vec<PartitionId> = match joined {
+            Some(strong) => self.add_strong_partitions(id, strong),
+            None => new.partitions.iter().map(|p| self.add_partition(id, p)).collect(),
+        };
         let restore = new.restore.map(|source| Restore::begin(source.clone(), &partitions));
         let definition = new.definition.clone();
         let mut record = TableRecord {
@@ -317,6 +321,7 @@ impl RegionState {
     fn set_global(&mut self, id: TableId, global: Option<&GlobalSnapshot>) -> CommandResult {
         let own = self.name.clone();
         let table = self.table_mut(id)?;
+        table.check_mode(global, &own)?;
         table.global = global.cloned();
         if global.is_none() {
             table.leave_replicas(&own);
@@ -339,6 +344,9 @@ impl RegionState {
             TableStatus::Creating | TableStatus::Updating => {
                 return Err(Refusal::InUse { status: table.status });
             }
+        }
+        if table.strong().is_some() {
+            return Err(Refusal::Replicated);
         }
         if table.definition.deletion_protection && !force {
             return Err(Refusal::DeletionProtected);

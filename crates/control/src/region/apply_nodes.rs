@@ -28,7 +28,8 @@ impl RegionState {
         if partition.stage.is_in_split() {
             return Err(Refusal::SplitBusy);
         }
-        if !self.change_fits(&partition.replicas, replicas) {
+        let has_voters = !replicas.voters.is_empty() || self.strong_of(partition).is_some();
+        if !has_voters || !self.change_fits(&partition.replicas, replicas) {
             return Err(Refusal::StalePlacement);
         }
         let partition = self.partitions.get_mut(&id).ok_or(Refusal::PartitionNotFound)?;
@@ -47,8 +48,7 @@ impl RegionState {
             before.holds(*node)
                 || self.nodes.get(node).is_some_and(|known| known.state.takes_replicas())
         };
-        !after.voters.is_empty()
-            && distinct.len() == all.len()
+        distinct.len() == all.len()
             && after.learners.iter().all(|l| l.replaces.is_none_or(replaced))
             && distinct.iter().all(allowed)
     }

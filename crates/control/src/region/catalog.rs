@@ -68,7 +68,7 @@ impl Catalog {
     ) -> impl Iterator<Item = &'a Arc<TableRecord>> + 'a {
         // No table has an empty name.
         let tables = self.state.tables().after(after.unwrap_or_default());
-        tables.map(|(_, table)| table.as_arc()).filter(|table| table.index_of.is_none())
+        tables.map(|(_, table)| table.as_arc()).filter(|table| table.is_visible())
     }
 
     /// The partition of that id.

@@ -130,6 +130,8 @@ pub enum Command {
     Backup(BackupCommand),
     /// Requires `Feature::Splits`.
     Split(super::SplitCommand),
+    /// Requires `Feature::StrongTables`.
+    Strong(super::StrongCommand),
     Export(ExportCommand),
     Import(ImportCommand),
     /// All items of a table's partition are in an index.

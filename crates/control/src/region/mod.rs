@@ -33,6 +33,7 @@ mod settings;
 #[cfg(test)]
 mod split_tests;
 mod splits;
+mod strong;
 mod swap;
 #[cfg(test)]
 mod swap_tests;
@@ -59,6 +60,7 @@ pub use restores::{
 };
 pub use settings::{IndexChange, OnDemandChange, Setting, TableSettings};
 pub use splits::{FINDINGS_KEPT_MS, Sealed, Split, SplitCommand, Stage};
+pub use strong::StrongCommand;
 
 use crate::node::{NodeAddresses, NodeState};
 use crate::rpo_limit::RpoLimit;
@@ -409,7 +411,7 @@ impl RegionState {
 
     /// True for a partition that is made by an entry which this node has not applied yet.
     pub const fn is_to_come(&self, id: PartitionId) -> bool {
-        id.0 >= self.next_partition
+        id.counter() >= self.next_partition
     }
 
     /// The last log index applied.

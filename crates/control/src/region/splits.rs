@@ -206,7 +206,10 @@ impl RegionState {
         leader: NodeId,
     ) -> CommandResult {
         let table = self.table_by_id(parent.table).ok_or(Refusal::TableNotFound)?;
-        if !self.may_split(table) || !parent.replicas.learners.is_empty() {
+        if !self.may_split(table)
+            || !parent.replicas.learners.is_empty()
+            || parent.id.is_cluster_wide()
+        {
             return Err(Refusal::SplitBusy);
         }
         let ranges = parent.range.split_at(key).ok_or(Refusal::StalePlacement)?;
@@ -221,7 +224,11 @@ impl RegionState {
         range: KeyRange,
         leader: NodeId,
     ) -> PartitionId {
-        let id = PartitionId(self.next_partition);
+        let is_strong = self.table_by_id(parent.table).is_some_and(|it| it.strong().is_some());
+        let id = match self.region.filter(|_| is_strong) {
+            Some(region) => PartitionId::cluster_wide(region, self.next_partition),
+            None => PartitionId(self.next_partition),
+        };
         self.next_partition += 1;
         let child = PartitionRecord {
             id,

@@ -114,7 +114,8 @@ impl Node {
             | Err(
                 BackendError::Unavailable { maybe_applied: false }
                 | BackendError::ShortOfDisk
-                | BackendError::RpoLimit,
+                | BackendError::RpoLimit
+                | BackendError::NoQuorum,
             ) => TokenPhase::Failed,
             Ok(_) | Err(_) => TokenPhase::Done,
         };

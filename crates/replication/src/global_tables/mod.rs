@@ -1,4 +1,5 @@
 //! Adding and removing the replicas of global tables.
 
 pub mod replicas;
+mod strong;
 pub mod table_replicas;

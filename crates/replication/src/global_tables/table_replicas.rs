@@ -51,6 +51,7 @@ impl Replication {
         changes: Vec<ReplicaChange>,
     ) -> Result<(), ChangeError> {
         let table = self.record(name)?;
+        self.check_not_strong(name, &table)?;
         let at_ms = self.options.clock.now_ms();
         for change in &changes {
             self.check_there(name, table.id, change).await?;
@@ -181,7 +182,7 @@ impl Replication {
     }
 
     /// Refuses a replica that its region cannot make or must not lose.
-    async fn check_there(
+    pub(super) async fn check_there(
         &self,
         name: &str,
         table: TableId,
@@ -261,7 +262,7 @@ impl Replication {
 
     /// The table with this name in another region, as one of its nodes reports it. Also `None` if
     /// only nodes of release 0.1.0 respond, because they do not support the request.
-    async fn table_there(
+    pub(super) async fn table_there(
         &self,
         region: &str,
         name: &str,
@@ -284,7 +285,7 @@ impl Replication {
     }
 
     /// Shows the replicas of a global table in this region's catalog.
-    async fn note_global(&self, name: &str) -> Result<(), ChangeError> {
+    pub(super) async fn note_global(&self, name: &str) -> Result<(), ChangeError> {
         let global = self.control.global_state();
         let Some(table) = global.tables().get(name) else { return Ok(()) };
         let snapshot = Some(table.snapshot());

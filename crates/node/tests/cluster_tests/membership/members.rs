@@ -97,7 +97,12 @@ async fn a_node_that_lags_in_the_global_group_does_not_delete_a_global_table_as_
     futures_util::future::join(cluster.node(2).stop(), cluster.node(3).stop()).await;
     // What another node of the region records once it has added a replica.
     let replicas = ["region-1", "region-2"].map(|name| (name.to_owned(), ReplicaStatus::Active));
-    let global = Some(GlobalSnapshot { version: 3, replicas: replicas.into(), rpo_limit: None });
+    let global = Some(GlobalSnapshot {
+        version: 3,
+        replicas: replicas.into(),
+        rpo_limit: None,
+        strong: None,
+    });
     let node = cluster.node(1);
     let shown = Command::SetGlobal { table: node.table("t").unwrap().id, global };
     answered(async || node.control.region(&shown).await).await.unwrap();

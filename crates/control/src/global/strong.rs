@@ -1,0 +1,219 @@
+//! Applies committed commands to the global state: strong tables.
+//!
+//! # Invariants
+//!
+//! - The record of a strong table stays until every other region has deleted its copy or has been removed, so a
+//!   region that was away always learns that the table left it.
+//!
+//! Tested by `planner/strong_tests.rs`.
+
+use super::apply_tables::shared;
+use super::{CommandResult, Done, GlobalState, GlobalTable, Refusal, Replica};
+use crate::feature_level::Feature;
+use crate::strong::{Phase, REGIONS, STRONG_TABLES_MAX, Strong, StrongPartition, voters_wanted};
+use crate::table::{GlobalSnapshot, ReplicaStatus, TableDefinition};
+use meridian_base::TableId;
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum StrongChange {
+    /// Creates the record: of a new conversion, or of one that a replaced global group has forgotten.
+    Record {
+        definition: Box<TableDefinition>,
+        replicas: BTreeMap<String, ReplicaStatus>,
+        strong: Box<Strong>,
+    },
+    /// The home region publishes the partitions that the others are to join.
+    Partitions(Vec<StrongPartition>),
+    /// The region has its voters in every partition.
+    Joined {
+        region: String,
+    },
+    /// The region has another table of that name.
+    Failed {
+        region: String,
+    },
+    Advance(Phase),
+    /// The region has deleted its copy.
+    Left {
+        region: String,
+    },
+}
+
+impl GlobalState {
+    pub fn strong_tables(&self) -> impl Iterator<Item = (&String, &GlobalTable, &Strong)> {
+        self.tables.iter().filter_map(|(name, table)| Some((name, table, table.strong.as_ref()?)))
+    }
+
+    /// The voters that a region should have in each partition of a strong table.
+    pub fn voters_wanted(&self, table: &GlobalSnapshot, region: &str) -> usize {
+        let nodes = |region| self.nodes_of(region).count();
+        let stays = |other: &&str| table.strong.as_ref().is_some_and(|strong| strong.admits(other));
+        let others = table.statuses().map(|(other, _)| other).filter(|other| *other != region);
+        voters_wanted(nodes(region), others.filter(stays).map(nodes))
+    }
+
+    pub(super) fn change_strong(
+        &mut self,
+        name: &str,
+        id: TableId,
+        since_ms: u64,
+        change: &StrongChange,
+    ) -> CommandResult {
+        if !self.feature_level().allows(Feature::StrongTables) {
+            return Err(Refusal::NotFinalized);
+        }
+        let is_meant = |table: &&GlobalTable| {
+            table.table == id && table.strong.as_ref().is_some_and(|it| it.since_ms == since_ms)
+        };
+        let Some(mut table) = self.tables.get(name).filter(is_meant).cloned() else {
+            let StrongChange::Record { definition, replicas, strong } = change else {
+                return Err(Refusal::TableNotFound);
+            };
+            let replica = |(region, status): (&String, &ReplicaStatus)| {
+                (region.clone(), Replica { status: *status, since_ms })
+            };
+            let table = GlobalTable {
+                table: id,
+                definition: shared(definition),
+                replicas: replicas.iter().map(replica).collect(),
+                version: 0,
+                rpo_limit: None,
+                strong: Some(Strong::clone(strong)),
+            };
+            self.check_new_strong(name, &table)?;
+            return Ok(self.store_strong(name, table));
+        };
+        table.change_strong(change)?;
+        Ok(self.store_strong(name, table))
+    }
+
+    fn check_new_strong(&self, name: &str, table: &GlobalTable) -> Result<(), Refusal> {
+        if let Some(known) = self.tables.get(name).or_else(|| self.tables.by_id(table.table)) {
+            return Err(Refusal::TableExists { table: known.table });
+        }
+        table.definition.check().map_err(Refusal::Definition)?;
+        let snapshot = table.snapshot();
+        let regions: BTreeSet<&str> = snapshot.statuses().map(|(region, _)| region).collect();
+        if !regions.iter().all(|region| self.regions.contains_key(*region)) {
+            return Err(Refusal::RegionNotFound);
+        }
+        let is_supported = regions.len() == REGIONS
+            && snapshot.statuses().count() == REGIONS
+            && table.definition.ttl.is_none()
+            && table.definition.local_indexes.is_empty();
+        if !is_supported {
+            return Err(Refusal::Strong);
+        }
+        if self.strong_tables().count() >= STRONG_TABLES_MAX {
+            return Err(Refusal::LimitExceeded);
+        }
+        Ok(())
+    }
+
+    /// Stores a record, or removes it once only the keeper is left. A region without nodes has no copy: it leaves a
+    /// table whose conversion was undone, and joins any other again if it is rebuilt.
+    fn store_strong(&mut self, name: &str, mut table: GlobalTable) -> Done {
+        let snapshot = table.snapshot();
+        let Some(phase) = snapshot.strong.as_ref().map(|strong| &strong.phase) else {
+            return Done::Changed;
+        };
+        for (region, status) in snapshot.statuses() {
+            if self.nodes_of(region).next().is_some() {
+                continue;
+            }
+            if phase.is_ended() {
+                table.drop_region(region);
+            } else if status == ReplicaStatus::Active {
+                table.set_status(region, ReplicaStatus::Creating);
+            }
+        }
+        let is_keeper = |(region, _)| Some(region) == phase.keeper();
+        if phase.is_ended() && table.snapshot().statuses().all(is_keeper) {
+            self.tables.remove(name);
+            return Done::Changed;
+        }
+        if self.tables.get(name) == Some(&table) {
+            return Done::Version(table.version);
+        }
+        let done = table.changed();
+        self.tables.insert(name.to_owned(), table);
+        done
+    }
+
+    /// Called when a region has lost a node, which may have been its last.
+    pub(super) fn release_strong_tables(&mut self, region: &str) {
+        if self.nodes_of(region).next().is_none() {
+            let all = self.strong_tables().map(|(name, table, _)| (name.clone(), table.clone()));
+            for (name, table) in all.collect::<Vec<_>>() {
+                self.store_strong(&name, table);
+            }
+        }
+    }
+}
+
+impl GlobalTable {
+    /// The status of a region's replica, or of its witness.
+    pub fn status_in(&self, region: &str) -> Option<ReplicaStatus> {
+        let witness = self.strong.as_ref().and_then(|strong| strong.witness.as_ref());
+        let witness = witness.filter(|witness| witness.region == region).map(|it| it.status);
+        witness.or_else(|| Some(self.replicas.get(region)?.status))
+    }
+
+    fn set_status(&mut self, region: &str, status: ReplicaStatus) {
+        let witness = self.strong.as_mut().and_then(|strong| strong.witness.as_mut());
+        if let Some(witness) = witness.filter(|witness| witness.region == region) {
+            witness.status = status;
+        } else if let Some(replica) = self.replicas.get_mut(region) {
+            replica.status = status;
+        }
+    }
+
+    fn drop_region(&mut self, region: &str) {
+        self.replicas.remove(region);
+        self.definition.drop_replica(region);
+        if let Some(strong) = &mut self.strong {
+            strong.witness.take_if(|witness| witness.region == region);
+        }
+    }
+
+    fn change_strong(&mut self, change: &StrongChange) -> Result<(), Refusal> {
+        let before = self.snapshot();
+        let strong = self.strong.as_mut().ok_or(Refusal::TableNotFound)?;
+        match change {
+            StrongChange::Record { .. } => {}
+            StrongChange::Partitions(partitions) if strong.partitions.is_empty() => {
+                strong.partitions.clone_from(partitions);
+            }
+            StrongChange::Partitions(_) => {}
+            StrongChange::Joined { region } => self.end_creating(region, ReplicaStatus::Active),
+            StrongChange::Failed { region } => {
+                self.end_creating(region, ReplicaStatus::CreationFailed);
+            }
+            StrongChange::Advance(phase) => {
+                let keeper = phase.keeper().filter(|keeper| self.replicas.contains_key(*keeper));
+                let keeper = keeper.filter(|_| phase.follows(&strong.phase));
+                let keeper = keeper.ok_or(Refusal::Strong)?;
+                strong.phase = phase.clone();
+                for (region, _) in before.statuses() {
+                    let stays = region == keeper;
+                    let status =
+                        if stays { ReplicaStatus::Active } else { ReplicaStatus::Deleting };
+                    self.set_status(region, status);
+                }
+            }
+            StrongChange::Left { region } if strong.phase.is_ended() && !strong.admits(region) => {
+                self.drop_region(region);
+            }
+            StrongChange::Left { .. } => return Err(Refusal::Strong),
+        }
+        Ok(())
+    }
+
+    fn end_creating(&mut self, region: &str, status: ReplicaStatus) {
+        if self.status_in(region) == Some(ReplicaStatus::Creating) {
+            self.set_status(region, status);
+        }
+    }
+}

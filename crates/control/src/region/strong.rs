@@ -1,0 +1,140 @@
+//! A region's part of a strong table. Its partition records list only the region's own replicas.
+//!
+//! # Invariants
+//!
+//! - A table stops being strong only in the region that keeps it, by the phase `Ended`. A global state that lacks the
+//!   conversion changes nothing.
+//!
+//! Tested by `planner/strong_tests.rs`.
+
+use super::apply::NewTable;
+use super::{
+    CommandResult, Done, PartitionRecord, Refusal, RegionState, Replicas, Stage, TableRecord,
+};
+use crate::shared::Shared;
+use crate::stored;
+use crate::strong::{Strong, WITNESS_SUFFIX};
+use crate::table::{GlobalSnapshot, TableDefinition, TableStatus};
+use meridian_base::{PartitionId, TableId};
+use serde::{Deserialize, Serialize};
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum StrongCommand {
+    /// Creates the table with the published partitions and no replicas. The planner adds them as learners.
+    Join {
+        name: String,
+        #[serde(with = "stored::id")]
+        table: TableId,
+        definition: Box<TableDefinition>,
+        global: Box<GlobalSnapshot>,
+        created_ms: u64,
+    },
+    /// Begins to delete a table whose groups have left the region.
+    Leave {
+        #[serde(with = "stored::id")]
+        table: TableId,
+        since_ms: u64,
+    },
+}
+
+impl TableRecord {
+    /// The conversion, for as long as the table's groups may have members in other regions.
+    pub fn strong(&self) -> Option<&Strong> {
+        self.global.as_ref()?.strong.as_ref().filter(|strong| !strong.phase.is_ended())
+    }
+
+    pub fn is_witness(&self) -> bool {
+        self.name.ends_with(WITNESS_SUFFIX)
+    }
+
+    /// Whether clients know the table.
+    pub fn is_visible(&self) -> bool {
+        self.index_of.is_none() && !self.is_witness()
+    }
+
+    /// Whether the region `own` may replace its copy of the global record by `next`.
+    pub(crate) fn check_mode(
+        &self,
+        next: Option<&GlobalSnapshot>,
+        own: &str,
+    ) -> Result<(), Refusal> {
+        let Some(now) = self.global.as_ref().and_then(|global| global.strong.as_ref()) else {
+            return Ok(());
+        };
+        let next = next.and_then(|global| global.strong.as_ref());
+        let fits = match next.filter(|next| next.since_ms == now.since_ms) {
+            Some(next) => {
+                next.phase.follows(&now.phase) && (!next.phase.is_ended() || next.admits(own))
+            }
+            None => now.phase.is_ended(),
+        };
+        if fits { Ok(()) } else { Err(Refusal::Replicated) }
+    }
+}
+
+impl RegionState {
+    /// The conversion, if the partition's group may have members in other regions.
+    pub fn strong_of(&self, partition: &PartitionRecord) -> Option<&Strong> {
+        let table = partition.id.is_cluster_wide().then(|| self.table_by_id(partition.table))?;
+        table?.strong()
+    }
+
+    pub fn is_strong(&self, partition: PartitionId) -> bool {
+        partition.is_cluster_wide()
+            && self.partitions.get(&partition).is_some_and(|it| self.strong_of(it).is_some())
+    }
+
+    pub(super) fn change_strong(&mut self, command: &StrongCommand) -> CommandResult {
+        match command {
+            StrongCommand::Join { name, table, definition, global, created_ms } => {
+                if global.strong.as_ref().is_none_or(|strong| strong.partitions.is_empty()) {
+                    return Err(Refusal::StalePlacement);
+                }
+                let new = NewTable {
+                    definition,
+                    partitions: &[],
+                    forced: Some(*table),
+                    global: Some(global),
+                    own: &[],
+                    restore: None,
+                    created_ms: *created_ms,
+                };
+                self.create_table(name, &new)
+            }
+            StrongCommand::Leave { table: id, since_ms } => {
+                let table = self.table_mut(*id)?;
+                if table.strong().is_none_or(|strong| strong.since_ms != *since_ms) {
+                    return Err(Refusal::TableNotFound);
+                }
+                table.status = TableStatus::Deleting;
+                self.delete_indexes(*id);
+                // Without members in the groups, the region could never finish them.
+                self.backups.retain(|_, backup| backup.table != *id || backup.is_available());
+                Ok(Done::Table(*id))
+            }
+        }
+    }
+
+    pub(super) fn add_strong_partitions(
+        &mut self,
+        table: TableId,
+        strong: &Strong,
+    ) -> Vec<PartitionId> {
+        for partition in &strong.partitions {
+            let record = PartitionRecord {
+                id: partition.id,
+                table,
+                range: partition.range.clone(),
+                replicas: Replicas::default(),
+                epoch: 1,
+                first_leader: None,
+                stage: Stage::Active,
+                parent: None,
+            };
+            self.partitions.insert(record.id, Shared::new(record));
+            // Keeps `is_to_come` true to its name.
+            self.next_partition = self.next_partition.max(partition.id.counter() + 1);
+        }
+        strong.partitions.iter().map(|partition| partition.id).collect()
+    }
+}

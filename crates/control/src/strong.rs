@@ -1,0 +1,161 @@
+//! What the control groups record about a strong table, each of whose partitions is one Raft group across three
+//! regions. See `docs/internals/strong.md`.
+//!
+//! # Invariants
+//!
+//! - The phase of a conversion only advances, in the global state and in every catalog.
+//! - A change of voters never gives one region the majority of a group in which no region had it.
+//!
+//! Tested below and by `planner/strong_tests.rs`.
+
+use crate::stored;
+use crate::table::{ReplicaStatus, TableDefinition};
+use meridian_base::PartitionId;
+use meridian_model::KeyRange;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// Strong tables in a cluster. Their partitions never sleep, and each sends its own heartbeats to other regions.
+pub const STRONG_TABLES_MAX: usize = 32;
+/// The regions of a strong table, including a witness.
+pub const REGIONS: usize = 3;
+/// The voters of a partition in a region that has enough nodes.
+pub const VOTERS_PER_REGION: usize = 3;
+/// Ends the name of a witness's copy. No client can name such a table.
+pub(crate) const WITNESS_SUFFIX: &str = "#witness";
+
+/// One conversion of a table to strong consistency.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Strong {
+    /// When it was requested, ms since the Unix epoch. Distinguishes conversions of the same table.
+    pub since_ms: u64,
+    /// The region that had the table before.
+    pub home: String,
+    pub witness: Option<Witness>,
+    /// The longest round trip from the home region at that time. The groups derive their timeouts from it.
+    pub round_trip_ms: u64,
+    /// In the order of their ranges; empty until all partitions of the home region have cluster-wide ids.
+    pub partitions: Vec<StrongPartition>,
+    pub phase: Phase,
+}
+
+/// A region that votes and stores every item, but serves no clients.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Witness {
+    pub region: String,
+    pub status: ReplicaStatus,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StrongPartition {
+    #[serde(with = "stored::id")]
+    pub id: PartitionId,
+    #[serde(with = "stored::range")]
+    pub range: KeyRange,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Phase {
+    /// The groups span the regions, or are growing into them.
+    Shared,
+    /// The groups are shrinking into the region that keeps the table.
+    Ending { keeper: String },
+    /// Every group has committed a membership within that region, so the others may delete their replicas.
+    Ended { keeper: String },
+}
+
+impl Phase {
+    /// Whether this phase is `earlier` or can follow it.
+    pub fn follows(&self, earlier: &Phase) -> bool {
+        match earlier {
+            Phase::Shared => true,
+            Phase::Ending { keeper } => self.keeper() == Some(keeper),
+            Phase::Ended { .. } => self == earlier,
+        }
+    }
+
+    pub fn keeper(&self) -> Option<&str> {
+        match self {
+            Phase::Shared => None,
+            Phase::Ending { keeper } | Phase::Ended { keeper } => Some(keeper),
+        }
+    }
+
+    pub fn is_ended(&self) -> bool {
+        matches!(self, Phase::Ended { .. })
+    }
+}
+
+impl Strong {
+    pub fn is_witness(&self, region: &str) -> bool {
+        self.witness.as_ref().is_some_and(|witness| witness.region == region)
+    }
+
+    /// Whether a region that takes part may still add members to the groups.
+    pub fn admits(&self, region: &str) -> bool {
+        self.phase.keeper().is_none_or(|keeper| keeper == region)
+    }
+
+    /// The name of the table in a region's catalog.
+    pub fn name_in(&self, region: &str, name: &str) -> String {
+        if self.is_witness(region) { format!("{name}{WITNESS_SUFFIX}") } else { name.to_owned() }
+    }
+
+    /// The definition of the table in a region's catalog. A witness has no indexes and no stream.
+    pub fn definition_in(&self, region: &str, shared: &TableDefinition) -> TableDefinition {
+        let mut definition = shared.clone();
+        if self.is_witness(region) {
+            definition.global_indexes.clear();
+            definition.overrides.clear();
+            definition.scaling.clear();
+            definition.stream = None;
+            definition.drop_unused_attributes();
+        }
+        definition
+    }
+}
+
+/// The voters that a region with `own` nodes should have, given the nodes of the other regions. The other two must
+/// form a majority without it. If only one other region is left, both get the same number.
+pub fn voters_wanted(own: usize, others: impl IntoIterator<Item = usize>) -> usize {
+    let others = others.into_iter().filter(|nodes| *nodes > 0);
+    let others: Vec<usize> = others.map(|nodes| nodes.min(VOTERS_PER_REGION)).collect();
+    let most = match others[..] {
+        [] => VOTERS_PER_REGION,
+        [other] => other,
+        _ => others.iter().sum::<usize>() - 1,
+    };
+    own.min(most).min(VOTERS_PER_REGION)
+}
+
+/// The region that could commit a write alone, given the number of voters in each.
+pub fn majority_region<R>(voters: &BTreeMap<R, usize>) -> Option<&R> {
+    let all: usize = voters.values().sum();
+    voters.iter().find(|(_, count)| **count * 2 > all).map(|(region, _)| region)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn any_two_regions_form_a_majority() {
+        for nodes in (0..64).map(|n| [n % 4 + 1, n / 4 % 4 + 1, n / 16 + 1]) {
+            let wanted = |at: usize| voters_wanted(nodes[at], [1, 2].map(|d| nodes[(at + d) % 3]));
+            let voters = [0, 1, 2].map(wanted);
+            let all: usize = voters.iter().sum();
+            assert!(voters.iter().all(|own| *own > 0 && own * 2 < all), "{nodes:?}: {voters:?}");
+        }
+        assert_eq!(voters_wanted(5, [3, 4]), 3);
+        assert_eq!(voters_wanted(3, [2, 0]), 2);
+    }
+
+    #[test]
+    fn a_phase_neither_goes_back_nor_changes_its_keeper() {
+        let ending = |keeper: &str| Phase::Ending { keeper: keeper.to_owned() };
+        let ended = |keeper: &str| Phase::Ended { keeper: keeper.to_owned() };
+        assert!(ending("a").follows(&Phase::Shared) && ended("a").follows(&ending("a")));
+        assert!(!Phase::Shared.follows(&ending("a")) && !ending("a").follows(&ended("a")));
+        assert!(!ending("b").follows(&ending("a")) && !ended("b").follows(&ending("a")));
+    }
+}
