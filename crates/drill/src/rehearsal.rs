@@ -300,3 +300,11 @@ async fn stale_reads_are_found() {
     assert_eq!(number(&report["trials"][0], "lost"), 0.0);
     assert!(page.contains("is not linearizable"), "{page}");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn asynchronous_replication_does_not_pass_for_strong() {
+    let line = "evacuate --consistency strong --witness third";
+    let (report, page, passed) = drilled(Plant::Nothing, line).await;
+    assert!(!passed && page.contains("is not linearizable"), "{report}");
+    assert_eq!(report["summary"]["leaders_in_region_percent"]["p50"], 100.0);
+}

@@ -81,9 +81,12 @@ async fn perform(
     shell: &Shell,
     report: &mut Report,
 ) -> anyhow::Result<()> {
-    common.consistency.check()?;
-    // Clients measure true time, and the limit applies to the clocks of the nodes.
-    if scenario.chaos.is_none() && !scenario.has_clock_fault() {
+    anyhow::ensure!(
+        !(common.consistency.is_strong() && scenario.workload == Workload::Transactions),
+        "strong tables do not support transactions; use --consistency eventual or bounded"
+    );
+    // Clients measure true time, and an RPO limit applies to the clocks of the nodes.
+    if common.consistency.is_strong() || scenario.chaos.is_none() && !scenario.has_clock_fault() {
         let stated = scenario.objectives.rpo_max.into_iter();
         scenario.objectives.rpo_max = stated.chain(common.consistency.rpo_max()).min();
     }
@@ -150,13 +153,13 @@ fn regions(
     shell: &Shell,
 ) -> anyhow::Result<Vec<String>> {
     let is_about_regions = scenario.workload == Workload::Writes;
-    let is_bounded = common.consistency.limit().is_some();
+    let needs_regions = common.consistency.rpo_max().is_some();
     let mut names = match &shell.cluster {
         Some(file) => {
             Cluster::read_whole(file, None)?.regions.into_iter().map(|region| region.name).collect()
         }
         None if !common.regions.is_empty() => common.regions.clone(),
-        None if is_about_regions || is_bounded || scenario.has_clock_fault() => {
+        None if is_about_regions || needs_regions || scenario.has_clock_fault() => {
             REGIONS.map(str::to_owned).to_vec()
         }
         None => vec![REGIONS[0].to_owned()],
@@ -171,7 +174,7 @@ fn regions(
         !(scenario.is_preset && is_about_regions) || names.len() > 1,
         "a region can only be left for another one"
     );
-    anyhow::ensure!(!is_bounded || names.len() > 1, "--consistency bounded needs a second region");
+    common.consistency.check(&names.iter().map(String::as_str).collect::<Vec<_>>())?;
     Ok(names)
 }
 
@@ -198,8 +201,9 @@ async fn announce(stage: &Stage, shell: &Shell, report: &mut Report) -> anyhow::
 async fn trials(stage: &mut Stage, trials: &mut Vec<TrialReport>) -> anyhow::Result<()> {
     stage.progress.say(&format!("table {}", stage.table));
     stage.operator.record_table(&stage.table)?;
-    table::prepare(&stage.cluster()?, &stage.home, &stage.table, stage.load.indexes).await?;
-    if let Some(limit) = stage.common.consistency.limit() {
+    let (indexes, consistency) = (stage.load.indexes, &stage.common.consistency);
+    table::prepare(&stage.cluster()?, &stage.home, &stage.table, indexes, consistency).await?;
+    if let Some(limit) = consistency.limit() {
         rpo_limit::set(&stage.cluster()?, &stage.table, Some(limit)).await?;
     }
     let (workload, mut history) = (stage.scenario.workload, transactions::History::default());

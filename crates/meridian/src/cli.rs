@@ -15,7 +15,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-pub use meridian_drill::cli::args::span;
+pub use meridian_drill::cli::durations::span;
 pub use meridian_drill::{Output, Shell};
 
 const GLOBAL: &str = "Global options";

@@ -4,7 +4,7 @@
 use super::plan::{Plan, Work};
 use crate::scenarios::REGION_LOSS;
 use crate::visit::{Refusal, Visit};
-use meridian_drill::cli::args::rpo_limit;
+use meridian_drill::cli::durations::rpo_limit;
 use meridian_drill::health::list;
 
 fn admin(words: &[&str]) -> Work {

@@ -24,7 +24,8 @@ use clap::{Args, ValueEnum};
 use hdrhistogram::Histogram;
 use serde_json::{Value, json};
 
-use crate::cli::args::{Output, Shell, rate, span};
+use crate::cli::args::{Output, Shell, rate};
+use crate::cli::durations::span;
 use crate::cluster::client::{Client, Outcome};
 use crate::workload::table::create_table;
 

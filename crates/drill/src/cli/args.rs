@@ -1,18 +1,16 @@
 //! The command-line options of a drill.
 //!
-//! Tested below: defaults and spans of time.
+//! Tested below: the documented commands and defaults.
 
 use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
-use meridian_control::rpo_limit::RpoLimit;
 use serde::Deserialize;
 
+use crate::cli::consistency::ConsistencyArgs;
+use crate::cli::durations::span;
 use crate::report::Objectives;
-
-/// An RPO limit holds for each partition. Across a table, the missing writes also span the differences in their lag.
-const LAG_TOLERANCE: Duration = Duration::from_secs(1);
 
 /// How results are printed on stdout.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -248,65 +246,6 @@ impl LimitArgs {
     }
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Consistency {
-    Eventual,
-    Bounded,
-}
-
-/// The consistency mode of the table that a drill or the monitor writes to.
-#[derive(Debug, Clone, Copy, Default, Args)]
-pub struct ConsistencyArgs {
-    /// `eventual`, or `bounded` for a table with an RPO limit [default: eventual; the monitor's table stays as it is].
-    #[arg(long, value_name = "MODE", value_parser = consistency)]
-    consistency: Option<Consistency>,
-    /// The limit of `--consistency bounded`. One second more is the default of --rpo-max [default: 5s].
-    #[arg(long, value_name = "DURATION", value_parser = rpo_limit)]
-    rpo_limit: Option<RpoLimit>,
-}
-
-fn consistency(text: &str) -> Result<Consistency, &'static str> {
-    match text {
-        "eventual" => Ok(Consistency::Eventual),
-        "bounded" => Ok(Consistency::Bounded),
-        "strong" => Err("strongly consistent global tables are not built; use eventual or bounded"),
-        _ => Err("use eventual or bounded"),
-    }
-}
-
-pub fn rpo_limit(text: &str) -> Result<RpoLimit, String> {
-    RpoLimit::try_from(span(text)?).map_err(|error| error.to_string())
-}
-
-impl ConsistencyArgs {
-    pub fn check(self) -> anyhow::Result<()> {
-        let is_used = self.rpo_limit.is_none() || self.limit().is_some();
-        anyhow::ensure!(is_used, "--rpo-limit needs --consistency bounded");
-        Ok(())
-    }
-
-    pub fn is_given(self) -> bool {
-        self.consistency.is_some()
-    }
-
-    pub fn limit(self) -> Option<RpoLimit> {
-        let is_bounded = self.consistency == Some(Consistency::Bounded);
-        is_bounded.then(|| self.rpo_limit.unwrap_or(RpoLimit::MIN))
-    }
-
-    /// The RPO that clients may measure on a bounded table.
-    pub fn rpo_max(self) -> Option<Duration> {
-        Some(Duration::from_millis(self.limit()?.ms()) + LAG_TOLERANCE)
-    }
-
-    /// The row for a report's settings, if a mode was given.
-    pub fn setting(self) -> Option<(String, String)> {
-        let bounded = self.limit().map(|limit| format!("bounded, RPO limit {limit}"));
-        let value = bounded.or(self.consistency.map(|_| "eventual".to_owned()))?;
-        Some(("consistency".to_owned(), value))
-    }
-}
-
 /// What all drills have in common.
 #[derive(Debug, Clone, Args)]
 pub struct Common {
@@ -367,23 +306,6 @@ pub struct Common {
     /// Seed of the phases, the keys and the steps of a chaos run; random when absent, and printed.
     #[arg(long)]
     pub seed: Option<u64>,
-}
-
-/// A span of time: `60ms`, `1.5s`, `2m`, `12h`, `7d`, or `0`.
-pub fn span(text: &str) -> Result<Duration, String> {
-    let number = text.trim_end_matches(char::is_alphabetic);
-    let seconds = match &text[number.len()..] {
-        "us" => 1e-6,
-        "ms" => 1e-3,
-        "s" => 1.0,
-        "m" => 60.0,
-        "h" => 3600.0,
-        "d" => 86_400.0,
-        "" if number == "0" => 1.0,
-        _ => return Err(format!("{text} is no span of time; write 60ms, 5s, 2m, 12h or 7d")),
-    };
-    let value: f64 = number.parse().map_err(|_| format!("{number} is not a number"))?;
-    Duration::try_from_secs_f64(value * seconds).map_err(|error| error.to_string())
 }
 
 /// The length of a chaos run.
@@ -454,39 +376,5 @@ mod tests {
         let load = args.common.load.over(LoadArgs::default());
         assert_eq!((load.trials, load.rate), (3, 300.0));
         assert_eq!(args.common.latency, Duration::from_millis(60));
-    }
-
-    fn limit_ms(line: &str) -> Result<Option<u64>, String> {
-        let words = ["drill", "evacuate"].into_iter().chain(line.split_whitespace());
-        let program = Program::try_parse_from(words).map_err(|error| error.to_string())?;
-        let DrillCommand::Evacuate(args) = program.drill.command else { panic!("another") };
-        let args = args.common.consistency;
-        args.check().map_err(|error| error.to_string())?;
-        Ok(args.limit().map(RpoLimit::ms))
-    }
-
-    #[test]
-    fn only_a_bounded_table_has_a_limit() {
-        assert_eq!((limit_ms(""), limit_ms("--consistency eventual")), (Ok(None), Ok(None)));
-        assert_eq!(limit_ms("--consistency bounded"), Ok(Some(5_000)));
-        assert_eq!(limit_ms("--consistency bounded --rpo-limit 1m"), Ok(Some(60_000)));
-        for (line, why) in [
-            ("--consistency strong", "are not built"),
-            ("--consistency bounded --rpo-limit 4s", "at least 5s"),
-            ("--rpo-limit 10s", "needs --consistency bounded"),
-        ] {
-            assert!(limit_ms(line).unwrap_err().contains(why), "{line}");
-        }
-    }
-
-    #[test]
-    fn spans_have_units() {
-        assert_eq!(span("60ms").unwrap(), Duration::from_millis(60));
-        assert_eq!(span("1.5s").unwrap(), Duration::from_millis(1500));
-        assert_eq!(span("2m").unwrap(), Duration::from_secs(120));
-        assert_eq!(span("0").unwrap(), Duration::ZERO);
-        for bad in ["60", "ms", "-1s", "1 fortnight"] {
-            assert!(span(bad).is_err(), "{bad}");
-        }
     }
 }

@@ -2,5 +2,7 @@
 
 pub mod args;
 pub(crate) mod command;
+pub(crate) mod consistency;
+pub mod durations;
 pub(crate) mod interrupts;
 pub mod progress;

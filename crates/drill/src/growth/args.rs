@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use clap::{Args, value_parser};
 
-use crate::cli::args::{AccessArgs, rate, span};
+use crate::cli::args::{AccessArgs, rate};
+use crate::cli::durations::span;
 
 /// Arguments of `meridian drill growth`.
 #[derive(Debug, Clone, Args)]

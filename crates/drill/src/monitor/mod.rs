@@ -32,7 +32,9 @@ use clap::Args;
 use meridian_client::cluster_file::Cluster;
 use serde_json::json;
 
-use crate::cli::args::{ConsistencyArgs, Output, Shell, span};
+use crate::cli::args::{Output, Shell};
+use crate::cli::consistency::ConsistencyArgs;
+use crate::cli::durations::span;
 use crate::cli::interrupts::Interrupts;
 use crate::report::Verdict;
 use canary::Canary;
@@ -88,10 +90,11 @@ fn window(text: &str) -> Result<Duration, String> {
 
 /// Monitors the cluster until `--for` has passed or a signal arrives.
 pub async fn run(args: MonitorArgs, shell: Shell) -> anyhow::Result<ExitCode> {
-    args.consistency.check()?;
     let file = shell.cluster.context("monitor needs --cluster FILE or MERIDIAN_CLUSTER")?;
     let cluster = Cluster::read_whole(&file, args.cluster_secret_file.as_deref())?;
     let cluster = meridian_client::members::refreshed(cluster).await;
+    let regions: Vec<&str> = cluster.regions.iter().map(|region| region.name.as_str()).collect();
+    args.consistency.check(&regions)?;
     std::fs::create_dir_all(&args.report)
         .and_then(|()| tempfile::tempfile_in(&args.report))
         .with_context(|| format!("cannot write reports to {}", args.report.display()))?;
@@ -103,7 +106,7 @@ pub async fn run(args: MonitorArgs, shell: Shell) -> anyhow::Result<ExitCode> {
     let mut interrupts = Interrupts::install()?;
     let mut signal = std::pin::pin!(interrupts.next());
     tokio::select! {
-        prepared = setup::prepare(&cluster, &args.table, args.consistency) => prepared?,
+        prepared = setup::prepare(&cluster, &args.table, &args.consistency) => prepared?,
         () = &mut signal => return Ok(Verdict::Interrupted.exit_code()),
     }
     let canary = Canary::start(&cluster, &args, metrics)?;

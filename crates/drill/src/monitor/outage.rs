@@ -119,7 +119,7 @@ impl Reports {
             ("client", "open loop, 1 s timeout, no retries".to_owned()),
         ];
         let settings = settings.into_iter().map(|(name, value)| (name.to_owned(), value));
-        let consistency = self.args.consistency;
+        let consistency = &self.args.consistency;
         let (rto_max, rpo_max) = (self.args.rto_max, self.args.rpo_max.or(consistency.rpo_max()));
         let report = Report {
             scenario: "monitor".to_owned(),

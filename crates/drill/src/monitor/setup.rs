@@ -6,10 +6,10 @@ use anyhow::{Context as _, bail, ensure};
 use meridian_client::cluster_file::{Cluster, Region};
 use serde_json::{Value, json};
 
-use crate::cli::args::ConsistencyArgs;
+use crate::cli::consistency::ConsistencyArgs;
 use crate::cluster::client::{Client, Outcome, is_refusal};
 use crate::measure::lag;
-use crate::workload::{items, rpo_limit, table};
+use crate::workload::{items, rpo_limit, strong, table};
 
 /// Longest wait for one response.
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
@@ -22,7 +22,7 @@ const BACKOFF: Duration = Duration::from_secs(1);
 pub(super) async fn prepare(
     cluster: &Cluster,
     name: &str,
-    consistency: ConsistencyArgs,
+    consistency: &ConsistencyArgs,
 ) -> anyhow::Result<()> {
     let mut responding = Cluster { regions: Vec::new(), ..cluster.clone() };
     let (mut holders, mut silent) = (Vec::new(), Vec::new());
@@ -35,17 +35,21 @@ pub(super) async fn prepare(
         responding.regions.push(Region { endpoints: vec![url], ..region.clone() });
     }
     let silent = silent.join(", ");
+    if let Some(holder) = holders.first().filter(|_| consistency.is_given()) {
+        check_mode(&table::client_of(&responding, holder)?, name, consistency).await?;
+    }
     if holders.len() < responding.regions.len() {
         ensure!(
-            silent.is_empty() || !holders.is_empty(),
+            silent.is_empty() || !(holders.is_empty() || consistency.is_strong()),
             "table {name} cannot be created while a region does not respond ({silent}); \
              start the monitor when all regions are up"
         );
         let home = holders.first().copied().unwrap_or(&cluster.regions[0].name);
-        let created = retry(async || table::prepare(&responding, home, name, 0).await).await;
+        let created =
+            retry(async || table::prepare(&responding, home, name, 0, consistency).await).await;
         created.with_context(|| format!("cannot create table {name} in every region"))?;
     }
-    if consistency.is_given() {
+    if consistency.is_given() && !consistency.is_strong() {
         rpo_limit::set(cluster, name, consistency.limit()).await?;
     }
     if !silent.is_empty() {
@@ -56,6 +60,22 @@ pub(super) async fn prepare(
     let probe = json!({ "TableName": name, "Key": { "pk": { "S": "probe" } } });
     let served = retry(async || router.must("DeleteItem", &probe).await.map(drop)).await;
     served.with_context(|| format!("cannot write to table {name} through {}", cluster.router))
+}
+
+/// Refuses a global table that would have to be recreated to get the mode.
+async fn check_mode(
+    client: &Client,
+    name: &str,
+    consistency: &ConsistencyArgs,
+) -> anyhow::Result<()> {
+    let table = table::describe(client, name).await;
+    let table = table.with_context(|| format!("cannot describe table {name}"))?;
+    let mode = if strong::is_strong(&table) { "strongly" } else { "eventually" };
+    ensure!(
+        table["Replicas"].is_null() || strong::is_strong(&table) == consistency.is_strong(),
+        "table {name} is {mode} consistent, which --consistency cannot change; choose another --table"
+    );
+    Ok(())
 }
 
 async fn retry(attempt: impl AsyncFn() -> anyhow::Result<()>) -> anyhow::Result<()> {

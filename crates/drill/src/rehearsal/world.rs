@@ -79,6 +79,8 @@ pub(super) struct World {
     /// The last table that anybody named; a drill has one.
     table: String,
     has_table: bool,
+    /// The table is described as strong, although it replicates as before.
+    claims_strong: bool,
 }
 
 pub(super) type Shared = Arc<Mutex<World>>;
@@ -131,6 +133,7 @@ impl World {
             plant,
             table: String::new(),
             has_table: false,
+            claims_strong: false,
         };
         let world = Arc::new(Mutex::new(world));
         let process = Bystander(Command::new("sleep").arg("600").spawn().unwrap());
@@ -175,10 +178,12 @@ impl World {
             "DeleteTable" if !std::mem::take(&mut self.has_table) => {
                 (400, json!({ "__type": "x#ResourceNotFoundException" }))
             }
-            "UpdateTable" | "DeleteTable" | "ListBackups" | "UpdateContinuousBackups" => {
+            "UpdateTable" => {
+                self.claims_strong = body["MultiRegionConsistency"] == "STRONG";
                 (200, json!({}))
             }
-            "DescribeTable" => (200, description()),
+            "DeleteTable" | "ListBackups" | "UpdateContinuousBackups" => (200, json!({})),
+            "DescribeTable" => (200, description(self.claims_strong)),
             "PutItem" => self.put(at, body),
             "GetItem" => (200, self.get(at, &text(&body["Key"]["pk"]["S"]))),
             "BatchGetItem" => (200, self.batch_get(at, body)),
@@ -346,9 +351,10 @@ fn text(value: &Value) -> String {
     value.as_str().unwrap().to_owned()
 }
 
-fn description() -> Value {
+fn description(is_strong: bool) -> Value {
     let replica = |name| json!({ "RegionName": name, "ReplicaStatus": "ACTIVE" });
-    json!({ "Table": { "TableStatus": "ACTIVE", "Replicas": [replica("home"), replica("away")] } })
+    json!({ "Table": { "TableStatus": "ACTIVE", "MultiRegionConsistency": is_strong.then_some("STRONG"),
+                       "Replicas": [replica("home"), replica("away")] } })
 }
 
 fn lock(world: &Shared) -> MutexGuard<'_, World> {

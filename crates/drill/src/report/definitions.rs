@@ -19,6 +19,10 @@ regions_equal: All regions, replicas and global indexes hold the same data at th
 outage_ms: The longest time without any successful response through the router.
 lag_ms_p50: Median replication lag before the fault: from the acknowledgement of a marker write until every region returns it, including the round trip of that read. A busier workload would strand at most about this much.
 lag_ms_p99: The 99th percentile of the same lag.
+write_ms_p50: Median latency of a write through the router before the fault.
+read_ms_p50: The same for a strongly consistent read.
+leaders_in_region_percent: Share of the strong table's partitions that the router's region led before the warm-up.
+requests_across_regions: Served reads and writes of a few shared keys, sent to every node and the router. Their history, including requests with an unknown outcome, must be linearizable.
 acknowledged_writes: Writes of the load that were acknowledged.
 faults: Faults that were injected.
 failover_ms: From T0 until the router sent requests to another region.

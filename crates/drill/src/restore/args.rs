@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use clap::Args;
 
-use crate::cli::args::{AccessArgs, LimitArgs, rate, span};
+use crate::cli::args::{AccessArgs, LimitArgs, rate};
+use crate::cli::durations::span;
 
 /// Arguments of `meridian drill restore`.
 #[derive(Debug, Clone, Args)]

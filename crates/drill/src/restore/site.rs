@@ -86,7 +86,7 @@ impl Site {
         let region = self.cluster()?.regions.into_iter().next().context("no region")?.name;
         self.progress.say(&format!("table {} in {region}", self.table));
         self.operator.record_table(&self.table)?;
-        table::prepare(&self.cluster()?, &region, &self.table, 0).await?;
+        table::prepare(&self.cluster()?, &region, &self.table, 0, &Default::default()).await?;
         self.progress.step("writing the items");
         self.repair((0..self.args.items).map(Key::Pool)).await
     }

@@ -14,7 +14,8 @@ use meridian_client::fault::{DURATION_MS_MAX, FaultKind, Traffic};
 use serde::Deserialize;
 
 use super::{Action, Disruption, Operation, Scenario, Scope, Step};
-use crate::cli::args::{LoadArgs, span};
+use crate::cli::args::LoadArgs;
+use crate::cli::durations::span;
 use crate::report::Objectives;
 
 /// Shortest fault whose effect can be observed: a peer counts as silent after 2 s.

@@ -1,6 +1,8 @@
 //! The trials of the region, node-loss and transaction drills, and the state that they share.
 
+mod across_regions;
 pub(crate) mod node_loss;
+mod pool;
 pub(crate) mod region_trial;
 pub(crate) mod stage;
 pub(crate) mod transactions;

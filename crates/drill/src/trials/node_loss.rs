@@ -3,35 +3,28 @@
 //! All clients share a pool of keys and write with and without conditions; the histories of all
 //! trials together are checked for linearizability, key by key.
 //!
-//! # Invariants
-//!
-//! - A history is never truncated, because unknown calls of earlier trials may still take effect.
-//!
 //! Tested by `rehearsal.rs` on a cluster in memory, and by running it; the checks in
 //! `meridian-checker`.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use meridian_checker::{Operation, State, Verdict, check_durable, check_keys};
 
 use crate::cluster::admin::{self, PartitionView};
 use crate::cluster::client::Client;
 use crate::faults::timeline::{Course, Timeline};
-use crate::measure::rpo_rto::{Contents, count, longest_gap};
+use crate::measure::rpo_rto::{count, longest_gap};
 use crate::report::{Trial, TrialReport, buckets, ms};
+use crate::trials::pool::{self, CONDITIONAL_PERCENT};
 use crate::trials::region_trial::partitions_of;
 use crate::trials::stage::{POOL_KEYS, Stage};
 use crate::verify;
 use crate::workload::items;
 use crate::workload::load::{Mix, eventually};
-use crate::workload::record::{Asked, Fate, Key, Nanos, Record, Seen};
+use crate::workload::record::{Asked, Fate, Key, Nanos, Record};
 use crate::workload::succession::Succession;
 
-/// Share of conditional writes, in hundredths.
-const CONDITIONAL_PERCENT: u8 = 30;
 /// Longest wait for every partition to have a leader.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(30);
 /// Findings of one kind that are named.
@@ -95,7 +88,7 @@ pub async fn run(stage: &mut Stage, number: u32) -> anyhow::Result<TrialReport> 
     stage.progress.step("checking the history");
     // Nothing is written any more when the regions are compared.
     let found = succession.map(Succession::finish).unwrap_or_default();
-    let mut report = conclude(stage, home, records, &course, (&of_key, target.partition)).await?;
+    let mut report = conclude(stage, records, &course, (&of_key, target.partition)).await?;
     report.findings.extend(found);
     Ok(report)
 }
@@ -128,7 +121,6 @@ fn share(of_key: &BTreeMap<Key, u64>, partition: u64) -> f64 {
 
 async fn conclude(
     stage: &mut Stage,
-    home: &str,
     records: Vec<Record>,
     course: &Course,
     (of_key, partition): (&BTreeMap<Key, u64>, u64),
@@ -150,8 +142,7 @@ async fn conclude(
     let unknown = count(&records, unknown, (0, Nanos::MAX));
     stage.history.extend(records);
     let mut findings = course.findings.clone();
-    let finals = read_pool(stage, home).await?;
-    let lost = judge(stage, &finals, &mut findings);
+    let lost = pool::judge(stage, POOL_KEYS, &mut findings).await?;
     let comparison = verify::compare(&stage.cluster()?, &stage.table).await?;
     findings.extend(comparison.differences.iter().take(NAMED_MAX).cloned());
     Ok(TrialReport {
@@ -178,58 +169,4 @@ async fn conclude(
         findings,
         ..TrialReport::default()
     })
-}
-
-/// Reads every key of the pool, as calls of the history.
-async fn read_pool(stage: &mut Stage, home: &str) -> anyhow::Result<Contents> {
-    let cluster = stage.cluster()?;
-    let url = cluster.region(home)?.endpoints.first().context("a region without endpoint")?;
-    let client = Arc::new(Client::with_timeout(url, Duration::from_secs(5))?);
-    let keys: BTreeSet<Key> = (0..POOL_KEYS).map(Key::Pool).collect();
-    let started = stage.clock.now();
-    let finals = items::read(&client, &stage.table, &keys).await?;
-    let ended = stage.clock.now();
-    for (key, content) in &finals {
-        stage.history.push(Record {
-            client: stage.load.clients,
-            key: *key,
-            asked: Asked::Get,
-            fate: Fate::Ok,
-            seen: Seen::Content(*content),
-            intended: started,
-            started,
-            ended,
-            region: None,
-        });
-    }
-    Ok(finals)
-}
-
-/// Checks the whole history: counts acknowledged writes that are gone, and names what no order
-/// explains.
-fn judge(stage: &Stage, finals: &Contents, findings: &mut Vec<String>) -> u64 {
-    let mut histories: BTreeMap<Key, (State, Vec<Operation>)> = BTreeMap::new();
-    for record in &stage.history {
-        histories.entry(record.key).or_default().1.push(record.operation());
-    }
-    let mut lost = 0;
-    for (key, (initial, history)) in &histories {
-        let finally = finals.get(key).copied().flatten().map(|write| write.value());
-        let verdict = check_durable(*initial, history, finally);
-        lost += verdict.lost.len();
-        if !verdict.lost.is_empty() || verdict.foreign {
-            findings.push(format!("key {key}: {} writes lost, {verdict:?}", verdict.lost.len()));
-        }
-    }
-    for (key, verdict) in check_keys(&histories) {
-        match verdict {
-            Verdict::Linearizable => {}
-            Verdict::Undecided => findings.push(format!("key {key}: linearizability undecided")),
-            Verdict::Violated(violation) => {
-                let call = histories.get(&key).and_then(|one| one.1.get(violation.operation));
-                findings.push(format!("key {key} is not linearizable: {violation}: {call:?}"));
-            }
-        }
-    }
-    u64::try_from(lost).unwrap_or(u64::MAX)
 }

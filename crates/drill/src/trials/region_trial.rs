@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
+use futures_util::future::OptionFuture;
 
 use crate::cluster::admin;
 use crate::cluster::client::Client;
@@ -23,6 +24,7 @@ use crate::measure::rpo_rto::{
 };
 use crate::report::{LagSample, Trial, TrialReport, UserTable, buckets, ms};
 use crate::scenario::Operation;
+use crate::trials::across_regions::{self, Contenders};
 use crate::trials::stage::Stage;
 use crate::verify;
 use crate::workload::items;
@@ -46,6 +48,11 @@ pub async fn run(stage: &mut Stage, number: u32) -> anyhow::Result<TrialReport> 
     let load = stage.start_load(Mix::Own { hot_percent: stage.load.hot_percent }, number).await?;
     let markers = u64::from(number) * 1_000_000 + 1;
     let probe = LagProbe::start(stage.clock, &stage.cluster()?, &stage.table, markers)?;
+    let contenders = Contenders::start(stage, number)?;
+    let led = match contenders {
+        Some(_) => Some(across_regions::await_leaders(stage).await?),
+        None => None,
+    };
     stage.warm_up(number).await;
     let timeline = Timeline::new(stage);
     let steps = async {
@@ -56,9 +63,16 @@ pub async fn run(stage: &mut Stage, number: u32) -> anyhow::Result<TrialReport> 
     let observed = Observer::new(stage, &load, &timeline)?.during(steps).await?;
     let course = timeline.heal().await?;
     tokio::time::sleep(stage.common.cooldown).await;
-    let records = load.finish().await;
+    let contended = OptionFuture::from(contenders.map(Contenders::finish));
+    let (records, contended) = tokio::join!(load.finish(), contended);
     stage.progress.step("comparing the regions");
-    conclude(stage, &Recorded { records, course, observed, lags: probe.finish() }).await
+    let recorded = Recorded { records, course, observed, lags: probe.finish() };
+    let mut report = conclude(stage, &recorded).await?;
+    report.measures.extend(led.map(|percent| ("leaders_in_region_percent".to_owned(), percent)));
+    if let Some(calls) = contended {
+        across_regions::judge(stage, calls, &mut report).await?;
+    }
+    Ok(report)
 }
 
 /// Everything that is found out when the load has ended.
@@ -153,7 +167,14 @@ fn measures(Recorded { records, course, observed, lags }: &Recorded) -> BTreeMap
     let not_served = count(records, Fate::Failed, back) + count(records, Fate::Unknown, back);
     let departure = course.events.first().and_then(|first| Some(first.done? - first.began));
     let faults = course.events.iter().filter(|event| event.operation.is_none()).count();
+    let median_ms = |of_writes: bool| {
+        let steady = records.iter().filter(|one| one.served() && one.ended < course.began());
+        let calls = steady.filter(|one| one.write().is_some() == of_writes);
+        percentile(&calls.map(|one| ms(one.latency())).collect::<Vec<_>>(), 50.0)
+    };
     let measures = [
+        ("write_ms_p50", median_ms(true)),
+        ("read_ms_p50", median_ms(false)),
         ("lag_ms_p50", percentile(&lags, 50.0)),
         ("lag_ms_p99", percentile(&lags, 99.0)),
         ("failback_not_served", Some(not_served as f64)),

@@ -4,5 +4,6 @@ pub mod items;
 pub mod load;
 pub mod record;
 pub mod rpo_limit;
+pub mod strong;
 pub(crate) mod succession;
 pub mod table;

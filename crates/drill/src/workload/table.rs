@@ -14,8 +14,11 @@ use meridian_client::cluster_file::Cluster;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
+use crate::cli::consistency::ConsistencyArgs;
 use crate::cluster::client::{Client, Outcome, is_refusal};
+use crate::health::{list, text};
 use crate::workload::load::eventually;
+use crate::workload::strong::{self, is_strong};
 
 /// Longest wait for each change of the table to be done.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -31,6 +34,7 @@ pub async fn prepare(
     home: &str,
     table: &str,
     indexes: u8,
+    consistency: &ConsistencyArgs,
 ) -> anyhow::Result<()> {
     let client = client_of(cluster, home)?;
     let mut create = json!({
@@ -48,6 +52,16 @@ pub async fn prepare(
         create["GlobalSecondaryIndexes"] = all.into_iter().take(indexes.into()).collect();
     }
     create_table(&client, &create).await?;
+    if consistency.is_strong() {
+        let others: Vec<&str> = cluster.others(home).iter().map(|one| one.name.as_str()).collect();
+        let update = strong::conversion(table, &others, consistency.witness.as_deref());
+        let is_converted = |description: &Value| is_active(description) && is_strong(description);
+        change(&client, "UpdateTable", &update, is_converted).await?;
+        for region in cluster.others(home) {
+            await_table(&client_of(cluster, &region.name)?, table, is_converted).await?;
+        }
+        return Ok(());
+    }
     for region in cluster.others(home) {
         add_replica(cluster, home, table, &region.name).await?;
     }
@@ -139,7 +153,7 @@ fn is_there_already(operation: &str, code: &str) -> bool {
     operation == "CreateTable" && code == "ResourceInUseException"
 }
 
-async fn describe(client: &Client, table: &str) -> Option<Value> {
+pub async fn describe(client: &Client, table: &str) -> Option<Value> {
     match client.call("DescribeTable", &json!({ "TableName": table })).await {
         Outcome::Ok(answer) => answer.get("Table").cloned(),
         Outcome::Failed { .. } | Outcome::Unknown(_) => None,
@@ -171,6 +185,15 @@ pub async fn delete(cluster: &Cluster, table: &str) -> anyhow::Result<()> {
         forget_history(&client, table).await;
         let deadline = Instant::now() + CHANGE_TIMEOUT;
         loop {
+            // A strong table must become regional first. If this request fails, so does the next one.
+            if let Some(description) = describe(&client, table).await.filter(is_strong) {
+                let regions =
+                    |member| list(&description, member).iter().map(|one| text(one, "RegionName"));
+                let replicas: Vec<&str> = regions("Replicas").collect();
+                let update =
+                    strong::reversal(table, &replicas, regions("GlobalTableWitnesses").next());
+                client.call("UpdateTable", &update).await;
+            }
             match client.call("DeleteTable", &name).await {
                 Outcome::Failed { code, .. } if code == "ResourceNotFoundException" => break,
                 Outcome::Failed { code, body } if is_refusal(&code) => {
