@@ -95,6 +95,8 @@ def test_a_key_can_do_only_what_it_may(program, folder, monkeypatch):
             for action, form in {
                 "create-table": TABLE | {"table": "other"},
                 "add-replica": music | {"replica": "eu-west-1"},
+                "make-strong": music | {"second": "eu-west-1", "third": "us-east-1"},
+                "make-regional": music | {"second": "eu-west-1", "third": "us-east-1", "confirm": "music"},
                 "enable-recovery": music,
                 "create-backup": music | {"name": "backup"},
                 "restore": music | {"target": "other"},

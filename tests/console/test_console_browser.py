@@ -165,6 +165,28 @@ def test_set_and_remove_an_rpo_limit(program, folder, page):
 
 
 @pytest.mark.soak
+def test_make_a_table_strong_and_regional_again(program, folder, page):
+    with playground(program, folder, regions=3) as cluster:
+        create_table(cluster.endpoint(), "music")
+
+        def shows(text):
+            page.goto(f"{cluster.url}table?table=music")
+            return text in page.locator("main").inner_text()
+
+        until("the table can be converted", lambda: shows("it can become strongly consistent"))
+        page.get_by_label("Second region").select_option("eu-west-1")
+        page.get_by_label("Third region").select_option("ap-northeast-1")
+        page.get_by_label("Role of the third").select_option("witness")
+        click(page, "Make strong")
+        click(page, "Make music strongly consistent")
+        until("the witness is active", lambda: shows("The witness is ap-northeast-1. Active"))
+        expect(page.locator("main")).not_to_contain_text("Add replica")
+        click(page, "Remove the other regions")
+        confirm(page, "music", "Keep music only in us-east-1")
+        until("the table is regional", lambda: shows("The table exists in one region"))
+
+
+@pytest.mark.soak
 def test_cause_and_find_a_conflict(program, folder, page):
     with playground(program, folder, regions=2) as cluster:
         cluster.create_global_table("music")

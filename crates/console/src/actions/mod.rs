@@ -38,6 +38,8 @@ pub async fn plan(visit: &Visit<'_>, action: &str) -> Result<Plan, Refusal> {
         "drill" => cluster::drill(visit),
         "create-table" => tables::create_table(visit),
         "add-replica" => tables::add_replica(visit),
+        "make-strong" => tables::make_strong(visit),
+        "make-regional" => tables::make_regional(visit),
         "enable-recovery" => tables::enable_recovery(visit),
         "create-backup" => tables::create_backup(visit),
         "restore" => tables::restore(visit),

@@ -6,6 +6,7 @@ use super::plan::{Plan, Work};
 use crate::api::{fingerprint, key_names, key_of, parse_object};
 use crate::parameters::link;
 use crate::visit::{Refusal, Visit};
+use meridian_drill::workload::strong;
 use serde_json::{Value, json};
 use std::time::SystemTime;
 
@@ -53,6 +54,31 @@ pub fn add_replica(visit: &Visit) -> Result<Plan, Refusal> {
         "The region receives a copy of all items.",
         work,
     ))
+}
+
+/// The regions that a form names beside the table's own: its replicas and its witness.
+fn strong_regions<'v>(visit: &'v Visit) -> Result<(Vec<&'v str>, Option<&'v str>), Refusal> {
+    let (second, third) = (visit.region("second")?, visit.region("third")?);
+    let is_witness = visit.parameters.text("role") == "witness";
+    Ok(if is_witness { (vec![second], Some(third)) } else { (vec![second, third], None) })
+}
+
+pub fn make_strong(visit: &Visit) -> Result<Plan, Refusal> {
+    let (table, (replicas, witness)) = (visit.parameters.text("table"), strong_regions(visit)?);
+    let body = strong::conversion(table, &replicas, witness);
+    let work = request(visit, "UpdateTable", body, ("/table", table))?;
+    let explanation = "Writes and strongly consistent reads then wait for a second region. Transactions and time to \
+                       live become unavailable. All three regions store every item, even a witness.";
+    Ok(Plan::new(format!("Make {table} strongly consistent"), explanation, work))
+}
+
+pub fn make_regional(visit: &Visit) -> Result<Plan, Refusal> {
+    let (table, (replicas, witness)) = (visit.parameters.text("table"), strong_regions(visit)?);
+    let body = strong::reversal(table, &replicas, witness);
+    let work = request(visit, "UpdateTable", body, ("/table", table))?;
+    let title = format!("Keep {table} only in {}", visit.region("region")?);
+    let explanation = "The other regions delete their copies. The table cannot become strong again while it has items.";
+    Ok(Plan::new(title, explanation, work).confirmed_by(table))
 }
 
 pub fn enable_recovery(visit: &Visit) -> Result<Plan, Refusal> {

@@ -131,6 +131,7 @@ fn digest(mut status: Value, tables: &Value, lag: &Value) -> RegionView {
     for listed in list(tables, "tables") {
         let table = view.tables.entry(text(listed, "name").to_owned()).or_default();
         table.status = text(listed, "status").to_owned();
+        table.is_strong = listed["consistency"] == "strong";
         table.rpo_limit_ms = listed["rpo_limit_ms"].as_f64();
         table.replicas =
             list(listed, "replicas").iter().map(|one| text(one, "region").to_owned()).collect();

@@ -123,6 +123,7 @@ pub struct TableView {
     /// The regions of a global table.
     pub replicas: Vec<String>,
     pub rpo_limit_ms: Option<f64>,
+    pub is_strong: bool,
     /// Those that serve requests, in the order of their ranges.
     pub partitions: Vec<Partition>,
     /// By origin region.

@@ -1,8 +1,8 @@
-//! One table in one region: settings, indexes, replicas, RPO limit and partitions.
+//! One table in one region: settings, indexes, replicas, consistency and partitions.
 //!
 //! Tested by `tests/console`.
 
-use super::heat_map;
+use super::{consistency, heat_map};
 use crate::api::{indexes, key_names, key_type};
 use crate::pages::backups::progress;
 use crate::pages::format::{self, UNKNOWN, count, known};
@@ -12,6 +12,7 @@ use crate::parameters::link;
 use crate::visit::{Refusal, Visit};
 use maud::{Markup, html};
 use meridian_drill::health::{list, text};
+use meridian_drill::workload::strong::is_strong;
 use serde_json::{Value, json};
 
 pub async fn page(visit: &Visit<'_>) -> Result<Page, Refusal> {
@@ -46,7 +47,7 @@ pub async fn page(visit: &Visit<'_>) -> Result<Page, Refusal> {
                 }
             }
         }
-        (rpo_limit(visit, region, name))
+        (consistency::section(visit, region, name, described.as_ref().map_or(&Value::Null, |all| &all.0)))
         div #partitions data-live { (partitions) }
     };
     let controls = html! {
@@ -105,6 +106,9 @@ fn replicas(visit: &Visit, own: &str, table: &Value) -> Markup {
                     td { @if visit.snapshot.is_down(region) { (badge(Tone::Bad, "Down")) } @else { (status_badge(text(replica, "ReplicaStatus"))) } }
                     td.number { (lag(own, region)) }
                     td.number { (lag(region, own)) }
+                } @else if is_strong(table) {
+                    @let is_witness = list(table, "GlobalTableWitnesses").iter().any(|one| one["RegionName"] == region);
+                    td colspan="3" { @if is_witness { "Witness" } @else { (UNKNOWN) } }
                 } @else {
                     td colspan="3" {
                         (action_form(visit, "add-replica", &[("region", own), ("table", name), ("replica", region)], html! {
@@ -119,26 +123,6 @@ fn replicas(visit: &Visit, own: &str, table: &Value) -> Markup {
         return widgets::empty("The cluster has only one region.");
     }
     widgets::table("Replicas", &["Region", "Status", "#Lag to it", "#Lag from it"], rows)
-}
-
-/// Empty for a regional table, or if the session may not see the cluster. The form is not live, which would discard input.
-fn rpo_limit(visit: &Visit, region: &str, name: &str) -> Markup {
-    let table = visit.snapshot.latest_region(region).and_then(|view| view.tables.get(name));
-    let Some(table) = table.filter(|table| table.replicas.len() > 1) else { return html! {} };
-    html! {
-        section.card {
-            h2 { "Consistency between regions" }
-            p #rpo-limit data-live {
-                @if let Some(ms) = table.rpo_limit_ms { "Bounded, with an RPO limit of " (format::milliseconds(ms)) "." }
-                @else { "Eventual, without an RPO limit." }
-            }
-            form.row method="get" action="/review/set-rpo" {
-                (widgets::hidden(&[("region", region), ("table", name)]))
-                label { "RPO limit, such as 10s, or off" input name="limit" required autocomplete="off" spellcheck="false"; }
-                button { "Set RPO limit" }
-            }
-        }
-    }
 }
 
 fn index_list(table: &Value) -> Markup {

@@ -2,6 +2,7 @@
 //!
 //! Tested by `tests/console`.
 
+mod consistency;
 pub mod detail;
 mod heat_map;
 
