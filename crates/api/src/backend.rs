@@ -62,6 +62,17 @@ pub enum ReplicaChange {
     Delete(String),
 }
 
+impl ReplicaChange {
+    pub fn region(&self) -> &str {
+        let (ReplicaChange::Create(region) | ReplicaChange::Delete(region)) = self;
+        region
+    }
+
+    pub fn is_create(&self) -> bool {
+        matches!(self, ReplicaChange::Create(_))
+    }
+}
+
 /// Why an item request was not answered.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum BackendError {

@@ -109,8 +109,12 @@ pub fn backend(error: BackendError) -> ApiError {
             "The node that leads this partition is short of disk. Nothing was written: try again."
                 .to_owned(),
         ),
-        BackendError::NoQuorum => backend(BackendError::Unavailable { maybe_applied: false }),
-BackendError::RpoLimit => ApiError::RpoLimitReached(
+        BackendError::NoQuorum => ApiError::NoQuorum(
+            "This region reaches no majority of the replicas of this strongly consistent table. Nothing was \
+             applied: try again, or use another region."
+                .to_owned(),
+        ),
+        BackendError::RpoLimit => ApiError::RpoLimitReached(
             "The table's RPO limit is reached: no other region has acknowledged this region's writes recently \
              enough. Nothing was written: try again, or write in another region."
                 .to_owned(),
@@ -250,6 +254,10 @@ fn by_global(refusal: global::Refusal, table: &str) -> ApiError {
         Refusal::ReplicaInUse { .. } => ApiError::ResourceInUse(format!(
             "Attempt to change a resource which is still in use: Table is being updated: {table}"
         )),
+        Refusal::Strong => invalid(format!(
+            "The change is not possible for global tables with MultiRegionConsistency set to STRONG. \
+             Table: {table}"
+        )),
         Refusal::LastReplica => invalid_parameter("The last replica cannot be deleted"),
         Refusal::LimitExceeded => too_many(),
         Refusal::Definition(_) | Refusal::KeysChanged => invalid_parameter(refusal),
@@ -271,7 +279,6 @@ fn by_global(refusal: global::Refusal, table: &str) -> ApiError {
         | Refusal::Unconfirmed { .. }
         | Refusal::NodeTaken
         | Refusal::NotFinalized
-        | Refusal::Strong
         | Refusal::Identities(_) => unavailable(),
     }
 }

@@ -50,7 +50,7 @@ impl RequestHandler for ApiHandler {
             Ok(answer) => {
                 HttpAnswer { status: 200, body: Bytes::from(answer), error: None, resend_to: None }
             }
-            Err(error @ ApiError::RpoLimitReached(_)) => {
+            Err(error @ (ApiError::RpoLimitReached(_) | ApiError::NoQuorum(_))) => {
                 HttpAnswer { resend_to: self.resend_to(target, &body), ..HttpAnswer::of(&error) }
             }
             Err(error) => HttpAnswer::of(&error),

@@ -110,6 +110,8 @@ pub enum ApiError {
     ServiceUnavailable(String),
     /// [`ApiError::ServiceUnavailable`] for a write that would exceed a table's RPO limit. Another region may accept it.
     RpoLimitReached(String),
+    /// The same for a request to a strong table in a region that reaches no majority of its replicas.
+    NoQuorum(String),
 }
 
 /// Why one action of a transaction cancelled it.
@@ -267,7 +269,7 @@ impl ApiError {
             Self::InternalServerError => {
                 row(DYNAMODB, "InternalServerError", Fault::Server, Retry::Unknown)
             }
-            Self::ServiceUnavailable(_) | Self::RpoLimitReached(_) => row(
+            Self::ServiceUnavailable(_) | Self::RpoLimitReached(_) | Self::NoQuorum(_) => row(
                 AVAILABILITY,
                 "ServiceUnavailableException",
                 Fault::ServerUnavailable,
@@ -334,6 +336,7 @@ impl ApiError {
             | Self::TrimmedDataAccess(text)
             | Self::ExpiredIterator(text)
             | Self::RpoLimitReached(text)
+            | Self::NoQuorum(text)
             | Self::ServiceUnavailable(text) => Some(text.clone()),
         }
     }

@@ -2,4 +2,5 @@
 
 pub(crate) mod replica_updates;
 pub(crate) mod scaling;
+pub(crate) mod strong;
 pub(crate) mod version_2017;

@@ -87,7 +87,7 @@ pub fn take(fields: &mut Fields) -> Result<ReplicaUpdates, ApiError> {
     }
 }
 
-fn mixed() -> ApiError {
+pub fn mixed() -> ApiError {
     invalid("Update table operation with more than one type of replica actions not allowed.")
 }
 
@@ -200,32 +200,6 @@ impl ReplicaUpdates {
     }
 }
 
-/// Refuses `MultiRegionConsistency` other than EVENTUAL, and that where no replica is added.
-pub fn check_consistency(
-    consistency: &str,
-    replicas: &ReplicaUpdates,
-    has_settings: bool,
-) -> Result<(), ApiError> {
-    if consistency != "EVENTUAL" {
-        return Err(unsupported::parameter("MultiRegionConsistency"));
-    }
-    if has_settings {
-        return Err(invalid_parameter(
-            "Requests that modify replicas or witnesses must not also modify other fields",
-        ));
-    }
-    let is_create = |change: &ReplicaChange| matches!(change, ReplicaChange::Create(_));
-    match replicas {
-        ReplicaUpdates::Members(changes, _) if changes.iter().all(is_create) => Ok(()),
-        ReplicaUpdates::Members(..) | ReplicaUpdates::Overrides(_) | ReplicaUpdates::None => {
-            Err(invalid(
-                "Only Replica Create actions are supported when MultiRegionConsistency parameter is \
-                 provided.",
-            ))
-        }
-    }
-}
-
 /// Refuses a region that there is not.
 pub fn check_region(region: &str, backend: &dyn Backend) -> Result<(), ApiError> {
     if backend.has_region(region) {
@@ -247,8 +221,8 @@ pub fn check_members(
 ) -> Result<(), ApiError> {
     let mut regions = Vec::new();
     for replica in changes {
-        let (ReplicaChange::Create(region) | ReplicaChange::Delete(region)) = replica;
-        if *region == context.region {
+        let region = replica.region();
+        if region == context.region {
             return Err(local());
         }
         match replica {
@@ -288,13 +262,28 @@ fn status_of(table: &TableRecord, region: &str) -> Option<ReplicaStatus> {
     table.global.as_ref()?.replicas.get(region).copied()
 }
 
-/// Has replicas come and go. As on the service, a table gets a stream with its first replica, and keeps
-/// it from then on.
+/// Adds and removes replicas of an eventually consistent table.
 pub async fn change_members(
     backend: &dyn Backend,
     table: &TableRecord,
     changes: Vec<ReplicaChange>,
+    of_new: BTreeMap<String, Asked>,
+) -> Result<Arc<TableRecord>, ApiError> {
+    let adds = changes.iter().any(ReplicaChange::is_create);
+    let update = async {
+        let changed = backend.update_replicas(&table.name, changes).await;
+        changed.map_err(|error| change(error, &table.name))
+    };
+    if adds { with_settings(backend, table, of_new, update).await } else { update.await }
+}
+
+/// Performs a change that adds replicas, and applies their settings. As in DynamoDB, a table gets a stream with its
+/// first replica, and keeps it from then on.
+pub async fn with_settings(
+    backend: &dyn Backend,
+    table: &TableRecord,
     mut of_new: BTreeMap<String, Asked>,
+    addition: impl Future<Output = Result<Arc<TableRecord>, ApiError>>,
 ) -> Result<Arc<TableRecord>, ApiError> {
     let name = &table.name;
     let encryption = table.definition.encryption.as_ref();
@@ -302,14 +291,12 @@ pub async fn change_members(
     for (region, asked) in &mut of_new {
         named_keys::choose(backend, region, &mut asked.key)?;
     }
-    let adds = changes.iter().any(|one| matches!(one, ReplicaChange::Create(_)));
-    let changed = backend.update_replicas(name, changes).await;
-    let changed = changed.map_err(|error| change(error, name))?;
+    let changed = addition.await?;
     let own = of_new.into_iter().map(|(region, asked)| (region, asked.of_new()));
     let settings = TableSettings {
-        stream: match table.definition.stream {
-            None if adds => Setting::Set(StreamView::NewAndOldImages),
-            _ => Setting::Keep,
+        stream: match changed.definition.stream {
+            None => Setting::Set(StreamView::NewAndOldImages),
+            Some(_) => Setting::Keep,
         },
         overrides: own.filter(|(_, own)| *own != ReplicaOverrides::default()).collect(),
         ..TableSettings::default()

@@ -133,7 +133,8 @@ fn code(error: &ApiError) -> &'static str {
         // Surely not applied, to be sent again: the one code that says so.
         ApiError::Throttling(..)
         | ApiError::ServiceUnavailable(_)
-        | ApiError::RpoLimitReached(_) => "ThrottlingError",
+        | ApiError::RpoLimitReached(_)
+        | ApiError::NoQuorum(_) => "ThrottlingError",
         _ => "InternalServerError",
     }
 }

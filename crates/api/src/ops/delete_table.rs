@@ -6,6 +6,7 @@ use meridian_wire::{ApiError, Fields};
 
 use crate::backend::{Backend, ChangeError};
 use crate::errors::{being_used, change, table_not_found};
+use crate::global_tables::strong;
 use crate::request::context::RequestContext;
 use crate::tables::{describe, in_use, table_lookup};
 
@@ -17,6 +18,7 @@ pub async fn run(
     let name = table_lookup::take_name(&mut fields);
     let known = backend.table(&name).ok_or_else(|| table_not_found(&name))?;
     in_use::check_delete(&known)?;
+    strong::check_delete(&known)?;
     let deleted = backend.delete_table(&name).await;
     let table = deleted.map_err(|error| match error {
         // Its only other replicas are not filled yet.

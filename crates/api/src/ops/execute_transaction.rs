@@ -67,7 +67,7 @@ async fn read(
     names: Vec<String>,
     report: Report,
 ) -> Result<Vec<u8>, ApiError> {
-    transaction::check_distinct(reads.iter().map(|one| (&one.table, &one.key)))?;
+    transaction::check_items(reads.iter().map(|one| (&one.table, &one.key)))?;
     let asked = reads.iter().map(|one| (Arc::clone(&one.table), one.key.clone())).collect();
     let outcome = backend.transact_get(asked).await.map_err(transaction::failed)?;
     let found = match outcome {
@@ -108,7 +108,7 @@ async fn write(
     if writes.iter().any(|one| one.returning.is_some()) {
         return Err(invalid("RETURNING is not supported in ExecuteTransaction"));
     }
-    transaction::check_distinct(writes.iter().map(|one| (&one.table, &one.write.key)))?;
+    transaction::check_items(writes.iter().map(|one| (&one.table, &one.write.key)))?;
     let inserts: Vec<bool> = writes.iter().map(|one| one.inserts).collect();
     let tables: Vec<_> = writes.iter().map(|one| Arc::clone(&one.table)).collect();
     let asked = writes.into_iter().map(|one| TransactWrite { table: one.table, write: one.write });

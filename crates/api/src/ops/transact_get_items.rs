@@ -27,7 +27,7 @@ pub async fn run(backend: &dyn Backend, mut fields: Fields) -> Result<Vec<u8>, A
     let stated = list.into_iter().map(|node| Stated::take(node.into_fields().take_fields("Get")));
     let stated = stated.collect::<Result<Vec<Stated>, ApiError>>()?;
     let reads = transaction::first_refused(stated.into_iter().map(|one| one.bind(backend)))?;
-    transaction::check_distinct(reads.iter().map(|read| (&read.table, &read.key)))?;
+    transaction::check_items(reads.iter().map(|read| (&read.table, &read.key)))?;
     let asked = reads.iter().map(|read| (Arc::clone(&read.table), read.key.clone())).collect();
     let outcome = backend.transact_get(asked).await.map_err(transaction::failed)?;
     let found = match outcome {

@@ -38,7 +38,7 @@ pub async fn run(backend: &dyn Backend, mut fields: Fields) -> Result<Vec<u8>, A
     let stated = stated.collect::<Result<Vec<Stated>, ApiError>>()?;
     let names: Vec<String> = stated.iter().map(|one| one.table.clone()).collect();
     let writes = transaction::first_refused(stated.into_iter().map(|one| one.bind(backend)))?;
-    transaction::check_distinct(writes.iter().map(|one| (&one.table, &one.write.key)))?;
+    transaction::check_items(writes.iter().map(|one| (&one.table, &one.write.key)))?;
     let told = names.into_iter().zip(&writes);
     let told = told.map(|(name, one)| (name, Arc::clone(&one.table), one.write.clone()));
     let told: Vec<(String, Arc<TableRecord>, Write)> = told.collect();

@@ -14,6 +14,7 @@ use meridian_wire::{ApiError, Fields};
 use crate::backend::Backend;
 use crate::errors::{change, invalid, invalid_parameter, table_not_found};
 use crate::global_tables::replica_updates::{self, ReplicaUpdates};
+use crate::global_tables::strong::ModeUpdate;
 use crate::indexes::index_updates::{self, IndexUpdate};
 use crate::request::context::RequestContext;
 use crate::request::unsupported;
@@ -23,12 +24,8 @@ use crate::tables::{
     change_limits, describe, in_use, key_schema, named_keys, quotas, settings, table_lookup,
 };
 
-const UNBUILT: [&str; 4] = [
-    "GlobalTableWitnessUpdates",
-    "GlobalTableSettingsReplicationMode",
-    "DisassociationProtectionEnabled",
-    "VectorIndexUpdates",
-];
+const UNBUILT: [&str; 3] =
+    ["GlobalTableSettingsReplicationMode", "DisassociationProtectionEnabled", "VectorIndexUpdates"];
 
 pub async fn run(
     backend: &dyn Backend,
@@ -37,12 +34,12 @@ pub async fn run(
 ) -> Result<Vec<u8>, ApiError> {
     unsupported::parameters(&fields, &UNBUILT)?;
     let name = table_lookup::take_name(&mut fields);
-    let consistency = fields.take_text("MultiRegionConsistency");
+    let mode = ModeUpdate::take(&mut fields)?;
     let replicas = replica_updates::take(&mut fields)?;
     let asked = Asked::take(&mut fields)?;
     if replicas.is_none() && asked.is_empty() {
         // As on the service, which does not ask for what was sent.
-        let consistency = if consistency.is_some() { "" } else { "MultiRegionConsistency, " };
+        let consistency = if mode.names_consistency() { "" } else { "MultiRegionConsistency, " };
         return Err(invalid(format!(
             "At least one of ProvisionedThroughput, BillingMode, UpdateStreamEnabled, \
              GlobalSecondaryIndexUpdates, SSESpecification, ReplicaUpdates, \
@@ -50,9 +47,7 @@ pub async fn run(
              DeletionProtectionEnabled, OnDemandThroughput, WarmThroughput or TableClass is required",
         )));
     }
-    if let Some(consistency) = consistency {
-        replica_updates::check_consistency(&consistency, &replicas, !asked.is_empty())?;
-    }
+    mode.check(&replicas, !asked.is_empty())?;
     asked.check_together(!replicas.is_none())?;
     let known = backend.table(&name).ok_or_else(|| table_not_found(&name))?;
     in_use::check(&known, &asked.touches(!replicas.is_none()))?;
@@ -74,8 +69,7 @@ pub async fn run(
             backend.update_table(&name, settings).await.map_err(|error| change(error, &name))?
         }
         ReplicaUpdates::Members(changes, of_new) => {
-            replica_updates::check_members(&changes, &known, backend, context)?;
-            replica_updates::change_members(backend, &known, changes, of_new).await?
+            mode.change_members(backend, context, &known, (changes, of_new)).await?
         }
         ReplicaUpdates::Overrides(overrides) => {
             let settings = replica_updates::settings(overrides, &known, context)?;

@@ -12,6 +12,7 @@ use meridian_wire::{ApiError, Fields};
 
 use crate::backend::Backend;
 use crate::errors::{change, invalid, still_in_use, table_not_found};
+use crate::global_tables::strong;
 use crate::tables::table_lookup;
 
 /// How long after a change there is no other, ms.
@@ -41,7 +42,10 @@ pub async fn run(backend: &dyn Backend, mut fields: Fields) -> Result<Vec<u8>, A
         }
         (Some(_), true) => return Err(invalid("TimeToLive is already enabled")),
         (Some(_), false) => Setting::Unset,
-        (None, true) => Setting::Set(attribute.clone()),
+        (None, true) => {
+            strong::check_time_to_live(&table)?;
+            Setting::Set(attribute.clone())
+        }
     };
     let since = table.ttl_ms.map(|changed| backend.now_ms().saturating_sub(changed));
     if since.is_some_and(|since| since < AGAIN_MS) {

@@ -8,6 +8,7 @@
 //! Tested below, and by `api_tests/tables/in_use.rs` of `meridian-node` with tables that do not settle.
 
 use meridian_control::region::{Changing, IndexRecord, TableRecord};
+use meridian_control::strong::Phase;
 use meridian_control::table::{IndexStatus, TableStatus};
 use meridian_wire::ApiError;
 
@@ -39,6 +40,7 @@ pub struct Asked {
 /// Refuses what cannot be done now.
 pub fn check(table: &TableRecord, asked: &Asked) -> Result<(), ApiError> {
     match table.status {
+        TableStatus::Active if is_reverting(table) => {}
         TableStatus::Active => return asked.check_indexes(table),
         TableStatus::Creating | TableStatus::Deleting => {
             return Err(in_use(table.status, &table.name));
@@ -67,7 +69,7 @@ pub fn check(table: &TableRecord, asked: &Asked) -> Result<(), ApiError> {
 /// Refuses to delete a table that is not ACTIVE, with all its indexes.
 pub fn check_delete(table: &TableRecord) -> Result<(), ApiError> {
     let is_updating = match table.status {
-        TableStatus::Active => false,
+        TableStatus::Active => is_reverting(table),
         TableStatus::Updating => true,
         TableStatus::Creating | TableStatus::Deleting => {
             return Err(in_use(table.status, &table.name));
@@ -91,6 +93,13 @@ pub fn check_delete(table: &TableRecord) -> Result<(), ApiError> {
             Err(still_in_use(&format!("Table: {} is in the process of being updated.", table.name)))
         }
     }
+}
+
+/// Whether a strong table is becoming regional. Its conversion blocks nothing, because that state also lasts for as
+/// long as one of its regions is removed.
+fn is_reverting(table: &TableRecord) -> bool {
+    let strong = table.global.as_ref().and_then(|global| global.strong.as_ref());
+    strong.is_some_and(|strong| strong.phase != Phase::Shared)
 }
 
 impl Asked {

@@ -27,6 +27,7 @@ fn what_was_not_applied_can_be_sent_again() {
     for (error, name) in [
         (BackendError::Unavailable { maybe_applied: false }, "ServiceUnavailableException"),
         (BackendError::ShortOfDisk, "ServiceUnavailableException"),
+        (BackendError::NoQuorum, "ServiceUnavailableException"),
         (BackendError::RpoLimit, "ServiceUnavailableException"),
         (BackendError::Throttled, "ProvisionedThroughputExceededException"),
     ] {

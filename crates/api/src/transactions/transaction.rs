@@ -14,6 +14,7 @@ use meridian_wire::{ApiError, Fields};
 
 use crate::backend::{Backend, BackendError};
 use crate::errors::{WriteFault, backend as backend_error, exceeded_text, invalid};
+use crate::global_tables::strong;
 use crate::items::capacity::Consumed;
 use crate::items::writes::check_update;
 use crate::transactions::transact::{
@@ -68,12 +69,15 @@ fn refused<T>(
     if told == 0 { Ok(taken) } else { Err(ApiError::TransactionCanceled(reasons)) }
 }
 
-/// Refuses two actions on one item.
-pub fn check_distinct<'a>(
+/// Refuses items of strong tables, and two actions on one item.
+pub fn check_items<'a>(
     items: impl Iterator<Item = (&'a Arc<TableRecord>, &'a Key)>,
 ) -> Result<(), ApiError> {
-    let mut seen: Vec<(u64, Vec<u8>)> =
-        items.map(|(table, key)| (table.id.0, key.encode().into_bytes())).collect();
+    let mut seen: Vec<(u64, Vec<u8>)> = Vec::with_capacity(items.size_hint().0);
+    for (table, key) in items {
+        strong::check_transaction(table)?;
+        seen.push((table.id.0, key.encode().into_bytes()));
+    }
     seen.sort_unstable();
     if seen.windows(2).any(|pair| pair[0] == pair[1]) {
         return Err(invalid("Transaction request cannot include multiple operations on one item"));

@@ -7,13 +7,12 @@ use std::time::Duration;
 use anyhow::ensure;
 use clap::{Args, ValueEnum};
 use meridian_control::rpo_limit::RpoLimit;
+use meridian_control::strong;
 
 use crate::cli::durations::rpo_limit;
 
 /// An RPO limit holds for each partition. Across a table, the missing writes also span the differences in their lag.
 const LAG_TOLERANCE: Duration = Duration::from_secs(1);
-/// The regions of a strong table, including its witness.
-const STRONG_REGIONS: usize = 3;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Consistency {
@@ -49,7 +48,7 @@ impl ConsistencyArgs {
             );
         }
         ensure!(
-            !self.is_strong() || regions.len() + self.witness.iter().len() == STRONG_REGIONS,
+            !self.is_strong() || regions.len() + self.witness.iter().len() == strong::REGIONS,
             "--consistency strong needs three regions, or two and --witness, but there are: {}",
             regions.join(", ")
         );

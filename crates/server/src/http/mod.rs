@@ -51,7 +51,7 @@ pub struct HttpAnswer {
     pub body: Bytes,
     /// The name of the error, if it is one.
     pub error: Option<&'static str>,
-    /// With a refusal by an RPO limit: the value of [`RESEND_TO`].
+    /// With a refusal by an RPO limit or for lack of a quorum: the value of [`RESEND_TO`].
     pub resend_to: Option<HeaderValue>,
 }
 

@@ -19,13 +19,25 @@ pub fn write(object: &mut Object<'_>, context: &RequestContext, table: &TableRec
     let Some(global) = &table.global else { return };
     let is_other = |region: &String| *region != context.region;
     let others: Vec<_> = global.replicas.iter().filter(|(region, _)| is_other(region)).collect();
-    if others.is_empty() && !global.replicas.is_empty() {
+    if others.is_empty() && !global.replicas.is_empty() && global.strong.is_none() {
         return;
     }
     if !others.is_empty() {
         object.text("GlobalTableSettingsReplicationMode", REPLICATION_MODE);
     }
     object.text("GlobalTableVersion", GLOBAL_TABLE_VERSION);
+    if let Some(strong) = &global.strong {
+        // Like the replicas, the witness is not yet in the response to the request that adds it.
+        if let Some(witness) = strong.witness.as_ref().filter(|_| !global.replicas.is_empty()) {
+            let mut list = Array::open(object.key("GlobalTableWitnesses"));
+            let mut one = Object::open(list.element());
+            one.text("RegionName", &witness.region);
+            one.text("WitnessStatus", replica_status_name(witness.status));
+            one.close();
+            list.close();
+        }
+        object.text("MultiRegionConsistency", "STRONG");
+    }
     let mut list = Array::open(object.key("Replicas"));
     let here = table.definition.in_region(&context.region);
     for (region, status) in others {
@@ -129,11 +141,15 @@ pub fn table_status(context: &RequestContext, table: &TableRecord) -> TableStatu
     let is_filling = |region: &String| {
         replicas.and_then(|all| all.get(region)) == Some(&ReplicaStatus::Creating)
     };
+    let is_home = table.strong().is_some_and(|strong| strong.home == context.region);
     match table.status {
-        TableStatus::Active | TableStatus::Updating if is_filling(&context.region) => {
+        TableStatus::Active | TableStatus::Updating if is_filling(&context.region) && !is_home => {
             TableStatus::Creating
         }
         TableStatus::Active if replicas.is_some_and(|all| all.keys().any(is_filling)) => {
+            TableStatus::Updating
+        }
+        TableStatus::Active if table.global.as_ref().is_some_and(|all| all.is_changing_mode()) => {
             TableStatus::Updating
         }
         status => status,

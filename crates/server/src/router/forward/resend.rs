@@ -1,4 +1,5 @@
-//! Resends a write that a region refused because of a table's RPO limit to another region.
+//! Resends a request to another region if one refused it because of a table's RPO limit, or because it reaches no
+//! quorum of a strong table.
 //!
 //! # Invariants
 //!

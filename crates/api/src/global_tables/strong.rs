@@ -1,0 +1,262 @@
+//! Strong tables in the API: `MultiRegionConsistency` and `GlobalTableWitnessUpdates` of UpdateTable, and the
+//! features that such a table lacks.
+//!
+//! Tested by `regions/strong.txt`. The texts are DynamoDB's, except those about emptiness and features.
+
+use std::collections::BTreeMap;
+use std::ops::Bound;
+use std::sync::Arc;
+
+use meridian_control::global::Refusal;
+use meridian_control::region::TableRecord;
+use meridian_control::strong::{REGIONS, STRONG_TABLES_MAX};
+use meridian_control::table::GlobalSnapshot;
+use meridian_partition::PageRequest;
+use meridian_wire::{ApiError, Fields};
+
+use crate::backend::{Backend, ChangeError, Consistency, ReplicaChange};
+use crate::errors::{backend as backend_error, change, invalid, invalid_parameter, still_in_use};
+use crate::global_tables::replica_updates::{self, Asked, ReplicaUpdates};
+use crate::request::context::RequestContext;
+
+/// What a request says about the consistency between regions.
+pub struct ModeUpdate {
+    /// `MultiRegionConsistency`: whether it is STRONG.
+    is_strong: Option<bool>,
+    witness: Option<ReplicaChange>,
+}
+
+impl ModeUpdate {
+    pub fn take(fields: &mut Fields) -> Result<ModeUpdate, ApiError> {
+        let is_strong = fields.take_text("MultiRegionConsistency").map(|mode| mode == "STRONG");
+        // The shape allows exactly one element.
+        let update = fields.take_list("GlobalTableWitnessUpdates").and_then(|mut list| list.pop());
+        let witness = update.map(|update| witness_change(update.into_fields())).transpose()?;
+        Ok(ModeUpdate { is_strong, witness })
+    }
+
+    pub fn names_consistency(&self) -> bool {
+        self.is_strong.is_some()
+    }
+
+    /// Refuses what is wrong regardless of the table.
+    pub fn check(&self, replicas: &ReplicaUpdates, has_settings: bool) -> Result<(), ApiError> {
+        if self.is_strong.is_none() && self.witness.is_none() {
+            return Ok(());
+        }
+        if has_settings {
+            return Err(invalid_parameter(
+                "Requests that modify replicas or witnesses must not also modify other fields",
+            ));
+        }
+        let changes = match replicas {
+            ReplicaUpdates::Members(changes, _) => changes.as_slice(),
+            ReplicaUpdates::Overrides(_) | ReplicaUpdates::None => &[],
+        };
+        let only_creates = changes.iter().chain(&self.witness).all(ReplicaChange::is_create);
+        if self.is_strong.is_some() && (changes.is_empty() || !only_creates) {
+            return Err(invalid(
+                "Only Replica Create actions are supported when MultiRegionConsistency parameter is \
+                 provided.",
+            ));
+        }
+        let Some(witness) = &self.witness else { return Ok(()) };
+        if witness.is_create() && self.is_strong != Some(true) {
+            return Err(invalid(
+                "MultiRegionConsistency must be set as STRONG when GlobalTableWitnessUpdates \
+                 parameter is present.",
+            ));
+        }
+        if changes.is_empty() {
+            return Err(replica_updates::mixed());
+        }
+        if changes.iter().any(|change| change.region() == witness.region()) {
+            return Err(invalid("Cannot target multiple regions with the same action"));
+        }
+        Ok(())
+    }
+
+    /// Adds or removes the regions of a table, in whichever mode it is or is to be.
+    pub async fn change_members(
+        self,
+        backend: &dyn Backend,
+        context: &RequestContext,
+        table: &Arc<TableRecord>,
+        (changes, of_new): (Vec<ReplicaChange>, BTreeMap<String, Asked>),
+    ) -> Result<Arc<TableRecord>, ApiError> {
+        let witness = self.witness.as_ref().map(ReplicaChange::region);
+        if let Some(global) = table.global.as_ref().filter(|global| global.strong.is_some()) {
+            if self.is_strong == Some(false) {
+                return Err(invalid(
+                    "MultiRegionConsistency parameter is unsupported on existing global table",
+                ));
+            }
+            if changes.iter().any(ReplicaChange::is_create) {
+                return Err(invalid(
+                    "Cannot add replicas to a global table with strong MultiRegionConsistency",
+                ));
+            }
+            replica_updates::check_members(&changes, table, backend, context)?;
+            check_reversal(global, changes.len(), witness)?;
+            let reverted = backend.make_regional(&table.name).await;
+            return reverted.map_err(|error| change(error, &table.name));
+        }
+        if self.is_strong != Some(true) {
+            witness.map_or(Ok(()), |region| Err(unknown_witness(region)))?;
+            replica_updates::check_members(&changes, table, backend, context)?;
+            return replica_updates::change_members(backend, table, changes, of_new).await;
+        }
+        let replicas: Vec<String> = changes.iter().map(|one| one.region().to_owned()).collect();
+        check_regions(backend, context, table, &replicas, witness)?;
+        replica_updates::check_members(&changes, table, backend, context)?;
+        check_convertible(backend, table).await?;
+        let conversion = async {
+            let made = backend.make_strong(&table.name, replicas, witness.map(str::to_owned)).await;
+            made.map_err(|error| refused_conversion(error, &table.name))
+        };
+        replica_updates::with_settings(backend, table, of_new, conversion).await
+    }
+}
+
+fn witness_change(mut update: Fields) -> Result<ReplicaChange, ApiError> {
+    let region = |mut action: Fields| action.take_text("RegionName").unwrap_or_default();
+    match (update.take_fields("Create"), update.take_fields("Delete")) {
+        (Some(create), None) => Ok(ReplicaChange::Create(region(create))),
+        (None, Some(delete)) => Ok(ReplicaChange::Delete(region(delete))),
+        (Some(_), Some(_)) | (None, None) => {
+            Err(invalid_parameter("A witness update must have exactly one of Create and Delete"))
+        }
+    }
+}
+
+fn check_regions(
+    backend: &dyn Backend,
+    context: &RequestContext,
+    table: &TableRecord,
+    replicas: &[String],
+    witness: Option<&str>,
+) -> Result<(), ApiError> {
+    let added: Vec<&str> = replicas.iter().map(String::as_str).chain(witness).collect();
+    if added.len() + 1 != REGIONS || table.global.is_some() {
+        return Err(invalid(
+            "Unsupported replica count for global tables with MultiRegionConsistency set to STRONG.",
+        ));
+    }
+    if witness == Some(context.region.as_str()) {
+        return Err(invalid(
+            "Cannot add a witness in the same region as an existing replica when creating a global \
+             table with MultiRegionConsistency set to STRONG.",
+        ));
+    }
+    let unknown: Vec<&str> =
+        added.into_iter().filter(|region| !backend.has_region(region)).collect();
+    if unknown.is_empty() {
+        return Ok(());
+    }
+    Err(invalid(format!(
+        "Unsupported Region(s) specified for global tables with MultiRegionConsistency set to \
+         STRONG: [{}].",
+        unknown.join(", ")
+    )))
+}
+
+/// An item that is written after this check is kept, so the check need not be atomic with the conversion.
+async fn check_convertible(
+    backend: &dyn Backend,
+    table: &Arc<TableRecord>,
+) -> Result<(), ApiError> {
+    if table.definition.ttl.is_some() {
+        return Err(unsupported("Time to live is", table));
+    }
+    if !table.definition.local_indexes.is_empty() {
+        return Err(unsupported("Local secondary indexes are", table));
+    }
+    let first = PageRequest {
+        start: Bound::Unbounded,
+        end: Bound::Unbounded,
+        reverse: false,
+        limit: Some(1),
+        bytes_max: 1,
+        filter: None,
+        count_only: true,
+        index: None,
+    };
+    let page = backend.page(table, None, first, Consistency::Strong).await;
+    if page.map_err(backend_error)?.scanned > 0 {
+        return Err(invalid(format!(
+            "Table {} must be empty to become a global table with MultiRegionConsistency set to STRONG.",
+            table.name
+        )));
+    }
+    Ok(())
+}
+
+fn refused_conversion(error: ChangeError, table: &str) -> ApiError {
+    let unready = |which: &str| {
+        still_in_use(&format!("Table {table} cannot become strongly consistent while {which}."))
+    };
+    match error {
+        ChangeError::Global(refusal @ Refusal::NotFinalized) => {
+            invalid(format!("MultiRegionConsistency cannot be STRONG, because {refusal}."))
+        }
+        ChangeError::Global(Refusal::LimitExceeded) => ApiError::LimitExceeded(format!(
+            "Subscriber limit exceeded: There is a limit of {STRONG_TABLES_MAX} tables with \
+             MultiRegionConsistency set to STRONG"
+        )),
+        ChangeError::Global(Refusal::IllegalMove { from }) => {
+            unready(&format!("one of its regions is {}", from.name()))
+        }
+        ChangeError::SilentThere(region) => unready(&format!("region {region} does not respond")),
+        error => change(error, table),
+    }
+}
+
+/// `deleted` counts distinct replicas of the table in other regions.
+fn check_reversal(
+    global: &GlobalSnapshot,
+    deleted: usize,
+    witness: Option<&str>,
+) -> Result<(), ApiError> {
+    let known = global.strong.as_ref().and_then(|strong| strong.witness.as_ref());
+    match (witness, known.map(|known| known.region.as_str())) {
+        (Some(named), known) if known != Some(named) => Err(unknown_witness(named)),
+        (None, Some(_)) => {
+            Err(invalid("Update table delete operation does not include all witnesses."))
+        }
+        _ if deleted + 1 < global.replicas.len() => Err(single_deletion()),
+        _ => Ok(()),
+    }
+}
+
+fn unknown_witness(region: &str) -> ApiError {
+    invalid(format!(
+        "Update global table operation failed because one or more witnesses were not part of the \
+         global table. Please retry the request without these witnesses: [{region}]."
+    ))
+}
+
+fn single_deletion() -> ApiError {
+    invalid(
+        "Deletion of only one table replica is not supported for global tables with \
+         MultiRegionConsistency set to STRONG.",
+    )
+}
+
+fn unsupported(feature_is: &str, table: &TableRecord) -> ApiError {
+    invalid(format!(
+        "{feature_is} not supported for global tables with MultiRegionConsistency set to STRONG. Table: {}",
+        table.name
+    ))
+}
+
+pub fn check_delete(table: &TableRecord) -> Result<(), ApiError> {
+    table.strong().map_or(Ok(()), |_| Err(single_deletion()))
+}
+
+pub fn check_time_to_live(table: &TableRecord) -> Result<(), ApiError> {
+    table.strong().map_or(Ok(()), |_| Err(unsupported("Time to live is", table)))
+}
+
+pub fn check_transaction(table: &TableRecord) -> Result<(), ApiError> {
+    table.strong().map_or(Ok(()), |_| Err(unsupported("Transactions are", table)))
+}
