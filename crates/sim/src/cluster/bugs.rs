@@ -109,6 +109,7 @@ impl Bug {
                 && plan.nodes.iter().sum::<usize>() == 5
                 && plan.splits == Default::default()
                 && plan.rpo_limit.is_some() == self.is_bounded
+                && plan.strong.is_none()
                 && split_table == self.split_table
                 && self.needs.iter().all(|event| plan.enables(*event))
         };

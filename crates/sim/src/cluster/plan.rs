@@ -36,7 +36,7 @@ pub struct Plan {
     pub seed: u64,
     /// The nodes of each region: nine in all for an even seed, five or seven for an odd one.
     pub nodes: [usize; 3],
-    /// The region of the regional tables, the stream reader and the archive. It has three nodes
+    /// The region of the regional tables, and of the stream reader and the restores of `items`. It has three nodes
     /// and never loses its data.
     pub home: usize,
     pub partitions: u32,
@@ -62,7 +62,31 @@ pub struct Plan {
     pub split_table: &'static str,
     /// The RPO limit of the tables that have a replica in every region.
     pub rpo_limit: Option<RpoLimit>,
+    pub strong: Option<StrongPlan>,
     enabled: BTreeSet<Event>,
+}
+
+/// The strong table of a seed.
+#[derive(Debug, Clone, Copy)]
+pub struct StrongPlan {
+    /// Never the home region. Without one, the table has three replicas.
+    pub witness: Option<usize>,
+    /// The operator converts it back and forth.
+    pub changes_mode: bool,
+    pub starts_regional: bool,
+}
+
+impl StrongPlan {
+    fn draw(home: usize, dice: &mut Dice) -> StrongPlan {
+        let witness = dice.chance(500).then(|| (home + 1 + dice.place(2)) % REGIONS.len());
+        let changes_mode = dice.chance(400);
+        StrongPlan { witness, changes_mode, starts_regional: changes_mode && dice.chance(500) }
+    }
+
+    /// The regions that serve it while it is strong.
+    pub fn replicas(self) -> impl Iterator<Item = usize> {
+        (0..REGIONS.len()).filter(move |region| self.witness != Some(*region))
+    }
 }
 
 /// Whether a seed has three regions of three nodes.
@@ -104,6 +128,7 @@ impl Plan {
             splits: split_limits(&mut dice),
             split_table: [ITEMS, ITEMS, COLD, REGISTERS, ACCOUNTS, SCRATCH][dice.place(6)],
             rpo_limit: dice.chance(300).then_some(RpoLimit::MIN),
+            strong: dice.chance(400).then(|| StrongPlan::draw(home, &mut dice)),
             enabled,
         }
     }

@@ -5,7 +5,7 @@ use crate::cluster::bugs::Bug;
 use crate::cluster::faults;
 use crate::cluster::hosts::surroundings::Surroundings;
 use crate::cluster::operator::session::Session;
-use crate::cluster::operator::{nodes, regions, rpo_limit, setup, splits, tables};
+use crate::cluster::operator::{nodes, regions, rpo_limit, setup, splits, strong, tables};
 use crate::cluster::outcome::{Coverage, Outcome};
 use crate::cluster::plan::{Plan, REGIONS};
 use crate::cluster::properties::{cleanup, contents, health, monitor};
@@ -14,7 +14,7 @@ use crate::cluster::record::journal::Journal;
 use crate::cluster::record::log_capture::capture;
 use crate::cluster::workload::client::{Client, Route};
 use crate::cluster::workload::stream::Consumer;
-use crate::cluster::workload::tables::ITEMS;
+use crate::cluster::workload::tables::{ITEMS, REGISTERS, STRONG};
 use crate::cluster::workload::{accounts, fixed, global, registers};
 use crate::cluster::world::World;
 use crate::environment::disk;
@@ -111,33 +111,46 @@ async fn scenario(world: Arc<World>) {
     let early_faults = faults::run(&world, rt::now() + early);
     tokio::join!(biased; early_faults, bounded(&world, "the setup", setup::run(&world)));
     bounded(&world, "setting the RPO limit", rpo_limit::set(&world)).await;
-    let items = loop {
-        match world.table(plan.home, ITEMS) {
-            Some(table) => break table.id,
-            None => rt::sleep(POLL_INTERVAL).await,
-        }
-    };
+    let items = world.await_table(ITEMS).await;
 
     world.is_turbulent.store(true, Relaxed);
     let client = |route| Client::new(&world, route);
     let at_home = || client(Route::Region(plan.home));
-    let mut writers = vec![rt::spawn(global::write_items(client(Route::Router)))];
+    let mut writers = vec![rt::spawn(global::write_items(client(Route::Router), ITEMS))];
     for route in (0..REGIONS.len()).map(Route::Region) {
-        writers.push(rt::spawn(global::write_items(client(route))));
+        writers.push(rt::spawn(global::write_items(client(route), ITEMS)));
         writers.push(rt::spawn(global::write_rarely(client(route))));
         rt::spawn(global::write_scratch(client(route)));
     }
-    let histories = (1..=3).map(|number| rt::spawn(registers::run(at_home(), number))).collect();
+    let histories =
+        (1..=3).map(|number| rt::spawn(registers::run(at_home(), REGISTERS, number))).collect();
     let receipts = (0..2).map(|_| rt::spawn(accounts::run(at_home()))).collect();
     rt::spawn(fixed::read(at_home()));
-    let consumer = rt::spawn(Consumer::run(at_home()));
-    let operators = vec![
+    let mut consumers = vec![rt::spawn(Consumer::run(at_home(), ITEMS))];
+    let mut operators = vec![
         rt::spawn(regions::run(Arc::clone(&world), items)),
         rt::spawn(nodes::run(Arc::clone(&world))),
         rt::spawn(splits::run(Arc::clone(&world))),
         rt::spawn(tables::change(Arc::clone(&world))),
-        rt::spawn(tables::restore(Arc::clone(&world), items)),
+        rt::spawn(tables::restore(Arc::clone(&world), ITEMS, plan.home)),
     ];
+    let mut strong_histories = Vec::new();
+    if let Some(table) = plan.strong {
+        let routes = table.replicas().map(Route::Region).chain([Route::Router]);
+        for (number, route) in (1..).zip(routes) {
+            writers.push(rt::spawn(global::write_items(client(route), STRONG)));
+            strong_histories.push(rt::spawn(registers::run(client(route), STRONG, number)));
+        }
+        // The other regions lose their streams and archives with their replicas.
+        for region in table.replicas().filter(|region| *region == plan.home || !table.changes_mode)
+        {
+            consumers.push(rt::spawn(Consumer::run(client(Route::Region(region)), STRONG)));
+            if region == plan.home || !plan.enables(Event::RegionDestroyed) {
+                operators.push(rt::spawn(tables::restore(Arc::clone(&world), STRONG, region)));
+            }
+        }
+        operators.push(rt::spawn(strong::run(Arc::clone(&world), table)));
+    }
     let end = rt::now() + plan.duration;
     let phases = async {
         rt::sleep_until(end).await;
@@ -151,12 +164,15 @@ async fn scenario(world: Arc<World>) {
     let recovery = async {
         results(operators).await;
         let (told, history) = (results(writers).await, results(histories).await.concat());
-        let (receipts, consumer) =
-            (results(receipts).await.concat(), results(vec![consumer]).await);
+        let (receipts, consumers) = (results(receipts).await.concat(), results(consumers).await);
+        let strong_history = results(strong_histories).await.concat();
         become_healthy(&world).await;
-        registers::check(&world, at_home(), history).await;
+        registers::check(&world, at_home(), REGISTERS, history).await;
+        if plan.strong.is_some() {
+            registers::check(&world, at_home(), STRONG, strong_history).await;
+        }
         accounts::check(&world, at_home(), receipts).await;
-        (told, consumer)
+        (told, consumers)
     };
     let (told, mut consumers) = bounded(&world, "the recovery", recovery).await;
     converge(&world, &mut consumers).await;

@@ -5,7 +5,7 @@ use crate::cluster::hosts::surroundings::Surroundings;
 use crate::cluster::plan::{REGIONS, Site};
 use crate::cluster::record::waivers::Waivers;
 use crate::cluster::router::Router;
-use meridian_base::NodeId;
+use meridian_base::{NodeId, TableId};
 use meridian_control::global::{GlobalState, RegionStatus};
 use meridian_control::region::{RegionState, TableRecord};
 use meridian_raft::rt;
@@ -23,7 +23,8 @@ pub struct World {
     surroundings: Arc<Surroundings>,
     /// The hosts in service.
     hosts: Mutex<Vec<Arc<Host>>>,
-    last_id: AtomicU64,
+    /// The region of every host that there has been, in the order of their ids.
+    regions: Mutex<Vec<usize>>,
     last_number: AtomicU64,
     pub router: Router,
     /// Held from a loss of data until the cluster has its full redundancy again. This keeps a run
@@ -33,6 +34,8 @@ pub struct World {
     pub calm: tokio::sync::RwLock<()>,
     /// True from the end of the setup for as long as new operator actions are started.
     pub is_turbulent: AtomicBool,
+    /// True from the end of a conversion of the strong table until its reversal is requested.
+    pub is_strong: AtomicBool,
     /// Becomes true when the clients are to stop.
     pub end_load: watch::Sender<bool>,
     /// The regions that were marked Lost at some time.
@@ -54,12 +57,13 @@ impl World {
         let world = Arc::new(World {
             surroundings: Arc::new(surroundings),
             hosts: Mutex::default(),
-            last_id: 0.into(),
+            regions: Mutex::default(),
             last_number: 0.into(),
             router: Router::new(),
             redundancy: Default::default(),
             calm: Default::default(),
             is_turbulent: false.into(),
+            is_strong: false.into(),
             end_load: watch::Sender::new(false),
             ever_lost: Mutex::default(),
             waivers: Waivers::default(),
@@ -89,7 +93,11 @@ impl World {
 
     /// Starts a host with a new node id and empty disks.
     pub fn add_host(&self, site: Site, seeds: Vec<NodeId>) -> Arc<Host> {
-        let id = NodeId(self.last_id.fetch_add(1, Relaxed) + 1);
+        let id = {
+            let mut regions = self.regions.lock().expect("no holder panics");
+            regions.push(site.region);
+            NodeId(regions.len() as u64)
+        };
         let host = Arc::new(Host::new(id, site, seeds, Arc::clone(&self.surroundings)));
         host.supervise();
         self.in_service().push(Arc::clone(&host));
@@ -112,6 +120,12 @@ impl World {
 
     pub fn hosts_of(&self, region: usize) -> Vec<Arc<Host>> {
         self.hosts_where(|host| host.site.region == region)
+    }
+
+    /// Also of a host that is no longer in service.
+    pub fn region_of(&self, node: NodeId) -> usize {
+        let position = usize::try_from(node.0 - 1).expect("node ids are small");
+        self.regions.lock().expect("no holder panics")[position]
     }
 
     /// The next of a sequence of numbers from 1, which serve as unique values and as logical time.
@@ -137,5 +151,15 @@ impl World {
 
     pub fn table(&self, region: usize, name: &str) -> Option<Arc<TableRecord>> {
         self.region_state(region)?.tables().get(name).map(|table| table.arc())
+    }
+
+    /// The id of a permanent table, once a node of the home region runs that knows it.
+    pub async fn await_table(&self, name: &str) -> TableId {
+        loop {
+            match self.table(self.plan.home, name) {
+                Some(table) => return table.id,
+                None => rt::sleep(RESTART_INTERVAL).await,
+            }
+        }
     }
 }

@@ -7,8 +7,10 @@
 pub mod nodes;
 pub mod rebuild;
 pub mod regions;
+mod requests;
 pub mod rpo_limit;
 pub mod session;
 pub mod setup;
 pub mod splits;
+pub mod strong;
 pub mod tables;

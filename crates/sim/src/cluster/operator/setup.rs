@@ -1,7 +1,8 @@
 //! Bootstraps the cluster and creates its permanent tables. Faults may interrupt any step.
 
-use crate::cluster::operator::regions;
+use crate::cluster::operator::requests::{enable_recovery, ensure};
 use crate::cluster::operator::session::Session;
+use crate::cluster::operator::{regions, strong};
 use crate::cluster::plan::REGIONS;
 use crate::cluster::properties::health::health;
 use crate::cluster::workload::client::{Client, Route};
@@ -11,7 +12,6 @@ use crate::cluster::world::World;
 use meridian_api::admin::AdminCall;
 use meridian_raft::rt;
 use meridian_wire::Operation;
-use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -67,30 +67,12 @@ async fn set_up(world: &Arc<World>) {
     }
     ensure(&operator, &mut client, (Operation::TransactWriteItems, fixed::create()), || false)
         .await;
-    let recovery = json!({
-        "TableName": ITEMS,
-        "PointInTimeRecoverySpecification": {"PointInTimeRecoveryEnabled": true},
-    });
-    while let Err(failure) = client.send(Operation::UpdateContinuousBackups, &recovery).await {
-        operator.wait(format!("UpdateContinuousBackups: {failure:?}")).await;
+    enable_recovery(&operator, home, ITEMS).await;
+    if let Some(plan) = world.plan.strong {
+        strong::set_up(&operator, plan).await;
     }
     while let Err(why) = health(world) {
         operator.wait(why).await;
     }
     world.journal.note("the cluster is set up");
-}
-
-/// Sends a request until it succeeds or its effect shows.
-pub async fn ensure(
-    operator: &Session,
-    client: &mut Client,
-    (operation, body): (Operation, Value),
-    is_done: impl Fn() -> bool,
-) {
-    while !is_done() {
-        match client.attempt(operation, &body).await {
-            Ok(_) => return,
-            Err(failure) => operator.wait(format!("{body}: {failure:?}")).await,
-        }
-    }
 }

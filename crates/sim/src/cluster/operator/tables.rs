@@ -1,13 +1,13 @@
 //! Changes of tables, and restores with the property `restore`: a restored table holds exactly the
 //! changes that were committed up to its time.
 
+use crate::cluster::operator::requests::ensure;
 use crate::cluster::operator::session::Session;
-use crate::cluster::operator::setup::ensure;
 use crate::cluster::plan::REGIONS;
 use crate::cluster::properties::contents::{Contents, compare};
 use crate::cluster::record::event::Event;
 use crate::cluster::workload::client::{Client, Route, values};
-use crate::cluster::workload::tables::{self, INDEX, ITEMS, SCRATCH};
+use crate::cluster::workload::tables::{self, INDEX, SCRATCH};
 use crate::cluster::world::World;
 use meridian_api::admin::{AdminCall, ArchivedSource, RestoreKind};
 use meridian_base::{Clock, TableId};
@@ -62,52 +62,53 @@ pub async fn change(world: Arc<World>) {
     }
 }
 
-/// Restores [`ITEMS`] to recent times, compares each result with the history, and deletes it.
-pub async fn restore(world: Arc<World>, items: TableId) {
-    let (mut operator, home) = (Session::new(&world, "restores"), world.plan.home);
-    let mut client = Client::new(&world, Route::Region(home));
+/// Restores a table to recent times, compares each result with the history, and deletes it. Outside the home region
+/// it must be a strong table.
+pub async fn restore(world: Arc<World>, source: &'static str, region: usize) {
+    let (mut operator, table) = (Session::new(&world, source), world.await_table(source).await);
+    let mut client = Client::new(&world, Route::Region(region));
     while operator.next_action(&[Event::Restore]).await.is_some() {
         let name = format!("restored{}", world.next_number());
-        let now_ms = world.hosts_of(home)[0].clock.now_ms();
+        let now_ms = world.hosts_of(region)[0].clock.now_ms();
         let at_ms =
             operator.dice.chance(500).then(|| now_ms - operator.dice.between(2_000, 10_000));
         let from = ArchivedSource {
-            source: ITEMS.to_owned(),
+            source: source.to_owned(),
             is_backup: false,
             cluster: None,
             region: None,
         };
         let call = AdminCall::Restore { from, to: name.clone(), at_ms, kind: RestoreKind::Usual };
         // If a failed call takes effect after all, the table only has to become active.
-        let Ok(begun) = operator.call(|host| host.site.region == home, call).await else {
+        let Ok(begun) = operator.call(|host| host.site.region == region, call).await else {
             continue;
         };
         let at_ms = begun["at_ms"].as_u64().unwrap_or_default();
         let restored = loop {
-            let is_filled = world.table(home, &name).is_some_and(|table| table.serves());
+            let is_filled = world.table(region, &name).is_some_and(|table| table.serves());
             match if is_filled { client.scan(&name, None).await.ok() } else { None } {
                 Some(items) => break values(&items),
                 None => operator.wait(format!("{name} is not restored")).await,
             }
         };
         world.journal.event(Event::Restore, format_args!("{name} has {} items", restored.len()));
-        if let Err(why) = compare(&world, items, &restored, &history_at(&world, items, at_ms)) {
-            world.journal.violation("restore", format!("as of {at_ms}: {why}"));
+        if let Err(why) = compare(&world, table, &restored, &history_at(&world, table, at_ms)) {
+            world.journal.violation("restore", format!("{source} as of {at_ms}: {why}"));
         }
         let delete = (Operation::DeleteTable, json!({"TableName": name}));
         let is_gone = || {
-            world.hosts_of(home).iter().all(|host| host.is_ready())
-                && world.table(home, &name).is_none()
+            world.hosts_of(region).iter().all(|host| host.is_ready())
+                && world.table(region, &name).is_none()
         };
         ensure(&operator, &mut client, delete, is_gone).await;
         operator.pause(0, 8_000).await;
     }
 }
 
-/// The contents of [`ITEMS`] in the home region at a time.
-fn history_at(world: &World, items: TableId, at_ms: u64) -> Contents {
+/// The contents of a table in the home region at a time.
+fn history_at(world: &World, table: TableId, at_ms: u64) -> Contents {
     let (home, mut contents) = (world.plan.home, Contents::new());
-    let changes = world.changes.of(items).into_iter();
+    let changes = world.changes.of(table).into_iter();
     for change in
         changes.filter(|change| change.site.region == home && change.counts_from_ms <= at_ms)
     {

@@ -8,11 +8,11 @@
 use crate::cluster::operator::session::Session;
 use crate::cluster::plan::{REGIONS, Site};
 use crate::cluster::workload::client::{Client, Route, values};
-use crate::cluster::workload::tables::{COLD, INDEX, ITEMS, SCRATCH};
+use crate::cluster::workload::tables::{COLD, INDEX, ITEMS, SCRATCH, STRONG};
 use crate::cluster::world::World;
 use crate::violation::Violation;
 use meridian_api::admin::{AdminBackend, AdminCall};
-use meridian_base::TableId;
+use meridian_base::{PartitionId, TableId};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -34,7 +34,7 @@ pub fn compare(
 
 /// Returns the first property that does not hold yet.
 pub async fn check(world: &Arc<World>) -> Result<(), Violation> {
-    for name in [ITEMS, COLD, SCRATCH] {
+    for name in [ITEMS, COLD, SCRATCH].into_iter().chain(world.plan.strong.map(|_| STRONG)) {
         let mut first: BTreeMap<TableId, Contents> = BTreeMap::new();
         for (region, region_name) in REGIONS.into_iter().enumerate() {
             let violated = |property, why| Violation {
@@ -42,7 +42,8 @@ pub async fn check(world: &Arc<World>) -> Result<(), Violation> {
                 detail: format!("{name} in {region_name}: {why}"),
             };
             let Some(table) = world.table(region, name) else {
-                if name == SCRATCH {
+                // `health` has checked which regions have the strong table.
+                if name == SCRATCH || name == STRONG && region != world.plan.home {
                     continue;
                 }
                 return Err(violated("convergence", "the table is missing".to_owned()));
@@ -102,7 +103,10 @@ pub async fn check_replicas(world: &Arc<World>) {
         for (site, digest) in digests(world).await {
             let [partition, applied, node] =
                 ["partition", "applied", "node"].map(|name| digest[name].as_u64());
-            let other = first.entry((site, partition, applied)).or_insert_with(|| digest.clone());
+            let is_shared = partition.is_some_and(|id| PartitionId(id).is_cluster_wide());
+            let other = first
+                .entry(((!is_shared).then_some(site), partition, applied))
+                .or_insert_with(|| digest.clone());
             if other["hash"] != digest["hash"] {
                 let detail = format!("in {site}: {other} and {digest}");
                 return world.journal.violation("replicas-agree", detail);
@@ -116,7 +120,7 @@ pub async fn check_replicas(world: &Arc<World>) {
             let missing = state.partitions().values().find(|record| {
                 let voters = &record.replicas.voters;
                 record.stage.is_active()
-                    && voters.len() > 1
+                    && (voters.len() > 1 || state.strong_of(record).is_some())
                     && voters.contains(&host.id)
                     && !compared.contains(&(Some(host.id.0), Some(record.id.0)))
             });

@@ -3,6 +3,7 @@
 
 use crate::cluster::hosts::host::Host;
 use crate::cluster::plan::REGIONS;
+use crate::cluster::properties::strong;
 use crate::cluster::world::World;
 use futures_util::FutureExt;
 use meridian_api::admin::{AdminBackend, AdminCall};
@@ -51,7 +52,11 @@ pub fn redundancy(world: &World) -> Result<(), String> {
         })?;
         for record in region.partitions().values() {
             let replicas = &record.replicas;
-            let is_placed = is_complete(&replicas.voters) && replicas.learners.is_empty();
+            // The number of a region's voters in a strong table also depends on the other regions.
+            let is_shared = region.strong_of(record).is_some();
+            let has_voters = is_complete(&replicas.voters)
+                || is_shared && replicas.voters.iter().all(|id| near.contains(id));
+            let is_placed = has_voters && replicas.learners.is_empty();
             require(is_placed, || format!("partition {} has {replicas:?}", record.id))?;
             let is_open = !replicas.holds(host.id) || node.hosting.holds(record.id);
             require(is_open, || format!("partition {} is not open", record.id))?;
@@ -62,7 +67,8 @@ pub fn redundancy(world: &World) -> Result<(), String> {
         let is_settled =
             is_settled && group.leader.is_some() && group.voters.iter().all(|id| all.contains(id));
         require(is_settled, || format!("the global group is {group:?}"))
-    })
+    })?;
+    strong::redundancy(world)
 }
 
 /// [`redundancy`], and every region, table, index and table replica is active, and every split has ended.

@@ -5,3 +5,4 @@ pub mod contents;
 pub mod health;
 pub mod monitor;
 pub mod rpo_limit;
+pub mod strong;

@@ -2,7 +2,7 @@
 //! region statuses. It checks the property `one-leader`: no term of a group has two leaders.
 
 use crate::cluster::plan::{REGIONS, Site};
-use crate::cluster::properties::rpo_limit;
+use crate::cluster::properties::{rpo_limit, strong};
 use crate::cluster::record::event::Event;
 use crate::cluster::world::World;
 use meridian_base::{GroupId, Hlc, NodeId};
@@ -16,7 +16,7 @@ use std::time::Duration;
 
 const INTERVAL: Duration = Duration::from_millis(200);
 
-/// A group, with the site to which it belongs unless it is the global group, and one of its terms.
+/// A group, with the site to which it belongs unless it spans regions, and one of its terms.
 type Term = (Option<Site>, GroupId, u64);
 
 #[derive(Default)]
@@ -28,7 +28,7 @@ struct Monitor {
 }
 
 pub async fn run(world: Arc<World>) {
-    let mut monitor = Monitor::default();
+    let (mut monitor, mut majorities) = (Monitor::default(), strong::Majorities::default());
     loop {
         rt::sleep(INTERVAL).await;
         for host in world.hosts() {
@@ -38,6 +38,7 @@ pub async fn run(world: Arc<World>) {
             sample_closed_timestamps(&world, &node);
         }
         rpo_limit::check(&world);
+        majorities.check(&world);
         let lost =
             (0..REGIONS.len()).filter(|region| world.status(*region) == Some(RegionStatus::Lost));
         world.ever_lost.lock().expect("no holder panics").extend(lost);
@@ -73,7 +74,9 @@ impl Monitor {
         let global = node.hosting.global().map(|group| group.id());
         for group in node.hosting.groups() {
             let Some(number) = group.leading() else { continue };
-            let term = ((Some(group.id()) != global).then_some(site), group.id(), number);
+            let is_shared = matches!(group.id(), GroupId::Partition(id) if id.is_cluster_wide());
+            let term =
+                ((!is_shared && Some(group.id()) != global).then_some(site), group.id(), number);
             match self.leaders.insert(term, node.id()) {
                 None => world.journal.count(Event::Election),
                 Some(other) if other == node.id() => {}

@@ -51,6 +51,8 @@ struct Seen {
     /// The tables whose RPO limit is in force.
     bounded: BTreeSet<TableId>,
     unreplicated: Unreplicated,
+    /// The table whose Raft groups may span regions, and the site under which all its changes are recorded.
+    shared: Option<(TableId, Site)>,
 }
 
 pub struct Changes {
@@ -76,6 +78,7 @@ impl Changes {
             layout::table_of(key).filter(|_| is_of_table)
         });
         let Some(table) = table else { return };
+        let site = self.seen().shared.filter(|(id, _)| *id == table).map_or(site, |(_, one)| one);
         let tombstones = layout::tombstone_key(table, &[]);
         for op in &batch.ops {
             match op {
@@ -117,6 +120,11 @@ impl Changes {
                 self.seen().unreplicated.holds(site, None, key, parked.change.version);
             }
         }
+    }
+
+    /// Treats the replicas of a table in all regions as replicas in one site.
+    pub fn share(&self, table: TableId, site: Site) {
+        self.seen().shared = Some((table, site));
     }
 
     /// Begins to track the unreplicated writes of a table.
@@ -221,6 +229,10 @@ impl Changes {
     /// What only this site has is lost, as documented.
     pub fn destroy(&self, site: Site) {
         self.seen().destroyed.insert(site);
+    }
+
+    pub fn is_destroyed(&self, site: Site) -> bool {
+        self.seen().destroyed.contains(&site)
     }
 
     /// The changes of a table so far, in all regions. Those of one partition are in log order.

@@ -82,6 +82,8 @@ events! {
         PartitionSplit
         IsolationBeyondRpoLimit
         ReachableRegionFailed
+        MadeStrong
+        MadeRegional
     }
     State {
         WriteAcknowledged
@@ -111,6 +113,8 @@ events! {
         ParentRemoved
         ChildShardRead
         RpoRefusal
+        StrongRequestServedAway
+        NoQuorumRefusal
     }
 }
 

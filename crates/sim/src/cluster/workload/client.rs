@@ -1,5 +1,6 @@
 //! A client of the DynamoDB API. Its requests run in the process of a node, from their JSON on.
 
+use crate::cluster::plan::Site;
 use crate::cluster::record::event::Event;
 use crate::cluster::workload::tables::{key_of, value_of};
 use crate::cluster::world::World;
@@ -50,6 +51,16 @@ impl Client {
         Client { world: Arc::clone(world), dice, route, kill_after: None }
     }
 
+    pub fn is_at_home(&self) -> bool {
+        matches!(self.route, Route::Region(region) if region == self.world.plan.home)
+    }
+
+    /// Whether its region has lost all its data at some time.
+    pub fn is_region_destroyed(&self) -> bool {
+        let Route::Region(region) = self.route else { return false };
+        self.world.changes.is_destroyed(Site { region, generation: 0 })
+    }
+
     /// Waits for up to `ms_max` between two requests. Returns false once the load has ended.
     pub async fn think(&mut self, ms_max: u64) -> bool {
         let mut has_ended = self.world.end_load.subscribe();
@@ -89,6 +100,10 @@ impl Client {
             }
             Ok(Ok(Err(ApiError::RpoLimitReached(_)))) => {
                 self.world.journal.count(Event::RpoRefusal);
+                Failure::NotApplied
+            }
+            Ok(Ok(Err(ApiError::NoQuorum(_)))) => {
+                self.world.journal.count(Event::NoQuorumRefusal);
                 Failure::NotApplied
             }
             Ok(Ok(Err(error))) => match error.row().retry {

@@ -5,7 +5,7 @@
 
 use crate::cluster::record::event::Event;
 use crate::cluster::workload::client::{Client, Failure};
-use crate::cluster::workload::tables::{self, COLD, ITEMS, SCRATCH, value_of};
+use crate::cluster::workload::tables::{self, COLD, ITEMS, SCRATCH, STRONG, value_of};
 use crate::cluster::world::World;
 use meridian_wire::{ApiError, Operation};
 use serde_json::{Value, json};
@@ -24,17 +24,18 @@ pub enum Told {
     Deleted(String, u64),
 }
 
-/// Puts and deletes items of [`ITEMS`].
-pub async fn write_items(mut client: Client) -> Vec<Told> {
+/// Puts and deletes items of [`ITEMS`] or [`STRONG`], which have no key in common.
+pub async fn write_items(mut client: Client, table: &str) -> Vec<Told> {
     let mut told = Vec::new();
-    while client.think(300).await {
+    let (prefix, pause_ms_max) = if table == STRONG { ('t', 600) } else { ('k', 300) };
+    while client.think(pause_ms_max).await {
         let first = client.world.journal.elapsed_ms() / WINDOW_STEP_MS;
-        let key = format!("k{}", first + client.dice.below(WINDOW_KEYS));
+        let key = format!("{prefix}{}", first + client.dice.below(WINDOW_KEYS));
         if client.dice.chance(700) {
-            told.extend(put(&mut client, ITEMS, &key).await);
+            told.extend(put(&mut client, table, &key).await);
             continue;
         }
-        let body = json!({"TableName": ITEMS, "Key": tables::key(&key), "ReturnValues": "ALL_OLD"});
+        let body = json!({"TableName": table, "Key": tables::key(&key), "ReturnValues": "ALL_OLD"});
         if let Ok(response) = client.send(Operation::DeleteItem, &body).await {
             client.world.journal.count(Event::WriteAcknowledged);
             told.extend(value_of(&response["Attributes"]).map(|old| Told::Deleted(key, old)));
@@ -78,7 +79,7 @@ async fn put(client: &mut Client, table: &str, key: &str) -> Option<Told> {
     let value = client.world.next_number();
     let body = json!({"TableName": table, "Item": tables::item(key, value)});
     let result: Result<Value, Failure> = client.send(Operation::PutItem, &body).await;
-    // A region that is being rebuilt lacks the table.
+    // A region lacks the table while it is being rebuilt, or while the strong table is regional.
     if !matches!(result, Err(Failure::Rejected(ApiError::ResourceNotFound(_)))) {
         client.expect_no_rejection("PutItem", &result);
     }
@@ -93,7 +94,8 @@ async fn put(client: &mut Client, table: &str, key: &str) -> Option<Told> {
 }
 
 pub fn check(world: &World, told: &[Told]) {
-    let ids = [ITEMS, COLD].into_iter().filter_map(|name| world.table(world.plan.home, name));
+    let ids =
+        [ITEMS, COLD, STRONG].into_iter().filter_map(|name| world.table(world.plan.home, name));
     let changes: Vec<_> = ids.flat_map(|table| world.changes.of(table.id)).collect();
     let committed: BTreeSet<u64> = changes.iter().filter_map(|change| change.value).collect();
     let is_deleted = |key: &str, old: u64| {

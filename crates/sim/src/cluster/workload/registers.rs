@@ -1,8 +1,8 @@
-//! Clients of a regional table, and the property `linearizable`.
+//! Clients of registers in a regional or a strong table, and the property `linearizable`.
 
 use crate::cluster::record::event::Event;
 use crate::cluster::workload::client::{Client, Failure};
-use crate::cluster::workload::tables::{self, REGISTERS, value_of};
+use crate::cluster::workload::tables::{self, value_of};
 use crate::cluster::world::World;
 use meridian_checker::{self as checker, Call, Reply, SEARCH_STEPS_MAX, State, Verdict};
 use meridian_raft::rt;
@@ -17,7 +17,7 @@ const CALLS_SHOWN: usize = 8;
 pub type History = Vec<(usize, checker::Operation)>;
 
 /// Reads and writes registers. Each attempt is a call of its own, so it does not retry.
-pub async fn run(mut client: Client, number: u32) -> History {
+pub async fn run(mut client: Client, table: &str, number: u32) -> History {
     let (mut history, mut seen) = (History::new(), [None; KEYS]);
     while client.think(300).await {
         let (key, new) =
@@ -28,7 +28,7 @@ pub async fn run(mut client: Client, number: u32) -> History {
             6 => Call::Put(None),
             _ => Call::PutIf { expected: seen[key], new },
         };
-        let operation = perform(&mut client, number, key, call).await;
+        let operation = perform(&mut client, number, (table, key), call).await;
         match operation.reply {
             Reply::Got(state) => seen[key] = state,
             Reply::Done => seen[key] = operation.written().flatten(),
@@ -39,19 +39,23 @@ pub async fn run(mut client: Client, number: u32) -> History {
     history
 }
 
-async fn perform(client: &mut Client, number: u32, key: usize, call: Call) -> checker::Operation {
+async fn perform(
+    client: &mut Client,
+    number: u32,
+    (table, key): (&str, usize),
+    call: Call,
+) -> checker::Operation {
     let name = format!("r{key}");
-    let put =
-        |new: checker::Value| json!({"TableName": REGISTERS, "Item": tables::item(&name, new.0)});
+    let put = |new: checker::Value| json!({"TableName": table, "Item": tables::item(&name, new.0)});
     let (operation, mut body) = match call {
         Call::Get => {
             let body =
-                json!({"TableName": REGISTERS, "Key": tables::key(&name), "ConsistentRead": true});
+                json!({"TableName": table, "Key": tables::key(&name), "ConsistentRead": true});
             (Operation::GetItem, body)
         }
         Call::Put(Some(new)) | Call::PutIf { new: Some(new), .. } => (Operation::PutItem, put(new)),
         Call::Put(None) | Call::PutIf { new: None, .. } => {
-            (Operation::DeleteItem, json!({"TableName": REGISTERS, "Key": tables::key(&name)}))
+            (Operation::DeleteItem, json!({"TableName": table, "Key": tables::key(&name)}))
         }
     };
     match call {
@@ -67,6 +71,9 @@ async fn perform(client: &mut Client, number: u32, key: usize, call: Call) -> ch
     let invoked = client.world.next_number();
     let result = client.attempt(operation, &body).await;
     let journal = &client.world.journal;
+    if result.is_ok() && !client.is_at_home() {
+        journal.count(Event::StrongRequestServedAway);
+    }
     let reply = match &result {
         Ok(response) if call == Call::Get => {
             Reply::Got(value_of(&response["Item"]).map(checker::Value))
@@ -80,6 +87,9 @@ async fn perform(client: &mut Client, number: u32, key: usize, call: Call) -> ch
             Reply::Refused(None)
         }
         Err(Failure::Unknown) => Reply::Unknown,
+        Err(Failure::Rejected(ApiError::ResourceNotFound(_))) if !client.is_at_home() => {
+            Reply::Failed
+        }
         Err(Failure::NotApplied | Failure::Rejected(_)) => {
             client.expect_no_rejection("a request for a register", &result);
             Reply::Failed
@@ -95,12 +105,12 @@ async fn perform(client: &mut Client, number: u32, key: usize, call: Call) -> ch
 }
 
 /// Reads every register a last time, so that lost writes show, and checks the history.
-pub async fn check(world: &World, mut reader: Client, history: History) {
+pub async fn check(world: &World, mut reader: Client, table: &str, history: History) {
     for key in 0..KEYS {
         let mut calls: Vec<_> =
             history.iter().filter(|(of, _)| *of == key).map(|(_, c)| *c).collect();
         loop {
-            let read = perform(&mut reader, 0, key, Call::Get).await;
+            let read = perform(&mut reader, 0, (table, key), Call::Get).await;
             if matches!(read.reply, Reply::Got(_)) {
                 break calls.push(read);
             }
@@ -118,6 +128,6 @@ pub async fn check(world: &World, mut reader: Client, history: History) {
                 )
             }
         };
-        world.journal.violation("linearizable", format!("register r{key}: {detail}"));
+        world.journal.violation("linearizable", format!("register r{key} of {table}: {detail}"));
     }
 }

@@ -1,9 +1,9 @@
-//! A consumer of the stream of [`ITEMS`] in the home region, and the property `streams`: it gets
+//! A consumer of the stream of a table in one region, and the property `streams`: it gets
 //! every state of every item once and in order, if it reads each shard after its parent.
 
 use crate::cluster::record::event::Event;
 use crate::cluster::workload::client::{Client, Failure};
-use crate::cluster::workload::tables::{ITEMS, key_of, value_of};
+use crate::cluster::workload::tables::{key_of, value_of};
 use meridian_wire::Operation;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -29,6 +29,8 @@ struct Shard {
 
 pub struct Consumer {
     client: Client,
+    /// Outside the home region it must be a strong table, whose changes are the same everywhere.
+    table: &'static str,
     /// The shards that have been opened, each after its parent.
     shards: Vec<Shard>,
     states: States,
@@ -36,10 +38,13 @@ pub struct Consumer {
 
 impl Consumer {
     /// Reads the stream for as long as the load lasts.
-    pub async fn run(client: Client) -> Consumer {
-        let mut consumer = Consumer { client, shards: Vec::new(), states: States::new() };
+    pub async fn run(client: Client, table: &'static str) -> Consumer {
+        let mut consumer = Consumer { client, table, shards: Vec::new(), states: States::new() };
         while consumer.client.think(1_500).await {
             let read = consumer.read().await;
+            if consumer.client.is_region_destroyed() {
+                break;
+            }
             consumer.client.expect_no_rejection("a request for the stream", &read);
         }
         consumer
@@ -47,8 +52,8 @@ impl Consumer {
 
     /// Opens the shards that have no parent, or whose parent has been read to its end.
     async fn open(&mut self) -> Result<(), Failure> {
-        let client = &mut self.client;
-        let table = client.send(Operation::DescribeTable, &json!({"TableName": ITEMS})).await?;
+        let (client, name) = (&mut self.client, self.table);
+        let table = client.send(Operation::DescribeTable, &json!({"TableName": name})).await?;
         let arn = &table["Table"]["LatestStreamArn"];
         let stream = client.send(Operation::DescribeStream, &json!({"StreamArn": arn})).await?;
         let mut opened = Vec::new();
@@ -107,9 +112,12 @@ impl Consumer {
 
     /// Reads on, and returns how the stream still differs from the changes that the replicas applied.
     pub async fn difference(&mut self) -> Result<(), String> {
+        if self.client.is_region_destroyed() {
+            return Ok(());
+        }
         self.read().await.map_err(|failure| format!("GetRecords fails: {failure:?}"))?;
         let world = &self.client.world;
-        let table = world.table(world.plan.home, ITEMS).ok_or("the table is missing")?;
+        let table = world.table(world.plan.home, self.table).ok_or("the table is missing")?;
         let mut applied = States::new();
         for change in world.changes.of(table.id) {
             if change.site.region == world.plan.home {

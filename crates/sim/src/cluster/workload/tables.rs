@@ -15,6 +15,8 @@ pub const REGISTERS: &str = "registers";
 pub const ACCOUNTS: &str = "accounts";
 /// A table that the operator creates, changes and deletes during the faults.
 pub const SCRATCH: &str = "scratch";
+/// In some seeds, a strong table with registers and items, an index, a stream and point-in-time recovery.
+pub const STRONG: &str = "strong";
 pub const INDEX: &str = "by-g";
 
 pub fn key(key: &str) -> Value {
@@ -59,11 +61,11 @@ pub fn create(table: &str) -> Value {
         "KeySchema": key_schema("pk"),
         "BillingMode": "PAY_PER_REQUEST",
     });
-    if table == ITEMS {
+    if [ITEMS, STRONG].contains(&table) {
         body["AttributeDefinitions"] = json!([attribute("pk"), attribute("g")]);
         body["GlobalSecondaryIndexes"] = json!([index()]);
     }
-    if [ITEMS, SCRATCH].contains(&table) {
+    if [ITEMS, SCRATCH, STRONG].contains(&table) {
         body["StreamSpecification"] =
             json!({"StreamEnabled": true, "StreamViewType": "NEW_AND_OLD_IMAGES"});
     }
@@ -87,4 +89,15 @@ pub fn change_index(table: &str, adds: bool) -> Value {
 pub fn change_replica(table: &str, region: &str, adds: bool) -> Value {
     let change = if adds { "Create" } else { "Delete" };
     json!({"TableName": table, "ReplicaUpdates": [{change: {"RegionName": region}}]})
+}
+
+/// The body of the UpdateTable that makes [`STRONG`] strong.
+pub fn make_strong(replicas: &[String], witness: Option<&str>) -> Value {
+    let create = |region: &str| json!({"Create": {"RegionName": region}});
+    let replicas: Value = replicas.iter().map(|region| create(region)).collect();
+    let mut body = json!({"TableName": STRONG, "MultiRegionConsistency": "STRONG", "ReplicaUpdates": replicas});
+    if let Some(witness) = witness {
+        body["GlobalTableWitnessUpdates"] = json!([create(witness)]);
+    }
+    body
 }

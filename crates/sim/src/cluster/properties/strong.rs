@@ -1,0 +1,102 @@
+//! The Raft groups of [`STRONG`], which span the regions while it is a strong table.
+//!
+//! - `region-majority`: while the table is strong, no region holds a majority of a partition's voters.
+//! - For `liveness`: its groups have voters in exactly the regions that must have them.
+
+use crate::cluster::plan::REGIONS;
+use crate::cluster::workload::tables::STRONG;
+use crate::cluster::world::World;
+use meridian_base::{GroupId, NodeId, PartitionId};
+use meridian_control::region::TableRecord;
+use meridian_raft::GroupStatus;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::Ordering::Relaxed;
+
+/// Whether a table is strong; none during a conversion or reversal.
+pub fn is_strong(table: &TableRecord) -> Option<bool> {
+    match &table.global {
+        Some(global) if global.is_changing_mode() => None,
+        global => Some(global.as_ref().is_some_and(|global| global.strong.is_some())),
+    }
+}
+
+/// The status of the most advanced replica of each partition that is or was shared between regions.
+fn groups(world: &World) -> BTreeMap<PartitionId, GroupStatus> {
+    let mut newest = BTreeMap::<PartitionId, GroupStatus>::new();
+    let nodes = world.hosts().into_iter().filter_map(|host| host.node());
+    for group in nodes.flat_map(|node| node.hosting.groups()) {
+        let GroupId::Partition(id) = group.id() else { continue };
+        if id.is_cluster_wide() {
+            let status = group.status();
+            if newest.get(&id).is_none_or(|known| known.applied < status.applied) {
+                newest.insert(id, status);
+            }
+        }
+    }
+    newest
+}
+
+/// The most advanced status that each group has had. The running replicas can be behind it.
+#[derive(Default)]
+pub struct Majorities(BTreeMap<PartitionId, GroupStatus>);
+
+impl Majorities {
+    pub fn check(&mut self, world: &World) {
+        for (id, status) in groups(world) {
+            if self.0.get(&id).is_some_and(|known| known.applied >= status.applied) {
+                continue;
+            }
+            let decides = |region: &usize| {
+                status.configs.iter().all(|voters| {
+                    let own = voters.iter().filter(|voter| world.region_of(**voter) == *region);
+                    2 * own.count() > voters.len()
+                })
+            };
+            if world.is_strong.load(Relaxed)
+                && let Some(region) = (0..REGIONS.len()).find(decides)
+                && !status.configs.is_empty()
+            {
+                let detail = format!("{} decides partition {id}: {status:?}", REGIONS[region]);
+                world.journal.violation("region-majority", detail);
+            }
+            self.0.insert(id, status);
+        }
+    }
+}
+
+/// Returns what is still missing from the table's mode, its copies in the regions, or its groups.
+pub fn redundancy(world: &World) -> Result<(), String> {
+    let home = world.plan.home;
+    let (Some(plan), Some(table)) = (world.plan.strong, world.table(home, STRONG)) else {
+        return Ok(());
+    };
+    let is_shared = is_strong(&table).ok_or_else(|| format!("{STRONG} has {:?}", table.global))?;
+    let mut recorded = BTreeMap::<PartitionId, BTreeSet<NodeId>>::new();
+    for (region, name) in REGIONS.into_iter().enumerate() {
+        let state = world.region_state(region).ok_or_else(|| format!("{name} is down"))?;
+        let copy = state.table_by_id(table.id);
+        let found = copy.map(|copy| (is_strong(copy), copy.is_witness()));
+        let expected = (Some(is_shared), plan.witness == Some(region));
+        if found != (is_shared || region == home).then_some(expected) {
+            return Err(format!("{STRONG} in {name} is {:?}", copy.map(|copy| &copy.global)));
+        }
+        let shared = state.partitions().values().filter(|one| state.strong_of(one).is_some());
+        for record in shared {
+            if record.replicas.voters.is_empty() {
+                return Err(format!("partition {} has no voter in {name}", record.id));
+            }
+            recorded.entry(record.id).or_default().extend(&record.replicas.voters);
+        }
+    }
+    for (id, group) in groups(world) {
+        let own = world.region_state(home).filter(|_| !is_shared).and_then(|state| {
+            Some(state.partitions().get(&id)?.replicas.voters.iter().copied().collect())
+        });
+        let Some(voters) = recorded.remove(&id).or(own) else { continue };
+        if !group.members_settled || group.configs != [voters.clone()] || !group.learners.is_empty()
+        {
+            return Err(format!("partition {id} has the voters {voters:?}, but is {group:?}"));
+        }
+    }
+    recorded.keys().next().map_or(Ok(()), |id| Err(format!("partition {id} is not open")))
+}
