@@ -128,7 +128,7 @@ fn digest(mut status: Value, tables: &Value, lag: &Value) -> RegionView {
     let mut view = RegionView::default();
     replicas::annotate(&mut status);
     replicas::find(&status, &mut view.findings);
-    for listed in list(tables, "tables") {
+    for listed in list(tables, "tables").iter().filter(|listed| listed["is_witness"] != true) {
         let table = view.tables.entry(text(listed, "name").to_owned()).or_default();
         table.status = text(listed, "status").to_owned();
         table.is_strong = listed["consistency"] == "strong";

@@ -301,7 +301,8 @@ pub async fn tables(cluster: &Cluster, region: &str) -> anyhow::Result<Vec<(Stri
         (text(table, "name"), active.map(|one| text(one, "region")).collect())
     };
     // A global index is stored as a table named TABLE/INDEX.
-    Ok(list(&response, "tables").map(table).filter(|(name, _)| !name.contains('/')).collect())
+    let served = list(&response, "tables").filter(|table| table["is_witness"] != true);
+    Ok(served.map(table).filter(|(name, _)| !name.contains('/')).collect())
 }
 
 /// Partitions of a table in one region with a leader each, asked of the region's nodes in turn.

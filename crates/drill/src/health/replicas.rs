@@ -7,6 +7,7 @@
 
 use super::report::{Report, Runbook, list, members, text};
 use meridian_control::planner::Limits;
+use meridian_control::strong;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -72,6 +73,25 @@ pub fn tables(partitions: &[Value]) -> Vec<Value> {
     rows.collect()
 }
 
+/// One row for each region of each strong table, with its role, its voters and the partitions that it leads.
+pub fn strong_tables(partitions: &[Value]) -> Vec<Value> {
+    let mut copies: BTreeMap<(&str, &str), Vec<&Value>> = BTreeMap::new();
+    for one in partitions.iter().filter(|one| one["strong"] == true) {
+        copies.entry((text(one, "table"), text(one, "region"))).or_default().push(one);
+    }
+    let rows = copies.into_iter().map(|((name, region), partitions)| {
+        let witnessed = name.strip_suffix(strong::WITNESS_SUFFIX);
+        json!({
+            "table": witnessed.unwrap_or(name),
+            "region": region,
+            "role": if witnessed.is_some() { "witness" } else { "replica" },
+            "voters": partitions.iter().map(|one| voters(one).count()).min(),
+            "leads": partitions.iter().filter(|one| one["leader_region"] == region).count(),
+        })
+    });
+    rows.collect()
+}
+
 /// The sum of a field over the partitions that report it; none if none does.
 pub fn total<'v>(partitions: impl Iterator<Item = &'v Value>, field: &str) -> Option<u64> {
     partitions.filter_map(|one| one[field].as_u64()).reduce(u64::saturating_add)
@@ -105,6 +125,7 @@ pub fn find(status: &Value, report: &mut Report) {
         region.check_leaders(report);
         region.check_replicas(report);
         region.check_zones(report);
+        region.check_strong(report);
     }
 }
 
@@ -150,7 +171,13 @@ impl Region<'_> {
                 "start another node, then: meridian admin node add ID",
             );
         }
-        let Some((count, place)) = self.affected(|one| live_replicas(one) < wanted) else { return };
+        // A strong table has fewer voters here if the other regions could not outvote three.
+        let wanted_of = |one: &Value| match one["strong"] == true {
+            true => wanted.min(voters(one).count()),
+            false => wanted,
+        };
+        let lacking = self.affected(|one| live_replicas(one) < wanted_of(one));
+        let Some((count, place)) = lacking else { return };
         let holds = |node: &Value| {
             self.partitions.iter().any(|one| voters(one).any(|id| *id == node["id"]))
         };
@@ -173,6 +200,30 @@ impl Region<'_> {
             format!("{count} partitions {place} have fewer than {wanted} live replicas"),
             next,
         );
+    }
+
+    fn check_strong(&self, report: &mut Report) {
+        let lacks_region =
+            |one: &Value| one["voters"].as_object().is_some_and(|all| all.len() < strong::REGIONS);
+        if let Some((count, place)) = self.affected(lacks_region) {
+            report.problem(
+                Runbook::LostRegion,
+                format!("{count} strong partitions {place} have voters in fewer than three regions"),
+                "wait for the change of mode, or replace a removed region: meridian admin region rebuild REGION",
+            );
+        }
+        let full = strong::VOTERS_PER_REGION;
+        let is_small = |one: &Value| one["strong"] == true && voters(one).count() < full;
+        if let Some((count, place)) = self.affected(is_small) {
+            report.warning(
+                Runbook::FirstCluster,
+                format!(
+                    "{count} strong partitions {place} have fewer than {full} voters there, and can lose writes \
+                     if a region and another node are lost"
+                ),
+                format!("give each of the table's regions {full} nodes: meridian admin node add ID"),
+            );
+        }
     }
 
     fn check_zones(&self, report: &mut Report) {
@@ -229,6 +280,35 @@ mod tests {
         assert_eq!(row["fewest_replicas"], 2);
         assert!(report.problems[0].next.ends_with("meridian admin node remove 3"), "{report:?}");
         assert!(check("abc", 3).0.problems[0].next.ends_with("meridian admin node add ID"));
+    }
+
+    #[test]
+    fn a_strong_table_needs_three_voters_in_each_of_three_regions() {
+        let check = |replicas: Value, voters: Value| {
+            let node = |id| json!({"id": id, "region": "eu", "zone": format!("z{id}"), "state": "Active", "alive": true});
+            let partition = json!({
+                "table": "t#witness", "region": "eu", "strong": true, "leader": 9, "leader_region": "us",
+                "replicas": replicas, "voters": voters,
+            });
+            let mut status =
+                json!({"nodes": [node(1), node(2), node(3)], "partitions": [partition]});
+            annotate(&mut status);
+            let mut report = Report::default();
+            find(&status, &mut report);
+            (
+                report.problems.len(),
+                report.warnings.len(),
+                strong_tables(list(&status, "partitions")),
+            )
+        };
+        let row = |voters| {
+            vec![
+                json!({"table": "t", "region": "eu", "role": "witness", "voters": voters, "leads": 0}),
+            ]
+        };
+        assert_eq!(check(json!([1, 2, 3]), json!({"ap": 3, "eu": 3, "us": 3})), (0, 0, row(3)));
+        assert_eq!(check(json!([1]), json!({"ap": 1, "eu": 1, "us": 1})), (0, 1, row(1)));
+        assert_eq!(check(json!([1, 2, 3]), json!({"eu": 3, "us": 3})), (1, 0, row(3)));
     }
 
     #[test]

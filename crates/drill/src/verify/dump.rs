@@ -54,7 +54,9 @@ pub(super) async fn pages(
     member: &str,
 ) -> anyhow::Result<Vec<Value>> {
     let mut last = anyhow::anyhow!("partition {} has no replica", partition.partition);
-    for node in partition.leader.iter().chain(&partition.replicas) {
+    // The leader of a strong table may be in another region.
+    let leader = partition.leader.iter().filter(|node| partition.replicas.contains(node));
+    for node in leader.chain(&partition.replicas) {
         let admin = Admin::of_node(cluster, *node)?;
         match pages_of(&admin, path, partition.partition, member).await {
             Ok(found) => return Ok(found),

@@ -100,8 +100,12 @@ fn summarised(mut answer: Value, mut report: Report, routers: Vec<Value>) -> Val
     whole.insert("problems".to_owned(), lines(&report.problems));
     whole.insert("warnings".to_owned(), lines(&report.warnings));
     whole.insert("routers".to_owned(), json!(routers));
+    let strong = replicas::strong_tables(list(&answer, "partitions"));
     if let Value::Object(fields) = answer {
         whole.extend(fields);
+    }
+    if !strong.is_empty() {
+        whole.insert("strong_tables".to_owned(), strong.into());
     }
     Value::Object(whole)
 }
@@ -126,7 +130,7 @@ fn shortened(mut answer: Value) -> Value {
         for node in nodes {
             let id = node["id"].clone();
             let held = || partitions.iter().filter(|one| list(one, "replicas").contains(&id));
-            let led = || partitions.iter().filter(|one| one["leader"] == id);
+            let led = || held().filter(|one| one["leader"] == id);
             (node["replicas"], node["leads"]) = (json!(held().count()), json!(led().count()));
             node["bytes"] = json!(replicas::total(held(), "bytes"));
             node["requests_per_s"] = json!(replicas::total(led(), "requests_per_s"));

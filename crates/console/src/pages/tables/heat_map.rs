@@ -47,7 +47,7 @@ pub async fn section(visit: &Visit<'_>, region: &str, table: &str) -> Markup {
                 td.number { (known(largest, |replica| format::bytes(replica.bytes as f64))) }
                 @for node in &nodes { (cell(partition, *node, &load, hottest)) }
                 @let id = partition.id.to_string();
-                td.actions { (review_button("split", &[("region", region), ("table", table), ("partition", &id)], "Split", &format!("partition {id}"))) }
+                td.actions { @if !view.is_strong { (review_button("split", &[("region", region), ("table", table), ("partition", &id)], "Split", &format!("partition {id}"))) } }
             }
         }
     };
