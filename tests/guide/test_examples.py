@@ -20,6 +20,7 @@ import types
 import boto3
 import pytest
 from botocore.config import Config
+from botocore.exceptions import ClientError
 
 from support.meridian import ROOT, Failed, Running, call, playground, until
 
@@ -27,12 +28,14 @@ GUIDE = ROOT / "docs/guide"
 # The languages of the blocks on each page. A block that is added to a page needs a test below.
 BLOCKS = {
     "bounded-rpo": "sh ",
+    "choosing-an-rpo": "",
     "conflicts": "python sh python sh sh",
     "consistency": "python",
     "errors": "python python python",
     "keys": "python python",
     "migration": "python python python python",
     "sdks": "sh python js java go toml rust",
+    "strong-tables": "python python",
     # tests/deploy/terraform runs the example from which these blocks are taken.
     "terraform": "sh hcl",
     "testing": "python",
@@ -372,3 +375,38 @@ def test_setting_an_rpo_limit(meridian, folder, monkeypatch):
         status = lambda: db.describe_table(TableName="orders")["Table"]["TableStatus"]
         until("the replica is added", lambda: status() == "ACTIVE")
         run(folder, "sh", "-ec", *sources("bounded-rpo", "sh"), MERIDIAN_CLUSTER="play/cluster.json")
+
+
+@pytest.mark.ci
+def test_a_strong_table_with_a_witness(meridian, folder):
+    page = load(*sources("strong-tables", "python"))
+    with playground(meridian, folder / "play", "--nodes-per-region", 1, "--partitions", 2) as cluster:
+        regions = json.loads(cluster.line)["regions"]
+        first, second, third = (boto3.client("dynamodb", endpoint_url=one["endpoints"][0]) for one in regions)
+        _, replica, witness = (one["name"] for one in regions)
+        describe = lambda db: db.describe_table(TableName="locks")["Table"]
+        tables = lambda db: db.list_tables()["TableNames"]
+        key = {"TableName": "locks", "Key": {"id": {"S": "leader"}}, "ConsistentRead": True}
+
+        create_table(first, "locks", "id")
+        page.make_strong(first, "locks", replica, witness)
+        until("the replica is active", lambda: tables(second) and describe(second)["TableStatus"] == "ACTIVE")
+        listed = {"RegionName": witness, "WitnessStatus": "ACTIVE"}
+        for db in first, second:
+            assert describe(db)["MultiRegionConsistency"] == "STRONG"
+            assert describe(db)["GlobalTableWitnesses"] == [listed]
+            with pytest.raises(ClientError, match="Deletion of only one table replica"):
+                db.delete_table(TableName="locks")
+        assert page.acquire(second, "locks", "leader", "b")
+        assert first.get_item(**key)["Item"]["holder"] == {"S": "b"}
+        assert not page.acquire(first, "locks", "leader", "a")
+
+        assert tables(third) == []
+        create_table(third, "locks", "id")
+        assert page.acquire(third, "locks", "leader", "c")
+
+        page.make_regional(second, "locks", regions[0]["name"], witness)
+        is_regional = lambda table: table["TableStatus"] == "ACTIVE" and "MultiRegionConsistency" not in table
+        until("one region is left", lambda: is_regional(describe(second)) and not tables(first), 120)
+        assert second.get_item(**key)["Item"]["holder"] == {"S": "b"}
+        assert third.get_item(**key)["Item"]["holder"] == {"S": "c"}

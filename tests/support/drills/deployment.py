@@ -81,10 +81,10 @@ def deployed(
 
 
 @contextlib.contextmanager
-def small_playground(program: str, folder: pathlib.Path) -> Iterator[Cluster]:
-    """A playground with three regions of one node, which does not require root."""
+def small_playground(program: str, folder: pathlib.Path, nodes_per_region: int = 1) -> Iterator[Cluster]:
+    """A playground with three regions, which does not require root."""
     program = os.path.realpath(program)
-    with playground(program, folder / "data", "--nodes-per-region", 1, "--partitions", 2):
+    with playground(program, folder / "data", "--nodes-per-region", nodes_per_region, "--partitions", 2):
         file = folder / "data/cluster.json"
         find = (
             "import json, sys; regions = json.load(open(sys.argv[1]))['regions'];"
