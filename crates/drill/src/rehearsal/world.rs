@@ -79,7 +79,7 @@ pub(super) struct World {
     /// The last table that anybody named; a drill has one.
     table: String,
     has_table: bool,
-    /// The table is described as strong, although it replicates as before.
+    /// The table is described as strong, although it replicates asynchronously, and so slowly that clients must notice.
     claims_strong: bool,
 }
 
@@ -209,7 +209,8 @@ impl World {
         }
         let stored = Stored { version: self.version, item, before: before.clone() };
         region.items.insert(key.clone(), stored.clone());
-        region.outgoing.push(Change { due: Instant::now() + REPLICATION, key, stored });
+        let delay = if self.claims_strong { 8 * REPLICATION } else { REPLICATION };
+        region.outgoing.push(Change { due: Instant::now() + delay, key, stored });
         match (body["ReturnValues"].as_str(), before) {
             (Some("ALL_OLD"), Some(before)) => (200, json!({ "Attributes": before })),
             _ => (200, json!({})),
