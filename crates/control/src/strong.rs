@@ -22,7 +22,7 @@ pub const REGIONS: usize = 3;
 /// The voters of a partition in a region that has enough nodes.
 pub const VOTERS_PER_REGION: usize = 3;
 /// Ends the name of a witness's copy. No client can name such a table.
-pub(crate) const WITNESS_SUFFIX: &str = "#witness";
+pub const WITNESS_SUFFIX: &str = "#witness";
 
 /// One conversion of a table to strong consistency.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -161,7 +161,12 @@ impl Node {
             }
             ControlRequest::ObserveAwake => Ok(observe::observed_here(self, &Scope::Awake)),
             ControlRequest::Split { partition } => self.split_here(PartitionId(partition)).await,
-            ControlRequest::Step(step) => self.step_here(step).await,
+            ControlRequest::Step(step) => self.step_here(from, step).await,
+            ControlRequest::Steward { partition, region, order } => {
+                let hosted =
+                    self.hosting.partition(PartitionId(partition)).ok_or("no such group here")?;
+                Ok(hosted.serve_steward(from, region, order).await)
+            }
             ControlRequest::Regions(request) => {
                 self.replication.answer_regions(request).await.map(ControlAnswer::Regions)
             }
@@ -170,7 +175,7 @@ impl Node {
                 Ok(ControlAnswer::Done)
             }
             ControlRequest::ConfirmVoters { group, voters } => {
-                let is_confirmed = self.has_voters(GroupId::from_u64(group), &voters).await;
+                let is_confirmed = self.has_voters(from, GroupId::from_u64(group), &voters).await;
                 Ok(if is_confirmed { ControlAnswer::Done } else { ControlAnswer::Unknown })
             }
             ControlRequest::Started { node, start, tag } => {
@@ -228,7 +233,11 @@ impl Node {
     }
 
     /// Carries out a change of a group that this node leads.
-    pub(crate) async fn step_here(&self, step: GroupStep) -> Result<ControlAnswer, String> {
+    pub(crate) async fn step_here(
+        &self,
+        from: NodeId,
+        step: GroupStep,
+    ) -> Result<ControlAnswer, String> {
         let group = self.hosting.wake_group(GroupId::from_u64(step.group)).await;
         let group = group.ok_or("no such group here")?;
         // A leader that has removed itself leads for another moment, in which openraft must get no further change.
@@ -236,6 +245,12 @@ impl Node {
         let is_member = status.voters.contains(&self.id()) || status.learners.contains(&self.id());
         if !is_member && !matches!(step.change, GroupChange::Transfer(_)) {
             return Ok(ControlAnswer::NotLeader { hint: None });
+        }
+        if let GroupId::Partition(id) = group.id()
+            && id.is_cluster_wide()
+            && !matches!(step.change, GroupChange::Transfer(_))
+        {
+            return step_answer(self.change_region_members((id, &group), from, step.change).await);
         }
         let done = match step.change {
             GroupChange::AddLearner(node) => group.add_learner(NodeId(node)).await,

@@ -21,6 +21,7 @@ mod splits;
 mod startup;
 mod stream_retention;
 mod streams;
+mod strong;
 mod throughput;
 mod transact;
 

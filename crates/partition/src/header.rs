@@ -9,6 +9,7 @@
 //! Tested by `record/tests.rs` and `replica/tests.rs`.
 
 use crate::command::Note;
+use crate::consumer_view::RegionalConsumer;
 use crate::layout;
 use crate::record::{checked, read_flag, unchecked, unfinished};
 use crate::{PartitionError, PartitionSpec};
@@ -41,6 +42,8 @@ pub enum Consumer {
     /// Holds the change log while what the partition holds is copied to a region (its number);
     /// dropped when the copy is done, so that a new leader knows whether it was.
     Copy(u16),
+    /// The stream, archive or backups of another region of a strong table ([`crate::ConsumerView`]).
+    Foreign(RegionId, RegionalConsumer),
 }
 
 /// The partition takes no more writes: they belong to the target region.
@@ -247,7 +250,11 @@ impl Marks {
     pub fn is_global(&self) -> bool {
         let other_region = |reader: &Consumer| match reader {
             Consumer::Region(_) | Consumer::Copy(_) => true,
-            Consumer::Stream | Consumer::Index(_) | Consumer::Archive | Consumer::Backup => false,
+            Consumer::Stream
+            | Consumer::Index(_)
+            | Consumer::Archive
+            | Consumer::Backup
+            | Consumer::Foreign(..) => false,
         };
         !self.received.is_empty() || self.cursors.keys().any(other_region)
     }
@@ -259,7 +266,14 @@ impl Marks {
 
     /// True when a stream or a global index follows the change log, which then holds old images.
     pub fn needs_old_images(&self) -> bool {
-        self.cursors.keys().any(|reader| matches!(reader, Consumer::Stream | Consumer::Index(_)))
+        self.cursors.keys().any(|reader| {
+            matches!(
+                reader,
+                Consumer::Stream
+                    | Consumer::Index(_)
+                    | Consumer::Foreign(_, RegionalConsumer::Stream)
+            )
+        })
     }
 
     /// The position up to which every reader has read; none without readers.
@@ -449,6 +463,14 @@ pub(crate) fn put_reader(out: &mut Vec<u8>, reader: Consumer) {
         }
         Consumer::Archive => out.push(3),
         Consumer::Backup => out.push(5),
+        Consumer::Foreign(region, kind) => {
+            out.push(match kind {
+                RegionalConsumer::Stream => 6,
+                RegionalConsumer::Archive => 7,
+                RegionalConsumer::Backup => 8,
+            });
+            put_var(out, u64::from(region.to_u32()));
+        }
         Consumer::Copy(number) => {
             out.push(4);
             put_var(out, u64::from(number));
@@ -465,6 +487,9 @@ pub(crate) fn read_reader(bytes: &mut Bytes<'_>) -> Result<Consumer, DecodeError
         2 => Ok(Consumer::Index(bytes.var()?)),
         3 => Ok(Consumer::Archive),
         5 => Ok(Consumer::Backup),
+        6 => Ok(Consumer::Foreign(read_region(bytes)?, RegionalConsumer::Stream)),
+        7 => Ok(Consumer::Foreign(read_region(bytes)?, RegionalConsumer::Archive)),
+        8 => Ok(Consumer::Foreign(read_region(bytes)?, RegionalConsumer::Backup)),
         4 => u16::try_from(bytes.var()?)
             .map(Consumer::Copy)
             .map_err(|_| DecodeError::Unknown("region")),

@@ -17,6 +17,7 @@
 //! sequences.
 
 pub mod command;
+mod consumer_view;
 pub mod error;
 pub mod evaluator;
 pub mod header;
@@ -36,6 +37,7 @@ mod testing;
 pub mod transact;
 
 pub use command::{Batch, Command, ItemMutation, Mutation, Note};
+pub use consumer_view::{ConsumerView, RegionalConsumer};
 pub use error::PartitionError;
 pub use evaluator::{
     ClosedCommitTime, ClosedTimestamp, Due, Evaluated, Evaluator, Replicated, ReplicatedOutcome,

@@ -34,6 +34,10 @@ pub enum Request {
     PreVote(VoteRequest<Config>),
     /// Take over the leadership.
     Transfer(TransferLeaderRequest<Config>),
+    /// Entries that were sent before the preceding ones were acknowledged, and may overtake them.
+    Pipelined(AppendEntriesRequest<Config>),
+    /// Requests the member's vote and, from a leader, its commit index.
+    ReadIndex,
 }
 
 /// The answer to a [`Request`].
@@ -45,6 +49,15 @@ pub enum Response {
     Vote(VoteResponse<Config>),
     /// To [`Request::Transfer`]: whether it was taken.
     Transfer(bool),
+    /// To [`Request::ReadIndex`].
+    ReadIndex(Vote, Option<LeaderCommit>),
+}
+
+/// What a leader that has committed an entry of its term reports to a reader.
+#[derive(Debug)]
+pub struct LeaderCommit {
+    pub index: u64,
+    pub membership: Membership,
 }
 
 fn put_log_id(out: &mut Vec<u8>, id: &LogId) {
@@ -211,8 +224,9 @@ pub fn decode_log_id(bytes: &[u8]) -> Result<LogId, DecodeError> {
 pub fn encode_request(request: &Request) -> Vec<u8> {
     let mut out = vec![FORMAT];
     match request {
-        Request::Append(a) => {
-            out.push(0);
+        Request::ReadIndex => out.push(5),
+        Request::Append(a) | Request::Pipelined(a) => {
+            out.push(if matches!(request, Request::Append(_)) { 0 } else { 4 });
             put_vote(&mut out, &a.vote);
             put_option(&mut out, a.prev_log_id.as_ref(), put_log_id);
             put_option(&mut out, a.leader_commit.as_ref(), put_log_id);
@@ -261,6 +275,8 @@ pub fn decode_request(bytes: &[u8]) -> Result<Request, DecodeError> {
             let last = get_option(&mut r, get_log_id)?;
             Request::Transfer(TransferLeaderRequest::new(from, to, last))
         }
+        4 => Request::Pipelined(get_append(&mut r)?),
+        5 => Request::ReadIndex,
         _ => return Err(DecodeError::Unknown("message")),
     };
     r.end()?;
@@ -299,6 +315,14 @@ pub fn encode_response(response: &Response) -> Vec<u8> {
             out.push(u8::from(v.vote_granted));
         }
         Response::Transfer(taken) => out.extend([5, u8::from(*taken)]),
+        Response::ReadIndex(vote, commit) => {
+            out.push(6);
+            put_vote(&mut out, vote);
+            put_option(&mut out, commit.as_ref(), |out, commit| {
+                put_var(out, commit.index);
+                put_membership(out, &commit.membership);
+            });
+        }
     }
     out
 }
@@ -321,6 +345,13 @@ pub fn decode_response(bytes: &[u8]) -> Result<Response, DecodeError> {
             Response::Vote(VoteResponse::new(vote, last, get_bool(&mut r)?))
         }
         5 => Response::Transfer(get_bool(&mut r)?),
+        6 => {
+            let vote = get_vote(&mut r)?;
+            let commit = get_option(&mut r, |r| {
+                Ok(LeaderCommit { index: r.var()?, membership: get_membership(r)? })
+            })?;
+            Response::ReadIndex(vote, commit)
+        }
         _ => return Err(DecodeError::Unknown("answer")),
     };
     r.end()?;

@@ -24,6 +24,8 @@ use std::sync::{Arc, Mutex, MutexGuard};
 pub(crate) struct ElectionGuard {
     raft: openraft::Raft<Config, Machine>,
     node: NodeId,
+    /// False if the group schedules its own elections.
+    uses_timer: bool,
     state: Mutex<State>,
 }
 
@@ -37,9 +39,13 @@ struct State {
 
 impl ElectionGuard {
     /// Guards a replica that was opened with elections disabled.
-    pub(crate) async fn open(raft: openraft::Raft<Config, Machine>, node: NodeId) -> Arc<Self> {
+    pub(crate) async fn open(
+        raft: openraft::Raft<Config, Machine>,
+        node: NodeId,
+        uses_timer: bool,
+    ) -> Arc<Self> {
         let state = Mutex::new(State { pending: 1, is_historical: false, allows_elections: false });
-        let guard = Arc::new(ElectionGuard { raft, node, state });
+        let guard = Arc::new(ElectionGuard { raft, node, uses_timer, state });
         guard.check().await;
         guard
     }
@@ -110,7 +116,7 @@ impl ElectionGuard {
     fn update(&self, change: impl FnOnce(&mut State)) {
         let mut state = self.state();
         change(&mut state);
-        self.raft.runtime_config().elect(state.allows_elections);
+        self.raft.runtime_config().elect(state.allows_elections && self.uses_timer);
     }
 
     fn state(&self) -> MutexGuard<'_, State> {

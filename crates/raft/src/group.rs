@@ -9,6 +9,7 @@
 //! Tested by `group/tests.rs` and every simulation seed.
 
 mod incoming;
+mod regions;
 mod status;
 mod stuck_transfer;
 
@@ -25,6 +26,7 @@ use crate::rt;
 use crate::ticks::Ticks;
 use crate::timing::Timing;
 use crate::types::{CommittedLeader, Config, LogId, Payload};
+use crate::wide_area::WideArea;
 use bytes::Bytes;
 use meridian_base::{GroupId, LogIndex, NodeId};
 use openraft::errors::{
@@ -164,6 +166,7 @@ pub struct Group {
     expects_proposal: Arc<AtomicBool>,
     /// Long enough for the other members to hold an election if the target of a transfer does not.
     transfer_timeout: Duration,
+    wide_area: Option<Arc<WideArea>>,
 }
 
 impl Group {
@@ -196,7 +199,8 @@ impl Group {
         let (expects_proposal, local_acks) = Default::default();
         let links = Links {
             group,
-            network,
+            timing,
+            network: Arc::clone(&network),
             holds: Arc::clone(&holds),
             expects_proposal: Arc::clone(&expects_proposal),
             local_acks: Arc::clone(&local_acks),
@@ -209,7 +213,13 @@ impl Group {
         let ticks = Arc::new(Ticks::new(raft.clone(), node));
         let followed = Arc::clone(&ticks);
         rt::spawn(async move { followed.follow().await });
-        let election_guard = ElectionGuard::open(raft.clone(), node).await;
+        let wide_area = timing
+            .round_trip_ms
+            .map(|_| Arc::new(WideArea { group, node, raft: raft.clone(), network, timing }));
+        let election_guard = ElectionGuard::open(raft.clone(), node, wide_area.is_none()).await;
+        if let Some(wide_area) = &wide_area {
+            rt::spawn(Arc::clone(wide_area).campaign(Arc::clone(&election_guard)));
+        }
         let (timer, guard) = (Arc::clone(&ticks), Arc::clone(&election_guard));
         let participant =
             Participant::new((group, node), raft.clone(), timer, guard, timing, local_acks);
@@ -228,6 +238,7 @@ impl Group {
             has_proposed_voters,
             expects_proposal,
             transfer_timeout: Duration::from_millis(2 * timing.election_ms_max),
+            wide_area,
         })
     }
 
@@ -349,6 +360,9 @@ impl Group {
     /// Returns when this replica has applied everything that any leader had acknowledged before
     /// the call (one ReadIndex round).
     pub async fn read_barrier(&self) -> Result<(), ProposeError> {
+        if self.spans_regions() {
+            return Box::pin(self.confirm_leadership()).await;
+        }
         let _read = self.participant.local_acks().begin_read();
         match self.raft.ensure_linearizable(ReadPolicy::ReadIndex).await {
             Ok(_) => Ok(()),

@@ -24,6 +24,7 @@ pub mod snapshot;
 mod ticks;
 mod timing;
 pub mod types;
+mod wide_area;
 
 pub use group::{
     Group, GroupOptions, GroupStatus, GroupWatch, OpenError, Opening, Proposal, ProposeError,

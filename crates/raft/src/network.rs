@@ -11,11 +11,13 @@
 mod adaptive_timeout;
 mod commit_notice;
 mod local_acks;
+mod pipelined;
 #[cfg(test)]
 mod tests;
 
 pub(crate) use local_acks::LocalAcks;
 
+use crate::Timing;
 use crate::codec::{
     Request, Response, decode_response, decode_snapshot_response, encode_request,
     encode_snapshot_head,
@@ -38,6 +40,7 @@ use openraft::raft::{
     TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{AnyError, OptionalSend};
+use pipelined::Pipeline;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -89,6 +92,7 @@ pub(crate) struct Links {
     pub(crate) holds: Arc<Holds>,
     pub(crate) expects_proposal: Arc<AtomicBool>,
     pub(crate) local_acks: Arc<LocalAcks>,
+    pub(crate) timing: Timing,
 }
 
 /// One group's connection to one member.
@@ -100,6 +104,8 @@ pub(crate) struct Link {
     expects_proposal: Arc<AtomicBool>,
     local_acks: Arc<LocalAcks>,
     adaptive_timeout: AdaptiveTimeout,
+    /// Replaces sequential appends in a group that spans regions.
+    pipeline: Option<Arc<Pipeline>>,
 }
 
 impl RaftNetworkFactory<Config> for Links {
@@ -114,6 +120,7 @@ impl RaftNetworkFactory<Config> for Links {
             expects_proposal: Arc::clone(&self.expects_proposal),
             local_acks: Arc::clone(&self.local_acks),
             adaptive_timeout: AdaptiveTimeout::default(),
+            pipeline: self.timing.round_trip_ms.map(|_| Pipeline::new(self, NodeId(target))),
         }
     }
 }
@@ -129,6 +136,19 @@ fn rpc_error(error: SendError) -> RPCError<Config> {
     }
 }
 
+/// Sends one encoded request and decodes the response.
+pub(crate) async fn call(
+    network: &dyn Network,
+    to: NodeId,
+    group: GroupId,
+    message: Bytes,
+    timeout: Duration,
+) -> Result<Response, SendError> {
+    let answer = rt::timeout(timeout, network.call(to, group, message, timeout)).await;
+    let answer = answer.map_err(|late| SendError::NoAnswer(late.to_string()))??;
+    decode_response(&answer).map_err(|e| SendError::NoAnswer(e.to_string()))
+}
+
 fn odd_answer() -> RPCError<Config> {
     rpc_error(SendError::NoAnswer("the answer is of another kind than the question".into()))
 }
@@ -139,12 +159,7 @@ impl Link {
     }
 
     async fn send(&self, message: Bytes, timeout: Duration) -> Result<Response, RPCError<Config>> {
-        let call = self.network.call(self.to, self.group, message, timeout);
-        let answer = match rt::timeout(timeout, call).await {
-            Ok(answer) => answer.map_err(rpc_error)?,
-            Err(late) => return Err(rpc_error(SendError::NoAnswer(late.to_string()))),
-        };
-        decode_response(&answer).map_err(|e| rpc_error(SendError::NoAnswer(e.to_string())))
+        call(self.network.as_ref(), self.to, self.group, message, timeout).await.map_err(rpc_error)
     }
 }
 
@@ -174,7 +189,9 @@ impl RaftNetworkV2<Config> for Link {
         };
         match answer? {
             Response::Append(answer) => Ok(answer),
-            Response::Vote(_) | Response::Transfer(_) => Err(odd_answer()),
+            Response::Vote(_) | Response::Transfer(_) | Response::ReadIndex(..) => {
+                Err(odd_answer())
+            }
         }
     }
 
@@ -187,6 +204,9 @@ impl RaftNetworkV2<Config> for Link {
         S: Stream<Item = AppendEntriesRequest<Config>> + OptionalSend + Unpin + 'static,
     {
         let requests = commit_notice::merged(requests, Arc::clone(&self.expects_proposal));
+        if let Some(pipeline) = self.pipeline.clone() {
+            return Box::pin(std::future::ready(Ok(pipeline.append(requests))));
+        }
         stream_append_sequential(self, Box::pin(requests), option)
     }
 
@@ -197,7 +217,9 @@ impl RaftNetworkV2<Config> for Link {
     ) -> Result<VoteResponse<Config>, RPCError<Config>> {
         match self.ask(Request::Vote(rpc), option.soft_ttl()).await? {
             Response::Vote(answer) => Ok(answer),
-            Response::Append(_) | Response::Transfer(_) => Err(odd_answer()),
+            Response::Append(_) | Response::Transfer(_) | Response::ReadIndex(..) => {
+                Err(odd_answer())
+            }
         }
     }
 
@@ -208,7 +230,9 @@ impl RaftNetworkV2<Config> for Link {
     ) -> Result<VoteResponse<Config>, RPCError<Config>> {
         match self.ask(Request::PreVote(rpc), option.soft_ttl()).await? {
             Response::Vote(answer) => Ok(answer),
-            Response::Append(_) | Response::Transfer(_) => Err(odd_answer()),
+            Response::Append(_) | Response::Transfer(_) | Response::ReadIndex(..) => {
+                Err(odd_answer())
+            }
         }
     }
 
@@ -245,9 +269,10 @@ impl RaftNetworkV2<Config> for Link {
     ) -> Result<TransferLeaderResponse<Config>, RPCError<Config>> {
         match self.ask(Request::Transfer(rpc), option.soft_ttl()).await? {
             Response::Transfer(true) => Ok(Ok(())),
-            Response::Transfer(false) | Response::Append(_) | Response::Vote(_) => {
-                Err(odd_answer())
-            }
+            Response::Transfer(false)
+            | Response::ReadIndex(..)
+            | Response::Append(_)
+            | Response::Vote(_) => Err(odd_answer()),
         }
     }
 

@@ -21,17 +21,39 @@ pub struct Timing {
     pub election_ms_min: u64,
     /// Longest election timeout, ms.
     pub election_ms_max: u64,
+    /// Set for a partition whose voters are in several regions ([`crate::wide_area`]).
+    pub round_trip_ms: Option<u64>,
 }
 
 impl Timing {
     /// For groups within a region.
-    pub const REGIONAL: Timing =
-        Timing { heartbeat_ms: 150, election_ms_min: 300, election_ms_max: 500 };
+    pub const REGIONAL: Timing = Timing {
+        heartbeat_ms: 150,
+        election_ms_min: 300,
+        election_ms_max: 500,
+        round_trip_ms: None,
+    };
     /// For the global group, whose members have round trips of up to 600 ms, because openraft times
     /// out a heartbeat after one interval. Nodes of release 0.1.0 wait 1,000 to 1,500 ms for a
     /// heartbeat.
-    pub const GLOBAL: Timing =
-        Timing { heartbeat_ms: 900, election_ms_min: 2500, election_ms_max: 4000 };
+    pub const GLOBAL: Timing = Timing {
+        heartbeat_ms: 900,
+        election_ms_min: 2500,
+        election_ms_max: 4000,
+        round_trip_ms: None,
+    };
+
+    /// For a partition whose voters are in several regions. Only the lease matters, because such a group schedules its
+    /// own elections. openraft uses the shortest election timeout as the timeout of vote requests.
+    pub fn wide_area(round_trip_ms: u64) -> Timing {
+        let lease_ms = (4 * round_trip_ms + 300).max(600);
+        Timing {
+            heartbeat_ms: lease_ms / 3,
+            election_ms_min: lease_ms - 1,
+            election_ms_max: lease_ms,
+            round_trip_ms: Some(round_trip_ms),
+        }
+    }
 
     pub(crate) fn heartbeat(self) -> Duration {
         Duration::from_millis(self.heartbeat_ms)

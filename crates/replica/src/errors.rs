@@ -15,6 +15,7 @@ pub fn item_error(error: ItemError) -> BackendError {
         ItemError::NoTable => BackendError::ResourceNotFound,
         ItemError::ShortOfDisk => BackendError::ShortOfDisk,
         ItemError::RpoLimit => BackendError::RpoLimit,
+        ItemError::NoQuorum => BackendError::NoQuorum,
         ItemError::Broken(_) => BackendError::Internal,
     }
 }

@@ -27,6 +27,9 @@ pub enum Refused {
     /// Replication is behind by more than the table's RPO limit: nothing was done.
     #[error("the RPO limit is reached")]
     RpoLimit,
+    /// This node reaches no majority of the voters of a strong partition: nothing was done.
+    #[error("no majority of the voters is reachable")]
+    NoQuorum,
     /// The write may be applied, now or later, or never.
     #[error("the outcome is unknown")]
     Unknown,
@@ -56,6 +59,9 @@ pub enum ItemError {
     /// Replication is behind by more than the table's RPO limit; it was surely not applied.
     #[error("the RPO limit is reached")]
     RpoLimit,
+    /// This region reaches no majority of the voters of a strong partition; it was surely not applied.
+    #[error("no majority of the voters is reachable")]
+    NoQuorum,
     /// A replica is broken.
     #[error("{0}")]
     Broken(String),

@@ -99,7 +99,11 @@ impl Cleaner {
         };
         let of = |reader: &Consumer| match reader {
             Consumer::Region(number) | Consumer::Copy(number) => Some(*number),
-            Consumer::Stream | Consumer::Index(_) | Consumer::Archive | Consumer::Backup => None,
+            Consumer::Stream
+            | Consumer::Index(_)
+            | Consumer::Archive
+            | Consumer::Backup
+            | Consumer::Foreign(..) => None,
         };
         // A region that is on its way out is sent nothing more, and is still heard.
         let heard = || -> BTreeSet<u16> {

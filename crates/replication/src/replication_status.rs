@@ -13,6 +13,7 @@ use meridian_base::{GroupId, NodeId, PartitionId, Received, RegionId, TableId};
 use meridian_control::region::Stage;
 use meridian_partition::logs::findings;
 use meridian_partition::{Consumer, Marks, PartitionError, PartitionSpec};
+use meridian_replica::messages::regions::StrongStatus;
 use meridian_replica::messages::regions::{
     Findings, LeaderStatus, ReceivedStatus, RegionsAnswer, RegionsRequest, ReplicationStatus,
     TableThere,
@@ -43,6 +44,8 @@ pub struct RegionReplicationStatus {
     pub retired: BTreeMap<PartitionId, TableId>,
     /// What the leaders of both say.
     pub led: BTreeMap<PartitionId, LeaderStatus>,
+    /// The replicas of strong partitions on the nodes that answered.
+    pub strong: Vec<StrongStatus>,
     heard: BTreeMap<(TableId, RegionId, PartitionId), (Received, u64)>,
 }
 
@@ -57,6 +60,7 @@ impl RegionReplicationStatus {
             (whole.partitions, whole.retired) = (ids(&newest.partitions), ids(&newest.retired));
         }
         for replication_status in answers {
+            whole.strong.extend(replication_status.strong);
             for led in replication_status.led {
                 let known = whole.led.get(&led.partition());
                 // Two nodes may both believe that they lead. The later term wins.
@@ -174,6 +178,12 @@ impl Replication {
                 Ok(marks
                     .map_or(RegionsAnswer::NotHere, |marks| RegionsAnswer::Marks(marks.encode())))
             }
+            RegionsRequest::IsRegional { partition } => {
+                Ok(match self.is_regional_here(PartitionId(partition)).await {
+                    true => RegionsAnswer::Done,
+                    false => RegionsAnswer::NotHere,
+                })
+            }
             RegionsRequest::Contents { partition } => {
                 let contents = self.hosting.contents(PartitionId(partition));
                 Ok(contents.map_or(RegionsAnswer::NotHere, RegionsAnswer::Contents))
@@ -213,7 +223,9 @@ impl Replication {
         // Each region fills its own global indexes.
         let is_meant = |table: TableId| {
             tables.contains(&table)
-                && state.table_by_id(table).is_none_or(|one| one.index_of.is_none())
+                && state
+                    .table_by_id(table)
+                    .is_none_or(|one| one.index_of.is_none() && one.strong().is_none())
         };
         let partitions = || state.partitions().values().filter(|one| is_meant(one.table));
         let at_stage = |stages: &[Stage]| {
@@ -228,6 +240,7 @@ impl Replication {
             retired: at_stage(&[Stage::Retired]),
             led: partitions().filter_map(|one| led(one.id)).collect(),
             heard: heard.collect(),
+            strong: self.strong_status(tables),
         }
     }
 
@@ -380,6 +393,7 @@ fn cursors(marks: &Marks) -> BTreeMap<u16, u64> {
         | Consumer::Index(_)
         | Consumer::Archive
         | Consumer::Backup
+        | Consumer::Foreign(..)
         | Consumer::Copy(_) => None,
     });
     cursors.collect()

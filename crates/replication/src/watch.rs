@@ -14,6 +14,7 @@ use meridian_base::limits::CLOCK_AHEAD_MS_MAX;
 use meridian_base::{GroupId, Hlc, NodeId, Received, TableId};
 use meridian_control::global::{AutoPolicy, Command, RegionStatus};
 use meridian_control::region::{Catalog, PartitionRecord};
+use meridian_control::strong::Phase;
 use meridian_model::KeyRange;
 use meridian_raft::{Group, rt};
 use meridian_replica::messages::regions::{RegionsAnswer, RegionsRequest};
@@ -79,10 +80,13 @@ fn is_pending(node: &Replication) -> bool {
     use meridian_control::table::ReplicaStatus::{Active, Creating, CreationFailed, Deleting};
     let global = node.control.global_state();
     let mut own = global.tables_of(node.regions.own());
-    own.any(|(_, _, replica)| match replica.status {
-        Creating | Deleting => true,
-        CreationFailed | Active => false,
-    })
+    let keeps =
+        |phase: &Phase| matches!(phase, Phase::Ending { keeper } if keeper == node.regions.own());
+    global.strong_tables().any(|(_, _, strong)| keeps(&strong.phase))
+        || own.any(|(_, _, replica)| match replica.status {
+            Creating | Deleting => true,
+            CreationFailed | Active => false,
+        })
 }
 
 /// Reports silent regions, and marks those Lost that a majority reports.

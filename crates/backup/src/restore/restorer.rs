@@ -309,6 +309,7 @@ impl Restorer {
             | Consumer::Stream
             | Consumer::Archive
             | Consumer::Backup
+            | Consumer::Foreign(..)
             | Consumer::Copy(_) => false,
         };
         while self.hosted.replica.marks().cursors.iter().any(behind) {

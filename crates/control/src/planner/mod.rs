@@ -34,6 +34,9 @@ mod replicas;
 #[cfg(test)]
 mod stall_tests;
 mod stalls;
+mod strong;
+#[cfg(test)]
+mod strong_tests;
 #[cfg(test)]
 mod tests;
 mod usage;
@@ -96,12 +99,28 @@ pub struct Observed {
     pub bytes: Option<u64>,
     /// The requests that the leader has served lately; none until it has led for a whole measuring interval.
     pub requests_per_s: Option<u64>,
+    /// Set for a partition of a strong table. The voters and learners above are then only this region's.
+    pub span: Option<Span>,
+}
+
+/// The part of a group that lies in other regions.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Span {
+    pub foreign_voters: BTreeSet<NodeId>,
+    /// The voters that this region should have; 0 if it is leaving the group, which the leader handles.
+    pub voters_wanted: usize,
 }
 
 impl Observed {
     /// The voters as they are, or will be once the change under way is done.
     pub fn voters(&self) -> BTreeSet<NodeId> {
         self.configs.last().cloned().unwrap_or_default()
+    }
+
+    /// The same, including those in other regions.
+    pub fn all_voters(&self) -> BTreeSet<NodeId> {
+        let foreign = self.span.iter().flat_map(|span| &span.foreign_voters);
+        self.voters().into_iter().chain(foreign.copied()).collect()
     }
 }
 
@@ -150,6 +169,18 @@ pub enum Step {
 }
 
 impl Step {
+    /// The partition whose replicas or leader it changes.
+    pub const fn partition(&self) -> Option<PartitionId> {
+        match self {
+            Step::Propose(Command::PartitionReplicas { partition: id, .. })
+            | Step::AddLearner { group: GroupId::Partition(id), .. }
+            | Step::ChangeVoters { group: GroupId::Partition(id), .. }
+            | Step::RemoveLearner { group: GroupId::Partition(id), .. }
+            | Step::TransferLeader { group: GroupId::Partition(id), .. } => Some(*id),
+            _ => None,
+        }
+    }
+
     /// Whether it is a part of a move of replicas or of a leadership, which another step may follow.
     pub const fn is_move(&self) -> bool {
         match self {
@@ -233,7 +264,9 @@ impl View<'_> {
     /// The partitions that may move for balance. A change of leader would restart a restore or an import.
     pub(crate) fn movable_partitions(&self) -> impl Iterator<Item = &PartitionRecord> {
         let serves = |id| self.state.table_by_id(id).is_some_and(|table| table.serves());
-        self.partitions().filter(move |one| one.stage.is_active() && serves(one.table))
+        self.partitions().filter(move |one| {
+            one.stage.is_active() && serves(one.table) && !self.state.is_strong(one.id)
+        })
     }
 
     /// The nodes that may keep replicas, in order of id.
@@ -260,6 +293,16 @@ pub fn plan(view: &View<'_>) -> Vec<Step> {
     }
     steps.extend(plan_tables(view));
     steps
+}
+
+/// The repairs that give a region its replicas of strong tables. They too need only the tables' own reports.
+pub fn plan_joins(view: &View<'_>) -> Vec<Step> {
+    if view.groups.values().all(|observed| observed.span.is_none()) {
+        return Vec::new();
+    }
+    let groups = view.groups.iter().filter(|(_, observed)| observed.span.is_some());
+    let view = View { groups: groups.map(|(id, it)| (*id, it.clone())).collect(), ..view.clone() };
+    repair::plan(&view, &mut loads::Loads::of(&view)).0
 }
 
 /// Those of the steps that bring tables and indexes to their end: they need no report but of the tables'
@@ -303,7 +346,11 @@ fn indexes_ready(view: &View<'_>, table: &TableRecord) -> bool {
 /// stream are ready and nothing is still to be restored or imported.
 fn finished_tables(view: &View<'_>) -> Vec<Step> {
     let tables = view.state.tables().values().filter(|table| table.is_settling());
-    let led = tables.filter(|table| table.partitions.iter().all(|p| view.groups.contains_key(p)));
+    // A region that joins a strong table has no replicas at first.
+    let is_held =
+        |id| view.state.partitions().get(id).is_some_and(|it| !it.replicas.voters.is_empty());
+    let led = tables
+        .filter(|table| table.partitions.iter().all(|p| view.groups.contains_key(p) && is_held(p)));
     let filled = led.filter(|table| table.streamless.is_empty() && !table.is_being_filled());
     filled
         .filter(|table| indexes_ready(view, table))

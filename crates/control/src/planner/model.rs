@@ -56,6 +56,7 @@ impl Group {
     pub(super) fn observed(&self) -> Option<Observed> {
         let progress = |node: &NodeId| (*node, self.stuck.get(node).copied().unwrap_or_default());
         Some(Observed {
+            span: None,
             progress: self.learners.iter().map(progress).collect(),
             bytes: self.bytes,
             requests_per_s: self.requests_per_s,

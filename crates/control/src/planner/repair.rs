@@ -53,18 +53,23 @@ pub(super) fn plan(view: &View<'_>, loads: &mut Loads<'_>) -> (Vec<Step>, BTreeS
 
 /// Whether any of the `busy` partitions lacks a healthy replica, and its repair has not stalled.
 pub(super) fn is_repairing(view: &View<'_>, busy: &BTreeSet<PartitionId>) -> bool {
-    view.partitions().filter(|record| busy.contains(&record.id)).any(|record| {
-        let Replicas { voters, learners } = &record.replicas;
-        let is_stalled = learners.iter().any(|one| view.stalled.contains(&(record.id, one.node)));
-        let healthy = voters.iter().filter(|node| view.is_fit(**node)).count();
-        healthy < view.limits.replicas && !is_stalled
-    })
+    view.partitions()
+        .filter(|record| busy.contains(&record.id) && !view.state.is_strong(record.id))
+        .any(|record| {
+            let Replicas { voters, learners } = &record.replicas;
+            let is_stalled =
+                learners.iter().any(|one| view.stalled.contains(&(record.id, one.node)));
+            let healthy = voters.iter().filter(|node| view.is_fit(**node)).count();
+            healthy < view.limits.replicas && !is_stalled
+        })
 }
 
 /// Partitions that need another replica and can elect a leader, but of which none reports: as many as may move at a
 /// time.
 pub fn leaderless<'v>(view: &'v View<'_>) -> impl Iterator<Item = &'v PartitionRecord> {
-    let silent = view.partitions().filter(|record| !view.groups.contains_key(&record.id));
+    let silent = view
+        .partitions()
+        .filter(|record| !view.groups.contains_key(&record.id) && !record.id.is_cluster_wide());
     let needy = silent.filter(|record| record.replicas.nodes().any(|node| !view.is_fit(node)));
     let can_elect = |record: &&PartitionRecord| {
         has_quorum(&record.replicas.voters.iter().copied().collect(), |node| view.is_live(node))
@@ -73,6 +78,10 @@ pub fn leaderless<'v>(view: &'v View<'_>) -> impl Iterator<Item = &'v PartitionR
 }
 
 impl Partition<'_> {
+    fn foreign_voters(&self) -> BTreeSet<NodeId> {
+        self.observed.span.as_ref().map(|span| span.foreign_voters.clone()).unwrap_or_default()
+    }
+
     fn group(&self) -> GroupId {
         GroupId::Partition(self.record.id)
     }
@@ -88,6 +97,12 @@ impl Partition<'_> {
 
 impl Repair<'_, '_> {
     fn step(&mut self, partition: &Partition<'_>) -> Option<Step> {
+        if let Some(span) = &partition.observed.span
+            && (span.voters_wanted == 0 || partition.observed.configs.len() > 1)
+        {
+            // The leader of a strong partition takes these steps, as it does all transfers.
+            return None;
+        }
         if partition.observed.configs.len() > 1 {
             return self.change_voters(partition, partition.voters.clone());
         }
@@ -135,6 +150,9 @@ impl Repair<'_, '_> {
 
     /// Names the least burdened voter of `among` that can lead at once.
     fn transfer(&mut self, partition: &Partition<'_>, among: &BTreeSet<NodeId>) -> Option<Step> {
+        if partition.observed.span.is_some() {
+            return None;
+        }
         let (view, from) = (self.view, partition.observed.leader);
         let ready = |node: &NodeId| {
             *node != from
@@ -185,11 +203,17 @@ impl Repair<'_, '_> {
     ) -> Option<Step> {
         let is_live = |node| self.view.is_live(node);
         let before = &partition.observed.configs;
-        let safe = before.iter().chain([&voters]).all(|config| has_quorum(config, is_live));
+        let foreign = partition.foreign_voters();
+        let safe =
+            before.iter().chain([&voters]).all(|config| has_quorum(&(config | &foreign), is_live));
         if !safe {
             return None;
         }
-        let leaves = before.len() == 1 && !voters.contains(&partition.observed.leader);
+        let leader = partition.observed.leader;
+        let leaves = before.len() == 1 && !voters.contains(&leader) && !foreign.contains(&leader);
+        if leaves && partition.observed.span.is_some() {
+            return None;
+        }
         if leaves && let Some(step) = self.transfer(partition, &voters) {
             return Some(step);
         }
@@ -202,7 +226,12 @@ impl Repair<'_, '_> {
         let kept: BTreeSet<NodeId> =
             voters.iter().copied().filter(|node| self.view.is_fit(*node)).collect();
         let leaving = voters.difference(&kept).copied().min_by_key(|n| Reverse(self.urgency(*n)));
-        let grows = voters.len() < self.view.limits.replicas;
+        let span = partition.observed.span.as_ref();
+        let wanted = span.map_or(self.view.limits.replicas, |span| span.voters_wanted);
+        if span.is_some() && voters.len() > wanted {
+            return self.shrink(partition, leaving);
+        }
+        let grows = voters.len() < wanted;
         if leaving.is_none() && !grows {
             return None;
         }
@@ -220,6 +249,16 @@ impl Repair<'_, '_> {
         let mut fewer = voters.clone();
         fewer.remove(&leaving);
         if fewer.is_empty() { None } else { self.change_voters(partition, fewer) }
+    }
+
+    /// Removes a voter of a strong partition from a region that outweighs the others, once they have joined.
+    fn shrink(&mut self, partition: &Partition<'_>, unfit: Option<NodeId>) -> Option<Step> {
+        let mut voters = partition.voters.clone();
+        let follower = voters.iter().rev().copied().find(|node| *node != partition.observed.leader);
+        voters.remove(&unfit.or(follower)?);
+        let is_enough =
+            voters.len() + partition.foreign_voters().len() >= self.view.limits.replicas;
+        if is_enough || unfit.is_some() { self.change_voters(partition, voters) } else { None }
     }
 
     /// Nodes that will not serve again come before dead ones, and those before draining ones.

@@ -45,6 +45,8 @@ pub struct Ripe {
     pub filled: BTreeSet<TableId>,
     /// Those that take no more writes, and of which the other regions have every write.
     pub drained: BTreeSet<TableId>,
+    /// Strong tables that this region keeps, all of whose groups have confirmed that they have no other members.
+    pub regional: BTreeSet<TableId>,
 }
 
 /// The next steps of a region.
@@ -54,8 +56,11 @@ pub fn replica_steps(
     ripe: &Ripe,
     now_ms: u64,
 ) -> Vec<ReplicaStep> {
-    let mut steps = Vec::new();
+    let mut steps = super::strong::steps(global, state, ripe, now_ms);
     for (name, table, replica) in global.tables_of(state.name()) {
+        if state.table_by_id(table.table).is_some_and(|local| local.strong().is_some()) {
+            continue;
+        }
         let local = state.tables().get(name).map(|table| &**table);
         let here = Here { global, name, region: state.name(), table, local, now_ms };
         // DeleteTable does not involve the global group if the region knows of no other replica. One may be added
@@ -65,10 +70,11 @@ pub fn replica_steps(
             && global.feature_level().allows(Feature::DeletedReplicaRemoval);
         steps.extend(if is_orphan { Some(here.removed()) } else { here.step(replica, ripe) });
     }
-    let left = state
-        .tables()
-        .values()
-        .filter(|local| local.global.is_some() && !is_replica(global, state.name(), local));
+    let left = state.tables().values().filter(|local| {
+        local.global.is_some()
+            && local.strong().is_none()
+            && !is_replica(global, state.name(), local)
+    });
     steps.extend(left.map(|local| set_global(local.id, None)));
     steps
 }
@@ -80,6 +86,32 @@ fn is_replica(global: &GlobalState, region: &str, local: &TableRecord) -> bool {
 
 fn set_global(table: TableId, global: Option<GlobalSnapshot>) -> ReplicaStep {
     ReplicaStep::Region(region::Command::SetGlobal { table, global })
+}
+
+fn show(table: &GlobalTable, local: &TableRecord) -> Option<ReplicaStep> {
+    let snapshot = table.snapshot();
+    let differs = local.global.as_ref() != Some(&snapshot);
+    differs.then(|| set_global(local.id, Some(snapshot)))
+}
+
+/// Brings the local record up to the global one, and to the definition that it should have here.
+pub(super) fn follow(
+    table: &GlobalTable,
+    definition: &TableDefinition,
+    local: &TableRecord,
+    at_ms: u64,
+) -> Option<ReplicaStep> {
+    if let Some(step) = show(table, local) {
+        return Some(step);
+    }
+    let settings = TableSettings::between(&local.definition, definition);
+    let differs = local.status == TableStatus::Active && !settings.is_empty();
+    let update = region::Command::UpdateTable {
+        name: local.name.clone(),
+        settings: Box::new(settings),
+        at_ms,
+    };
+    differs.then_some(ReplicaStep::Region(update))
 }
 
 /// A global table as seen from one region.
@@ -115,21 +147,12 @@ impl Here<'_> {
 
     /// Shows the replicas as they are now.
     fn show(&self, local: &TableRecord) -> Option<ReplicaStep> {
-        let snapshot = self.table.snapshot();
-        let differs = local.global.as_ref() != Some(&snapshot);
-        differs.then(|| set_global(local.id, Some(snapshot)))
+        show(self.table, local)
     }
 
     /// Brings the local record up to the global one.
     fn follow(&self, local: &TableRecord) -> Option<ReplicaStep> {
-        if let Some(step) = self.show(local) {
-            return Some(step);
-        }
-        let settings = TableSettings::between(&local.definition, &self.table.definition);
-        let differs = local.status == TableStatus::Active && !settings.is_empty();
-        let (name, at_ms) = (self.name.to_owned(), self.now_ms);
-        let update = region::Command::UpdateTable { name, settings: Box::new(settings), at_ms };
-        differs.then_some(ReplicaStep::Region(update))
+        follow(self.table, &self.table.definition, local, self.now_ms)
     }
 
     fn delete(&self, local: &TableRecord) -> Option<ReplicaStep> {

@@ -34,6 +34,11 @@ pub(super) fn made_by(id: TableId, region: RegionId) -> bool {
     id.0 >> TABLE_NUMBER_BITS == u64::from(region.number)
 }
 
+/// The region that assigned a table id, in its incarnation at that time.
+pub fn origin_of(id: TableId) -> RegionId {
+    RegionId::from_u32(u32::try_from(id.0 >> INCARNATION_BITS).unwrap_or(u32::MAX))
+}
+
 /// The number of a table in the region that made it.
 pub(super) fn number_of(id: TableId) -> u64 {
     id.0 & ((1 << TABLE_NUMBER_BITS) - 1)

@@ -40,6 +40,7 @@ mod swap_tests;
 #[cfg(test)]
 pub(crate) mod tests;
 
+pub use apply::origin_of;
 pub use backups::{
     BackupCommand, BackupKind, BackupPart, BackupRecord, LastBackup, SYSTEM_BACKUP_KEPT_MS,
 };

@@ -76,7 +76,7 @@ impl Node {
             row["epoch"] = json!(record.epoch);
             row["applied"] = json!(applied.map(|index| index.0));
             row["asleep"] = json!(self.hosting.sleeping_partition(record.id).is_some());
-            row["has_majority"] = json!(self.majority_answers(&record.replicas.voters));
+            row["has_majority"] = json!(self.has_majority(record, said.map(|(_, said)| said)));
             row
         });
         let (partitions, unrouted) = by_routing(partitions);
@@ -139,14 +139,21 @@ impl Node {
                         .collect()
                 });
                 let replicas: Vec<Value> = replicas.unwrap_or_default();
-                json!({
+                let witness = table.strong().and_then(|strong| strong.witness.as_ref());
+                let mut row = json!({
                     "name": table.name,
                     "id": table.id.0,
                     "status": names::table_status(table.status),
                     "partitions": table.partitions.iter().map(|p| p.0).collect::<Vec<_>>(),
                     "replicas": replicas,
                     "rpo_limit_ms": table.rpo_limit().map(|limit| limit.ms()),
-                })
+                    "consistency": if table.strong().is_some() { "strong" } else { "eventual" },
+                    "witness": witness.map(|witness| &witness.region),
+                });
+                if table.is_witness() {
+                    row["is_witness"] = true.into();
+                }
+                row
             })
             .collect();
         json!({"region": self.options.region, "tables": tables})

@@ -2,6 +2,7 @@
 
 use super::names;
 use crate::node::Node;
+use crate::strong::members::by_region;
 use meridian_api::admin::AdminError;
 use meridian_base::{GroupId, PartitionId, hex};
 use meridian_control::planner::Observed;
@@ -32,7 +33,7 @@ impl Node {
         observed: Option<&Observed>,
     ) -> Value {
         let learners = || record.replicas.learners.iter();
-        json!({
+        let mut row = json!({
             "region": self.options.region,
             "partition": record.id.0,
             "state": names::stage(record.stage),
@@ -45,7 +46,37 @@ impl Node {
             "replicas": record.replicas.nodes().map(|node| node.0).collect::<Vec<_>>(),
             "learners": learners().map(|learner| learner.node.0).collect::<Vec<_>>(),
             "replaces": learners().map(|learner| learner.replaces.map(|node| node.0)).collect::<Vec<_>>(),
-        })
+        });
+        if self.catalog().state().is_strong(record.id) {
+            let global = self.control.global_state();
+            let leader = observed.and_then(|observed| global.nodes().get(&observed.leader));
+            row["strong"] = true.into();
+            row["leader_region"] = json!(leader.map(|leader| &leader.region));
+            row["voters"] =
+                json!(observed.map(|observed| by_region(&global, &observed.all_voters())));
+        }
+        row
+    }
+
+    /// Whether this node hears a majority of a partition's voters, in all regions.
+    pub(super) fn has_majority(
+        &self,
+        record: &PartitionRecord,
+        observed: Option<&Observed>,
+    ) -> bool {
+        if !self.catalog().state().is_strong(record.id) {
+            return self.majority_answers(&record.replicas.voters);
+        }
+        match self
+            .hosting
+            .partition(record.id)
+            .filter(|_| record.replicas.voters.contains(&self.id()))
+        {
+            Some(hosted) => hosted.group.is_quorum(|voter| self.answers(voter)),
+            None => {
+                observed.is_some_and(|it| self.majority_answers(&Vec::from_iter(it.all_voters())))
+            }
+        }
     }
 
     /// Those that serve requests are in the order of their ranges. This wakes no partition.

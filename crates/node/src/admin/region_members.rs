@@ -202,7 +202,7 @@ impl Node {
         for name in own.filter(is_wanted) {
             let replica = || {
                 let global = self.control.global_state();
-                global.tables().get(&name)?.replicas.get(region).map(|replica| replica.status)
+                global.tables().get(&name)?.status_in(region)
             };
             let mut problem = None;
             if replica().is_none() {

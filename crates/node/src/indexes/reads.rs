@@ -21,7 +21,10 @@ pub async fn await_writes(node: &NodeContext, table: &TableRecord, index: &Index
         return;
     }
     let behind = table.partitions.iter().filter_map(|id| {
-        let hosted = node.hosting.partition(*id).filter(|one| one.group.leading().is_some())?;
+        let hosted = node
+            .hosting
+            .partition(*id)
+            .filter(|one| one.group.leading().is_some() && one.strong.is_none())?;
         let written = *hosted.position().borrow();
         (!has_taken(&hosted, index.id, written)).then_some((hosted, written))
     });

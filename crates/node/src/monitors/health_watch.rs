@@ -4,6 +4,7 @@
 //! Tested by `cluster_tests/recovery/readiness.rs` and `cluster_tests/membership/commands.rs`.
 
 use meridian_base::GroupId;
+use meridian_base::PartitionId;
 use meridian_control::global::RegionStatus;
 use meridian_control::region::RegionState;
 use meridian_raft::rt;
@@ -87,7 +88,9 @@ async fn check_health(node: &NodeContext) {
         ControlAnswer::Observed { groups, .. } => Some(groups),
         _ => None,
     });
-    let said: Vec<Observation> = said.flatten().collect();
+    // Trouble between regions must not take a node out of service.
+    let is_regional = |it: &Observation| !state.is_strong(PartitionId(it.group));
+    let said: Vec<Observation> = said.flatten().filter(is_regional).collect();
     node.replica_health.note(&node.hosting, node.id().0, &said);
     show(node, &state);
     let global = node.control.global_state();

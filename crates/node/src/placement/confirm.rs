@@ -30,7 +30,9 @@ pub async fn is_current(
     let Some(leader) = leaders.get(&group).copied() else { return false };
     let voters = replicas.voters.iter().map(|voter| voter.0).collect();
     if leader == node.id() {
-        return rt::timeout(TIMEOUT, node.has_voters(group, &voters)).await.unwrap_or(false);
+        return rt::timeout(TIMEOUT, node.has_voters(leader, group, &voters))
+            .await
+            .unwrap_or(false);
     }
     // A node of an earlier release cannot confirm it. A voter that the record does not hold shows a stale report,
     // because a replica is recorded before it is added.
@@ -48,8 +50,14 @@ pub async fn is_current(
 }
 
 impl Node {
-    /// Whether a majority confirms that this node leads a group, and these are its committed voters.
-    pub(crate) async fn has_voters(&self, group: GroupId, voters: &BTreeSet<u64>) -> bool {
+    /// Whether a majority confirms that this node leads a group, and these are its committed voters. For a strong
+    /// partition, they are the voters in the region of the node that asks.
+    pub(crate) async fn has_voters(
+        &self,
+        asker: NodeId,
+        group: GroupId,
+        voters: &BTreeSet<u64>,
+    ) -> bool {
         let GroupId::Partition(id) = group else { return false };
         // A replica that slept must be elected again first.
         let deadline = rt::now()
@@ -63,7 +71,10 @@ impl Node {
             rt::sleep(POLL_INTERVAL).await;
         }
         let status = group.status();
-        let known: BTreeSet<u64> = status.voters.iter().map(|voter| voter.0).collect();
+        let all = BTreeSet::from_iter(status.voters.iter().copied());
+        let known = if group.spans_regions() { self.voters_near(asker, &all) } else { Some(all) };
+        let Some(known) = known else { return false };
+        let known: BTreeSet<u64> = known.iter().map(|voter| voter.0).collect();
         status.members_settled && status.configs.len() == 1 && known == *voters
     }
 }

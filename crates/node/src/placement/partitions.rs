@@ -16,12 +16,15 @@ use crate::placement::{assigned, orphans, ownership};
 use crate::recovery::rebuild;
 use crate::startup::freshness::Freshness;
 use crate::stream_retention::StreamConsumer;
+use crate::strong::leader::StrongLeader;
 use crate::transact::Recovery;
 use meridian_backup::supervisor::ArchiveSupervisor;
 use meridian_base::{GroupId, LogIndex, NodeId, PartitionId};
 use meridian_control::changes::Changed;
 use meridian_control::region::{PartitionRecord, RegionState, Stage, TableRecord};
+use meridian_control::strong::Strong;
 use meridian_control::table::TableStatus;
+use meridian_partition::ConsumerView;
 use meridian_partition::{Evaluator, PartitionReplica, PartitionSpec};
 use meridian_raft::machine::StateMachine;
 use meridian_raft::{Group, GroupOptions, Timing, rt};
@@ -31,10 +34,12 @@ use meridian_replica::partitions::partition_machine::{PartitionMachine, SharedRe
 use meridian_replica::partitions::pipeline;
 use meridian_replica::partitions::pipeline::{PipelineOptions, TableSettings};
 use meridian_replica::partitions::rpo_gate::RpoGate;
+use meridian_replica::partitions::strong::StrongReplica;
 use meridian_replica::sleep::closed_replicas::{self, SleepingPartition};
 use meridian_replica::sleep::sleep_state::SleepState;
 use meridian_replica::tasks::leader_tasks;
 use meridian_replica::tasks::leader_tasks::factory;
+use meridian_replica::tasks::steward_tasks;
 use meridian_replica::tasks::task_board::Report;
 use meridian_replication::source::Source;
 use std::sync::Arc;
@@ -128,6 +133,8 @@ async fn reconcile_once(
         // The records of a table that is being deleted still list this node.
         let has_moved =
             state.partitions().get(&id).is_some_and(|one| !one.replicas.holds(node.id()));
+        // A region may join a strong partition again after it has deleted the table.
+        let has_moved = has_moved || id.is_cluster_wide();
         may_have_orphans |= node.hosting.marks(id).is_some_and(|marks| marks.seal.is_some());
         match Moving::begin(node, id) {
             Some(_moving) => complete &= close(node, id, has_moved).await,
@@ -138,6 +145,7 @@ async fn reconcile_once(
     held.retain(|id, (record, _)| record.stage != Stage::Pending || node.hosting.holds(*id));
     // In order of id, so that ancestors come first.
     for (id, (record, table)) in &held {
+        complete &= close_if_mode_changed(node, record, table).await;
         if node.hosting.holds(*id) {
             continue;
         }
@@ -160,7 +168,8 @@ async fn reconcile_once(
             continue;
         }
         // Whether all items are known that expire is not stored.
-        let may_sleep = state.may_sleep(table) && table.definition.ttl.is_none();
+        let may_sleep =
+            state.may_sleep(table) && table.definition.ttl.is_none() && !id.is_cluster_wide();
         let begins = if may_sleep { Begins::Asleep } else { Begins::Open };
         if let Err(why) = open(moving, record, table, begins).await {
             tracing::warn!(table = table.name, partition = id.0, %why, "a replica cannot be opened yet");
@@ -181,6 +190,29 @@ async fn reconcile_once(
         complete = false;
     }
     complete
+}
+
+/// The conversion, if the partition's group may span regions.
+fn strong_of<'t>(record: &PartitionRecord, table: &'t TableRecord) -> Option<&'t Strong> {
+    table.strong().filter(|_| record.id.is_cluster_wide())
+}
+
+/// Closes a replica whose table has become strong or has ceased to be, because its timing is fixed when it is opened.
+/// Its data stays. Returns false if that remains to be done.
+async fn close_if_mode_changed(
+    node: &Arc<Node>,
+    record: &PartitionRecord,
+    table: &TableRecord,
+) -> bool {
+    let wanted = strong_of(record, table).map(|strong| strong.since_ms);
+    let hosted = record.id.is_cluster_wide().then(|| node.hosting.partition(record.id)).flatten();
+    let Some(hosted) = hosted.filter(|it| it.strong.as_ref().map(|it| it.since_ms) != wanted)
+    else {
+        return true;
+    };
+    let Some(_moving) = Moving::begin(node, record.id) else { return false };
+    node.hosting.take_partition(record.id);
+    hosted.group.close_for_sleep().await.is_ok()
 }
 
 /// How a replica begins.
@@ -222,7 +254,15 @@ pub async fn open(
             return Ok(());
         }
     }
-    let replica = SharedReplica::new(replica);
+    let native = record.id.assigned_by().map(|native| {
+        if rt::is_planted(rt::Planted::StrongSharedCursors) { spec.region } else { native }
+    });
+    let view = native.map(|native| ConsumerView {
+        own: spec.region,
+        native,
+        had_parent: record.parent.is_some(),
+    });
+    let replica = SharedReplica::with_view(replica, view);
     let closed = Closed { record: record.clone(), table: table.clone(), spec, replica };
     let machine = PartitionMachine::new(closed.replica.clone());
     let machine: Box<dyn StateMachine> =
@@ -248,8 +288,16 @@ async fn rebuild_and_serve(
     machine: Box<dyn StateMachine>,
 ) {
     let (node, id) = (&moving.node, closed.record.id);
-    let peers: Vec<NodeId> =
+    let mut peers: Vec<NodeId> =
         closed.record.replicas.nodes().filter(|peer| *peer != node.id()).collect();
+    if let Some(all) =
+        closed.table.global.as_ref().filter(|_| strong_of(&closed.record, &closed.table).is_some())
+    {
+        let global = node.control.global_state();
+        let others =
+            all.statuses().map(|(region, _)| region).filter(|it| *it != node.options.region);
+        peers.extend(others.flat_map(|region| global.nodes_of(region)).map(|(peer, _)| peer));
+    }
     let group = GroupId::Partition(id);
     let served = match rebuild::from_peers(node, group, &peers, upto, machine).await {
         Ok(machine) => serve(node, closed, machine).await,
@@ -266,17 +314,20 @@ async fn serve(
     machine: Box<dyn StateMachine>,
 ) -> Result<(), String> {
     let Closed { record, table, spec, replica } = closed;
+    let strong = strong_of(&record, &table);
     let group = Group::open(GroupOptions {
         node: node.id(),
         group: GroupId::Partition(record.id),
         log: node.log.clone(),
         network: node.network.clone(),
         machine,
-        timing: Timing::REGIONAL,
+        timing: strong.map_or(Timing::REGIONAL, |strong| Timing::wide_area(strong.round_trip_ms)),
     })
     .await
     .map_err(|e| e.to_string())?;
-    node.heartbeats.add(&group);
+    if strong.is_none() {
+        node.heartbeats.add(&group);
+    }
     let barrier = Barrier::start(group.clone());
     let engine = Arc::clone(&node.engine);
     let mut evaluator = Evaluator::new(Arc::clone(&engine), spec.clone());
@@ -294,6 +345,8 @@ async fn serve(
         answers_at_once: false,
     });
     let settings = SettingsSender::new(settings);
+    let barrier = if strong.is_some() { Barrier::start_on_replica(group.clone()) } else { barrier };
+    let (region, peers) = (&node.options.region, node.peers.clone());
     let hosted = HostedPartition {
         spec,
         group: group.clone(),
@@ -310,27 +363,43 @@ async fn serve(
         load: Default::default(),
         rpo_gate,
         sleep_state: SleepState::new(node.hosting.sleeping_partition(record.id)),
+        strong: strong.map(|it| StrongReplica::new(it, region, node.id(), peers, group.clone())),
     };
     let hosted = Arc::new(hosted);
     node.hosting.add_partition(Arc::clone(&hosted));
-    let tasks = vec![
-        factory(&node.replication, Source::new),
-        factory(&node.context, Indexing::new),
-        factory(&node.replication, Expiry::new),
-        factory(&node.context, StreamConsumer::new),
-        factory(&node.archive, ArchiveSupervisor::new),
-        factory(node, Recovery::new),
-    ];
-    leader_tasks::start(&node.context, &hosted, tasks);
+    start_tasks(node, &hosted);
     if node.shuts_down_if_stopping(&group).await {
         return Ok(());
     }
-    if table.status == TableStatus::Creating && group.is_pristine() {
+    // The group of a partition with a cluster-wide id exists already, and adds this replica as a learner.
+    let is_new = table.status == TableStatus::Creating && group.is_pristine();
+    if is_new && strong.is_some() && rt::is_planted(rt::Planted::StrongSecondGroup) {
+        let _ = group.initialize(&[node.id()]).await;
+    } else if is_new && !record.id.is_cluster_wide() {
         rt::spawn(found(group, record, node.id()));
     } else {
         group.elect_if_alone().await;
     }
     Ok(())
+}
+
+fn start_tasks(node: &Arc<Node>, hosted: &Arc<HostedPartition>) {
+    let indexes = factory(&node.context, Indexing::new);
+    let stream = factory(&node.context, StreamConsumer::new);
+    let archive = factory(&node.archive, ArchiveSupervisor::new);
+    let (source, recovery) =
+        (factory(&node.replication, Source::new), factory(node, Recovery::new));
+    let mut tasks = if hosted.strong.is_some() {
+        steward_tasks::start(&node.context, hosted, vec![indexes, stream, archive]);
+        // The source has no regions to send to, and only trims the change log.
+        vec![source, recovery]
+    } else {
+        vec![source, indexes, factory(&node.replication, Expiry::new), stream, archive, recovery]
+    };
+    if hosted.spec.partition.is_cluster_wide() {
+        tasks.push(factory(node, StrongLeader::new));
+    }
+    leader_tasks::start(&node.context, hosted, tasks);
 }
 
 /// Starts a new partition's group: the first leader at once, any other voter if nobody else did.

@@ -11,6 +11,7 @@ use crate::placement::confirm;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use meridian_base::{GroupId, NodeId, PartitionId};
+use meridian_control::planner::plan_joins;
 use meridian_control::planner::{
     Limits, Observed, Stalls, Step, Usage, UsageHistory, View, global_members, leaderless,
     member_step, plan, plan_tables, region_members,
@@ -39,6 +40,8 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 const INTERVAL_PER_PARTITION: Duration = Duration::from_micros(500);
 /// How long a step may take.
 const STEP_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a pass waits for the steps of strong partitions, so that trouble between regions delays no other table.
+const STRONG_STEPS_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Runs until the node stops.
 pub async fn run(node: Arc<Node>) {
@@ -200,7 +203,8 @@ async fn plan_region(
             room_bytes.iter().filter_map(|(id, room)| Some((*id, (*room)?))).collect();
         memory.update(node, &mut view);
     }
-    let mut steps = if is_whole { plan(&view) } else { plan_tables(&view) };
+    let mut steps =
+        if is_whole { plan(&view) } else { [plan_tables(&view), plan_joins(&view)].concat() };
     let has_move = steps.iter().any(Step::is_move);
     let mut is_moving = has_move
         || is_whole && state.partitions().values().any(|one| !one.replicas.learners.is_empty());
@@ -218,7 +222,18 @@ async fn plan_region(
         is_moving |= wake_leaderless(node, &view).await;
     }
     let leaders = leaders_of(&view);
+    let (strong, steps): (Vec<_>, Vec<_>) =
+        steps.into_iter().partition(|step| step.partition().is_some_and(|id| state.is_strong(id)));
+    let (detached, known) = (Arc::clone(node), leaders.clone());
+    let strong = (!strong.is_empty()).then(|| {
+        rt::spawn(async move {
+            join_all(strong.into_iter().map(|step| carry_out(&detached, step, &known))).await;
+        })
+    });
     join_all(steps.into_iter().map(|step| carry_out(node, step, &leaders))).await;
+    if let Some(strong) = strong {
+        let _ = rt::timeout(STRONG_STEPS_TIMEOUT, strong).await;
+    }
     if let Some(memory) = memory.filter(|_| has_move) {
         memory.stepped = Some(rt::now());
     }
@@ -330,7 +345,7 @@ pub(crate) async fn carry_out(node: &Node, step: Step, leaders: &BTreeMap<GroupI
     let leader = leaders.get(&group).copied().unwrap_or(node.id());
     let step = GroupStep { group: group.to_u64(), change };
     let done = if leader == node.id() {
-        rt::timeout(STEP_TIMEOUT, node.step_here(step))
+        rt::timeout(STEP_TIMEOUT, node.step_here(leader, step))
             .await
             .map_err(|e| e.to_string())
             .and_then(|done| done)

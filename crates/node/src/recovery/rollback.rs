@@ -16,13 +16,15 @@
 //!
 //! Tested by `cluster_tests/recovery/damage.rs` and `cluster_tests/membership/replaced_founders.rs`.
 
-use crate::membership::duplicate::{self, Duplicate};
+use crate::membership::duplicate;
 use crate::membership::{discovery, members};
 use crate::node::Node;
 use crate::startup::start_counter::StartCounter;
+use crate::startup::start_error::StartError;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use meridian_base::{GroupId, NodeId};
+use meridian_control::feature_level::Feature;
 use meridian_raft::rt;
 use meridian_replica::identity::IdentityFile;
 use meridian_replica::messages::control::{
@@ -76,14 +78,15 @@ pub struct Findings {
 ///
 /// # Errors
 ///
-/// The directory is a copy of a node that is running.
+/// The directory is a copy of a node that is running, or it was rolled back, votes in a strong partition, and has no
+/// region that could replace its replicas.
 pub async fn check(
     options: &Options,
     identity: &IdentityFile,
     peers: &Peers,
     starts: &StartCounter,
     log: &BTreeMap<u64, RecoveredGroup>,
-) -> Result<Findings, Duplicate> {
+) -> Result<Findings, StartError> {
     let timeout = options.rollback_check_timeout;
     duplicate::check_listed_address(peers, options, identity).await?;
     let region_peers =
@@ -93,14 +96,24 @@ pub async fn check(
         return Ok(Findings::default());
     };
     let (deadline, mut evidence) = (rt::now() + ELECTION_TIMEOUT, None);
+    let (mut far_peers, mut endangers_strong) = (other_regions(options, identity), false);
     loop {
-        let said = report_at(options, peers, &region_peers, own).await;
+        let far = std::mem::take(&mut far_peers);
+        let (said, far) = tokio::join!(biased; report_at(options, peers, &region_peers, own), report_at(options, peers, &far, own));
+        // They remember even if the whole region was restored from snapshots.
+        let mut strong = far.iter().filter(|(_, one)| one.is_strong_voter);
+        if let Some(why) = strong.find_map(|(_, one)| lost_since(one, own, log)) {
+            (evidence, endangers_strong) = (Some(why), true);
+        }
         evidence = evidence.or_else(|| said.iter().find_map(|(_, one)| lost_since(one, own, log)));
         let is_led = said.iter().any(|(_, one)| one.is_led);
         let witnesses = said.into_iter().map(|(address, one)| (address, one.start)).collect();
         match &evidence {
             // Without a majority, quarantined data could not be rebuilt.
             Some(_) if !is_led && rt::now() < deadline => rt::sleep(POLL_INTERVAL).await,
+            Some(why) if !is_led && endangers_strong => {
+                return Err(StartError::RolledBack(why.clone()));
+            }
             Some(why) if !is_led => {
                 tracing::error!(
                     why,
@@ -112,6 +125,15 @@ pub async fn check(
             Some(_) | None => return Ok(Findings { rollback: evidence, witnesses }),
         }
     }
+}
+
+/// The peer addresses of the nodes that may share strong partitions with this one.
+fn other_regions(options: &Options, identity: &IdentityFile) -> Vec<String> {
+    let is_asked = identity.feature_level().allows(Feature::StrongTables)
+        && !rt::is_planted(rt::Planted::StrongRegionalRollbackCheck);
+    let others =
+        identity.members().into_values().filter(|it| is_asked && it.region != options.region);
+    others.map(|it| it.addresses.peer).collect()
 }
 
 impl Findings {
@@ -157,10 +179,17 @@ pub async fn report_periodically(node: Arc<Node>) {
     let mut confirmed = BTreeSet::new();
     loop {
         tokio::join!(biased; report(&node, &mut confirmed), rt::sleep(REPORT_INTERVAL));
-        if !members::others(&node).0.is_empty() {
+        if !recipients(&node).is_empty() {
             advance(&node, 0).await;
         }
     }
+}
+
+/// The region peers, and the live nodes of other regions that share a strong partition with this one.
+fn recipients(node: &Node) -> BTreeSet<NodeId> {
+    let strong =
+        node.strong_voters().into_iter().filter(|it| *it != node.id() && node.answers(*it));
+    members::others(node).0.into_iter().chain(strong).collect()
 }
 
 async fn advance(node: &Arc<Node>, remembered: u64) {
@@ -172,7 +201,7 @@ async fn advance(node: &Arc<Node>, remembered: u64) {
 /// the peers that have confirmed that this process is no copy.
 pub async fn report(node: &Arc<Node>, confirmed: &mut BTreeSet<NodeId>) {
     let Some(own) = node.starts.own() else { return };
-    let reports = members::others(node).0.into_iter().map(|peer| {
+    let reports = recipients(node).into_iter().map(|peer| {
         let is_confirmed = confirmed.contains(&peer);
         async move {
             if !is_confirmed && !node.is_known_to(peer).await {
@@ -196,6 +225,12 @@ pub async fn report(node: &Arc<Node>, confirmed: &mut BTreeSet<NodeId>) {
 }
 
 impl Node {
+    /// The voters of the strong partitions of which this node has a replica.
+    fn strong_voters(&self) -> BTreeSet<NodeId> {
+        let strong = self.hosting.partitions().into_iter().filter(|hosted| hosted.strong.is_some());
+        strong.flat_map(|hosted| hosted.group.status().voters).collect()
+    }
+
     /// What this node has recorded about a peer that reports its start counter.
     pub(crate) async fn remember(&self, node: u64, start: u64, tag: u64) -> Remembered {
         let acked =
@@ -212,6 +247,11 @@ impl Node {
             }
             None => false,
         };
-        Remembered { start: self.starts.hear(node, start, tag), acked, is_led }
+        Remembered {
+            start: self.starts.hear(node, start, tag),
+            acked,
+            is_led,
+            is_strong_voter: self.strong_voters().contains(&NodeId(node)),
+        }
     }
 }

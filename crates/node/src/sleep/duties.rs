@@ -47,7 +47,10 @@ impl<'n> Duties<'n> {
     fn table_lets_sleep(&self, spec: &PartitionSpec, marks: &Marks, newest: Hlc) -> bool {
         let Some(table) = self.region.table_by_id(spec.table) else { return false };
         let Some(record) = self.region.partitions().get(&spec.partition) else { return false };
-        if record.stage.is_in_split() {
+        // A conversion needs the leader of each partition, and liveness rounds cover only one region.
+        let is_converted =
+            record.id.is_cluster_wide() || table.strong().is_some() && record.stage.is_active();
+        if record.stage.is_in_split() || is_converted {
             return false;
         }
         if record.stage == Stage::Retired {

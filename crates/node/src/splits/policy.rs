@@ -65,8 +65,15 @@ impl Policy {
         let is_large = hosted.replica.header().item_bytes >= node.options.splits.bytes;
         let is_hot = self.0.get(&record.id).is_some_and(|rate| rate.hot_windows >= WINDOWS);
         let is_wide = is_too_wide(node, state, record);
-        if !(is_large || is_hot || is_wide) || obstacle(node, state, record, hosted).is_some() {
+        let strong = state.table_by_id(record.table).and_then(|table| table.strong());
+        let is_converted = strong.is_some_and(|strong| strong.phase.keeper().is_none());
+        if !(is_large || is_hot || is_wide || is_converted)
+            || obstacle(node, state, record, hosted).is_some()
+        {
             return None;
+        }
+        if is_converted {
+            return Some(Cause::Conversion);
         }
         if is_large {
             return Some(Cause::Size);

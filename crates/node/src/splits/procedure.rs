@@ -34,6 +34,8 @@ pub enum Cause {
     Load(Vec<u8>),
     Throughput,
     Manual,
+    /// A table has become strong, and needs partitions with cluster-wide ids.
+    Conversion,
 }
 
 impl Cause {
@@ -43,6 +45,7 @@ impl Cause {
             Cause::Load(_) => "load",
             Cause::Throughput => "throughput",
             Cause::Manual => "manual",
+            Cause::Conversion => "conversion",
         }
     }
 }
@@ -68,6 +71,8 @@ pub fn obstacle(
         || members.voters != record.replicas.voters;
     let why = if record.stage != Stage::Active {
         "the partition is being split, or was split already"
+    } else if record.id.is_cluster_wide() {
+        "the partitions of a table that is or was strongly consistent across regions cannot split"
     } else if !state.table_by_id(record.table).is_some_and(|table| state.may_split(table)) {
         "the table is being created, deleted, filled or backed up, or one of its indexes is being built"
     } else if !is_active || marks.freeze.is_some() {
@@ -191,7 +196,8 @@ impl Splitter {
                 Cause::Size => boundary::by_bytes(view.as_ref(), spec),
                 Cause::Load(key) => at(Some(key)),
                 Cause::Throughput => at(boundary::by_hash(&spec.range)),
-                Cause::Manual => match boundary::by_bytes(view.as_ref(), spec)? {
+                Cause::Manual | Cause::Conversion => match boundary::by_bytes(view.as_ref(), spec)?
+                {
                     None => at(boundary::by_hash(&spec.range)),
                     found => Ok(found),
                 },

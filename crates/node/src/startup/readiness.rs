@@ -76,6 +76,7 @@ impl Node {
                 .table_by_id(record.table)
                 .is_some_and(|table| table.status == TableStatus::Creating)
                 || record.stage == Stage::Pending
+                || state.is_strong(record.id)
                 || self.table_keys.refuses(&self.log, &self.catalog(), record)
             {
                 continue;

@@ -25,6 +25,12 @@ pub enum StartError {
     /// Its log was lost, and it cannot be noted.
     #[error("the loss of the log cannot be noted: {0}")]
     Loss(String),
+    /// With the evidence that another region gave.
+    #[error(
+        "the data directory was rolled back ({0}) and its region has no leader; the node does not start, because its \
+         votes could lose writes to strongly consistent tables; see docs/operations/damaged-data.md"
+    )]
+    RolledBack(String),
     /// Another process runs as this node.
     #[error(transparent)]
     Duplicate(#[from] Duplicate),

@@ -9,6 +9,7 @@ mod regions;
 mod security;
 mod sleep;
 pub(crate) mod splits;
+mod strong;
 mod tables;
 mod tasks;
 

@@ -87,6 +87,11 @@ impl Evaluator {
         Ok((upto > header.trimmed).then(|| self.note(Note::TrimChanges { upto })))
     }
 
+    /// Makes the open drain a batch even if it changes nothing, so that the next leader inherits its commit time.
+    pub fn log_commit_time(&mut self) -> Sequence {
+        self.note(Note::TrimChanges { upto: Position(0) })
+    }
+
     /// Removes tombstones that are still the ones given: a key that was written since keeps its
     /// newer state. None when none are left to remove.
     pub fn drop_tombstones(

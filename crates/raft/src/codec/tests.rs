@@ -42,10 +42,16 @@ fn requests_round_trip_and_match_their_samples() {
     let transfer = TransferLeaderRequest::new(vote, 3, Some(log_id(1, 2)));
     let mut messages = Vec::new();
     for request in [
-        Request::Append(append),
+        Request::Append(append.clone()),
         Request::Vote(vote_request.clone()),
         Request::PreVote(vote_request),
         Request::Transfer(transfer),
+        Request::Pipelined(AppendEntriesRequest {
+            entries: Vec::new(),
+            prev_log_id: None,
+            ..append
+        }),
+        Request::ReadIndex,
     ] {
         let bytes = encode_request(&request);
         let again = decode_request(&bytes).unwrap();
@@ -68,6 +74,8 @@ fn responses_round_trip_and_match_their_samples() {
         Response::Append(AppendEntriesResponse::HigherVote(vote)),
         Response::Vote(VoteResponse::new(vote, None, true)),
         Response::Transfer(true),
+        Response::ReadIndex(vote, None),
+        Response::ReadIndex(vote, Some(LeaderCommit { index: 40, membership: membership() })),
     ] {
         let bytes = encode_response(&response);
         assert_eq!(encode_response(&decode_response(&bytes).unwrap()), bytes);

@@ -11,6 +11,10 @@ use bytes::Bytes;
 use meridian_base::codec::DecodeError;
 use openraft::errors::RaftError;
 use openraft::raft::VoteResponse;
+use std::time::Duration;
+
+/// How long pipelined entries wait for those that they have overtaken.
+const OVERTAKEN_TIMEOUT: Duration = Duration::from_millis(250);
 
 impl Group {
     /// Answers a message of another member.
@@ -21,8 +25,17 @@ impl Group {
     pub async fn handle(&self, message: &[u8]) -> Result<Bytes, String> {
         let request = decode_request(message).map_err(|e: DecodeError| e.to_string())?;
         let stopped = |e: RaftError<Config>| e.to_string();
+        if let Request::Pipelined(rpc) = &request {
+            let previous = rpc.prev_log_id.map(|id| id.index);
+            let wait = self.raft.wait(Some(OVERTAKEN_TIMEOUT));
+            // Otherwise the response is a conflict, and the leader sends them again.
+            let _ = wait
+                .metrics(|metrics| metrics.last_log_index >= previous, "the preceding entries")
+                .await;
+        }
         let response = match request {
-            Request::Append(rpc) => {
+            Request::ReadIndex => crate::wide_area::report(&self.raft).await?,
+            Request::Append(rpc) | Request::Pipelined(rpc) => {
                 self.participant.heard(&rpc.vote);
                 let is_alone = rpc.entries.iter().any(|e| self.election_guard.is_alone_after(e));
                 let raft = self.raft.clone();

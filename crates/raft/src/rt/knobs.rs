@@ -56,6 +56,24 @@ pub enum Planted {
     RpoRenewedWhileLost,
     /// A new or woken leader refuses writes instead of waiting for its first acknowledgement.
     RpoWithoutGrace,
+    /// A strong read trusts a leader without asking a quorum for its term.
+    StrongReadWithoutQuorum,
+    /// A strong read uses the leader's applied index instead of its commit index.
+    StrongReadAtApplied,
+    /// A strong read does not wait until the local replica has applied the commit index.
+    StrongReadBeforeApply,
+    /// The first replica of a joining region bootstraps the group instead of waiting as a learner.
+    StrongSecondGroup,
+    /// A region's change of voters replaces the voters of all regions.
+    StrongVotersReplaced,
+    /// A conversion counts as undone before the groups have left the other regions.
+    StrongEndedWithoutProof,
+    /// The regions of a strong table share one cursor for their streams, and one for their archives.
+    StrongSharedCursors,
+    /// The leader of a strong partition closes commit times by its clock, without a log entry.
+    StrongClosedByClock,
+    /// A starting node asks only its own region whether its data directory was rolled back.
+    StrongRegionalRollbackCheck,
 }
 
 /// The default changes nothing.

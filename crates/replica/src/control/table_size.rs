@@ -30,6 +30,7 @@ impl Contents {
             | Consumer::Stream
             | Consumer::Archive
             | Consumer::Backup
+            | Consumer::Foreign(..)
             | Consumer::Copy(_) => None,
         });
         let sizes = std::iter::once((header.items, header.item_bytes)).chain(local).collect();

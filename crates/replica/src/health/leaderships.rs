@@ -35,7 +35,8 @@ async fn hand_one_over(group: &Group, roomy: &BTreeSet<NodeId>) {
     }
 }
 
-async fn has_disk_space(node: &NodeContext, other: NodeId) -> bool {
+/// Whether a node responds, and is neither short of disk nor has a wrong clock.
+pub async fn has_disk_space(node: &NodeContext, other: NodeId) -> bool {
     let answer = observe::ask(node, other, &observe::Scope::Some(Vec::new())).await;
     matches!(answer, Some(ControlAnswer::Observed { short_of_room: false, .. }))
 }

@@ -7,7 +7,9 @@ use crate::messages::control::{
 };
 use bytes::Bytes;
 use futures_util::future::join_all;
+use meridian_base::PartitionId;
 use meridian_base::{GroupId, LogIndex, NodeId, TableId};
+use meridian_control::planner::Span;
 use meridian_control::planner::{Limits, Observed, Progress};
 use meridian_raft::GroupStatus;
 use meridian_transport::{CallError, Kind, LinkState};
@@ -130,6 +132,7 @@ pub fn to_observed(leader: NodeId, said: Observation) -> Observed {
         progress: progress.collect(),
         bytes: said.bytes,
         requests_per_s: said.requests_per_s,
+        span: None,
     }
 }
 
@@ -161,7 +164,11 @@ pub async fn ask_region(node: &NodeContext, scope: &Scope) -> Vec<(NodeId, Contr
 /// Asks every node of the region what it leads of some groups, or of all.
 pub async fn observe_region(node: &NodeContext, scope: &Scope) -> Seen {
     let mut seen = Seen::default();
-    for (leader, answer) in ask_region(node, scope).await {
+    let (near, far) = futures_util::join!(ask_region(node, scope), ask_other_regions(node, scope));
+    for (leader, groups) in far {
+        seen.note(leader, groups);
+    }
+    for (leader, answer) in near {
         let ControlAnswer::Observed {
             groups,
             short_of_room,
@@ -185,16 +192,81 @@ pub async fn observe_region(node: &NodeContext, scope: &Scope) -> Seen {
         if wrong_clock {
             seen.wrong_clocks.insert(leader);
         }
-        for observation in groups {
-            let group = GroupId::from_u64(observation.group);
-            let term = observation.term;
-            // Two nodes may both believe that they lead. The later term wins.
-            if seen.groups.get(&group).is_none_or(|(known, _)| *known < term) {
-                seen.groups.insert(group, (term, to_observed(leader, observation)));
-            }
+        seen.note(leader, groups);
+    }
+    for (group, (_, observed)) in &mut seen.groups {
+        if let GroupId::Partition(id) = group
+            && id.is_cluster_wide()
+        {
+            restrict_to_region(node, *id, observed);
         }
     }
     seen
+}
+
+impl Seen {
+    fn note(&mut self, leader: NodeId, groups: Vec<Observation>) {
+        for observation in groups {
+            let (group, term) = (GroupId::from_u64(observation.group), observation.term);
+            // Two nodes may both believe that they lead. The later term wins.
+            if self.groups.get(&group).is_none_or(|(known, _)| *known < term) {
+                self.groups.insert(group, (term, to_observed(leader, observation)));
+            }
+        }
+    }
+}
+
+/// Asks the live nodes of other regions which of this region's strong partitions they lead.
+async fn ask_other_regions(node: &NodeContext, scope: &Scope) -> Vec<(NodeId, Vec<Observation>)> {
+    let (state, global) = (node.control.region_state(), node.control.global_state());
+    let (mut regions, mut groups, mut round_trip_ms) = (BTreeSet::new(), Vec::new(), 0);
+    for table in state.tables().values() {
+        let Some((strong, snapshot)) = table.strong().zip(table.global.as_ref()) else { continue };
+        let ids = table
+            .partitions
+            .iter()
+            .filter(|id| id.is_cluster_wide())
+            .map(|id| GroupId::Partition(*id));
+        let is_asked = |id: &GroupId| match scope {
+            Scope::All | Scope::Awake => true,
+            Scope::Some(groups) => groups.contains(id),
+        };
+        groups.extend(ids.filter(is_asked).map(GroupId::to_u64));
+        regions.extend(snapshot.statuses().map(|(region, _)| region));
+        round_trip_ms = round_trip_ms.max(strong.round_trip_ms);
+    }
+    if groups.is_empty() {
+        return Vec::new();
+    }
+    regions.remove(state.name());
+    let message = &Bytes::from(encode(&ControlRequest::ObserveSome { groups }));
+    let timeout = OBSERVE_TIMEOUT + Duration::from_millis(round_trip_ms);
+    let others = regions.into_iter().flat_map(|region| global.nodes_of(region)).map(|(id, _)| id);
+    let others: Vec<NodeId> = others.filter(|id| node.answers(*id)).collect();
+    let asked = others.into_iter().map(|other| async move {
+        let answer = node.peers.call(other, Kind::Control, message.clone(), timeout).await.ok()?;
+        let ControlAnswer::Observed { groups, .. } = decode(&answer).ok()? else { return None };
+        Some((other, groups))
+    });
+    join_all(asked).await.into_iter().flatten().collect()
+}
+
+/// Moves the members in other regions out of the report of a strong partition, so that the planner cannot touch them.
+fn restrict_to_region(node: &NodeContext, id: PartitionId, observed: &mut Observed) {
+    let state = node.control.region_state();
+    let table = state.partitions().get(&id).and_then(|record| state.table_by_id(record.table));
+    let Some((strong, snapshot)) = table.and_then(|it| it.strong().zip(it.global.as_ref())) else {
+        return;
+    };
+    let is_local = |member: &NodeId| state.nodes().contains_key(member);
+    let foreign_voters = observed.voters().into_iter().filter(|voter| !is_local(voter)).collect();
+    observed.configs.iter_mut().for_each(|voters| voters.retain(is_local));
+    observed.learners.retain(is_local);
+    let voters_wanted = match strong.admits(state.name()) {
+        true => node.control.global_state().voters_wanted(snapshot, state.name()),
+        false => 0,
+    };
+    observed.span = Some(Span { foreign_voters, voters_wanted });
 }
 
 /// What a node says of itself; none when it does not say so in time.
@@ -204,7 +276,20 @@ pub async fn ask(node: &NodeContext, other: NodeId, scope: &Scope) -> Option<Con
     }
     let call = async |request: &ControlRequest| {
         let message = Bytes::from(encode(request));
-        node.peers.call(other, Kind::Control, message, OBSERVE_TIMEOUT).await
+        let is_near = node
+            .control
+            .global_state()
+            .nodes()
+            .get(&other)
+            .is_none_or(|it| it.region == node.options.region);
+        node.peers
+            .call(
+                other,
+                Kind::Control,
+                message,
+                if is_near { OBSERVE_TIMEOUT } else { 3 * OBSERVE_TIMEOUT },
+            )
+            .await
     };
     let request = match scope {
         Scope::All => ControlRequest::Observe,

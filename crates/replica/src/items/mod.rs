@@ -13,6 +13,7 @@ mod not_leader_retry;
 mod pages;
 mod routing;
 mod serve;
+mod strong;
 pub mod written;
 
 use crate::health::disk_space::DiskSpace;
@@ -259,6 +260,7 @@ fn attempt_of(answer: Result<ItemAnswer, Refused>) -> Attempt {
         Err(Refused::Elsewhere) => Attempt::Moved,
         Err(Refused::ShortOfDisk) => Attempt::Failed(ItemError::ShortOfDisk),
         Err(Refused::RpoLimit) => Attempt::Failed(ItemError::RpoLimit),
+        Err(Refused::NoQuorum) => Attempt::Failed(ItemError::NoQuorum),
         Err(Refused::Unknown) => Attempt::Failed(ItemError::Unknown),
         Err(Refused::Broken(why)) => Attempt::Failed(ItemError::Broken(why)),
     }

@@ -45,6 +45,9 @@ impl Items {
 
     /// Who probably leads; with each failed attempt another replica is asked.
     fn leader_of(&self, partition: &PartitionRecord, attempts: usize) -> NodeId {
+        if partition.id.is_cluster_wide() && self.catalog().state().is_strong(partition.id) {
+            return self.local_voter(partition, attempts);
+        }
         if let Some(hosted) = self.hosting.partition(partition.id) {
             if hosted.group.leading().is_some() {
                 return self.node;

@@ -40,6 +40,9 @@ impl Items {
         let (to, request) = decode_request(message).map_err(|e| e.to_string())?;
         let (answer, position) = match to {
             Destination::Partition(id) => self.on_partition(id, &request).await,
+            Destination::Leader(id, region) => {
+                Box::pin(self.serve_as_leader(id, region, &request)).await
+            }
             Destination::Table(table) => {
                 (Box::pin(self.serve_table(table, request)).await, Position(0))
             }
@@ -67,7 +70,7 @@ impl Items {
             return (Err(Refused::NotLeader { hint: None }), Position(0));
         };
         let answer = self.serve_here(&hosted, request).await;
-        (answer, hosted.replica.end())
+        (answer, self.position_of(&hosted))
     }
 
     /// Runs a request that another region forwarded, wherever this region holds the key.
@@ -100,6 +103,7 @@ impl Items {
             ItemError::Unavailable | ItemError::NoTable | ItemError::Moved => Refused::Retry,
             ItemError::ShortOfDisk => Refused::ShortOfDisk,
             ItemError::RpoLimit => Refused::RpoLimit,
+            ItemError::NoQuorum => Refused::NoQuorum,
             ItemError::Unknown => Refused::Unknown,
             ItemError::Broken(why) => Refused::Broken(why),
         })
@@ -112,6 +116,9 @@ impl Items {
         request: &ItemRequest,
     ) -> Result<ItemAnswer, Refused> {
         hosted.used();
+        if let Some(strong) = &hosted.strong {
+            return Box::pin(self.serve_strong(hosted, strong, request)).await;
+        }
         hosted.load.note(request);
         if !request.reads() && self.disk_space.refuses() && hosted.group.leading().is_some() {
             return Err(Refused::ShortOfDisk);

@@ -99,6 +99,32 @@ pub enum ControlRequest {
         /// Its incarnation is 0 until the process has waited for the one that [`Admission::Vacant`] names.
         claim: Claim,
     },
+    /// An order from the steward of a region to the leader of a strong partition. Requires `Feature::StrongTables`.
+    Steward {
+        partition: u64,
+        region: u16,
+        order: StewardOrder,
+    },
+}
+
+/// Consumers are in their stored form.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum StewardOrder {
+    /// Only requests or renews the appointment, as every order does.
+    Claim,
+    Start(Vec<u8>),
+    Cursor(Vec<u8>, u64),
+    Drop(Vec<u8>),
+    CloseCommitTime,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StewardAnswer {
+    /// The log index that the leader had applied afterwards.
+    pub applied: u64,
+    pub is_changed: bool,
+    /// The closed commit time in ms, and its position.
+    pub closed: Option<(u64, u64)>,
 }
 
 /// The response to `Join`.
@@ -287,6 +313,8 @@ pub enum ControlAnswer {
     },
     /// To `Join`.
     Join(Admission),
+    /// To `Steward`; none if the sender is not the steward.
+    Steward(Option<StewardAnswer>),
 }
 
 pub fn encode<T: Serialize>(message: &T) -> Vec<u8> {
@@ -324,4 +352,7 @@ pub struct Remembered {
     pub acked: BTreeMap<u64, u64>,
     /// Whether it leads the region now, as a majority confirms.
     pub is_led: bool,
+    /// Whether the node votes in a strong partition of which the peer has a replica.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_strong_voter: bool,
 }

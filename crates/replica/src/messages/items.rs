@@ -79,6 +79,8 @@ pub enum Destination {
     Partition(PartitionId),
     /// To wherever the receiver's region holds the key: sent by a region that is being left.
     Table(TableId),
+    /// To the leader of a strong partition, from a replica in the region with this number. It is not forwarded again.
+    Leader(PartitionId, u16),
 }
 
 /// An answer.
@@ -125,6 +127,11 @@ pub fn encode_request(to: Destination, request: &ItemRequest) -> Vec<u8> {
         Destination::Partition(id) => {
             out.push(0);
             put_var(&mut out, id.0);
+        }
+        Destination::Leader(id, region) => {
+            out.push(2);
+            put_var(&mut out, id.0);
+            put_var(&mut out, u64::from(region));
         }
         Destination::Table(id) => {
             out.push(1);
@@ -192,6 +199,11 @@ pub fn decode_request(bytes: &[u8]) -> Result<(Destination, ItemRequest), Decode
     let to = match (reader.u8()?, reader.var()?) {
         (0, id) => Destination::Partition(PartitionId(id)),
         (1, id) => Destination::Table(TableId(id)),
+        (2, id) => {
+            let region =
+                u16::try_from(reader.var()?).map_err(|_| DecodeError::Unknown("region"))?;
+            Destination::Leader(PartitionId(id), region)
+        }
         _ => return Err(DecodeError::Unknown("destination")),
     };
     let request = match reader.u8()? {
@@ -347,6 +359,7 @@ pub fn encode_answer(answer: &Result<ItemAnswer, Refused>, position: Position) -
         Err(Refused::Elsewhere) => out.push(18),
         Err(Refused::ShortOfDisk) => out.push(21),
         Err(Refused::RpoLimit) => out.push(22),
+        Err(Refused::NoQuorum) => out.push(23),
         Err(Refused::Unknown) => out.push(19),
         Err(Refused::Broken(why)) => {
             out.push(20);
@@ -398,6 +411,7 @@ fn read_answer(reader: &mut Reader<'_>) -> Result<Result<ItemAnswer, Refused>, D
         18 => Err(Refused::Elsewhere),
         21 => Err(Refused::ShortOfDisk),
         22 => Err(Refused::RpoLimit),
+        23 => Err(Refused::NoQuorum),
         19 => Err(Refused::Unknown),
         20 => Err(Refused::Broken(reader.str()?.to_owned())),
         _ => return Err(DecodeError::Unknown("answer")),

@@ -41,6 +41,8 @@ pub enum RegionsRequest {
     WasRemoved { node: u64 },
     /// Requests the marks of a sealed replica. Requires `Feature::Splits`.
     SealedMarks { partition: u64 },
+    /// Do you lead this strong partition, and does a majority confirm that all its members are in your region?
+    IsRegional { partition: u64 },
 }
 
 /// A replica that sleeps: its partition, its term and its last log index.
@@ -140,6 +142,19 @@ pub struct ReplicationStatus {
     pub led: Vec<LeaderStatus>,
     /// What came from other regions through it.
     pub heard: Vec<ReceivedStatus>,
+    /// Its replicas of strong partitions, which appear in no other field.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub strong: Vec<StrongStatus>,
+}
+
+/// A replica of a strong partition.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StrongStatus {
+    pub table: u64,
+    pub partition: u64,
+    pub is_leader: bool,
+    /// The last log index that it has applied.
+    pub applied: u64,
 }
 
 /// What a leader says of its partition.

@@ -20,6 +20,9 @@ const WAITING_MAX: usize = 16_384;
 /// How long a round may take; openraft itself never gives up while a quorum is away.
 const ROUND_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// Least time between the starts of overlapping rounds.
+const ROUND_INTERVAL: Duration = Duration::from_millis(5);
+
 type Waiter = oneshot::Sender<Result<(), Refused>>;
 
 /// A handle to a group's read rounds.
@@ -47,8 +50,19 @@ impl Barrier {
     pub fn start(group: Group) -> Barrier {
         let (queue, waiting) = mpsc::channel(WAITING_MAX);
         let alone_in = Arc::new(AtomicU64::new(NO_TERM));
-        rt::spawn(rounds(group.clone(), waiting, Arc::clone(&alone_in)));
+        if group.spans_regions() {
+            rt::spawn(overlapping_rounds(group.clone(), waiting, true));
+        } else {
+            rt::spawn(rounds(group.clone(), waiting, Arc::clone(&alone_in)));
+        }
         Barrier { queue, group, alone_in }
+    }
+
+    /// Rounds that any replica of a group that spans regions can pass. They do not confirm leadership.
+    pub fn start_on_replica(group: Group) -> Barrier {
+        let (queue, waiting) = mpsc::channel(WAITING_MAX);
+        rt::spawn(overlapping_rounds(group.clone(), waiting, false));
+        Barrier { queue, group, alone_in: Arc::new(AtomicU64::new(NO_TERM)) }
     }
 
     /// As [`Barrier::pass`].
@@ -73,6 +87,29 @@ impl Barrier {
             return Err(Refused::NotLeader { hint: None });
         }
         told.await.unwrap_or(Err(Refused::NotLeader { hint: None }))
+    }
+}
+
+/// A request must not wait for the end of an earlier round, which would double the round trip between regions.
+async fn overlapping_rounds(group: Group, mut waiting: mpsc::Receiver<Waiter>, as_leader: bool) {
+    while let Some(first) = waiting.recv().await {
+        let round: Vec<Waiter> =
+            std::iter::once(first).chain(std::iter::from_fn(|| waiting.try_recv().ok())).collect();
+        let group = group.clone();
+        rt::spawn(async move {
+            let passed = async {
+                if as_leader {
+                    group.read_barrier().await
+                } else {
+                    group.replica_read_barrier().await
+                }
+            };
+            let passed = rt::timeout(ROUND_TIMEOUT, passed).await.ok().and_then(Result::ok);
+            for waiter in round {
+                let _ = waiter.send(passed.ok_or(Refused::NotLeader { hint: None }));
+            }
+        });
+        rt::sleep(ROUND_INTERVAL).await;
     }
 }
 

@@ -5,6 +5,7 @@
 //! - A group is registered here once, and only while it is open.
 //! - A partition is registered as long as this node has a replica of it, open or asleep.
 
+use crate::messages::control::StewardOrder;
 use crate::messages::items::ChangesAnswer;
 use crate::messages::regions::Contents;
 use crate::partitions::barrier::Barrier;
@@ -12,6 +13,7 @@ use crate::partitions::load::Load;
 use crate::partitions::partition_machine::{Access, SharedReplica};
 use crate::partitions::pipeline::{Order, TableSettings, Work};
 use crate::partitions::rpo_gate::RpoGate;
+use crate::partitions::strong::StrongReplica;
 use crate::refused::Refused;
 use crate::sleep::closed_replicas::SleepingPartition;
 use crate::sleep::sleep_state::SleepState;
@@ -60,6 +62,8 @@ pub struct HostedPartition {
     /// Shared with the pipeline.
     pub rpo_gate: Arc<RpoGate>,
     pub sleep_state: SleepState,
+    /// Set while the group may have members in other regions.
+    pub strong: Option<StrongReplica>,
 }
 
 /// What a pipeline was told.
@@ -77,7 +81,7 @@ const CREATE_TIMEOUT: Duration = Duration::from_millis(250);
 const READ_BYTES: usize = 1024 * 1024;
 
 impl HostedPartition {
-    async fn ask<T>(
+    pub(super) async fn ask<T>(
         &self,
         make: impl FnOnce(oneshot::Sender<Result<T, Refused>>) -> Work,
     ) -> Result<T, Refused> {
@@ -161,8 +165,17 @@ impl HostedPartition {
     }
 
     /// Takes a decision that no client asks for, if this replica leads; tells whether it changed
-    /// anything.
+    /// anything. The steward of a strong partition sends its orders about consumers to the leader.
     pub async fn order(&self, order: Order) -> Result<bool, Refused> {
+        let order = self.replica.stored_order(order);
+        match self.strong.as_ref().and_then(|_| StewardOrder::of(&order)) {
+            Some(order) => Ok(Box::pin(self.send_as_steward(order)).await?.is_changed),
+            None => self.order_here(order).await,
+        }
+    }
+
+    /// As [`HostedPartition::order`], only on the leader and with consumers in their stored form.
+    pub async fn order_here(&self, order: Order) -> Result<bool, Refused> {
         let starts_consumer = matches!(order, Order::StartConsumer(_));
         let done = self.ask(|reply| Work::Order(order, reply)).await;
         if starts_consumer {
@@ -208,6 +221,9 @@ impl HostedPartition {
 
     /// Closes a commit time, if this replica leads.
     pub async fn close_commit_time(&self) -> Result<ClosedCommitTime, Refused> {
+        if self.strong.is_some() {
+            return Box::pin(self.send_as_steward(StewardOrder::CloseCommitTime)).await?.closed();
+        }
         self.ask(Work::CloseCommits).await
     }
 

@@ -6,3 +6,4 @@ pub mod load;
 pub mod partition_machine;
 pub mod pipeline;
 pub mod rpo_gate;
+pub mod strong;

@@ -6,8 +6,10 @@
 //!   written.
 //! - [`SharedReplica::access`] stops allowing reads before another replica may change the items of the range.
 
+use crate::partitions::pipeline::Order;
 use bytes::Bytes;
 use meridian_base::Position;
+use meridian_partition::ConsumerView;
 use meridian_partition::header::Marks;
 use meridian_partition::replica::Payload;
 use meridian_partition::{Entry, Header, LogPosition, PartitionError, PartitionReplica};
@@ -24,6 +26,7 @@ pub struct SharedReplica {
     replica: Arc<Mutex<PartitionReplica>>,
     shown: Arc<Mutex<Shown>>,
     position: Arc<watch::Sender<Position>>,
+    view: Option<ConsumerView>,
 }
 
 /// What was applied last, beside the replica: the engine may keep that one waiting.
@@ -44,24 +47,44 @@ pub enum Access {
 }
 
 impl Shown {
-    fn of(replica: &PartitionReplica) -> Self {
+    fn of(replica: &PartitionReplica, view: Option<ConsumerView>) -> Self {
         let access = match (replica.owns_items(), replica.applied()) {
             (false, _) => Access::Disowned,
             (true, None) => Access::Empty,
             (true, Some(_)) => Access::Owner,
         };
-        Shown { header: *replica.header(), marks: Arc::clone(replica.marks()), access }
+        let marks = view.map_or_else(
+            || Arc::clone(replica.marks()),
+            |view| Arc::new(view.marks(replica.marks())),
+        );
+        Shown { header: *replica.header(), marks, access }
     }
 }
 
 impl SharedReplica {
     pub fn new(replica: PartitionReplica) -> Self {
+        SharedReplica::with_view(replica, None)
+    }
+
+    /// A partition with a cluster-wide id shows its marks as the local region sees them.
+    pub fn with_view(replica: PartitionReplica, view: Option<ConsumerView>) -> Self {
         let position = watch::Sender::new(replica.header().position);
-        let shown = Arc::new(Mutex::new(Shown::of(&replica)));
+        let shown = Arc::new(Mutex::new(Shown::of(&replica, view)));
         SharedReplica {
             replica: Arc::new(Mutex::new(replica)),
             shown,
             position: Arc::new(position),
+            view,
+        }
+    }
+
+    /// Translates the consumer in an order from the name in [`SharedReplica::marks`] to the stored one.
+    pub fn stored_order(&self, order: Order) -> Order {
+        match (self.view, order) {
+            (Some(view), Order::StartConsumer(it)) => Order::StartConsumer(view.stored(it)),
+            (Some(view), Order::Cursor(it, at)) => Order::Cursor(view.stored(it), at),
+            (Some(view), Order::DropConsumer(it)) => Order::DropConsumer(view.stored(it)),
+            (_, order) => order,
         }
     }
 
@@ -195,7 +218,7 @@ impl StateMachine for PartitionMachine {
         let (outcomes, shown) = {
             let mut replica = self.shared.lock();
             let outcomes = replica.apply(&entries).map_err(stopped)?;
-            (outcomes, Shown::of(&replica))
+            (outcomes, Shown::of(&replica, self.shared.view))
         };
         self.show(shown);
         Ok(outcomes.into_iter().map(|outcome| vec![outcome.to_u8()]).collect())
@@ -225,7 +248,7 @@ impl StateMachine for PartitionMachine {
                 replica.install_chunk(&chunk).map_err(stopped)?;
             }
             replica.install_end().map_err(stopped)?;
-            Shown::of(&replica)
+            Shown::of(&replica, self.shared.view)
         };
         self.show(shown);
         Ok(())

@@ -46,6 +46,8 @@ const DRAIN_REQUESTS_MAX: usize = 512;
 const DRAIN_BYTES_MAX: usize = 1024 * 1024;
 /// Commands under way at once.
 const IN_FLIGHT_MAX: usize = 8;
+/// The same in a group that spans regions, where each takes a long round trip.
+const IN_FLIGHT_MAX_WIDE_AREA: usize = 32;
 /// How often parked changes are checked.
 const UNPARK_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a partition that is to be frozen or sealed turns new transactions away before it is asked again.
@@ -151,12 +153,17 @@ impl Pipeline {
 
     async fn run(mut self) {
         let mut leadership = self.options.group.watch();
+        let in_flight_max = if self.options.group.spans_regions() {
+            IN_FLIGHT_MAX_WIDE_AREA
+        } else {
+            IN_FLIGHT_MAX
+        };
         loop {
             self.follow_leadership().await;
             let takes = match self.state {
                 State::Following => true,
                 State::Beginning { .. } => false,
-                State::Leading { .. } => self.in_flight.len() < IN_FLIGHT_MAX,
+                State::Leading { .. } => self.in_flight.len() < in_flight_max,
             };
             let delay_until =
                 self.first.as_ref().and_then(|_| self.batching.delay_until(rt::now()));
@@ -421,6 +428,13 @@ impl Pipeline {
             }
             Work::CloseCommits(reply) => {
                 let closed = self.options.evaluator.close_commit_time(closable_ms(now_ms));
+                if self.options.group.spans_regions()
+                    && !rt::is_planted(rt::Planted::StrongClosedByClock)
+                {
+                    // The clock of the next leader, in another region, may be further behind than the maximum skew.
+                    self.options.evaluator.log_commit_time();
+                    return self.answers.add(reply, closed);
+                }
                 let evaluated = Ok(Evaluated::Answer { outcome: closed, after: None });
                 self.settle_with(Urgency::Batched, evaluated, reply);
             }

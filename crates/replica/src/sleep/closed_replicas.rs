@@ -223,7 +223,7 @@ pub fn can_sleep(
         Consumer::Stream => true,
         Consumer::Index(id) => settings.indexes.iter().any(|(index, _)| *index == TableId(*id)),
         Consumer::Region(_) | Consumer::Archive => marks.cursors.get(consumer) == Some(&end),
-        Consumer::Backup | Consumer::Copy(_) => false,
+        Consumer::Backup | Consumer::Foreign(..) | Consumer::Copy(_) => false,
     };
     let is_delivered = match replica.owns_items() {
         true => {

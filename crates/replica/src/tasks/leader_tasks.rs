@@ -70,6 +70,15 @@ pub fn factory<P: Send + Sync + 'static, T: LeaderTask + 'static>(
 pub fn start(node: &Arc<NodeContext>, hosted: &Arc<HostedPartition>, factories: Vec<Factory>) {
     let (told, term) = watch::channel(None);
     rt::spawn(follow(Arc::clone(node), Arc::clone(hosted), told));
+    start_in_terms(hosted, factories, &term);
+}
+
+/// Starts tasks that work whenever `term` is set, and end when it is closed.
+pub(super) fn start_in_terms(
+    hosted: &Arc<HostedPartition>,
+    factories: Vec<Factory>,
+    term: &watch::Receiver<Option<u64>>,
+) {
     for factory in factories {
         let task = factory(hosted);
         let report = hosted.tasks.begin(task.name(), "");

@@ -4,6 +4,7 @@ pub mod attempts;
 pub mod backoff;
 pub mod leader_tasks;
 pub mod notifications;
+pub mod steward_tasks;
 pub mod supervisor;
 pub mod task;
 pub mod task_board;

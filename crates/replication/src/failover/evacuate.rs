@@ -206,8 +206,15 @@ impl Replication {
                 known.table == *table && there.is_some_and(|r| r.status == ReplicaStatus::Active)
             })
         };
-        let stuck: BTreeSet<TableId> =
+        let mut stuck: BTreeSet<TableId> =
             replication_status.partitions.values().copied().filter(|table| !moves(table)).collect();
+        // A witness has no clients to move, and takes none.
+        let strong = global.strong_tables().map(|(_, table, _)| table);
+        stuck.extend(
+            strong
+                .filter(|it| it.replicas.contains_key(region) && !moves(&it.table))
+                .map(|it| it.table),
+        );
         if stuck.is_empty() {
             return Ok(());
         }
@@ -289,6 +296,13 @@ fn proof(
 ) -> Result<Value, Unproved> {
     if replication_status.answered == 0 {
         return Err(Unproved::Reason("no node of the region answers".to_owned()));
+    }
+    if let Some(led) = replication_status.strong.iter().find(|replica| replica.is_leader) {
+        let table = node.table_name(TableId(led.table));
+        return Err(Unproved::Reason(format!(
+            "it still leads partition {} of the strong table {table}",
+            led.partition
+        )));
     }
     let none = BTreeSet::new();
     let mut proof = Vec::new();

@@ -88,7 +88,7 @@ impl Replication {
         let state = self.control.region_state();
         let tables = state.tables().values().filter(|table| {
             let is_there =
-                table.global.as_ref().is_some_and(|all| all.replicas.contains_key(region));
+                table.global.as_ref().is_some_and(|all| all.statuses().any(|(it, _)| it == region));
             table.index_of.is_none() && table.created_ms >= known.since_ms && !is_there
         });
         tables.map(|table| table.name.clone()).collect()
@@ -116,6 +116,7 @@ impl Replication {
         let deadline = rt::now() + TIMEOUT;
         // The ends of the change logs as first seen: what may be stranded lies before.
         let mut ends: BTreeMap<PartitionId, Position> = BTreeMap::new();
+        let strong_ends = self.strong_ends(region).await;
         loop {
             let global = self.control.global_state();
             if record(&global, region)?.status != RegionStatus::Recovering {
@@ -132,7 +133,10 @@ impl Replication {
                     active.remove(&table.table);
                 }
             }
-            let missing = match missing(self, &replication_status, &active, &ends, since) {
+            let missing = missing(self, &replication_status, &active, &ends, since);
+            let missing = match missing
+                .or_else(|| self.strong_lag(region, &replication_status, &strong_ends))
+            {
                 None => return Ok(active.into_keys().collect()),
                 Some(missing) => missing,
             };
@@ -141,6 +145,47 @@ impl Replication {
             }
             rt::sleep(POLL_INTERVAL + replication_status.extra_delay()).await;
         }
+    }
+
+    /// The highest log index of each strong partition that another region has applied.
+    async fn strong_ends(&self, region: &str) -> BTreeMap<u64, u64> {
+        let global = self.control.global_state();
+        let mut ends = BTreeMap::new();
+        if global.strong_tables().next().is_none() {
+            return ends;
+        }
+        for other in
+            global.regions().keys().filter(|other| *other != region && self.region_answers(other))
+        {
+            for replica in self.standing_of(other).await.strong {
+                let end: &mut u64 = ends.entry(replica.partition).or_default();
+                *end = replica.applied.max(*end);
+            }
+        }
+        ends
+    }
+
+    /// A replica of a strong table in a returning region that has not reached those indexes.
+    fn strong_lag(
+        &self,
+        region: &str,
+        status: &RegionReplicationStatus,
+        ends: &BTreeMap<u64, u64>,
+    ) -> Option<String> {
+        let global = self.control.global_state();
+        let stays = |table: u64| {
+            global
+                .strong_tables()
+                .any(|(_, it, strong)| it.table.0 == table && strong.admits(region))
+        };
+        let lags = status.strong.iter().find(|it| {
+            stays(it.table) && ends.get(&it.partition).is_some_and(|end| it.applied < *end)
+        })?;
+        Some(format!(
+            "partition {} of the strong table {} is catching up",
+            lags.partition,
+            self.table_name(TableId(lags.table))
+        ))
     }
 
     /// The stranded writes of a region that its return brought to the others.

@@ -32,8 +32,11 @@ pub async fn step(node: &Replication) -> bool {
     if state.region().is_none() || global.cluster().is_none() {
         return false;
     }
-    let ripe =
-        Ripe { filled: filled(node, &global).await, drained: drained(node, &global, &state).await };
+    let mut ripe = Ripe {
+        filled: filled(node, &global).await,
+        drained: drained(node, &global, &state).await,
+        regional: node.regional_tables(&state).await,
+    };
     let now_ms = node.options.clock.now_ms();
     let mut steps = replica_steps(&global, &state, &ripe, now_ms);
     if steps.iter().any(|step| needs_confirmation(step, &state)) {
@@ -41,7 +44,11 @@ pub async fn step(node: &Replication) -> bool {
             return false;
         }
         let global = node.control.global_state();
-        let Some(state) = node.region_as_of_now().await else { return false };
+        let Some(confirmed) = node.region_as_of_now().await else { return false };
+        // The proof must not be applied to a later conversion.
+        let conversion = |state: &RegionState, id| state.table_by_id(id)?.strong().cloned();
+        ripe.regional.retain(|id| conversion(&state, *id) == conversion(&confirmed, *id));
+        let state = confirmed;
         steps = replica_steps(&global, &state, &ripe, now_ms);
     }
     let any = !steps.is_empty();
@@ -59,11 +66,19 @@ fn needs_confirmation(step: &ReplicaStep, state: &RegionState) -> bool {
             let known = state.table_by_id(*table).and_then(|table| table.global.as_ref());
             known.is_some_and(|known| next.version < known.version)
                 || next.rpo_limit != known.and_then(|known| known.rpo_limit)
+                || next.strong.is_some()
         }
         ReplicaStep::Region(command) => {
-            matches!(command, Command::DeleteTable { .. } | Command::SetGlobal { global: None, .. })
+            matches!(
+                command,
+                Command::DeleteTable { .. }
+                    | Command::Strong(_)
+                    | Command::SetGlobal { global: None, .. }
+            )
         }
-        ReplicaStep::Global(command) => matches!(command, GlobalCommand::ReplicaRemoved { .. }),
+        ReplicaStep::Global(command) => {
+            matches!(command, GlobalCommand::ReplicaRemoved { .. } | GlobalCommand::Strong { .. })
+        }
     }
 }
 

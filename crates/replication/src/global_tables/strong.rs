@@ -4,14 +4,20 @@
 //! Tested by `cluster_tests/strong` of `meridian-node`.
 
 use crate::context::Replication;
+use futures_util::future::join_all;
 use meridian_api::backend::{ChangeError, ReplicaChange};
+use meridian_base::{NodeId, PartitionId, TableId};
 use meridian_control::feature_level::Feature;
 use meridian_control::global::{Command, Refusal, StrongChange};
+use meridian_control::region::RegionState;
 use meridian_control::region::{self, TableRecord};
 use meridian_control::strong::{Phase, Strong, Witness};
 use meridian_control::table::{ReplicaStatus, StreamView, TableStatus};
 use meridian_raft::rt;
 use meridian_replica::messages::regions::RegionsRequest;
+use meridian_replica::messages::regions::{RegionsAnswer, StrongStatus};
+use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
 
 /// Round trips that are measured to a region. The shortest counts, because the others include queuing.
 const SAMPLES: usize = 3;
@@ -44,7 +50,7 @@ impl Replication {
         }
         for region in &replicas {
             if let Some(there) = self.table_there(region, name).await? {
-                let table = meridian_base::TableId(there.table);
+                let table = TableId(there.table);
                 return Err(Refusal::TableExists { table }.into());
             }
         }
@@ -98,6 +104,60 @@ impl Replication {
             .get(name)
             .is_some_and(|known| known.table == table.id && known.strong.is_some());
         if is_recorded || table.strong().is_some() { Err(Refusal::Strong.into()) } else { Ok(()) }
+    }
+
+    /// The strong tables that this region keeps and whose groups have left the other regions.
+    pub(super) async fn regional_tables(&self, state: &RegionState) -> BTreeSet<TableId> {
+        let mut regional = BTreeSet::new();
+        for table in state.tables().values() {
+            if table.strong().is_none_or(|strong| strong.phase.keeper() != Some(state.name())) {
+                continue;
+            }
+            let strong = table.partitions.iter().filter(|id| id.is_cluster_wide());
+            let proofs = join_all(strong.map(|id| self.is_regional(state, *id))).await;
+            if proofs.into_iter().all(|is_proved| is_proved)
+                || rt::is_planted(rt::Planted::StrongEndedWithoutProof)
+            {
+                regional.insert(table.id);
+            }
+        }
+        regional
+    }
+
+    async fn is_regional(&self, state: &RegionState, id: PartitionId) -> bool {
+        let Some(record) = state.partitions().get(&id) else { return false };
+        let request = RegionsRequest::IsRegional { partition: id.0 };
+        for voter in record.replicas.voters.iter().filter(|voter| self.answers(**voter)) {
+            if self.ask_regions(*voter, &request).await == Ok(RegionsAnswer::Done) {
+                return true;
+            }
+        }
+        false
+    }
+
+    pub(crate) async fn is_regional_here(&self, id: PartitionId) -> bool {
+        let Some(hosted) = self.hosting.partition(id) else { return false };
+        let is_local = |member: &NodeId| self.control.region_state().nodes().contains_key(member);
+        let is_regional = || {
+            let status = hosted.group.status();
+            status.members_settled
+                && status.configs.len() == 1
+                && status.voters.iter().chain(&status.learners).all(is_local)
+        };
+        is_regional() && hosted.group.read_barrier().await.is_ok() && is_regional()
+    }
+
+    pub(crate) fn strong_status(&self, tables: &RangeInclusive<TableId>) -> Vec<StrongStatus> {
+        let hosted = self.hosting.partitions().into_iter();
+        let strong = hosted.filter(|it| it.strong.is_some() && tables.contains(&it.spec.table));
+        strong
+            .map(|it| StrongStatus {
+                table: it.spec.table.0,
+                partition: it.spec.partition.0,
+                is_leader: it.group.leading().is_some(),
+                applied: it.group.applied().map_or(0, |index| index.0),
+            })
+            .collect()
     }
 
     /// Fails unless the region is Active and responds.

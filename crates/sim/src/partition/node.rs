@@ -230,6 +230,7 @@ impl Site {
         });
         let hosted = HostedPartition {
             sleep_state: Default::default(),
+            strong: None,
             spec: spec(),
             group,
             engine: Arc::clone(&self.engine),

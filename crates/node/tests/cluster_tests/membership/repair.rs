@@ -81,7 +81,7 @@ async fn voters_are_recorded_only_if_a_majority_confirms_them() {
     let (group, all) = (GroupId::Partition(partition), BTreeSet::from([1, 2, 3]));
     let leader = answered(async || {
         for id in 1..=3 {
-            if region.node(id).has_voters(group, &all).await {
+            if region.node(id).has_voters(region.node(id).id(), group, &all).await {
                 return Ok(id);
             }
         }
@@ -102,6 +102,6 @@ async fn voters_are_recorded_only_if_a_majority_confirms_them() {
 
     region.stop_node(second).await;
     region.stop_node(third).await;
-    assert!(!region.node(leader).has_voters(group, &all).await);
+    assert!(!region.node(leader).has_voters(region.node(leader).id(), group, &all).await);
     region.stop().await;
 }

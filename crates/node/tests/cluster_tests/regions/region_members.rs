@@ -8,7 +8,7 @@ use serde_json::Value;
 use std::sync::Arc;
 
 /// A node without data that knows a node of the cluster.
-async fn empty_node(id: u64, region: &str, seed: &Node) -> Arc<Node> {
+pub(crate) async fn empty_node(id: u64, region: &str, seed: &Node) -> Arc<Node> {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let peer = listener.local_addr().unwrap().to_string();
     let mut options = options(id, peer);

@@ -46,6 +46,7 @@ fn control_requests_match_their_samples() {
         ControlRequest::StoreFeatureLevel(_),
         ControlRequest::Join { .. },
         ControlRequest::Split { .. },
+        ControlRequest::Steward { .. },
     );
     let changes = requests.iter().filter_map(|request| match request {
         ControlRequest::Step(step) => Some(&step.change),
@@ -79,6 +80,7 @@ fn control_requests_match_their_samples() {
         RegionsRequest::Contents { .. },
         RegionsRequest::WasRemoved { .. },
         RegionsRequest::SealedMarks { .. },
+        RegionsRequest::IsRegional { .. },
     );
 }
 
@@ -101,6 +103,7 @@ fn control_responses_match_their_samples() {
         ControlAnswer::GlobalGroup { .. },
         ControlAnswer::Version(_),
         ControlAnswer::Return { .. },
+        ControlAnswer::Steward(_),
         ControlAnswer::Join(Admission::Added),
         ControlAnswer::Join(Admission::Vacant { .. }),
         ControlAnswer::Join(Admission::Granted { .. }),

@@ -180,7 +180,13 @@ fn item_requests_match_their_samples() {
     let mut sent =
         vec![(Destination::Table(TableId(7)), ItemRequest::Get(Get { key: key() }, false))];
     sent.extend(requests().into_iter().map(to_partition));
-    assert_every_variant!(&sent, (Destination::Partition(_), _), (Destination::Table(_), _));
+    sent.push((Destination::Leader(PartitionId(16), 2), ItemRequest::Changes(Position(1), 3)));
+    assert_every_variant!(
+        &sent,
+        (Destination::Partition(_), _),
+        (Destination::Table(_), _),
+        (Destination::Leader(..), _)
+    );
     let messages: Vec<_> = sent.iter().map(|(to, request)| encode_request(*to, request)).collect();
     assert_recorded("item-requests.v2.txt", &messages);
     for (bytes, expected) in messages.iter().zip(sent) {
@@ -358,6 +364,7 @@ fn refusals() -> Vec<Refused> {
         Refused::Unknown,
         Refused::Broken("damaged".to_owned()),
         Refused::RpoLimit,
+        Refused::NoQuorum,
     ]
 }
 
@@ -447,6 +454,7 @@ fn every_refusal_has_a_sample() {
         Refused::Unknown,
         Refused::Broken(_),
         Refused::RpoLimit,
+        Refused::NoQuorum,
     );
     let outcomes = write_outcomes();
     assert_every_variant!(

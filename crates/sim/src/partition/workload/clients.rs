@@ -248,6 +248,7 @@ impl Client {
                     | Refused::Elsewhere
                     | Refused::ShortOfDisk
                     | Refused::RpoLimit
+                    | Refused::NoQuorum
                     | Refused::Broken(_) => {
                         self.strange(format!("node {} answered: {refused}", self.at));
                         return Ended::Unknown;

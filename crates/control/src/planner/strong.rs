@@ -1,0 +1,188 @@
+//! Plans a region's steps in the conversion of a strong table, and in its reversal. The planner and the leaders of
+//! the partitions change the groups' members.
+//!
+//! # Invariants
+//!
+//! - A region deletes its copy only in the phase `Ended`, which the keeper reports once no group has a member
+//!   elsewhere.
+//! - Where a catalog is ahead of the global state, whose group was replaced, the catalog wins.
+//!
+//! Tested by `planner/strong_tests.rs`.
+
+use super::replicas::{ReplicaStep, Ripe, follow};
+use crate::global::{self, GlobalState, GlobalTable, StrongChange};
+use crate::region::{self, RegionState, StrongCommand, TableRecord};
+use crate::strong::{Phase, Strong, StrongPartition};
+use crate::table::{ReplicaStatus, TableStatus};
+
+pub(super) fn steps(
+    global: &GlobalState,
+    state: &RegionState,
+    ripe: &Ripe,
+    now_ms: u64,
+) -> Vec<ReplicaStep> {
+    let recorded = global.strong_tables().filter_map(|(name, table, strong)| {
+        let status = table.status_in(state.name())?;
+        let here = Here { global, state, name, table, strong, status, now_ms };
+        match state.table_by_id(table.table) {
+            None => here.without_copy(),
+            Some(local) if local.status == TableStatus::Deleting => None,
+            Some(local) => here.with_copy(local, ripe),
+        }
+    });
+    recorded.chain(state.tables().values().filter_map(|local| forgotten(global, local))).collect()
+}
+
+/// Records a strong table again that the global state lacks.
+fn forgotten(global: &GlobalState, local: &TableRecord) -> Option<ReplicaStep> {
+    let (strong, snapshot) = local.strong().zip(local.global.as_ref())?;
+    if local.is_witness()
+        || local.status == TableStatus::Deleting
+        || global.tables().contains_key(&local.name)
+    {
+        return None;
+    }
+    let change = StrongChange::Record {
+        definition: Box::new(local.definition.clone()),
+        replicas: snapshot.replicas.clone(),
+        strong: Box::new(strong.clone()),
+    };
+    let (name, since_ms) = (local.name.clone(), strong.since_ms);
+    Some(ReplicaStep::Global(global::Command::Strong { name, table: local.id, since_ms, change }))
+}
+
+/// A strong table as seen from one of its regions.
+struct Here<'s> {
+    global: &'s GlobalState,
+    state: &'s RegionState,
+    name: &'s str,
+    table: &'s GlobalTable,
+    strong: &'s Strong,
+    status: ReplicaStatus,
+    now_ms: u64,
+}
+
+impl Here<'_> {
+    fn region(&self) -> String {
+        self.state.name().to_owned()
+    }
+
+    fn report(&self, change: StrongChange) -> Option<ReplicaStep> {
+        let (name, table, since_ms) =
+            (self.name.to_owned(), self.table.table, self.strong.since_ms);
+        Some(ReplicaStep::Global(global::Command::Strong { name, table, since_ms, change }))
+    }
+
+    fn report_ended(&self) -> Option<ReplicaStep> {
+        let ended = Phase::Ended { keeper: self.region() };
+        let is_news = ended.follows(&self.strong.phase) && !self.strong.phase.is_ended();
+        self.report(StrongChange::Advance(ended)).filter(|_| is_news)
+    }
+
+    fn report_failed(&self) -> Option<ReplicaStep> {
+        let failed = self.report(StrongChange::Failed { region: self.region() });
+        failed.filter(|_| self.status == ReplicaStatus::Creating)
+    }
+
+    /// Whether another region has kept the table, and the groups have left this one.
+    fn is_left_behind(&self) -> bool {
+        self.strong.phase.is_ended() && !self.strong.admits(self.state.name())
+    }
+
+    /// Whether this region has the table from before the conversion, and nobody can have joined yet.
+    fn is_preparing(&self) -> bool {
+        self.strong.partitions.is_empty() && self.strong.home == self.state.name()
+    }
+
+    fn without_copy(&self) -> Option<ReplicaStep> {
+        let (strong, region) = (self.strong, self.state.name());
+        if self.is_left_behind() {
+            return self.report(StrongChange::Left { region: self.region() });
+        }
+        if self.is_preparing() {
+            // The table was deleted before its region learned of the conversion.
+            return self.report_ended();
+        }
+        let may_join = !strong.partitions.is_empty()
+            && strong.admits(region)
+            && !strong.phase.is_ended()
+            && self.status != ReplicaStatus::CreationFailed;
+        if !may_join {
+            return None;
+        }
+        let name = strong.name_in(region, self.name);
+        if let Some(other) = self.state.tables().get(&name) {
+            return self.report_failed().filter(|_| other.status != TableStatus::Deleting);
+        }
+        Some(ReplicaStep::Region(region::Command::Strong(StrongCommand::Join {
+            name,
+            table: self.table.table,
+            definition: Box::new(strong.definition_in(region, &self.table.definition)),
+            global: Box::new(self.table.snapshot()),
+            created_ms: self.now_ms,
+        })))
+    }
+
+    fn with_copy(&self, local: &TableRecord, ripe: &Ripe) -> Option<ReplicaStep> {
+        let strong = self.strong;
+        let known = local.global.as_ref().and_then(|global| global.strong.as_ref());
+        let Some(known) = known.filter(|known| known.since_ms == strong.since_ms) else {
+            return self.with_other_copy(local);
+        };
+        if !strong.phase.follows(&known.phase) {
+            let advance = self.report(StrongChange::Advance(known.phase.clone()));
+            return advance.filter(|_| known.phase.follows(&strong.phase));
+        }
+        if self.is_left_behind() {
+            let leave = StrongCommand::Leave { table: local.id, since_ms: strong.since_ms };
+            return Some(ReplicaStep::Region(region::Command::Strong(leave)));
+        }
+        let has_ids = local.partitions.iter().all(|id| id.is_cluster_wide());
+        if strong.partitions.is_empty() && has_ids {
+            let records = local.partitions.iter().filter_map(|id| self.state.partitions().get(id));
+            let partitions =
+                records.map(|it| StrongPartition { id: it.id, range: it.range.clone() });
+            return self.report(StrongChange::Partitions(partitions.collect()));
+        }
+        if let Some(step) = self.follow(local) {
+            return Some(step);
+        }
+        if self.status == ReplicaStatus::Creating && has_ids && self.has_joined(local) {
+            return self.report(StrongChange::Joined { region: self.region() });
+        }
+        self.report_ended()
+            .filter(|_| strong.phase != Phase::Shared && ripe.regional.contains(&local.id))
+    }
+
+    /// The region has the table, but not this conversion of it.
+    fn with_other_copy(&self, local: &TableRecord) -> Option<ReplicaStep> {
+        if self.is_left_behind() {
+            self.report(StrongChange::Left { region: self.region() })
+        } else if local.strong().is_some() {
+            None
+        } else if self.is_preparing() {
+            self.follow(local)
+        } else if local.partitions.iter().eq(self.strong.partitions.iter().map(|it| &it.id)) {
+            // Only the end of the conversion leaves a regional table with these partitions.
+            self.report_ended()
+        } else {
+            self.report_failed()
+        }
+    }
+
+    fn follow(&self, local: &TableRecord) -> Option<ReplicaStep> {
+        let definition = self.strong.definition_in(self.state.name(), &self.table.definition);
+        follow(self.table, &definition, local, self.now_ms)
+    }
+
+    fn has_joined(&self, local: &TableRecord) -> bool {
+        let wanted = self.global.voters_wanted(&self.table.snapshot(), self.state.name());
+        let usable = self.state.nodes().values().filter(|node| node.state.takes_replicas()).count();
+        let has_voters = |id| {
+            let record = self.state.partitions().get(id);
+            record
+                .is_some_and(|it| (wanted.min(usable)..=wanted).contains(&it.replicas.voters.len()))
+        };
+        local.status == TableStatus::Active && local.partitions.iter().all(has_voters)
+    }
+}

@@ -1,0 +1,136 @@
+//! A strong table's life in one of its regions, driven only by [`replica_steps`].
+
+use super::*;
+use crate::feature_level::FeatureLevel;
+use crate::global::tests::{Cluster, REGIONS};
+use crate::global::{self, StrongChange};
+use crate::region::tests::{Region, definition};
+use crate::region::{self, Refusal};
+use crate::strong::{Phase, Strong, StrongPartition};
+use crate::table::ReplicaStatus;
+use meridian_base::RegionId;
+
+const ORDERS: TableId = TableId((1 << 48) | 1);
+
+/// Region 2, which has created its copy of a table that region 1 converted.
+struct Joiner {
+    global: Cluster,
+    region: Region,
+}
+
+fn cluster() -> Cluster {
+    let mut global = Cluster::of(&REGIONS, 1);
+    let confirmed = global.state.members().collect();
+    global.done(global::Command::RaiseFeatureLevel { level: FeatureLevel::LATEST, confirmed });
+    global
+}
+
+fn command(change: StrongChange) -> global::Command {
+    global::Command::Strong { name: "orders".to_owned(), table: ORDERS, since_ms: 1, change }
+}
+
+fn ending(keeper: usize) -> StrongChange {
+    StrongChange::Advance(Phase::Ending { keeper: REGIONS[keeper].to_owned() })
+}
+
+fn record() -> StrongChange {
+    let id = PartitionId::cluster_wide(RegionId::new(1), 40);
+    let strong = Strong {
+        since_ms: 1,
+        home: REGIONS[0].to_owned(),
+        witness: None,
+        round_trip_ms: 60,
+        partitions: vec![StrongPartition { id, range: KeyRange::full() }],
+        phase: Phase::Shared,
+    };
+    let replicas = REGIONS.map(|region| (region.to_owned(), ReplicaStatus::Creating)).into();
+    StrongChange::Record { definition: Box::new(definition()), replicas, strong: Box::new(strong) }
+}
+
+impl Joiner {
+    fn new() -> Self {
+        let mut joiner = Joiner { global: cluster(), region: Region::with_nodes(1) };
+        joiner.global.done(command(record()));
+        joiner.run(&Ripe::default());
+        joiner
+    }
+
+    fn run(&mut self, ripe: &Ripe) {
+        for _ in 0..20 {
+            match replica_steps(&self.global.state, &self.region.state, ripe, 5).pop() {
+                Some(ReplicaStep::Region(command)) => drop(self.region.done(command)),
+                Some(ReplicaStep::Global(command)) => drop(self.global.done(command)),
+                Some(step) => panic!("{step:?}"),
+                None => return,
+            }
+        }
+        panic!("the steps never end");
+    }
+
+    fn local(&self) -> &TableRecord {
+        self.region.state.table_by_id(ORDERS).unwrap()
+    }
+
+    fn phase(&self) -> Option<&Phase> {
+        self.global.state.strong_tables().next().map(|(_, _, strong)| &strong.phase)
+    }
+}
+
+#[test]
+fn a_region_joins_without_replicas_and_is_not_replicated_to() {
+    let joiner = Joiner::new();
+    let record = joiner.region.state.partitions().get(&joiner.local().partitions[0]).unwrap();
+    assert!(joiner.region.state.is_strong(record.id) && record.replicas.voters.is_empty());
+    assert!(!joiner.region.state.is_to_come(record.id));
+    assert!(joiner.global.state.table_by_id(ORDERS).is_none());
+    assert_eq!(joiner.global.state.tables_of(REGIONS[1]).count(), 0);
+}
+
+#[test]
+fn a_catalog_restores_what_a_replaced_global_group_has_forgotten() {
+    let mut joiner = Joiner::new();
+    let regional = region::Command::SetGlobal { table: ORDERS, global: None };
+    assert_eq!(joiner.region.refused(regional), Refusal::Replicated);
+    joiner.global = cluster();
+    joiner.run(&Ripe::default());
+    assert_eq!(joiner.phase(), Some(&Phase::Shared));
+
+    joiner.global.done(command(ending(0)));
+    joiner.run(&Ripe::default());
+    joiner.global = cluster();
+    joiner.global.done(command(record()));
+    joiner.run(&Ripe::default());
+    assert_eq!(joiner.phase().and_then(Phase::keeper), Some(REGIONS[0]));
+}
+
+#[test]
+fn a_copy_is_deleted_only_after_the_keeper_has_its_proof() {
+    let mut joiner = Joiner::new();
+    joiner.global.done(command(ending(0)));
+    assert_eq!(joiner.global.refused(command(ending(1))), global::Refusal::Strong);
+    joiner.run(&Ripe { regional: [ORDERS].into(), ..Ripe::default() });
+    assert_ne!(joiner.local().status, TableStatus::Deleting);
+    let ended = Phase::Ended { keeper: REGIONS[0].to_owned() };
+    joiner.global.done(command(StrongChange::Advance(ended)));
+    joiner.run(&Ripe::default());
+    assert_eq!(joiner.local().status, TableStatus::Deleting);
+    joiner.region.done(region::Command::TableGone { table: ORDERS });
+    joiner.run(&Ripe::default());
+    assert_eq!(joiner.global.state.tables().get("orders").unwrap().status_in(REGIONS[1]), None);
+}
+
+#[test]
+fn the_keeper_becomes_regional_and_the_record_goes_with_the_last_other_region() {
+    let mut joiner = Joiner::new();
+    joiner.global.done(command(ending(1)));
+    joiner.run(&Ripe::default());
+    assert!(joiner.local().strong().is_some());
+    joiner.run(&Ripe { regional: [ORDERS].into(), ..Ripe::default() });
+    assert!(joiner.local().strong().is_none());
+    joiner.global.done(command(StrongChange::Left { region: REGIONS[0].to_owned() }));
+    assert!(joiner.phase().is_some());
+    let (node, _) = joiner.global.state.nodes_of(REGIONS[2]).next().unwrap();
+    joiner.global.done(global::Command::RemoveNode { node, replaced_by: None });
+    joiner.run(&Ripe::default());
+    assert_eq!((joiner.phase(), &joiner.local().global), (None, &None));
+}

@@ -1,0 +1,165 @@
+//! Changes the members of a group that spans regions: for a region's planner, and on the leader's own account.
+//!
+//! # Invariants
+//!
+//! - A planner changes only the members in its own region. The leader merges its request with the current voters.
+//! - No such change gives a region the majority, unless one had it before or the conversion is being undone.
+
+use crate::node::Node;
+use meridian_base::{NodeId, PartitionId};
+use meridian_control::global::GlobalState;
+use meridian_control::region::RegionState;
+use meridian_control::strong::{Phase, Strong, VOTERS_PER_REGION, majority_region};
+use meridian_raft::{Group, ProposeError, rt};
+use meridian_replica::messages::control::GroupChange;
+use std::collections::{BTreeMap, BTreeSet};
+
+pub(super) fn region_of(global: &GlobalState, node: NodeId) -> Option<&str> {
+    Some(&global.nodes().get(&node)?.region)
+}
+
+/// The number of voters in each region.
+pub(crate) fn by_region<'g>(
+    global: &'g GlobalState,
+    voters: &BTreeSet<NodeId>,
+) -> BTreeMap<&'g str, usize> {
+    let mut counts = BTreeMap::new();
+    for region in voters.iter().filter_map(|voter| region_of(global, *voter)) {
+        *counts.entry(region).or_default() += 1;
+    }
+    counts
+}
+
+fn majority<'g>(global: &'g GlobalState, voters: &BTreeSet<NodeId>) -> Option<&'g str> {
+    majority_region(&by_region(global, voters)).copied()
+}
+
+pub(super) fn strong_of(state: &RegionState, id: PartitionId) -> Option<&Strong> {
+    state.strong_of(state.partitions().get(&id)?)
+}
+
+impl Node {
+    /// Those of the voters that are in the region of another node; `None` if a region is not known yet.
+    pub(crate) fn voters_near(
+        &self,
+        node: NodeId,
+        voters: &BTreeSet<NodeId>,
+    ) -> Option<BTreeSet<NodeId>> {
+        let global = self.control.global_state();
+        let region = region_of(&global, node)?;
+        let near =
+            voters.iter().copied().filter(|voter| region_of(&global, *voter) == Some(region));
+        voters.iter().all(|voter| region_of(&global, *voter).is_some()).then(|| near.collect())
+    }
+
+    /// Carries out a step of the planner on node `from`, for a partition with a cluster-wide id.
+    pub(crate) async fn change_region_members(
+        &self,
+        (id, group): (PartitionId, &Group),
+        from: NodeId,
+        change: GroupChange,
+    ) -> Result<(), ProposeError> {
+        let refused = |why: &str| ProposeError::Members(why.to_owned());
+        let global = self.control.global_state();
+        let region = region_of(&global, from).ok_or_else(|| refused("the sender is unknown"))?;
+        let mut state = self.control.region_state();
+        if region != self.options.region {
+            // The keeper may have confirmed that no other region is left.
+            state = self
+                .region_as_of_now()
+                .await
+                .ok_or_else(|| refused("the catalog is not confirmed"))?;
+            if !group.spans_regions() || !strong_of(&state, id).is_some_and(|it| it.admits(region))
+            {
+                return Err(refused("the partition does not admit that region"));
+            }
+        }
+        let is_own = |node: &u64| region_of(&global, NodeId(*node)) == Some(region);
+        let wanted = match change {
+            GroupChange::AddLearner(node) if is_own(&node) => {
+                return group.add_learner(NodeId(node)).await;
+            }
+            GroupChange::RemoveLearner(node) if is_own(&node) || !group.spans_regions() => {
+                return group.remove_learner(NodeId(node)).await;
+            }
+            GroupChange::ChangeVoters(voters, _) if voters.iter().all(is_own) => voters,
+            _ => return Err(refused("the step concerns another region")),
+        };
+        if !group.spans_regions() && group.status().configs.len() > 1 {
+            return group.leave_joint_change().await;
+        }
+        let is_shared = strong_of(&state, id).is_some_and(|strong| strong.phase == Phase::Shared);
+        let merge = |before: &BTreeSet<NodeId>| {
+            let wanted = wanted.iter().copied().map(NodeId).collect();
+            if rt::is_planted(rt::Planted::StrongVotersReplaced) {
+                return Ok(wanted);
+            }
+            let replaced = self.voters_near(from, before).ok_or("a voter is unknown")?;
+            let after = &(before - &replaced) | &wanted;
+            match majority(&global, &after) {
+                Some(region) if is_shared && majority(&global, before).is_none() => {
+                    Err(format!("{region} would have the majority of the voters"))
+                }
+                Some(_) | None => Ok(after),
+            }
+        };
+        group.update_voters(merge).await
+    }
+
+    /// Takes one step that no planner takes: completes a joint change, drops removed nodes, whose region may have no
+    /// planner left, or shrinks the group into the region that keeps the table.
+    pub(super) async fn maintain_members(
+        &self,
+        group: &Group,
+        strong: &Strong,
+    ) -> Result<(), ProposeError> {
+        let (status, global) = (group.status(), self.control.global_state());
+        if !status.members_settled {
+            return Ok(());
+        }
+        if status.configs.len() > 1 {
+            return group.leave_joint_change().await;
+        }
+        let own = self.options.region.as_str();
+        let is_local = |node: &NodeId| region_of(&global, *node) == Some(own);
+        let usable =
+            global.nodes_of(own).filter(|(id, it)| it.state.takes_replicas() && self.answers(*id));
+        let live =
+            status.voters.iter().filter(|voter| is_local(voter) && self.answers(**voter)).count();
+        let shrinks =
+            strong.phase.keeper() == Some(own) && live >= usable.count().min(VOTERS_PER_REGION);
+        let leaves = |node: &NodeId| {
+            *node != self.id()
+                && (shrinks && !is_local(node)
+                    || global.nodes().get(node).is_some_and(|it| it.state.is_removed()))
+        };
+        if let Some(learner) = status.learners.iter().find(|node| leaves(node)) {
+            return group.remove_learner(*learner).await;
+        }
+        if !status.voters.iter().any(leaves) {
+            return Ok(());
+        }
+        let remove = |before: &BTreeSet<NodeId>| {
+            let mut after: BTreeSet<NodeId> =
+                before.iter().copied().filter(|node| !leaves(node)).collect();
+            // If a whole region goes, the larger of the other two must not be able to commit alone.
+            while !shrinks
+                && majority(&global, before).is_none()
+                && let Some(region) = majority(&global, &after)
+            {
+                let spare = after
+                    .iter()
+                    .copied()
+                    .filter(|it| *it != self.id() && region_of(&global, *it) == Some(region));
+                let Some(spare) = spare.min_by_key(|node| self.answers(*node)) else { break };
+                after.remove(&spare);
+            }
+            if !self.majority_answers(&Vec::from_iter(after.iter().copied())) {
+                return Err("no majority of the remaining voters responds".to_owned());
+            }
+            tracing::info!(group = %group.id(), ?after, "voters leave a strong partition");
+            Ok(after)
+        };
+        group.update_voters(remove).await
+    }
+}

@@ -1,0 +1,86 @@
+//! Each region of a strong table has its own stream, global indexes, recovery and backups.
+
+use super::{convert, start};
+use crate::cluster_tests::backup::archive::{latest_ms, restore, restore_from, source_at};
+use crate::cluster_tests::harness::testing::{answered, eventually, set_recovery, strong_get};
+use crate::cluster_tests::tables::indexes::{added, equals_the_table, is_active, update};
+use crate::node::Node;
+use meridian_api::backend::Backend;
+use meridian_api::streams::StreamRead;
+use meridian_archive::MasterKey;
+use meridian_backup::archive::ArchiveOptions;
+use meridian_backup::workspace::MEMORY_BYTES_DEFAULT;
+use meridian_base::Position;
+use meridian_control::region::RestoreSource;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The changes in the stream of the table's current partitions.
+async fn streamed(node: &Node) -> usize {
+    let (table, mut count) = (node.table("t").unwrap(), 0);
+    for id in &table.partitions {
+        let read = async |after, limit| {
+            answered(async || node.stream_page(&table, *id, StreamRead { after, limit }).await)
+                .await
+        };
+        count += read(read(Position(0), 0).await.kept_after, 100).await.changes.len();
+    }
+    count
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_replica_region_consumes_the_writes_of_all() {
+    let store = Arc::new(object_store::memory::InMemory::new());
+    let cluster = start(&[1, 2, 2, 3], |options| {
+        options.archive = Some(ArchiveOptions {
+            store: store.clone(),
+            key: MasterKey::new([7; 32]),
+            restore_bytes_per_s_max: None,
+            memory_bytes: MEMORY_BYTES_DEFAULT,
+            check_every: Duration::from_millis(500),
+        });
+    })
+    .await;
+    let replicas = [cluster.node(1), cluster.node(2)];
+    set_recovery(replicas[0], Some(1)).await;
+    convert(&cluster, replicas[0], &[2], Some(3)).await;
+    set_recovery(replicas[1], Some(1)).await;
+    for node in replicas {
+        eventually("the history has begun", async || latest_ms(node).await > 0).await;
+    }
+    for key in 0..4 {
+        cluster.put(key % 3 + 1, &format!("k{key}"), "first").await;
+    }
+    update(replicas[1], &added("by-v")).await;
+    for node in replicas {
+        is_active(node, "by-v").await;
+    }
+    let backup =
+        answered(async || replicas[1].create_backup(&replicas[1].table("t").unwrap(), "b").await)
+            .await;
+    let is_available =
+        || replicas[1].backups().iter().any(|it| it.id == backup.id && it.is_available());
+    eventually("the backup is available", async || is_available()).await;
+    for key in 3..6 {
+        cluster.put(key % 3 + 1, &format!("k{key}"), "second").await;
+    }
+
+    let at_ms = replicas[0].now_ms() + 300;
+    for node in replicas {
+        assert!(streamed(node).await >= 7);
+        equals_the_table(node, "by-v", 6).await;
+        eventually("the archive follows", async || latest_ms(node).await >= at_ms).await;
+        restore(node, "restored", at_ms).await;
+        for (key, value) in [("k0", "first"), ("k3", "second"), ("k5", "second")] {
+            assert_eq!(strong_get(node, "restored", key).await.as_deref(), Some(value));
+        }
+    }
+    let record = replicas[1].backups().into_iter().find(|it| it.id == backup.id).unwrap();
+    let source = RestoreSource {
+        backup: Some(backup.id),
+        ..source_at(replicas[1], record.moment_ms().unwrap())
+    };
+    restore_from(replicas[1], "from-backup", source).await;
+    assert_eq!(strong_get(replicas[1], "from-backup", "k3").await.as_deref(), Some("first"));
+    cluster.stop().await;
+}

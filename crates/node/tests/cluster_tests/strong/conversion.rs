@@ -1,0 +1,188 @@
+//! Conversion, its reversal, and the placement of voters and leaders.
+
+use super::{await_voters, convert, is_led_from, isolate, leaders, region, start, three_replicas};
+use crate::cluster_tests::harness::testing::{
+    Cluster, answered, change, definition, eventually, put, strong_get,
+};
+use crate::node::Node;
+use meridian_api::backend::{Backend, ChangeError, ReplicaChange};
+use meridian_base::PartitionId;
+use meridian_control::feature_level::FeatureLevel;
+use meridian_control::global::Refusal;
+use meridian_replica::messages::control::{GroupChange, GroupStep};
+use std::sync::atomic::{AtomicBool, Ordering};
+
+async fn undo(node: &Node) {
+    let is_ending =
+        || node.table("t").unwrap().strong().is_none_or(|it| it.phase.keeper().is_some());
+    change(async || node.make_regional("t").await, is_ending).await;
+}
+
+/// Writes new keys until `work` is done, and returns their number.
+async fn write_during(node: &Node, prefix: &str, work: impl Future<Output = ()>) -> usize {
+    let (is_done, mut written) = (AtomicBool::new(false), 0);
+    let write = async {
+        while !is_done.load(Ordering::Relaxed) {
+            put(node, &format!("{prefix}{written}"), "kept").await;
+            written += 1;
+            meridian_raft::rt::sleep(std::time::Duration::from_millis(20)).await;
+        }
+    };
+    tokio::join!(write, async {
+        work.await;
+        is_done.store(true, Ordering::Relaxed);
+    });
+    written
+}
+
+async fn has_all(node: &Node, prefix: &str, count: usize) {
+    for key in (0..count).map(|number| format!("{prefix}{number}")) {
+        assert_eq!(strong_get(node, "t", &key).await.as_deref(), Some("kept"), "{key}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn writes_during_a_conversion_and_its_reversal_are_kept() {
+    let cluster = start(&[1, 2, 3], |_| ()).await;
+    let (home, keeper) = (cluster.node(1), cluster.node(2));
+    let before = write_during(home, "a", convert(&cluster, home, &[2, 3], None)).await;
+    has_all(cluster.node(3), "a", before).await;
+    for (writer, reader) in [(1, 2), (2, 3), (3, 1), (3, 2)] {
+        let value = format!("{writer} to {reader}");
+        cluster.put(writer, "k", &value).await;
+        assert_eq!(strong_get(cluster.node(reader), "t", "k").await, Some(value));
+    }
+    let refusal = Some(ChangeError::Global(Refusal::Strong));
+    assert_eq!(home.delete_table("t").await.err(), refusal);
+    assert_eq!(
+        home.update_replicas("t", vec![ReplicaChange::Delete(region(2))]).await.err(),
+        refusal
+    );
+
+    // A region that is away neither delays the reversal nor keeps a copy.
+    isolate(&cluster, Some(3));
+    let reversal = async {
+        undo(keeper).await;
+        eventually("the table is regional", async || {
+            keeper.table("t").unwrap().strong().is_none() && home.table("t").is_none()
+        })
+        .await;
+    };
+    let after = write_during(keeper, "b", reversal).await;
+    assert_eq!(keeper.delete_table("t").await.err(), refusal);
+    isolate(&cluster, None);
+    eventually("only the keeper has anything left", async || {
+        let has_replicas = |region| !cluster.node(region).hosting.ids_of(|_| true).is_empty();
+        let hosted = keeper.hosting.partitions();
+        let has_foreign = hosted.iter().any(|it| it.replica.marks().cursors.len() != 1);
+        keeper.table("t").unwrap().global.is_none()
+            && !has_replicas(1)
+            && !has_replicas(3)
+            && !has_foreign
+    })
+    .await;
+    has_all(keeper, "a", before).await;
+
+    convert(&cluster, keeper, &[1], Some(3)).await;
+    has_all(home, "b", after).await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_conversion_needs_the_feature_level_and_three_regions_without_the_table() {
+    let refusal = async |node: &Node, replicas: &[u64], witness: Option<u64>| {
+        let replicas: Vec<String> = replicas.iter().copied().map(region).collect();
+        answered(async || {
+            match node.make_strong("t", replicas.clone(), witness.map(region)).await {
+                Err(ChangeError::Global(refusal)) => Ok(refusal),
+                other => Err(other.map(drop)),
+            }
+        })
+        .await
+    };
+    let old = Cluster::start_at(FeatureLevel::BASELINE, 1, |_| ()).await;
+    old.make_table().await;
+    assert_eq!(refusal(old.node(1), &[2, 3], None).await, Refusal::NotFinalized);
+    old.stop().await;
+
+    let cluster = start(&[1, 2, 3], |_| ()).await;
+    let home = cluster.node(1);
+    for (replicas, witness) in
+        [(&[2][..], None), (&[2], Some(2)), (&[2], Some(1)), (&[2, 3], Some(3))]
+    {
+        assert_eq!(refusal(home, replicas, witness).await, Refusal::Strong);
+    }
+    assert_eq!(refusal(home, &[2, 4], None).await, Refusal::RegionNotFound);
+    let third = cluster.node(3);
+    change(
+        async || third.create_table("t", definition(), Vec::new()).await,
+        || third.table("t").is_some(),
+    )
+    .await;
+    assert!(matches!(refusal(home, &[2, 3], None).await, Refusal::TableExists { .. }));
+
+    // A witness's copy has no name, so the region's own table is unaffected.
+    convert(&cluster, home, &[2], Some(3)).await;
+    cluster.put(2, "k", "strong").await;
+    cluster.put(3, "k", "regional").await;
+    assert_eq!(strong_get(home, "t", "k").await.as_deref(), Some("strong"));
+    assert_eq!(third.table_names(None, 10), ["t"]);
+    for (node, status) in answered(async || leaders(&cluster.nodes).ok_or(())).await {
+        let led = node
+            .hosting
+            .groups()
+            .into_iter()
+            .filter(|it| it.spans_regions() && it.status().term == status.term);
+        for group in led.filter(|it| it.leading().is_some()) {
+            group.hand_over_and_wait(third.id(), std::time::Duration::from_secs(5)).await.ok();
+        }
+    }
+    cluster.put(1, "k", "after the witness led").await;
+    eventually("the witness leads nothing", async || is_led_from(&cluster.nodes, &[1, 2])).await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn leaders_follow_the_writes() {
+    let cluster = three_replicas().await;
+    eventually("the writing region leads", async || {
+        for key in 0..8 {
+            cluster.put(3, &format!("k{key}"), "v").await;
+        }
+        meridian_raft::rt::sleep(std::time::Duration::from_millis(200)).await;
+        is_led_from(&cluster.nodes, &[3])
+    })
+    .await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_large_region_gets_no_majority_and_changes_no_foreign_member() {
+    let cluster = start(&[1, 1, 1, 2, 3], |_| ()).await;
+    convert(&cluster, cluster.node(1), &[2, 3], None).await;
+    await_voters(&cluster.nodes, [1, 1, 1]).await;
+    // Two of the three nodes have no replica.
+    for node in 1..=3 {
+        cluster.put(node, "k", &node.to_string()).await;
+        assert_eq!(strong_get(cluster.node(node % 3 + 1), "t", "k").await, Some(node.to_string()));
+    }
+    let PartitionId(group) = cluster.node(1).table("t").unwrap().partitions[0];
+    let refuses = async |change: GroupChange, text: &str| {
+        eventually(text, async || {
+            let mut refused = false;
+            for node in &cluster.nodes {
+                let step = GroupStep { group, change: change.clone() };
+                refused |= node
+                    .step_here(cluster.node(1).id(), step)
+                    .await
+                    .is_err_and(|why| why.contains(text));
+            }
+            refused
+        })
+        .await;
+    };
+    refuses(GroupChange::ChangeVoters(vec![1, 2, 3], false), "would have the majority").await;
+    refuses(GroupChange::ChangeVoters(vec![1, 4], false), "concerns another region").await;
+    await_voters(&cluster.nodes, [1, 1, 1]).await;
+    cluster.stop().await;
+}

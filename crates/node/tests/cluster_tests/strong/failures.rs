@@ -1,0 +1,142 @@
+//! Lost regions and nodes, and the operator's commands for them.
+
+use super::{
+    admin, await_joined, await_voters, convert, fail, is_led_from, isolate, region, start,
+    three_replicas,
+};
+use crate::cluster_tests::harness::fleet::Fleet;
+use crate::cluster_tests::harness::testing::{
+    Cluster, answered, eventually, make_table, put, strong_get,
+};
+use crate::cluster_tests::recovery::damage::copy;
+use crate::cluster_tests::regions::region_members::empty_node;
+use crate::startup::options::NodeOptions;
+use crate::startup::start_error::StartError;
+use meridian_api::admin::AdminCall;
+use meridian_api::backend::{Backend, BackendError, Consistency};
+use meridian_model::{AttributeValue, Key};
+use meridian_partition::{Action, Returns, Write};
+use std::sync::Arc;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_isolated_region_refuses_all_but_eventual_reads_and_catches_up() {
+    let cluster = three_replicas().await;
+    let (isolated, survivor) = (cluster.node(1), cluster.node(2));
+    cluster.put(1, "k", "before").await;
+    cluster.shows(1, "k", "before").await;
+    isolate(&cluster, Some(1));
+    assert_eq!(strong_get(survivor, "t", "k").await.as_deref(), Some("before"));
+    cluster.put(3, "k", "after").await;
+
+    let table = isolated.table("t").unwrap();
+    let key = Key { partition: AttributeValue::S("k".to_owned()), sort: None };
+    eventually("strong reads are refused", async || {
+        let read = isolated.get(&table, key.clone(), Consistency::Strong).await;
+        read.expect_err("it would be stale") == BackendError::NoQuorum
+    })
+    .await;
+    let write = Write { key, action: Action::Delete, condition: None, returns: Returns::default() };
+    assert_eq!(isolated.write(&table, write).await.err(), Some(BackendError::NoQuorum));
+    assert_eq!(cluster.get(1, "k").await.as_deref(), Some("before"));
+    assert_eq!(isolated.ready(), Ok(()));
+
+    fail(survivor, 1).await;
+    isolate(&cluster, None);
+    admin(survivor, AdminCall::RegionRestore { region: region(1) }).await;
+    assert_eq!(cluster.get(1, "k").await.as_deref(), Some("after"));
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_region_is_evacuated_removed_and_rebuilt() {
+    let mut cluster = three_replicas().await;
+    let survivor = Arc::clone(cluster.node(2));
+    cluster.put(1, "k", "before").await;
+    admin(&survivor, AdminCall::RegionEvacuate { region: region(1), target: None, abort: false })
+        .await;
+    eventually("it leads nothing", async || is_led_from(&cluster.nodes, &[2, 3])).await;
+
+    cluster.nodes.remove(0).stop().await;
+    fail(&survivor, 1).await;
+    admin(&survivor, AdminCall::RegionRemove { region: region(1), force: false }).await;
+    await_voters(&cluster.nodes, [0, 1, 1]).await;
+    put(&survivor, "meanwhile", "in 2").await;
+
+    let new = empty_node(11, "region-1", &survivor).await;
+    admin(&survivor, AdminCall::RegionAdd { region: region(1), rebuild: true }).await;
+    cluster.nodes.push(Arc::clone(&new));
+    await_joined(&cluster.nodes).await;
+    await_voters(&cluster.nodes, [1, 1, 1]).await;
+    eventually("only the three regions' streams have cursors", async || {
+        new.hosting.partitions().iter().all(|it| it.replica.marks().cursors.len() == 3)
+    })
+    .await;
+    cluster.nodes.remove(0).stop().await;
+    assert_eq!(strong_get(&new, "t", "k").await.as_deref(), Some("before"));
+    assert_eq!(strong_get(&new, "t", "meanwhile").await.as_deref(), Some("in 2"));
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn nine_voters_are_repaired_and_survive_a_region_and_a_node() {
+    let mut cluster = start(&[1, 1, 1, 2, 2, 2, 2, 3, 3, 3], |_| ()).await;
+    convert(&cluster, cluster.node(1), &[2, 3], None).await;
+    await_voters(&cluster.nodes, [3, 3, 3]).await;
+    let holds = |at: &usize| !cluster.node(*at).hosting.partitions().is_empty();
+    let drained = Arc::clone(cluster.node((4..=7).find(holds).unwrap()));
+    admin(&drained, AdminCall::NodeDrain { node: drained.id().0 }).await;
+    eventually("it has no replica", async || drained.hosting.partitions().is_empty()).await;
+    await_voters(&cluster.nodes, [3, 3, 3]).await;
+
+    for key in 0..8 {
+        cluster.put(1, &format!("k{key}"), "acknowledged").await;
+    }
+    let mut lost: Vec<_> = cluster.nodes.drain(..3).collect();
+    lost.extend(cluster.nodes.pop());
+    lost.iter().for_each(|node| node.options.switch.set(true));
+    let survivor = cluster.nodes.last().unwrap();
+    for key in (0..8).map(|key| format!("k{key}")) {
+        assert_eq!(strong_get(survivor, "t", &key).await.as_deref(), Some("acknowledged"));
+        put(survivor, &key, "written by five").await;
+    }
+    cluster.nodes.extend(lost);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_region_that_was_rolled_back_does_not_vote() {
+    let mut fleet = Fleet::new();
+    let start = async |fleet: &mut Fleet, id: u64| {
+        let seeds = Vec::from_iter(fleet.addresses.get(&1).filter(|_| id != 1).cloned());
+        let place = |options: &mut NodeOptions| {
+            options.region = region(id);
+            options.seeds = seeds;
+            options.partitions = 1;
+        };
+        fleet.try_start(id, place).await
+    };
+    for id in 1..=3 {
+        start(&mut fleet, id).await.unwrap();
+    }
+    answered(async || fleet.node(1).cluster_init(Some(3)).await).await;
+    fleet.is_ready().await;
+    make_table(fleet.node(1)).await;
+    convert(
+        &Cluster { nodes: fleet.nodes.values().cloned().collect() },
+        fleet.node(1),
+        &[2, 3],
+        None,
+    )
+    .await;
+
+    let (data, snapshot) = (fleet.data(3), fleet.data(30));
+    fleet.stop_node(3).await;
+    copy(&data, &snapshot);
+    start(&mut fleet, 3).await.unwrap();
+    put(fleet.node(1), "k", "v").await;
+    assert_eq!(strong_get(fleet.node(3), "t", "k").await.as_deref(), Some("v"));
+    fleet.wipe(3).await;
+    copy(&snapshot, &data);
+    assert!(matches!(start(&mut fleet, 3).await, Err(StartError::RolledBack(_))));
+    fleet.stop().await;
+}

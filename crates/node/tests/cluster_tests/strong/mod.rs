@@ -1,0 +1,110 @@
+//! Strong tables: each partition is one group across three regions.
+
+mod consumers;
+mod conversion;
+mod failures;
+
+use crate::cluster_tests::harness::testing::{Cluster, answered, change, eventually, region_fault};
+use crate::node::Node;
+use crate::startup::options::NodeOptions;
+use crate::strong::members::by_region;
+use meridian_api::admin::{AdminBackend, AdminCall};
+use meridian_api::backend::Backend;
+use meridian_client::fault::{FaultKind, Traffic};
+use meridian_raft::GroupStatus;
+use serde_json::Value;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+fn region(number: u64) -> String {
+    format!("region-{number}")
+}
+
+/// A cluster whose nodes are in these regions, with the regional table `t` in the region of node 1.
+async fn start(regions: &[u64], more: impl Fn(&mut NodeOptions)) -> Cluster {
+    let cluster = Cluster::start_with(regions.len() as u64, |options| {
+        options.region = region(regions[usize::try_from(options.node.0).unwrap() - 1]);
+        options.partitions = 1;
+        more(options);
+    });
+    let cluster = cluster.await;
+    cluster.make_table().await;
+    cluster
+}
+
+/// Converts the table in the region of `node`, and waits until all regions have joined.
+async fn convert(cluster: &Cluster, node: &Node, replicas: &[u64], witness: Option<u64>) {
+    let replicas: Vec<String> = replicas.iter().copied().map(region).collect();
+    let ask = async || node.make_strong("t", replicas.clone(), witness.map(region)).await;
+    change(ask, || node.table("t").unwrap().strong().is_some()).await;
+    await_joined(&cluster.nodes).await;
+}
+
+async fn await_joined(nodes: &[Arc<Node>]) {
+    eventually("every region has joined", async || {
+        nodes.iter().all(|node| {
+            let state = node.control.region_state();
+            let mut tables = state.tables().values().filter(|table| table.strong().is_some());
+            tables.any(|table| table.global.as_ref().is_some_and(|it| !it.is_changing_mode()))
+        })
+    })
+    .await;
+}
+
+/// A strong table in three regions of one node each.
+async fn three_replicas() -> Cluster {
+    let cluster = start(&[1, 2, 3], |_| ()).await;
+    convert(&cluster, cluster.node(1), &[2, 3], None).await;
+    cluster
+}
+
+/// The leaders of the table's two partitions among these nodes, once both have one.
+fn leaders(nodes: &[Arc<Node>]) -> Option<Vec<(&Arc<Node>, GroupStatus)>> {
+    let led = nodes.iter().flat_map(|node| {
+        let hosted = node.hosting.partitions().into_iter();
+        let led =
+            hosted.filter(|it| it.spec.partition.is_cluster_wide() && it.group.leading().is_some());
+        led.map(move |it| (node, it.group.status()))
+    });
+    Some(led.collect::<Vec<_>>()).filter(|led| led.len() == 2)
+}
+
+fn is_led_from(nodes: &[Arc<Node>], regions: &[u64]) -> bool {
+    let is_there = |node: &Node| regions.iter().any(|it| region(*it) == node.options.region);
+    leaders(nodes).is_some_and(|led| led.iter().all(|(node, _)| is_there(node)))
+}
+
+/// Waits until both partitions have these numbers of voters in regions 1 to 3, and no learner.
+async fn await_voters(nodes: &[Arc<Node>], counts: [usize; 3]) {
+    let names = [1, 2, 3].map(region);
+    let wanted = names.iter().map(String::as_str).zip(counts).filter(|(_, count)| *count > 0);
+    let wanted: BTreeMap<&str, usize> = wanted.collect();
+    let has_them = |(node, status): &(&Arc<Node>, GroupStatus)| {
+        status.members_settled
+            && status.learners.is_empty()
+            && status.configs.len() == 1
+            && by_region(&node.control.global_state(), &status.configs[0]) == wanted
+    };
+    let what = format!("the voters are {counts:?}");
+    eventually(&what, async || leaders(nodes).is_some_and(|led| led.iter().all(has_them))).await;
+}
+
+/// Cuts a region off from the others, or ends that.
+fn isolate(cluster: &Cluster, region: Option<u64>) {
+    let fault = |region| region_fault(FaultKind::Isolate { traffic: Traffic::Both }, region);
+    let faults = Vec::from_iter(region.map(fault));
+    cluster.nodes.iter().for_each(|node| node.set_network_faults(&faults));
+}
+
+async fn admin(node: &Node, call: AdminCall) -> Value {
+    answered(async || node.call(call.clone()).await).await
+}
+
+async fn fail(node: &Node, lost: u64) {
+    let (region, override_epoch) = (region(lost), None);
+    admin(
+        node,
+        AdminCall::RegionFail { region, override_epoch, without_majority: false, force: true },
+    )
+    .await;
+}

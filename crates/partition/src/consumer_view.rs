@@ -1,0 +1,96 @@
+//! Gives each region of a strong table its own stream, archive and backup cursors in the shared marks.
+//!
+//! The region that assigned the partition's id stores them under the plain names, which it inherited from the parent.
+//! Every other region stores them as [`Consumer::Foreign`]. Each region sees its own under the plain names, so
+//! consumers need not know about strong tables, and none can drop another region's cursor.
+//!
+//! Tested below.
+
+use crate::header::{put_reader, read_reader};
+use crate::{Consumer, Marks};
+use meridian_base::RegionId;
+use meridian_base::codec::{DecodeError, Reader};
+
+/// The consumers that every region has its own instance of. An index has a cluster-wide id instead.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum RegionalConsumer {
+    Stream,
+    Archive,
+    Backup,
+}
+
+/// How one region sees the marks of a partition with a cluster-wide id.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ConsumerView {
+    pub own: RegionId,
+    /// The region that assigned the id.
+    pub native: RegionId,
+    /// Whether this region had the parent. Elsewhere there is no history before the partition's birth.
+    pub had_parent: bool,
+}
+
+impl Consumer {
+    pub fn encode(self) -> Vec<u8> {
+        let mut out = Vec::new();
+        put_reader(&mut out, self);
+        out
+    }
+
+    pub fn decode(bytes: &[u8]) -> Result<Consumer, DecodeError> {
+        read_reader(&mut Reader::new(bytes))
+    }
+
+    /// Renames the plain consumers, which belong to `from`, so that the plain names belong to `to`.
+    fn renamed(self, from: RegionId, to: RegionId) -> Consumer {
+        match self {
+            _ if from == to => self,
+            Consumer::Stream => Consumer::Foreign(from, RegionalConsumer::Stream),
+            Consumer::Archive => Consumer::Foreign(from, RegionalConsumer::Archive),
+            Consumer::Backup => Consumer::Foreign(from, RegionalConsumer::Backup),
+            Consumer::Foreign(region, kind) if region == to => match kind {
+                RegionalConsumer::Stream => Consumer::Stream,
+                RegionalConsumer::Archive => Consumer::Archive,
+                RegionalConsumer::Backup => Consumer::Backup,
+            },
+            Consumer::Foreign(..)
+            | Consumer::Index(_)
+            | Consumer::Region(_)
+            | Consumer::Copy(_) => self,
+        }
+    }
+}
+
+impl ConsumerView {
+    /// The name in the log of a consumer as this region sees it.
+    pub fn stored(&self, consumer: Consumer) -> Consumer {
+        consumer.renamed(self.own, self.native)
+    }
+
+    pub fn marks(&self, stored: &Marks) -> Marks {
+        let cursors =
+            stored.cursors.iter().map(|(it, at)| (it.renamed(self.native, self.own), *at));
+        let birth = stored.birth.filter(|_| self.had_parent);
+        Marks { cursors: cursors.collect(), birth, ..stored.clone() }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use meridian_base::Position;
+
+    #[test]
+    fn every_region_finds_its_own_cursors_in_the_stored_marks() {
+        let regions = [RegionId::new(1), RegionId::new(2), RegionId { number: 1, incarnation: 1 }];
+        let views = regions.map(|own| ConsumerView { own, native: regions[0], had_parent: false });
+        let kinds = [Consumer::Stream, Consumer::Archive, Consumer::Backup];
+        let all = || (0..).zip(views.iter().flat_map(|view| kinds.map(|kind| (view, kind))));
+        let cursors = all().map(|(at, (view, kind))| (view.stored(kind), Position(at))).collect();
+        let marks = Marks::decode(&Marks { cursors, ..Marks::default() }.encode()).unwrap();
+        for (at, (view, kind)) in all() {
+            let seen = view.marks(&marks).cursors;
+            assert_eq!((seen.len(), seen[&kind]), (9, Position(at)));
+            assert!(seen.iter().all(|(name, at)| marks.cursors[&view.stored(*name)] == *at));
+        }
+    }
+}

@@ -1,0 +1,118 @@
+//! Appends entries in a group that spans regions. Requests do not wait for earlier responses, so a write costs one
+//! round trip however busy the group is.
+//!
+//! # Invariants
+//!
+//! - openraft receives the responses in the order of the requests.
+//! - Only the first request of a stream can report a conflict. A later one may merely have overtaken its predecessor,
+//!   and openraft would conclude that the member has lost acknowledged entries.
+//! - Responses prove nothing about when the member followed this leader. They keep the lease, but reads never rely
+//!   on them ([`crate::wide_area`]).
+
+use super::adaptive_timeout::AdaptiveTimeout;
+use super::{Appended, Links, Network, SendError, call, odd_answer, rpc_error};
+use crate::codec::{Request, Response, encode_request};
+use crate::types::{Config, LogId, Vote};
+use crate::{Timing, rt};
+use bytes::Bytes;
+use futures_util::{Stream, StreamExt};
+use meridian_base::{GroupId, NodeId};
+use openraft::errors::RPCError;
+use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, StreamAppendResult};
+use std::sync::{Arc, Mutex, MutexGuard};
+
+/// Requests to one member that await their responses.
+const WINDOW: usize = 32;
+
+type Append = AppendEntriesRequest<Config>;
+
+pub(super) struct Pipeline {
+    group: GroupId,
+    to: NodeId,
+    network: Arc<dyn Network>,
+    timing: Timing,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    timeout: AdaptiveTimeout,
+    /// The last request without entries that the member accepted, and when the response arrived.
+    accepted: Option<((Vote, Option<LogId>), rt::Instant)>,
+}
+
+impl Pipeline {
+    pub(super) fn new(links: &Links, to: NodeId) -> Arc<Pipeline> {
+        let (network, state) = (Arc::clone(&links.network), Mutex::default());
+        Arc::new(Pipeline { group: links.group, to, network, timing: links.timing, state })
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().expect("no holder panics")
+    }
+
+    pub(super) fn append(
+        self: Arc<Self>,
+        requests: impl Stream<Item = Append> + Send + 'static,
+    ) -> Appended<'static> {
+        let send = move |(number, rpc)| Arc::clone(&self).send(rpc, number == 0);
+        Box::pin(requests.enumerate().map(send).buffered(WINDOW))
+    }
+
+    async fn send(
+        self: Arc<Self>,
+        rpc: Append,
+        is_first: bool,
+    ) -> Result<StreamAppendResult<Config>, RPCError<Config>> {
+        let previous = rpc.prev_log_id;
+        let last = rpc.entries.last().map(|entry| entry.log_id).or(previous);
+        let response = match is_first {
+            true if rpc.entries.is_empty() => self.heartbeat(rpc).await,
+            true => self.call(Request::Append(rpc)).await,
+            false => self.call(Request::Pipelined(rpc)).await,
+        };
+        match response.map_err(rpc_error)? {
+            Response::Append(AppendEntriesResponse::Conflict) if !is_first => {
+                Err(rpc_error(SendError::NoAnswer("the preceding entries did not arrive".into())))
+            }
+            Response::Append(response) => Ok(response.into_stream_result(previous, last)),
+            Response::Vote(_) | Response::Transfer(_) | Response::ReadIndex(..) => {
+                Err(odd_answer())
+            }
+        }
+    }
+
+    async fn call(&self, request: Request) -> Result<Response, SendError> {
+        let message = Bytes::from(encode_request(&request));
+        let (bytes, began) = (message.len(), rt::now());
+        let timeout = self.state().timeout.timeout(bytes) + self.timing.lease();
+        let response = call(self.network.as_ref(), self.to, self.group, message, timeout).await;
+        self.state().timeout.learn(bytes, began.elapsed(), response.is_ok());
+        response
+    }
+
+    /// openraft abandons a heartbeat after one interval. If the round trip grows beyond that, the late response to an
+    /// equal heartbeat stands in, or an idle leader would lose its lease for good.
+    async fn heartbeat(self: Arc<Self>, rpc: Append) -> Result<Response, SendError> {
+        let (key, pipeline) = ((rpc.vote, rpc.prev_log_id), Arc::clone(&self));
+        let mut sent = rt::spawn(async move {
+            let response = pipeline.call(Request::Append(rpc)).await;
+            if matches!(response, Ok(Response::Append(AppendEntriesResponse::Success))) {
+                pipeline.state().accepted = Some((key, rt::now()));
+            }
+            response
+        });
+        let interval = self.timing.heartbeat();
+        let is_accepted = || {
+            self.state()
+                .accepted
+                .is_some_and(|(known, at)| known == key && at.elapsed() < interval * 3 / 2)
+        };
+        let response = match rt::timeout(interval * 3 / 4, &mut sent).await {
+            Ok(response) => response,
+            Err(_) if is_accepted() => return Ok(Response::Append(AppendEntriesResponse::Success)),
+            Err(_) => sent.await,
+        };
+        response.map_err(|error| SendError::NoAnswer(error.to_string()))?
+    }
+}

@@ -1,0 +1,149 @@
+//! Item requests to a strong table. They go to any voter in the client's region, which serves reads itself and
+//! forwards writes to the leader.
+//!
+//! # Invariants
+//!
+//! - A write is forwarded at most once, and is not sent to a node that is known to be silent.
+//! - A node that reaches no majority of the voters refuses writes and strong reads before it attempts them.
+//! - A witness evaluates no write, because it does not know the table's indexes.
+//!
+//! Tested by `cluster_tests/strong` of `meridian-node`.
+
+use super::{CALL_TIMEOUT, Items, on_replica};
+use crate::messages::items::{Destination, ItemAnswer, ItemRequest, decode_answer, encode_request};
+use crate::partitions::hosting::HostedPartition;
+use crate::partitions::strong::StrongReplica;
+use crate::refused::Refused;
+use bytes::Bytes;
+use meridian_base::{NodeId, PartitionId, Position};
+use meridian_control::region::PartitionRecord;
+use meridian_partition::transact::Transact;
+
+use meridian_transport::{CallError, Kind};
+
+type Answer = Result<ItemAnswer, Refused>;
+
+/// Whether a request belongs to a feature that strong tables lack. Its sender has an outdated catalog. A transaction
+/// that such a refusal has cancelled must still be able to record its abort.
+fn is_unsupported(request: &ItemRequest) -> bool {
+    match request {
+        ItemRequest::Transact(step) => matches!(
+            **step,
+            Transact::Single(..)
+                | Transact::SingleRecorded(..)
+                | Transact::Prepare(..)
+                | Transact::PrepareRecorded(..)
+        ),
+        ItemRequest::Replicate(..) | ItemRequest::IndexBatch(_) | ItemRequest::Stamped(_) => true,
+        ItemRequest::Write(_)
+        | ItemRequest::Get(..)
+        | ItemRequest::Page(..)
+        | ItemRequest::Changes(..)
+        | ItemRequest::Token(_)
+        | ItemRequest::Lease(_) => false,
+    }
+}
+
+impl Items {
+    /// This node first if it is a voter, and another voter of the region with each failed attempt.
+    pub(super) fn local_voter(&self, partition: &PartitionRecord, attempts: usize) -> NodeId {
+        let voters = &partition.replicas.voters;
+        let leader = self.hosting.partition(partition.id).and_then(|hosted| hosted.group.leader());
+        let own = voters.iter().position(|voter| *voter == self.node);
+        let first = own.or_else(|| voters.iter().position(|voter| Some(*voter) == leader));
+        let first = first.unwrap_or(usize::from(self.node.0.to_le_bytes()[0]));
+        voters.get((first + attempts) % voters.len().max(1)).copied().unwrap_or(self.node)
+    }
+
+    /// The position that a sender's later reads must reflect. A replica that forwarded a write may not have it yet.
+    pub(super) fn position_of(&self, hosted: &HostedPartition) -> Position {
+        let forwarded = hosted.strong.as_ref().and_then(|_| {
+            self.written.lock().expect("no holder panics").get(&hosted.spec.partition).copied()
+        });
+        hosted.replica.end().max(forwarded.unwrap_or_default())
+    }
+
+    pub(super) async fn serve_strong(
+        &self,
+        hosted: &HostedPartition,
+        strong: &StrongReplica,
+        request: &ItemRequest,
+    ) -> Answer {
+        let id = hosted.spec.partition;
+        match request {
+            _ if is_unsupported(request) => Err(Refused::Retry),
+            ItemRequest::Get(_, false) | ItemRequest::Page(_, false) => {
+                on_replica(hosted, request).await
+            }
+            ItemRequest::Token(_) | ItemRequest::Lease(_) if !self.keeps_buckets(id, strong) => {
+                Err(Refused::Retry)
+            }
+            ItemRequest::Token(used) => Ok(ItemAnswer::Token(self.tokens.note(id, used))),
+            ItemRequest::Lease(lease) => Ok(ItemAnswer::Leased(self.buckets.give(id, *lease))),
+            _ if !strong.reaches_quorum() => Err(Refused::NoQuorum),
+            _ if request.reads() => {
+                let read = strong.unless(|| !strong.reaches_quorum(), on_replica(hosted, request));
+                read.await.unwrap_or(Err(Refused::Retry))
+            }
+            _ => match self.write_strong(hosted, strong, request).await {
+                // A hint would name a node of another region.
+                Err(Refused::NotLeader { .. }) => Err(Refused::Retry),
+                answer => answer,
+            },
+        }
+    }
+
+    /// Throughput limits are regional, so the first live voter of each region keeps their buckets.
+    fn keeps_buckets(&self, id: PartitionId, strong: &StrongReplica) -> bool {
+        let catalog = self.catalog();
+        let mut voters = catalog.partition(id).into_iter().flat_map(|it| &it.replicas.voters);
+        voters.find(|voter| strong.hears(**voter)).is_none_or(|first| *first == self.node)
+    }
+
+    async fn write_strong(
+        &self,
+        hosted: &HostedPartition,
+        strong: &StrongReplica,
+        request: &ItemRequest,
+    ) -> Answer {
+        let (id, region) = (hosted.spec.partition, hosted.spec.region.number);
+        let leader = strong.live_leader().ok_or(Refused::Retry)?;
+        if leader == self.node {
+            return self.serve_as_leader(id, region, request).await.0;
+        }
+        let message = Bytes::from(encode_request(Destination::Leader(id, region), request));
+        let call =
+            self.peers.call(leader, Kind::Item, message, CALL_TIMEOUT + 2 * strong.round_trip);
+        match strong.unless(|| !strong.hears(leader), call).await {
+            Some(Ok(bytes)) => {
+                let answered = decode_answer(&bytes).map_err(|_| Refused::Unknown)?;
+                self.note_written(id, answered.position);
+                answered.answer
+            }
+            Some(Err(CallError::NotSent | CallError::Refused(_))) => Err(Refused::Retry),
+            Some(Err(CallError::Unknown)) | None => Err(Refused::Unknown),
+        }
+    }
+
+    /// Runs a write from the region with the given number, if this node leads the partition.
+    pub(super) async fn serve_as_leader(
+        &self,
+        id: PartitionId,
+        region: u16,
+        request: &ItemRequest,
+    ) -> (Answer, Position) {
+        let hosted = self.hosting.partition(id).filter(|hosted| hosted.group.leading().is_some());
+        let strong = hosted.as_ref().and_then(|hosted| Some((hosted, hosted.strong.as_ref()?)));
+        let Some((hosted, strong)) = strong.filter(|(_, it)| !it.is_witness && it.reaches_quorum())
+        else {
+            return (Err(Refused::Retry), Position(0));
+        };
+        if self.disk_space.refuses() {
+            return (Err(Refused::ShortOfDisk), Position(0));
+        }
+        hosted.load.note(request);
+        strong.note_write(region);
+        let written = strong.unless(|| !strong.reaches_quorum(), on_replica(hosted, request)).await;
+        (written.unwrap_or(Err(Refused::Unknown)), hosted.replica.end())
+    }
+}
