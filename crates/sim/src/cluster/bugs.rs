@@ -22,6 +22,16 @@ pub struct Bug {
     split_table: Option<&'static str>,
     /// Whether the seed must set an RPO limit. Otherwise it must not, because a limit reduces the writes under faults.
     is_bounded: bool,
+    /// What the seed's strong table must be like; without this, the seed must have none.
+    strong: Option<Strong>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Strong {
+    /// It keeps its mode.
+    Steady,
+    /// The operator converts it back and forth.
+    Changing,
 }
 
 pub const BUGS: &[Bug] = &[
@@ -71,10 +81,43 @@ pub const BUGS: &[Bug] = &[
         .bounded()
         .violating("rpo-stop"),
     bug("rpo-without-grace", Planted::RpoWithoutGrace, &[]).bounded().violating("rpo-availability"),
+    bug(
+        "strong-read-without-quorum",
+        Planted::StrongReadWithoutQuorum,
+        &[Event::RegionOutage, Event::NodeIsolated],
+    )
+    .strong(Strong::Steady)
+    .violating("linearizable"),
+    bug("strong-read-at-applied", Planted::StrongReadAtApplied, &[Event::Pause])
+        .strong(Strong::Steady)
+        .violating("linearizable"),
+    bug("strong-read-before-apply", Planted::StrongReadBeforeApply, &[])
+        .strong(Strong::Steady)
+        .violating("linearizable"),
+    bug("strong-second-group", Planted::StrongSecondGroup, &[]).strong(Strong::Changing),
+    bug("strong-voters-replaced", Planted::StrongVotersReplaced, &[]).strong(Strong::Steady),
+    bug("strong-ended-without-proof", Planted::StrongEndedWithoutProof, &[])
+        .strong(Strong::Changing),
+    bug(
+        "strong-shared-cursors",
+        Planted::StrongSharedCursors,
+        &[Event::Restore, Event::RegionOutage],
+    )
+    .strong(Strong::Steady),
+    bug("strong-closed-by-clock", Planted::StrongClosedByClock, &[Event::Restore])
+        .strong(Strong::Steady)
+        .violating("restore"),
+    bug(
+        "strong-regional-rollback-check",
+        Planted::StrongRegionalRollbackCheck,
+        &[Event::RegionDestroyed, Event::RegionRolledBack],
+    )
+    .strong(Strong::Steady)
+    .violating("loss-reported"),
 ];
 
 const fn bug(name: &'static str, planted: Planted, needs: &'static [Event]) -> Bug {
-    Bug { name, planted, property: None, needs, split_table: None, is_bounded: false }
+    Bug { name, planted, property: None, needs, split_table: None, is_bounded: false, strong: None }
 }
 
 impl Bug {
@@ -88,6 +131,10 @@ impl Bug {
 
     const fn bounded(self) -> Bug {
         Bug { is_bounded: true, ..self }
+    }
+
+    const fn strong(self, strong: Strong) -> Bug {
+        Bug { strong: Some(strong), ..self }
     }
 
     pub fn named(name: &str) -> Option<Bug> {
@@ -105,11 +152,14 @@ impl Bug {
             let needs_sleep = self.is_bounded || self.planted == Planted::EarlySleepingTimestamp;
             let sleeps = plan.idle_before_sleep.is_some() || !needs_sleep;
             let split_table = plan.enables(Event::PartitionSplit).then_some(plan.split_table);
+            let strong = plan
+                .strong
+                .map(|it| if it.changes_mode { Strong::Changing } else { Strong::Steady });
             sleeps
                 && plan.nodes.iter().sum::<usize>() == 5
                 && plan.splits == Default::default()
                 && plan.rpo_limit.is_some() == self.is_bounded
-                && plan.strong.is_none()
+                && strong == self.strong
                 && split_table == self.split_table
                 && self.needs.iter().all(|event| plan.enables(*event))
         };

@@ -17,7 +17,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 /// The documented running time that a rollback must discard to be detected, and time for the report to arrive.
-const ROLLBACK_MIN: Duration = Duration::from_millis(5_500);
+pub const ROLLBACK_MIN: Duration = Duration::from_millis(5_500);
 
 const ACTIONS: [Event; 6] = [
     Event::LogLost,

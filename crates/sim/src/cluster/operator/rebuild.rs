@@ -2,10 +2,11 @@
 //! `docs/operations/new-region.md`.
 //!
 //! It also checks the property `loss-reported`: a region that has lost the logs of a majority of its
-//! nodes is beyond the fault tolerance, and must say so instead of serving incomplete data.
+//! nodes is beyond the fault tolerance, and must say so instead of serving incomplete data. Neither may a region vote in a strong
+//! table after all its disks were rolled back.
 
 use crate::cluster::hosts::host::Host;
-use crate::cluster::operator::nodes::lose_log;
+use crate::cluster::operator::nodes::{ROLLBACK_MIN, lose_log};
 use crate::cluster::operator::session::Session;
 use crate::cluster::plan::{REGIONS, Site};
 use crate::cluster::record::event::Event;
@@ -14,6 +15,7 @@ use crate::cluster::workload::tables::{COLD, ITEMS};
 use meridian_api::admin::AdminCall;
 use meridian_base::NodeId;
 use meridian_control::global::RegionStatus;
+use meridian_raft::rt;
 use std::sync::Arc;
 
 pub async fn destroy_and_rebuild(operator: &mut Session, region: usize) {
@@ -23,7 +25,10 @@ pub async fn destroy_and_rebuild(operator: &mut Session, region: usize) {
     let (name, old) = (REGIONS[region].to_owned(), world.hosts_of(region));
     world.changes.destroy(old[0].site);
     world.ever_lost.lock().expect("no holder panics").insert(region);
-    if old.len() > 1 && world.plan.enables(Event::MajorityOfLogsLost) {
+    let stays_strong = world.plan.strong.is_some_and(|plan| !plan.changes_mode);
+    if stays_strong && world.plan.enables(Event::RegionRolledBack) {
+        roll_back(operator, &old).await;
+    } else if old.len() > 1 && world.plan.enables(Event::MajorityOfLogsLost) {
         lose_majority(operator, &old[1..]).await;
     }
     world.journal.event(Event::RegionDestroyed, &name);
@@ -79,6 +84,27 @@ async fn return_if_lost(operator: &mut Session, region: usize, new: &[NodeId]) {
     if is_lost && world.hosts().iter().any(has_joined) {
         // The caller tries again.
         let _ = operator.fail_back(region).await;
+    }
+}
+
+/// Restores all disks of a region from snapshots, which only the voters in other regions can detect.
+async fn roll_back(operator: &mut Session, hosts: &[Arc<Host>]) {
+    let world = Arc::clone(&operator.world);
+    let snapshots: Vec<_> = hosts.iter().map(|host| host.disks().snapshot()).collect();
+    let _calm = world.calm.write().await;
+    operator.await_redundancy().await;
+    rt::sleep(ROLLBACK_MIN).await;
+    world.journal.event(Event::RegionRolledBack, hosts[0].site);
+    for (host, snapshot) in hosts.iter().zip(snapshots) {
+        host.swap_disks(snapshot);
+        world.journal.excuse_for(host.id.0, 2 * ROLLBACK_MIN);
+    }
+    rt::sleep(ROLLBACK_MIN).await;
+    for host in hosts {
+        if host.node().is_some_and(|node| node.identity_file.loss().is_none()) {
+            let detail = format!("node {} runs although its region was rolled back", host.id);
+            world.journal.violation("loss-reported", detail);
+        }
     }
 }
 

@@ -61,6 +61,7 @@ events! {
         DiskEmptied
         RegionDestroyed
         MajorityOfLogsLost
+        RegionRolledBack
     }
     Action {
         Evacuation
