@@ -155,7 +155,9 @@ impl Bug {
             let strong = plan
                 .strong
                 .map(|it| if it.changes_mode { Strong::Changing } else { Strong::Steady });
+            let needs_skew = self.planted == Planted::StrongClosedByClock;
             sleeps
+                && (!needs_skew || !plan.clock_lead(1).is_zero())
                 && plan.nodes.iter().sum::<usize>() == 5
                 && plan.splits == Default::default()
                 && plan.rpo_limit.is_some() == self.is_bounded

@@ -16,6 +16,8 @@ use xxhash_rust::xxh64::xxh64;
 pub const REGIONS: [&str; 3] = ["ap-sim-1", "eu-sim-1", "us-sim-1"];
 /// Wall clocks are off by at most this, so that any two are within the documented 250 ms.
 pub const CLOCK_OFFSET_MS_MAX: u64 = 100;
+/// With those offsets, no region is further from the median than the 500 ms at which it would correct its clocks.
+const REGION_CLOCK_STEP_MS: u64 = 250;
 
 /// A region until it is rebuilt without its data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -74,13 +76,16 @@ pub struct StrongPlan {
     /// The operator converts it back and forth.
     pub changes_mode: bool,
     pub starts_regional: bool,
+    /// The clocks of the regions differ by more than those within a region may.
+    pub has_regional_clocks: bool,
 }
 
 impl StrongPlan {
     fn draw(home: usize, dice: &mut Dice) -> StrongPlan {
         let witness = dice.chance(500).then(|| (home + 1 + dice.place(2)) % REGIONS.len());
         let changes_mode = dice.chance(400);
-        StrongPlan { witness, changes_mode, starts_regional: changes_mode && dice.chance(500) }
+        let starts_regional = changes_mode && dice.chance(500);
+        StrongPlan { witness, changes_mode, starts_regional, has_regional_clocks: dice.chance(300) }
     }
 
     /// The regions that serve it while it is strong.
@@ -131,6 +136,13 @@ impl Plan {
             strong: dice.chance(400).then(|| StrongPlan::draw(home, &mut dice)),
             enabled,
         }
+    }
+
+    /// How far the clocks of a region are ahead. An RPO limit is checked in true time, which excludes that.
+    pub fn clock_lead(&self, region: usize) -> Duration {
+        let differ =
+            self.rpo_limit.is_none() && self.strong.is_some_and(|it| it.has_regional_clocks);
+        Duration::from_millis(if differ { REGION_CLOCK_STEP_MS * region as u64 } else { 0 })
     }
 
     pub fn enables(&self, event: Event) -> bool {

@@ -63,8 +63,8 @@ impl Host {
         surroundings: Arc<Surroundings>,
     ) -> Host {
         let mut dice = Dice::new(surroundings.plan.seed, 100 + id.0);
-        let clock =
-            Arc::new(SimClock::since(surroundings.started, dice.around_zero(CLOCK_OFFSET_MS_MAX)));
+        let started = surroundings.started - surroundings.plan.clock_lead(site.region);
+        let clock = Arc::new(SimClock::since(started, dice.around_zero(CLOCK_OFFSET_MS_MAX)));
         let state = Mutex::new(State {
             disks: Disks::empty(),
             life: None,
