@@ -26,7 +26,7 @@ use proptest::prelude::*;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
 
-fn check<T: Stored + PartialEq + Debug>(file: &str, sample: &[u8], values: &[T]) {
+pub(crate) fn check<T: Stored + PartialEq + Debug>(file: &str, sample: &[u8], values: &[T]) {
     let lines: Vec<&[u8]> = sample.split(|byte| *byte == b'\n').filter(|l| !l.is_empty()).collect();
     assert_eq!(lines.len(), values.len(), "{file}");
     for (line, value) in lines.into_iter().zip(values) {

@@ -5,8 +5,9 @@ use crate::feature_level::FeatureLevel;
 use crate::global::tests::{Cluster, REGIONS};
 use crate::global::{self, StrongChange};
 use crate::region::tests::{Region, definition};
-use crate::region::{self, Refusal};
-use crate::strong::{Phase, Strong, StrongPartition};
+use crate::region::{self, Refusal, StrongCommand};
+use crate::strong::{Phase, Strong, StrongPartition, Witness};
+use crate::tests::check;
 use crate::table::ReplicaStatus;
 use meridian_base::RegionId;
 
@@ -133,4 +134,29 @@ fn the_keeper_becomes_regional_and_the_record_goes_with_the_last_other_region() 
     joiner.global.done(global::Command::RemoveNode { node, replaced_by: None });
     joiner.run(&Ripe::default());
     assert_eq!((joiner.phase(), &joiner.local().global), (None, &None));
+}
+
+#[test]
+fn the_commands_match_their_samples() {
+    let region = || REGIONS[1].to_owned();
+    let ended = StrongChange::Advance(Phase::Ended { keeper: region() });
+    let changes = [
+        record(),
+        StrongChange::Partitions(Vec::new()),
+        StrongChange::Joined { region: region() },
+        StrongChange::Failed { region: region() },
+        ending(1),
+        ended,
+        StrongChange::Left { region: region() },
+    ];
+    let sample = include_bytes!("../../samples/strong-global-commands-1.bin");
+    let mut global = Joiner::new().local().global.clone().unwrap();
+    global.strong.as_mut().unwrap().witness = Some(Witness { region: "w".to_owned(), status: ReplicaStatus::Active });
+    let (name, definition, global) = ("orders".to_owned(), Box::new(definition()), Box::new(global));
+    let join = StrongCommand::Join { name, table: ORDERS, definition, global, created_ms: 5 };
+    let commands = [join, StrongCommand::Leave { table: ORDERS, since_ms: 1 }].map(region::Command::Strong);
+    /*GEN*/ { use crate::Stored; std::fs::write("samples/strong-global-commands-1.bin", changes.clone().map(|c| [command(c).encode(), vec![10]].concat()).concat()).unwrap(); std::fs::write("samples/strong-region-commands-1.bin", commands.clone().map(|c| [c.encode(), vec![10]].concat()).concat()).unwrap(); } /*END*/
+    check("strong-global-commands-1", sample, &changes.map(command));
+    let sample = include_bytes!("../../samples/strong-region-commands-1.bin");
+    check("strong-region-commands-1", sample, &commands);
 }

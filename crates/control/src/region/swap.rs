@@ -43,7 +43,7 @@ impl RegionState {
     /// A table whose name may go to another: nothing is under way that knows it by its name, here or
     /// in another region.
     fn swappable(&self, name: &str) -> Result<&TableRecord, Refusal> {
-        let table = self.tables.get(name).filter(|table| table.index_of.is_none());
+        let table = self.tables.get(name).filter(|table| table.is_visible());
         let table = table.ok_or(Refusal::TableNotFound)?;
         match table.status {
             TableStatus::Active => {}

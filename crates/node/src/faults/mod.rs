@@ -49,7 +49,10 @@ impl Node {
             return Err(AdminError::Invalid(format!("the cluster has no region {}", fault.target)));
         }
         let global = self.control.global_state();
-        match tables.iter().find(|name| global.tables().get(*name).is_none()) {
+        if let Some((name, ..)) = global.strong_tables().find(|(name, ..)| tables.contains(name)) {
+return Err(AdminError::Invalid(format!("{name} is a strong table, whose replication cannot be paused; use the fault `isolate`")));
+}
+match tables.iter().find(|name| global.tables().get(*name).is_none()) {
             Some(name) => Err(AdminError::Invalid(format!("there is no global table {name}"))),
             None => Ok(()),
         }

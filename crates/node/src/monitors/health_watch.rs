@@ -56,7 +56,7 @@ fn show(node: &NodeContext, state: &RegionState) {
     let learners = state.partitions().values().flat_map(|record| &record.replicas.learners);
     let incoming = learners.filter(|learner| learner.node == node.id());
     metrics::gauge!("meridian_replicas_incoming").set(incoming.count() as f64);
-    let tables = state.tables().values().filter(|table| table.index_of.is_none());
+    let tables = state.tables().values().filter(|table| table.is_visible());
     metrics::gauge!("meridian_tables").set(tables.count() as f64);
     for (name, region) in node.control.global_state().regions() {
         let is_lost = region.status == RegionStatus::Lost;

@@ -89,7 +89,7 @@ impl Replication {
         let tables = state.tables().values().filter(|table| {
             let is_there =
                 table.global.as_ref().is_some_and(|all| all.statuses().any(|(it, _)| it == region));
-            table.index_of.is_none() && table.created_ms >= known.since_ms && !is_there
+            table.is_visible() && table.created_ms >= known.since_ms && !is_there
         });
         tables.map(|table| table.name.clone()).collect()
     }
