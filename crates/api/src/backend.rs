@@ -221,6 +221,11 @@ pub trait Backend: Send + Sync {
     /// Begins to undo that conversion. This region keeps the table.
     async fn make_regional(&self, name: &str) -> Result<Arc<TableRecord>, ChangeError>;
 
+    /// Whether a strong table has lost its majority for good, so that it cannot be made regional before it is deleted.
+    fn has_lost_quorum(&self, _table: &TableRecord) -> bool {
+        false
+    }
+
     /// Returns the names of the keys that `KMSMasterKeyId` chooses among.
     fn key_names(&self) -> Vec<String> {
         Vec::new()

@@ -3,7 +3,7 @@
 //!
 //! # Invariants
 //!
-//! - The phase of a conversion only advances, in the global state and in every catalog.
+//! - The phase of a conversion only advances, in the global state and in every catalog, until the next round.
 //! - A change of voters never gives one region the majority of a group in which no region had it.
 //!
 //! Tested below and by `planner/strong_tests.rs`.
@@ -37,6 +37,8 @@ pub struct Strong {
     /// In the order of their ranges; empty until all partitions of the home region have cluster-wide ids.
     pub partitions: Vec<StrongPartition>,
     pub phase: Phase,
+    /// How often the phase has returned to `Shared`, because the keeper was removed before the reversal ended.
+    pub round: u32,
 }
 
 /// A region that votes and stores every item, but serves no clients.
@@ -62,6 +64,8 @@ pub enum Phase {
     Ending { keeper: String },
     /// Every group has committed a membership within that region, so the others may delete their replicas.
     Ended { keeper: String },
+    /// A group has lost its majority for good, and a client has deleted the table. No region keeps it.
+    Abandoned,
 }
 
 impl Phase {
@@ -69,20 +73,20 @@ impl Phase {
     pub fn follows(&self, earlier: &Phase) -> bool {
         match earlier {
             Phase::Shared => true,
-            Phase::Ending { keeper } => self.keeper() == Some(keeper),
-            Phase::Ended { .. } => self == earlier,
+            Phase::Ending { keeper } => self.keeper() == Some(keeper) || *self == Phase::Abandoned,
+            Phase::Ended { .. } | Phase::Abandoned => self == earlier,
         }
     }
 
     pub fn keeper(&self) -> Option<&str> {
         match self {
-            Phase::Shared => None,
+            Phase::Shared | Phase::Abandoned => None,
             Phase::Ending { keeper } | Phase::Ended { keeper } => Some(keeper),
         }
     }
 
     pub fn is_ended(&self) -> bool {
-        matches!(self, Phase::Ended { .. })
+        matches!(self, Phase::Ended { .. } | Phase::Abandoned)
     }
 }
 
@@ -93,7 +97,13 @@ impl Strong {
 
     /// Whether a region that takes part may still add members to the groups.
     pub fn admits(&self, region: &str) -> bool {
-        self.phase.keeper().is_none_or(|keeper| keeper == region)
+        self.phase == Phase::Shared || self.phase.keeper() == Some(region)
+    }
+
+    /// Whether this state of a conversion is `earlier` or can follow it.
+    pub fn follows(&self, earlier: &Strong) -> bool {
+        self.round > earlier.round
+            || self.round == earlier.round && self.phase.follows(&earlier.phase)
     }
 
     /// The name of the table in a region's catalog.

@@ -207,6 +207,10 @@ impl Backend for Node {
         Ok(with_status(&*self.record(name)?, TableStatus::Updating))
     }
 
+    fn has_lost_quorum(&self, table: &TableRecord) -> bool {
+        self.replication.has_lost_quorum(table)
+    }
+
     fn key_names(&self) -> Vec<String> {
         self.table_keys.names().to_vec()
     }
@@ -314,6 +318,10 @@ impl Backend for Node {
 
     async fn delete_table(&self, name: &str) -> Result<Arc<TableRecord>, ChangeError> {
         let table = self.record(name)?;
+        if self.has_lost_quorum(&table) {
+            self.replication.abandon(&table).await?;
+            return Ok(with_status(&table, TableStatus::Deleting));
+        }
         self.replication.check_not_strong(name, &table)?;
         self.replication.confirm_replicas(name, table.id).await?;
         if self.replication.has_replicas(name, table.id) {

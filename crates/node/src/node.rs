@@ -70,7 +70,7 @@ pub struct Node {
     pub(crate) join_obstacle: Mutex<Option<String>>,
     pub(crate) region_freshness: FreshnessCell,
     pub(crate) global_freshness: FreshnessCell,
-    /// Set when another process turns out to run as this node: why this one ends.
+    /// Set when another process turns out to run as this node, or to have run ahead of its data: why this one ends.
     pub(crate) duplicate: OnceLock<String>,
     /// Locked while `cluster init` sends the bootstrap record; true after an attempt that did not finish.
     pub(crate) is_init_unfinished: tokio::sync::Mutex<bool>,

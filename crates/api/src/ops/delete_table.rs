@@ -17,8 +17,10 @@ pub async fn run(
 ) -> Result<Vec<u8>, ApiError> {
     let name = table_lookup::take_name(&mut fields);
     let known = backend.table(&name).ok_or_else(|| table_not_found(&name))?;
-    in_use::check_delete(&known)?;
-    strong::check_delete(&known)?;
+    if !backend.has_lost_quorum(&known) {
+        in_use::check_delete(&known)?;
+        strong::check_delete(&known)?;
+    }
     let deleted = backend.delete_table(&name).await;
     let table = deleted.map_err(|error| match error {
         // Its only other replicas are not filled yet.

@@ -115,6 +115,7 @@ impl GlobalState {
     /// Stores a record, or removes it once only the keeper is left. A region without nodes has no copy: it leaves a
     /// table whose conversion was undone, and joins any other again if it is rebuilt.
     fn store_strong(&mut self, name: &str, mut table: GlobalTable) -> Done {
+        table.cancel_reversal_if(|keeper| self.nodes_of(keeper).next().is_none());
         let snapshot = table.snapshot();
         let Some(phase) = snapshot.strong.as_ref().map(|strong| &strong.phase) else {
             return Done::Changed;
@@ -170,6 +171,16 @@ impl GlobalTable {
         }
     }
 
+    /// Lets the remaining regions serve again. A group that has already left them has no majority there.
+    fn cancel_reversal_if(&mut self, is_removed: impl Fn(&str) -> bool) {
+        let before = self.snapshot();
+        let is_stuck =
+            |it: &&mut Strong| matches!(&it.phase, Phase::Ending { keeper } if is_removed(keeper));
+        let Some(strong) = self.strong.as_mut().filter(is_stuck) else { return };
+        (strong.phase, strong.round) = (Phase::Shared, strong.round.saturating_add(1));
+        before.statuses().for_each(|(region, _)| self.set_status(region, ReplicaStatus::Creating));
+    }
+
     fn drop_region(&mut self, region: &str) {
         self.replicas.remove(region);
         self.definition.drop_replica(region);
@@ -192,12 +203,15 @@ impl GlobalTable {
                 self.end_creating(region, ReplicaStatus::CreationFailed);
             }
             StrongChange::Advance(phase) => {
-                let keeper = phase.keeper().filter(|keeper| self.replicas.contains_key(*keeper));
-                let keeper = keeper.filter(|_| phase.follows(&strong.phase));
-                let keeper = keeper.ok_or(Refusal::Strong)?;
+                let keeper = phase.keeper();
+                let is_valid =
+                    keeper.map_or(*phase == Phase::Abandoned, |it| self.replicas.contains_key(it));
+                if !is_valid || !phase.follows(&strong.phase) {
+                    return Err(Refusal::Strong);
+                }
                 strong.phase = phase.clone();
                 for (region, _) in before.statuses() {
-                    let stays = region == keeper;
+                    let stays = Some(region) == keeper;
                     let status =
                         if stays { ReplicaStatus::Active } else { ReplicaStatus::Deleting };
                     self.set_status(region, status);

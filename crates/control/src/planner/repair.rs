@@ -106,6 +106,14 @@ impl Repair<'_, '_> {
         if partition.observed.configs.len() > 1 {
             return self.change_voters(partition, partition.voters.clone());
         }
+        let is_held = |node: &NodeId| partition.record.replicas.holds(*node);
+        if partition.observed.span.is_some() && !partition.voters.iter().all(is_held) {
+            // The region was restored to a time before it had them. Empty replicas must not take their votes.
+            return self.change_voters(
+                partition,
+                partition.voters.iter().copied().filter(is_held).collect(),
+            );
+        }
         let recorded: BTreeSet<NodeId> = partition.record.replicas.voters.iter().copied().collect();
         if recorded != partition.voters {
             return Some(self.catch_record_up(partition));

@@ -13,7 +13,7 @@ use super::replicas::{ReplicaStep, Ripe, follow};
 use crate::global::{self, GlobalState, GlobalTable, StrongChange};
 use crate::region::{self, RegionState, StrongCommand, TableRecord};
 use crate::strong::{Phase, Strong, StrongPartition};
-use crate::table::{ReplicaStatus, TableStatus};
+use crate::table::{GlobalSnapshot, ReplicaStatus, TableStatus};
 
 pub(super) fn steps(
     global: &GlobalState,
@@ -84,7 +84,7 @@ impl Here<'_> {
         failed.filter(|_| self.status == ReplicaStatus::Creating)
     }
 
-    /// Whether another region has kept the table, and the groups have left this one.
+    /// Whether the table was abandoned, or its groups have left this region for another.
     fn is_left_behind(&self) -> bool {
         self.strong.phase.is_ended() && !self.strong.admits(self.state.name())
     }
@@ -129,9 +129,9 @@ impl Here<'_> {
         let Some(known) = known.filter(|known| known.since_ms == strong.since_ms) else {
             return self.with_other_copy(local);
         };
-        if !strong.phase.follows(&known.phase) {
+        if !strong.follows(known) {
             let advance = self.report(StrongChange::Advance(known.phase.clone()));
-            return advance.filter(|_| known.phase.follows(&strong.phase));
+            return advance.filter(|_| known.round == strong.round && known.follows(strong));
         }
         if self.is_left_behind() {
             let leave = StrongCommand::Leave { table: local.id, since_ms: strong.since_ms };
@@ -150,8 +150,16 @@ impl Here<'_> {
         if self.status == ReplicaStatus::Creating && has_ids && self.has_joined(local) {
             return self.report(StrongChange::Joined { region: self.region() });
         }
-        self.report_ended()
-            .filter(|_| strong.phase != Phase::Shared && ripe.regional.contains(&local.id))
+        let keeper = self.region();
+        if strong.phase != (Phase::Ending { keeper: keeper.clone() })
+            || !ripe.regional.contains(&local.id)
+        {
+            return None;
+        }
+        // The catalog comes first, because the global record may be gone as soon as it has this phase.
+        let ended = Some(Strong { phase: Phase::Ended { keeper }, ..strong.clone() });
+        let global = Some(GlobalSnapshot { strong: ended, ..self.table.snapshot() });
+        Some(ReplicaStep::Region(region::Command::SetGlobal { table: local.id, global }))
     }
 
     /// The region has the table, but not this conversion of it.

@@ -7,8 +7,8 @@ use crate::global::{self, StrongChange};
 use crate::region::tests::{Region, definition};
 use crate::region::{self, Refusal, StrongCommand};
 use crate::strong::{Phase, Strong, StrongPartition, Witness};
-use crate::tests::check;
 use crate::table::ReplicaStatus;
+use crate::tests::check;
 use meridian_base::RegionId;
 
 const ORDERS: TableId = TableId((1 << 48) | 1);
@@ -43,6 +43,7 @@ fn record() -> StrongChange {
         round_trip_ms: 60,
         partitions: vec![StrongPartition { id, range: KeyRange::full() }],
         phase: Phase::Shared,
+        round: 0,
     };
     let replicas = REGIONS.map(|region| (region.to_owned(), ReplicaStatus::Creating)).into();
     StrongChange::Record { definition: Box::new(definition()), replicas, strong: Box::new(strong) }
@@ -70,6 +71,11 @@ impl Joiner {
 
     fn local(&self) -> &TableRecord {
         self.region.state.table_by_id(ORDERS).unwrap()
+    }
+
+    fn remove(&mut self, region: usize) {
+        let (node, _) = self.global.state.nodes_of(REGIONS[region]).next().unwrap();
+        self.global.done(global::Command::RemoveNode { node, replaced_by: None });
     }
 
     fn phase(&self) -> Option<&Phase> {
@@ -130,10 +136,35 @@ fn the_keeper_becomes_regional_and_the_record_goes_with_the_last_other_region() 
     assert!(joiner.local().strong().is_none());
     joiner.global.done(command(StrongChange::Left { region: REGIONS[0].to_owned() }));
     assert!(joiner.phase().is_some());
-    let (node, _) = joiner.global.state.nodes_of(REGIONS[2]).next().unwrap();
-    joiner.global.done(global::Command::RemoveNode { node, replaced_by: None });
+    joiner.remove(2);
     joiner.run(&Ripe::default());
     assert_eq!((joiner.phase(), &joiner.local().global), (None, &None));
+}
+
+#[test]
+fn a_reversal_is_cancelled_if_its_keeper_is_removed_and_ends_without_other_regions() {
+    let mut joiner = Joiner::new();
+    joiner.global.done(command(ending(0)));
+    joiner.run(&Ripe::default());
+    joiner.remove(0);
+    joiner.run(&Ripe::default());
+    assert_eq!(joiner.local().strong().unwrap().phase, Phase::Shared);
+    joiner.remove(2);
+    joiner.global.done(command(ending(1)));
+    joiner.run(&Ripe { regional: [ORDERS].into(), ..Ripe::default() });
+    assert_eq!((joiner.phase(), &joiner.local().global), (None, &None));
+}
+
+#[test]
+fn an_abandoned_table_is_deleted_with_its_record() {
+    let mut joiner = Joiner::new();
+    joiner.remove(0);
+    joiner.remove(2);
+    joiner.global.done(command(StrongChange::Advance(Phase::Abandoned)));
+    joiner.run(&Ripe::default());
+    joiner.region.done(region::Command::TableGone { table: ORDERS });
+    joiner.run(&Ripe::default());
+    assert_eq!(joiner.phase(), None);
 }
 
 #[test]
@@ -147,15 +178,19 @@ fn the_commands_match_their_samples() {
         StrongChange::Failed { region: region() },
         ending(1),
         ended,
+        StrongChange::Advance(Phase::Abandoned),
         StrongChange::Left { region: region() },
     ];
     let sample = include_bytes!("../../samples/strong-global-commands-1.bin");
     let mut global = Joiner::new().local().global.clone().unwrap();
-    global.strong.as_mut().unwrap().witness = Some(Witness { region: "w".to_owned(), status: ReplicaStatus::Active });
-    let (name, definition, global) = ("orders".to_owned(), Box::new(definition()), Box::new(global));
+    global.strong.as_mut().unwrap().witness =
+        Some(Witness { region: "w".to_owned(), status: ReplicaStatus::Active });
+    let (name, definition, global) =
+        ("orders".to_owned(), Box::new(definition()), Box::new(global));
     let join = StrongCommand::Join { name, table: ORDERS, definition, global, created_ms: 5 };
-    let commands = [join, StrongCommand::Leave { table: ORDERS, since_ms: 1 }].map(region::Command::Strong);
-    /*GEN*/ { use crate::Stored; std::fs::write("samples/strong-global-commands-1.bin", changes.clone().map(|c| [command(c).encode(), vec![10]].concat()).concat()).unwrap(); std::fs::write("samples/strong-region-commands-1.bin", commands.clone().map(|c| [c.encode(), vec![10]].concat()).concat()).unwrap(); } /*END*/
+    let commands =
+        [join, StrongCommand::Leave { table: ORDERS, since_ms: 1 }].map(region::Command::Strong);
+
     check("strong-global-commands-1", sample, &changes.map(command));
     let sample = include_bytes!("../../samples/strong-region-commands-1.bin");
     check("strong-region-commands-1", sample, &commands);

@@ -63,9 +63,7 @@ impl TableRecord {
         };
         let next = next.and_then(|global| global.strong.as_ref());
         let fits = match next.filter(|next| next.since_ms == now.since_ms) {
-            Some(next) => {
-                next.phase.follows(&now.phase) && (!next.phase.is_ended() || next.admits(own))
-            }
+            Some(next) => next.follows(now) && (!next.phase.is_ended() || next.admits(own)),
             None => now.phase.is_ended(),
         };
         if fits { Ok(()) } else { Err(Refusal::Replicated) }

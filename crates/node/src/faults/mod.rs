@@ -50,9 +50,11 @@ impl Node {
         }
         let global = self.control.global_state();
         if let Some((name, ..)) = global.strong_tables().find(|(name, ..)| tables.contains(name)) {
-return Err(AdminError::Invalid(format!("{name} is a strong table, whose replication cannot be paused; use the fault `isolate`")));
-}
-match tables.iter().find(|name| global.tables().get(*name).is_none()) {
+            return Err(AdminError::Invalid(format!(
+                "{name} is a strong table, whose replication cannot be paused; use the fault `isolate`"
+            )));
+        }
+        match tables.iter().find(|name| global.tables().get(*name).is_none()) {
             Some(name) => Err(AdminError::Invalid(format!("there is no global table {name}"))),
             None => Ok(()),
         }

@@ -96,7 +96,7 @@ pub async fn check(
         return Ok(Findings::default());
     };
     let (deadline, mut evidence) = (rt::now() + ELECTION_TIMEOUT, None);
-    let (mut far_peers, mut endangers_strong) = (other_regions(options, identity), false);
+    let (mut far_peers, mut endangers_strong) = (other_regions(options, identity, log), false);
     loop {
         let far = std::mem::take(&mut far_peers);
         let (said, far) = tokio::join!(biased; report_at(options, peers, &region_peers, own), report_at(options, peers, &far, own));
@@ -128,9 +128,14 @@ pub async fn check(
 }
 
 /// The peer addresses of the nodes that may share strong partitions with this one.
-fn other_regions(options: &Options, identity: &IdentityFile) -> Vec<String> {
-    let is_asked = identity.feature_level().allows(Feature::StrongTables)
-        && !rt::is_planted(rt::Planted::StrongRegionalRollbackCheck);
+fn other_regions(
+    options: &Options,
+    identity: &IdentityFile,
+    log: &BTreeMap<u64, RecoveredGroup>,
+) -> Vec<String> {
+    let is_strong = |group: &u64| matches!(GroupId::from_u64(*group), GroupId::Partition(id) if id.is_cluster_wide());
+    let is_asked =
+        log.keys().any(is_strong) && !rt::is_planted(rt::Planted::StrongRegionalRollbackCheck);
     let others =
         identity.members().into_values().filter(|it| is_asked && it.region != options.region);
     others.map(|it| it.addresses.peer).collect()
@@ -179,7 +184,7 @@ pub async fn report_periodically(node: Arc<Node>) {
     let mut confirmed = BTreeSet::new();
     loop {
         tokio::join!(biased; report(&node, &mut confirmed), rt::sleep(REPORT_INTERVAL));
-        if !recipients(&node).is_empty() {
+        if !recipients(&node).is_empty() && node.duplicate.get().is_none() {
             advance(&node, 0).await;
         }
     }
@@ -189,7 +194,12 @@ pub async fn report_periodically(node: Arc<Node>) {
 fn recipients(node: &Node) -> BTreeSet<NodeId> {
     let strong =
         node.strong_voters().into_iter().filter(|it| *it != node.id() && node.answers(*it));
-    members::others(node).0.into_iter().chain(strong).collect()
+    let (near, mut far) = members::others(node);
+    // The counter of an empty directory must overtake what any of them remembers.
+    let has_lost_log = node.identity_file.loss().is_some()
+        && node.identity_file.feature_level().allows(Feature::StrongTables);
+    far.retain(|it| has_lost_log && node.answers(*it));
+    near.into_iter().chain(far).chain(strong).collect()
 }
 
 async fn advance(node: &Arc<Node>, remembered: u64) {
@@ -209,7 +219,21 @@ pub async fn report(node: &Arc<Node>, confirmed: &mut BTreeSet<NodeId>) {
             }
             let timeout = node.options.rollback_check_timeout;
             let answer = node.peers.call(peer, Kind::Control, started(node.id(), own), timeout);
-            Some((peer, remembered(answer.await)?.start))
+            let remembered = remembered(answer.await)?;
+            let is_voting = remembered.is_strong_voter && node.identity_file.loss().is_none();
+            if is_voting
+                && remembered.start > own
+                && !rt::is_planted(rt::Planted::StrongRegionalRollbackCheck)
+            {
+                // The peer was unreachable during the start. Advancing the counter would erase the evidence.
+                let why = format!(
+                    "node {peer} remembers the start counter {}, which is now {own}",
+                    remembered.start
+                );
+                let _ = node.duplicate.set(StartError::RolledBack(why).to_string());
+                return None;
+            }
+            Some((peer, remembered.start))
         }
     });
     let said: BTreeMap<NodeId, u64> = join_all(reports).await.into_iter().flatten().collect();

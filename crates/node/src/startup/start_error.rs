@@ -27,8 +27,8 @@ pub enum StartError {
     Loss(String),
     /// With the evidence that another region gave.
     #[error(
-        "the data directory was rolled back ({0}) and its region has no leader; the node does not start, because its \
-         votes could lose writes to strongly consistent tables; see docs/operations/damaged-data.md"
+        "the data directory was rolled back ({0}); the node stops, because its votes could lose writes to strongly \
+         consistent tables; see docs/operations/damaged-data.md"
     )]
     RolledBack(String),
     /// Another process runs as this node.

@@ -2,7 +2,7 @@
 //!
 //! # Invariants
 //!
-//! - A planner changes only the members in its own region. The leader merges its request with the current voters.
+//! - A planner asks only for members in its own region. The leader merges its request with the current voters.
 //! - No such change gives a region the majority, unless one had it before or the conversion is being undone.
 
 use crate::node::Node;
@@ -12,6 +12,7 @@ use meridian_control::region::RegionState;
 use meridian_control::strong::{Phase, Strong, VOTERS_PER_REGION, majority_region};
 use meridian_raft::{Group, ProposeError, rt};
 use meridian_replica::messages::control::GroupChange;
+use meridian_replica::partitions::strong::is_caught_up;
 use std::collections::{BTreeMap, BTreeSet};
 
 pub(super) fn region_of(global: &GlobalState, node: NodeId) -> Option<&str> {
@@ -96,14 +97,39 @@ impl Node {
             }
             let replaced = self.voters_near(from, before).ok_or("a voter is unknown")?;
             let after = &(before - &replaced) | &wanted;
-            match majority(&global, &after) {
-                Some(region) if is_shared && majority(&global, before).is_none() => {
-                    Err(format!("{region} would have the majority of the voters"))
-                }
-                Some(_) | None => Ok(after),
-            }
+            if is_shared { self.balanced(group, before, after) } else { Ok(after) }
         };
         group.update_voters(merge).await
+    }
+
+    /// Extends a change that would give a region the majority. A removal also trims that region, and a promotion also
+    /// promotes a caught-up learner of another one, so that two remaining regions shrink and grow together.
+    fn balanced(
+        &self,
+        group: &Group,
+        before: &BTreeSet<NodeId>,
+        mut after: BTreeSet<NodeId>,
+    ) -> Result<BTreeSet<NodeId>, String> {
+        let (global, status) = (self.control.global_state(), group.status());
+        let is_removal = after.is_subset(before);
+        while majority(&global, before).is_none()
+            && let Some(region) = majority(&global, &after)
+        {
+            let is_there = |node: &NodeId| region_of(&global, *node) == Some(region);
+            let refusal = || format!("{region} would have the majority of the voters");
+            if is_removal {
+                let spare =
+                    after.iter().copied().filter(|node| *node != self.id() && is_there(node));
+                let spare = spare.min_by_key(|node| self.answers(*node)).ok_or_else(refusal)?;
+                after.remove(&spare);
+            } else {
+                let is_ready = |node: &NodeId| self.answers(*node) && is_caught_up(&status, *node);
+                let mut learners = status.learners.iter().copied().filter(is_ready);
+                let partner = learners.find(|node| !is_there(node) && !after.contains(node));
+                after.insert(partner.ok_or_else(refusal)?);
+            }
+        }
+        Ok(after)
     }
 
     /// Takes one step that no planner takes: completes a joint change, drops removed nodes, whose region may have no
@@ -142,17 +168,8 @@ impl Node {
         let remove = |before: &BTreeSet<NodeId>| {
             let mut after: BTreeSet<NodeId> =
                 before.iter().copied().filter(|node| !leaves(node)).collect();
-            // If a whole region goes, the larger of the other two must not be able to commit alone.
-            while !shrinks
-                && majority(&global, before).is_none()
-                && let Some(region) = majority(&global, &after)
-            {
-                let spare = after
-                    .iter()
-                    .copied()
-                    .filter(|it| *it != self.id() && region_of(&global, *it) == Some(region));
-                let Some(spare) = spare.min_by_key(|node| self.answers(*node)) else { break };
-                after.remove(&spare);
+            if !shrinks {
+                after = self.balanced(group, before, after)?;
             }
             if !self.majority_answers(&Vec::from_iter(after.iter().copied())) {
                 return Err("no majority of the remaining voters responds".to_owned());

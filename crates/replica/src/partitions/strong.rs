@@ -21,7 +21,7 @@ use bytes::Bytes;
 use meridian_base::{LogIndex, NodeId, Position};
 use meridian_control::strong::Strong;
 use meridian_partition::{ClosedCommitTime, Consumer};
-use meridian_raft::{Group, rt};
+use meridian_raft::{Group, GroupStatus, rt};
 use meridian_transport::{Kind, Peers};
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard};
@@ -55,6 +55,12 @@ struct Leading {
     /// With the time of the last order.
     stewards: BTreeMap<u16, (NodeId, rt::Instant)>,
     writes: BTreeMap<u16, u64>,
+}
+
+/// Whether another member is close to the end of a leader's log.
+pub fn is_caught_up(status: &GroupStatus, member: NodeId) -> bool {
+    let least = status.last.map(|last| LogIndex(last.0.saturating_sub(LAG_ENTRIES_MAX)));
+    status.matched.get(&member).copied() >= least
 }
 
 impl StrongReplica {
@@ -92,9 +98,7 @@ impl StrongReplica {
     /// The voters that this leader hears and that are close to the end of its log, including itself.
     pub fn caught_up_voters(&self) -> Vec<NodeId> {
         let status = self.group.status();
-        let least = status.last.map(|last| LogIndex(last.0.saturating_sub(LAG_ENTRIES_MAX)));
-        let is_close =
-            |voter: &NodeId| *voter == self.node || status.matched.get(voter).copied() >= least;
+        let is_close = |voter: &NodeId| *voter == self.node || is_caught_up(&status, *voter);
         status
             .voters
             .iter()

@@ -65,6 +65,7 @@ impl Replication {
             round_trip_ms,
             partitions: Vec::new(),
             phase: Phase::Shared,
+            round: 0,
         };
         let change = StrongChange::Record {
             definition,
@@ -90,10 +91,46 @@ impl Replication {
                 Err(error) => return Err(error),
             }
         }
-        let (since_ms, change) = (strong.since_ms, StrongChange::Advance(Phase::Ending { keeper }));
-        let command = Command::Strong { name: name.to_owned(), table: table.id, since_ms, change };
-        self.change_globally(&command).await?;
+        self.advance(&table, strong, Phase::Ending { keeper }).await?;
         self.note_global(name).await
+    }
+
+    /// Whether so many voters of a strong table's partition were removed that it can never commit again.
+    pub fn has_lost_quorum(&self, table: &TableRecord) -> bool {
+        let (global, Some(strong)) = (self.control.global_state(), table.strong()) else {
+            return false;
+        };
+        let remains = |voter| global.nodes().get(&voter).is_none_or(|it| !it.state.is_removed());
+        let (catalog, is_home_removed) =
+            (self.catalog(), global.nodes_of(&strong.home).next().is_none());
+        catalog.partitions_of(table.id).any(|record| {
+            let hosted = self
+                .hosting
+                .partition(record.id)
+                .filter(|_| record.replicas.voters.contains(&self.id()));
+            hosted.map_or(is_home_removed && record.replicas.voters.is_empty(), |it| {
+                it.group.is_quorum(|_| true) && !it.group.is_quorum(remains)
+            })
+        })
+    }
+
+    /// Deletes such a table in all its regions.
+    pub async fn abandon(&self, table: &TableRecord) -> Result<(), ChangeError> {
+        if table.definition.deletion_protection {
+            return Err(region::Refusal::DeletionProtected.into());
+        }
+        self.advance(table, table.strong().ok_or(Refusal::Strong)?, Phase::Abandoned).await
+    }
+
+    async fn advance(
+        &self,
+        table: &TableRecord,
+        strong: &Strong,
+        phase: Phase,
+    ) -> Result<(), ChangeError> {
+        let (name, since_ms, change) =
+            (table.name.clone(), strong.since_ms, StrongChange::Advance(phase));
+        self.change_globally(&Command::Strong { name, table: table.id, since_ms, change }).await
     }
 
     /// Refuses a change of replicas, or a deletion, until every other region has left a strong table.

@@ -14,6 +14,7 @@ use crate::startup::options::NodeOptions;
 use crate::startup::start_error::StartError;
 use meridian_api::admin::AdminCall;
 use meridian_api::backend::{Backend, BackendError, Consistency};
+use meridian_base::NodeId;
 use meridian_model::{AttributeValue, Key};
 use meridian_partition::{Action, Returns, Write};
 use std::sync::Arc;
@@ -100,6 +101,39 @@ async fn nine_voters_are_repaired_and_survive_a_region_and_a_node() {
         put(survivor, &key, "written by five").await;
     }
     cluster.nodes.extend(lost);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn two_remaining_regions_shrink_together_and_a_table_without_a_majority_can_be_deleted() {
+    let mut cluster = start(&[1, 1, 2, 2, 3], |_| ()).await;
+    convert(&cluster, cluster.node(1), &[2, 3], None).await;
+    let survivor = Arc::clone(cluster.node(1));
+    cluster.nodes.pop().unwrap().stop().await;
+    fail(&survivor, 3).await;
+    admin(&survivor, AdminCall::RegionRemove { region: region(3), force: true }).await;
+    await_voters(&cluster.nodes, [2, 2, 0]).await;
+    admin(cluster.node(3), AdminCall::NodeDrain { node: 4 }).await;
+    eventually("it has no replica", async || cluster.node(4).hosting.partitions().is_empty()).await;
+    cluster.put(1, "k", "v").await;
+    assert!(survivor.delete_table("t").await.is_err());
+
+    eventually("the global group needs no other region", async || {
+        survivor.global_voters() == ([1, 2, 3].map(NodeId).into(), true)
+    })
+    .await;
+    for node in cluster.nodes.split_off(2) {
+        node.stop().await;
+    }
+    fail(&survivor, 2).await;
+    admin(&survivor, AdminCall::RegionRemove { region: region(2), force: true }).await;
+    eventually("the table is deleted", async || {
+        for node in &cluster.nodes {
+            let _ = node.delete_table("t").await;
+        }
+        survivor.table("t").is_none() && survivor.control.global_state().tables().is_empty()
+    })
+    .await;
     cluster.stop().await;
 }
 
