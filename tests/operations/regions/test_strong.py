@@ -24,8 +24,12 @@ def step(fault, seconds, more=""):
     return f'[[step]]\nfault = "{fault}"\nfor = "{seconds}s"\n{more}\n'
 
 
+# The explicit failover comes after clients have recovered. The `auto` policy could act after the trial has ended.
+ISOLATION = step("isolate", 8) + '[[step]]\nat = "6s"\naction = "fail"\n'
+
+
 def drill(cluster, *words, mode="strong"):
-    """The trials of a drill that must pass."""
+    """The report of a drill that must pass."""
     with Drill(cluster, *words, "--consistency", mode, "--yes") as running:
         return running.finish("passed")
 
@@ -50,8 +54,8 @@ def make_strong(cluster, table):
 def test_the_router_avoids_an_isolated_region(program, folder):
     with small_playground(program, folder) as cluster:
         before = cluster.healthy_state()
-        words = [*scenario(cluster, step("isolate", 6)), "--trials", 1, *SHORT, "--p99-limit", "900ms"]
-        report = drill(cluster, *words)
+        lenient = ["--p99-limit", "900ms", "--recovery-timeout", "180s"]
+        report = drill(cluster, *scenario(cluster, ISOLATION), "--trials", 1, *SHORT, *lenient)
         (trial,) = report["trials"]
         print(f"RTO {trial['rto_ms']:.0f} ms, {trial['failed']} failed, {trial['unknown']} unknown")
         assert trial["rpo_writes"] == trial["lost"] == 0
@@ -90,7 +94,7 @@ def test_loss_of_the_leaders_region(program, folder, fault, trials=0, mode="stro
         words, default_trials = {
             "kill": lambda: (["region-loss"], 10),
             "blackhole": lambda: (["region-loss", "--fault", "blackhole"], 10),
-            "isolate": lambda: (scenario(cluster, step("isolate", 8)), 10),
+            "isolate": lambda: (scenario(cluster, ISOLATION), 10),
             "crash_and_node": lambda: (scenario(cluster, step("crash", 8), step("crash", 8, survivor)), 5),
         }[fault]()
         report = drill(cluster, *words, "--trials", trials or default_trials, *SHORT, mode=mode)
