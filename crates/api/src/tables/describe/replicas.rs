@@ -4,7 +4,8 @@
 
 use meridian_control::region::TableRecord;
 use meridian_control::table::{
-    GLOBAL_TABLE_VERSION, OnDemandMaximum, ReplicaStatus, TableDefinition, TableStatus, Throughput,
+    GLOBAL_TABLE_VERSION, GlobalSnapshot, OnDemandMaximum, ReplicaStatus, TableDefinition,
+    TableStatus, Throughput,
 };
 use meridian_wire::json::{Array, Object};
 
@@ -149,11 +150,18 @@ pub fn table_status(context: &RequestContext, table: &TableRecord) -> TableStatu
         TableStatus::Active if replicas.is_some_and(|all| all.keys().any(is_filling)) => {
             TableStatus::Updating
         }
-        TableStatus::Active if table.global.as_ref().is_some_and(|all| all.is_changing_mode()) => {
+        TableStatus::Active if table.global.as_ref().is_some_and(is_incomplete) => {
             TableStatus::Updating
         }
         status => status,
     }
+}
+
+/// ACTIVE promises the guarantees of a strong table, which it lacks while a region is joining, has failed to, or is leaving.
+fn is_incomplete(global: &GlobalSnapshot) -> bool {
+    let has_failed =
+        || global.statuses().any(|(_, status)| status == ReplicaStatus::CreationFailed);
+    global.strong.is_some() && (global.is_changing_mode() || has_failed())
 }
 
 /// Names the status of a replica.
