@@ -31,6 +31,8 @@ def drill(name, minutes, words):
         drill("region-blackhole", 6, "region-loss --fault blackhole"),
         drill("region-majority", 6, "region-loss --fault kill-majority"),
         drill("evacuate", 5, "evacuate"),
+        drill("strong-node-loss", 3, "node-loss --consistency strong --rate 50"),
+        drill("strong-evacuate", 3, "evacuate --consistency strong --rate 50 --indexes 1"),
         drill("restore", 8, "restore --items 50000"),
     ],
 )

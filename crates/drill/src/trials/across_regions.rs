@@ -1,4 +1,4 @@
-//! What a region trial adds for a strong table: clients of every node and of the router contend for a few keys,
+//! What a trial adds for a strong table: clients of every node and of the router contend for a few keys,
 //! and their history must be linearizable.
 //!
 //! Tested by `rehearsal.rs`, and on real processes by `tests/operations/regions/test_strong.py`.
@@ -20,13 +20,24 @@ const RATE_SHARE: f64 = 0.2;
 /// Longest wait for the leaders to follow the router's clients.
 const LEADERS_TIMEOUT: Duration = Duration::from_secs(60);
 
-pub struct Contenders(Vec<Load>);
+#[derive(Default)]
+pub struct Contenders {
+    loads: Vec<Load>,
+    led_percent: f64,
+}
+
+/// What the contenders of a trial did.
+pub struct Contended {
+    pub calls: Vec<Record>,
+    /// The share of the partitions that the router's region led at the start.
+    led_percent: f64,
+}
 
 impl Contenders {
-    /// Starts none unless the table is strong.
-    pub fn start(stage: &Stage, trial: u32) -> anyhow::Result<Option<Contenders>> {
+    /// Starts none unless the table is strong. The trial's load must be running, because it attracts the leaders.
+    pub async fn start(stage: &Stage, trial: u32) -> anyhow::Result<Contenders> {
         if !stage.common.consistency.is_strong() {
-            return Ok(None);
+            return Ok(Contenders::default());
         }
         let cluster = stage.cluster()?;
         let nodes = cluster.regions.iter().flat_map(|region| &region.endpoints);
@@ -43,17 +54,20 @@ impl Contenders {
             let seed = stage.trial_seed(trial) ^ (number << 16);
             Load::start(stage.clock, &profile, url, &stage.writers, seed)
         };
-        Ok(Some(Contenders((1..).zip(urls).map(start).collect::<anyhow::Result<_>>()?)))
+        let loads = (1..).zip(urls).map(start).collect::<anyhow::Result<_>>()?;
+        Ok(Contenders { loads, led_percent: await_leaders(stage).await? })
     }
 
-    pub async fn finish(self) -> Vec<Record> {
-        join_all(self.0.into_iter().map(Load::finish)).await.concat()
+    pub async fn finish(self) -> Option<Contended> {
+        let calls = join_all(self.loads.into_iter().map(Load::finish)).await;
+        (!calls.is_empty())
+            .then(|| Contended { calls: calls.concat(), led_percent: self.led_percent })
     }
 }
 
 /// Waits until the router's region leads every partition, so that its loss is the worst case. Returns the percentage
 /// that it leads in the end.
-pub async fn await_leaders(stage: &Stage) -> anyhow::Result<f64> {
+async fn await_leaders(stage: &Stage) -> anyhow::Result<f64> {
     let (cluster, mut percent) = (stage.cluster()?, 0.0);
     let region = cluster.region(stage.survey.routed.as_ref().unwrap_or(&stage.home))?;
     let is_local = |leader: u64| region.nodes.iter().any(|node| node.id == leader);
@@ -70,18 +84,19 @@ pub async fn await_leaders(stage: &Stage) -> anyhow::Result<f64> {
     Ok(percent)
 }
 
-/// Adds the calls to the history, and what the whole history shows to the report.
-pub async fn judge(
-    stage: &mut Stage,
-    calls: Vec<Record>,
-    report: &mut TrialReport,
-) -> anyhow::Result<()> {
-    let served = calls.iter().filter(|call| call.served()).count();
-    if served == 0 {
-        report.findings.push("no request was served that could show linearizability".to_owned());
+impl Contended {
+    /// Adds the calls to the history, and what the whole history shows to the report.
+    pub async fn judge(self, stage: &mut Stage, report: &mut TrialReport) -> anyhow::Result<()> {
+        let served = self.calls.iter().filter(|call| call.served()).count();
+        if served == 0 {
+            report
+                .findings
+                .push("no request was served that could show linearizability".to_owned());
+        }
+        report.measures.insert("requests_across_regions".to_owned(), served as f64);
+        report.measures.insert("leaders_in_region_percent".to_owned(), self.led_percent);
+        stage.history.extend(self.calls);
+        report.trial.lost += pool::judge(stage, KEYS, &mut report.findings).await?;
+        Ok(())
     }
-    report.measures.insert("requests_across_regions".to_owned(), served as f64);
-    stage.history.extend(calls);
-    report.trial.lost += pool::judge(stage, KEYS, &mut report.findings).await?;
-    Ok(())
 }

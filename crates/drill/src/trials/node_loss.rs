@@ -16,6 +16,7 @@ use crate::cluster::client::Client;
 use crate::faults::timeline::{Course, Timeline};
 use crate::measure::rpo_rto::{count, longest_gap};
 use crate::report::{Trial, TrialReport, buckets, ms};
+use crate::trials::across_regions::Contenders;
 use crate::trials::pool::{self, CONDITIONAL_PERCENT};
 use crate::trials::region_trial::partitions_of;
 use crate::trials::stage::{POOL_KEYS, Stage};
@@ -67,6 +68,7 @@ pub async fn run(stage: &mut Stage, number: u32) -> anyhow::Result<TrialReport> 
     let of_key = partitions_of(stage, home).await?;
     let mix = Mix::Pool { keys: POOL_KEYS, conditional_percent: CONDITIONAL_PERCENT };
     let load = stage.start_load(mix, number).await?;
+    let contenders = Contenders::start(stage, number).await?;
     stage.warm_up(number).await;
     // The leader may have changed while the load warmed up.
     let leader = leader_now(stage, home, &target).await.or(target.leader);
@@ -84,7 +86,8 @@ pub async fn run(stage: &mut Stage, number: u32) -> anyhow::Result<TrialReport> 
     timeline.await_recovery(|| load.records().into_iter().filter(mine).collect(), &rule).await;
     let course = timeline.heal().await?;
     tokio::time::sleep(stage.common.cooldown).await;
-    let records = load.finish().await;
+    let (records, contended) = tokio::join!(load.finish(), contenders.finish());
+    stage.history.extend(contended.into_iter().flat_map(|contended| contended.calls));
     stage.progress.step("checking the history");
     // Nothing is written any more when the regions are compared.
     let found = succession.map(Succession::finish).unwrap_or_default();

@@ -12,7 +12,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use futures_util::future::OptionFuture;
 
 use crate::cluster::admin;
 use crate::cluster::client::Client;
@@ -24,7 +23,7 @@ use crate::measure::rpo_rto::{
 };
 use crate::report::{LagSample, Trial, TrialReport, UserTable, buckets, ms};
 use crate::scenario::Operation;
-use crate::trials::across_regions::{self, Contenders};
+use crate::trials::across_regions::Contenders;
 use crate::trials::stage::Stage;
 use crate::verify;
 use crate::workload::items;
@@ -48,11 +47,7 @@ pub async fn run(stage: &mut Stage, number: u32) -> anyhow::Result<TrialReport> 
     let load = stage.start_load(Mix::Own { hot_percent: stage.load.hot_percent }, number).await?;
     let markers = u64::from(number) * 1_000_000 + 1;
     let probe = LagProbe::start(stage.clock, &stage.cluster()?, &stage.table, markers)?;
-    let contenders = Contenders::start(stage, number)?;
-    let led = match contenders {
-        Some(_) => Some(across_regions::await_leaders(stage).await?),
-        None => None,
-    };
+    let contenders = Contenders::start(stage, number).await?;
     stage.warm_up(number).await;
     let timeline = Timeline::new(stage);
     let steps = async {
@@ -63,14 +58,12 @@ pub async fn run(stage: &mut Stage, number: u32) -> anyhow::Result<TrialReport> 
     let observed = Observer::new(stage, &load, &timeline)?.during(steps).await?;
     let course = timeline.heal().await?;
     tokio::time::sleep(stage.common.cooldown).await;
-    let contended = OptionFuture::from(contenders.map(Contenders::finish));
-    let (records, contended) = tokio::join!(load.finish(), contended);
+    let (records, contended) = tokio::join!(load.finish(), contenders.finish());
     stage.progress.step("comparing the regions");
     let recorded = Recorded { records, course, observed, lags: probe.finish() };
     let mut report = conclude(stage, &recorded).await?;
-    report.measures.extend(led.map(|percent| ("leaders_in_region_percent".to_owned(), percent)));
-    if let Some(calls) = contended {
-        across_regions::judge(stage, calls, &mut report).await?;
+    if let Some(contended) = contended {
+        contended.judge(stage, &mut report).await?;
     }
     Ok(report)
 }
