@@ -179,7 +179,7 @@ def test_make_a_table_strong_and_regional_again(program, folder, page):
         page.get_by_label("Role of the third").select_option("witness")
         click(page, "Make strong")
         click(page, "Make music strongly consistent")
-        until("the witness is active", lambda: shows("The witness is ap-northeast-1. Active"))
+        until("the witness is active", lambda: shows("witness is ap-northeast-1") and not shows("Updating"))
         expect(page.locator("main")).not_to_contain_text("Add replica")
         click(page, "Remove the other regions")
         confirm(page, "music", "Keep music only in us-east-1")
