@@ -47,6 +47,8 @@ pub(super) struct LsmEngine {
     threads: Vec<JoinHandle<()>>,
     /// Held by a stalled writer.
     turn: Mutex<()>,
+    /// Held during a persist, so that the callers that wait for it share the next flush.
+    persisting: Mutex<()>,
     /// The longest write stall since the value was last read, in µs.
     longest_us: AtomicU64,
     _home: Home,
@@ -105,8 +107,8 @@ impl LsmEngine {
         let threads =
             vec![spawn("engine-flush", Shared::flush), spawn("engine-merge", Shared::compact)];
         let longest_us = AtomicU64::new(0);
-        let turn = Mutex::default();
-        Ok(LsmEngine { tree, shared, threads, turn, longest_us, _home: home })
+        let (turn, persisting) = Default::default();
+        Ok(LsmEngine { tree, shared, threads, turn, persisting, longest_us, _home: home })
     }
 
     /// The write stall for the next batch of this many bytes.
@@ -263,7 +265,10 @@ impl Engine for LsmEngine {
     }
 
     fn persist(&self) -> Result<(), StorageError> {
-        let last = self.tree.begin_persist();
+        let wanted = self.tree.active_memtable();
+        let _persisting = self.persisting.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_active = self.tree.active_memtable() == wanted;
+        let last = if is_active { self.tree.begin_persist() } else { wanted };
         let done = once_there_is_room(|| self.tree.persist_upto(last));
         self.shared.call();
         done

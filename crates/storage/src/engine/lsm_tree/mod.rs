@@ -281,6 +281,11 @@ impl Tree {
         self.begin_table(&mut lock(&self.writing))
     }
 
+    /// The number of the active memtable.
+    pub fn active_memtable(&self) -> u64 {
+        lock(&self.writing).table.number()
+    }
+
     /// Returns when they are durable. When there was no room it may be called again.
     pub fn persist_upto(&self, last: u64) -> Result<(), StorageError> {
         while self.shown().tables.iter().any(|table| table.number() <= last) {
