@@ -61,10 +61,17 @@ def settle(pid):
     until("the node is idle", is_idle, 900)
 
 
+def disk_read_bytes(pid):
+    """What a process has read that was not in the kernel's page cache."""
+    with open(f"/proc/{pid}/io") as file:
+        return next(int(line.split()[1]) for line in file if line.startswith("read_bytes"))
+
+
 def cost_us(port, pid, operation, body, requests):
     """The node's processor time per request, including the compactions that the requests cause."""
     settle(pid)
-    before, headers = cpu_seconds(pid), {"X-Amz-Target": f"DynamoDB_20120810.{operation}"}
+    before, read_before = cpu_seconds(pid), disk_read_bytes(pid)
+    headers = {"X-Amz-Target": f"DynamoDB_20120810.{operation}"}
     with contextlib.ExitStack() as stack:
         opened = (http.client.HTTPConnection("127.0.0.1", port, timeout=60) for _ in range(CONNECTIONS))
         connections = [stack.enter_context(contextlib.closing(one)) for one in opened]
@@ -76,7 +83,9 @@ def cost_us(port, pid, operation, body, requests):
                 text = response.read()
                 assert response.status == 200 and (operation == "PutItem" or b'"Item"' in text), text
     settle(pid)
-    return (cpu_seconds(pid) - before) / requests * 1e6
+    cost, read_kb = (cpu_seconds(pid) - before) / requests * 1e6, (disk_read_bytes(pid) - read_before) / requests / 1e3
+    print(f"{operation}: {cost:.0f} µs and {read_kb:.1f} KB read from the disk per request", flush=True)
+    return cost
 
 
 def measure(port, pid, items, requests):

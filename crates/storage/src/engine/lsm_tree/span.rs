@@ -48,6 +48,13 @@ pub fn after(key: &[u8]) -> Vec<u8> {
     next
 }
 
+/// A short key of the same kind as `lower` that is not below it, but below `upper`.
+pub fn separator<'a>(lower: &'a [u8], upper: &'a [u8]) -> &'a [u8] {
+    let common = lower.iter().zip(upper).take_while(|(one, other)| one == other).count();
+    let is_shorter = common >= KIND_BYTES && common + 1 < lower.len().min(upper.len());
+    upper.get(..=common).filter(|_| is_shorter).unwrap_or(lower)
+}
+
 /// The lower one of two ends.
 fn lower(one: Option<&Vec<u8>>, other: Option<&Vec<u8>>) -> Option<Vec<u8>> {
     match (one, other) {

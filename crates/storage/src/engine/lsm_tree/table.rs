@@ -119,7 +119,7 @@ pub fn unless_damaged<T>(read: Result<T, StorageError>) -> Result<Option<T>, Sto
 /// Some 1 MB of blocks.
 struct Section {
     last: Vec<u8>,
-    /// The index of its blocks: the last key of each, and its place.
+    /// The index of its blocks: for each, a key that separates it from the next one, and its place.
     index: Place,
 }
 

@@ -445,3 +445,31 @@ fn filters_and_blocks_stay_within_the_cache_limit() {
     }
     assert!((1..200).step_by(2).map(filtered).sum::<usize>() > 80, "it is reloaded on demand");
 }
+
+#[test]
+fn indexes_hold_short_separators_and_keys_between_blocks_are_handled() {
+    let tree = open(&SimDisk::new("tree")).unwrap();
+    let prefix = |n: u16| format!("kind-0000-{n:04}").into_bytes();
+    let long = |n: u16| [prefix(n), vec![b'x'; 50]].concat();
+    let stored: Map = (0..200).step_by(2).map(|n| (long(n), vec![7; 30])).collect();
+    let mut batch = Batch::new();
+    stored.iter().for_each(|(key, value)| batch.put(key.clone(), value.clone()));
+    tree.write(batch).unwrap();
+    tree.persist().unwrap();
+
+    let index = tree.shown().run_set.pieces().next().unwrap().table.index(0).unwrap();
+    assert!(index.count() > 1 && index.row(0).0.len() <= prefix(0).len());
+    for probe in (0..200).flat_map(|n| [prefix(n), long(n)]) {
+        assert_eq!(tree.get(&probe).unwrap().as_ref(), stored.get(&probe));
+        let from = (Bound::Included(probe.clone()), Bound::Unbounded);
+        for (start, end) in [from, (Bound::Unbounded, Bound::Excluded(probe))] {
+            let within = stored.range((start.clone(), end.clone()));
+            let mut expected: Vec<_> = within.map(|(k, v)| (k.clone(), v.clone())).collect();
+            for reverse in [false, true] {
+                let range = Range { start: start.clone(), end: end.clone(), reverse };
+                assert_eq!(rows_of(|visit| tree.scan(&range, visit).unwrap()), expected);
+                expected.reverse();
+            }
+        }
+    }
+}

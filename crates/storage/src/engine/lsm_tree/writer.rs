@@ -14,7 +14,7 @@ use super::Sizes;
 use super::block::{Place, Rows, seal};
 use super::bloom_filter::{self, BloomFilter};
 use super::files::{Files, table_name};
-use super::span::{Span, after};
+use super::span::{Span, after, separator};
 use super::table::{FOOT_BYTES, FileHead, TableId, encode_foot, put_place};
 use crate::key_choice::{KeyChoice, kind_of};
 use crate::{Cipher, DiskFile, StorageError};
@@ -41,6 +41,8 @@ pub struct TableWriter {
     synced: u64,
     rows: Rows,
     index: Rows,
+    /// The last block, whose row in the index depends on the next key.
+    unindexed: Option<Place>,
     sections: Rows,
     section_start: u64,
     first: Vec<u8>,
@@ -75,6 +77,7 @@ impl TableWriter {
             synced: 0,
             rows: Rows::default(),
             index: Rows::default(),
+            unindexed: None,
             sections: Rows::default(),
             first: Vec::new(),
             last: Vec::new(),
@@ -92,6 +95,9 @@ impl TableWriter {
             && kind_of(key) != kind_of(&self.last)
         {
             self.go_on_with(choice.kinds.get(kind_of(key)).copied());
+        }
+        if let Some(place) = self.unindexed.take() {
+            push_place(&mut self.index, separator(&self.last, key), place);
         }
         self.rows.push(key, value);
         self.hashes.push(bloom_filter::hash(key));
@@ -146,22 +152,16 @@ impl TableWriter {
         }
         let is_packed = self.is_packed && self.rows.has_short_rows();
         let content = self.rows.take();
-        let place = self.seal(&content, is_packed);
-        let mut value = Vec::new();
-        put_place(&mut value, place);
-        self.index.push(&self.last, Some(&value));
+        self.unindexed = Some(self.seal(&content, is_packed));
     }
 
     fn end_section(&mut self) {
         self.end_block();
-        if self.index.is_empty() {
-            return;
-        }
+        let Some(last_block) = self.unindexed.take() else { return };
+        push_place(&mut self.index, &self.last, last_block);
         let content = self.index.take();
         let place = self.seal(&content, false);
-        let mut value = Vec::new();
-        put_place(&mut value, place);
-        self.sections.push(&self.last, Some(&value));
+        push_place(&mut self.sections, &self.last, place);
         self.section_start = self.len();
     }
 
@@ -200,6 +200,12 @@ impl TableWriter {
         let span = Span { start: std::mem::take(&mut self.first), end: Some(after(&self.last)) };
         Ok((TableId { number: self.number, len: self.handed }, span))
     }
+}
+
+fn push_place(rows: &mut Rows, key: &[u8], place: Place) {
+    let mut value = Vec::new();
+    put_place(&mut value, place);
+    rows.push(key, Some(&value));
 }
 
 impl Drop for TableWriter {
