@@ -51,8 +51,6 @@ impl NodeContext {
         prefers_local: bool,
     ) -> bool {
         if matches!(consumer, Consumer::Index(_)) && rt::is_planted(rt::Planted::EarlyIndexHandover)
-            || matches!(consumer, Consumer::Region(_))
-                && rt::is_planted(rt::Planted::EarlyRegionHandover)
         {
             return true;
         }

@@ -149,7 +149,8 @@ impl IndexUpdater {
                 }
                 continue;
             }
-            let next_batch_at = rt::now() + BATCH_INTERVAL_MIN;
+            let next_batch_at =
+                rt::now() + rt::knobs().index_batch_interval.unwrap_or(BATCH_INTERVAL_MIN);
             cursor = self.send_changes(cursor).await?;
             rt::sleep_until(next_batch_at).await;
         }

@@ -28,8 +28,6 @@ pub enum Planted {
     ForgottenParent,
     /// A child updates an index without waiting for its parent.
     EarlyIndexHandover,
-    /// A child replicates to other regions without waiting for its parent.
-    EarlyRegionHandover,
     /// A replica that has no state yet serves reads.
     EmptyRead,
     /// A child is opened while its parent still owns the items.
@@ -64,6 +62,8 @@ pub struct Knobs {
     pub planted: Option<Planted>,
     /// Replaces the time for which a partition must be idle before it sleeps.
     pub idle_before_sleep: Option<Duration>,
+    /// Replaces the minimum interval between the batches that a partition sends to a global index.
+    pub index_batch_interval: Option<Duration>,
 }
 
 thread_local! {

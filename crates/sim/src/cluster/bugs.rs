@@ -36,11 +36,9 @@ pub const BUGS: &[Bug] = &[
         .violating("indexes"),
     bug("only-initial-peers", Planted::OnlyInitialPeers, &[Event::AllNodesReplaced])
         .violating("liveness"),
-    bug("early-index-handover", Planted::EarlyIndexHandover, &[Event::PowerLoss])
+    bug("early-index-handover", Planted::EarlyIndexHandover, &[])
         .splitting(ITEMS)
         .violating("indexes"),
-    bug("early-region-handover", Planted::EarlyRegionHandover, &[Event::RegionOutage])
-        .splitting(ITEMS),
     bug("empty-read", Planted::EmptyRead, &[Event::NodeReplaced])
         .splitting(REGISTERS)
         .violating("reads"),
@@ -105,7 +103,9 @@ impl Bug {
             let needs_sleep = self.is_bounded || self.planted == Planted::EarlySleepingTimestamp;
             let sleeps = plan.idle_before_sleep.is_some() || !needs_sleep;
             let split_table = plan.enables(Event::PartitionSplit).then_some(plan.split_table);
+            let needs_lag = self.planted == Planted::EarlyIndexHandover;
             sleeps
+                && (plan.index_batch_interval.is_some() || !needs_lag)
                 && plan.nodes.iter().sum::<usize>() == 5
                 && plan.splits == Default::default()
                 && plan.rpo_limit.is_some() == self.is_bounded

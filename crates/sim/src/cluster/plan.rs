@@ -62,6 +62,8 @@ pub struct Plan {
     pub split_table: &'static str,
     /// The RPO limit of the tables that have a replica in every region.
     pub rpo_limit: Option<RpoLimit>,
+    /// Makes global indexes lag, so that splits and leader changes find changes undelivered.
+    pub index_batch_interval: Option<Duration>,
     enabled: BTreeSet<Event>,
 }
 
@@ -104,6 +106,9 @@ impl Plan {
             splits: split_limits(&mut dice),
             split_table: [ITEMS, ITEMS, COLD, REGISTERS, ACCOUNTS, SCRATCH][dice.place(6)],
             rpo_limit: dice.chance(300).then_some(RpoLimit::MIN),
+            index_batch_interval: Dice::new(seed, xxh64(b"index lag", 0))
+                .chance(250)
+                .then_some(Duration::from_secs(2)),
             enabled,
         }
     }

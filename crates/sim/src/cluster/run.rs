@@ -61,6 +61,7 @@ fn run_here(seed: u64, Settings { bug, log }: Settings) -> Outcome {
     rt::set_knobs(Knobs {
         planted: bug.map(|bug| bug.planted),
         idle_before_sleep: plan.idle_before_sleep,
+        index_batch_interval: plan.index_batch_interval,
     });
     disk::set_sync_ms_max(plan.sync_ms_max);
     disk::set_stalls(false);
