@@ -61,11 +61,16 @@ pub(super) fn is_repairing(view: &View<'_>, busy: &BTreeSet<PartitionId>) -> boo
     })
 }
 
-/// Partitions that need another replica and can elect a leader, but of which none reports: as many as may move at a
+/// Partitions that need a step of repair and can elect a leader, but of which none reports: as many as may move at a
 /// time.
 pub fn leaderless<'v>(view: &'v View<'_>) -> impl Iterator<Item = &'v PartitionRecord> {
     let silent = view.partitions().filter(|record| !view.groups.contains_key(&record.id));
-    let needy = silent.filter(|record| record.replicas.nodes().any(|node| !view.is_fit(node)));
+    let needy = silent.filter(|record| {
+        let Replicas { voters, learners } = &record.replicas;
+        let can_grow = voters.len() < view.limits.replicas
+            && view.fit_nodes().any(|node| view.takes_more(node) && !voters.contains(&node));
+        can_grow || !learners.is_empty() || voters.iter().any(|node| !view.is_fit(*node))
+    });
     let can_elect = |record: &&PartitionRecord| {
         has_quorum(&record.replicas.voters.iter().copied().collect(), |node| view.is_live(node))
     };

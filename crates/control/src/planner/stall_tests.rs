@@ -122,3 +122,23 @@ fn partitions_without_a_majority_do_not_keep_others_from_being_woken() {
     let woken: Vec<TableId> = leaderless(&view).map(|partition| partition.table).collect();
     assert!(!woken.is_empty() && woken.iter().all(|table| *table == asleep), "{woken:?}");
 }
+
+#[test]
+fn a_leaderless_partition_is_woken_to_gain_a_replica() {
+    let mut model = Model::with_nodes(2);
+    model.create("t", 1).unwrap();
+    model.converge();
+    let woken = |model: &Model| {
+        let view = View { groups: BTreeMap::new(), ..model.view() };
+        leaderless(&view).count()
+    };
+    assert_eq!(woken(&model), 0, "no node is free");
+
+    model.region.join(3);
+    model.silent_ms.insert(NodeId(3), LIVE);
+    assert_eq!(woken(&model), 1, "a third node is free");
+    block(&mut model, 3, 1, Progress::default());
+    model.converge();
+    model.held_back.insert(NodeId(3));
+    assert_eq!((learners(&model), woken(&model)), (1, 1), "the move is unfinished");
+}
