@@ -25,8 +25,8 @@ use std::time::Duration;
 
 /// Interval between checks of the partitions.
 const INTERVAL: Duration = Duration::from_millis(500);
-/// Automatic splits that a node runs at a time. Each scans half of a partition.
-const SPLITS_MAX: usize = 2;
+/// Automatic splits that a node runs at a time. Each scans half of a partition, and prolongs the others' pause of writes.
+const SPLITS_MAX: usize = 1;
 /// Delay after a step failed.
 const RETRY: Duration = Duration::from_secs(2);
 /// A partition without a boundary, such as a single item collection with local indexes, is scanned again at no
