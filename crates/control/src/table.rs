@@ -260,7 +260,7 @@ pub struct GlobalSnapshot {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rpo_limit: Option<RpoLimit>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub strong: Option<Strong>,
+    pub strong: Option<Box<Strong>>,
 }
 
 impl GlobalSnapshot {

@@ -128,7 +128,7 @@ impl GlobalTable {
             version: self.version,
             replicas: self.replicas.iter().map(status).collect(),
             rpo_limit: self.rpo_limit,
-            strong: self.strong.clone(),
+            strong: self.strong.clone().map(Box::new),
         }
     }
 }

@@ -158,7 +158,7 @@ impl Here<'_> {
         }
         // The catalog comes first, because the global record may be gone as soon as it has this phase.
         let ended = Some(Strong { phase: Phase::Ended { keeper }, ..strong.clone() });
-        let global = Some(GlobalSnapshot { strong: ended, ..self.table.snapshot() });
+        let global = Some(GlobalSnapshot { strong: ended.map(Box::new), ..self.table.snapshot() });
         Some(ReplicaStep::Region(region::Command::SetGlobal { table: local.id, global }))
     }
 

@@ -65,6 +65,8 @@ pub struct Plan {
     /// The RPO limit of the tables that have a replica in every region.
     pub rpo_limit: Option<RpoLimit>,
     pub strong: Option<StrongPlan>,
+    /// Makes global indexes lag, so that splits and leader changes find changes undelivered.
+    pub index_batch_interval: Option<Duration>,
     enabled: BTreeSet<Event>,
 }
 
@@ -134,6 +136,9 @@ impl Plan {
             split_table: [ITEMS, ITEMS, COLD, REGISTERS, ACCOUNTS, SCRATCH][dice.place(6)],
             rpo_limit: dice.chance(300).then_some(RpoLimit::MIN),
             strong: dice.chance(400).then(|| StrongPlan::draw(home, &mut dice)),
+            index_batch_interval: Dice::new(seed, xxh64(b"index lag", 0))
+                .chance(250)
+                .then_some(Duration::from_secs(2)),
             enabled,
         }
     }
