@@ -40,7 +40,7 @@ pub enum StrongCommand {
 impl TableRecord {
     /// The conversion, for as long as the table's groups may have members in other regions.
     pub fn strong(&self) -> Option<&Strong> {
-        self.global.as_ref()?.strong.as_ref().filter(|strong| !strong.phase.is_ended())
+        self.global.as_ref()?.strong.as_deref().filter(|strong| !strong.phase.is_ended())
     }
 
     pub fn is_witness(&self) -> bool {
