@@ -70,10 +70,13 @@ async fn run(node: Arc<Node>, loss: u64, report: Arc<Report>) {
     let Some(()) = node.until_stopped(rollback::report(&node, &mut BTreeSet::new())).await else {
         return;
     };
-    if let Err(why) = node.identity_file.forget_loss() {
-        tracing::error!(%why, "the return cannot be noted: the node stays out of its groups");
-        report.fails(why);
-        return;
+    while let Err(why) = node.identity_file.forget_loss() {
+        if why != told {
+            tracing::error!(%why, "cannot record the rejoin: the node stays out of its groups and retries");
+            told.clone_from(&why);
+        }
+        *node.waits_for.lock().expect("no holder panics") = Some(why);
+        let Some(()) = node.until_stopped(rt::sleep(BACKOFF)).await else { return };
     }
     *node.waits_for.lock().expect("no holder panics") = None;
     tracing::info!("the node has left all groups: rejoining as a new member");

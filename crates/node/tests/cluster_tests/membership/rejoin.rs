@@ -214,6 +214,24 @@ async fn a_node_rejoins_if_only_the_global_group_has_recorded_its_return() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_rejoins_once_it_can_record_that() {
+    let mut fleet = with_item(&[1, 2, 3]).await;
+    suspend_planners(&fleet, true);
+    fleet.wipe(3).await;
+    fleet.start_auto(3, &[1]).await;
+    fleet.waits_for(3, "still counts it as a member").await;
+    // A directory takes the name of the temporary file.
+    let obstacle = fleet.data(3).join("node.json.new");
+    std::fs::create_dir(&obstacle).unwrap();
+    suspend_planners(&fleet, false);
+    fleet.waits_for(3, "node.json").await;
+
+    std::fs::remove_dir(&obstacle).unwrap();
+    fleet.is_ready().await;
+    fleet.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_majority_of_empty_disks_neither_rejoins_nor_bootstraps() {
     let mut fleet = with_item(&[1, 2, 3]).await;
     detach(&mut fleet, 2).await;
