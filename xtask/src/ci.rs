@@ -14,8 +14,11 @@ const THREADS: &str = "8";
 
 /// Seeds of the cluster simulation, half of them with nine nodes: about 100 s on two cores. Those that have found a
 /// bug come first; `docs/internals/simulation.md` lists them.
-const CLUSTER_SEEDS: [&str; 3] =
-    ["--cluster", "--list", "1,11,13,32,62,110,114,117,277,1046,2027,3020,3058,4015,20525,3"];
+const CLUSTER_SEEDS: [&str; 3] = [
+    "--cluster",
+    "--list",
+    "1,11,13,32,62,110,114,117,277,1046,2027,3020,3058,4015,20525,30802,31221",
+];
 
 /// The options of `ci`.
 #[derive(clap::Args)]

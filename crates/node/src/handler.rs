@@ -165,6 +165,9 @@ impl Node {
             ControlRequest::Regions(request) => {
                 self.replication.answer_regions(request).await.map(ControlAnswer::Regions)
             }
+            ControlRequest::LastApplied { group } => {
+                Ok(ControlAnswer::LastApplied(self.last_applied(GroupId::from_u64(group))))
+            }
             ControlRequest::SendSnapshot { group } => {
                 self.send_snapshot(from, group).await?;
                 Ok(ControlAnswer::Done)

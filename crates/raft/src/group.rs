@@ -15,6 +15,7 @@ mod stuck_transfer;
 pub use status::GroupStatus;
 
 use crate::election_guard::ElectionGuard;
+use crate::floor::Floor;
 use crate::group_log::GroupLog;
 use crate::heartbeats::Participant;
 use crate::log::NodeLog;
@@ -155,6 +156,7 @@ pub struct Group {
     /// What [`Machine::durable`] tells.
     durable: watch::Receiver<Option<LogIndex>>,
     holds: Arc<Holds>,
+    floor: Arc<Floor>,
     machine: Machine,
     ticks: Arc<Ticks>,
     election_guard: Arc<ElectionGuard>,
@@ -194,8 +196,10 @@ impl Group {
         let config = timing.config(group).validate().map_err(|e| OpenError::Raft(e.to_string()))?;
         let holds = Arc::new(Holds::default());
         let (expects_proposal, local_acks) = Default::default();
+        let floor = Arc::<Floor>::default();
         let links = Links {
             group,
+            floor: Arc::clone(&floor),
             network,
             holds: Arc::clone(&holds),
             expects_proposal: Arc::clone(&expects_proposal),
@@ -221,6 +225,7 @@ impl Group {
             log,
             durable,
             holds,
+            floor,
             machine,
             ticks,
             election_guard,

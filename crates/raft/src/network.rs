@@ -20,6 +20,7 @@ use crate::codec::{
     Request, Response, decode_response, decode_snapshot_response, encode_request,
     encode_snapshot_head,
 };
+use crate::floor::Floor;
 use crate::purge::Holds;
 use crate::rt;
 use crate::snapshot::{Chunks, GroupSnapshot, SnapshotData};
@@ -85,6 +86,7 @@ pub trait Network: Send + Sync + 'static {
 /// Makes a group's connections.
 pub(crate) struct Links {
     pub(crate) group: GroupId,
+    pub(crate) floor: Arc<Floor>,
     pub(crate) network: Arc<dyn Network>,
     pub(crate) holds: Arc<Holds>,
     pub(crate) expects_proposal: Arc<AtomicBool>,
@@ -94,6 +96,7 @@ pub(crate) struct Links {
 /// One group's connection to one member.
 pub(crate) struct Link {
     group: GroupId,
+    floor: Arc<Floor>,
     to: NodeId,
     network: Arc<dyn Network>,
     holds: Arc<Holds>,
@@ -108,6 +111,7 @@ impl RaftNetworkFactory<Config> for Links {
     async fn new_client(&mut self, target: u64, _node: &openraft::impls::EmptyNode) -> Link {
         Link {
             group: self.group,
+            floor: Arc::clone(&self.floor),
             to: NodeId(target),
             network: Arc::clone(&self.network),
             holds: Arc::clone(&self.holds),
@@ -195,6 +199,7 @@ impl RaftNetworkV2<Config> for Link {
         rpc: VoteRequest<Config>,
         option: RPCOption,
     ) -> Result<VoteResponse<Config>, RPCError<Config>> {
+        self.floor.check_candidate(&rpc).map_err(|why| rpc_error(SendError::NoAnswer(why)))?;
         match self.ask(Request::Vote(rpc), option.soft_ttl()).await? {
             Response::Vote(answer) => Ok(answer),
             Response::Append(_) | Response::Transfer(_) => Err(odd_answer()),
@@ -206,6 +211,7 @@ impl RaftNetworkV2<Config> for Link {
         rpc: VoteRequest<Config>,
         option: RPCOption,
     ) -> Result<VoteResponse<Config>, RPCError<Config>> {
+        self.floor.check_candidate(&rpc).map_err(|why| rpc_error(SendError::NoAnswer(why)))?;
         match self.ask(Request::PreVote(rpc), option.soft_ttl()).await? {
             Response::Vote(answer) => Ok(answer),
             Response::Append(_) | Response::Transfer(_) => Err(odd_answer()),

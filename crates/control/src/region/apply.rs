@@ -111,6 +111,7 @@ impl RegionState {
                 self.delete_table(name, *force, *backup)
             }
             Command::TableGone { table } => self.table_gone(*table),
+            Command::PartitionFloor { partition, floor } => self.raise_floor(*partition, *floor),
             Command::PartitionReplicas { partition, expected_epoch, replicas } => {
                 self.partition_replicas(*partition, *expected_epoch, replicas)
             }
@@ -258,6 +259,7 @@ impl RegionState {
             first_leader: Some(placement.first_leader),
             stage: Stage::Active,
             parent: None,
+            floor: None,
         };
         self.partitions.insert(id, Shared::new(record));
         id

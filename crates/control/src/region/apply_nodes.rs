@@ -15,6 +15,12 @@ use meridian_base::{NodeId, PartitionId};
 use std::collections::BTreeSet;
 
 impl RegionState {
+    pub(super) fn raise_floor(&mut self, id: PartitionId, floor: (u64, u64)) -> CommandResult {
+        let partition = self.partitions.get_mut(&id).ok_or(Refusal::PartitionNotFound)?;
+        partition.floor = partition.floor.max(Some(floor));
+        Ok(Done::Changed)
+    }
+
     pub(super) fn partition_replicas(
         &mut self,
         id: PartitionId,

@@ -177,6 +177,12 @@ pub enum Command {
         expected_epoch: u64,
         replicas: Replicas,
     },
+    /// Raises [`super::PartitionRecord::floor`]. Requires `Feature::PartitionFloors`.
+    PartitionFloor {
+        #[serde(with = "stored::id")]
+        partition: PartitionId,
+        floor: (u64, u64),
+    },
     /// Adds a node, or takes over its new addresses.
     JoinNode {
         #[serde(with = "stored::id")]

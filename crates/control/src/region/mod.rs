@@ -350,6 +350,9 @@ pub struct PartitionRecord {
     /// The partition that it was split from, which may have been removed since.
     #[serde(with = "stored::id_option", default, skip_serializing_if = "Option::is_none")]
     pub parent: Option<PartitionId>,
+    /// The term and the log index of an entry that its group committed before the last learner was recorded.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub floor: Option<(u64, u64)>,
 }
 
 /// A node of the region.

@@ -230,6 +230,7 @@ impl RegionState {
             first_leader: Some(leader),
             stage: Stage::Pending,
             parent: Some(parent.id),
+            floor: None,
             ..parent.clone()
         };
         self.partitions.insert(id, Shared::new(child));

@@ -3,6 +3,7 @@
 pub(crate) mod assigned;
 pub mod children;
 pub(crate) mod confirm;
+mod floor;
 pub(crate) mod orphans;
 pub mod ownership;
 pub(crate) mod partitions;

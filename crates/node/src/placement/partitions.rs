@@ -136,6 +136,12 @@ async fn reconcile_once(
     }
     // `children::open_pending` opens these, without waiting for this pass.
     held.retain(|id, (record, _)| record.stage != Stage::Pending || node.hosting.holds(*id));
+    // After a restart, a replica may have been opened from an older catalog.
+    for (id, (record, _)) in &held {
+        if let (Some(hosted), Some(floor)) = (node.hosting.partition(*id), record.floor) {
+            hosted.group.raise_floor(floor);
+        }
+    }
     // In order of id, so that ancestors come first.
     for (id, (record, table)) in &held {
         if node.hosting.holds(*id) {
@@ -276,6 +282,7 @@ async fn serve(
     })
     .await
     .map_err(|e| e.to_string())?;
+    group.raise_floor(record.floor.unwrap_or_default());
     node.heartbeats.add(&group);
     let barrier = Barrier::start(group.clone());
     let engine = Arc::clone(&node.engine);

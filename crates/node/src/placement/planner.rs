@@ -7,7 +7,7 @@
 
 use crate::membership::incarnations;
 use crate::node::Node;
-use crate::placement::confirm;
+use crate::placement::{confirm, floor};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use meridian_base::{GroupId, NodeId, PartitionId};
@@ -303,6 +303,9 @@ pub(crate) async fn carry_out(node: &Node, step: Step, leaders: &BTreeMap<GroupI
         Step::Propose(command) => {
             if !confirm::is_current(node, &command, leaders).await {
                 return tracing::debug!(?command, "the leader has not confirmed its report");
+            }
+            if !floor::record_before(node, &command, leaders).await {
+                return tracing::debug!(?command, "the partition's floor was not recorded");
             }
             if let Ok(Err(refusal)) = node.control.region(&command).await {
                 tracing::debug!(%refusal, ?command, "a planned command was refused");

@@ -13,6 +13,22 @@ use openraft::errors::RaftError;
 use openraft::raft::VoteResponse;
 
 impl Group {
+    /// The term and the log index of the last applied entry.
+    pub fn last_applied(&self) -> Option<(u64, u64)> {
+        let metrics = self.raft.metrics();
+        let id = openraft::async_runtime::WatchReceiver::borrow_watched(&metrics).last_applied?;
+        Some((id.committed_leader_id().term, id.index))
+    }
+
+    pub fn floor(&self) -> (u64, u64) {
+        self.floor.get()
+    }
+
+    /// Refuses leaders and candidates that lack an entry which [`Group::last_applied`] has returned on any member.
+    pub fn raise_floor(&self, entry: (u64, u64)) {
+        self.floor.raise(entry);
+    }
+
     /// Answers a message of another member.
     ///
     /// # Errors
@@ -20,6 +36,11 @@ impl Group {
     /// Bytes that are no message, or a replica that has stopped.
     pub async fn handle(&self, message: &[u8]) -> Result<Bytes, String> {
         let request = decode_request(message).map_err(|e: DecodeError| e.to_string())?;
+        if let Request::Vote(rpc) | Request::PreVote(rpc) = &request {
+            self.floor.check_candidate(rpc)?;
+        } else if let Request::Append(rpc) = &request {
+            self.floor.check_leader(&rpc.vote)?;
+        }
         let stopped = |e: RaftError<Config>| e.to_string();
         let response = match request {
             Request::Append(rpc) => {
@@ -63,6 +84,7 @@ impl Group {
     /// Installs a snapshot that the leader sent.
     pub async fn handle_snapshot(&self, head: &[u8], chunks: Chunks) -> Result<Bytes, String> {
         let (vote, meta) = decode_snapshot_head(head).map_err(|e| e.to_string())?;
+        self.floor.check_leader(&vote)?;
         self.participant.heard(&vote);
         let is_alone = self.election_guard.is_alone_in(meta.last_membership.membership());
         let snapshot = GroupSnapshot { meta, snapshot: SnapshotData::new(chunks) };

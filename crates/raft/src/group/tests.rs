@@ -397,3 +397,32 @@ async fn a_group_recovers_from_a_transfer_to_a_member_that_is_down() {
     until("it leads in a later term", || leader.leading() > term).await;
     assert!(accepted(leader, b"afterwards").await.is_some());
 }
+
+#[tokio::test]
+async fn an_empty_replica_supports_no_leader_or_candidate_below_its_floor() {
+    use openraft::raft::{AppendEntriesRequest, VoteRequest};
+    let (dir, wires) = (tempfile::tempdir().unwrap(), Arc::new(Wires::default()));
+    let (group, _) = open(1, dir.path(), &wires).await;
+    group.raise_floor((3, 20));
+    let accepts =
+        async |request| group.handle(&crate::codec::encode_request(&request)).await.is_ok();
+    let append = |term| {
+        let (vote, entries) = (Vote::new_committed(term, 2), Vec::new());
+        Request::Append(AppendEntriesRequest {
+            vote,
+            prev_log_id: None,
+            leader_commit: None,
+            entries,
+        })
+    };
+    let ballot = |term, index| VoteRequest::new(Vote::new(9, 2), Some(log_id(term, index)));
+
+    assert!(!accepts(append(2)).await);
+    for (term, index) in [(2, 50), (3, 19)] {
+        assert!(!accepts(Request::PreVote(ballot(term, index))).await);
+        assert!(!accepts(Request::Vote(ballot(term, index))).await);
+    }
+    assert_eq!(group.status().term, 0);
+    assert!(accepts(append(3)).await);
+    assert!(accepts(Request::Vote(ballot(3, 20))).await);
+}

@@ -52,6 +52,10 @@ pub enum ControlRequest {
         /// The group's sent form.
         group: u64,
     },
+    /// Which entry of this group have you applied last? Requires feature level 2.
+    LastApplied {
+        group: u64,
+    },
     /// Do you lead this group, and are these its voters? The response is `Done` if a majority confirms that. Versions
     /// without feature levels do not know it.
     ConfirmVoters {
@@ -194,6 +198,8 @@ pub struct LearnerProgress {
 /// An answer.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub enum ControlAnswer {
+    /// To `LastApplied`: the term and the log index.
+    LastApplied(Option<(u64, u64)>),
     /// To `Split`.
     Split {
         children: [u64; 2],

@@ -69,6 +69,10 @@ async fn a_node_that_died_before_the_others_restarted_is_replaced() {
     })
     .await;
     region.is_whole().await;
+    for id in node.table("t").unwrap().partitions.iter().copied() {
+        let floor = region.node(4).hosting.wake(id).await.unwrap().group.floor();
+        assert!(floor.0 > 1, "the new replica knows an entry of the leader after the restart");
+    }
     region.stop().await;
 }
 
