@@ -59,8 +59,8 @@ pub enum Feature {
     IdleWatermarks,
     /// Removing the record of an Active replica that its region has deleted. Older nodes refuse that command.
     DeletedReplicaRemoval,
-    /// The floor in a partition's record.
-    PartitionFloors,
+    /// The floors of groups, in a partition's record and in `node.json`.
+    Floors,
     /// Partition splits: their commands, the seal, and lineage in the catalog and the archive.
     Splits,
     /// The RPO limit of a global table, and the refusals and acknowledgements that enforce it.
@@ -75,7 +75,7 @@ impl Feature {
             Feature::AutoJoin => FeatureLevel(2),
             Feature::IdleWatermarks => FeatureLevel(2),
             Feature::DeletedReplicaRemoval => FeatureLevel(2),
-            Feature::PartitionFloors => FeatureLevel(2),
+            Feature::Floors => FeatureLevel(2),
             Feature::Splits => FeatureLevel(2),
             Feature::RpoLimit => FeatureLevel(2),
         }
@@ -89,7 +89,7 @@ impl Feature {
             Feature::AutoJoin => "`auto_join`",
             Feature::IdleWatermarks => "batching the watermarks of idle partitions",
             Feature::DeletedReplicaRemoval => "removing the record of a deleted replica",
-            Feature::PartitionFloors => "recording the floor of a partition",
+            Feature::Floors => "recording the floor of a group",
             Feature::Splits => "splitting a partition",
             Feature::RpoLimit => "an RPO limit",
         }

@@ -424,6 +424,19 @@ fn claims_to_node_ids_match_their_samples() {
 }
 
 #[test]
+fn a_floor_matches_its_sample_and_never_falls() {
+    let partition = PartitionId(16);
+    let raise = |floor| region::Command::PartitionFloor { partition, floor };
+    check("floor-commands-1", include_bytes!("../samples/floor-commands-1.bin"), &[raise((3, 20))]);
+    let mut region = region::tests::Region::with_nodes(1);
+    region.done(region::tests::create("t", region::tests::placed(1, &[1])));
+    region.done(raise((3, 20)));
+    region.done(raise((2, 90)));
+    let stored = RegionState::decode(&region.state.encode()).unwrap();
+    assert_eq!(stored.partitions()[&partition].floor, Some((3, 20)));
+}
+
+#[test]
 fn splits_match_their_samples() {
     use region::SplitCommand::{Abort, Begin, Finish, Remove};
     let (first, second) = (PartitionId(16), PartitionId(17));

@@ -209,7 +209,7 @@ impl Node {
             }
             ControlRequest::Return { node, loss } => {
                 let waits_for = self.answer_return(node, loss).await?;
-                Ok(ControlAnswer::Return { waits_for })
+                Ok(ControlAnswer::Return { waits_for, floors: self.control_floors() })
             }
         }
     }

@@ -177,7 +177,7 @@ pub enum Command {
         expected_epoch: u64,
         replicas: Replicas,
     },
-    /// Raises [`super::PartitionRecord::floor`]. Requires `Feature::PartitionFloors`.
+    /// Raises [`super::PartitionRecord::floor`]. Requires `Feature::Floors`.
     PartitionFloor {
         #[serde(with = "stored::id")]
         partition: PartitionId,

@@ -22,7 +22,7 @@ pub async fn record_before(
     leaders: &BTreeMap<GroupId, NodeId>,
 ) -> bool {
     let Command::PartitionReplicas { partition, replicas, .. } = command else { return true };
-    if replicas.learners.is_empty() || !node.feature_level().allows(Feature::PartitionFloors) {
+    if replicas.learners.is_empty() || !node.feature_level().allows(Feature::Floors) {
         return true;
     }
     let group = GroupId::Partition(*partition);

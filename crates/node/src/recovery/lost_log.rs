@@ -26,6 +26,7 @@ use meridian_control::global::Command as GlobalCommand;
 use meridian_control::region::Command as RegionCommand;
 use meridian_raft::rt;
 use meridian_replica::control::control_client::ControlError;
+use meridian_replica::identity::Floors;
 use meridian_replica::messages::control::{ControlAnswer, ControlRequest, decode, encode};
 use meridian_replica::tasks::task_board::Report;
 use meridian_transport::Kind;
@@ -51,26 +52,26 @@ pub fn start(node: &Arc<Node>, loss: u64) {
 /// Polls the region peers until the node may rejoin, then opens its control groups.
 async fn run(node: Arc<Node>, loss: u64, report: Arc<Report>) {
     let mut told = String::new();
-    loop {
-        let Some(waits_for) = node.until_stopped(ask_region_peers(&node, loss)).await else {
+    let floors = loop {
+        let Some(answer) = node.until_stopped(ask_region_peers(&node, loss)).await else {
             return;
         };
-        match waits_for {
-            None => break,
-            Some(why) if why != told => {
+        match answer {
+            Ok(floors) => break floors,
+            Err(why) if why != told => {
                 tracing::warn!(%why, "the Raft log was lost: waiting to rejoin");
                 told = why;
             }
-            Some(_) => {}
+            Err(_) => {}
         }
         *node.waits_for.lock().expect("no holder panics") = Some(told.clone());
         let Some(()) = node.until_stopped(rt::sleep(BACKOFF)).await else { return };
-    }
+    };
     // An empty directory counts its starts from 1, so its next start would look like a rollback.
     let Some(()) = node.until_stopped(rollback::report(&node, &mut BTreeSet::new())).await else {
         return;
     };
-    while let Err(why) = node.identity_file.forget_loss() {
+    while let Err(why) = node.identity_file.forget_loss(&floors) {
         if why != told {
             tracing::error!(%why, "cannot record the rejoin: the node stays out of its groups and retries");
             told.clone_from(&why);
@@ -86,13 +87,13 @@ async fn run(node: Arc<Node>, loss: u64, report: Arc<Report>) {
     }
 }
 
-/// What the node is waiting for; `None` if it may rejoin. One peer's consent is enough, since
-/// another may be lagging or unreachable.
-async fn ask_region_peers(node: &Node, loss: u64) -> Option<String> {
+/// The floors of the control groups if the node may rejoin, and otherwise what it is waiting for. One peer's consent is
+/// enough, since another may be lagging or unreachable.
+async fn ask_region_peers(node: &Node, loss: u64) -> Result<Floors, String> {
     let (identity, tag) = (&node.identity_file, node.starts.tag());
     let found = discovery::region_peers((&node.peers, &node.options), identity, tag, HELLO_TIMEOUT);
     let Some(region_peers) = node.passes(found.await) else {
-        return Some("another process runs as this node".to_owned());
+        return Err("another process runs as this node".to_owned());
     };
     let message = Bytes::from(encode(&ControlRequest::Return { node: node.id().0, loss }));
     let mut waits = None;
@@ -103,12 +104,13 @@ async fn ask_region_peers(node: &Node, loss: u64) -> Option<String> {
             node.peers.call_addr(&address, Kind::Control, message.clone(), REQUEST_TIMEOUT);
         let answer = called.await.map_err(|e| e.to_string());
         match answer.and_then(|bytes| decode(&bytes).map_err(|e| e.to_string())) {
-            Ok(ControlAnswer::Return { waits_for }) => waits = waits.or(Some(waits_for?)),
+            Ok(ControlAnswer::Return { waits_for: None, floors }) => return Ok(floors),
+            Ok(ControlAnswer::Return { waits_for, .. }) => waits = waits.or(waits_for),
             Ok(other) => problem = format!("{address}: an odd answer: {other:?}"),
             Err(why) => problem = format!("{address}: {why}"),
         }
     }
-    waits.or(Some(problem))
+    Err(waits.unwrap_or(problem))
 }
 
 fn proposed<T, E: std::fmt::Display>(
@@ -145,6 +147,13 @@ impl Node {
         proposed(self.control.global(&back).await)?;
         proposed(self.control.region(&RegionCommand::ReturnNode { node, loss }).await)?;
         Ok((!self.has_returned(node, loss)).then(|| "its return is not recorded yet".to_owned()))
+    }
+
+    /// Once [`Node::answer_return`] has consented, these entries follow the peer's removal from the groups.
+    pub(crate) fn control_floors(&self) -> Floors {
+        let groups = [self.hosting.group(GroupId::Region), self.hosting.global()];
+        let groups = groups.into_iter().flatten();
+        groups.filter_map(|group| Some((group.id().to_u64(), group.last_applied()?))).collect()
     }
 
     fn has_returned(&self, node: NodeId, loss: u64) -> bool {

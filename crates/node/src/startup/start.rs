@@ -389,7 +389,9 @@ impl Node {
         let log = self.log.clone();
         let network = self.network.clone();
         let options = GroupOptions { node: self.id(), group, log, network, machine, timing };
-        Group::open(options).await.map_err(|e| e.to_string())
+        let opened = Group::open(options).await.map_err(|e| e.to_string())?;
+        opened.raise_floor(self.identity_file.floor(group.to_u64()));
+        Ok(opened)
     }
 
     /// Returns when the process has to be started again, with the reason: the engine is damaged, and the

@@ -422,7 +422,21 @@ async fn an_empty_replica_supports_no_leader_or_candidate_below_its_floor() {
         assert!(!accepts(Request::PreVote(ballot(term, index))).await);
         assert!(!accepts(Request::Vote(ballot(term, index))).await);
     }
+    let head = crate::codec::encode_snapshot_head(&Vote::new_committed(2, 2), &Default::default());
+    let refusal = group.handle_snapshot(&head, Box::new(std::iter::empty())).await.unwrap_err();
+    assert!(refusal.contains("a later leader"), "{refusal}");
     assert_eq!(group.status().term, 0);
     assert!(accepts(append(3)).await);
     assert!(accepts(Request::Vote(ballot(3, 20))).await);
+}
+
+#[tokio::test]
+async fn a_replica_below_its_floor_asks_for_no_votes() {
+    let (dir, wires) = (tempfile::tempdir().unwrap(), Arc::new(Wires::default()));
+    let (candidate, _) = open(1, dir.path(), &wires).await;
+    let (voter, _) = open(2, dir.path(), &wires).await;
+    candidate.raise_floor((3, 20));
+    candidate.initialize(&[NodeId(1), NodeId(2)]).await.unwrap();
+    rt::sleep(Duration::from_secs(1)).await;
+    assert_eq!((voter.status().term, candidate.leading()), (0, None));
 }

@@ -18,7 +18,7 @@ use crate::options::{DataDir, Options};
 use crate::volume::Volume;
 use members::MemberList;
 use meridian_base::{GroupId, NodeId};
-use meridian_control::feature_level::FeatureLevel;
+use meridian_control::feature_level::{Feature, FeatureLevel};
 use meridian_control::global::Claim;
 use meridian_storage::StorageError;
 use meridian_transport::IncarnationTable;
@@ -158,7 +158,13 @@ struct Stored {
     /// Earlier incarnations of these nodes are refused.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     latest_incarnations: IncarnationTable,
+    /// The floors of the control groups as of the last rejoin.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    floors: Floors,
 }
+
+/// The term and the log index of a committed entry, by group.
+pub type Floors = BTreeMap<u64, (u64, u64)>;
 
 impl Stored {
     /// The level is checked first, since a higher one may come with unknown fields.
@@ -222,6 +228,7 @@ impl IdentityFile {
             feature_level: FeatureLevel::BASELINE,
             incarnation: None,
             latest_incarnations: IncarnationTable::new(),
+            floors: Floors::new(),
         };
         let Some(volume) = data.volume() else {
             return Ok(IdentityFile { volume: None, stored: fresh.into(), members: None.into() });
@@ -392,8 +399,24 @@ impl IdentityFile {
     }
 
     /// Notes that the node is a member of no group any more.
-    pub fn forget_loss(&self) -> Result<(), String> {
-        self.change(|stored| stored.loss = None)
+    pub fn forget_loss(&self, floors: &Floors) -> Result<(), String> {
+        self.change(|stored| {
+            stored.loss = None;
+            if stored.feature_level.allows(Feature::Floors) {
+                stored.floors.clone_from(floors);
+            }
+        })
+    }
+
+    /// The floor of a control group.
+    pub fn floor(&self, group: u64) -> (u64, u64) {
+        self.stored
+            .lock()
+            .expect("no holder panics")
+            .floors
+            .get(&group)
+            .copied()
+            .unwrap_or_default()
     }
 }
 

@@ -290,6 +290,9 @@ pub enum ControlAnswer {
     Return {
         /// What the node must wait for; none when it may return.
         waits_for: Option<String>,
+        /// The last entries of the control groups that the peer has applied.
+        #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+        floors: crate::identity::Floors,
     },
     /// To `Join`.
     Join(Admission),

@@ -10,7 +10,7 @@ use crate::startup::options::NodeOptions;
 use crate::startup::start_error::StartError;
 use meridian_api::admin::AdminError;
 use meridian_api::backend::{Backend, Consistency};
-use meridian_base::NodeId;
+use meridian_base::{GroupId, NodeId};
 use meridian_control::global::Command as GlobalCommand;
 use meridian_control::planner::Step;
 use meridian_model::{AttributeValue, Key};
@@ -220,6 +220,7 @@ async fn a_node_rejoins_once_it_can_record_that() {
     fleet.wipe(3).await;
     fleet.start_auto(3, &[1]).await;
     fleet.waits_for(3, "still counts it as a member").await;
+    let applied = fleet.node(1).hosting.group(GroupId::Region).unwrap().last_applied().unwrap();
     // A directory takes the name of the temporary file.
     let obstacle = fleet.data(3).join("node.json.new");
     std::fs::create_dir(&obstacle).unwrap();
@@ -228,6 +229,9 @@ async fn a_node_rejoins_once_it_can_record_that() {
 
     std::fs::remove_dir(&obstacle).unwrap();
     fleet.is_ready().await;
+    let hosting = &fleet.node(3).hosting;
+    assert!(hosting.group(GroupId::Region).unwrap().floor() > applied);
+    assert!(hosting.global().unwrap().floor() > (0, 0));
     fleet.stop().await;
 }
 
