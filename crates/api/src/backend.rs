@@ -62,6 +62,17 @@ pub enum ReplicaChange {
     Delete(String),
 }
 
+impl ReplicaChange {
+    pub fn region(&self) -> &str {
+        let (ReplicaChange::Create(region) | ReplicaChange::Delete(region)) = self;
+        region
+    }
+
+    pub fn is_create(&self) -> bool {
+        matches!(self, ReplicaChange::Create(_))
+    }
+}
+
 /// Why an item request was not answered.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum BackendError {
@@ -86,6 +97,9 @@ pub enum BackendError {
     /// Replication is behind by more than the table's RPO limit; surely not applied.
     #[error("the RPO limit is reached")]
     RpoLimit,
+    /// This region reaches no majority of the voters of a strong table's partition; surely not applied.
+    #[error("no majority of the table's regions is reachable")]
+    NoQuorum,
     /// The table is gone.
     #[error("no such table")]
     ResourceNotFound,
@@ -195,6 +209,22 @@ pub trait Backend: Send + Sync {
         name: &str,
         changes: Vec<ReplicaChange>,
     ) -> Result<Arc<TableRecord>, ChangeError>;
+
+    /// Begins to convert a regional table to multi-region strong consistency, with replicas in these other regions.
+    async fn make_strong(
+        &self,
+        name: &str,
+        replicas: Vec<String>,
+        witness: Option<String>,
+    ) -> Result<Arc<TableRecord>, ChangeError>;
+
+    /// Begins to undo that conversion. This region keeps the table.
+    async fn make_regional(&self, name: &str) -> Result<Arc<TableRecord>, ChangeError>;
+
+    /// Whether a strong table has lost its majority for good, so that it cannot be made regional before it is deleted.
+    fn has_lost_quorum(&self, _table: &TableRecord) -> bool {
+        false
+    }
 
     /// Returns the names of the keys that `KMSMasterKeyId` chooses among.
     fn key_names(&self) -> Vec<String> {

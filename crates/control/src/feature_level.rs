@@ -65,6 +65,8 @@ pub enum Feature {
     Splits,
     /// The RPO limit of a global table, and the refusals and acknowledgements that enforce it.
     RpoLimit,
+    /// Strong tables: their commands, cluster-wide partition ids, and the messages of groups that span regions.
+    StrongTables,
 }
 
 impl Feature {
@@ -78,6 +80,7 @@ impl Feature {
             Feature::Floors => FeatureLevel(2),
             Feature::Splits => FeatureLevel(2),
             Feature::RpoLimit => FeatureLevel(2),
+            Feature::StrongTables => FeatureLevel(2),
         }
     }
 
@@ -92,6 +95,7 @@ impl Feature {
             Feature::Floors => "recording the floor of a group",
             Feature::Splits => "splitting a partition",
             Feature::RpoLimit => "an RPO limit",
+            Feature::StrongTables => "multi-region strong consistency",
         }
     }
 }

@@ -34,6 +34,11 @@ pub(super) fn made_by(id: TableId, region: RegionId) -> bool {
     id.0 >> TABLE_NUMBER_BITS == u64::from(region.number)
 }
 
+/// The region that assigned a table id, in its incarnation at that time.
+pub fn origin_of(id: TableId) -> RegionId {
+    RegionId::from_u32(u32::try_from(id.0 >> INCARNATION_BITS).unwrap_or(u32::MAX))
+}
+
 /// The number of a table in the region that made it.
 pub(super) fn number_of(id: TableId) -> u64 {
     id.0 & ((1 << TABLE_NUMBER_BITS) - 1)
@@ -116,6 +121,7 @@ impl RegionState {
                 self.partition_replicas(*partition, *expected_epoch, replicas)
             }
             Command::Split(command) => self.split(command),
+            Command::Strong(command) => self.change_strong(command),
             Command::JoinNode { node, zone, addresses } => self.join_node(*node, zone, addresses),
             Command::DrainNode { node } => self.drain_node(*node),
             Command::ActivateNode { node } => self.activate_node(*node),
@@ -161,14 +167,17 @@ impl RegionState {
         if let Some(backup) = new.restore.and_then(own_backup) {
             self.check_restorable(backup)?;
         }
-        if !self.placement_fits(new.partitions) {
+        let joined = new.global.and_then(|global| global.strong.as_ref());
+        if joined.is_none() && !self.placement_fits(new.partitions) {
             return Err(Refusal::StalePlacement);
         }
         let mut own = LocalSettings::default();
         new.own.iter().try_for_each(|change| own.change(change, new.created_ms))?;
         let id = self.claim_table_id(region, new.forced)?;
-        let partitions: Vec<PartitionId> =
-            new.partitions.iter().map(|p| self.add_partition(id, p)).collect();
+        let partitions: Vec<PartitionId> = match joined {
+            Some(strong) => self.add_strong_partitions(id, strong),
+            None => new.partitions.iter().map(|p| self.add_partition(id, p)).collect(),
+        };
         let restore = new.restore.map(|source| Restore::begin(source.clone(), &partitions));
         let definition = new.definition.clone();
         let mut record = TableRecord {
@@ -319,6 +328,7 @@ impl RegionState {
     fn set_global(&mut self, id: TableId, global: Option<&GlobalSnapshot>) -> CommandResult {
         let own = self.name.clone();
         let table = self.table_mut(id)?;
+        table.check_mode(global, &own)?;
         table.global = global.cloned();
         if global.is_none() {
             table.leave_replicas(&own);
@@ -341,6 +351,9 @@ impl RegionState {
             TableStatus::Creating | TableStatus::Updating => {
                 return Err(Refusal::InUse { status: table.status });
             }
+        }
+        if table.strong().is_some() {
+            return Err(Refusal::Replicated);
         }
         if table.definition.deletion_protection && !force {
             return Err(Refusal::DeletionProtected);

@@ -33,12 +33,14 @@ mod settings;
 #[cfg(test)]
 mod split_tests;
 mod splits;
+mod strong;
 mod swap;
 #[cfg(test)]
 mod swap_tests;
 #[cfg(test)]
 pub(crate) mod tests;
 
+pub use apply::origin_of;
 pub use backups::{
     BackupCommand, BackupKind, BackupPart, BackupRecord, LastBackup, SYSTEM_BACKUP_KEPT_MS,
 };
@@ -59,6 +61,7 @@ pub use restores::{
 };
 pub use settings::{IndexChange, OnDemandChange, Setting, TableSettings};
 pub use splits::{FINDINGS_KEPT_MS, Sealed, Split, SplitCommand, Stage};
+pub use strong::StrongCommand;
 
 use crate::node::{NodeAddresses, NodeState};
 use crate::rpo_limit::RpoLimit;
@@ -412,7 +415,7 @@ impl RegionState {
 
     /// True for a partition that is made by an entry which this node has not applied yet.
     pub const fn is_to_come(&self, id: PartitionId) -> bool {
-        id.0 >= self.next_partition
+        id.counter() >= self.next_partition
     }
 
     /// The last log index applied.

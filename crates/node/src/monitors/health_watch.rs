@@ -4,6 +4,7 @@
 //! Tested by `cluster_tests/recovery/readiness.rs` and `cluster_tests/membership/commands.rs`.
 
 use meridian_base::GroupId;
+use meridian_base::PartitionId;
 use meridian_control::global::RegionStatus;
 use meridian_control::region::RegionState;
 use meridian_raft::rt;
@@ -55,7 +56,7 @@ fn show(node: &NodeContext, state: &RegionState) {
     let learners = state.partitions().values().flat_map(|record| &record.replicas.learners);
     let incoming = learners.filter(|learner| learner.node == node.id());
     metrics::gauge!("meridian_replicas_incoming").set(incoming.count() as f64);
-    let tables = state.tables().values().filter(|table| table.index_of.is_none());
+    let tables = state.tables().values().filter(|table| table.is_visible());
     metrics::gauge!("meridian_tables").set(tables.count() as f64);
     for (name, region) in node.control.global_state().regions() {
         let is_lost = region.status == RegionStatus::Lost;
@@ -87,7 +88,9 @@ async fn check_health(node: &NodeContext) {
         ControlAnswer::Observed { groups, .. } => Some(groups),
         _ => None,
     });
-    let said: Vec<Observation> = said.flatten().collect();
+    // Trouble between regions must not take a node out of service.
+    let is_regional = |it: &Observation| !state.is_strong(PartitionId(it.group));
+    let said: Vec<Observation> = said.flatten().filter(is_regional).collect();
     node.replica_health.note(&node.hosting, node.id().0, &said);
     show(node, &state);
     let global = node.control.global_state();

@@ -11,6 +11,10 @@ use bytes::Bytes;
 use meridian_base::codec::DecodeError;
 use openraft::errors::RaftError;
 use openraft::raft::VoteResponse;
+use std::time::Duration;
+
+/// How long pipelined entries wait for those that they have overtaken.
+const OVERTAKEN_TIMEOUT: Duration = Duration::from_millis(250);
 
 impl Group {
     /// The term and the log index of the last applied entry.
@@ -38,12 +42,21 @@ impl Group {
         let request = decode_request(message).map_err(|e: DecodeError| e.to_string())?;
         if let Request::Vote(rpc) | Request::PreVote(rpc) = &request {
             self.floor.check_candidate(rpc)?;
-        } else if let Request::Append(rpc) = &request {
+        } else if let Request::Append(rpc) | Request::Pipelined(rpc) = &request {
             self.floor.check_leader(&rpc.vote)?;
         }
         let stopped = |e: RaftError<Config>| e.to_string();
+        if let Request::Pipelined(rpc) = &request {
+            let previous = rpc.prev_log_id.map(|id| id.index);
+            let wait = self.raft.wait(Some(OVERTAKEN_TIMEOUT));
+            // Otherwise the response is a conflict, and the leader sends them again.
+            let _ = wait
+                .metrics(|metrics| metrics.last_log_index >= previous, "the preceding entries")
+                .await;
+        }
         let response = match request {
-            Request::Append(rpc) => {
+            Request::ReadIndex => crate::wide_area::report(&self.raft).await?,
+            Request::Append(rpc) | Request::Pipelined(rpc) => {
                 self.participant.heard(&rpc.vote);
                 let is_alone = rpc.entries.iter().any(|e| self.election_guard.is_alone_after(e));
                 let raft = self.raft.clone();

@@ -16,6 +16,8 @@ use xxhash_rust::xxh64::xxh64;
 pub const REGIONS: [&str; 3] = ["ap-sim-1", "eu-sim-1", "us-sim-1"];
 /// Wall clocks are off by at most this, so that any two are within the documented 250 ms.
 pub const CLOCK_OFFSET_MS_MAX: u64 = 100;
+/// With those offsets, no region is further from the median than the 500 ms at which it would correct its clocks.
+const REGION_CLOCK_STEP_MS: u64 = 250;
 
 /// A region until it is rebuilt without its data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -36,7 +38,7 @@ pub struct Plan {
     pub seed: u64,
     /// The nodes of each region: nine in all for an even seed, five or seven for an odd one.
     pub nodes: [usize; 3],
-    /// The region of the regional tables, the stream reader and the archive. It has three nodes
+    /// The region of the regional tables, and of the stream reader and the restores of `items`. It has three nodes
     /// and never loses its data.
     pub home: usize,
     pub partitions: u32,
@@ -62,9 +64,36 @@ pub struct Plan {
     pub split_table: &'static str,
     /// The RPO limit of the tables that have a replica in every region.
     pub rpo_limit: Option<RpoLimit>,
+    pub strong: Option<StrongPlan>,
     /// Makes global indexes lag, so that splits and leader changes find changes undelivered.
     pub index_batch_interval: Option<Duration>,
     enabled: BTreeSet<Event>,
+}
+
+/// The strong table of a seed.
+#[derive(Debug, Clone, Copy)]
+pub struct StrongPlan {
+    /// Never the home region. Without one, the table has three replicas.
+    pub witness: Option<usize>,
+    /// The operator converts it back and forth.
+    pub changes_mode: bool,
+    pub starts_regional: bool,
+    /// The clocks of the regions differ by more than those within a region may.
+    pub has_regional_clocks: bool,
+}
+
+impl StrongPlan {
+    fn draw(home: usize, dice: &mut Dice) -> StrongPlan {
+        let witness = dice.chance(500).then(|| (home + 1 + dice.place(2)) % REGIONS.len());
+        let changes_mode = dice.chance(400);
+        let starts_regional = changes_mode && dice.chance(500);
+        StrongPlan { witness, changes_mode, starts_regional, has_regional_clocks: dice.chance(300) }
+    }
+
+    /// The regions that serve it while it is strong.
+    pub fn replicas(self) -> impl Iterator<Item = usize> {
+        (0..REGIONS.len()).filter(move |region| self.witness != Some(*region))
+    }
 }
 
 /// Whether a seed has three regions of three nodes.
@@ -106,11 +135,19 @@ impl Plan {
             splits: split_limits(&mut dice),
             split_table: [ITEMS, ITEMS, COLD, REGISTERS, ACCOUNTS, SCRATCH][dice.place(6)],
             rpo_limit: dice.chance(300).then_some(RpoLimit::MIN),
+            strong: dice.chance(400).then(|| StrongPlan::draw(home, &mut dice)),
             index_batch_interval: Dice::new(seed, xxh64(b"index lag", 0))
                 .chance(250)
                 .then_some(Duration::from_secs(2)),
             enabled,
         }
+    }
+
+    /// How far the clocks of a region are ahead. An RPO limit is checked in true time, which excludes that.
+    pub fn clock_lead(&self, region: usize) -> Duration {
+        let differ =
+            self.rpo_limit.is_none() && self.strong.is_some_and(|it| it.has_regional_clocks);
+        Duration::from_millis(if differ { REGION_CLOCK_STEP_MS * region as u64 } else { 0 })
     }
 
     pub fn enables(&self, event: Event) -> bool {

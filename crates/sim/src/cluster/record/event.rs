@@ -61,6 +61,7 @@ events! {
         DiskEmptied
         RegionDestroyed
         MajorityOfLogsLost
+        RegionRolledBack
     }
     Action {
         Evacuation
@@ -82,6 +83,8 @@ events! {
         PartitionSplit
         IsolationBeyondRpoLimit
         ReachableRegionFailed
+        MadeStrong
+        MadeRegional
     }
     State {
         WriteAcknowledged
@@ -111,6 +114,8 @@ events! {
         ParentRemoved
         ChildShardRead
         RpoRefusal
+        StrongRequestServedAway
+        NoQuorumRefusal
     }
 }
 
