@@ -170,6 +170,9 @@ impl Node {
             ControlRequest::Regions(request) => {
                 self.replication.answer_regions(request).await.map(ControlAnswer::Regions)
             }
+            ControlRequest::LastApplied { group } => {
+                Ok(ControlAnswer::LastApplied(self.last_applied(GroupId::from_u64(group))))
+            }
             ControlRequest::SendSnapshot { group } => {
                 self.send_snapshot(from, group).await?;
                 Ok(ControlAnswer::Done)
@@ -211,7 +214,7 @@ impl Node {
             }
             ControlRequest::Return { node, loss } => {
                 let waits_for = self.answer_return(node, loss).await?;
-                Ok(ControlAnswer::Return { waits_for })
+                Ok(ControlAnswer::Return { waits_for, floors: self.control_floors() })
             }
         }
     }

@@ -16,6 +16,7 @@ mod stuck_transfer;
 pub use status::GroupStatus;
 
 use crate::election_guard::ElectionGuard;
+use crate::floor::Floor;
 use crate::group_log::GroupLog;
 use crate::heartbeats::Participant;
 use crate::log::NodeLog;
@@ -157,6 +158,7 @@ pub struct Group {
     /// What [`Machine::durable`] tells.
     durable: watch::Receiver<Option<LogIndex>>,
     holds: Arc<Holds>,
+    floor: Arc<Floor>,
     machine: Machine,
     ticks: Arc<Ticks>,
     election_guard: Arc<ElectionGuard>,
@@ -197,8 +199,10 @@ impl Group {
         let config = timing.config(group).validate().map_err(|e| OpenError::Raft(e.to_string()))?;
         let holds = Arc::new(Holds::default());
         let (expects_proposal, local_acks) = Default::default();
+        let floor = Arc::<Floor>::default();
         let links = Links {
             group,
+            floor: Arc::clone(&floor),
             timing,
             network: Arc::clone(&network),
             holds: Arc::clone(&holds),
@@ -231,6 +235,7 @@ impl Group {
             log,
             durable,
             holds,
+            floor,
             machine,
             ticks,
             election_guard,

@@ -128,6 +128,7 @@ impl RegionState {
                 first_leader: None,
                 stage: Stage::Active,
                 parent: None,
+                floor: None,
             };
             self.partitions.insert(record.id, Shared::new(record));
             // Keeps `is_to_come` true to its name.

@@ -143,6 +143,12 @@ async fn reconcile_once(
     }
     // `children::open_pending` opens these, without waiting for this pass.
     held.retain(|id, (record, _)| record.stage != Stage::Pending || node.hosting.holds(*id));
+    // After a restart, a replica may have been opened from an older catalog.
+    for (id, (record, _)) in &held {
+        if let (Some(hosted), Some(floor)) = (node.hosting.partition(*id), record.floor) {
+            hosted.group.raise_floor(floor);
+        }
+    }
     // In order of id, so that ancestors come first.
     for (id, (record, table)) in &held {
         complete &= close_if_mode_changed(node, record, table).await;
@@ -325,6 +331,7 @@ async fn serve(
     })
     .await
     .map_err(|e| e.to_string())?;
+    group.raise_floor(record.floor.unwrap_or_default());
     if strong.is_none() {
         node.heartbeats.add(&group);
     }
