@@ -51,7 +51,10 @@ pub async fn set_up(operator: &Session, plan: StrongPlan) {
 pub async fn run(world: Arc<World>, plan: StrongPlan) {
     let (mut operator, home) = (Session::new(&world, "modes"), world.plan.home);
     let (mut is_wanted, mut newest) = (!plan.starts_regional, None);
-    while plan.changes_mode {
+    if !plan.changes_mode {
+        return;
+    }
+    loop {
         operator.pause(500, if is_wanted { 12_000 } else { 4_000 }).await;
         is_wanted = !is_wanted;
         loop {
