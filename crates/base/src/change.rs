@@ -142,6 +142,13 @@ pub struct Received {
 }
 
 impl Received {
+    /// Whether the announcement concerns the write of a key with this version.
+    pub fn concerns(&self, key: &[u8], version: Version) -> bool {
+        self.region == version.region
+            && self.start.as_slice() <= key
+            && self.end.as_deref().is_none_or(|end| key < end)
+    }
+
     /// Whether this comes from a descendant of the other's partition, which therefore announces nothing more.
     pub fn supersedes(&self, other: &Received) -> bool {
         let ends_within = other.end.is_none() || self.end.is_some() && self.end <= other.end;

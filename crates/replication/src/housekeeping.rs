@@ -7,8 +7,9 @@
 //! - Each round is bounded.
 
 use crate::context::Replication;
-use meridian_base::{Hlc, Position, Version};
+use meridian_base::{Hlc, Position, Received, Version};
 use meridian_geo::{ReceivedTimestamps, TombstoneRule};
+use meridian_model::KeyRange;
 use meridian_partition::logs::findings;
 use meridian_partition::{Consumer, Marks, PartitionSpec};
 use meridian_raft::rt;
@@ -171,6 +172,22 @@ impl Cleaner {
             .collect();
         if going.is_empty() || confirmed.is_none() && !self.excludes_relays().await {
             return Ok(false);
+        }
+        if confirmed.is_none() {
+            // The evaluator recognizes a resent change only by the announcements that are stored.
+            let is_news = |one: &Received| {
+                let stored = marks.received.get(&(one.region, one.partition));
+                others.contains(&one.region.number)
+                    && spec
+                        .range
+                        .overlaps(&KeyRange { start: one.start.clone(), end: one.end.clone() })
+                    && stored.map_or(Hlc(0), |stored| stored.stable) < one.stable
+            };
+            for one in heard.iter().filter(|one| is_news(one)) {
+                if self.hosted.order(Order::Received(one.clone())).await.is_err() {
+                    return Ok(false);
+                }
+            }
         }
         *confirmed = Some(rule);
         let dropped = self.hosted.order(Order::DropTombstones(going)).await.is_ok();

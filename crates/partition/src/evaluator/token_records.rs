@@ -131,10 +131,7 @@ impl Evaluator {
         }
         // The item may have been deleted, and its tombstone dropped.
         let covers = |received: &Received| {
-            received.region == version.region
-                && received.closed >= version.hlc
-                && received.start <= *key
-                && received.end.as_ref().is_none_or(|end| key < end)
+            received.concerns(key, *version) && received.closed >= version.hlc
         };
         Ok(version.region == self.spec.region || self.marks.received.values().any(covers))
     }

@@ -286,3 +286,23 @@ proptest! {
         prop_assert_eq!(states(&regions[0]), states(&regions[1]));
     }
 }
+
+#[test]
+fn a_resent_change_does_not_resurrect_an_item_without_a_tombstone() {
+    let mut leader = Leader::new(1);
+    let (region, partition, stable) = (RegionId::new(2), PartitionId(40), Hlc::from_ms(900));
+    let (start, end) = (Vec::new(), None);
+    leader.evaluator.received(Received { region, partition, start, end, closed: stable, stable });
+    leader.flush();
+    let resent = change(1, Some("old"), version(900, 2), &[]);
+    assert_eq!(receive(&mut leader, &resent, true).stranded, Some(StrandedOutcome::Present));
+    assert_eq!(leader.get(1), None);
+
+    let mut copied = resent;
+    copied.origin.position = Position(0);
+    let newer = change(2, Some("new"), version(901, 2), &[]);
+    let of_another_region = change(3, Some("other"), version(900, 3), &[]);
+    for change in [copied, newer, of_another_region] {
+        assert_eq!(receive(&mut leader, &change, false).outcome, Outcome::Applied);
+    }
+}
