@@ -83,7 +83,8 @@ def cost_us(port, pid, operation, body, requests):
                 text = response.read()
                 assert response.status == 200 and (operation == "PutItem" or b'"Item"' in text), text
     settle(pid)
-    cost, read_kb = (cpu_seconds(pid) - before) / requests * 1e6, (disk_read_bytes(pid) - read_before) / requests / 1e3
+    cost = (cpu_seconds(pid) - before) / requests * 1e6
+    read_kb = (disk_read_bytes(pid) - read_before) / requests / 1e3
     print(f"{operation}: {cost:.0f} µs and {read_kb:.1f} KB read from the disk per request", flush=True)
     return cost
 

@@ -24,7 +24,7 @@ def step(fault, seconds, more=""):
     return f'[[step]]\nfault = "{fault}"\nfor = "{seconds}s"\n{more}\n'
 
 
-# The explicit failover comes after clients have recovered. The `auto` policy could act after the trial has ended.
+# The region is marked Lost once clients have recovered. The `auto` policy could do so after the trial.
 ISOLATION = step("isolate", 8) + '[[step]]\nat = "6s"\naction = "fail"\n'
 
 
