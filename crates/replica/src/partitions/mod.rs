@@ -6,4 +6,5 @@ pub mod load;
 pub mod partition_machine;
 pub mod pipeline;
 pub mod rpo_gate;
+mod steward;
 pub mod strong;

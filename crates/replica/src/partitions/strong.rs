@@ -1,28 +1,12 @@
-//! The additional state of a replica whose group spans regions, and the orders that a region's consumers send to the
-//! leader.
-//!
-//! The leader appoints one voter in each region as its *steward*, which runs the region's indexes, stream and archive
-//! from its own replica.
-//!
-//! # Invariants
-//!
-//! - A leader accepts a region's orders from one node at a time, so a replaced steward fails as a deposed leader does.
-//! - When an order returns, the local replica has applied it.
+//! The additional state of a replica whose group spans regions: which voters it hears and, on the leader, the stewards
+//! and the traffic of each region.
 //!
 //! Tested by `cluster_tests/strong` of `meridian-node`.
 
-use crate::messages::control::{
-    ControlAnswer, ControlRequest, StewardAnswer, StewardOrder, decode, encode,
-};
-use crate::partitions::hosting::HostedPartition;
-use crate::partitions::pipeline::{Order, Work};
-use crate::refused::Refused;
-use bytes::Bytes;
-use meridian_base::{LogIndex, NodeId, Position};
+use meridian_base::{LogIndex, NodeId};
 use meridian_control::strong::Strong;
-use meridian_partition::{ClosedCommitTime, Consumer};
 use meridian_raft::{Group, GroupStatus, rt};
-use meridian_transport::{Kind, Peers};
+use meridian_transport::Peers;
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
@@ -30,7 +14,7 @@ use std::time::Duration;
 /// A peer is silent after two keepalive intervals and a round trip.
 const SILENCE: Duration = Duration::from_secs(1);
 /// How long an operation may take, in addition to two round trips.
-const TIMEOUT: Duration = Duration::from_secs(2);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(2);
 /// Interval between checks of whether an operation can still succeed.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How long a steward keeps its appointment without an order, in addition to two round trips.
@@ -43,8 +27,8 @@ pub struct StrongReplica {
     pub since_ms: u64,
     pub round_trip: Duration,
     pub is_witness: bool,
-    node: NodeId,
-    peers: Peers,
+    pub(super) node: NodeId,
+    pub(super) peers: Peers,
     group: Group,
     leading: Mutex<Leading>,
 }
@@ -138,7 +122,7 @@ impl StrongReplica {
     }
 
     /// Appoints a node or renews its appointment, unless its region has another steward.
-    fn appoint(&self, region: u16, node: NodeId) -> bool {
+    pub(super) fn appoint(&self, region: u16, node: NodeId) -> bool {
         let stewards = &mut self.leading().stewards;
         let is_free = stewards
             .get(&region)
@@ -147,100 +131,5 @@ impl StrongReplica {
             stewards.insert(region, (node, rt::now()));
         }
         is_free
-    }
-}
-
-impl StewardOrder {
-    /// The form in which an order about a consumer is sent to the leader; `None` for the leader's own orders.
-    pub(crate) fn of(order: &Order) -> Option<StewardOrder> {
-        match order {
-            Order::StartConsumer(consumer) => Some(StewardOrder::Start(consumer.encode())),
-            Order::Cursor(consumer, at) => Some(StewardOrder::Cursor(consumer.encode(), at.0)),
-            Order::DropConsumer(consumer) => Some(StewardOrder::Drop(consumer.encode())),
-            _ => None,
-        }
-    }
-}
-
-impl StewardAnswer {
-    pub(crate) fn closed(&self) -> Result<ClosedCommitTime, Refused> {
-        let (commit_ms, position) = self.closed.ok_or(Refused::Retry)?;
-        Ok(ClosedCommitTime { commit_ms, position: Position(position) })
-    }
-}
-
-impl HostedPartition {
-    /// Sends an order as this region's steward. `Refused::Elsewhere` means that another node is the steward.
-    pub async fn send_as_steward(&self, order: StewardOrder) -> Result<StewardAnswer, Refused> {
-        let strong = self.strong.as_ref().ok_or(Refused::Retry)?;
-        let leader = strong.live_leader().ok_or(Refused::NotLeader { hint: None })?;
-        let (partition, region) = (self.spec.partition.0, self.spec.region.number);
-        let sent = async {
-            let answer = if leader == strong.node {
-                self.serve_steward(leader, region, order).await
-            } else {
-                let message =
-                    Bytes::from(encode(&ControlRequest::Steward { partition, region, order }));
-                let timeout = TIMEOUT + 2 * strong.round_trip;
-                decode(&strong.peers.call(leader, Kind::Control, message, timeout).await.ok()?)
-                    .ok()?
-            };
-            match answer {
-                ControlAnswer::Steward(Some(answer)) => {
-                    self.group.await_applied(LogIndex(answer.applied)).await.then_some(Ok(answer))
-                }
-                ControlAnswer::Steward(None) => Some(Err(Refused::Elsewhere)),
-                _ => None,
-            }
-        };
-        strong
-            .unless(|| !strong.hears(leader), sent)
-            .await
-            .flatten()
-            .unwrap_or(Err(Refused::Unknown))
-    }
-
-    /// Carries out the order of a region's steward, if this replica leads.
-    pub async fn serve_steward(
-        &self,
-        from: NodeId,
-        region: u16,
-        order: StewardOrder,
-    ) -> ControlAnswer {
-        let Some(strong) = self.strong.as_ref().filter(|_| self.group.leading().is_some()) else {
-            return ControlAnswer::NotLeader { hint: None };
-        };
-        if !strong.caught_up_voters().contains(&from) || !strong.appoint(region, from) {
-            return ControlAnswer::Steward(None);
-        }
-        let mut answer = StewardAnswer { applied: 0, is_changed: false, closed: None };
-        let order = match order {
-            StewardOrder::Claim => Ok(None),
-            StewardOrder::Start(name) => {
-                Consumer::decode(&name).map(|it| Some(Order::StartConsumer(it)))
-            }
-            StewardOrder::Cursor(name, at) => {
-                Consumer::decode(&name).map(|it| Some(Order::Cursor(it, Position(at))))
-            }
-            StewardOrder::Drop(name) => {
-                Consumer::decode(&name).map(|it| Some(Order::DropConsumer(it)))
-            }
-            StewardOrder::CloseCommitTime => {
-                let Ok(closed) = self.ask(Work::CloseCommits).await else {
-                    return ControlAnswer::Unknown;
-                };
-                answer.closed = Some((closed.commit_ms, closed.position.0));
-                Ok(None)
-            }
-        };
-        let Ok(order) = order else { return ControlAnswer::Unknown };
-        if let Some(order) = order {
-            let Ok(is_changed) = self.order_here(order).await else {
-                return ControlAnswer::Unknown;
-            };
-            answer.is_changed = is_changed;
-        }
-        answer.applied = self.replica.header().applied.map_or(0, |at| at.index.0);
-        ControlAnswer::Steward(Some(answer))
     }
 }

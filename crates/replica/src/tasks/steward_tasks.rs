@@ -1,5 +1,5 @@
 //! Runs the regional consumers of a strong partition while its replica is the region's steward
-//! ([`crate::partitions::strong`]). They are the same tasks that the leader of any other partition runs.
+//! (`partitions::steward`). They are the same tasks that the leader of any other partition runs.
 //!
 //! # Invariants
 //!
