@@ -12,13 +12,10 @@ use std::process::{Child, Command, Stdio};
 /// The number of concurrent tests. It exceeds the cores because most tests wait for timers.
 const THREADS: &str = "8";
 
-/// Seeds of the cluster simulation, half of them with nine nodes: about 100 s on two cores. Those that have found a
-/// bug come first; `docs/internals/simulation.md` lists them.
-const CLUSTER_SEEDS: [&str; 3] = [
-    "--cluster",
-    "--list",
-    "1,11,13,32,62,110,114,117,277,1046,2027,3020,3058,4015,20525,30802,31221,50022",
-];
+/// Seeds of the cluster simulation that have found a bug, half of them with nine nodes: about two minutes on two cores.
+/// The soak runs the others; `docs/internals/simulation.md` lists them all.
+const CLUSTER_SEEDS: [&str; 3] =
+    ["--cluster", "--list", "1,11,13,32,62,1046,2027,30802,31221,50022"];
 
 /// The options of `ci`.
 #[derive(clap::Args)]

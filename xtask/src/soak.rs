@@ -21,9 +21,11 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 const MINUTE: Duration = Duration::from_secs(60);
 /// The simulation runs for a minute whenever tests have run for this long.
 const SIMULATION_INTERVAL: Duration = Duration::from_secs(4 * 60);
+/// The seeds of the cluster simulation that have found a bug, and that `ci` does not run.
+const REGRESSION_SEEDS: &str = "110,114,117,277,3020,3058,4015,20525";
 /// How long the search for the cluster simulation's planted bugs usually takes.
 const SEARCH_TIME: Duration = Duration::from_secs(6 * 60);
-/// A shorter soak skips that search.
+/// A shorter soak skips that search and those seeds.
 const SEARCH_SOAK_MIN: Duration = Duration::from_secs(45 * 60);
 /// A run times out after this multiple of its usual duration, plus a minute.
 const TIMEOUT_FACTOR: u32 = 5;
@@ -84,6 +86,9 @@ pub fn run(arguments: &Arguments) -> Result<bool> {
     let left = || end.saturating_duration_since(Instant::now());
     let fits = |test: &Test| left() >= test.usual + MINUTE;
     if left() >= SEARCH_SOAK_MIN {
+        let mut seeds = Command::new(build::program("sim")?);
+        seeds.args(["--cluster", "--list", REGRESSION_SEEDS]);
+        soak.execute("regression seeds", &mut seeds, 2 * MINUTE)?;
         let mut search = Command::new(build::program("sim")?);
         soak.execute("planted bugs", search.args(["--cluster", "--find-bugs"]), SEARCH_TIME)?;
     }
