@@ -2,7 +2,7 @@
 //!
 //! A node that was removed from a group and is added again has forgotten its votes and entries. A member that missed
 //! the removal still counts it as a voter, and together they could overwrite committed entries. The *floor* is a
-//! committed entry after the removal, which the replica is told when it is opened.
+//! committed entry after the removal, which is passed to the replica when it is opened.
 //!
 //! # Invariants
 //!

@@ -162,6 +162,22 @@ impl Link {
         self.send(Bytes::from(encode_request(&request)), timeout).await
     }
 
+    /// Requests a vote or a pre-vote, unless this replica is below its floor.
+    async fn request_vote(
+        &self,
+        kind: fn(VoteRequest<Config>) -> Request,
+        rpc: VoteRequest<Config>,
+        timeout: Duration,
+    ) -> Result<VoteResponse<Config>, RPCError<Config>> {
+        self.floor.check_candidate(&rpc).map_err(|why| rpc_error(SendError::NoAnswer(why)))?;
+        match self.ask(kind(rpc), timeout).await? {
+            Response::Vote(answer) => Ok(answer),
+            Response::Append(_) | Response::Transfer(_) | Response::ReadIndex(..) => {
+                Err(odd_answer())
+            }
+        }
+    }
+
     async fn send(&self, message: Bytes, timeout: Duration) -> Result<Response, RPCError<Config>> {
         call(self.network.as_ref(), self.to, self.group, message, timeout).await.map_err(rpc_error)
     }
@@ -219,13 +235,7 @@ impl RaftNetworkV2<Config> for Link {
         rpc: VoteRequest<Config>,
         option: RPCOption,
     ) -> Result<VoteResponse<Config>, RPCError<Config>> {
-        self.floor.check_candidate(&rpc).map_err(|why| rpc_error(SendError::NoAnswer(why)))?;
-        match self.ask(Request::Vote(rpc), option.soft_ttl()).await? {
-            Response::Vote(answer) => Ok(answer),
-            Response::Append(_) | Response::Transfer(_) | Response::ReadIndex(..) => {
-                Err(odd_answer())
-            }
-        }
+        self.request_vote(Request::Vote, rpc, option.soft_ttl()).await
     }
 
     async fn pre_vote(
@@ -233,13 +243,7 @@ impl RaftNetworkV2<Config> for Link {
         rpc: VoteRequest<Config>,
         option: RPCOption,
     ) -> Result<VoteResponse<Config>, RPCError<Config>> {
-        self.floor.check_candidate(&rpc).map_err(|why| rpc_error(SendError::NoAnswer(why)))?;
-        match self.ask(Request::PreVote(rpc), option.soft_ttl()).await? {
-            Response::Vote(answer) => Ok(answer),
-            Response::Append(_) | Response::Transfer(_) | Response::ReadIndex(..) => {
-                Err(odd_answer())
-            }
-        }
+        self.request_vote(Request::PreVote, rpc, option.soft_ttl()).await
     }
 
     async fn full_snapshot(

@@ -34,7 +34,7 @@ impl RegionState {
         if partition.stage.is_in_split() {
             return Err(Refusal::SplitBusy);
         }
-        let has_voters = !replicas.voters.is_empty() || self.strong_of(partition).is_some();
+        let has_voters = !replicas.voters.is_empty() || self.is_strong(id);
         if !has_voters || !self.change_fits(&partition.replicas, replicas) {
             return Err(Refusal::StalePlacement);
         }

@@ -43,6 +43,11 @@ impl TableRecord {
         self.global.as_ref()?.strong.as_deref().filter(|strong| !strong.phase.is_ended())
     }
 
+    /// The same, if the group of this partition of the table is one of them.
+    pub fn strong_of(&self, partition: PartitionId) -> Option<&Strong> {
+        self.strong().filter(|_| partition.is_cluster_wide())
+    }
+
     pub fn is_witness(&self) -> bool {
         self.name.ends_with(WITNESS_SUFFIX)
     }
@@ -72,14 +77,13 @@ impl TableRecord {
 
 impl RegionState {
     /// The conversion, if the partition's group may have members in other regions.
-    pub fn strong_of(&self, partition: &PartitionRecord) -> Option<&Strong> {
-        let table = partition.id.is_cluster_wide().then(|| self.table_by_id(partition.table))?;
-        table?.strong()
+    pub fn strong_of(&self, partition: PartitionId) -> Option<&Strong> {
+        let record = partition.is_cluster_wide().then(|| self.partitions.get(&partition))??;
+        self.table_by_id(record.table)?.strong()
     }
 
     pub fn is_strong(&self, partition: PartitionId) -> bool {
-        partition.is_cluster_wide()
-            && self.partitions.get(&partition).is_some_and(|it| self.strong_of(it).is_some())
+        self.strong_of(partition).is_some()
     }
 
     pub(super) fn change_strong(&mut self, command: &StrongCommand) -> CommandResult {
@@ -131,7 +135,7 @@ impl RegionState {
                 floor: None,
             };
             self.partitions.insert(record.id, Shared::new(record));
-            // Keeps `is_to_come` true to its name.
+            // Otherwise `is_to_come` would be true for this partition.
             self.next_partition = self.next_partition.max(partition.id.counter() + 1);
         }
         strong.partitions.iter().map(|partition| partition.id).collect()

@@ -22,7 +22,6 @@ use meridian_backup::supervisor::ArchiveSupervisor;
 use meridian_base::{GroupId, LogIndex, NodeId, PartitionId};
 use meridian_control::changes::Changed;
 use meridian_control::region::{PartitionRecord, RegionState, Stage, TableRecord};
-use meridian_control::strong::Strong;
 use meridian_control::table::TableStatus;
 use meridian_partition::ConsumerView;
 use meridian_partition::{Evaluator, PartitionReplica, PartitionSpec};
@@ -145,7 +144,9 @@ async fn reconcile_once(
     held.retain(|id, (record, _)| record.stage != Stage::Pending || node.hosting.holds(*id));
     // After a restart, a replica may have been opened from an older catalog.
     for (id, (record, _)) in &held {
-        if let (Some(hosted), Some(floor)) = (node.hosting.partition(*id), record.floor) {
+        if let Some(floor) = record.floor
+            && let Some(hosted) = node.hosting.partition(*id)
+        {
             hosted.group.raise_floor(floor);
         }
     }
@@ -198,11 +199,6 @@ async fn reconcile_once(
     complete
 }
 
-/// The conversion, if the partition's group may span regions.
-fn strong_of<'t>(record: &PartitionRecord, table: &'t TableRecord) -> Option<&'t Strong> {
-    table.strong().filter(|_| record.id.is_cluster_wide())
-}
-
 /// Closes a replica whose table has become strong or has ceased to be, because its timing is fixed when it is opened.
 /// Its data stays. Returns false if that remains to be done.
 async fn close_if_mode_changed(
@@ -210,7 +206,7 @@ async fn close_if_mode_changed(
     record: &PartitionRecord,
     table: &TableRecord,
 ) -> bool {
-    let wanted = strong_of(record, table).map(|strong| strong.since_ms);
+    let wanted = table.strong_of(record.id).map(|strong| strong.since_ms);
     let hosted = record.id.is_cluster_wide().then(|| node.hosting.partition(record.id)).flatten();
     let Some(hosted) = hosted.filter(|it| it.strong.as_ref().map(|it| it.since_ms) != wanted)
     else {
@@ -296,8 +292,7 @@ async fn rebuild_and_serve(
     let (node, id) = (&moving.node, closed.record.id);
     let mut peers: Vec<NodeId> =
         closed.record.replicas.nodes().filter(|peer| *peer != node.id()).collect();
-    if let Some(all) =
-        closed.table.global.as_ref().filter(|_| strong_of(&closed.record, &closed.table).is_some())
+    if let Some(all) = closed.table.global.as_ref().filter(|_| closed.table.strong_of(id).is_some())
     {
         let global = node.control.global_state();
         let others =
@@ -320,7 +315,7 @@ async fn serve(
     machine: Box<dyn StateMachine>,
 ) -> Result<(), String> {
     let Closed { record, table, spec, replica } = closed;
-    let strong = strong_of(&record, &table);
+    let strong = table.strong_of(record.id);
     let group = Group::open(GroupOptions {
         node: node.id(),
         group: GroupId::Partition(record.id),

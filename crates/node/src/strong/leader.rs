@@ -1,7 +1,7 @@
 //! The leader task of a partition with a cluster-wide id: moves the leadership to where it belongs, maintains the
 //! members, and drops the consumers of regions that have left.
 
-use super::members::{region_of, strong_of};
+use super::members::region_of;
 use super::successor::{Suitability, better_regions};
 use crate::node::Node;
 use async_trait::async_trait;
@@ -135,7 +135,7 @@ impl LeaderTask for StrongLeader {
         }
         let (hosted, state) = (Arc::clone(&self.hosted), self.node.control.region_state());
         let Some((replica, strong)) =
-            hosted.strong.as_ref().zip(strong_of(&state, hosted.spec.partition))
+            hosted.strong.as_ref().zip(state.strong_of(hosted.spec.partition))
         else {
             return self.drop_abandoned_consumers().await.map(|()| None);
         };

@@ -8,7 +8,6 @@
 use crate::node::Node;
 use meridian_base::{NodeId, PartitionId};
 use meridian_control::global::GlobalState;
-use meridian_control::region::RegionState;
 use meridian_control::strong::{Phase, Strong, VOTERS_PER_REGION, majority_region};
 use meridian_raft::{Group, ProposeError, rt};
 use meridian_replica::messages::control::GroupChange;
@@ -33,10 +32,6 @@ pub(crate) fn by_region<'g>(
 
 fn majority<'g>(global: &'g GlobalState, voters: &BTreeSet<NodeId>) -> Option<&'g str> {
     majority_region(&by_region(global, voters)).copied()
-}
-
-pub(super) fn strong_of(state: &RegionState, id: PartitionId) -> Option<&Strong> {
-    state.strong_of(state.partitions().get(&id)?)
 }
 
 impl Node {
@@ -70,8 +65,7 @@ impl Node {
                 .region_as_of_now()
                 .await
                 .ok_or_else(|| refused("the catalog is not confirmed"))?;
-            if !group.spans_regions() || !strong_of(&state, id).is_some_and(|it| it.admits(region))
-            {
+            if !group.spans_regions() || !state.strong_of(id).is_some_and(|it| it.admits(region)) {
                 return Err(refused("the partition does not admit that region"));
             }
         }
@@ -89,7 +83,7 @@ impl Node {
         if !group.spans_regions() && group.status().configs.len() > 1 {
             return group.leave_joint_change().await;
         }
-        let is_shared = strong_of(&state, id).is_some_and(|strong| strong.phase == Phase::Shared);
+        let is_shared = state.strong_of(id).is_some_and(|strong| strong.phase == Phase::Shared);
         let merge = |before: &BTreeSet<NodeId>| {
             let wanted = wanted.iter().copied().map(NodeId).collect();
             if rt::is_planted(rt::Planted::StrongVotersReplaced) {

@@ -120,7 +120,7 @@ pub async fn check_replicas(world: &Arc<World>) {
             let missing = state.partitions().values().find(|record| {
                 let voters = &record.replicas.voters;
                 record.stage.is_active()
-                    && (voters.len() > 1 || state.strong_of(record).is_some())
+                    && (voters.len() > 1 || state.is_strong(record.id))
                     && voters.contains(&host.id)
                     && !compared.contains(&(Some(host.id.0), Some(record.id.0)))
             });

@@ -53,7 +53,7 @@ pub fn redundancy(world: &World) -> Result<(), String> {
         for record in region.partitions().values() {
             let replicas = &record.replicas;
             // The number of a region's voters in a strong table also depends on the other regions.
-            let is_shared = region.strong_of(record).is_some();
+            let is_shared = region.is_strong(record.id);
             let has_voters = is_complete(&replicas.voters)
                 || is_shared && replicas.voters.iter().all(|id| near.contains(id));
             let is_placed = has_voters && replicas.learners.is_empty();

@@ -80,7 +80,7 @@ pub fn redundancy(world: &World) -> Result<(), String> {
         if found != (is_shared || region == home).then_some(expected) {
             return Err(format!("{STRONG} in {name} is {:?}", copy.map(|copy| &copy.global)));
         }
-        let shared = state.partitions().values().filter(|one| state.strong_of(one).is_some());
+        let shared = state.partitions().values().filter(|one| state.is_strong(one.id));
         for record in shared {
             if record.replicas.voters.is_empty() {
                 return Err(format!("partition {} has no voter in {name}", record.id));
