@@ -38,6 +38,8 @@ use std::time::Duration;
 const ACTIVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long CreateBackup waits for the backup's moment.
 const BACKUP_POINT_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a request waits for the catalog to catch up with the region group.
+pub(crate) const CATALOG_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often a command is planned again when the catalog has moved under it.
 const STALE_ATTEMPTS: usize = 8;
 
@@ -457,11 +459,13 @@ impl Backend for Node {
     }
 
     async fn catch_up(&self) -> Result<(), BackendError> {
-        let unavailable = || BackendError::Unavailable { maybe_applied: false };
-        let applied = self.region_as_of_now().await.ok_or_else(unavailable)?.applied();
-        let mut catalog = self.control.watch_catalog();
-        let shown = catalog.wait_for(|catalog| catalog.applied() >= applied).await;
-        shown.map(drop).map_err(|_| unavailable())
+        let caught_up = async {
+            let applied = self.region_as_of_now().await?.applied();
+            let mut catalog = self.control.watch_catalog();
+            catalog.wait_for(|catalog| catalog.applied() >= applied).await.map(drop).ok()
+        };
+        let caught_up = rt::timeout(CATALOG_TIMEOUT, caught_up).await.ok().flatten();
+        caught_up.ok_or(BackendError::Unavailable { maybe_applied: false })
     }
 
     async fn stream_page(

@@ -4,6 +4,7 @@
 //!
 //! - Types are checked before constraints, both before the operation sees anything.
 //! - Authorization is checked next, before any operation starts.
+//! - Before a request is refused for a missing resource, the node's catalog catches up with the region.
 //! - Every DynamoDB operation is recognized. Unimplemented ones return an error that says so.
 
 use std::collections::BTreeSet;
@@ -12,6 +13,7 @@ use meridian_wire::{ApiError, Operation, read_request};
 
 use crate::access::Sender;
 use crate::backend::Backend;
+use crate::indexes::index_source;
 use crate::request::context::RequestContext;
 use crate::request::subjects;
 use crate::tables::table_lookup;
@@ -20,6 +22,40 @@ use crate::{access, ops};
 /// Answers a request by its `X-Amz-Target` header. Without a sender everything is allowed: no access keys are
 /// configured. `resources` takes the names of what the request is about, whatever comes of it.
 pub async fn handle(
+    backend: &dyn Backend,
+    context: &RequestContext,
+    sender: Option<&Sender>,
+    target: &str,
+    body: &[u8],
+    mut resources: Option<&mut BTreeSet<String>>,
+) -> Result<Vec<u8>, ApiError> {
+    let mut has_caught_up = false;
+    loop {
+        let result = attempt(backend, context, sender, target, body, resources.take()).await;
+        let is_doubtful = !has_caught_up && result.as_ref().is_err_and(may_be_stale);
+        if !is_doubtful || backend.catch_up().await.is_err() {
+            return result;
+        }
+        has_caught_up = true;
+    }
+}
+
+/// Whether an error denies a resource that another node may already have reported as ready. SDKs retry none of these.
+fn may_be_stale(error: &ApiError) -> bool {
+    match error {
+        ApiError::ResourceNotFound(_)
+        | ApiError::TableNotFound(_)
+        | ApiError::IndexNotFound(_)
+        | ApiError::BackupNotFound(_)
+        | ApiError::ExportNotFound(_)
+        | ApiError::ImportNotFound(_)
+        | ApiError::PolicyNotFound(_) => true,
+        ApiError::Validation(text) => index_source::is_about_missing_index(text),
+        _ => false,
+    }
+}
+
+async fn attempt(
     backend: &dyn Backend,
     context: &RequestContext,
     sender: Option<&Sender>,

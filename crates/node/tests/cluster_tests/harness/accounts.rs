@@ -1,6 +1,7 @@
 //! Global tables of accounts, used through the DynamoDB API. Every region has another partition map.
 
 use crate::cluster_tests::harness::testing::{Cluster, answered, change, definition, eventually};
+use crate::node::Node;
 use meridian_api::backend::{Backend, ReplicaChange};
 use meridian_api::{RequestContext, handle};
 use meridian_control::feature_level::FeatureLevel;
@@ -49,13 +50,17 @@ pub async fn add_replica(cluster: &Cluster, table: &str, region: usize) {
 }
 
 pub async fn send(cluster: &Cluster, region: usize, request: &Request) -> Result<Value, ApiError> {
+    send_to(cluster.node(region), request).await
+}
+
+pub async fn send_to(node: &Node, request: &Request) -> Result<Value, ApiError> {
     let context = RequestContext {
-        region: format!("region-{region}"),
+        region: node.options.region.clone(),
         endpoint: String::new(),
         require_s3_permissions: true,
     };
-    let (node, target, body) = (cluster.node(region), request.0.target(), request.1.to_string());
-    let response = handle(&**node, &context, None, &target, body.as_bytes(), None).await?;
+    let (target, body) = (request.0.target(), request.1.to_string());
+    let response = handle(node, &context, None, &target, body.as_bytes(), None).await?;
     Ok(serde_json::from_slice(&response).unwrap())
 }
 

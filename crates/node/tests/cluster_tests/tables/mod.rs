@@ -2,6 +2,7 @@
 
 pub(crate) mod expiry;
 pub(crate) mod indexes;
+pub(crate) mod lagging_catalog;
 pub(crate) mod reads;
 pub(crate) mod streams;
 pub(crate) mod throughput_limits;
