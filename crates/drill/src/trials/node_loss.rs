@@ -22,12 +22,12 @@ use crate::trials::region_trial::partitions_of;
 use crate::trials::stage::{POOL_KEYS, Stage};
 use crate::verify;
 use crate::workload::items;
-use crate::workload::load::{Mix, eventually};
+use crate::workload::load::{Mix, eventually, retry};
 use crate::workload::record::{Asked, Fate, Key, Nanos, Record};
 use crate::workload::succession::Succession;
 
 /// Longest wait for every partition to have a leader.
-const LEADER_TIMEOUT: Duration = Duration::from_secs(30);
+pub const LEADER_TIMEOUT: Duration = Duration::from_secs(30);
 /// Findings of one kind that are named.
 const NAMED_MAX: usize = 5;
 
@@ -35,28 +35,21 @@ const NAMED_MAX: usize = 5;
 pub async fn seed_pool(stage: &mut Stage) -> anyhow::Result<()> {
     let client = Client::with_timeout(&stage.cluster()?.router, Duration::from_secs(5))?;
     let seeder = stage.load.clients;
-    for number in 0..POOL_KEYS {
-        let key = Key::Pool(number);
-        let new = stage.writers.next(seeder);
-        let call = items::Call { table: &stage.table, key, item_bytes: stage.load.item_bytes };
-        let started = stage.clock.now();
-        let asked = Asked::Put(new);
-        let (fate, seen, _) = items::perform(&client, &call, asked).await;
-        anyhow::ensure!(fate == Fate::Ok, "cannot write key {key} before the load: {fate:?}");
-        let ended = stage.clock.now();
-        stage.writers.note(key, Some(new));
-        let (client, intended) = (seeder, started);
-        stage.history.push(Record {
-            client,
-            key,
-            asked,
-            fate,
-            seen,
-            intended,
-            started,
-            ended,
-            region: None,
-        });
+    for key in (0..POOL_KEYS).map(Key::Pool) {
+        let put = async || {
+            let new = stage.writers.next(seeder);
+            let call = items::Call { table: &stage.table, key, item_bytes: stage.load.item_bytes };
+            let (started, asked) = (stage.clock.now(), Asked::Put(new));
+            let (fate, seen, _) = items::perform(&client, &call, asked).await;
+            let (client, intended, ended) = (seeder, started, stage.clock.now());
+            let record =
+                Record { client, key, asked, fate, seen, intended, started, ended, region: None };
+            stage.history.push(record);
+            anyhow::ensure!(fate == Fate::Ok, "cannot write key {key} before the load: {fate:?}");
+            stage.writers.note(key, Some(new));
+            Ok(())
+        };
+        retry(LEADER_TIMEOUT, put).await?;
     }
     Ok(())
 }

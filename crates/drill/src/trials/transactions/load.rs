@@ -13,7 +13,9 @@ use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
 use crate::cluster::client::{Client, Outcome};
+use crate::trials::node_loss::LEADER_TIMEOUT;
 use crate::trials::stage::Stage;
+use crate::workload::load::retry;
 use crate::workload::record::Clock;
 
 /// Accounts, and what each holds in the beginning.
@@ -84,8 +86,15 @@ pub async fn seed(stage: &Stage) -> anyhow::Result<()> {
         let put = json!({
             "TableName": stage.table,
             "Item": { "pk": account_key(account), "balance": { "N": EACH.to_string() } },
+            // An attempt that timed out must not reset the balance later.
+            "ConditionExpression": "attribute_not_exists(pk)",
         });
-        client.must("PutItem", &put).await?;
+        let attempt = async || match client.call("PutItem", &put).await {
+            Outcome::Ok(_) => Ok(()),
+            Outcome::Failed { code, .. } if code == "ConditionalCheckFailedException" => Ok(()),
+            other => anyhow::bail!("cannot write account {account} before the load: {other:?}"),
+        };
+        retry(LEADER_TIMEOUT, attempt).await?;
     }
     Ok(())
 }
