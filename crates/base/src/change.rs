@@ -137,16 +137,20 @@ pub struct Received {
     pub end: Option<Vec<u8>>,
     /// Nothing at or below this version follows from that partition (W).
     pub closed: Hlc,
-    /// Everything of that partition at or below this version is in every replica region.
+    /// Everything of that partition at or below this version is in every replica region. A partition stores
+    /// only as much as its dropped tombstones require.
     pub stable: Hlc,
 }
 
 impl Received {
     /// Whether the announcement concerns the write of a key with this version.
     pub fn concerns(&self, key: &[u8], version: Version) -> bool {
-        self.region == version.region
-            && self.start.as_slice() <= key
-            && self.end.as_deref().is_none_or(|end| key < end)
+        self.region == version.region && self.holds(key)
+    }
+
+    /// Whether a key is in the range of the origin partition.
+    pub fn holds(&self, key: &[u8]) -> bool {
+        self.start.as_slice() <= key && self.end.as_deref().is_none_or(|end| key < end)
     }
 
     /// Whether this comes from a descendant of the other's partition, which therefore announces nothing more.

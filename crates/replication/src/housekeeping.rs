@@ -176,12 +176,11 @@ impl Cleaner {
         if confirmed.is_none() {
             // The evaluator recognizes a resent change only by the announcements that are stored.
             let is_news = |one: &Received| {
-                let stored = marks.received.get(&(one.region, one.partition));
                 others.contains(&one.region.number)
                     && spec
                         .range
                         .overlaps(&KeyRange { start: one.start.clone(), end: one.end.clone() })
-                    && stored.map_or(Hlc(0), |stored| stored.stable) < one.stable
+                    && !marks.received.contains_key(&(one.region, one.partition))
             };
             for one in heard.iter().filter(|one| is_news(one)) {
                 if self.hosted.order(Order::Received(one.clone())).await.is_err() {

@@ -287,22 +287,53 @@ proptest! {
     }
 }
 
+/// An announcement of region 2 for the keys from `start` to before `end`.
+fn announcement(partition: u64, start: &[u8], end: Option<&[u8]>, ms: u64) -> Received {
+    let (region, partition, stable) = (RegionId::new(2), PartitionId(partition), Hlc::from_ms(ms));
+    Received {
+        region,
+        partition,
+        start: start.to_vec(),
+        end: end.map(Vec::from),
+        closed: stable,
+        stable,
+    }
+}
+
+/// A leader that has heard of time 5,000 from region 2, and dropped that region's tombstone of key 1 at time 900.
+fn with_a_dropped_tombstone() -> Leader {
+    let mut leader = Leader::new(1);
+    let delete = change(1, None, version(900, 2), &[]);
+    receive(&mut leader, &delete, false);
+    leader.evaluator.received(announcement(40, b"", None, 5000));
+    leader.evaluator.drop_tombstones(&[(delete.key, delete.version)]).unwrap().unwrap();
+    leader.flush();
+    leader
+}
+
 #[test]
 fn a_resent_change_does_not_resurrect_an_item_without_a_tombstone() {
-    let mut leader = Leader::new(1);
-    let (region, partition, stable) = (RegionId::new(2), PartitionId(40), Hlc::from_ms(900));
-    let (start, end) = (Vec::new(), None);
-    leader.evaluator.received(Received { region, partition, start, end, closed: stable, stable });
-    leader.flush();
-    let resent = change(1, Some("old"), version(900, 2), &[]);
+    let mut leader = with_a_dropped_tombstone();
+    let resent = change(1, Some("old"), version(899, 2), &[]);
     assert_eq!(receive(&mut leader, &resent, true).stranded, Some(StrandedOutcome::Present));
     assert_eq!(leader.get(1), None);
 
+    // The origin splits, and the child without the key is heard first.
+    leader.evaluator.received(announcement(41, b"", Some(&resent.key), 6000));
+    leader.evaluator.received(announcement(42, &resent.key, None, 6000));
+    assert_eq!(receive(&mut leader, &resent, false).outcome, Outcome::Same);
+
     let mut copied = resent;
     copied.origin.position = Position(0);
-    let newer = change(2, Some("new"), version(901, 2), &[]);
-    let of_another_region = change(3, Some("other"), version(900, 3), &[]);
-    for change in [copied, newer, of_another_region] {
+    let of_another_region = change(3, Some("other"), version(899, 3), &[]);
+    for change in [copied, of_another_region] {
         assert_eq!(receive(&mut leader, &change, false).outcome, Outcome::Applied);
     }
+}
+
+#[test]
+fn a_new_item_is_applied_after_the_clock_of_its_origin_has_stepped_back() {
+    let mut leader = with_a_dropped_tombstone();
+    let below_the_announcement = change(2, Some("new"), version(901, 2), &[]);
+    assert_eq!(receive(&mut leader, &below_the_announcement, false).outcome, Outcome::Applied);
 }
