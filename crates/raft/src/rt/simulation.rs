@@ -24,6 +24,10 @@ use std::future::Future;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
+use tokio::time::Instant;
+
+/// Task turns at one virtual instant above which the tasks are taken to be in a busy loop, and panic.
+const TURNS_PER_INSTANT_MAX: u64 = 500_000;
 
 thread_local! {
     static SIMULATION: RefCell<Option<Simulation>> = const { RefCell::new(None) };
@@ -60,6 +64,8 @@ struct Simulation {
     panics: Vec<Panicked>,
     /// A hash of every decision, and of everything passed to [`trace`].
     trace: u64,
+    /// The virtual instant of the last turn, and the turns taken at it.
+    turns_at: Option<(Instant, u64)>,
 }
 
 struct Ready {
@@ -95,6 +101,7 @@ pub fn simulate(seed: u64) {
         paused: BTreeSet::new(),
         panics: Vec::new(),
         trace: 0,
+        turns_at: None,
     };
     SIMULATION.with(|s| *s.borrow_mut() = Some(simulation));
 }
@@ -216,6 +223,14 @@ impl Simulation {
         (Turn::Wait, self.conductor.take())
     }
 
+    /// Counts a turn, and returns the number of turns since virtual time last advanced.
+    fn count_turn(&mut self) -> u64 {
+        let now = Instant::now();
+        let before = self.turns_at.filter(|(at, _)| *at == now).map_or(0, |(_, turns)| turns);
+        self.turns_at = Some((now, before + 1));
+        before + 1
+    }
+
     fn forget(&mut self, id: u64, process: Process) {
         self.ready.remove(&id);
         if self.granted == Some(id) {
@@ -266,7 +281,11 @@ impl<F: Future> Future for Gated<F> {
             }
             Turn::Run => {
                 let Some(inner) = self.inner.as_mut() else { return Poll::Pending };
-                let polled = catch_unwind(AssertUnwindSafe(|| inner.as_mut().poll(cx)));
+                let polled = catch_unwind(AssertUnwindSafe(|| {
+                    let turns = with(Simulation::count_turn).unwrap_or(0);
+                    assert!(turns <= TURNS_PER_INSTANT_MAX, "a busy loop stops virtual time");
+                    inner.as_mut().poll(cx)
+                }));
                 with(|s| s.current = Process::default());
                 polled.unwrap_or_else(|panic| {
                     with(|s| s.panics.push(Panicked { process, message: message(&*panic) }));

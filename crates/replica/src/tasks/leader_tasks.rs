@@ -164,12 +164,50 @@ async fn run(
             }
         };
         let follows_state = task.follows_state();
+        let notified = async {
+            if !works {
+                // The failed tick itself may have caused the notification.
+                rt::sleep(BACKOFF_MIN).await;
+            }
+            news.changed().await
+        };
         tokio::select! {
             biased;
             changed = term.changed() => if changed.is_err() { return },
-            changed = news.changed(), if follows_state => if changed.is_err() { return },
+            changed = notified, if follows_state => if changed.is_err() { return },
             () = task.woken(), if works => {}
             () = wait => {}
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tasks::task_board::TaskBoard;
+
+    /// Notifies the partition's tasks and fails, as one does that cannot start its consumer.
+    struct Failing(watch::Sender<u64>);
+
+    #[async_trait]
+    impl LeaderTask for Failing {
+        fn name(&self) -> &'static str {
+            "failing"
+        }
+
+        async fn tick(&mut self, _: Option<u64>) -> Result<Next, String> {
+            self.0.send_modify(|ticks| *ticks += 1);
+            assert!(*self.0.borrow() <= 100, "it is retried without a backoff");
+            Err("refused".to_owned())
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_failing_task_that_notifies_itself_backs_off() {
+        let ((notify, news), (_leading, term)) = (watch::channel(0), watch::channel(Some(1)));
+        let report = Arc::new(TaskBoard::default()).begin("failing", "");
+        let running = run(news.clone(), term, &report, Box::new(Failing(notify)));
+        assert!(rt::timeout(Duration::from_secs(1), running).await.is_err());
+        assert!(*news.borrow() > 1);
     }
 }
