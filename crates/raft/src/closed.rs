@@ -33,7 +33,7 @@ pub fn status(
     let leading = leader.filter(|leader| *leader == node).map(|_| term);
     let voters: Vec<NodeId> = membership.voter_ids().map(NodeId).collect();
     let learners = membership.membership().learner_ids().map(NodeId).collect();
-    // A leader was closed only when all members had all that it had.
+    // True of a group that was put to sleep, but only presumed of one whose log was found empty at a start.
     let matched = voters.iter().filter_map(|voter| Some((*voter, leading.and(index)?)));
     Ok(GroupStatus {
         term,

@@ -517,8 +517,12 @@ impl Group {
     /// As [`Group::release`].
     pub async fn settle(&self, applied: LogIndex) -> Result<(), String> {
         self.release(applied).await?;
+        self.await_purge(applied).await
+    }
+
+    async fn await_purge(&self, upto: LogIndex) -> Result<(), String> {
         let is_purged =
-            |m: &openraft::RaftMetrics<Config>| m.purged.is_some_and(|id| id.index >= applied.0);
+            |m: &openraft::RaftMetrics<Config>| m.purged.is_some_and(|id| id.index >= upto.0);
         let wait = self.raft.wait(Some(RELEASE_TIMEOUT));
         wait.metrics(is_purged, "the log is purged").await.map(drop).map_err(|e| e.to_string())
     }

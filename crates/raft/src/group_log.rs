@@ -404,7 +404,10 @@ impl RaftLogStorage<Config> for GroupLog {
             upto: id.index,
             bytes: encode_log_id(&id),
         };
-        self.log.write(vec![record], beyond, Box::new(|_| ())).await;
+        if beyond {
+            return self.log.write_durably(vec![record]).await.map_err(io::Error::other);
+        }
+        self.log.write(vec![record], false, Box::new(|_| ())).await;
         Ok(())
     }
 }

@@ -257,11 +257,16 @@ impl Node {
 
     /// What this node has recorded about a peer that reports its start counter.
     pub(crate) async fn remember(&self, node: u64, start: u64, tag: u64) -> Remembered {
-        let acked =
-            self.hosting.led().into_iter().filter_map(|(id, status)| {
-                Some((id.to_u64(), status.matched.get(&NodeId(node))?.0))
-            });
-        let acked = acked.collect();
+        let awake = self.hosting.led_awake().into_iter();
+        let awake = awake.filter_map(|(id, status)| {
+            // A later leader may have truncated entries that are not committed.
+            Some((id, status.applied?.min(*status.matched.get(&NodeId(node))?)))
+        });
+        let sleeping = self.hosting.sleeping_partitions().into_iter();
+        let sleeping = sleeping
+            .filter(|one| one.status.matched.contains_key(&NodeId(node)))
+            .filter_map(|one| Some((GroupId::Partition(one.spec.partition), one.agreed?)));
+        let acked = awake.chain(sleeping).map(|(id, index)| (id.to_u64(), index.0)).collect();
         let region = self.hosting.group(GroupId::Region).filter(|group| group.leading().is_some());
         let is_led = match region {
             Some(region) => {

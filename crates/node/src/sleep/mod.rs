@@ -211,7 +211,8 @@ async fn close(node: &Arc<Node>, hosted: &HostedPartition, point: SleepPoint) ->
     }
     node.hosting.close_group(id);
     match hosted.group.close_for_sleep().await.and_then(|()| asleep(node, hosted)) {
-        Ok((sleeping, can_sleep)) => {
+        Ok((mut sleeping, can_sleep)) => {
+            sleeping.agreed = Some(LogIndex(point.last));
             let is_as_agreed = can_sleep && sleeping.status.last == Some(LogIndex(point.last));
             node.hosting.lay_down(sleeping);
             drop(moving);

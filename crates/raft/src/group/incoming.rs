@@ -8,6 +8,7 @@ use crate::codec::{
 use crate::snapshot::{Chunks, GroupSnapshot, SnapshotData};
 use crate::types::Config;
 use bytes::Bytes;
+use meridian_base::LogIndex;
 use meridian_base::codec::DecodeError;
 use openraft::errors::RaftError;
 use openraft::raft::VoteResponse;
@@ -100,12 +101,19 @@ impl Group {
         self.floor.check_leader(&vote)?;
         self.participant.heard(&vote);
         let is_alone = self.election_guard.is_alone_in(meta.last_membership.membership());
+        let beyond_log = meta.last_log_id.filter(|id| self.log.last() < Some(*id));
         let snapshot = GroupSnapshot { meta, snapshot: SnapshotData::new(chunks) };
         let raft = self.raft.clone();
         let install = async move {
             raft.install_full_snapshot(vote, snapshot).await.map_err(|e| e.to_string())
         };
         let response = self.election_guard.deliver(is_alone, install).await?;
+        if let Some(id) =
+            beyond_log.filter(|id| response.vote == vote && self.log.last() <= Some(*id))
+        {
+            // The leader would count entries as acknowledged that the log lacks after a crash.
+            self.await_purge(LogIndex(id.index)).await?;
+        }
         Ok(Bytes::from(encode_snapshot_response(&response)))
     }
 }

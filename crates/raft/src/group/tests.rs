@@ -55,7 +55,13 @@ struct Wires {
     groups: Mutex<BTreeMap<NodeId, Group>>,
     /// How long a message of [`LARGE`] bytes and more is on its way.
     slow: Mutex<Duration>,
+    /// Whether the logs that are opened from now on take [`SLOW_SYNC`] for each sync.
+    has_slow_syncs: Mutex<bool>,
+    /// How long the receivers of snapshots took to respond.
+    installs: Mutex<Vec<Duration>>,
 }
+
+const SLOW_SYNC: Duration = Duration::from_millis(200);
 
 const LARGE: usize = 64 * 1024;
 
@@ -90,7 +96,10 @@ impl Network for Wires {
         chunks: Chunks,
     ) -> NetworkFuture<'_, Bytes> {
         Box::pin(async move {
-            self.target(to)?.handle_snapshot(&head, chunks).await.map_err(SendError::NoAnswer)
+            let began = crate::rt::now();
+            let response = self.target(to)?.handle_snapshot(&head, chunks).await;
+            self.installs.lock().unwrap().push(began.elapsed());
+            response.map_err(SendError::NoAnswer)
         })
     }
 }
@@ -100,8 +109,9 @@ type Applied = Arc<Mutex<(Vec<Bytes>, Position)>>;
 async fn open(node: u64, dir: &Path, wires: &Arc<Wires>) -> (Group, Applied) {
     let disk = RealDisk::open(&dir.join(node.to_string())).unwrap();
     let (log, found) = SegmentedLog::open(Arc::new(disk), Default::default()).unwrap();
-    let options =
-        WriterOptions { fatal: Arc::new(|reason| panic!("{reason}")), simulated_sync: None };
+    let slow_sync: fn() -> Duration = || SLOW_SYNC;
+    let simulated_sync = wires.has_slow_syncs.lock().unwrap().then_some(slow_sync);
+    let options = WriterOptions { fatal: Arc::new(|reason| panic!("{reason}")), simulated_sync };
     let machine = Journal::default();
     let shared = Arc::clone(&machine.shared);
     let group = Group::open(GroupOptions {
@@ -340,6 +350,32 @@ async fn a_new_member_gets_a_snapshot_and_an_old_one_leaves() {
     accepted(&two, b"alone").await.unwrap();
     assert_eq!(two.status().voters, [NodeId(2)]);
     assert!(two.status().learners.is_empty());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_snapshot_is_acknowledged_only_when_the_log_has_recorded_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let wires = Arc::new(Wires::default());
+    let (one, _) = open(1, dir.path(), &wires).await;
+    one.initialize(&[NodeId(1)]).await.unwrap();
+    leader_of(&[&one]).await;
+    one.propose(Bytes::from_static(b"x")).await.unwrap();
+    one.settle(one.status().applied.unwrap()).await.unwrap();
+
+    *wires.has_slow_syncs.lock().unwrap() = true;
+    let (two, _) = open(2, dir.path(), &wires).await;
+    // The receiver already has the leader's vote, whose sync would delay its response too.
+    let vote = crate::types::Vote::new_committed(one.status().term, 1);
+    let heartbeat = openraft::raft::AppendEntriesRequest {
+        vote,
+        prev_log_id: None,
+        entries: Vec::new(),
+        leader_commit: None,
+    };
+    two.raft.append_entries(heartbeat).await.unwrap();
+    one.add_learner(NodeId(2)).await.unwrap();
+    until("a snapshot is installed", || !wires.installs.lock().unwrap().is_empty()).await;
+    assert!(wires.installs.lock().unwrap()[0] >= SLOW_SYNC);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -11,7 +11,7 @@ use crate::messages::items::{ItemAnswer, ItemRequest};
 use crate::messages::regions::{Contents, Sleeper};
 use crate::partitions::pipeline::TableSettings;
 use crate::refused::Refused;
-use meridian_base::{GroupId, Hlc, NodeId, PartitionId, Position, Received, TableId};
+use meridian_base::{GroupId, Hlc, LogIndex, NodeId, PartitionId, Position, Received, TableId};
 use meridian_control::region::{STREAM_KEPT_MS, TableRecord};
 use meridian_partition::evaluator::next_expiry_s;
 use meridian_partition::{
@@ -58,6 +58,9 @@ pub struct SleepingPartition {
     /// When its leader put it to sleep, in ms since the Unix epoch; `None` if it was already
     /// sleeping on disk.
     pub since_ms: Option<u64>,
+    /// The entry that every voter had when the leader closed the group. `None` if it was already sleeping on disk: a
+    /// purged log looks the same, although a member may be far behind.
+    pub agreed: Option<LogIndex>,
     /// Whether all members of its group were seen asleep at its last entry.
     pub all_slept: AtomicBool,
     /// The consumers that have all of its changes.
@@ -132,6 +135,7 @@ impl SleepingPartition {
             settings,
             newest: replica.header().last,
             since_ms: None,
+            agreed: None,
             all_slept: AtomicBool::new(false),
             caught_up: caught_up.map(|(consumer, _)| *consumer).collect(),
             marks: Mutex::new(Arc::new(Marks::clone(replica.marks()))),

@@ -4,6 +4,7 @@ use crate::cluster_tests::harness::region::Region;
 use crate::cluster_tests::harness::testing::{
     answered, change, eventually, get, put, strong_get, write_with_retries,
 };
+use crate::cluster_tests::recovery::damage::quarantined_at;
 use crate::cluster_tests::tables::{indexes, streams};
 use crate::node::Node;
 use crate::placement::partitions::{Begins, Moving, open};
@@ -215,5 +216,36 @@ async fn a_table_with_an_index_a_stream_and_time_to_live_sleeps_until_something_
         !led.is_empty() && !led.iter().any(kept)
     })
     .await;
+    region.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_that_starts_with_a_purged_log_does_not_accuse_a_lagging_member() {
+    let mut region = Region::start(EngineKind::Lsm).await;
+    put(region.node(1), "a", "old").await;
+    region.is_whole().await;
+    region.stop_node(3).await;
+    for key in ["a", "b", "c", "d"] {
+        put(region.node(1), key, "new").await;
+    }
+    eventually("every log is empty", async || {
+        let mut is_empty = true;
+        for one in region.nodes.values().flat_map(|node| node.hosting.partitions()) {
+            let status = one.group.status();
+            let Some(last) = status.last.filter(|_| status.applied == status.last) else {
+                return false;
+            };
+            is_empty &= one.group.settle(last).await.is_ok();
+        }
+        is_empty
+    })
+    .await;
+    region.stop_nodes().await;
+    region.start_node(1).await;
+    region.start_node(2).await;
+    region.is_ready().await;
+    region.start_node(3).await;
+    assert_eq!(quarantined_at(&region.data(3), "log"), None);
+    region.is_whole().await;
     region.stop().await;
 }
