@@ -51,12 +51,10 @@ pub(crate) fn is_quorum(membership: &Membership, counts: impl Fn(NodeId) -> bool
 
 /// The response of a replica to [`Request::ReadIndex`]. It is read in openraft's task, because metrics lag.
 pub(crate) async fn report(raft: &Raft) -> Result<Response, String> {
-    let applied = rt::is_planted(rt::Planted::StrongReadAtApplied)
-        .then(|| raft.metrics().borrow_watched().last_applied);
-    let read = move |state: &RaftState<Config>| {
+    let read = |state: &RaftState<Config>| {
         let vote = *state.vote_ref();
         let committed = state.cluster_committed().max(state.local_committed()).copied();
-        let committed = applied.unwrap_or(committed).filter(|id| {
+        let committed = committed.filter(|id| {
             state.server_state.is_leader() && id.committed_leader_id().term == vote.leader_id.term
         });
         let membership = || state.membership_state.effective().membership().clone();

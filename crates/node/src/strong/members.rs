@@ -35,6 +35,14 @@ fn majority<'g>(global: &'g GlobalState, voters: &BTreeSet<NodeId>) -> Option<&'
 }
 
 impl Node {
+    /// Whether a member can take part in a quorum. A node that has lost its log responds, but opens no group.
+    fn can_vote(&self, node: NodeId) -> bool {
+        let (global, region) = (self.control.global_state(), self.control.region_state());
+        let is_member = global.nodes().get(&node).is_none_or(|it| it.state.is_member())
+            && region.nodes().get(&node).is_none_or(|it| it.state.is_member());
+        self.answers(node) && (is_member || rt::is_planted(rt::Planted::StrongLostVoterCounted))
+    }
+
     /// Those of the voters that are in the region of another node; `None` if a region is not known yet.
     pub(crate) fn voters_near(
         &self,
@@ -114,10 +122,10 @@ impl Node {
             if is_removal {
                 let spare =
                     after.iter().copied().filter(|node| *node != self.id() && is_there(node));
-                let spare = spare.min_by_key(|node| self.answers(*node)).ok_or_else(refusal)?;
+                let spare = spare.min_by_key(|node| self.can_vote(*node)).ok_or_else(refusal)?;
                 after.remove(&spare);
             } else {
-                let is_ready = |node: &NodeId| self.answers(*node) && is_caught_up(&status, *node);
+                let is_ready = |node: &NodeId| self.can_vote(*node) && is_caught_up(&status, *node);
                 let mut learners = status.learners.iter().copied().filter(is_ready);
                 let partner = learners.find(|node| !is_there(node) && !after.contains(node));
                 after.insert(partner.ok_or_else(refusal)?);
@@ -143,9 +151,9 @@ impl Node {
         let own = self.options.region.as_str();
         let is_local = |node: &NodeId| region_of(&global, *node) == Some(own);
         let usable =
-            global.nodes_of(own).filter(|(id, it)| it.state.takes_replicas() && self.answers(*id));
+            global.nodes_of(own).filter(|(id, it)| it.state.takes_replicas() && self.can_vote(*id));
         let live =
-            status.voters.iter().filter(|voter| is_local(voter) && self.answers(**voter)).count();
+            status.voters.iter().filter(|voter| is_local(voter) && self.can_vote(**voter)).count();
         let shrinks =
             strong.phase.keeper() == Some(own) && live >= usable.count().min(VOTERS_PER_REGION);
         let leaves = |node: &NodeId| {
@@ -165,8 +173,8 @@ impl Node {
             if !shrinks {
                 after = self.balanced(group, before, after)?;
             }
-            if !self.majority_answers(&Vec::from_iter(after.iter().copied())) {
-                return Err("no majority of the remaining voters responds".to_owned());
+            if after.iter().filter(|node| self.can_vote(**node)).count() * 2 <= after.len() {
+                return Err("no majority of the remaining voters can vote".to_owned());
             }
             tracing::info!(group = %group.id(), ?after, "voters leave a strong partition");
             Ok(after)

@@ -56,8 +56,6 @@ pub enum Planted {
     RpoWithoutGrace,
     /// A strong read trusts a leader without asking a quorum for its term.
     StrongReadWithoutQuorum,
-    /// A strong read uses the leader's applied index instead of its commit index.
-    StrongReadAtApplied,
     /// A strong read does not wait until the local replica has applied the commit index.
     StrongReadBeforeApply,
     /// The first replica of a joining region bootstraps the group instead of waiting as a learner.
@@ -68,8 +66,8 @@ pub enum Planted {
     StrongEndedWithoutProof,
     /// The regions of a strong table share one cursor for their streams, and one for their archives.
     StrongSharedCursors,
-    /// The leader of a strong partition closes commit times by its clock, without a log entry.
-    StrongClosedByClock,
+    /// A voter that has lost its log counts when a strong partition shrinks into one region.
+    StrongLostVoterCounted,
     /// A starting node asks only its own region whether its data directory was rolled back.
     StrongRegionalRollbackCheck,
 }

@@ -428,9 +428,7 @@ impl Pipeline {
             }
             Work::CloseCommits(reply) => {
                 let closed = self.options.evaluator.close_commit_time(closable_ms(now_ms));
-                if self.options.group.spans_regions()
-                    && !rt::is_planted(rt::Planted::StrongClosedByClock)
-                {
+                if self.options.group.spans_regions() {
                     // The clock of the next leader, in another region, may be further behind than the maximum skew.
                     self.options.evaluator.log_commit_time();
                     return self.answers.add(reply, closed);

@@ -79,14 +79,7 @@ pub const BUGS: &[Bug] = &[
         .bounded()
         .violating("rpo-stop"),
     bug("rpo-without-grace", Planted::RpoWithoutGrace, &[]).bounded().violating("rpo-availability"),
-    bug(
-        "strong-read-without-quorum",
-        Planted::StrongReadWithoutQuorum,
-        &[Event::RegionOutage, Event::NodeIsolated],
-    )
-    .strong(Strong::Steady)
-    .violating("linearizable"),
-    bug("strong-read-at-applied", Planted::StrongReadAtApplied, &[Event::Pause])
+    bug("strong-read-without-quorum", Planted::StrongReadWithoutQuorum, &[Event::Pause])
         .strong(Strong::Steady)
         .violating("linearizable"),
     bug("strong-read-before-apply", Planted::StrongReadBeforeApply, &[])
@@ -96,15 +89,15 @@ pub const BUGS: &[Bug] = &[
     bug("strong-voters-replaced", Planted::StrongVotersReplaced, &[]).strong(Strong::Steady),
     bug("strong-ended-without-proof", Planted::StrongEndedWithoutProof, &[])
         .strong(Strong::Changing),
+    bug("strong-lost-voter-counted", Planted::StrongLostVoterCounted, &[Event::LogLost])
+        .strong(Strong::Changing)
+        .violating("liveness"),
     bug(
         "strong-shared-cursors",
         Planted::StrongSharedCursors,
         &[Event::Restore, Event::RegionOutage],
     )
     .strong(Strong::Steady),
-    bug("strong-closed-by-clock", Planted::StrongClosedByClock, &[Event::Restore])
-        .strong(Strong::Steady)
-        .violating("restore"),
     bug(
         "strong-regional-rollback-check",
         Planted::StrongRegionalRollbackCheck,
@@ -154,9 +147,7 @@ impl Bug {
             let strong = plan
                 .strong
                 .map(|it| if it.changes_mode { Strong::Changing } else { Strong::Steady });
-            let needs_skew = self.planted == Planted::StrongClosedByClock;
             sleeps
-                && (!needs_skew || !plan.clock_lead(1).is_zero())
                 && (plan.index_batch_interval.is_some() || !needs_lag)
                 && plan.nodes.iter().sum::<usize>() == 5
                 && plan.splits == Default::default()

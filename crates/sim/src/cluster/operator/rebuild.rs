@@ -23,6 +23,9 @@ pub async fn destroy_and_rebuild(operator: &mut Session, region: usize) {
     let _only_loss = world.redundancy.lock().await;
     operator.await_redundancy().await;
     let (name, old) = (REGIONS[region].to_owned(), world.hosts_of(region));
+    if !has_global_majority_without(&old) {
+        return;
+    }
     world.changes.destroy(old[0].site);
     world.ever_lost.lock().expect("no holder panics").insert(region);
     let stays_strong = world.plan.strong.is_some_and(|plan| !plan.changes_mode);
@@ -70,6 +73,13 @@ pub async fn destroy_and_rebuild(operator: &mut Session, region: usize) {
     world.router.readmit(region);
     world.journal.event(Event::RegionRebuilt, &name);
     operator.await_redundancy().await;
+}
+
+/// A region that is Lost gains no vote in the global group when its voter is replaced. The group then needs both others.
+fn has_global_majority_without(hosts: &[Arc<Host>]) -> bool {
+    let group = hosts.iter().find_map(|host| host.node()?.hosting.global());
+    let voters = group.map(|group| group.status().voters).unwrap_or_default();
+    hosts.iter().filter(|host| voters.contains(&host.id)).count() * 2 < voters.len()
 }
 
 /// Fails the region back if the policy `auto` has marked it Lost since its new nodes joined.
