@@ -137,8 +137,7 @@ pub struct Received {
     pub end: Option<Vec<u8>>,
     /// Nothing at or below this version follows from that partition (W).
     pub closed: Hlc,
-    /// Everything of that partition at or below this version is in every replica region. A partition stores
-    /// only as much as its dropped tombstones require.
+    /// Everything of that partition at or below this version is in every replica region.
     pub stable: Hlc,
 }
 

@@ -174,7 +174,7 @@ impl Cleaner {
             return Ok(false);
         }
         if confirmed.is_none() {
-            // The evaluator recognizes a resent change only by the announcements that are stored.
+            // The evaluator recognizes a resent change only if its origin has a stored announcement.
             let is_news = |one: &Received| {
                 others.contains(&one.region.number)
                     && spec

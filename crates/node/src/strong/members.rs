@@ -43,6 +43,13 @@ impl Node {
         self.answers(node) && (is_member || rt::is_planted(rt::Planted::StrongLostVoterCounted))
     }
 
+    /// A change to voters without a quorum could be neither completed nor undone.
+    fn check_quorum(&self, voters: &BTreeSet<NodeId>) -> Result<(), String> {
+        let has_quorum =
+            voters.iter().filter(|node| self.can_vote(**node)).count() * 2 > voters.len();
+        has_quorum.then_some(()).ok_or_else(|| "no majority of the new voters can vote".to_owned())
+    }
+
     /// Those of the voters that are in the region of another node; `None` if a region is not known yet.
     pub(crate) fn voters_near(
         &self,
@@ -99,7 +106,8 @@ impl Node {
             }
             let replaced = self.voters_near(from, before).ok_or("a voter is unknown")?;
             let after = &(before - &replaced) | &wanted;
-            if is_shared { self.balanced(group, before, after) } else { Ok(after) }
+            let after = if is_shared { self.balanced(group, before, after)? } else { after };
+            self.check_quorum(&after).map(|()| after)
         };
         group.update_voters(merge).await
     }
@@ -173,9 +181,7 @@ impl Node {
             if !shrinks {
                 after = self.balanced(group, before, after)?;
             }
-            if after.iter().filter(|node| self.can_vote(**node)).count() * 2 <= after.len() {
-                return Err("no majority of the remaining voters can vote".to_owned());
-            }
+            self.check_quorum(&after)?;
             tracing::info!(group = %group.id(), ?after, "voters leave a strong partition");
             Ok(after)
         };

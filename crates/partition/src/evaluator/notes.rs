@@ -14,7 +14,7 @@ use crate::header::{Consumer, Header};
 use crate::layout;
 use crate::record::Tombstone;
 use crate::replica::TRIM_MAX;
-use meridian_base::{Hlc, Position, Received, RegionId, Sequence, Version};
+use meridian_base::{Position, Received, RegionId, Sequence, Version};
 
 impl Evaluator {
     /// Sets how far a reader has read. None when there is no such reader, or when its cursor stands
@@ -40,21 +40,15 @@ impl Evaluator {
     }
 
     /// Notes what an origin partition announced, once every target partition has committed what
-    /// came before it. None when it says nothing new. The stored `stable` advances only when tombstones are dropped.
-    pub fn received(&mut self, mut received: Received) -> Option<Sequence> {
+    /// came before it. None when it says nothing new.
+    pub fn received(&mut self, received: Received) -> Option<Sequence> {
         let held = self.marks.received.get(&(received.region, received.partition));
-        received.stable = held.map_or_else(|| self.inherited_stable(&received), |held| held.stable);
-        let news = held.is_none_or(|held| received.closed >= held.closed && *held != received);
+        let news = held.is_none_or(|held| {
+            let back = received.closed < held.closed || received.stable < held.stable;
+            !back && *held != received
+        });
         let is_obsolete = self.marks.seal.is_some() || self.marks.has_superseded(&received);
         (news && !is_obsolete).then(|| self.note(Note::Received(received)))
-    }
-
-    /// The stored `stable` of a new origin partition: that of its parent or, if a sibling has replaced the parent's
-    /// announcement, the highest of its region.
-    fn inherited_stable(&self, received: &Received) -> Hlc {
-        let known = self.marks.received.values().filter(|known| known.region == received.region);
-        let source = known.max_by_key(|known| (received.supersedes(known), known.stable));
-        source.map_or(Hlc(0), |known| known.stable)
     }
 
     /// Forgets what the partitions of a region announced.
@@ -104,7 +98,7 @@ impl Evaluator {
         &mut self,
         stones: &[(Vec<u8>, Version)],
     ) -> Result<Option<Sequence>, PartitionError> {
-        let (mut keys, mut origins) = (Vec::new(), self.marks.received.clone());
+        let mut keys = Vec::new();
         for (key, version) in stones {
             if self.overlay.get(key).is_some() || self.foreign::<()>(key).is_some() {
                 continue;
@@ -115,15 +109,12 @@ impl Evaluator {
             let stone = Tombstone::decode(&bytes).map_err(PartitionError::corrupt("tombstone"))?;
             if stone.version == *version {
                 keys.push(key.clone());
-                // Each origin has applied the tombstone, so its later versions are higher whatever its clock does.
-                for origin in origins.values_mut().filter(|origin| origin.holds(key)) {
-                    origin.stable = origin.stable.max(version.hlc);
+                for origin in self.marks.received.values().filter(|origin| origin.holds(key)) {
+                    let first = || Received { stable: version.hlc, ..origin.clone() };
+                    let limit = self.resend_limits.entry((origin.region, origin.partition));
+                    let limit = limit.or_insert_with(first);
+                    limit.stable = limit.stable.max(version.hlc);
                 }
-            }
-        }
-        for (id, origin) in origins {
-            if self.marks.received.get(&id).is_some_and(|held| *held != origin) {
-                self.note(Note::Received(origin));
             }
         }
         Ok((!keys.is_empty()).then(|| self.note(Note::DropTombstones { keys })))

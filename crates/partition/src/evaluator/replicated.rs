@@ -91,7 +91,7 @@ impl Evaluator {
         let covers = |received: &Received| {
             change.version.hlc <= received.stable && received.concerns(&change.key, change.version)
         };
-        change.origin.position > Position(0) && self.marks.received.values().any(covers)
+        change.origin.position > Position(0) && self.resend_limits.values().any(covers)
     }
 
     /// Evaluates parked changes that are due; gives the sequence when there were any.

@@ -213,7 +213,7 @@ fn the_announcement_of_a_child_supersedes_that_of_its_parent() {
         start: start.to_vec(),
         end: None,
         closed: meridian_base::Hlc(closed),
-        stable: meridian_base::Hlc(0),
+        stable: meridian_base::Hlc(closed),
     };
     let mut leader = Leader::new(1);
     for received in [heard(16, b"", 4), heard(21, b"m", 9), heard(16, b"", 5)] {

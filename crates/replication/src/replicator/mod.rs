@@ -364,6 +364,10 @@ impl<'f> Stream<'f> {
                 break;
             }
             self.route()?;
+            if self.is_probing {
+                // A deposed leader must not resend changes whose tombstones the receiver may have dropped since.
+                self.feed.hosted.barrier.pass().await.map_err(|e| e.to_string())?;
+            }
             let engine = self.feed.hosted.engine.as_ref();
             let page = read_changes(engine, partition, after, read).map_err(|e| e.to_string())?;
             let Some(first) = page.records.first() else { break };

@@ -318,7 +318,7 @@ fn a_resent_change_does_not_resurrect_an_item_without_a_tombstone() {
     assert_eq!(receive(&mut leader, &resent, true).stranded, Some(StrandedOutcome::Present));
     assert_eq!(leader.get(1), None);
 
-    // The origin splits, and the child without the key is heard first.
+    // The origin splits.
     leader.evaluator.received(announcement(41, b"", Some(&resent.key), 6000));
     leader.evaluator.received(announcement(42, &resent.key, None, 6000));
     assert_eq!(receive(&mut leader, &resent, false).outcome, Outcome::Same);
