@@ -267,7 +267,15 @@ impl Repair<'_, '_> {
     /// Removes a voter of a strong partition from a region that outweighs the others, once they have joined.
     fn shrink(&mut self, partition: &Partition<'_>, unfit: Option<NodeId>) -> Option<Step> {
         let mut voters = partition.voters.clone();
-        let follower = voters.iter().rev().copied().find(|node| *node != partition.observed.leader);
+        let followers =
+            voters.iter().rev().copied().filter(|node| *node != partition.observed.leader);
+        let follower = followers.min_by_key(|node| {
+            (
+                self.view.is_live(*node),
+                partition.observed.caught_up.contains(node),
+                self.view.takes_more(*node),
+            )
+        });
         voters.remove(&unfit.or(follower)?);
         let is_enough =
             voters.len() + partition.foreign_voters().len() >= self.view.limits.replicas;

@@ -195,3 +195,19 @@ fn the_commands_match_their_samples() {
     let sample = include_bytes!("../../samples/strong-region-commands-1.bin");
     check("strong-region-commands-1", sample, &commands);
 }
+
+#[test]
+fn a_region_with_too_many_voters_gives_up_a_silent_one_first() {
+    let mut model = model::Model::with_nodes(3);
+    model.create("t", 1).unwrap();
+    model.converge();
+    model.silent_ms.insert(NodeId(1), model::SILENT);
+    let mut view = model.view();
+    let foreign_voters = BTreeSet::from([8, 9].map(NodeId));
+    view.silent_ms.extend(foreign_voters.iter().map(|node| (*node, model::LIVE)));
+    let observed = view.groups.values_mut().next().unwrap();
+    (observed.leader, observed.span) = (NodeId(8), Some(Span { foreign_voters, voters_wanted: 1 }));
+    let steps = plan_joins(&view);
+    let [Step::ChangeVoters { voters, .. }] = steps.as_slice() else { panic!("{steps:?}") };
+    assert_eq!(*voters, BTreeSet::from([2, 3].map(NodeId)));
+}

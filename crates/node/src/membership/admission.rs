@@ -11,12 +11,15 @@
 
 use crate::membership::{bootstrap, incarnations};
 use crate::node::Node;
+use crate::placement::confirm::confirms_voters;
 use futures_util::future::join_all;
 use meridian_api::backend::Backend;
 use meridian_base::{GroupId, NodeId};
 use meridian_control::feature_level::Feature;
 use meridian_control::global::{Claim, GlobalState};
+use meridian_control::region::PartitionRecord;
 use meridian_replica::errors::refused;
+use meridian_replica::health::observe::{Scope, observe_region};
 use meridian_replica::identity::{Bootstrap, BootstrapNode};
 use meridian_replica::messages::control::Admission;
 use std::collections::BTreeSet;
@@ -139,13 +142,28 @@ impl Node {
         let intact: BTreeSet<NodeId> = responses.into_iter().flatten().filter(has_log).collect();
         for partition in region.partitions().values() {
             let voters = &partition.replicas.voters;
-            let remaining = voters.iter().filter(|id| intact.contains(id)).count();
-            if voters.contains(&node) && remaining * 2 <= voters.len() {
+            let has_majority = match voters.contains(&node) {
+                false => true,
+                true if region.is_strong(partition.id) => {
+                    self.has_quorum_across_regions(partition).await
+                }
+                true => voters.iter().filter(|id| intact.contains(id)).count() * 2 > voters.len(),
+            };
+            if !has_majority {
                 let group = self.describe_group(GroupId::Partition(partition.id));
                 return Err(format!("{group} has no majority without node {node}: {RECOVER}"));
             }
         }
         Ok(())
+    }
+
+    /// The record of a strong partition lists only this region's voters, so its leader is asked. An empty process is
+    /// part of no quorum.
+    async fn has_quorum_across_regions(&self, partition: &PartitionRecord) -> bool {
+        let group = GroupId::Partition(partition.id);
+        let seen = observe_region(self, &Scope::Some(vec![group])).await;
+        let Some((_, observed)) = seen.groups.get(&group) else { return false };
+        confirms_voters(self, observed.leader, partition.id, &partition.replicas).await
     }
 
     /// `peer`, if it responds as a member of `cluster`. An open link does not show that: an empty process accepts one.

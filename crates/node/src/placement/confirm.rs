@@ -7,8 +7,8 @@
 
 use crate::node::Node;
 use bytes::Bytes;
-use meridian_base::{GroupId, NodeId};
-use meridian_control::region::Command;
+use meridian_base::{GroupId, NodeId, PartitionId};
+use meridian_control::region::{Command, Replicas};
 use meridian_raft::rt;
 use meridian_replica::messages::control::{ControlAnswer, ControlRequest, decode, encode};
 use meridian_transport::{FEATURE_LEVELS, Kind};
@@ -26,8 +26,18 @@ pub async fn is_current(
     leaders: &BTreeMap<GroupId, NodeId>,
 ) -> bool {
     let Command::PartitionReplicas { partition, replicas, .. } = command else { return true };
-    let group = GroupId::Partition(*partition);
-    let Some(leader) = leaders.get(&group).copied() else { return false };
+    let Some(leader) = leaders.get(&GroupId::Partition(*partition)) else { return false };
+    confirms_voters(node, *leader, *partition, replicas).await
+}
+
+/// Whether `leader` has a quorum now, and the partition has these voters in this region.
+pub async fn confirms_voters(
+    node: &Node,
+    leader: NodeId,
+    partition: PartitionId,
+    replicas: &Replicas,
+) -> bool {
+    let group = GroupId::Partition(partition);
     let voters = replicas.voters.iter().map(|voter| voter.0).collect();
     if leader == node.id() {
         return rt::timeout(TIMEOUT, node.has_voters(leader, group, &voters))
@@ -38,7 +48,7 @@ pub async fn is_current(
     // because a replica is recorded before it is added.
     if node.peers.protocol(leader).is_some_and(|protocol| protocol < FEATURE_LEVELS) {
         let state = node.control.region_state();
-        let record = state.partitions().get(partition);
+        let record = state.partitions().get(&partition);
         return record.is_some_and(|record| {
             replicas.voters.iter().all(|voter| record.replicas.holds(*voter))
         });

@@ -290,17 +290,21 @@ async fn rebuild_and_serve(
     machine: Box<dyn StateMachine>,
 ) {
     let (node, id) = (&moving.node, closed.record.id);
-    let mut peers: Vec<NodeId> =
-        closed.record.replicas.nodes().filter(|peer| *peer != node.id()).collect();
-    if let Some(all) = closed.table.global.as_ref().filter(|_| closed.table.strong_of(id).is_some())
-    {
-        let global = node.control.global_state();
-        let others =
-            all.statuses().map(|(region, _)| region).filter(|it| *it != node.options.region);
-        peers.extend(others.flat_map(|region| global.nodes_of(region)).map(|(peer, _)| peer));
-    }
+    let peers = || {
+        let mut peers: Vec<NodeId> =
+            closed.record.replicas.nodes().filter(|peer| *peer != node.id()).collect();
+        if let Some(all) =
+            closed.table.global.as_ref().filter(|_| closed.table.strong_of(id).is_some())
+        {
+            let global = node.control.global_state();
+            let others =
+                all.statuses().map(|(region, _)| region).filter(|it| *it != node.options.region);
+            peers.extend(others.flat_map(|region| global.nodes_of(region)).map(|(peer, _)| peer));
+        }
+        peers
+    };
     let group = GroupId::Partition(id);
-    let served = match rebuild::from_peers(node, group, &peers, upto, machine).await {
+    let served = match rebuild::from_peers(node, group, peers, upto, machine).await {
         Ok(machine) => serve(node, closed, machine).await,
         Err(why) => Err(why),
     };

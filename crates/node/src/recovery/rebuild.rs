@@ -29,7 +29,7 @@ const SEND_TIMEOUT: Duration = Duration::from_secs(600);
 const BACKOFF: Duration = Duration::from_millis(500);
 
 /// Rebuilds a state machine that lacks what lies up to `upto` from one of `peers`. Waits until one
-/// of them can do it.
+/// of them can do it. They are listed again for each round, because the control state may be incomplete at first.
 ///
 /// # Errors
 ///
@@ -37,11 +37,11 @@ const BACKOFF: Duration = Duration::from_millis(500);
 pub async fn from_peers(
     node: &Node,
     group: GroupId,
-    peers: &[NodeId],
+    peers: impl Fn() -> Vec<NodeId>,
     upto: LogIndex,
     mut machine: Box<dyn StateMachine>,
 ) -> Result<Box<dyn StateMachine>, String> {
-    tracing::warn!(%group, upto = upto.0, ?peers,
+    tracing::warn!(%group, upto = upto.0, peers = ?peers(),
         "the engine lacks what the log no longer holds: the replica is rebuilt from its peers");
     let assigned: Vec<NodeId> = match group {
         GroupId::Partition(id) => {
@@ -61,8 +61,8 @@ pub async fn from_peers(
         {
             return Err("the replicas of the partition have changed".into());
         }
-        for peer in peers {
-            let (back, done) = from_peer(node, group, *peer, upto, machine).await?;
+        for peer in peers() {
+            let (back, done) = from_peer(node, group, peer, upto, machine).await?;
             machine = back;
             if done {
                 return Ok(machine);

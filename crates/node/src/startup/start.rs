@@ -87,7 +87,7 @@ async fn rebuild_control(node: Arc<Node>, report: Arc<Report>) {
     let (near, far) = members::others(&node);
     let all = [near.as_slice(), &far].concat();
     for Behind { group, upto, machine, timing } in behind {
-        let peers = if group == GroupId::Region { &near } else { &all };
+        let peers = || if group == GroupId::Region { near.clone() } else { all.clone() };
         let opened = match rebuild::from_peers(&node, group, peers, upto, machine).await {
             Ok(machine) => node.open_group(group, machine, timing).await,
             Err(why) => Err(why),

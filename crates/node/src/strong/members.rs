@@ -9,7 +9,8 @@ use crate::node::Node;
 use meridian_base::{NodeId, PartitionId};
 use meridian_control::global::GlobalState;
 use meridian_control::strong::{Phase, Strong, VOTERS_PER_REGION, majority_region};
-use meridian_raft::{Group, ProposeError, rt};
+use meridian_raft::{Group, GroupStatus, ProposeError, rt};
+use meridian_replica::health::leaderships::has_disk_space;
 use meridian_replica::messages::control::GroupChange;
 use meridian_replica::partitions::strong::is_caught_up;
 use std::collections::{BTreeMap, BTreeSet};
@@ -38,13 +39,13 @@ impl Node {
     /// Whether a member can take part in a quorum. A node that has lost its log responds, but opens no group.
     fn can_vote(&self, node: NodeId) -> bool {
         let (global, region) = (self.control.global_state(), self.control.region_state());
-        let is_member = global.nodes().get(&node).is_none_or(|it| it.state.is_member())
-            && region.nodes().get(&node).is_none_or(|it| it.state.is_member());
-        self.answers(node) && (is_member || rt::is_planted(rt::Planted::StrongLostVoterCounted))
+        self.answers(node)
+            && global.nodes().get(&node).is_none_or(|it| it.state.is_member())
+            && region.nodes().get(&node).is_none_or(|it| it.state.is_member())
     }
 
     /// A change to voters without a quorum could be neither completed nor undone.
-    fn check_quorum(&self, voters: &BTreeSet<NodeId>) -> Result<(), String> {
+    pub(crate) fn check_quorum(&self, voters: &BTreeSet<NodeId>) -> Result<(), String> {
         let has_quorum =
             voters.iter().filter(|node| self.can_vote(**node)).count() * 2 > voters.len();
         has_quorum.then_some(()).ok_or_else(|| "no majority of the new voters can vote".to_owned())
@@ -142,6 +143,22 @@ impl Node {
         Ok(after)
     }
 
+    /// Whether this region has all the voters that its planner can give it.
+    async fn has_local_voters(&self, status: &GroupStatus) -> bool {
+        let global = self.control.global_state();
+        let (mut voting, mut usable) = (0, 0);
+        for (id, known) in
+            global.nodes_of(&self.options.region).filter(|(id, _)| self.can_vote(*id))
+        {
+            let votes = status.voters.contains(&id);
+            voting += usize::from(votes);
+            usable += usize::from(
+                known.state.takes_replicas() && (votes || has_disk_space(self, id).await),
+            );
+        }
+        voting >= usable.min(VOTERS_PER_REGION)
+    }
+
     /// Takes one step that no planner takes: completes a joint change, drops removed nodes, whose region may have no
     /// planner left, or shrinks the group into the region that keeps the table.
     pub(super) async fn maintain_members(
@@ -158,12 +175,7 @@ impl Node {
         }
         let own = self.options.region.as_str();
         let is_local = |node: &NodeId| region_of(&global, *node) == Some(own);
-        let usable =
-            global.nodes_of(own).filter(|(id, it)| it.state.takes_replicas() && self.can_vote(*id));
-        let live =
-            status.voters.iter().filter(|voter| is_local(voter) && self.can_vote(**voter)).count();
-        let shrinks =
-            strong.phase.keeper() == Some(own) && live >= usable.count().min(VOTERS_PER_REGION);
+        let shrinks = strong.phase.keeper() == Some(own) && self.has_local_voters(&status).await;
         let leaves = |node: &NodeId| {
             *node != self.id()
                 && (shrinks && !is_local(node)

@@ -66,8 +66,6 @@ pub enum Planted {
     StrongEndedWithoutProof,
     /// The regions of a strong table share one cursor for their streams, and one for their archives.
     StrongSharedCursors,
-    /// A voter that has lost its log counts when a strong partition shrinks into one region.
-    StrongLostVoterCounted,
     /// A starting node asks only its own region whether its data directory was rolled back.
     StrongRegionalRollbackCheck,
 }

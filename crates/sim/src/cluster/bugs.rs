@@ -89,9 +89,6 @@ pub const BUGS: &[Bug] = &[
     bug("strong-voters-replaced", Planted::StrongVotersReplaced, &[]).strong(Strong::Steady),
     bug("strong-ended-without-proof", Planted::StrongEndedWithoutProof, &[])
         .strong(Strong::Changing),
-    bug("strong-lost-voter-counted", Planted::StrongLostVoterCounted, &[Event::LogLost])
-        .strong(Strong::Changing)
-        .violating("liveness"),
     bug(
         "strong-shared-cursors",
         Planted::StrongSharedCursors,

@@ -186,3 +186,20 @@ async fn a_large_region_gets_no_majority_and_changes_no_foreign_member() {
     await_voters(&cluster.nodes, [1, 1, 1]).await;
     cluster.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_reversal_does_not_wait_for_a_node_that_is_short_of_disk() {
+    let cluster = start(&[1, 2, 2, 2, 3], |options| {
+        if options.node.0 == 4 {
+            options.disk_free_bytes_min = 1;
+            options.free_bytes = std::sync::Arc::new(|_| Ok(0));
+        }
+    });
+    let cluster = cluster.await;
+    convert(&cluster, cluster.node(1), &[2, 3], None).await;
+    let keeper = cluster.node(2);
+    undo(keeper).await;
+    eventually("the table is regional", async || keeper.table("t").unwrap().strong().is_none())
+        .await;
+    cluster.stop().await;
+}

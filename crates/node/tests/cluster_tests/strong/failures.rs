@@ -137,40 +137,89 @@ async fn two_remaining_regions_shrink_together_and_a_table_without_a_majority_ca
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_region_that_was_rolled_back_does_not_vote() {
-    let mut fleet = Fleet::new();
-    let start = async |fleet: &mut Fleet, id: u64| {
-        let seeds = Vec::from_iter(fleet.addresses.get(&1).filter(|_| id != 1).cloned());
-        let place = |options: &mut NodeOptions| {
-            options.region = region(id);
-            options.seeds = seeds;
-            options.partitions = 1;
-        };
-        fleet.try_start(id, place).await
+/// Starts a node of a fleet whose nodes are in these regions. With an empty directory, it rejoins by itself.
+async fn start_in(fleet: &mut Fleet, regions: &[u64], id: u64) -> Result<(), StartError> {
+    let others = fleet.addresses.iter().filter(|(other, _)| **other != id);
+    let seeds = others.map(|(_, address)| address.clone()).collect();
+    let has_run = fleet.addresses.contains_key(&id);
+    let place = |options: &mut NodeOptions| {
+        options.region = region(regions[usize::try_from(id).unwrap() - 1]);
+        (options.seeds, options.auto_join, options.partitions) = (seeds, has_run, 1);
     };
-    for id in 1..=3 {
-        start(&mut fleet, id).await.unwrap();
+    fleet.try_start(id, place).await
+}
+
+/// Nodes with data directories in these regions, and the strong table `t`.
+async fn strong_fleet(regions: &[u64]) -> Fleet {
+    let (mut fleet, count) = (Fleet::new(), regions.len() as u64);
+    for id in 1..=count {
+        start_in(&mut fleet, regions, id).await.unwrap();
     }
-    answered(async || fleet.node(1).cluster_init(Some(3)).await).await;
+    answered(async || fleet.node(1).cluster_init(Some(count)).await).await;
     fleet.is_ready().await;
     make_table(fleet.node(1)).await;
-    convert(
-        &Cluster { nodes: fleet.nodes.values().cloned().collect() },
-        fleet.node(1),
-        &[2, 3],
-        None,
-    )
-    .await;
+    let cluster = Cluster { nodes: fleet.nodes.values().cloned().collect() };
+    convert(&cluster, fleet.node(1), &[2, 3], None).await;
+    fleet
+}
 
+/// The only voter that region 1 has in one of the partitions.
+async fn only_voter(fleet: &Fleet) -> u64 {
+    answered(async || {
+        let state = fleet.node(1).control.region_state();
+        let strong = state.partitions().values().find(|it| state.is_strong(it.id));
+        match strong.map(|it| it.replicas.voters.as_slice()) {
+            Some([voter]) => Ok(voter.0),
+            other => Err(format!("the voters are {other:?}")),
+        }
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_voter_that_has_lost_its_log_is_part_of_no_quorum() {
+    const REGIONS: &[u64] = &[1, 1, 1, 2, 3];
+    let mut fleet = strong_fleet(REGIONS).await;
+    let voter = only_voter(&fleet).await;
+    // Without the other regions, the group cannot remove the voter, which therefore cannot rejoin.
+    for id in [4, 5, voter] {
+        fleet.stop_node(id).await;
+    }
+    std::fs::remove_dir_all(fleet.data(voter).join("log")).unwrap();
+    start_in(&mut fleet, REGIONS, voter).await.unwrap();
+    let (other, voter) = (fleet.node(voter % 3 + 1), NodeId(voter));
+    eventually("it responds, but does not count", async || {
+        other.answers(voter) && other.check_quorum(&[other.id(), voter].into()).is_err()
+    })
+    .await;
+    fleet.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_only_voter_of_a_region_rejoins_with_an_empty_directory() {
+    const REGIONS: &[u64] = &[1, 1, 1, 2, 3];
+    let mut fleet = strong_fleet(REGIONS).await;
+    put(fleet.node(1), "k", "v").await;
+    let voter = only_voter(&fleet).await;
+    fleet.wipe(voter).await;
+    start_in(&mut fleet, REGIONS, voter).await.unwrap();
+    fleet.is_ready().await;
+    assert_eq!(strong_get(fleet.node(voter), "t", "k").await.as_deref(), Some("v"));
+    fleet.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_region_that_was_rolled_back_does_not_vote() {
+    const REGIONS: &[u64] = &[1, 2, 3];
+    let mut fleet = strong_fleet(REGIONS).await;
     let (data, snapshot) = (fleet.data(3), fleet.data(30));
     fleet.stop_node(3).await;
     copy(&data, &snapshot);
-    start(&mut fleet, 3).await.unwrap();
+    start_in(&mut fleet, REGIONS, 3).await.unwrap();
     put(fleet.node(1), "k", "v").await;
     assert_eq!(strong_get(fleet.node(3), "t", "k").await.as_deref(), Some("v"));
     fleet.wipe(3).await;
     copy(&snapshot, &data);
-    assert!(matches!(start(&mut fleet, 3).await, Err(StartError::RolledBack(_))));
+    assert!(matches!(start_in(&mut fleet, REGIONS, 3).await, Err(StartError::RolledBack(_))));
     fleet.stop().await;
 }
