@@ -106,7 +106,7 @@ impl WideArea {
             let read = move |state: &RaftState<Config>| {
                 let vote = *state.vote_ref();
                 let voters: Vec<u64> = state.membership_state.effective().voter_ids().collect();
-                let place = place_in_turn(&voters, vote.leader_id.voted_for, node.0);
+                let place = place_in_turn(&voters, turn_origin(&voters, &vote), node.0);
                 let place = place.filter(|_| !state.server_state.is_leader());
                 let silent = state.vote_last_modified().map(|at| at.elapsed());
                 (vote.committed, silent, place, voters.len())
@@ -140,8 +140,17 @@ impl WideArea {
     }
 }
 
-/// How many voters campaign before `node`; `None` if it is no voter. The order begins a third of the voters after the
-/// last leader or candidate, because nodes with adjacent ids tend to share its region and its fate.
+/// The node from which turns are counted: the leader, or else a voter that the term selects. If each candidate of a
+/// split vote counted from itself, they would campaign together again.
+fn turn_origin(voters: &[u64], vote: &Vote) -> u64 {
+    if vote.committed || voters.is_empty() {
+        return vote.leader_id.voted_for;
+    }
+    voters[usize::try_from(vote.leader_id.term).unwrap_or(0) % voters.len()]
+}
+
+/// How many voters campaign before `node`; `None` if it is no voter. The order begins a third of the voters after
+/// `last`, because nodes with adjacent ids tend to share a leader's region and its fate.
 fn place_in_turn(voters: &[u64], last: u64, node: u64) -> Option<u32> {
     let own = voters.iter().position(|voter| *voter == node)?;
     let first = voters.partition_point(|voter| *voter < last) + voters.len().div_ceil(3);
@@ -164,5 +173,20 @@ mod tests {
         }
         assert_eq!(place_in_turn(&voters, 1, 10), None);
         assert_eq!(place_in_turn(&[1], 7, 1), Some(0));
+    }
+
+    #[test]
+    fn the_candidates_of_a_split_vote_get_different_turns() {
+        for voters in [vec![1_u64, 4, 5], Vec::from_iter(1..=9)] {
+            for term in 0..10 {
+                let place = |node: &u64| {
+                    place_in_turn(&voters, turn_origin(&voters, &Vote::new(term, *node)), *node)
+                };
+                let places: std::collections::BTreeSet<u32> =
+                    voters.iter().filter_map(place).collect();
+                assert_eq!(places.len(), voters.len(), "term {term}");
+            }
+            assert_eq!(turn_origin(&voters, &Vote::new_committed(3, 4)), 4);
+        }
     }
 }
