@@ -53,17 +53,31 @@ impl ClockOffset {
     pub(crate) fn is_within(self, ms: u64) -> bool {
         self.ahead_ms.unsigned_abs() <= ms.saturating_add(self.doubt_ms)
     }
+
+    /// Whether two clocks differ by no more than other regions accept without delay.
+    fn is_near(self, other: ClockOffset) -> bool {
+        let apart = ClockOffset {
+            ahead_ms: self.ahead_ms.saturating_sub(other.ahead_ms),
+            doubt_ms: self.doubt_ms.saturating_add(other.doubt_ms),
+        };
+        apart.is_within(CLOCK_AHEAD_MS_MAX)
+    }
 }
 
 /// What most clocks say. Of two in the middle it is the one that moves the node's time less.
-fn middle(mut reported: Vec<ClockOffset>) -> Option<ClockOffset> {
+fn middle(reported: Vec<ClockOffset>) -> Option<ClockOffset> {
+    middle_nearest(reported, 0)
+}
+
+/// The median. Of two in the middle it is the one nearer to `ahead_ms`.
+fn middle_nearest(mut reported: Vec<ClockOffset>, ahead_ms: i64) -> Option<ClockOffset> {
     reported.sort_unstable_by_key(|one| one.ahead_ms);
     let upper = reported.len() / 2;
     let lower = reported.len().checked_sub(1)? / 2;
     [lower, upper]
         .into_iter()
         .filter_map(|at| reported.get(at).copied())
-        .min_by_key(|one| one.ahead_ms.unsigned_abs())
+        .min_by_key(|one| one.ahead_ms.abs_diff(ahead_ms))
 }
 
 /// The reference time: that of the node's own region, or the median of the regions if the own
@@ -72,14 +86,16 @@ fn reference_offset(
     near: Vec<ClockOffset>,
     far: impl IntoIterator<Item = Vec<ClockOffset>>,
 ) -> Option<ClockOffset> {
-    let here = middle(near)?;
-    let regions = far.into_iter().filter_map(middle).chain([here]).collect();
+    let mut regions: Vec<ClockOffset> = far.into_iter().filter_map(middle).collect();
+    // Other regions break a tie within this one if they contradict this node's time and agree with a neighbor.
+    let there = middle(regions.clone()).filter(|there| !there.is_within(CLOCK_AHEAD_MS_MAX));
+    let supported = there.and_then(|there| {
+        middle_nearest(near.clone(), there.ahead_ms).filter(|here| here.is_near(there))
+    });
+    let here = supported.or_else(|| middle(near))?;
+    regions.push(here);
     let everywhere = middle(regions)?;
-    let apart = ClockOffset {
-        ahead_ms: here.ahead_ms.saturating_sub(everywhere.ahead_ms),
-        doubt_ms: here.doubt_ms.saturating_add(everywhere.doubt_ms),
-    };
-    Some(if apart.is_within(CLOCK_AHEAD_MS_MAX) { here } else { everywhere })
+    Some(if here.is_near(everywhere) { here } else { everywhere })
 }
 
 /// The nodes to compare with, by region.
@@ -234,6 +250,9 @@ mod tests {
         assert_eq!(of(&[0, 1, 2], &[&[400], &[401]]), 1, "near ones are told more exactly");
         assert_eq!(of(&[0, 600_000, 600_000], &[&[0], &[1]]), 1, "it is most of its region");
         assert_eq!(of(&[0], &[]), 0);
+        assert_eq!(of(&[0, -54_000], &[&[-54_001], &[]]), -54_000, "another region breaks a tie");
+        assert_eq!(of(&[0, 54_000], &[&[1], &[]]), 0, "the neighbor is wrong");
+        assert_eq!(of(&[0, 54_000], &[&[30_000], &[]]), 0, "no two clocks agree");
     }
 
     #[test]
