@@ -14,7 +14,7 @@ mod tests;
 
 use crate::PartitionError;
 use crate::layout::{self, PartitionSpec};
-use crate::record::{ChangeRecord, Tombstone, decode_item_record};
+use crate::record::{ChangeRecord, ParkedChange, Tombstone, decode_item_record};
 use meridian_base::{Cause, Change, Incarnation, Origin, PartitionId, Position};
 use meridian_storage::{Control, Engine, Range, View};
 use std::collections::BTreeMap;
@@ -98,24 +98,34 @@ fn nothing_foreign_between(older: &Change, newer: &Change) -> bool {
     newer.base.iter().all(|seen| seen.region == newer.version.region || older.base.covers(seen))
 }
 
+/// The parts of a copy, in order.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+enum Part {
+    #[default]
+    Items,
+    Tombstones,
+    /// These are acknowledged, and their origin may be removed before they are due.
+    Parked,
+}
+
 /// Where copying the state of a partition goes on.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct CopyFrom {
-    tombstones: bool,
+    part: Part,
     after: Option<Vec<u8>>,
 }
 
 impl CopyFrom {
     /// True while items are left: they come before the tombstones.
     pub fn has_items(&self) -> bool {
-        !self.tombstones
+        self.part == Part::Items
     }
 }
 
 /// Some items and tombstones as changes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CopyPage {
-    /// The items, then the tombstones, in order of key.
+    /// The items, then the tombstones, then the parked changes.
     pub changes: Vec<Change>,
     /// Where the copy goes on; `None` at the end.
     pub next: Option<CopyFrom>,
@@ -132,10 +142,10 @@ pub fn copy_page(
     from: &CopyFrom,
     limits: ReadLimits,
 ) -> Result<CopyPage, PartitionError> {
-    let whole = if from.tombstones {
-        layout::tombstones(spec.table, &spec.range)
-    } else {
-        layout::items(spec.table, &spec.range)
+    let (whole, following) = match from.part {
+        Part::Items => (layout::items(spec.table, &spec.range), Some(Part::Tombstones)),
+        Part::Tombstones => (layout::tombstones(spec.table, &spec.range), Some(Part::Parked)),
+        Part::Parked => (layout::parked(spec.partition), None),
     };
     let range = match &from.after {
         None => whole,
@@ -143,7 +153,14 @@ pub fn copy_page(
     };
     let (mut changes, mut last, mut bytes, mut damage) = (Vec::new(), None, 0usize, None);
     view.scan(range, &mut |key, value| {
-        match copied(spec, from.tombstones, layout::encoded_of(key), value) {
+        let change = match from.part {
+            Part::Items => copied(spec, false, layout::encoded_of(key), value),
+            Part::Tombstones => copied(spec, true, layout::encoded_of(key), value),
+            Part::Parked => ParkedChange::decode(value)
+                .map(|parked| parked.change)
+                .map_err(PartitionError::corrupt("parked change")),
+        };
+        match change {
             Ok(change) => changes.push(change),
             Err(error) => {
                 damage = Some(error);
@@ -160,10 +177,9 @@ pub fn copy_page(
     if let Some(error) = damage {
         return Err(error);
     }
-    let next = match (last, from.tombstones) {
-        (Some(key), tombstones) => Some(CopyFrom { tombstones, after: Some(key) }),
-        (None, false) => Some(CopyFrom { tombstones: true, after: None }),
-        (None, true) => None,
+    let next = match last {
+        Some(key) => Some(CopyFrom { part: from.part, after: Some(key) }),
+        None => following.map(|part| CopyFrom { part, after: None }),
     };
     Ok(CopyPage { changes, next })
 }

@@ -32,7 +32,8 @@ pub async fn copy(feed: &Replicator, is_wanted: impl Fn(&Change) -> bool) -> Res
         return Err("the partition was split".to_owned());
     }
     let header = Header::load(engine.as_ref(), &feed.hosted.spec).map_err(|e| e.to_string())?;
-    idempotency_tokens::deliver_upto(feed, header.position).await?;
+    // The records of a parked change can have the position of the next change.
+    idempotency_tokens::deliver_upto(feed, header.position.next()).await?;
     let mut from = Some(CopyFrom::default());
     let mut in_flight = FuturesUnordered::new();
     loop {

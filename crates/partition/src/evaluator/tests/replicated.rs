@@ -337,3 +337,19 @@ fn a_new_item_is_applied_after_the_clock_of_its_origin_has_stepped_back() {
     let below_the_announcement = change(2, Some("new"), version(901, 2), &[]);
     assert_eq!(receive(&mut leader, &below_the_announcement, false).outcome, Outcome::Applied);
 }
+
+#[test]
+fn a_copy_includes_parked_changes() {
+    let mut leader = Leader::new(1);
+    let future = change(1, None, version(leader.now_ms + CLOCK_AHEAD_MS_MAX + 10, 2), &[]);
+    assert_eq!(receive(&mut leader, &future, false).outcome, Outcome::Parked);
+    let view = leader.replica.engine().view().unwrap();
+    let limits = crate::ReadLimits { records: 1, bytes: 1 << 20 };
+    let (mut from, mut all) = (Some(crate::CopyFrom::default()), Vec::new());
+    while let Some(at) = from {
+        let page = crate::copy_page(view.as_ref(), leader.replica.spec(), &at, limits).unwrap();
+        all.extend(page.changes);
+        from = page.next;
+    }
+    assert_eq!(all, [future]);
+}
