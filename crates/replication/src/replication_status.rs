@@ -38,6 +38,8 @@ const FINDINGS_MAX: usize = 2_000;
 pub struct RegionReplicationStatus {
     /// How many nodes answered.
     pub answered: usize,
+    /// The index of the region group's log that `partitions` reflects.
+    applied: u64,
     /// The region's partitions, with their tables.
     pub partitions: BTreeMap<PartitionId, TableId>,
     /// The retired parents, with their tables.
@@ -54,6 +56,7 @@ impl RegionReplicationStatus {
         let mut whole = RegionReplicationStatus { answered: answers.len(), ..Self::default() };
         let newest = answers.iter().max_by_key(|replication_status| replication_status.applied);
         if let Some(newest) = newest {
+            whole.applied = newest.applied;
             let ids = |list: &[(u64, u64)]| {
                 list.iter().map(|(p, t)| (PartitionId(*p), TableId(*t))).collect()
             };
@@ -157,7 +160,14 @@ impl Replication {
                 found(self.engine.as_ref(), &spec, which, from).map_err(|e| e.to_string())
             }
             RegionsRequest::Table { name } => {
-                let state = self.control.region_state();
+                let mut state = self.control.region_state();
+                if !state.tables().contains_key(&name) {
+                    // A node that lags or has lost its disk must not deny a table.
+                    let Some(current) = self.region_as_of_now().await else {
+                        return Ok(RegionsAnswer::NotHere);
+                    };
+                    state = current;
+                }
                 Ok(RegionsAnswer::Table(state.tables().get(&name).map(|table| TableThere {
                     table: table.id.0,
                     is_protected: table.definition.deletion_protection,
@@ -315,7 +325,26 @@ impl Replication {
         self.standing_in(region, ALL_TABLES).await
     }
 
-    /// The same, of some tables at least.
+    /// The same, if the leader of its region group confirms that the list of partitions is current. A node that has
+    /// restarted or lost its disk lists too few, or none.
+    pub async fn confirmed_standing_of(&self, region: &str) -> Option<RegionReplicationStatus> {
+        let global = self.control.global_state();
+        let nodes: Vec<NodeId> =
+            global.nodes_of(region).map(|(id, _)| id).filter(|id| self.answers(*id)).collect();
+        let asked = nodes.into_iter().map(|id| async move {
+            match self.ask_regions(id, &RegionsRequest::RegionIndex).await {
+                Ok(RegionsAnswer::Index(index)) => Some(index),
+                // A node of release 0.1.0 does not support the request.
+                Err(_) if self.peers.protocol(id) == Some(1) => Some(0),
+                Ok(_) | Err(_) => None,
+            }
+        });
+        let index = join_all(asked).await.into_iter().flatten().max()?;
+        let status = self.standing_of(region).await;
+        (status.answered > 0 && status.applied >= index).then_some(status)
+    }
+
+    /// As [`Replication::standing_of`], of some tables at least.
     pub async fn standing_in(
         &self,
         region: &str,

@@ -21,6 +21,7 @@ use meridian_replica::errors::{refused, unavailable};
 use meridian_replica::identity::BootstrapNode;
 use meridian_replica::messages::regions::{RegionsAnswer, RegionsRequest};
 use meridian_replication::failover::evacuate::record;
+use meridian_replication::failover::relay::absent_from_relay;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -242,15 +243,22 @@ impl Node {
                  gives up what only it has"
             )));
         }
+        if !force && let Some(other) = absent_from_relay(&global, region) {
+            return Err(AdminError::Refused(format!(
+                "{other} is Lost too, and may lack the last writes of {region}: run `region failback {other}` \
+                 first. If it will not return with its data, wait until `admin regions` shows that the survivors \
+                 are equal, and run `region remove {other} --force`"
+            )));
+        }
         if known.status == RegionStatus::Recovering {
             // Its disks were lost while it came back. The others give each other what they had of a lost one.
             self.replication.move_region(region, RegionStatus::Lost, known.epoch).await?;
         }
-        if !force && !self.replication.survivors_are_equal(region).await {
+        if !force && !self.replication.survivors_are_equal(&global, region).await {
             return Err(AdminError::Unavailable(format!(
                 "the other regions still give each other what they had of {region}: try again in some \
-                 seconds. `admin regions` shows when they are equal, and `admin tasks` what fails; --force \
-                 does not wait"
+                 seconds, or once no replica of its tables is CREATING. `admin regions` shows when they are equal, and \
+                 `admin tasks` what fails; --force does not wait"
             )));
         }
         let had: Vec<&str> = global.tables_of(region).map(|(name, _, _)| name.as_str()).collect();

@@ -22,7 +22,7 @@ impl Node {
         let regions = global.regions().iter().map(async |(name, region)| {
             let survivors_equal = match region.status {
                 RegionStatus::Lost if survivors => {
-                    Some(self.replication.survivors_are_equal(name).await)
+                    Some(self.replication.survivors_are_equal(&global, name).await)
                 }
                 _ => None,
             };
@@ -155,12 +155,34 @@ impl Node {
             )));
         }
         let expected = override_epoch.unwrap_or(known.epoch);
+        if force && expected == known.epoch && !self.region_answers(region) {
+            self.activate_successor(region).await?;
+        }
         let epoch = match self.replication.move_region(region, RegionStatus::Lost, expected).await {
             Ok(epoch) => epoch,
             Err(AdminError::Unavailable(why)) => return Err(no_majority(&why, override_epoch)),
             Err(error) => return Err(error),
         };
         Ok(json!({"region": region, "state": "Lost", "epoch": epoch}))
+    }
+
+    /// Makes a Recovering region Active if only `failed` takes traffic. Its failback cannot catch up with a region
+    /// that is down, and the last serving region cannot become Lost.
+    async fn activate_successor(&self, failed: &str) -> Result<(), AdminError> {
+        let global = self.control.global_state();
+        if global.regions().iter().any(|(name, it)| name != failed && it.status.takes_traffic()) {
+            return Ok(());
+        }
+        for (name, other) in global.regions().iter().filter(|(name, _)| *name != failed) {
+            if other.status == RegionStatus::Recovering
+                && self.replication.confirmed_standing_of(name).await.is_some()
+            {
+                tracing::warn!(region = name.as_str(), "a region takes over without catching up");
+                self.replication.move_region(name, RegionStatus::Active, other.epoch).await?;
+                break;
+            }
+        }
+        Ok(())
     }
 
     /// For how long no node of a region was heard here, ms; none if never, or for one without nodes.

@@ -194,11 +194,12 @@ impl Replication {
 
     /// Refuses to drain a region of which a table has no replica in the target region.
     async fn check_movable(&self, region: &str, target: &str) -> Result<(), AdminError> {
-        let replication_status = self.standing_of(region).await;
-        if replication_status.answered == 0 {
-            let text = format!("no node of {region} answers; to leave it all the same, fail it");
-            return Err(AdminError::Unavailable(text));
-        }
+        let Some(replication_status) = self.confirmed_standing_of(region).await else {
+            return Err(AdminError::Unavailable(match self.region_answers(region) {
+                true => format!("{region} has no quorum: start its nodes, or fail the region"),
+                false => format!("no node of {region} answers; to leave it all the same, fail it"),
+            }));
+        };
         let global = self.control.global_state();
         let moves = |table: &TableId| {
             global.tables().values().any(|known| {
@@ -233,8 +234,8 @@ impl Replication {
             if record(&global, region)?.epoch > epoch {
                 return Err(AdminError::Refused(format!("the drain of {region} was ended")));
             }
-            let replication_status = self.standing_of(region).await;
-            let missing = match proof(self, &replication_status, &active_others(&global, region)) {
+            let replication_status = self.confirmed_standing_of(region).await.unwrap_or_default();
+            let missing = match proof(self, &replication_status, &global, (region, epoch)) {
                 Ok(proof) => return Ok(proof),
                 Err(_) if rt::is_planted(rt::Planted::EvacuationWithoutProof) => {
                     return Ok(Value::Null);
@@ -292,10 +293,11 @@ enum Unproved {
 fn proof(
     node: &Replication,
     replication_status: &RegionReplicationStatus,
-    active: &BTreeMap<TableId, BTreeSet<u16>>,
+    global: &GlobalState,
+    (region, epoch): (&str, u64),
 ) -> Result<Value, Unproved> {
     if replication_status.answered == 0 {
-        return Err(Unproved::Reason("no node of the region answers".to_owned()));
+        return Err(Unproved::Reason("no quorum of the region responds".to_owned()));
     }
     if let Some(led) = replication_status.strong.iter().find(|replica| replica.is_leader) {
         let table = node.table_name(TableId(led.table));
@@ -304,10 +306,16 @@ fn proof(
             led.partition
         )));
     }
-    let none = BTreeSet::new();
+    let (active, none) = (active_others(global, region), BTreeSet::new());
     let mut proof = Vec::new();
     for (partition, table) in &replication_status.partitions {
-        let frozen = frozen_partition(*partition, replication_status);
+        let mut frozen = frozen_partition(*partition, replication_status);
+        // The freeze of an aborted evacuation may still be lifted. That of a replica that is being removed is permanent.
+        let status = global.table_by_id(*table).and_then(|known| known.status_in(region));
+        let freeze = replication_status.led.get(partition).and_then(|led| led.frozen_at);
+        if freeze.is_some_and(|(_, at)| at < epoch) && status != Some(ReplicaStatus::Deleting) {
+            frozen.frozen_at = None;
+        }
         let others = active.get(table).unwrap_or(&none);
         if others.is_empty() {
             return Err(Unproved::NoReplica(*table));

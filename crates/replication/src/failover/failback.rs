@@ -3,7 +3,8 @@
 //! # Invariants
 //!
 //! - The region becomes Active again only once the other regions have everything that it held when
-//!   the failback began, and it has everything that they had written by then.
+//!   the failback began, and it has everything that they had written by then. Only the forced failure of
+//!   the last Active region ends a failback earlier.
 //! - The failback lists each write that only this region had, with its outcome, and the tables that
 //!   the region lacks.
 

@@ -15,7 +15,7 @@ use crate::replicator::copy::{copy, send_with_retries};
 use crate::replicator::{BACKOFF_MAX, BACKOFF_MIN, READ, Replicator, idempotency_tokens};
 use futures_util::future::join_all;
 use meridian_base::{Cause, Change, Position, TableId};
-use meridian_control::global::{GlobalState, RegionStatus};
+use meridian_control::global::{GlobalState, RegionRecord, RegionStatus};
 use meridian_control::table::ReplicaStatus;
 use meridian_partition::{ChangeRecord, Consumer, read_changes};
 use meridian_replica::tasks::attempts::Retries;
@@ -92,26 +92,40 @@ impl Relay {
     }
 }
 
-/// The regions that serve a table which they share with a lost region.
-fn survivors(global: &GlobalState, table: TableId) -> Vec<(&str, u16)> {
+/// The regions that have or are creating a replica of a table.
+fn holders(global: &GlobalState, table: TableId) -> impl Iterator<Item = (&str, &RegionRecord)> {
     let replicas = global.table_by_id(table).into_iter().flat_map(|table| &table.replicas);
-    let serving = replicas.filter(|(_, replica)| replica.status == ReplicaStatus::Active);
-    let regions =
-        serving.filter_map(|(name, _)| Some((name.as_str(), global.regions().get(name)?)));
-    let living = regions.filter(|(_, region)| region.status != RegionStatus::Lost);
+    replicas
+        .filter(|(_, it)| matches!(it.status, ReplicaStatus::Creating | ReplicaStatus::Active))
+        .filter_map(|(name, _)| Some((name.as_str(), global.regions().get(name)?)))
+}
+
+/// Those of them, other than `lost`, that are not Lost, with their numbers.
+fn survivors<'g>(global: &'g GlobalState, table: TableId, lost: &str) -> Vec<(&'g str, u16)> {
+    let living = holders(global, table)
+        .filter(|(name, region)| *name != lost && region.status != RegionStatus::Lost);
     living.map(|(name, region)| (name, region.id.number)).collect()
+}
+
+/// A second Lost region that shares a table with `lost` and a third region. It takes no part in the relay.
+pub fn absent_from_relay<'g>(global: &'g GlobalState, lost: &str) -> Option<&'g str> {
+    global.tables_of(lost).find_map(|(_, table, _)| {
+        let others: Vec<_> =
+            holders(global, table.table).filter(|(name, _)| *name != lost).collect();
+        let absent = others.iter().find(|(_, region)| region.status == RegionStatus::Lost);
+        absent.filter(|_| others.len() > 1).map(|(name, _)| *name)
+    })
 }
 
 impl Replication {
     /// Whether each region has what any of them received of a lost one, as far as their nodes say.
-    pub async fn survivors_are_equal(&self, lost: &str) -> bool {
-        let global = self.control.global_state();
+    pub async fn survivors_are_equal(&self, global: &GlobalState, lost: &str) -> bool {
         let Some(number) = global.regions().get(lost).map(|region| region.id.number) else {
             return true;
         };
         let tables = global.tables_of(lost).map(|(_, table, _)| table.table);
         let shared: BTreeMap<TableId, Vec<(&str, u16)>> =
-            tables.map(|table| (table, survivors(&global, table))).collect();
+            tables.map(|table| (table, survivors(global, table, lost))).collect();
         let of_region = |name: &str| {
             let others = shared.iter().filter(|(_, regions)| {
                 regions.len() > 1 && regions.iter().any(|(region, _)| *region == name)

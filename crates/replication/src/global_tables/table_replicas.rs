@@ -106,9 +106,10 @@ impl Replication {
         let unavailable = || BackendError::Unavailable { maybe_applied: false };
         let state = self.region_as_of_now().await.ok_or_else(unavailable)?;
         let shown = state.table_by_id(table).and_then(|table| table.global.as_ref());
-        let is_behind =
-            shown.is_some_and(|shown| shown.replicas.len() > 1) && !self.has_replicas(name, table);
-        if is_behind && !self.confirm_global().await {
+        // The global group records a table just before it adds the first replica, which may still be uncommitted.
+        let may_have_replicas = shown.is_some_and(|shown| shown.replicas.len() > 1)
+            || self.control.global_state().table_by_id(table).is_some();
+        if may_have_replicas && !self.has_replicas(name, table) && !self.confirm_global().await {
             return Err(unavailable().into());
         }
         Ok(())
@@ -275,6 +276,7 @@ impl Replication {
             match self.peers.call(node, Kind::Control, message.clone(), REQUEST_TIMEOUT).await {
                 Ok(bytes) => match decode(&bytes) {
                     Ok(ControlAnswer::Regions(RegionsAnswer::Table(there))) => return Ok(there),
+                    Ok(ControlAnswer::Regions(RegionsAnswer::NotHere)) => {}
                     Ok(_) | Err(_) => answer = Ok(None),
                 },
                 Err(CallError::Refused(_)) => answer = Ok(None),

@@ -110,3 +110,17 @@ async fn a_node_that_lags_in_the_global_group_does_not_delete_a_global_table_as_
     cluster.put(1, "k", "kept").await;
     node.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_table_is_not_deleted_while_the_addition_of_a_replica_is_undecided() {
+    let cluster = Cluster::start(3).await;
+    cluster.make_table().await;
+    let node = cluster.node(1);
+    // Without changes, only the first step of an addition runs.
+    answered(async || node.replication.change_replicas("t", Vec::new()).await).await;
+    futures_util::future::join(cluster.node(2).stop(), cluster.node(3).stop()).await;
+    eventually("the quorum is lost", async || !node.replication.confirm_global().await).await;
+    assert!(node.delete_table("t").await.is_err());
+    cluster.put(1, "k", "kept").await;
+    node.stop().await;
+}

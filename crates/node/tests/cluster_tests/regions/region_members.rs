@@ -1,9 +1,11 @@
 //! Regions that are rebuilt after their disks were lost, and regions that are new.
 
-use crate::cluster_tests::harness::testing::{Cluster, delete, eventually, options, put};
+use crate::cluster_tests::harness::testing::{Cluster, change, delete, eventually, options, put};
 use crate::node::Node;
 use meridian_api::admin::{AdminBackend, AdminCall, AdminError};
 use meridian_api::backend::Backend;
+use meridian_control::global::RegionStatus;
+use meridian_replica::messages::regions::{RegionsAnswer, RegionsRequest};
 use serde_json::Value;
 use std::sync::Arc;
 
@@ -163,4 +165,37 @@ async fn regions_are_not_rebuilt_or_removed_on_an_unconfirmed_global_state() {
         assert!(done.unwrap_err().to_string().contains("the global group has no quorum"));
     }
     node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_recovering_region_takes_over_when_the_last_active_one_fails() {
+    let cluster = Cluster::global_table(3).await;
+    let node = cluster.node(1);
+    let fail = |number: u64| AdminCall::RegionFail {
+        region: format!("region-{number}"),
+        override_epoch: None,
+        without_majority: false,
+        force: true,
+    };
+    let epoch = call_with_retries(node, fail(1)).await["epoch"].as_u64().unwrap();
+    let recover =
+        async || node.replication.move_region("region-1", RegionStatus::Recovering, epoch).await;
+    let status = || node.control.global_state().regions()["region-1"].status.clone();
+    change(recover, || status() == RegionStatus::Recovering).await;
+    call_with_retries(node, fail(2)).await;
+    cluster.node(3).options.switch.set(true);
+    assert_eq!(call_with_retries(node, fail(3)).await["state"], "Lost");
+    assert_eq!(status(), RegionStatus::Active);
+    cluster.put(1, "k", "served").await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_without_a_catalog_does_not_deny_a_table() {
+    let mut cluster = Cluster::global_table(2).await;
+    let empty = empty_node(11, "region-1", cluster.node(1)).await;
+    let answer = empty.replication.answer_regions(RegionsRequest::Table { name: "t".into() }).await;
+    assert!(matches!(answer, Ok(RegionsAnswer::NotHere)));
+    cluster.nodes.push(empty);
+    cluster.stop().await;
 }

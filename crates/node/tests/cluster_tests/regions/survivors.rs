@@ -84,9 +84,32 @@ async fn survivors_have_what_either_had_of_a_lost_region() {
     cluster.stop().await;
 }
 
-/// Marks region 1 Lost while it stays reachable.
-async fn fail_reachable(cluster: &Cluster) {
-    let region = "region-1".to_owned();
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_region_is_not_removed_while_a_second_lost_region_lacks_its_writes() {
+    let cluster = Cluster::global_table(3).await;
+    let node = cluster.node(2);
+    cluster.node(1).set_network_faults(&[pause_replication(3)]);
+    cluster.put(1, "k", "only in 2").await;
+    cluster.shows(2, "k", "only in 2").await;
+    fail_reachable(&cluster, 3).await;
+    fail_reachable(&cluster, 1).await;
+    cluster.node(1).options.switch.set(true);
+    eventually("the removal is refused", async || {
+        let refusal = node.region_remove("region-1", false).await.unwrap_err();
+        refusal.to_string().contains("region failback region-3")
+    })
+    .await;
+
+    answered(async || node.call(AdminCall::RegionRestore { region: "region-3".into() }).await)
+        .await;
+    eventually("it is removed", async || node.region_remove("region-1", false).await.is_ok()).await;
+    assert_eq!(cluster.get(3, "k").await.as_deref(), Some("only in 2"));
+    cluster.stop().await;
+}
+
+/// Marks a region Lost while it stays reachable.
+async fn fail_reachable(cluster: &Cluster, number: u16) {
+    let region = format!("region-{number}");
     let fail = AdminCall::RegionFail {
         region,
         override_epoch: None,
@@ -95,7 +118,7 @@ async fn fail_reachable(cluster: &Cluster) {
     };
     answered(async || cluster.node(2).call(fail.clone()).await).await;
     eventually("region 2 knows it", async || {
-        !cluster.node(2).replication.regions.lost(table(cluster)).is_empty()
+        cluster.node(2).replication.regions.lost(table(cluster)).contains(&number)
     })
     .await;
 }
@@ -143,7 +166,7 @@ async fn tombstones_stay_while_a_reachable_region_is_lost() {
     let cluster = Cluster::global_table(3).await;
     let node = cluster.node(2);
     await_stable(&cluster).await;
-    fail_reachable(&cluster).await;
+    fail_reachable(&cluster, 1).await;
     write_and_delete(&cluster).await;
     for hosted in node.hosting.partitions() {
         assert_eq!(node.replication.stable(&hosted.spec), Hlc(0));
@@ -184,8 +207,25 @@ async fn tombstones_stay_while_the_global_state_cannot_be_confirmed() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_table_with_two_replicas_has_no_relay_to_wait_for() {
     let cluster = Cluster::global_table(2).await;
-    fail_reachable(&cluster).await;
+    fail_reachable(&cluster, 1).await;
     write_and_delete(&cluster).await;
     eventually("the tombstone is dropped", async || !keeps_tombstone(&cluster).await).await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_region_is_not_evacuated_on_an_unconfirmed_catalog() {
+    let cluster = Cluster::start(3).await;
+    let fault = region_fault(FaultKind::Isolate { traffic: Traffic::Control }, 1);
+    cluster.node(1).set_network_faults(&[fault]);
+    let evacuate =
+        || AdminCall::RegionEvacuate { region: "region-1".into(), target: None, abort: false };
+    eventually("the evacuation is refused", async || {
+        let why = cluster.node(2).call(evacuate()).await.unwrap_err();
+        why.to_string().contains("region-1 has no quorum")
+    })
+    .await;
+    cluster.node(1).set_network_faults(&[]);
+    answered(async || cluster.node(2).call(evacuate()).await).await;
     cluster.stop().await;
 }

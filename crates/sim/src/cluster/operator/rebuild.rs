@@ -7,8 +7,10 @@
 
 use crate::cluster::hosts::host::Host;
 use crate::cluster::operator::nodes::{ROLLBACK_MIN, lose_log};
+use crate::cluster::operator::regions::return_all;
 use crate::cluster::operator::session::Session;
 use crate::cluster::plan::{REGIONS, Site};
+use crate::cluster::properties::health;
 use crate::cluster::record::event::Event;
 use crate::cluster::workload::client::{Client, Route};
 use crate::cluster::workload::tables::{COLD, ITEMS};
@@ -17,11 +19,14 @@ use meridian_base::NodeId;
 use meridian_control::global::RegionStatus;
 use meridian_raft::rt;
 use std::sync::Arc;
+use std::time::Duration;
+
+const FAILBACK_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub async fn destroy_and_rebuild(operator: &mut Session, region: usize) {
     let world = Arc::clone(&operator.world);
     let _only_loss = world.redundancy.lock().await;
-    operator.await_redundancy().await;
+    await_all_active(operator).await;
     let (name, old) = (REGIONS[region].to_owned(), world.hosts_of(region));
     if !has_global_majority_without(&old) {
         return;
@@ -40,6 +45,8 @@ pub async fn destroy_and_rebuild(operator: &mut Session, region: usize) {
     let survives = |host: &Host| host.site.region != region;
     operator.pause(1_000, 4_000).await;
     while let Err(why) = operator.fail_region(region).await {
+        // If the policy `auto` has left no other region Active, a failback must begin first. It cannot finish.
+        let _ = rt::timeout(FAILBACK_TIMEOUT, return_others(operator, region)).await;
         operator.wait(why).await;
     }
     let seeds: Vec<_> = world.hosts().iter().map(|host| host.id).collect();
@@ -47,6 +54,7 @@ pub async fn destroy_and_rebuild(operator: &mut Session, region: usize) {
     let new: Vec<_> = old.iter().map(|_| world.add_host(site, seeds.clone()).id).collect();
     loop {
         operator.pause(500, 2_500).await;
+        return_others(operator, region).await;
         return_if_lost(operator, region, &new).await;
         let add = AdminCall::RegionAdd { region: name.clone(), rebuild: true };
         match operator.call(survives, add).await {
@@ -73,6 +81,26 @@ pub async fn destroy_and_rebuild(operator: &mut Session, region: usize) {
     world.router.readmit(region);
     world.journal.event(Event::RegionRebuilt, &name);
     operator.await_redundancy().await;
+}
+
+/// Waits until all regions are Active and fully redundant.
+async fn await_all_active(operator: &mut Session) {
+    loop {
+        return_all(operator).await;
+        let Err(why) = health::redundancy(&operator.world) else { return };
+        operator.wait(why).await;
+    }
+}
+
+/// Fails back the other regions that the policy `auto` has marked Lost, because they block the rebuild.
+async fn return_others(operator: &mut Session, region: usize) {
+    for other in (0..REGIONS.len()).filter(|other| *other != region) {
+        let status = operator.world.status(other);
+        if matches!(status, Some(RegionStatus::Lost | RegionStatus::Recovering)) {
+            // The caller tries again.
+            let _ = operator.fail_back(other).await;
+        }
+    }
 }
 
 /// A region that is Lost gains no vote in the global group when its voter is replaced. The group then needs both others.
@@ -102,7 +130,7 @@ async fn roll_back(operator: &mut Session, hosts: &[Arc<Host>]) {
     let world = Arc::clone(&operator.world);
     let snapshots: Vec<_> = hosts.iter().map(|host| host.disks().snapshot()).collect();
     let _calm = world.calm.write().await;
-    operator.await_redundancy().await;
+    await_all_active(operator).await;
     rt::sleep(ROLLBACK_MIN).await;
     world.journal.event(Event::RegionRolledBack, hosts[0].site);
     for (host, snapshot) in hosts.iter().zip(snapshots) {
