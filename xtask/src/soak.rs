@@ -22,8 +22,8 @@ const MINUTE: Duration = Duration::from_secs(60);
 /// The simulation runs for a minute whenever tests have run for this long.
 const SIMULATION_INTERVAL: Duration = Duration::from_secs(4 * 60);
 /// The seeds of the cluster simulation that have found a bug, and that `ci` does not run.
-const REGRESSION_SEEDS: &str =
-    "110,114,117,277,3020,3058,4015,20525,60012,70457,70846,72043,72059,80409,90449";
+const REGRESSION_SEEDS: &str = "110,114,117,277,3020,3058,4015,20525,60012,70457,70846,72043,72059,\
+    80409,90449,102877,103631,103681,107240,111685,114081";
 /// How long the search for the cluster simulation's planted bugs usually takes.
 const SEARCH_TIME: Duration = Duration::from_secs(6 * 60);
 /// A shorter soak skips that search and those seeds.
@@ -89,7 +89,7 @@ pub fn run(arguments: &Arguments) -> Result<bool> {
     if left() >= SEARCH_SOAK_MIN {
         let mut seeds = Command::new(build::program("sim")?);
         seeds.args(["--cluster", "--list", REGRESSION_SEEDS]);
-        soak.execute("regression seeds", &mut seeds, 2 * MINUTE)?;
+        soak.execute("regression seeds", &mut seeds, 4 * MINUTE)?;
         let mut search = Command::new(build::program("sim")?);
         soak.execute("planted bugs", search.args(["--cluster", "--find-bugs"]), SEARCH_TIME)?;
     }
