@@ -5,7 +5,9 @@ use crate::cluster::bugs::Bug;
 use crate::cluster::faults;
 use crate::cluster::hosts::surroundings::Surroundings;
 use crate::cluster::operator::session::Session;
-use crate::cluster::operator::{nodes, regions, rpo_limit, setup, splits, strong, tables};
+use crate::cluster::operator::{
+    failback, nodes, regions, rpo_limit, setup, splits, strong, tables,
+};
 use crate::cluster::outcome::{Coverage, Outcome};
 use crate::cluster::plan::{Plan, REGIONS};
 use crate::cluster::properties::{cleanup, contents, health, monitor};
@@ -187,7 +189,7 @@ async fn scenario(world: Arc<World>) {
 async fn become_healthy(world: &Arc<World>) {
     let mut operator = Session::new(world, "health");
     loop {
-        regions::return_all(&mut operator).await;
+        failback::return_all(&mut operator).await;
         match health::health(world) {
             Ok(()) if world.router.targets().is_empty() => {
                 operator.wait("the router has no region").await

@@ -6,8 +6,8 @@
 //! table after all its disks were rolled back.
 
 use crate::cluster::hosts::host::Host;
+use crate::cluster::operator::failback::{return_all, return_others};
 use crate::cluster::operator::nodes::{ROLLBACK_MIN, lose_log};
-use crate::cluster::operator::regions::return_all;
 use crate::cluster::operator::session::Session;
 use crate::cluster::plan::{REGIONS, Site};
 use crate::cluster::properties::health;
@@ -89,17 +89,6 @@ async fn await_all_active(operator: &mut Session) {
         return_all(operator).await;
         let Err(why) = health::redundancy(&operator.world) else { return };
         operator.wait(why).await;
-    }
-}
-
-/// Fails back the other regions that the policy `auto` has marked Lost, because they block the rebuild.
-async fn return_others(operator: &mut Session, region: usize) {
-    for other in (0..REGIONS.len()).filter(|other| *other != region) {
-        let status = operator.world.status(other);
-        if matches!(status, Some(RegionStatus::Lost | RegionStatus::Recovering)) {
-            // The caller tries again.
-            let _ = operator.fail_back(other).await;
-        }
     }
 }
 

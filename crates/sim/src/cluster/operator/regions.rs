@@ -5,6 +5,7 @@
 
 use crate::cluster::faults::Partition;
 use crate::cluster::hosts::host::Host;
+use crate::cluster::operator::failback::{abort, return_all};
 use crate::cluster::operator::rebuild::destroy_and_rebuild;
 use crate::cluster::operator::rpo_limit;
 use crate::cluster::operator::session::Session;
@@ -47,34 +48,6 @@ pub async fn run(world: Arc<World>, items: TableId) {
         }
         return_all(&mut operator).await;
     }
-}
-
-/// Brings back every region that is not Active, or that the router has abandoned. They take turns, because a failback
-/// needs another region that takes traffic.
-pub async fn return_all(operator: &mut Session) {
-    let world = Arc::clone(&operator.world);
-    let mut is_done = false;
-    while !std::mem::replace(&mut is_done, true) {
-        for region in 0..REGIONS.len() {
-            let result = match world.status(region) {
-                Some(RegionStatus::Active) if !world.router.has_abandoned(region) => continue,
-                Some(RegionStatus::Draining { .. }) => abort(operator, region).await,
-                _ => operator.fail_back(region).await,
-            };
-            is_done = false;
-            if let Err(why) = result {
-                operator.wait(why).await;
-            }
-        }
-    }
-}
-
-async fn abort(operator: &mut Session, region: usize) -> Result<Value, String> {
-    let call =
-        AdminCall::RegionEvacuate { region: REGIONS[region].to_owned(), target: None, abort: true };
-    let aborted = operator.call(|_| true, call).await?;
-    operator.world.journal.count(Event::EvacuationAborted);
-    Ok(aborted)
 }
 
 async fn evacuate(operator: &mut Session, region: usize, items: TableId) {

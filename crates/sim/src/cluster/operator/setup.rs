@@ -2,7 +2,7 @@
 
 use crate::cluster::operator::requests::{enable_recovery, ensure};
 use crate::cluster::operator::session::Session;
-use crate::cluster::operator::{regions, strong};
+use crate::cluster::operator::{failback, strong};
 use crate::cluster::plan::REGIONS;
 use crate::cluster::properties::health::health;
 use crate::cluster::workload::client::{Client, Route};
@@ -28,7 +28,7 @@ async fn return_lost_regions(world: &Arc<World>) {
     loop {
         rt::sleep(Duration::from_secs(1)).await;
         if (0..REGIONS.len()).any(|region| world.status(region).is_some_and(|of| !of.is_active())) {
-            regions::return_all(&mut Session::new(world, "failback")).await;
+            failback::return_all(&mut Session::new(world, "failback")).await;
         }
     }
 }

@@ -1,0 +1,48 @@
+//! Returns regions to service.
+
+use crate::cluster::operator::session::Session;
+use crate::cluster::plan::REGIONS;
+use crate::cluster::record::event::Event;
+use meridian_api::admin::AdminCall;
+use meridian_control::global::RegionStatus;
+use serde_json::Value;
+use std::sync::Arc;
+
+/// Brings back every region that is not Active, or that the router has abandoned. They take turns, because a failback
+/// needs another region that takes traffic.
+pub async fn return_all(operator: &mut Session) {
+    let world = Arc::clone(&operator.world);
+    let mut is_done = false;
+    while !std::mem::replace(&mut is_done, true) {
+        for region in 0..REGIONS.len() {
+            let result = match world.status(region) {
+                Some(RegionStatus::Active) if !world.router.has_abandoned(region) => continue,
+                Some(RegionStatus::Draining { .. }) => abort(operator, region).await,
+                _ => operator.fail_back(region).await,
+            };
+            is_done = false;
+            if let Err(why) = result {
+                operator.wait(why).await;
+            }
+        }
+    }
+}
+
+pub async fn abort(operator: &mut Session, region: usize) -> Result<Value, String> {
+    let call =
+        AdminCall::RegionEvacuate { region: REGIONS[region].to_owned(), target: None, abort: true };
+    let aborted = operator.call(|_| true, call).await?;
+    operator.world.journal.count(Event::EvacuationAborted);
+    Ok(aborted)
+}
+
+/// Fails back the other regions that the policy `auto` has marked Lost, because they block the rebuild.
+pub async fn return_others(operator: &mut Session, region: usize) {
+    for other in (0..REGIONS.len()).filter(|other| *other != region) {
+        let status = operator.world.status(other);
+        if matches!(status, Some(RegionStatus::Lost | RegionStatus::Recovering)) {
+            // The caller tries again.
+            let _ = operator.fail_back(other).await;
+        }
+    }
+}
