@@ -8,9 +8,10 @@
 use crate::node::Node;
 use meridian_base::{NodeId, PartitionId};
 use meridian_control::global::GlobalState;
+use meridian_control::node::NodeState;
 use meridian_control::strong::{Phase, Strong, VOTERS_PER_REGION, majority_region};
-use meridian_raft::{Group, GroupStatus, ProposeError, rt};
-use meridian_replica::health::leaderships::has_disk_space;
+use meridian_raft::{Group, ProposeError, rt};
+use meridian_replica::health::leaderships::is_short_of_space;
 use meridian_replica::messages::control::GroupChange;
 use meridian_replica::partitions::strong::is_caught_up;
 use std::collections::{BTreeMap, BTreeSet};
@@ -143,17 +144,20 @@ impl Node {
         Ok(after)
     }
 
-    /// Whether this region has all the voters that its planner can give it.
-    async fn has_local_voters(&self, status: &GroupStatus) -> bool {
-        let global = self.control.global_state();
+    /// Whether this region has all the voters that its planner can give it. It waits for a node that is down or
+    /// rejoining, because two working voters do not survive the loss of either disk.
+    pub(crate) async fn has_local_voters(&self, voters: &[NodeId]) -> bool {
+        let (global, region) = (self.control.global_state(), self.control.region_state());
+        let leaves = |state: NodeState| state == NodeState::Draining || state.is_removed();
         let (mut voting, mut usable) = (0, 0);
-        for (id, known) in
-            global.nodes_of(&self.options.region).filter(|(id, _)| self.can_vote(*id))
-        {
-            let votes = status.voters.contains(&id);
-            voting += usize::from(votes);
+        for (id, known) in global.nodes_of(&self.options.region) {
+            if leaves(known.state) || region.nodes().get(&id).is_some_and(|it| leaves(it.state)) {
+                continue;
+            }
+            let votes = voters.contains(&id);
+            voting += usize::from(votes && self.can_vote(id));
             usable += usize::from(
-                known.state.takes_replicas() && (votes || has_disk_space(self, id).await),
+                votes || !self.answers(id) || is_short_of_space(self, id).await != Some(true),
             );
         }
         voting >= usable.min(VOTERS_PER_REGION)
@@ -175,7 +179,8 @@ impl Node {
         }
         let own = self.options.region.as_str();
         let is_local = |node: &NodeId| region_of(&global, *node) == Some(own);
-        let shrinks = strong.phase.keeper() == Some(own) && self.has_local_voters(&status).await;
+        let shrinks =
+            strong.phase.keeper() == Some(own) && self.has_local_voters(&status.voters).await;
         let leaves = |node: &NodeId| {
             *node != self.id()
                 && (shrinks && !is_local(node)

@@ -37,6 +37,13 @@ async fn hand_one_over(group: &Group, roomy: &BTreeSet<NodeId>) {
 
 /// Whether a node responds, and is neither short of disk nor has a wrong clock.
 pub async fn has_disk_space(node: &NodeContext, other: NodeId) -> bool {
-    let answer = observe::ask(node, other, &observe::Scope::Some(Vec::new())).await;
-    matches!(answer, Some(ControlAnswer::Observed { short_of_room: false, .. }))
+    is_short_of_space(node, other).await == Some(false)
+}
+
+/// Whether a node reports that it is short of disk or has a wrong clock; `None` if it does not respond.
+pub async fn is_short_of_space(node: &NodeContext, other: NodeId) -> Option<bool> {
+    match observe::ask(node, other, &observe::Scope::Some(Vec::new())).await? {
+        ControlAnswer::Observed { short_of_room, .. } => Some(short_of_room),
+        _ => None,
+    }
 }

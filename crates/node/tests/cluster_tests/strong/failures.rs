@@ -196,6 +196,19 @@ async fn a_voter_that_has_lost_its_log_is_part_of_no_quorum() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_reversal_does_not_leave_two_voters_because_a_node_is_down() {
+    let mut fleet = strong_fleet(&[1, 1, 1, 2, 3]).await;
+    let (two, three) = ([1, 2, 4, 5].map(NodeId), [1, 2, 3, 4, 5].map(NodeId));
+    eventually("three suffice", async || fleet.node(1).has_local_voters(&three).await).await;
+    fleet.stop_node(3).await;
+    let node = fleet.node(1);
+    assert!(!node.has_local_voters(&two).await);
+    eventually("it is silent", async || !node.answers(NodeId(3))).await;
+    assert!(!node.has_local_voters(&two).await && !node.has_local_voters(&three).await);
+    fleet.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_only_voter_of_a_region_rejoins_with_an_empty_directory() {
     const REGIONS: &[u64] = &[1, 1, 1, 2, 3];
     let mut fleet = strong_fleet(REGIONS).await;
