@@ -141,7 +141,8 @@ pub async fn restore_points(
             .restore((site.operator, site.clock), table, To::Second(chosen.epoch_s), Key::Pool(0))
             .await?;
         let subject = Subject { region: site.home(), table, index: None };
-        let verdict = compare(site, &subject, (ledger, chosen.moment), Duration::ZERO).await?;
+        let moment = chosen.moment.with_clock_skew();
+        let verdict = compare(site, &subject, (ledger, moment), Duration::ZERO).await?;
         checked.add(&format!("table restored to second {}", chosen.epoch_s), &verdict.findings);
         checked.restore_points += 1;
         backups.delete_table(table).await?;

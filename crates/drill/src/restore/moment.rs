@@ -15,6 +15,7 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::Context as _;
+use meridian_base::CLOCK_APART_MS_MAX;
 
 use crate::workload::record::{Clock, Nanos};
 
@@ -32,6 +33,17 @@ pub struct Moment {
     pub earliest: Nanos,
     /// What began at this or later is not.
     pub latest: Nanos,
+}
+
+impl Moment {
+    /// Allows for the clocks of the nodes, which stamp the commits and may differ from the drill's.
+    pub fn with_clock_skew(self) -> Moment {
+        let skew = CLOCK_APART_MS_MAX * 1_000_000;
+        Moment {
+            earliest: self.earliest.saturating_sub(skew),
+            latest: self.latest.saturating_add(skew),
+        }
+    }
 }
 
 /// A whole second that is over, and where it is on the drill's clock.

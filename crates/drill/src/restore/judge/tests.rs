@@ -52,6 +52,15 @@ fn the_last_write_before_the_moment_is_right_and_nothing_else() {
 }
 
 #[test]
+fn clock_skew_excuses_only_the_writes_near_the_moment() {
+    const MS: Nanos = 1_000_000;
+    let moment = Moment { earliest: 1_000 * MS, latest: 1_000 * MS }.with_clock_skew();
+    let at = |sequence, ms| event(Some(write(1, sequence)), ms * MS, (ms + 3) * MS);
+    let events = [at(1, 100), at(2, 700), at(3, 995), at(4, 1_005), at(5, 1_300)];
+    assert_eq!(allowed(&events, moment), [2, 3, 4].map(|sequence| Some(write(1, sequence))));
+}
+
+#[test]
 fn a_deleted_item_stays_away() {
     let events = [event(Some(write(1, 1)), 10, 20), event(None, 500, 600)];
     assert_eq!(judge(&events, MOMENT, None), None);
