@@ -9,9 +9,7 @@ mod policy;
 pub mod procedure;
 
 use crate::node::Node;
-use futures_util::StreamExt;
-use futures_util::future::BoxFuture;
-use futures_util::stream::FuturesUnordered;
+use futures_util::future::{BoxFuture, pending, select_all};
 use meridian_base::PartitionId;
 use meridian_control::region::Stage;
 use meridian_raft::rt;
@@ -49,13 +47,13 @@ struct Failure {
 pub async fn run(node: Arc<Node>) {
     let (mut policy, mut overdue) = (Policy::default(), Overdue::default());
     // Each yields its partition, whether it was a split, and its result.
-    let mut jobs = FuturesUnordered::<BoxFuture<'_, (PartitionId, bool, _)>>::new();
+    let mut jobs = Vec::<BoxFuture<'_, (PartitionId, bool, _)>>::new();
     let mut not_before: BTreeMap<PartitionId, rt::Instant> = BTreeMap::new();
     let (mut splits, mut check_at) = (0, rt::now() + INTERVAL);
     loop {
         tokio::select! {
             biased;
-            Some((id, was_split, done)) = jobs.next() => {
+            (id, was_split, done) = next_finished(&mut jobs) => {
                 splits -= usize::from(was_split);
                 if let Err(Failure { why, backoff }) = done {
                     tracing::debug!(partition = %id, why, "a step of a split will be retried");
@@ -97,6 +95,17 @@ pub async fn run(node: Arc<Node>) {
             }
         }
     }
+}
+
+/// Removes the first job that finishes. The jobs are polled in order: `FuturesUnordered` follows the order of wake-ups,
+/// which is random among the receivers of one watch channel, so a simulation would not replay.
+async fn next_finished<T>(jobs: &mut Vec<BoxFuture<'_, T>>) -> T {
+    if jobs.is_empty() {
+        return pending().await;
+    }
+    let (result, at, _) = select_all(jobs.iter_mut()).await;
+    drop(jobs.swap_remove(at));
+    result
 }
 
 async fn perform(splitter: Splitter, hosted: &HostedPartition, job: Job) -> Result<(), Failure> {
