@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use meridian_base::NodeId;
 use meridian_raft::rt;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -64,6 +64,8 @@ struct Shared {
     peer_meter: Option<PeerMeter>,
     address: watch::Sender<PeerAddress>,
     session: watch::Sender<Option<Arc<Session>>>,
+    /// Wakes the calls that wait for a session. A watch channel would wake them in a random order.
+    session_changed: Notify,
     /// Of the last connection whose handshake the peer completed or refused. A node that is cut off by a fault
     /// still accepts connections, because it cannot tell who calls before the handshake.
     heard: Mutex<Arc<Heard>>,
@@ -91,6 +93,7 @@ impl Link {
             peer_meter: (lane == Lane::Urgent).then(|| PeerMeter::new(to)),
             address: watch::Sender::new(address),
             session: watch::Sender::new(None),
+            session_changed: Notify::new(),
             heard: Mutex::new(Heard::new()),
             disconnected_at: Mutex::new(Some(Instant::now())),
             problem: Mutex::new(None),
@@ -143,10 +146,13 @@ impl Link {
             return Ok(session.clone());
         }
         let grace = deadline.min(Instant::now() + self.shared.config.timing.connect_grace);
-        let mut sessions = self.shared.session.subscribe();
-        let found = timeout_at(grace, sessions.wait_for(Option::is_some)).await;
-        let Ok(Ok(session)) = found else { return Err(CallError::NotSent) };
-        session.clone().ok_or(CallError::NotSent)
+        loop {
+            let changed = self.shared.session_changed.notified();
+            if let Some(session) = &*self.shared.session.borrow() {
+                return Ok(session.clone());
+            }
+            timeout_at(grace, changed).await.map_err(|_| CallError::NotSent)?;
+        }
     }
 }
 
@@ -258,6 +264,7 @@ impl Shared {
         self.meter_connected(session.is_some());
         *lock(&self.disconnected_at) = session.is_none().then(Instant::now);
         self.session.send_replace(session);
+        self.session_changed.notify_waiters();
         if self.lane == Lane::Urgent {
             self.changes.send_modify(|count| *count += 1);
         }
