@@ -48,12 +48,16 @@ impl Items {
         if partition.id.is_cluster_wide() && self.catalog().state().is_strong(partition.id) {
             return self.local_voter(partition, attempts);
         }
+        // If the catalog lags behind a conversion, the leader may be in another region, which has its own stream.
+        let is_in_region = |node: &NodeId| {
+            !partition.id.is_cluster_wide() || self.catalog().state().nodes().contains_key(node)
+        };
         if let Some(hosted) = self.hosting.partition(partition.id) {
             if hosted.group.leading().is_some() {
                 return self.node;
             }
-            if let Some(leader) = hosted.group.leader().filter(|l| *l != self.node && attempts < 4)
-            {
+            let leader = hosted.group.leader().filter(is_in_region);
+            if let Some(leader) = leader.filter(|l| *l != self.node && attempts < 4) {
                 return leader;
             }
         }
@@ -63,7 +67,7 @@ impl Items {
             return leader;
         }
         let hint = self.hints.lock().expect("no holder panics").get(&partition.id).copied();
-        if let Some(leader) = hint {
+        if let Some(leader) = hint.filter(is_in_region) {
             return leader;
         }
         let voters = &partition.replicas.voters;
