@@ -11,6 +11,7 @@
 use crate::context::Replication;
 use crate::failover::evacuate::{active_others, record};
 use crate::replication_status::RegionReplicationStatus;
+use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
 use meridian_api::admin::AdminError;
 use meridian_base::{Hlc, NodeId, PartitionId, Position, TableId, Version};
@@ -29,6 +30,8 @@ use std::time::Duration;
 const TIMEOUT: Duration = Duration::from_secs(150);
 /// How long nodes that were just started may take to answer.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long the list of stranded writes waits for a survivor's partitions to elect leaders.
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(5);
 /// Polling interval.
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
 /// Partitions that are asked for their stranded writes at a time.
@@ -201,19 +204,21 @@ impl Replication {
         let survivors = survivors(&global, region);
         let mut found: BTreeMap<(TableId, Vec<u8>, Version), StrandedRecord> = BTreeMap::new();
         for survivor in &survivors {
-            let replication_status = self.standing_of(survivor).await;
-            let nodes: Vec<NodeId> = global.nodes_of(survivor).map(|(id, _)| id).collect();
+            let replication_status = self.await_survivor(survivor, tables).await?;
+            let nodes: Vec<NodeId> = global
+                .nodes_of(survivor)
+                .map(|(id, _)| id)
+                .filter(|id| self.answers(*id))
+                .collect();
             let ours = replication_status
                 .partitions
                 .iter()
                 .chain(&replication_status.retired)
                 .filter(|(_, table)| tables.contains(table));
             let asked = ours.map(|(partition, table)| {
-                let holders = leader_first(&replication_status, *partition, &nodes);
-                async move {
-                    let records = self.findings(*partition, &holders, Findings::Stranded).await;
-                    (*table, records)
-                }
+                let leader = replication_status.led.get(partition).map(|led| NodeId(led.node));
+                let records = self.stranded_records(*partition, leader, &nodes);
+                async move { (*table, records.await) }
             });
             let mut asked = stream::iter(asked.collect::<Vec<_>>()).buffer_unordered(ASKED_AT_ONCE);
             while let Some((table, records)) = asked.next().await {
@@ -251,6 +256,56 @@ impl Replication {
         let listed = listed.collect();
         Ok((listed, summary))
     }
+
+    /// The status of a survivor with all of its partitions, so that no stranded write is omitted. It waits for their
+    /// leaders for a time, because a follower may not have applied what a former leader acknowledged.
+    async fn await_survivor(
+        &self,
+        survivor: &str,
+        tables: &BTreeSet<TableId>,
+    ) -> Result<RegionReplicationStatus, AdminError> {
+        let began = rt::now();
+        let has_leaders = |status: &RegionReplicationStatus| {
+            let mut listed = status.partitions.iter().filter(|(_, table)| tables.contains(table));
+            listed.all(|(partition, _)| status.led.contains_key(partition))
+        };
+        loop {
+            match self.confirmed_standing_of(survivor).await {
+                Some(status) if has_leaders(&status) || began.elapsed() >= ELECTION_TIMEOUT => {
+                    return Ok(status);
+                }
+                Some(status) => rt::sleep(POLL_INTERVAL + status.extra_delay()).await,
+                None if began.elapsed() < START_TIMEOUT => rt::sleep(POLL_INTERVAL).await,
+                None => {
+                    return Err(unavailable(format!(
+                        "the stranded writes cannot be listed, because {survivor} has no quorum: start its nodes or \
+                         fail that region, and repeat the command"
+                    )));
+                }
+            }
+        }
+    }
+
+    /// The encoded stranded writes of a partition, possibly with duplicates. Without a leader it reads every replica.
+    async fn stranded_records(
+        &self,
+        partition: PartitionId,
+        leader: Option<NodeId>,
+        nodes: &[NodeId],
+    ) -> Result<Vec<Vec<u8>>, String> {
+        let read =
+            |node| async move { self.findings(partition, &[node], Findings::Stranded).await };
+        if let Some(leader) = leader
+            && let Ok(records) = read(leader).await
+        {
+            return Ok(records);
+        }
+        let answers = join_all(nodes.iter().copied().map(read)).await;
+        if !answers.iter().any(Result::is_ok) {
+            return Err(format!("no replica of partition {partition} responds"));
+        }
+        Ok(answers.into_iter().flatten().flatten().collect())
+    }
 }
 
 /// Whether a write was stranded after the failback at `since_ms`. That failback's own writes arrived just before it
@@ -285,16 +340,6 @@ fn survivors(global: &GlobalState, region: &str) -> BTreeSet<String> {
         }
     }
     names
-}
-
-fn leader_first(
-    replication_status: &RegionReplicationStatus,
-    partition: PartitionId,
-    nodes: &[NodeId],
-) -> Vec<NodeId> {
-    let leader = replication_status.led.get(&partition).map(|led| NodeId(led.node));
-    let others = nodes.iter().copied().filter(|node| Some(*node) != leader);
-    leader.into_iter().chain(others).collect()
 }
 
 /// What a return still lacks; none when it is proved.

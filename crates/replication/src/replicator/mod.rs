@@ -159,6 +159,10 @@ impl Replicator {
         route.last
     }
 
+    fn is_paused(&self) -> bool {
+        self.node.regions.pauses.is_paused(self.hosted.spec.table, self.target.number)
+    }
+
     /// Waits as long as an operator wants nothing to be sent.
     pub async fn wait_while_paused(&self) {
         let pauses = &self.node.regions.pauses;
@@ -370,6 +374,11 @@ impl<'f> Stream<'f> {
             }
             let engine = self.feed.hosted.engine.as_ref();
             let page = read_changes(engine, partition, after, read).map_err(|e| e.to_string())?;
+            // The page may hold changes that were committed after a pause began.
+            if self.feed.is_paused() {
+                self.feed.wait_while_paused().await;
+                continue;
+            }
             let Some(first) = page.records.first() else { break };
             if first.position != after.next() {
                 return Err(Broken::Gap(first.position));

@@ -12,6 +12,7 @@ use meridian_api::admin::{AdminBackend, AdminCall, AdminError};
 use meridian_api::backend::{Backend, ReplicaChange};
 use meridian_base::{Founding, GroupId, NodeId};
 use meridian_control::global::{Command, RegionStatus};
+use meridian_control::table::ReplicaStatus;
 use meridian_raft::rt;
 use meridian_replica::identity::{BootstrapNode, GlobalGroup};
 use meridian_replica::options::DataDir;
@@ -53,8 +54,12 @@ impl Two {
         let create = vec![ReplicaChange::Create("region-2".to_owned())];
         let is_there = || two.node(3).table("t").is_some();
         change(async || two.node(1).update_replicas("t", create.clone()).await, is_there).await;
-        let serves = async || two.node(3).table("t").is_some_and(|table| table.serves());
-        eventually("both regions have it", serves).await;
+        let serves = |node: &Arc<Node>| {
+            let global = node.control.global_state();
+            let status = global.tables().get("t").and_then(|table| table.status_in("region-2"));
+            status == Some(ReplicaStatus::Active) && node.table("t").is_some_and(|it| it.serves())
+        };
+        eventually("both regions have it", async || two.nodes.values().all(serves)).await;
         two
     }
 
