@@ -12,7 +12,7 @@ use crate::feature_level::Feature;
 use crate::rpo_limit::RpoLimit;
 use crate::table::{ReplicaStatus, TableDefinition};
 use meridian_base::TableId;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 impl GlobalState {
     /// Applies a command about a global table; other commands change nothing.
@@ -93,6 +93,7 @@ impl GlobalState {
             table: id,
             definition: shared(definition),
             replicas: BTreeMap::from([(region.to_owned(), home)]),
+            former_replicas: BTreeSet::new(),
             version: 1,
             rpo_limit: None,
             strong: None,
@@ -112,6 +113,7 @@ impl GlobalState {
         }
         let replica = Replica { status: ReplicaStatus::Creating, since_ms: at_ms };
         table.replicas.insert(region.to_owned(), replica);
+        table.former_replicas.remove(region);
         Ok(table.changed())
     }
 
@@ -172,7 +174,7 @@ impl GlobalState {
         region: &str,
         id: Option<(TableId, u64)>,
     ) -> CommandResult {
-        let removes_active = self.feature_level().allows(Feature::DeletedReplicaRemoval);
+        let is_understood = self.feature_level().allows(Feature::DeletedReplicaRemoval);
         let table =
             self.tables.get_mut(name).filter(|known| id.is_none_or(|id| id.0 == known.table));
         let table = table.ok_or(Refusal::TableNotFound)?;
@@ -181,12 +183,15 @@ impl GlobalState {
         let status = replica.ok_or(Refusal::ReplicaNotFound)?.status;
         match status {
             ReplicaStatus::Deleting => {}
-            ReplicaStatus::Active if removes_active && id.is_some() => {}
+            ReplicaStatus::Active if is_understood && id.is_some() => {}
             ReplicaStatus::Creating | ReplicaStatus::CreationFailed | ReplicaStatus::Active => {
                 return Err(Refusal::ReplicaInUse { status });
             }
         }
         table.replicas.remove(region);
+        if is_understood {
+            table.former_replicas.insert(region.to_owned());
+        }
         table.definition.drop_replica(region);
         if table.replicas.len() > 1 {
             return Ok(table.changed());

@@ -43,7 +43,7 @@ use crate::table_map::{HasTableId, TableMap};
 use meridian_base::codec::DecodeError;
 use meridian_base::{LogIndex, NodeId, RegionId, TableId};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// A region of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -106,6 +106,9 @@ pub struct GlobalTable {
     pub definition: TableDefinition,
     /// The copies, by region name.
     pub replicas: BTreeMap<String, Replica>,
+    /// The regions whose replicas were removed. The others may still have replication cursors for them.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub former_replicas: BTreeSet<String>,
     /// Grows with every change of this record, from 1.
     pub version: u64,
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -78,6 +78,7 @@ impl GlobalState {
                 table: id,
                 definition: shared(definition),
                 replicas: replicas.iter().map(replica).collect(),
+                former_replicas: BTreeSet::new(),
                 version: 0,
                 rpo_limit: None,
                 strong: Some(Strong::clone(strong)),

@@ -228,6 +228,7 @@ impl Replication {
         region: &str,
     ) -> Result<(), ChangeError> {
         let deadline = rt::now() + FORGET_TIMEOUT;
+        self.confirm_global().await;
         loop {
             let global = self.control.global_state();
             let Some(record) = global.regions().get(region) else { return Ok(()) };
@@ -236,12 +237,26 @@ impl Replication {
             let shared = global.tables().get(name);
             let mut members = shared.map_or(own, |table| table.replicas.keys().cloned().collect());
             members.remove(region);
-            let standings =
-                join_all(members.iter().map(|member| self.standing_in(member, table..=table)))
-                    .await;
-            let number = record.id.number;
-            let remembers = |told: &LeaderStatus| told.acked.contains_key(&number);
-            // Of a partition without a leader nobody knows; a region that is away is let go of.
+            // A member that does not respond may have missed the removal, but has no cursor for a first replica.
+            let is_former = shared.is_some_and(|it| {
+                it.former_replicas.contains(region) || it.replicas.contains_key(region)
+            });
+            if is_former && let Some(silent) = members.iter().find(|it| !self.region_answers(it)) {
+                return Err(ChangeError::SilentThere(silent.clone()));
+            }
+            let standings = members.iter().map(|member| async move {
+                match is_former {
+                    true => self.confirmed_standing_of(member).await,
+                    false => Some(self.standing_in(member, table..=table).await),
+                }
+            });
+            let standings = join_all(standings).await;
+            // A new global record starts without former replicas, so no cursor may precede it.
+            let remembers = |told: &LeaderStatus| match shared {
+                Some(_) => told.acked.contains_key(&record.id.number),
+                None => !told.acked.is_empty(),
+            };
+            // Of a partition without a leader nobody knows.
             let is_forgotten = |status: &RegionReplicationStatus| {
                 let all = status.partitions.iter().chain(&status.retired);
                 all.filter(|(_, of)| **of == table).all(|(id, _)| {
@@ -251,7 +266,7 @@ impl Replication {
                     status.led.get(id).is_some_and(|told| !remembers(told) && !hides_children(told))
                 })
             };
-            if standings.iter().all(is_forgotten) {
+            if standings.iter().all(|status| status.as_ref().is_some_and(is_forgotten)) {
                 return Ok(());
             }
             if rt::now() >= deadline {

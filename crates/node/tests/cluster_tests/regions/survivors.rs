@@ -5,7 +5,7 @@ use crate::cluster_tests::harness::testing::{
 };
 use crate::cluster_tests::list;
 use meridian_api::admin::{AdminBackend, AdminCall};
-use meridian_api::backend::Backend;
+use meridian_api::backend::{Backend, ChangeError, ReplicaChange};
 use meridian_base::{Hlc, TableId};
 use meridian_client::fault::{FaultKind, Traffic};
 use meridian_control::global::RegionStatus;
@@ -227,5 +227,32 @@ async fn a_region_is_not_evacuated_on_an_unconfirmed_catalog() {
     .await;
     cluster.node(1).set_network_faults(&[]);
     answered(async || cluster.node(2).call(evacuate()).await).await;
+    cluster.stop().await;
+}
+
+/// The silent region may still have the old replica's cursor, and would then skip its backfill.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_removed_replica_is_not_added_again_while_a_third_region_is_silent() {
+    let cluster = Cluster::global_table(3).await;
+    let node = cluster.node(1);
+    cluster.put(3, "k", "from 3").await;
+    let status = || node.control.global_state().tables()["t"].status_in("region-2");
+    let update = async |change| node.update_replicas("t", vec![change]).await;
+    let remove = async || update(ReplicaChange::Delete("region-2".into())).await;
+    change(remove, || status().is_none()).await;
+    eventually("the replica is removed", async || status().is_none()).await;
+
+    let fault = region_fault(FaultKind::Isolate { traffic: Traffic::Both }, 3);
+    cluster.nodes.iter().for_each(|node| node.set_network_faults(std::slice::from_ref(&fault)));
+    eventually("the region is silent", async || !node.region_answers("region-3")).await;
+    let refused = update(ReplicaChange::Create("region-2".into())).await;
+    assert!(
+        matches!(&refused, Err(ChangeError::SilentThere(it)) if it == "region-3"),
+        "{refused:?}"
+    );
+
+    cluster.nodes.iter().for_each(|node| node.set_network_faults(&[]));
+    cluster.add_replica(2).await;
+    cluster.shows(2, "k", "from 3").await;
     cluster.stop().await;
 }
