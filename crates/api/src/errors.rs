@@ -172,7 +172,8 @@ pub fn change(error: ChangeError, table: &str) -> ApiError {
         )),
         ChangeError::SilentThere(region) => still_in_use(&format!(
             "The replica of table {table} in region {region} does not answer. Try again when it does; if \
-             that region is lost, have it marked so, then delete its replica first."
+             that region is lost, have it marked so, then delete its replica first. If it will not return, run \
+             `meridian admin region remove {region}`."
         )),
         ChangeError::ReplicationPaused(reason) => {
             still_in_use(&format!("The replica of table {table} cannot be removed: {reason}."))

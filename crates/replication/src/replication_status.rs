@@ -267,9 +267,11 @@ impl Replication {
             *known = (*known).max(progress.acked.0);
         }
         // What is still being copied to a region is not there.
+        let mut backfilling = Vec::new();
         for reader in marks.cursors.keys() {
             if let Consumer::Copy(number) = reader {
                 acked.remove(number);
+                backfilling.push(*number);
             }
         }
         Some(LeaderStatus {
@@ -282,6 +284,7 @@ impl Replication {
             position: header.position.0,
             frozen_at: marks.freeze.map(|freeze| (freeze.position.0, freeze.epoch)),
             acked,
+            backfilling,
             relayed: self.regions.replication_progress.relays_of(spec.partition),
             is_sealed: marks.seal.is_some(),
         })
@@ -315,6 +318,7 @@ impl Replication {
             position: sleeping.position.0,
             frozen_at: freeze.map(|freeze| (freeze.position.0, freeze.epoch)),
             acked,
+            backfilling: Vec::new(),
             relayed,
             is_sealed: marks.seal.is_some(),
         })

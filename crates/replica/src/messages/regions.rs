@@ -174,6 +174,9 @@ pub struct LeaderStatus {
     pub frozen_at: Option<(u64, u64)>,
     /// What each region has acknowledged, by region number.
     pub acked: BTreeMap<u16, u64>,
+    /// The numbers of the regions that it is still backfilling, which `acked` omits.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub backfilling: Vec<u16>,
     /// The lost regions of which other regions have all that came here, each pair by its numbers.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub relayed: Vec<(u16, u16)>,

@@ -29,6 +29,8 @@ use std::time::Duration;
 
 /// How long a node of another region may take to answer.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a new replica waits for the global group to have a leader.
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a region that had a replica may take to be forgotten, and the polling interval.
 const FORGET_TIMEOUT: Duration = Duration::from_secs(15);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -227,8 +229,14 @@ impl Replication {
         table: TableId,
         region: &str,
     ) -> Result<(), ChangeError> {
+        let began = rt::now();
+        while !self.confirm_global().await {
+            if began.elapsed() >= ELECTION_TIMEOUT {
+                return Err(BackendError::Unavailable { maybe_applied: false }.into());
+            }
+            rt::sleep(POLL_INTERVAL).await;
+        }
         let deadline = rt::now() + FORGET_TIMEOUT;
-        self.confirm_global().await;
         loop {
             let global = self.control.global_state();
             let Some(record) = global.regions().get(region) else { return Ok(()) };
@@ -252,9 +260,9 @@ impl Replication {
             });
             let standings = join_all(standings).await;
             // A new global record starts without former replicas, so no cursor may precede it.
-            let remembers = |told: &LeaderStatus| match shared {
-                Some(_) => told.acked.contains_key(&record.id.number),
-                None => !told.acked.is_empty(),
+            let remembers = |told: &LeaderStatus| {
+                let mut numbers = told.acked.keys().chain(&told.backfilling);
+                numbers.any(|number| shared.is_none() || *number == record.id.number)
             };
             // Of a partition without a leader nobody knows.
             let is_forgotten = |status: &RegionReplicationStatus| {
