@@ -245,11 +245,12 @@ async fn a_removed_replica_is_not_added_again_while_a_third_region_is_silent() {
     let fault = region_fault(FaultKind::Isolate { traffic: Traffic::Both }, 3);
     cluster.nodes.iter().for_each(|node| node.set_network_faults(std::slice::from_ref(&fault)));
     eventually("the region is silent", async || !node.region_answers("region-3")).await;
-    let refused = update(ReplicaChange::Create("region-2".into())).await;
-    assert!(
-        matches!(&refused, Err(ChangeError::SilentThere(it)) if it == "region-3"),
-        "{refused:?}"
-    );
+    // The global group may have to elect a leader first.
+    eventually("the refusal names the region", async || {
+        let refusal = update(ReplicaChange::Create("region-2".into())).await.unwrap_err();
+        matches!(refusal, ChangeError::SilentThere(region) if region == "region-3")
+    })
+    .await;
 
     cluster.nodes.iter().for_each(|node| node.set_network_faults(&[]));
     cluster.add_replica(2).await;
