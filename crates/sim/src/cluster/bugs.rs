@@ -18,6 +18,8 @@ pub struct Bug {
     property: Option<&'static str>,
     /// What a seed must enable to have a fair chance of revealing it.
     needs: &'static [Event],
+    /// What it must not enable, because that hides the bug or displaces what it needs.
+    avoids: &'static [Event],
     /// The table that the seed must split.
     split_table: Option<&'static str>,
     /// Whether the seed must set an RPO limit. Otherwise it must not, because a limit reduces the writes under faults.
@@ -49,9 +51,13 @@ pub const BUGS: &[Bug] = &[
     bug("early-index-handover", Planted::EarlyIndexHandover, &[])
         .splitting(ITEMS)
         .violating("indexes"),
-    bug("empty-read", Planted::EmptyRead, &[Event::NodeReplaced])
-        .splitting(REGISTERS)
-        .violating("reads"),
+    bug(
+        "empty-read",
+        Planted::EmptyRead,
+        &[Event::LogLost, Event::EngineDamaged, Event::NodeReplaced],
+    )
+    .splitting(REGISTERS)
+    .violating("reads"),
     bug("early-child", Planted::EarlyChild, &[]).splitting(REGISTERS),
     bug("newborn-deleted", Planted::NewbornDeleted, &[]).splitting(REGISTERS),
     bug("retired-owner", Planted::RetiredOwner, &[Event::AllNodesReplaced]).splitting(ITEMS),
@@ -76,6 +82,14 @@ pub const BUGS: &[Bug] = &[
         .bounded()
         .violating("rpo-stop"),
     bug("rpo-renewed-while-lost", Planted::RpoRenewedWhileLost, &[Event::ReachableRegionFailed])
+        .avoiding(&[
+            Event::WrongClock,
+            Event::RegionOutage,
+            Event::RegionPowerLoss,
+            Event::Kill,
+            Event::PowerLoss,
+            Event::AllNodesReplaced,
+        ])
         .bounded()
         .violating("rpo-stop"),
     bug("rpo-without-grace", Planted::RpoWithoutGrace, &[]).bounded().violating("rpo-availability"),
@@ -105,12 +119,25 @@ pub const BUGS: &[Bug] = &[
 ];
 
 const fn bug(name: &'static str, planted: Planted, needs: &'static [Event]) -> Bug {
-    Bug { name, planted, property: None, needs, split_table: None, is_bounded: false, strong: None }
+    Bug {
+        name,
+        planted,
+        property: None,
+        needs,
+        avoids: &[],
+        split_table: None,
+        is_bounded: false,
+        strong: None,
+    }
 }
 
 impl Bug {
     const fn violating(self, property: &'static str) -> Bug {
         Bug { property: Some(property), ..self }
+    }
+
+    const fn avoiding(self, avoids: &'static [Event]) -> Bug {
+        Bug { avoids, ..self }
     }
 
     const fn splitting(self, table: &'static str) -> Bug {
@@ -146,12 +173,14 @@ impl Bug {
                 .map(|it| if it.changes_mode { Strong::Changing } else { Strong::Steady });
             sleeps
                 && (plan.index_batch_interval.is_some() || !needs_lag)
+                && (plan.partitions == 1 || self.planted != Planted::EmptyRead)
                 && plan.nodes.iter().sum::<usize>() == 5
                 && plan.splits == Default::default()
                 && plan.rpo_limit.is_some() == self.is_bounded
                 && strong == self.strong
                 && split_table == self.split_table
                 && self.needs.iter().all(|event| plan.enables(*event))
+                && !self.avoids.iter().any(|event| plan.enables(*event))
         };
         (1..).step_by(2).filter(is_promising).take(SEARCH_SEEDS_MAX)
     }

@@ -13,6 +13,7 @@ use meridian_raft::rt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
+pub use hosts::inject as inject_at_host;
 pub use links::Partition;
 
 /// Starts faults until `end`, and returns when the last one has ended.

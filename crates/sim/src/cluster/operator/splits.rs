@@ -1,6 +1,8 @@
 //! Splits partitions of any table or index, in any region. Each request is sent once; whatever comes of it, the
 //! split must end.
 
+use crate::cluster::faults::inject_at_host;
+use crate::cluster::hosts::host::Host;
 use crate::cluster::operator::session::Session;
 use crate::cluster::record::event::Event;
 use crate::cluster::world::World;
@@ -39,6 +41,21 @@ pub async fn run(world: Arc<World>) {
         }
         let result = response.await.unwrap_or_else(|_| Err("the process ended".to_owned()));
         world.journal.note(format_args!("the split of partition {id} returns {result:?}"));
+        if result.is_ok() && world.plan.enables(Event::RegionPowerLoss) && operator.dice.chance(250)
+        {
+            cut_power_to_region(&mut operator, &host).await;
+        }
+    }
+}
+
+/// The children then have logs, but no engine may have flushed what they inherited.
+async fn cut_power_to_region(operator: &mut Session, host: &Arc<Host>) {
+    let world = Arc::clone(&operator.world);
+    operator.pause(0, 300).await;
+    if world.is_turbulent.load(Relaxed)
+        && let Ok(_not_calm) = world.calm.try_read()
+    {
+        inject_at_host(&world, Event::RegionPowerLoss, host, &mut operator.dice).await;
     }
 }
 
