@@ -67,6 +67,8 @@ pub enum Feature {
     RpoLimit,
     /// Strong tables: their commands, cluster-wide partition ids, and the messages of groups that span regions.
     StrongTables,
+    /// The resend limits of a partition, in its log and its marks.
+    ResendLimits,
 }
 
 impl Feature {
@@ -81,6 +83,7 @@ impl Feature {
             Feature::Splits => FeatureLevel(2),
             Feature::RpoLimit => FeatureLevel(2),
             Feature::StrongTables => FeatureLevel(2),
+            Feature::ResendLimits => FeatureLevel(2),
         }
     }
 
@@ -96,6 +99,7 @@ impl Feature {
             Feature::Splits => "splitting a partition",
             Feature::RpoLimit => "an RPO limit",
             Feature::StrongTables => "multi-region strong consistency",
+            Feature::ResendLimits => "storing the resend limits of a partition",
         }
     }
 }

@@ -119,13 +119,16 @@ pub struct Held {
     pub bytes: u64,
 }
 
+/// One entry for each partition of another region.
+pub type ByOrigin = BTreeMap<(RegionId, PartitionId), Received>;
+
 /// Cursors, announcements and the freeze.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Marks {
     /// Up to where each reader has read the change log. Without readers no log is kept.
     pub cursors: BTreeMap<Consumer, Position>,
     /// What the partitions of other regions announced, by region and partition.
-    pub received: BTreeMap<(RegionId, PartitionId), Received>,
+    pub received: ByOrigin,
     /// Present while the partition is frozen.
     pub freeze: Option<Freeze>,
     /// In a partition of a global index: up to where it has taken the changes of each partition of
@@ -133,6 +136,9 @@ pub struct Marks {
     pub fed: BTreeMap<PartitionId, Position>,
     pub birth: Option<Birth>,
     pub seal: Option<Seal>,
+    /// For each origin partition, `stable` is the newest tombstone that has been dropped in its range. The origin has
+    /// applied that tombstone, so its later versions are higher even if its clock steps back.
+    pub resend_limits: ByOrigin,
 }
 
 const HEADER_FORMAT: u8 = 1;
@@ -145,6 +151,8 @@ const MARKS_FORMAT: u8 = 1;
 const MARKS_FORMAT_FED: u8 = 2;
 /// With the birth and the seal after that; written only where there is one of them.
 const MARKS_FORMAT_SPLIT: u8 = 3;
+/// With the resend limits after that; written only where there are some.
+const MARKS_FORMAT_RESEND_LIMITS: u8 = 4;
 
 impl Header {
     pub fn encode(&self) -> Vec<u8> {
@@ -308,8 +316,15 @@ impl Marks {
         self.received.insert((received.region, received.partition), received);
     }
 
+    pub(crate) fn raise_resend_limit(&mut self, limit: Received) {
+        let stable = limit.stable;
+        let known = self.resend_limits.entry((limit.region, limit.partition)).or_insert(limit);
+        known.stable = known.stable.max(stable);
+    }
+
     pub(crate) fn seal_with(&mut self, seal: Seal) {
         self.received.clear();
+        self.resend_limits.clear();
         self.fed.clear();
         self.seal = Some(seal);
     }
@@ -327,7 +342,9 @@ impl Marks {
             Note::Received(received) => self.receive(received),
             Note::ForgetRegion { region } => {
                 self.received.retain(|(from, _), _| from.number != region);
+                self.resend_limits.retain(|(from, _), _| from.number != region);
             }
+            Note::ResendLimit(limit) => self.raise_resend_limit(limit),
             Note::Freeze { epoch, target } => {
                 if self.freeze.is_none_or(|old| old.epoch < epoch) {
                     self.freeze = Some(Freeze { epoch, target, position, closed });
@@ -353,8 +370,7 @@ impl Marks {
             put_reader(&mut body, *reader);
             put_var(&mut body, position.0);
         }
-        put_var(&mut body, self.received.len() as u64);
-        self.received.values().for_each(|r| r.encode(&mut body));
+        put_origins(&mut body, &self.received);
         match self.freeze {
             None => body.push(0),
             Some(freeze) => {
@@ -365,17 +381,17 @@ impl Marks {
                 put_var(&mut body, freeze.closed.0);
             }
         }
-        let has_lineage = self.birth.is_some() || self.seal.is_some();
-        if self.fed.is_empty() && !has_lineage {
-            return checked(MARKS_FORMAT, body);
+        let format = self.oldest_format();
+        if format == MARKS_FORMAT {
+            return checked(format, body);
         }
         put_var(&mut body, self.fed.len() as u64);
         for (source, position) in &self.fed {
             put_var(&mut body, source.0);
             put_var(&mut body, position.0);
         }
-        if !has_lineage {
-            return checked(MARKS_FORMAT_FED, body);
+        if format == MARKS_FORMAT_FED {
+            return checked(format, body);
         }
         body.push(u8::from(self.birth.is_some()));
         if let Some(Birth { parent, position, commit_ms }) = self.birth {
@@ -388,13 +404,29 @@ impl Marks {
                 .into_iter()
                 .for_each(|part| put_var(&mut body, part));
         }
-        checked(MARKS_FORMAT_SPLIT, body)
+        if format == MARKS_FORMAT_RESEND_LIMITS {
+            put_origins(&mut body, &self.resend_limits);
+        }
+        checked(format, body)
+    }
+
+    /// The oldest format that can represent these marks.
+    fn oldest_format(&self) -> u8 {
+        if !self.resend_limits.is_empty() {
+            MARKS_FORMAT_RESEND_LIMITS
+        } else if self.birth.is_some() || self.seal.is_some() {
+            MARKS_FORMAT_SPLIT
+        } else if !self.fed.is_empty() {
+            MARKS_FORMAT_FED
+        } else {
+            MARKS_FORMAT
+        }
     }
 
     /// Reads the stored form.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
-        let format = match bytes.first() {
-            Some(&format @ (MARKS_FORMAT_FED | MARKS_FORMAT_SPLIT)) => format,
+        let format = match bytes.first().copied() {
+            Some(format @ MARKS_FORMAT_FED..=MARKS_FORMAT_RESEND_LIMITS) => format,
             Some(_) | None => MARKS_FORMAT,
         };
         let mut reader = unchecked(format, bytes)?;
@@ -403,10 +435,7 @@ impl Marks {
             let who = read_reader(&mut reader)?;
             marks.cursors.insert(who, Position(reader.var()?));
         }
-        for _ in 0..reader.len()? {
-            let received = Received::decode(&mut reader)?;
-            marks.received.insert((received.region, received.partition), received);
-        }
+        marks.received = read_origins(&mut reader)?;
         marks.freeze = match reader.u8()? {
             0 => None,
             1 => Some(Freeze {
@@ -423,7 +452,7 @@ impl Marks {
                 marks.fed.insert(source, Position(reader.var()?));
             }
         }
-        if format == MARKS_FORMAT_SPLIT {
+        if format >= MARKS_FORMAT_SPLIT {
             if read_flag(&mut reader)? {
                 let (parent, position) = (PartitionId(reader.var()?), Position(reader.var()?));
                 marks.birth = Some(Birth { parent, position, commit_ms: reader.var()? });
@@ -437,6 +466,9 @@ impl Marks {
                 });
             }
         }
+        if format == MARKS_FORMAT_RESEND_LIMITS {
+            marks.resend_limits = read_origins(&mut reader)?;
+        }
         reader.end()?;
         Ok(marks)
     }
@@ -448,6 +480,16 @@ impl Marks {
             Some(bytes) => Marks::decode(&bytes).map_err(PartitionError::corrupt("set of marks")),
         }
     }
+}
+
+fn put_origins(out: &mut Vec<u8>, origins: &ByOrigin) {
+    put_var(out, origins.len() as u64);
+    origins.values().for_each(|origin| origin.encode(out));
+}
+
+fn read_origins(bytes: &mut Bytes<'_>) -> Result<ByOrigin, DecodeError> {
+    let keyed = |origin: Received| ((origin.region, origin.partition), origin);
+    (0..bytes.len()?).map(|_| Received::decode(bytes).map(keyed)).collect()
 }
 
 pub(crate) fn put_reader(out: &mut Vec<u8>, reader: Consumer) {

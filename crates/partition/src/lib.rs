@@ -43,7 +43,7 @@ pub use evaluator::{
     ClosedCommitTime, ClosedTimestamp, Due, Evaluated, Evaluator, Replicated, ReplicatedOutcome,
     Sealed,
 };
-pub use header::{Birth, Consumer, Freeze, Header, Held, LogPosition, Marks, Seal};
+pub use header::{Birth, ByOrigin, Consumer, Freeze, Header, Held, LogPosition, Marks, Seal};
 pub use indexes::index_batch::{IndexBatch, IndexEntry, entries_of_change, entry_of_stored};
 pub use layout::PartitionSpec;
 pub use logs::changes::{

@@ -8,6 +8,7 @@
 
 use crate::context::Replication;
 use meridian_base::{Hlc, Position, Received, Version};
+use meridian_control::feature_level::Feature;
 use meridian_geo::{ReceivedTimestamps, TombstoneRule};
 use meridian_model::KeyRange;
 use meridian_partition::logs::findings;
@@ -154,7 +155,9 @@ impl Cleaner {
             // The cluster's state is not known yet, or the readers are still to be dropped.
             return Ok(false);
         }
-        if self.node.regions.may_be_relayed(spec.table) {
+        // During a backfill, an announcement may have been meant for a former replica in this region.
+        let regions = &self.node.regions;
+        if regions.may_be_relayed(spec.table) || regions.is_backfilling(spec.table) {
             return Ok(false);
         }
         let heard = self.node.regions.received_of(spec.table);
@@ -189,7 +192,9 @@ impl Cleaner {
             }
         }
         *confirmed = Some(rule);
-        let dropped = self.hosted.order(Order::DropTombstones(going)).await.is_ok();
+        let stores_limits = self.node.feature_level().allows(Feature::ResendLimits);
+        let order = Order::DropTombstones { stones: going, stores_limits };
+        let dropped = self.hosted.order(order).await.is_ok();
         Ok(dropped && self.after.is_some())
     }
 

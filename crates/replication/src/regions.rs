@@ -99,6 +99,13 @@ impl Regions {
             && known.replicas.contains_key(other)
     }
 
+    /// Whether this region's replica of a table is being backfilled.
+    pub fn is_backfilling(&self, table: TableId) -> bool {
+        let global = self.global.borrow();
+        let own = global.table_by_id(table).and_then(|known| known.replicas.get(&self.own));
+        own.is_some_and(|own| own.status == ReplicaStatus::Creating)
+    }
+
     pub fn own(&self) -> &str {
         &self.own
     }

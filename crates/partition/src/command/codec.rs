@@ -55,6 +55,7 @@ const TRANSACTED_ITEM: u8 = 20;
 const TOKEN_RECORD: u8 = 21;
 const DROP_TOKEN_RECORD: u8 = 22;
 const SEAL: u8 = 23;
+const RESEND_LIMIT: u8 = 24;
 
 /// What is said of an item before its cause. It was not always said that there is no tombstone.
 const HAS_ORIGIN: u8 = 1;
@@ -288,6 +289,10 @@ impl Note {
                 out.push(RECEIVED);
                 received.encode(out);
             }
+            Note::ResendLimit(limit) => {
+                out.push(RESEND_LIMIT);
+                limit.encode(out);
+            }
             Note::ForgetRegion { region } => {
                 out.push(FORGET_REGION);
                 put_var(out, u64::from(*region));
@@ -325,6 +330,7 @@ impl Note {
             }
             DROP_CURSOR => Note::DropCursor { reader: read_reader(reader)? },
             RECEIVED => Note::Received(Received::decode(reader)?),
+            RESEND_LIMIT => Note::ResendLimit(Received::decode(reader)?),
             FORGET_REGION => Note::ForgetRegion {
                 region: u16::try_from(reader.var()?).map_err(|_| DecodeError::Unknown("region"))?,
             },

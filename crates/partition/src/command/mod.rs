@@ -162,6 +162,8 @@ pub enum Note {
     DropTombstones {
         keys: Vec<Vec<u8>>,
     },
+    /// Raises one of [`crate::Marks::resend_limits`]. Requires feature level 2.
+    ResendLimit(Received),
 }
 
 /// An item's new state.

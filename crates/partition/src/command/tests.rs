@@ -80,6 +80,7 @@ pub(crate) fn every_mutation(n: u64) -> Vec<Mutation> {
         Mutation::Unpark { version: version(n), key: key.clone() },
         Mutation::Note(Note::Cursor { reader: Consumer::Region(3), position: Position(n) }),
         Mutation::Note(Note::DropCursor { reader: Consumer::Index(n) }),
+        Mutation::Note(Note::ResendLimit(received.clone())),
         Mutation::Note(Note::Received(received)),
         Mutation::Note(Note::ForgetRegion { region: 7 }),
         Mutation::Note(Note::Freeze { epoch: n, target: RegionId::new(2) }),
@@ -192,7 +193,7 @@ fn the_first_format_is_still_read() {
     let is_later = |mutation: &Mutation| {
         matches!(
             mutation,
-            Mutation::Note(Note::Indexed { .. })
+            Mutation::Note(Note::Indexed { .. } | Note::ResendLimit(_))
                 | Mutation::Expiry { .. }
                 | Mutation::Intent { .. }
                 | Mutation::Decision { .. }

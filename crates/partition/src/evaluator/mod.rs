@@ -41,14 +41,12 @@ use crate::header::{Freeze, Header, Marks};
 use crate::layout::{self, PartitionSpec};
 use crate::record::{Image, ItemState};
 use crate::transact::TokenRecord;
-use meridian_base::{
-    Hlc, Incarnation, PartitionId, Position, Received, RegionId, Sequence, TableId, Version,
-};
+use meridian_base::{Hlc, Incarnation, Position, Sequence, TableId, Version};
 use meridian_model::{GlobalIndex, SecondaryIndex};
 use meridian_storage::{Control, Engine};
 use overlay::Overlay;
 use split::Splitting;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use stored::Ceiling;
 use transact::Transactions;
@@ -129,9 +127,6 @@ pub struct Evaluator {
     /// That of the last write of this region.
     own_position: Position,
     marks: Marks,
-    /// For each origin partition, `stable` is the newest tombstone that this leader has dropped in its range. The origin
-    /// has applied that tombstone, so its later versions are higher even if its clock steps back.
-    resend_limits: BTreeMap<(RegionId, PartitionId), Received>,
     /// At least every commit time given out; more than every one promised to be over.
     commit_ms: u64,
     /// That of the last sealed drain.
@@ -179,7 +174,6 @@ impl Evaluator {
             position: Position(0),
             own_position: Position(0),
             marks: Marks::default(),
-            resend_limits: BTreeMap::new(),
             commit_ms: 0,
             sealed: Position(0),
             parked: BTreeSet::new(),

@@ -93,12 +93,14 @@ impl Evaluator {
     }
 
     /// Removes tombstones that are still the ones given: a key that was written since keeps its
-    /// newer state. None when none are left to remove.
+    /// newer state. None when none are left to remove. Without `stores_limits`, only this incarnation
+    /// knows the new [`crate::Marks::resend_limits`].
     pub fn drop_tombstones(
         &mut self,
         stones: &[(Vec<u8>, Version)],
+        stores_limits: bool,
     ) -> Result<Option<Sequence>, PartitionError> {
-        let mut keys = Vec::new();
+        let mut dropped = Vec::new();
         for (key, version) in stones {
             if self.overlay.get(key).is_some() || self.foreign::<()>(key).is_some() {
                 continue;
@@ -108,15 +110,23 @@ impl Evaluator {
             };
             let stone = Tombstone::decode(&bytes).map_err(PartitionError::corrupt("tombstone"))?;
             if stone.version == *version {
-                keys.push(key.clone());
-                for origin in self.marks.received.values().filter(|origin| origin.holds(key)) {
-                    let first = || Received { stable: version.hlc, ..origin.clone() };
-                    let limit = self.resend_limits.entry((origin.region, origin.partition));
-                    let limit = limit.or_insert_with(first);
-                    limit.stable = limit.stable.max(version.hlc);
-                }
+                dropped.push((key, version.hlc));
             }
         }
+        let limit_of = |origin: &Received| {
+            let in_range = dropped.iter().filter(|(key, _)| origin.holds(key));
+            let stable = in_range.map(|(_, hlc)| *hlc).max()?;
+            Some(Received { stable, ..origin.clone() })
+        };
+        let limits: Vec<Received> = self.marks.received.values().filter_map(limit_of).collect();
+        for limit in limits {
+            if stores_limits {
+                self.note(Note::ResendLimit(limit));
+            } else {
+                self.marks.raise_resend_limit(limit);
+            }
+        }
+        let keys: Vec<Vec<u8>> = dropped.into_iter().map(|(key, _)| key.clone()).collect();
         Ok((!keys.is_empty()).then(|| self.note(Note::DropTombstones { keys })))
     }
 

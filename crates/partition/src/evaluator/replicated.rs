@@ -20,7 +20,7 @@ use crate::record::{
 use meridian_base::codec::DecodeError;
 use meridian_base::limits::CLOCK_AHEAD_MS_MAX;
 use meridian_base::merge::{Merge, MergeOutcome, joined_base, merge};
-use meridian_base::{Cause, Change, Position, Received, Sequence};
+use meridian_base::{Cause, Change, Received, Sequence};
 use meridian_model::item_bytes;
 
 /// Parked changes of a partition above which more are not taken, so that the sender waits.
@@ -72,9 +72,6 @@ impl Evaluator {
             return Ok(Evaluated::Busy);
         }
         let bytes = self.check(&change)?;
-        if change.version.hlc.ms() > now_ms.saturating_add(CLOCK_AHEAD_MS_MAX) {
-            return Ok(self.park(change, late));
-        }
         if self.is_resent(&change)
             && let (None, after) = self.current_or_tombstone(&change.key)?
         {
@@ -82,16 +79,19 @@ impl Evaluator {
             let outcome = Replicated { outcome: Outcome::Same, conflict: false, stranded };
             return Ok(Evaluated::Answer { outcome, after });
         }
+        if change.version.hlc.ms() > now_ms.saturating_add(CLOCK_AHEAD_MS_MAX) {
+            return Ok(self.park(change, late));
+        }
         self.merge_in(change, bytes, late, now_ms)
     }
 
-    /// Whether a change from the origin's change log has been delivered before. A deposed leader can send it again
+    /// Whether a change has been delivered before. A deposed leader or a stalled node can deliver it again
     /// after the tombstone that superseded it has been dropped.
     fn is_resent(&self, change: &Change) -> bool {
         let covers = |received: &Received| {
             change.version.hlc <= received.stable && received.concerns(&change.key, change.version)
         };
-        change.origin.position > Position(0) && self.resend_limits.values().any(covers)
+        self.marks.resend_limits.values().any(covers)
     }
 
     /// Evaluates parked changes that are due; gives the sequence when there were any.

@@ -107,7 +107,16 @@ fn marks() -> Marks {
             closed: Hlc(99),
         }),
         fed: BTreeMap::new(),
+        resend_limits: BTreeMap::new(),
     }
+}
+
+#[test]
+fn marks_with_resend_limits_match_their_sample() {
+    let marks = Marks { resend_limits: marks().received, ..marks() };
+    let sample = include_bytes!("../../samples/marks.v4.bin");
+    assert_eq!(marks.encode(), sample);
+    assert_eq!(Marks::decode(sample), Ok(marks));
 }
 
 #[test]

@@ -438,6 +438,7 @@ impl Staged {
             Note::Cursor { .. }
             | Note::DropCursor { .. }
             | Note::Received(_)
+            | Note::ResendLimit(_)
             | Note::ForgetRegion { .. }
             | Note::Freeze { .. }
             | Note::Indexed { .. }

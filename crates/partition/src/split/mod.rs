@@ -12,9 +12,9 @@
 pub mod boundary;
 pub mod counts;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 
-use crate::header::{Birth, Consumer, Header, Marks};
+use crate::header::{Birth, ByOrigin, Consumer, Header, Marks};
 use counts::Counts;
 use meridian_base::{Hlc, Incarnation, PartitionId, Sequence};
 use meridian_model::KeyRange;
@@ -56,10 +56,20 @@ pub(crate) fn inherit(
         Consumer::Stream => (*consumer, position),
         _ => (*consumer, parent.position),
     });
-    let mut received = marks.received.clone();
-    received.retain(|_, one| {
-        range.overlaps(&KeyRange { start: one.start.clone(), end: one.end.clone() })
-    });
-    let (cursors, fed) = (cursors.collect(), marks.fed.clone());
-    (header, Marks { cursors, received, fed, birth: Some(birth), ..Marks::default() })
+    let overlapping = |origins: &ByOrigin| {
+        let mut origins = origins.clone();
+        origins.retain(|_, one| {
+            range.overlaps(&KeyRange { start: one.start.clone(), end: one.end.clone() })
+        });
+        origins
+    };
+    let marks = Marks {
+        cursors: cursors.collect(),
+        received: overlapping(&marks.received),
+        resend_limits: overlapping(&marks.resend_limits),
+        fed: marks.fed.clone(),
+        birth: Some(birth),
+        ..Marks::default()
+    };
+    (header, marks)
 }

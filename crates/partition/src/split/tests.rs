@@ -33,13 +33,13 @@ fn filled(mut leader: Leader, writes: impl Iterator<Item = Write>) -> Leader {
     leader
 }
 
-fn prepared(leader: &mut Leader) -> Option<Boundary> {
+pub(crate) fn prepared(leader: &mut Leader) -> Option<Boundary> {
     leader.evaluator.prepare_split();
     boundary::by_bytes(leader.replica.engine().view().unwrap().as_ref(), leader.replica.spec())
         .unwrap()
 }
 
-fn sealed(leader: &mut Leader, boundary: Boundary) -> [Leader; 2] {
+pub(crate) fn sealed(leader: &mut Leader, boundary: Boundary) -> [Leader; 2] {
     let ranges = leader.replica.spec().range.split_at(&boundary.key).unwrap();
     leader.evaluator.seal_for_split(boundary, CHILDREN).unwrap();
     leader.flush();

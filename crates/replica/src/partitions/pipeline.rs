@@ -496,7 +496,9 @@ impl Pipeline {
             Order::Trim(upto) => evaluator.trim(upto)?,
             Order::Expire(due) => evaluator.expire(due, now_ms)?,
             Order::Schedule(items) => evaluator.schedule(items)?,
-            Order::DropTombstones(stones) => evaluator.drop_tombstones(&stones)?,
+            Order::DropTombstones { stones, stores_limits } => {
+                evaluator.drop_tombstones(&stones, stores_limits)?
+            }
         };
         Ok(match sequence {
             Some(sequence) => Evaluated::Write { outcome: true, sequence },

@@ -3,6 +3,7 @@
 use super::*;
 use crate::evaluator::replicated::Outcome;
 use crate::record::{ConflictRecord, StrandedOutcome, StrandedRecord};
+use crate::split::tests::{prepared, sealed};
 use meridian_base::limits::CLOCK_AHEAD_MS_MAX;
 use meridian_base::{Cause, Change, Origin, PartitionId, Received};
 use meridian_model::encode_item;
@@ -301,19 +302,20 @@ fn announcement(partition: u64, start: &[u8], end: Option<&[u8]>, ms: u64) -> Re
 }
 
 /// A leader that has heard of time 5,000 from region 2, and dropped that region's tombstone of key 1 at time 900.
-fn with_a_dropped_tombstone() -> Leader {
+fn with_a_dropped_tombstone(stores_limits: bool) -> Leader {
     let mut leader = Leader::new(1);
     let delete = change(1, None, version(900, 2), &[]);
     receive(&mut leader, &delete, false);
     leader.evaluator.received(announcement(40, b"", None, 5000));
-    leader.evaluator.drop_tombstones(&[(delete.key, delete.version)]).unwrap().unwrap();
+    let stones = [(delete.key, delete.version)];
+    leader.evaluator.drop_tombstones(&stones, stores_limits).unwrap().unwrap();
     leader.flush();
     leader
 }
 
 #[test]
 fn a_resent_change_does_not_resurrect_an_item_without_a_tombstone() {
-    let mut leader = with_a_dropped_tombstone();
+    let mut leader = with_a_dropped_tombstone(true);
     let resent = change(1, Some("old"), version(899, 2), &[]);
     assert_eq!(receive(&mut leader, &resent, true).stranded, Some(StrandedOutcome::Present));
     assert_eq!(leader.get(1), None);
@@ -323,17 +325,60 @@ fn a_resent_change_does_not_resurrect_an_item_without_a_tombstone() {
     leader.evaluator.received(announcement(42, &resent.key, None, 6000));
     assert_eq!(receive(&mut leader, &resent, false).outcome, Outcome::Same);
 
-    let mut copied = resent;
-    copied.origin.position = Position(0);
     let of_another_region = change(3, Some("other"), version(899, 3), &[]);
-    for change in [copied, of_another_region] {
-        assert_eq!(receive(&mut leader, &change, false).outcome, Outcome::Applied);
-    }
+    assert_eq!(receive(&mut leader, &of_another_region, false).outcome, Outcome::Applied);
+}
+
+#[test]
+fn a_resent_backfill_page_does_not_resurrect_an_item() {
+    let mut copied = change(1, Some("old"), version(899, 2), &[]);
+    copied.origin.position = Position(0);
+    assert_eq!(receive(&mut with_a_dropped_tombstone(true), &copied, false).outcome, Outcome::Same);
+}
+
+#[test]
+fn a_leader_whose_clock_is_behind_does_not_park_a_resent_change() {
+    let mut leader = with_a_dropped_tombstone(true);
+    leader.now_ms = 898 - CLOCK_AHEAD_MS_MAX;
+    let resent = change(1, Some("old"), version(899, 2), &[]);
+    assert_eq!(receive(&mut leader, &resent, false).outcome, Outcome::Same);
+}
+
+#[test]
+fn a_new_leader_ignores_a_resent_change_until_its_region_is_forgotten() {
+    let former = with_a_dropped_tombstone(true);
+    let mut leader = Leader::on(Arc::clone(former.replica.engine()), spec_in(1));
+    let resent = change(1, Some("old"), version(899, 2), &[]);
+    assert_eq!(receive(&mut leader, &resent, false).outcome, Outcome::Same);
+
+    // A replica that is added later has not applied the tombstone, so its versions can be lower.
+    leader.evaluator.forget_region(2).unwrap();
+    assert_eq!(receive(&mut leader, &resent, false).outcome, Outcome::Applied);
+}
+
+#[test]
+fn the_children_of_a_split_ignore_a_resent_change() {
+    let mut parent = with_a_dropped_tombstone(true);
+    parent.done(&put(0, "a"));
+    parent.done(&put(2, "b"));
+    let boundary = prepared(&mut parent).unwrap();
+    let resent = change(1, Some("old"), version(899, 2), &[]);
+    let side = usize::from(boundary.key <= resent.key);
+    let owner = &mut sealed(&mut parent, boundary)[side];
+    assert_eq!(receive(owner, &resent, false).outcome, Outcome::Same);
+}
+
+#[test]
+fn before_finalization_a_resend_limit_applies_but_is_not_stored() {
+    let mut leader = with_a_dropped_tombstone(false);
+    let resent = change(1, Some("old"), version(899, 2), &[]);
+    assert_eq!(receive(&mut leader, &resent, false).outcome, Outcome::Same);
+    assert!(leader.replica.marks().resend_limits.is_empty());
 }
 
 #[test]
 fn a_new_item_is_applied_after_the_clock_of_its_origin_has_stepped_back() {
-    let mut leader = with_a_dropped_tombstone();
+    let mut leader = with_a_dropped_tombstone(true);
     let below_the_announcement = change(2, Some("new"), version(901, 2), &[]);
     assert_eq!(receive(&mut leader, &below_the_announcement, false).outcome, Outcome::Applied);
 }

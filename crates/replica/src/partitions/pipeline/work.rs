@@ -74,7 +74,11 @@ pub enum Order {
     /// Keeps when these items expire.
     Schedule(Vec<Due>),
     /// Removes tombstones that are still the ones named.
-    DropTombstones(Vec<(Vec<u8>, Version)>),
+    DropTombstones {
+        stones: Vec<(Vec<u8>, Version)>,
+        /// Whether the feature level allows storing the resend limits.
+        stores_limits: bool,
+    },
     /// Allows one seal in this incarnation.
     PrepareSplit,
     /// Seals the partition for these children, and refuses new transactions for a while if some are in the way.
