@@ -64,9 +64,7 @@ pub fn open(
         && !rt::is_planted(rt::Planted::NewbornDeleted)
     {
         // Its log begins after the seal, so it cannot restore the parent's writes after a crash.
-        if !rt::is_planted(rt::Planted::UnpersistedBirth) {
-            engine.persist()?;
-        }
+        engine.persist()?;
     } else if !has_log {
         // What the engine holds was left by a replica whose log was dropped.
         PartitionReplica::for_install(Arc::clone(&engine), spec.clone()).destroy()?;
@@ -75,4 +73,33 @@ pub fn open(
         ownership::disown_if_empty(engine.as_ref(), spec.partition)?;
     }
     PartitionReplica::open_or_empty(engine, spec)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use meridian_base::{Position, RegionId, TableId};
+    use meridian_model::{KeyKind, KeyRange, KeySchema};
+    use meridian_partition::{Birth, Marks, layout};
+    use meridian_storage::{Batch, MemoryEngine};
+
+    #[test]
+    fn a_child_is_durable_before_it_gets_a_log() {
+        let spec = PartitionSpec {
+            table: TableId(7),
+            partition: PartitionId(20),
+            region: RegionId::new(1),
+            range: KeyRange::full(),
+            schema: KeySchema::simple("p", KeyKind::S),
+            local: Vec::new(),
+        };
+        let birth = Birth { parent: PartitionId(16), position: Position(1), commit_ms: 1 };
+        let marks = Marks { birth: Some(birth), ..Marks::default() };
+        let (engine, mut seal) = (Arc::new(MemoryEngine::new()), Batch::new());
+        seal.put(layout::marks_key(spec.partition), marks.encode());
+        engine.write(seal).unwrap();
+
+        open(Arc::<MemoryEngine>::clone(&engine), spec.clone(), false, Stage::Pending).unwrap();
+        assert_eq!(Marks::load(&engine.crash(), &spec).unwrap(), marks);
+    }
 }

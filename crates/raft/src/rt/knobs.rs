@@ -28,8 +28,6 @@ pub enum Planted {
     ForgottenParent,
     /// A child updates an index without waiting for its parent.
     EarlyIndexHandover,
-    /// A replica that has no state yet serves reads.
-    EmptyRead,
     /// A child is opened while its parent still owns the items.
     EarlyChild,
     /// A child without a Raft log is deleted as a leftover.
@@ -44,8 +42,6 @@ pub enum Planted {
     AbortAfterSeal,
     /// A retired parent is removed before it is drained.
     EarlyParentRemoval,
-    /// A child is opened before its parent's writes are durable in the engine.
-    UnpersistedBirth,
     /// An RPO limit stops a region only once that region knows that it is Lost.
     RpoByStatus,
     /// A new or woken leader assumes that the other regions have just acknowledged.

@@ -239,7 +239,6 @@ impl HostedPartition {
     fn check_access(&self) -> Result<(), Refused> {
         match self.replica.access() {
             Access::Owner => Ok(()),
-            Access::Empty if rt::is_planted(rt::Planted::EmptyRead) => Ok(()),
             Access::Empty => Err(Refused::NotLeader { hint: None }),
             Access::Disowned => Err(Refused::Elsewhere),
         }

@@ -51,13 +51,6 @@ pub const BUGS: &[Bug] = &[
     bug("early-index-handover", Planted::EarlyIndexHandover, &[])
         .splitting(ITEMS)
         .violating("indexes"),
-    bug(
-        "empty-read",
-        Planted::EmptyRead,
-        &[Event::LogLost, Event::EngineDamaged, Event::NodeReplaced],
-    )
-    .splitting(REGISTERS)
-    .violating("reads"),
     bug("early-child", Planted::EarlyChild, &[]).splitting(REGISTERS),
     bug("newborn-deleted", Planted::NewbornDeleted, &[]).splitting(REGISTERS),
     bug("retired-owner", Planted::RetiredOwner, &[Event::AllNodesReplaced]).splitting(ITEMS),
@@ -69,8 +62,6 @@ pub const BUGS: &[Bug] = &[
     bug("early-parent-removal", Planted::EarlyParentRemoval, &[])
         .splitting(ACCOUNTS)
         .violating("transactions"),
-    bug("unpersisted-birth", Planted::UnpersistedBirth, &[Event::RegionPowerLoss])
-        .splitting(REGISTERS),
     bug("unarchived-parent", Planted::UnarchivedParent, &[Event::Restore]).splitting(ITEMS),
     bug("forgotten-parent", Planted::ForgottenParent, &[Event::Restore])
         .splitting(ITEMS)
@@ -173,7 +164,6 @@ impl Bug {
                 .map(|it| if it.changes_mode { Strong::Changing } else { Strong::Steady });
             sleeps
                 && (plan.index_batch_interval.is_some() || !needs_lag)
-                && (plan.partitions == 1 || self.planted != Planted::EmptyRead)
                 && plan.nodes.iter().sum::<usize>() == 5
                 && plan.splits == Default::default()
                 && plan.rpo_limit.is_some() == self.is_bounded
