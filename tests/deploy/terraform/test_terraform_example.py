@@ -19,6 +19,30 @@ from support.meridian import ROOT
 OPENTOFU, PROVIDER = "1.11.5", "6.46.0"
 REGISTRY = "registry.opentofu.org"
 US, EU, AP = REGIONS = ("us-east-1", "eu-west-1", "ap-northeast-1")
+STRONG_TABLE = """
+resource "aws_dynamodb_table" "locks" {
+  name         = "locks"
+  billing_mode = "PAY_PER_REQUEST"
+  hash_key     = "id"
+
+  stream_enabled   = true
+  stream_view_type = "NEW_AND_OLD_IMAGES"
+
+  attribute {
+    name = "id"
+    type = "S"
+  }
+
+  replica {
+    region_name      = "eu-west-1"
+    consistency_mode = "STRONG"
+  }
+
+  global_table_witness {
+    region_name = "ap-northeast-1"
+  }
+}
+"""
 
 
 @pytest.fixture
@@ -139,6 +163,25 @@ def check_life_cycle(example, cluster):
     assert replicas(cluster) == {it: {"recovery": it == US, "tags": {"cost": "sales"}} for it in (US, EU)}
 
     example.run("destroy", "-auto-approve")
+    assert replicas(cluster) == {}
+
+
+@pytest.mark.soak(minutes=4)
+@pytest.mark.root(namespaces=True)
+@pytest.mark.requires("micromamba")
+def test_a_strong_table_with_a_witness(tools, start_cluster, other_services, folder):
+    subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
+    cluster = start_cluster(*REGIONS)
+    example = Example(tools, folder, cluster, other_services)
+    main = example.folder / "main.tf"
+    main.write_text(main.read_text().partition('resource "')[0] + STRONG_TABLE)
+    example.run("init")
+    with example.one_provider_process():
+        example.apply()
+        table = cluster.client("dynamodb", cluster.nodes[EU], EU).describe_table(TableName="locks")["Table"]
+        assert table["MultiRegionConsistency"] == "STRONG"
+        assert [witness["RegionName"] for witness in table["GlobalTableWitnesses"]] == [AP]
+        example.run("destroy", "-auto-approve")
     assert replicas(cluster) == {}
 
 
