@@ -80,7 +80,7 @@ mod tests {
     use super::*;
     use meridian_base::{Position, RegionId, TableId};
     use meridian_model::{KeyKind, KeyRange, KeySchema};
-    use meridian_partition::{Birth, Marks, layout};
+    use meridian_partition::{Birth, Header, Marks, layout};
     use meridian_storage::{Batch, MemoryEngine};
 
     #[test]
@@ -97,6 +97,7 @@ mod tests {
         let marks = Marks { birth: Some(birth), ..Marks::default() };
         let (engine, mut seal) = (Arc::new(MemoryEngine::new()), Batch::new());
         seal.put(layout::marks_key(spec.partition), marks.encode());
+        seal.put(layout::header_key(spec.partition), Header::default().encode());
         engine.write(seal).unwrap();
 
         open(Arc::<MemoryEngine>::clone(&engine), spec.clone(), false, Stage::Pending).unwrap();
