@@ -3,16 +3,20 @@
 The drill checks linearizability across regions, and its objective for the RPO is zero.
 """
 
+import contextlib
+import dataclasses
 import json
 import statistics
+import subprocess
 import time
+import urllib.parse
 
 import pytest
 
 from support.drills.deployment import small_playground
 from support.drills.drill import SHORT, Drill
 from support.figures import Figures
-from support.meridian import call, create_table, has, insist, put, until
+from support.meridian import call, create_table, free_ports, has, insist, put, until
 
 ROUND_TRIP_MS = 60
 RTO_MS_MAX = 2000
@@ -61,6 +65,40 @@ def test_the_router_avoids_an_isolated_region(program, folder):
         assert trial["rpo_writes"] == trial["lost"] == 0
         assert report["summary"]["requests_across_regions"]["p50"] > 0
         assert cluster.metrics(cluster.layout["router_admin"])["meridian_router_resends_total"] > 0
+        cluster.expect_state(before)
+
+
+@contextlib.contextmanager
+def without_last_region(cluster):
+    """The cluster with a router and a cluster file that list only the other regions."""
+    regions = cluster.layout["regions"][:-1]
+    listen, admin = (f"127.0.0.1:{port}" for port in free_ports(2))
+    config = f'listen = "{listen}"\nlisten_admin = "{admin}"\npreferred = "{cluster.regions[0]}"\n'
+    for region in regions:
+        config += f'[[regions]]\nname = "{region["name"]}"\n'
+        for setting, field in ("endpoints", "endpoint"), ("admin_endpoints", "admin"):
+            addresses = [urllib.parse.urlsplit(node[field]).netloc for node in region["nodes"]]
+            config += f"{setting} = {json.dumps(addresses)}\n"
+    (cluster.folder / "router.toml").write_text(config)
+    file = cluster.folder / "served.json"
+    layout = {"router": f"http://{listen}", "router_admin": f"http://{admin}", "regions": regions}
+    file.write_text(json.dumps(layout))
+    with subprocess.Popen([cluster.program, "router", "--config", cluster.folder / "router.toml"]) as router:
+        try:
+            yield dataclasses.replace(cluster, file=file)
+        finally:
+            router.terminate()
+
+
+@pytest.mark.soak(minutes=2)
+def test_a_replica_and_the_witness_survive_an_isolated_region(program, folder):
+    with small_playground(program, folder) as whole, without_last_region(whole) as cluster:
+        before = cluster.healthy_state()
+        witness = ["--witness", whole.regions[-1]]
+        report = drill(cluster, *scenario(cluster, ISOLATION), *witness, "--trials", 1, *SHORT)
+        (trial,) = report["trials"]
+        print(f"RTO {trial['rto_ms']:.0f} ms")
+        assert trial["rpo_writes"] == trial["lost"] == 0
         cluster.expect_state(before)
 
 
