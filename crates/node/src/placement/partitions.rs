@@ -85,7 +85,7 @@ pub async fn reconcile(node: Arc<Node>, report: Arc<Report>) {
         let has_sealed = seals.borrow_and_update().has_changed();
         // With thousands of tables, a change to one must not cause a scan of all the others.
         let changed = seen.map_or(Changed::All, |seen| now.changed_since(&seen));
-        let complete = reconcile_once(&node, &now, &changed, has_sealed, &report).await;
+        let complete = reconcile_once(&node, now.applied(), &changed, has_sealed, &report).await;
         seen = complete.then_some(now);
         let is_open = async {
             tokio::select! {
@@ -102,10 +102,11 @@ pub async fn reconcile(node: Arc<Node>, report: Arc<Report>) {
     }
 }
 
-/// Opens what is missing and closes what is no longer here; true when nothing failed.
+/// Opens what is missing and closes what is no longer here; true when nothing failed. Every decision uses one
+/// catalog, which may be newer than `applied`.
 async fn reconcile_once(
     node: &Arc<Node>,
-    state: &RegionState,
+    applied: LogIndex,
     changed: &Changed,
     has_sealed: bool,
     report: &Report,
@@ -113,11 +114,12 @@ async fn reconcile_once(
     // Read before the catalog, which is then at least as new.
     let is_current = node.region_freshness.get() == Freshness::Confirmed;
     let mut catalogs = node.control.watch_catalog();
-    let catalog = catalogs.wait_for(|catalog| catalog.applied() >= state.applied()).await;
+    let catalog = catalogs.wait_for(|catalog| catalog.applied() >= applied).await;
     let Ok(catalog) = catalog.map(|catalog| Arc::clone(&catalog)) else { return false };
     if catalog.region().is_none() {
         return true;
     }
+    let state = catalog.state();
     node.table_keys.follow(node);
     let (mut complete, mut outcome) = (true, Ok(()));
     let mut held = held(node, &catalog, changed);
@@ -126,9 +128,7 @@ async fn reconcile_once(
     // Items stand by their table: what an earlier replica of it held goes before another one is opened.
     let here = node.hosting.ids_of(|table| changed.concerns(table));
     // A child may have been opened from a newer catalog.
-    for id in
-        here.into_iter().filter(|id| !held.contains_key(id) && !catalog.state().is_to_come(*id))
-    {
+    for id in here.into_iter().filter(|id| !held.contains_key(id) && !state.is_to_come(*id)) {
         // The records of a table that is being deleted still list this node.
         let has_moved =
             state.partitions().get(&id).is_some_and(|one| !one.replicas.holds(node.id()));
@@ -170,7 +170,7 @@ async fn reconcile_once(
         if node.hosting.holds(*id) {
             continue;
         }
-        if !ownership::may_open(node, catalog.state(), record) {
+        if !ownership::may_open(node, state, record) {
             complete = false;
             continue;
         }
