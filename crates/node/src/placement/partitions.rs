@@ -21,7 +21,7 @@ use crate::transact::Recovery;
 use meridian_backup::supervisor::ArchiveSupervisor;
 use meridian_base::{GroupId, LogIndex, NodeId, PartitionId};
 use meridian_control::changes::Changed;
-use meridian_control::region::{PartitionRecord, RegionState, Stage, TableRecord};
+use meridian_control::region::{Catalog, PartitionRecord, Stage, TableRecord};
 use meridian_control::table::TableStatus;
 use meridian_partition::ConsumerView;
 use meridian_partition::{Evaluator, PartitionReplica, PartitionSpec};
@@ -78,14 +78,19 @@ impl Drop for Moving {
 /// Runs until the node stops.
 pub async fn reconcile(node: Arc<Node>, report: Arc<Report>) {
     let (mut state, mut seals) = (node.control.watch_region(), node.hosting.seals.subscribe());
-    // The state at the last reconciliation; `None` if that was incomplete.
-    let mut seen: Option<Arc<RegionState>> = None;
+    let mut catalogs = node.control.watch_catalog();
+    // The catalog of the last reconciliation; `None` if that was incomplete.
+    let mut seen: Option<Arc<Catalog>> = None;
     loop {
-        let now = Arc::clone(&state.borrow_and_update());
+        let applied = state.borrow_and_update().applied();
         let has_sealed = seals.borrow_and_update().has_changed();
+        // Read before the catalog, which is then at least as new.
+        let is_current = node.region_freshness.get() == Freshness::Confirmed;
+        let now = catalogs.wait_for(|catalog| catalog.applied() >= applied).await;
+        let Ok(now) = now.map(|catalog| Arc::clone(&catalog)) else { return };
         // With thousands of tables, a change to one must not cause a scan of all the others.
-        let changed = seen.map_or(Changed::All, |seen| now.changed_since(&seen));
-        let complete = reconcile_once(&node, now.applied(), &changed, has_sealed, &report).await;
+        let changed = seen.map_or(Changed::All, |seen| now.state().changed_since(seen.state()));
+        let complete = reconcile_once(&node, &now, is_current, &changed, has_sealed, &report).await;
         seen = complete.then_some(now);
         let is_open = async {
             tokio::select! {
@@ -102,27 +107,22 @@ pub async fn reconcile(node: Arc<Node>, report: Arc<Report>) {
     }
 }
 
-/// Opens what is missing and closes what is no longer here; true when nothing failed. Every decision uses one
-/// catalog, which may be newer than `applied`.
+/// Opens what is missing and closes what is no longer here; true when nothing failed.
 async fn reconcile_once(
     node: &Arc<Node>,
-    applied: LogIndex,
+    catalog: &Catalog,
+    is_current: bool,
     changed: &Changed,
     has_sealed: bool,
     report: &Report,
 ) -> bool {
-    // Read before the catalog, which is then at least as new.
-    let is_current = node.region_freshness.get() == Freshness::Confirmed;
-    let mut catalogs = node.control.watch_catalog();
-    let catalog = catalogs.wait_for(|catalog| catalog.applied() >= applied).await;
-    let Ok(catalog) = catalog.map(|catalog| Arc::clone(&catalog)) else { return false };
     if catalog.region().is_none() {
         return true;
     }
     let state = catalog.state();
     node.table_keys.follow(node);
     let (mut complete, mut outcome) = (true, Ok(()));
-    let mut held = held(node, &catalog, changed);
+    let mut held = held(node, catalog, changed);
     // A seal creates children even if they are no longer assigned to this node.
     let mut may_have_orphans = *changed == Changed::All || has_sealed;
     // Items stand by their table: what an earlier replica of it held goes before another one is opened.
@@ -189,7 +189,7 @@ async fn reconcile_once(
     complete &= held.keys().all(|id| node.hosting.holds(*id))
         && node.moving.lock().expect("no holder panics").is_empty();
     let is_assigned = |id: PartitionId| {
-        catalog.partition(id).is_some_and(|record| assigned::is_held(node, &catalog, record))
+        catalog.partition(id).is_some_and(|record| assigned::is_held(node, catalog, record))
     };
     complete &= node.hosting.ids_of(|table| changed.concerns(table)).into_iter().all(is_assigned);
     if may_have_orphans && let Err(why) = orphans::remove(node, is_assigned).await {
