@@ -155,9 +155,7 @@ impl Cleaner {
             // The cluster's state is not known yet, or the readers are still to be dropped.
             return Ok(false);
         }
-        // During a backfill, an announcement may have been meant for a former replica in this region.
-        let regions = &self.node.regions;
-        if regions.may_be_relayed(spec.table) || regions.is_backfilling(spec.table) {
+        if self.expects_old_changes() {
             return Ok(false);
         }
         let heard = self.node.regions.received_of(spec.table);
@@ -173,7 +171,7 @@ impl Cleaner {
             .filter(|(_, stone)| may_go(stone.version))
             .map(|(key, stone)| (key, stone.version))
             .collect();
-        if going.is_empty() || confirmed.is_none() && !self.excludes_relays().await {
+        if going.is_empty() || confirmed.is_none() && !self.excludes_old_changes().await {
             return Ok(false);
         }
         if confirmed.is_none() {
@@ -198,12 +196,18 @@ impl Cleaner {
         Ok(dropped && self.after.is_some())
     }
 
-    /// Whether no relay has begun, which another region may learn of first. Every region has the deletes that the rule
-    /// allows to drop, so a relay that begins later sends nothing older.
-    async fn excludes_relays(&self) -> bool {
+    /// Whether changes below the announced timestamps can arrive: from a relay, or from a backfill, during which an
+    /// announcement may have been meant for a former replica in this region.
+    fn expects_old_changes(&self) -> bool {
         let (regions, table) = (&self.node.regions, self.hosted.spec.table);
-        !regions.can_relay(table)
-            || self.node.confirm_global().await && !regions.may_be_relayed(table)
+        regions.may_be_relayed(table) || regions.is_backfilling(table)
+    }
+
+    /// Whether no relay or backfill has begun, which another region may learn of first. Every region has the deletes
+    /// that the rule allows to drop, so one that begins later sends nothing older.
+    async fn excludes_old_changes(&self) -> bool {
+        self.node.regions.members(self.hosted.spec.table).is_empty()
+            || self.node.confirm_global().await && !self.expects_old_changes()
     }
 }
 
