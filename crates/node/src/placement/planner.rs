@@ -3,7 +3,9 @@
 //! # Invariants
 //!
 //! - Only the leader of a control group plans for it. Steps are idempotent, so a deposed leader
-//!   does no harm.
+//!   may repeat one.
+//! - A learner leaves its group before it leaves the record, and both happen in one term of the region group. Its
+//!   node then deletes the replica, so no change of voters may still promote it.
 
 use crate::membership::incarnations;
 use crate::node::Node;
@@ -315,18 +317,7 @@ impl Node {
 
 pub(crate) async fn carry_out(node: &Node, step: Step, leaders: &BTreeMap<GroupId, NodeId>) {
     let (group, change) = match step {
-        Step::Propose(command) => {
-            if !confirm::is_current(node, &command, leaders).await {
-                return tracing::debug!(?command, "the leader has not confirmed its report");
-            }
-            if !floor::record_before(node, &command, leaders).await {
-                return tracing::debug!(?command, "the partition's floor was not recorded");
-            }
-            if let Ok(Err(refusal)) = node.control.region(&command).await {
-                tracing::debug!(%refusal, ?command, "a planned command was refused");
-            }
-            return;
-        }
+        Step::Propose(command) => return propose(node, &command, leaders).await,
         Step::AddLearner { group, node } => (group, GroupChange::AddLearner(node.0)),
         Step::ChangeVoters { group, voters, retain } => {
             (group, GroupChange::ChangeVoters(voters.iter().map(|n| n.0).collect(), retain))
@@ -334,6 +325,57 @@ pub(crate) async fn carry_out(node: &Node, step: Step, leaders: &BTreeMap<GroupI
         Step::RemoveLearner { group, node } => (group, GroupChange::RemoveLearner(node.0)),
         Step::TransferLeader { group, from: _, to } => (group, GroupChange::Transfer(to.0)),
     };
+    change_group(node, group, change, leaders).await;
+}
+
+async fn propose(node: &Node, command: &RegionCommand, leaders: &BTreeMap<GroupId, NodeId>) {
+    let term = node.hosting.group(GroupId::Region).and_then(|group| group.leading());
+    let Some(withdrawn) = withdrawn_learners(&node.control.region_state(), command) else {
+        return tracing::debug!(?command, "the record has changed since the command was planned");
+    };
+    if !confirm::is_current(node, command, leaders).await {
+        return tracing::debug!(?command, "the leader has not confirmed its report");
+    }
+    if !floor::record_before(node, command, leaders).await {
+        return tracing::debug!(?command, "the partition's floor was not recorded");
+    }
+    let result = if withdrawn.is_empty() {
+        node.control.region(command).await
+    } else {
+        let Some(term) = term else { return };
+        for (group, learner) in withdrawn {
+            if !change_group(node, group, GroupChange::RemoveLearner(learner.0), leaders).await {
+                return;
+            }
+        }
+        node.control.region_in_term(term, command).await
+    };
+    if let Ok(Err(refusal)) = result {
+        tracing::debug!(%refusal, ?command, "a planned command was refused");
+    }
+}
+
+/// The learners that a command removes from a partition's record; `None` if it was planned for another record.
+fn withdrawn_learners(
+    state: &RegionState,
+    command: &RegionCommand,
+) -> Option<Vec<(GroupId, NodeId)>> {
+    let RegionCommand::PartitionReplicas { partition, expected_epoch, replicas } = command else {
+        return Some(Vec::new());
+    };
+    let record = state.partitions().get(partition).filter(|it| it.epoch == *expected_epoch)?;
+    let learners = record.replicas.learners.iter().map(|learner| learner.node);
+    let withdrawn = learners.filter(|learner| !replicas.holds(*learner));
+    Some(withdrawn.map(|learner| (GroupId::Partition(*partition), learner)).collect())
+}
+
+/// Returns true if the group's leader has made the change.
+async fn change_group(
+    node: &Node,
+    group: GroupId,
+    change: GroupChange,
+    leaders: &BTreeMap<GroupId, NodeId>,
+) -> bool {
     let table = match group {
         GroupId::Partition(partition) => node.table_of(partition),
         GroupId::Region | GroupId::Global(_) => None,
@@ -359,11 +401,13 @@ pub(crate) async fn carry_out(node: &Node, step: Step, leaders: &BTreeMap<GroupI
     };
     match done {
         Ok(ControlAnswer::Done) => {
-            counter.into_iter().for_each(|name| metrics::counter!(name).increment(1))
+            counter.into_iter().for_each(|name| metrics::counter!(name).increment(1));
+            return true;
         }
         Ok(other) => tracing::debug!(%group, ?other, "a step was not carried out"),
         Err(why) => tracing::debug!(%group, %why, "a step was not carried out"),
     }
+    false
 }
 
 #[cfg(test)]

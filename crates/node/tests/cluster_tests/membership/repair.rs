@@ -8,7 +8,7 @@ use meridian_api::admin::{AdminBackend, AdminCall};
 use meridian_api::backend::Backend;
 use meridian_base::{GroupId, NodeId};
 use meridian_control::planner::Step;
-use meridian_control::region::Command;
+use meridian_control::region::{Command, Learner, Replicas};
 use meridian_storage::EngineKind;
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
@@ -107,5 +107,54 @@ async fn voters_are_recorded_only_if_a_majority_confirms_them() {
     region.stop_node(second).await;
     region.stop_node(third).await;
     assert!(!region.node(leader).has_voters(region.node(leader).id(), group, &all).await);
+    region.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_withdrawn_learner_cannot_be_promoted() {
+    let region = Region::start(EngineKind::Lsm).await;
+    region.is_whole().await;
+    region.nodes.values().for_each(|node| node.planner_suspended.store(true, Ordering::Relaxed));
+    let partition = region.node(1).table("t").unwrap().partitions[0];
+    let (group, voters) = (GroupId::Partition(partition), BTreeSet::from([NodeId(1), NodeId(2)]));
+    let leader_of = async |group| {
+        let leads = |id: &u64| region.node(*id).hosting.group(group).and_then(|it| it.leading());
+        answered(async || (1..=3).find(|id| leads(id).is_some()).ok_or("no leader")).await
+    };
+    let run = async |planner: u64, step: Step| {
+        let leaders = [(group, NodeId(leader_of(group).await))].into();
+        carry_out(region.node(planner), step, &leaders).await;
+    };
+    let record = || region.node(1).control.region_state().partitions()[&partition].clone();
+    let recording = |learners: &[Learner]| {
+        let replicas =
+            Replicas { voters: Vec::from_iter(voters.clone()), learners: learners.into() };
+        Command::PartitionReplicas { partition, expected_epoch: record().epoch, replicas }
+    };
+    let status =
+        async || region.node(leader_of(group).await).hosting.group(group).unwrap().status();
+
+    eventually("node 3 is a learner", async || {
+        if leader_of(group).await == 3 {
+            run(1, Step::TransferLeader { group, from: NodeId(3), to: NodeId(1) }).await;
+            return false;
+        }
+        run(1, Step::ChangeVoters { group, voters: voters.clone(), retain: true }).await;
+        leader_of(group).await != 3 && status().await.learners.contains(&NodeId(3))
+    })
+    .await;
+    let learner = Learner { node: NodeId(3), replaces: None };
+    let _ = answered(async || region.node(1).control.region(&recording(&[learner])).await).await;
+    eventually("the learner is recorded", async || record().replicas.learners == [learner]).await;
+
+    eventually("the learner is withdrawn", async || {
+        run(leader_of(GroupId::Region).await, Step::Propose(recording(&[]))).await;
+        !record().replicas.holds(NodeId(3))
+    })
+    .await;
+    // The step of a planner that has not seen the withdrawal.
+    let all = (1..=3).map(NodeId).collect();
+    run(1, Step::ChangeVoters { group, voters: all, retain: false }).await;
+    assert_eq!(BTreeSet::from_iter(status().await.voters), voters);
     region.stop().await;
 }
