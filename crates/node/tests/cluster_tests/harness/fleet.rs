@@ -57,9 +57,16 @@ impl Fleet {
 
     /// The same with `auto_join`.
     pub async fn start_auto(&mut self, id: u64, seeds: &[u64]) {
+        self.start_auto_with(id, seeds, Duration::ZERO).await;
+    }
+
+    /// The node waits for `silence` before it replaces an earlier process with its id.
+    pub async fn start_auto_with(&mut self, id: u64, seeds: &[u64], silence: Duration) {
         let seeds = seeds.iter().map(|seed| self.addresses[seed].clone()).collect();
-        let joining =
-            |options: &mut NodeOptions| (options.auto_join, options.seeds) = (true, seeds);
+        let joining = |options: &mut NodeOptions| {
+            (options.auto_join, options.seeds) = (true, seeds);
+            options.predecessor_silence = silence;
+        };
         self.try_start(id, joining).await.unwrap();
     }
 

@@ -9,16 +9,19 @@ use meridian_base::NodeId;
 use meridian_control::feature_level::FeatureLevel;
 use meridian_control::global::RegionStatus;
 use meridian_replica::identity::Bootstrap;
+use std::time::Duration;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_wait_for_init_and_later_ones_join_together() {
     let mut fleet = Fleet::new();
-    fleet.start_auto(1, &[]).await;
-    fleet.start_auto(2, &[1]).await;
+    // Without it, a node whose addition is slow may take its own record for that of a predecessor.
+    let silence = Duration::from_secs(30);
+    fleet.start_auto_with(1, &[], silence).await;
+    fleet.start_auto_with(2, &[1], silence).await;
     fleet.waits_for(2, "cluster init").await;
     answered(async || fleet.node(1).cluster_init(Some(2)).await).await;
     for id in 3..=5 {
-        fleet.start_auto(id, &[1]).await;
+        fleet.start_auto_with(id, &[1], silence).await;
     }
     // A script adds one of them while it joins, and one afterwards through a node that is not its seed.
     answered(async || fleet.node(1).node_add(5).await).await;
