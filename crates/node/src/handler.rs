@@ -170,6 +170,10 @@ impl Node {
             ControlRequest::Regions(request) => {
                 self.replication.answer_regions(request).await.map(ControlAnswer::Regions)
             }
+            ControlRequest::ConfirmLearner { partition } => {
+                self.confirm_learner(PartitionId(partition), self.id()).await?;
+                Ok(ControlAnswer::Done)
+            }
             ControlRequest::LastApplied { group } => {
                 Ok(ControlAnswer::LastApplied(self.last_applied(GroupId::from_u64(group))))
             }
@@ -259,7 +263,14 @@ impl Node {
             GroupChange::AddLearner(node) => group.add_learner(NodeId(node)).await,
             GroupChange::ChangeVoters(voters, retain) => {
                 let voters = voters.into_iter().map(NodeId).collect();
-                group.change_voters(&voters, retain).await
+                match group.id() {
+                    GroupId::Partition(id) => {
+                        self.change_partition_voters((id, &group), |_| Ok(voters)).await
+                    }
+                    GroupId::Region | GroupId::Global(_) => {
+                        group.change_voters(&voters, retain).await
+                    }
+                }
             }
             GroupChange::RemoveLearner(node) => group.remove_learner(NodeId(node)).await,
             GroupChange::Transfer(to) => {

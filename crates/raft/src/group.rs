@@ -12,6 +12,7 @@ mod incoming;
 mod regions;
 mod status;
 mod stuck_transfer;
+pub(crate) mod voter_change;
 
 pub use status::GroupStatus;
 

@@ -27,6 +27,7 @@ mod timing;
 pub mod types;
 mod wide_area;
 
+pub use group::voter_change::VoterChange;
 pub use group::{
     Group, GroupOptions, GroupStatus, GroupWatch, OpenError, Opening, Proposal, ProposeError,
     Proposed,

@@ -8,3 +8,4 @@ pub(crate) mod orphans;
 pub mod ownership;
 pub(crate) mod partitions;
 pub(crate) mod planner;
+mod promotion;

@@ -5,7 +5,7 @@
 //! - Only the leader of a control group plans for it. Steps are idempotent, so a deposed leader
 //!   may repeat one.
 //! - A learner leaves its group before it leaves the record, and both happen in one term of the region group. Its
-//!   node then deletes the replica, so no change of voters may still promote it.
+//!   node then deletes the replica, so no change of voters may still promote it; see `promotion`.
 
 use crate::membership::incarnations;
 use crate::node::Node;

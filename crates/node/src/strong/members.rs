@@ -97,9 +97,6 @@ impl Node {
             GroupChange::ChangeVoters(voters, _) if voters.iter().all(is_own) => voters,
             _ => return Err(refused("the step concerns another region")),
         };
-        if !group.spans_regions() && group.status().configs.len() > 1 {
-            return group.leave_joint_change().await;
-        }
         let is_shared = state.strong_of(id).is_some_and(|strong| strong.phase == Phase::Shared);
         let merge = |before: &BTreeSet<NodeId>| {
             let wanted = wanted.iter().copied().map(NodeId).collect();
@@ -111,7 +108,7 @@ impl Node {
             let after = if is_shared { self.balanced(group, before, after)? } else { after };
             self.check_quorum(&after).map(|()| after)
         };
-        group.update_voters(merge).await
+        self.change_partition_voters((id, group), merge).await
     }
 
     /// Extends a change that would give a region the majority. A removal also trims that region, and a promotion also
@@ -202,6 +199,6 @@ impl Node {
             tracing::info!(group = %group.id(), ?after, "voters leave a strong partition");
             Ok(after)
         };
-        group.update_voters(remove).await
+        group.commit_voters(group.prepare_voters(remove)?).await
     }
 }

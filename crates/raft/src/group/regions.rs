@@ -1,14 +1,11 @@
 //! The operations of a group whose voters may be in several regions ([`crate::wide_area`]).
 
-use super::{Group, ProposeError, raft_error};
+use super::{Group, ProposeError};
 use crate::rt;
-use crate::types::{Config, Vote};
+use crate::types::Vote;
 use crate::wide_area::is_quorum;
 use meridian_base::{LogIndex, NodeId};
-use openraft::ChangeMembers;
 use openraft::async_runtime::WatchReceiver;
-use openraft::raft::Precondition;
-use std::collections::BTreeSet;
 
 impl Group {
     /// Whether the replica was opened with [`crate::Timing::wide_area`].
@@ -50,44 +47,5 @@ impl Group {
         let is_applied = rt::is_planted(rt::Planted::StrongReadBeforeApply)
             || self.await_applied(LogIndex(index)).await;
         is_applied.then_some(vote)
-    }
-
-    /// Derives new voters from the current ones, and proposes them only if no other change comes between.
-    pub async fn update_voters(
-        &self,
-        update: impl FnOnce(&BTreeSet<NodeId>) -> Result<BTreeSet<NodeId>, String>,
-    ) -> Result<(), ProposeError> {
-        let known = self.raft.server_metrics().borrow_watched().membership_config.clone();
-        let ids = |voters: &BTreeSet<u64>| voters.iter().copied().map(NodeId).collect();
-        let voters = match known.get_joint_config().as_slice() {
-            [voters] => update(&ids(voters)).map_err(ProposeError::Members)?,
-            _ => return Err(ProposeError::Members("another change is in progress".to_owned())),
-        };
-        self.replace_voters_if(voters.iter().map(|node| node.0).collect(), *known.log_id()).await
-    }
-
-    /// Completes a joint change that its leader did not finish.
-    pub async fn leave_joint_change(&self) -> Result<(), ProposeError> {
-        let known = self.raft.server_metrics().borrow_watched().membership_config.clone();
-        match known.get_joint_config().as_slice() {
-            [_, voters] => self.replace_voters_if(voters.clone(), *known.log_id()).await,
-            _ => Ok(()),
-        }
-    }
-
-    async fn replace_voters_if(
-        &self,
-        voters: BTreeSet<u64>,
-        last_membership_log_id: Option<crate::types::LogId>,
-    ) -> Result<(), ProposeError> {
-        self.has_proposed_voters.store(true, std::sync::atomic::Ordering::SeqCst);
-        let _token = self.begin_proposal().await?;
-        let unchanged = Precondition::<Config>::LastMembershipLogId { last_membership_log_id };
-        let change = ChangeMembers::ReplaceAllVoters(voters);
-        self.raft
-            .change_membership_if(change, false, [unchanged])
-            .await
-            .map(drop)
-            .map_err(raft_error)
     }
 }

@@ -62,6 +62,10 @@ pub enum ControlRequest {
         group: u64,
         voters: BTreeSet<u64>,
     },
+    /// Asks a learner in another region to confirm its record before it is promoted. Requires `Feature::StrongTables`.
+    ConfirmLearner {
+        partition: u64,
+    },
     /// This is my start counter: what do you remember of me?
     Started {
         node: u64,
@@ -179,7 +183,7 @@ pub struct GroupStep {
 pub enum GroupChange {
     /// Adds a member that does not vote.
     AddLearner(u64),
-    /// Makes these the voters; `true` keeps those that go as learners.
+    /// Makes these the voters; in a control group, `true` keeps those that go as learners.
     ChangeVoters(Vec<u64>, bool),
     /// Takes away a member that does not vote.
     RemoveLearner(u64),

@@ -139,7 +139,8 @@ async fn a_withdrawn_learner_cannot_be_promoted() {
             run(1, Step::TransferLeader { group, from: NodeId(3), to: NodeId(1) }).await;
             return false;
         }
-        run(1, Step::ChangeVoters { group, voters: voters.clone(), retain: true }).await;
+        run(1, Step::ChangeVoters { group, voters: voters.clone(), retain: false }).await;
+        run(1, Step::AddLearner { group, node: NodeId(3) }).await;
         leader_of(group).await != 3 && status().await.learners.contains(&NodeId(3))
     })
     .await;
@@ -147,13 +148,28 @@ async fn a_withdrawn_learner_cannot_be_promoted() {
     let _ = answered(async || region.node(1).control.region(&recording(&[learner])).await).await;
     eventually("the learner is recorded", async || record().replicas.learners == [learner]).await;
 
+    // A promotion that has begun invalidates the withdrawals that were planned before it.
+    let (stale, epoch) = (recording(&[]), record().epoch);
+    answered(async || region.node(1).confirm_learner(partition, NodeId(3)).await).await;
+    let result = answered(async || region.node(1).control.region(&stale).await).await;
+    assert!(result.is_err() && record().epoch > epoch, "{result:?}");
+    let all: BTreeSet<NodeId> = (1..=3).map(NodeId).collect();
+    let leader = region.node(leader_of(group).await).hosting.group(group).unwrap();
+    let promotion = answered(async || leader.prepare_voters(|_| Ok(all.clone()))).await;
+
     eventually("the learner is withdrawn", async || {
         run(leader_of(GroupId::Region).await, Step::Propose(recording(&[]))).await;
         !record().replicas.holds(NodeId(3))
     })
     .await;
-    // The step of a planner that has not seen the withdrawal.
-    let all = (1..=3).map(NodeId).collect();
+    // The steps of a planner that has not seen the withdrawal.
+    eventually("the learner is added again", async || {
+        run(1, Step::AddLearner { group, node: NodeId(3) }).await;
+        let status = status().await;
+        status.members_settled && status.learners.contains(&NodeId(3))
+    })
+    .await;
+    assert!(leader.commit_voters(promotion).await.is_err());
     run(1, Step::ChangeVoters { group, voters: all, retain: false }).await;
     assert_eq!(BTreeSet::from_iter(status().await.voters), voters);
     region.stop().await;

@@ -35,6 +35,7 @@ fn control_requests_match_their_samples() {
         ControlRequest::Regions(_),
         ControlRequest::SendSnapshot { .. },
         ControlRequest::ConfirmVoters { .. },
+        ControlRequest::ConfirmLearner { .. },
         ControlRequest::LastApplied { .. },
         ControlRequest::Started { .. },
         ControlRequest::FindProcess { .. },

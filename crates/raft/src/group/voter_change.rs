@@ -1,0 +1,72 @@
+//! Changes of voters that take effect only if the membership from which they were derived is still current.
+
+use super::{Group, ProposeError, raft_error};
+use crate::types::{Config, LogId};
+use meridian_base::NodeId;
+use openraft::ChangeMembers;
+use openraft::async_runtime::WatchReceiver;
+use openraft::raft::Precondition;
+use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
+
+/// A change that has not been proposed yet. Any other change of members, including learners, invalidates it.
+#[derive(Debug)]
+pub struct VoterChange {
+    before: BTreeSet<NodeId>,
+    after: BTreeSet<NodeId>,
+    membership: Option<LogId>,
+}
+
+impl VoterChange {
+    /// The learners that become voters.
+    pub fn promoted(&self) -> BTreeSet<NodeId> {
+        &self.after - &self.before
+    }
+}
+
+impl Group {
+    /// Derives new voters from the current ones. Fails during a joint change.
+    pub fn prepare_voters(
+        &self,
+        update: impl FnOnce(&BTreeSet<NodeId>) -> Result<BTreeSet<NodeId>, String>,
+    ) -> Result<VoterChange, ProposeError> {
+        let known = self.raft.server_metrics().borrow_watched().membership_config.clone();
+        let [voters] = known.get_joint_config().as_slice() else {
+            return Err(ProposeError::Members("another change is in progress".to_owned()));
+        };
+        let before = voters.iter().copied().map(NodeId).collect();
+        let after = update(&before).map_err(ProposeError::Members)?;
+        Ok(VoterChange { before, after, membership: *known.log_id() })
+    }
+
+    /// Proposes a prepared change. The voters that it drops leave the group.
+    pub async fn commit_voters(&self, change: VoterChange) -> Result<(), ProposeError> {
+        let voters = change.after.iter().map(|node| node.0).collect();
+        self.replace_voters_if(voters, change.membership).await
+    }
+
+    /// Completes a joint change that its leader did not finish.
+    pub async fn leave_joint_change(&self) -> Result<(), ProposeError> {
+        let known = self.raft.server_metrics().borrow_watched().membership_config.clone();
+        match known.get_joint_config().as_slice() {
+            [_, voters] => self.replace_voters_if(voters.clone(), *known.log_id()).await,
+            _ => Ok(()),
+        }
+    }
+
+    async fn replace_voters_if(
+        &self,
+        voters: BTreeSet<u64>,
+        last_membership_log_id: Option<LogId>,
+    ) -> Result<(), ProposeError> {
+        self.has_proposed_voters.store(true, Ordering::SeqCst);
+        let _token = self.begin_proposal().await?;
+        let unchanged = Precondition::<Config>::LastMembershipLogId { last_membership_log_id };
+        let change = ChangeMembers::ReplaceAllVoters(voters);
+        self.raft
+            .change_membership_if(change, false, [unchanged])
+            .await
+            .map(drop)
+            .map_err(raft_error)
+    }
+}
