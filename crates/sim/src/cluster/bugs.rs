@@ -84,7 +84,7 @@ pub const BUGS: &[Bug] = &[
         .bounded()
         .violating("rpo-stop"),
     bug("rpo-without-grace", Planted::RpoWithoutGrace, &[]).bounded().violating("rpo-availability"),
-    bug("strong-read-without-quorum", Planted::StrongReadWithoutQuorum, &[Event::Pause])
+    bug("strong-read-without-quorum", Planted::StrongReadWithoutQuorum, &[Event::LeaderIsolated])
         .strong(Strong::Steady)
         .violating("linearizable"),
     bug("strong-read-before-apply", Planted::StrongReadBeforeApply, &[])
@@ -97,7 +97,7 @@ pub const BUGS: &[Bug] = &[
     bug(
         "strong-shared-cursors",
         Planted::StrongSharedCursors,
-        &[Event::Restore, Event::RegionOutage],
+        &[Event::RegionPowerLoss, Event::Kill, Event::PowerLoss],
     )
     .strong(Strong::Steady),
     bug(
@@ -158,7 +158,8 @@ impl Bug {
             let needs_sleep = self.is_bounded || self.planted == Planted::EarlySleepingTimestamp;
             let sleeps = plan.idle_before_sleep.is_some() || !needs_sleep;
             let split_table = plan.enables(Event::PartitionSplit).then_some(plan.split_table);
-            let needs_lag = self.planted == Planted::EarlyIndexHandover;
+            let needs_lag =
+                matches!(self.planted, Planted::EarlyIndexHandover | Planted::StrongSharedCursors);
             let strong = plan
                 .strong
                 .map(|it| if it.changes_mode { Strong::Changing } else { Strong::Steady });

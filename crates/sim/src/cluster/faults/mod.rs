@@ -1,6 +1,7 @@
 //! Faults that end by themselves. They start at random intervals and may overlap, also with
 //! operator actions. Faults that destroy data need an operator, and are in `operator`.
 
+mod deposed_leader;
 mod hosts;
 mod links;
 
@@ -43,6 +44,7 @@ pub async fn run(world: &Arc<World>, end: rt::Instant) {
                 | Event::RegionsSeparated
                 | Event::Delay
                 | Event::ConnectionsReset => links::inject(&world, fault, &host, &mut dice).await,
+                Event::LeaderIsolated => deposed_leader::inject(&world, &mut dice).await,
                 Event::StoreFailing | Event::StoreSlow => {
                     disturb_store(&world, fault, &mut dice).await
                 }

@@ -39,6 +39,7 @@ events! {
         GracefulRestart
         Pause
         NodeIsolated
+        LeaderIsolated
         OneWayPartition
         PartialPartition
         RegionsSeparated

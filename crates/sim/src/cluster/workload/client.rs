@@ -6,6 +6,7 @@ use crate::cluster::workload::tables::{key_of, value_of};
 use crate::cluster::world::World;
 use crate::random::Dice;
 use meridian_api::RequestContext;
+use meridian_base::NodeId;
 use meridian_raft::rt;
 use meridian_wire::{ApiError, Operation, Retry};
 use serde_json::{Value, json};
@@ -34,6 +35,7 @@ pub enum Failure {
 pub enum Route {
     /// To any node of a region, whether or not it is ready.
     Region(usize),
+    Node(NodeId),
     Router,
 }
 
@@ -71,6 +73,7 @@ impl Client {
     pub async fn attempt(&mut self, operation: Operation, body: &Value) -> Result<Value, Failure> {
         let hosts = match self.route {
             Route::Region(region) => self.world.hosts_of(region),
+            Route::Node(id) => self.world.hosts_where(|host| host.id == id),
             Route::Router => self.world.router.targets(),
         };
         let host = self.dice.pick(&hosts).ok_or(Failure::NotApplied)?;
