@@ -67,22 +67,9 @@ impl Arguments {
             |seed: &u64| self.size.as_ref().is_none_or(|size| (size == "large") == is_large(*seed));
         let range =
             (self.from..).filter(has_size).take(if self.list.is_empty() { count } else { 0 });
-        let seeds = Mutex::new(self.list.iter().copied().chain(range));
-        let next = || seeds.lock().expect("no holder panics").next();
-        let results = Mutex::new(Vec::new());
-        std::thread::scope(|scope| {
-            for _ in 0..std::thread::available_parallelism().map_or(1, usize::from) {
-                scope.spawn(|| {
-                    while let Some(seed) =
-                        next().filter(|_| end.is_none_or(|end| Instant::now() < end))
-                    {
-                        let result = run(seed);
-                        results.lock().expect("no holder panics").push((seed, result));
-                    }
-                });
-            }
-        });
-        let mut results = results.into_inner().expect("no holder panics");
+        let seeds = self.list.iter().copied().chain(range);
+        let seeds = seeds.take_while(|_| end.is_none_or(|end| Instant::now() < end));
+        let mut results = on_all_cores(seeds, |seed| (seed, run(seed)));
         results.sort_by_key(|(seed, _)| *seed);
         let took = started.elapsed().as_secs_f64();
         let first = results.first().map_or(self.from, |(seed, _)| *seed);
@@ -103,4 +90,24 @@ impl Arguments {
             println!("  and {more} more");
         }
     }
+}
+
+/// Returns the results in the order of their completion.
+pub fn on_all_cores<J, T: Send>(
+    jobs: impl Iterator<Item = J> + Send,
+    run: impl Fn(J) -> T + Sync,
+) -> Vec<T> {
+    let (jobs, results) = (Mutex::new(jobs), Mutex::new(Vec::new()));
+    let next = || jobs.lock().expect("no holder panics").next();
+    std::thread::scope(|scope| {
+        for _ in 0..std::thread::available_parallelism().map_or(1, usize::from) {
+            scope.spawn(|| {
+                while let Some(job) = next() {
+                    let result = run(job);
+                    results.lock().expect("no holder panics").push(result);
+                }
+            });
+        }
+    });
+    results.into_inner().expect("no holder panics")
 }

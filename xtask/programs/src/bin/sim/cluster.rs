@@ -1,6 +1,6 @@
 //! Seeds of a whole cluster.
 
-use crate::arguments::{Arguments, SHOWN_MAX};
+use crate::arguments::{Arguments, SHOWN_MAX, on_all_cores};
 use anyhow::{Context, Result};
 use meridian_sim::Violation;
 use meridian_sim::cluster::bugs::{BUGS, Bug};
@@ -21,7 +21,7 @@ pub fn run(arguments: &Arguments) -> Result<bool> {
     let settings = Settings { bug: bug.transpose()?, log };
     if arguments.find_bugs {
         let bugs = BUGS.iter().copied().filter(|bug| settings.bug.is_none_or(|only| only == *bug));
-        return Ok(bugs.filter(|bug| !find(*bug)).count() == 0);
+        return Ok(!on_all_cores(bugs, find).contains(&false));
     }
     let run = |seed, replays| {
         let mut outcome = run_seed(seed, &settings);
