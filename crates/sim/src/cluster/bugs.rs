@@ -97,7 +97,7 @@ pub const BUGS: &[Bug] = &[
     bug(
         "strong-shared-cursors",
         Planted::StrongSharedCursors,
-        &[Event::RegionPowerLoss, Event::Kill, Event::PowerLoss],
+        &[Event::Restore, Event::RegionOutage],
     )
     .strong(Strong::Steady),
     bug(
@@ -158,8 +158,7 @@ impl Bug {
             let needs_sleep = self.is_bounded || self.planted == Planted::EarlySleepingTimestamp;
             let sleeps = plan.idle_before_sleep.is_some() || !needs_sleep;
             let split_table = plan.enables(Event::PartitionSplit).then_some(plan.split_table);
-            let needs_lag =
-                matches!(self.planted, Planted::EarlyIndexHandover | Planted::StrongSharedCursors);
+            let needs_lag = self.planted == Planted::EarlyIndexHandover;
             let strong = plan
                 .strong
                 .map(|it| if it.changes_mode { Strong::Changing } else { Strong::Steady });
