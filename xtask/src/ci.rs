@@ -12,10 +12,9 @@ use std::process::{Child, Command, Stdio};
 /// The number of concurrent tests. It exceeds the cores because most tests wait for timers.
 const THREADS: &str = "8";
 
-/// Seeds of the cluster simulation that have found a bug, half of them with nine nodes: about two minutes on two cores.
+/// Seeds of the cluster simulation that have found a bug, two of them with nine nodes: about two minutes on two cores.
 /// The soak runs the others; `docs/internals/simulation.md` lists them all.
-const CLUSTER_SEEDS: [&str; 3] =
-    ["--cluster", "--list", "1,11,13,32,62,1046,2027,30802,31221,50022"];
+const CLUSTER_SEEDS: [&str; 3] = ["--cluster", "--list", "1,11,13,62,1046,2027,31221"];
 
 /// The options of `ci`.
 #[derive(clap::Args)]
