@@ -94,12 +94,9 @@ pub const BUGS: &[Bug] = &[
     bug("strong-voters-replaced", Planted::StrongVotersReplaced, &[]).strong(Strong::Steady),
     bug("strong-ended-without-proof", Planted::StrongEndedWithoutProof, &[])
         .strong(Strong::Changing),
-    bug(
-        "strong-shared-cursors",
-        Planted::StrongSharedCursors,
-        &[Event::Restore, Event::RegionOutage],
-    )
-    .strong(Strong::Steady),
+    bug("strong-shared-cursors", Planted::StrongSharedCursors, &[])
+        .strong(Strong::Changing)
+        .violating("archive-cursors"),
     bug(
         "strong-regional-rollback-check",
         Planted::StrongRegionalRollbackCheck,

@@ -1,5 +1,6 @@
 //! Properties of the cluster as a whole. Those of one workload or action are checked beside it.
 
+pub mod archive_cursors;
 pub mod cleanup;
 pub mod contents;
 pub mod health;

@@ -2,6 +2,7 @@
 //! region statuses. It checks the property `one-leader`: no term of a group has two leaders.
 
 use crate::cluster::plan::{REGIONS, Site};
+use crate::cluster::properties::archive_cursors::ArchiveCursors;
 use crate::cluster::properties::{rpo_limit, strong};
 use crate::cluster::record::event::Event;
 use crate::cluster::world::World;
@@ -29,6 +30,7 @@ struct Monitor {
 
 pub async fn run(world: Arc<World>) {
     let (mut monitor, mut majorities) = (Monitor::default(), strong::Majorities::default());
+    let mut archive_cursors = ArchiveCursors::default();
     loop {
         rt::sleep(INTERVAL).await;
         for host in world.hosts() {
@@ -39,6 +41,7 @@ pub async fn run(world: Arc<World>) {
         }
         rpo_limit::check(&world);
         majorities.check(&world);
+        archive_cursors.check(&world);
         let lost =
             (0..REGIONS.len()).filter(|region| world.status(*region) == Some(RegionStatus::Lost));
         world.ever_lost.lock().expect("no holder panics").extend(lost);
