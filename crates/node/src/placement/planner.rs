@@ -325,7 +325,12 @@ pub(crate) async fn carry_out(node: &Node, step: Step, leaders: &BTreeMap<GroupI
         Step::RemoveLearner { group, node } => (group, GroupChange::RemoveLearner(node.0)),
         Step::TransferLeader { group, from: _, to } => (group, GroupChange::Transfer(to.0)),
     };
-    change_group(node, group, change, leaders).await;
+    let may_promote =
+        matches!((group, &change), (GroupId::Partition(_), GroupChange::ChangeVoters(..)));
+    if !change_group(node, group, change, leaders).await && may_promote {
+        // A failed promotion can have advanced the record's epoch, which would start the next pass without a backoff.
+        rt::sleep(STEP_INTERVAL).await;
+    }
 }
 
 async fn propose(node: &Node, command: &RegionCommand, leaders: &BTreeMap<GroupId, NodeId>) {

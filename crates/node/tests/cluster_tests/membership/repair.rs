@@ -170,7 +170,9 @@ async fn a_withdrawn_learner_cannot_be_promoted() {
     })
     .await;
     assert!(leader.commit_voters(promotion).await.is_err());
+    let started = std::time::Instant::now();
     run(1, Step::ChangeVoters { group, voters: all, retain: false }).await;
+    assert!(started.elapsed().as_millis() >= 200, "a failed promotion has no backoff");
     assert_eq!(BTreeSet::from_iter(status().await.voters), voters);
     region.stop().await;
 }
