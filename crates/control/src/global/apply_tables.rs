@@ -107,7 +107,9 @@ impl GlobalState {
         if !record.status.is_active() {
             return Err(Refusal::IllegalMove { from: record.status.clone() });
         }
-        let table = self.tables.get_mut(name).ok_or(Refusal::TableNotFound)?;
+        let is_understood = self.feature_level().allows(Feature::DeletedReplicaRemoval);
+        let table = self.tables.get_mut(name).filter(|it| !(is_understood && it.is_deleting()));
+        let table = table.ok_or(Refusal::TableNotFound)?;
         if let Some(replica) = table.replicas.get(region) {
             return Err(Refusal::ReplicaInUse { status: replica.status });
         }
@@ -193,7 +195,13 @@ impl GlobalState {
             table.former_replicas.insert(region.to_owned());
         }
         table.definition.drop_replica(region);
-        if table.replicas.len() > 1 {
+        let is_discarding = if status == ReplicaStatus::Active {
+            table.discard_replicas_without_source()
+        } else {
+            is_understood && table.is_deleting()
+        };
+        // Without the record, the last replica would stay as a regional table.
+        if table.replicas.len() > 1 || is_discarding {
             return Ok(table.changed());
         }
         self.tables.remove(name);
@@ -236,6 +244,26 @@ impl GlobalState {
 }
 
 impl GlobalTable {
+    fn has_replica(&self, status: ReplicaStatus) -> bool {
+        self.replicas.values().any(|replica| replica.status == status)
+    }
+
+    /// Whether it has replicas, all of which are being deleted.
+    pub(crate) fn is_deleting(&self) -> bool {
+        !self.replicas.is_empty()
+            && self.replicas.values().all(|replica| replica.status == ReplicaStatus::Deleting)
+    }
+
+    /// Deletes the replicas that were added concurrently with the deletion of the last Active one, and can therefore
+    /// never be backfilled. Returns whether there are any.
+    fn discard_replicas_without_source(&mut self) -> bool {
+        if self.has_replica(ReplicaStatus::Active) || !self.has_replica(ReplicaStatus::Creating) {
+            return false;
+        }
+        self.replicas.values_mut().for_each(|replica| replica.status = ReplicaStatus::Deleting);
+        true
+    }
+
     pub(super) fn changed(&mut self) -> Done {
         self.version += 1;
         Done::Version(self.version)

@@ -209,7 +209,37 @@ fn a_replica_that_was_added_while_its_source_was_deleted_does_not_wait_for_it() 
     pair.region.done(region::Command::TableGone { table });
     pair.global.done(global::Command::AddReplica { name, region: REGIONS[0].to_owned(), at_ms: 3 });
     assert_eq!(pair.run(), 1);
-    assert!(!pair.global.state.tables().contains_key("alone"));
+    assert!(!pair.global.state.tables()["alone"].replicas.contains_key(HERE));
+}
+
+#[test]
+fn a_replica_whose_source_was_deleted_before_the_backfill_is_deleted() {
+    let add_third = || global::Command::AddReplica {
+        name: "orders".to_owned(),
+        region: REGIONS[2].to_owned(),
+        at_ms: 2,
+    };
+    for has_third in [false, true] {
+        let mut pair = Pair::new();
+        finalize(&mut pair);
+        pair.add();
+        pair.run();
+        pair.activate();
+        if has_third {
+            pair.global.done(add_third());
+        }
+        pair.global.done(pair.global.state.removal_of("orders", REGIONS[0]));
+        if has_third {
+            pair.global.done(pair.global.state.removal_of("orders", REGIONS[2]));
+        }
+        assert_eq!(pair.status(), Some(ReplicaStatus::Deleting));
+        assert_eq!(pair.global.refused(add_third()), global::Refusal::TableNotFound);
+
+        pair.run();
+        pair.region.done(region::Command::TableGone { table: ORDERS });
+        pair.run();
+        assert!(!pair.global.state.tables().contains_key("orders"));
+    }
 }
 
 #[test]

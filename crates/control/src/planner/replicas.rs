@@ -139,7 +139,8 @@ impl Here<'_> {
             (ReplicaStatus::Active, None, _) | (ReplicaStatus::CreationFailed, _, _) => None,
             (ReplicaStatus::Deleting, None, _) => Some(self.removed()),
             (ReplicaStatus::Deleting, Some(local), _) => {
-                let is_drained = ripe.drained.contains(&local.id);
+                // If no replica stays, there is no region to hand over to.
+                let is_drained = ripe.drained.contains(&local.id) || self.table.is_deleting();
                 self.show(local).or_else(|| is_drained.then(|| self.delete(local)).flatten())
             }
         }
