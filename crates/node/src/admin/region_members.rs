@@ -14,7 +14,7 @@ use futures_util::future::join_all;
 use meridian_api::admin::AdminError;
 use meridian_api::backend::ReplicaChange;
 use meridian_base::{LogIndex, NodeId};
-use meridian_control::global::{Command, Refusal, RegionRecord, RegionStatus};
+use meridian_control::global::{Command, GlobalTable, Refusal, RegionRecord, RegionStatus};
 use meridian_control::table::ReplicaStatus;
 use meridian_raft::rt;
 use meridian_replica::errors::{refused, unavailable};
@@ -264,8 +264,13 @@ impl Node {
         let had: Vec<&str> = global.tables_of(region).map(|(name, _, _)| name.as_str()).collect();
         tracing::info!(region, tables = had.join(","), "a lost region is being given up");
         let (mut tables, mut gone) = (Vec::new(), Vec::new());
-        for (name, _, _) in global.tables_of(region) {
+        for (name, table, _) in global.tables_of(region) {
             let at_ms = self.options.clock.now_ms();
+            // They hold all that is left of the table, and would be discarded once the rebuilt region reports it missing.
+            for region in backfilling_only_from(table, region) {
+                let keep = Command::ReplicaActive { name: name.clone(), region, at_ms };
+                refused(self.control.global(&keep).await)?;
+            }
             let (name, region) = (name.clone(), region.to_owned());
             let leave =
                 Command::RemoveReplica { name: name.clone(), region: region.clone(), at_ms };
@@ -278,7 +283,9 @@ impl Node {
                 Ok(Err(Refusal::TableNotFound | Refusal::ReplicaNotFound)) => continue,
                 done => refused(done)?,
             };
-            refused(self.control.global(&global.removal_of(&name, &region)).await)?;
+            // The command identifies the replica by the time of its status, which has just changed.
+            let removal = self.control.global_state().removal_of(&name, &region);
+            refused(self.control.global(&removal).await)?;
             tables.push(name);
         }
         let nodes: Vec<u64> = global.nodes_of(region).map(|(id, _)| id.0).collect();
@@ -295,4 +302,15 @@ impl Node {
             "gone": gone,
         }))
     }
+}
+
+/// The regions whose replicas are Creating and have no source but `lost`.
+fn backfilling_only_from(table: &GlobalTable, lost: &str) -> Vec<String> {
+    let others = |status: ReplicaStatus| {
+        table.replicas.iter().filter(move |(name, it)| *name != lost && it.status == status)
+    };
+    if others(ReplicaStatus::Active).next().is_some() {
+        return Vec::new();
+    }
+    others(ReplicaStatus::Creating).map(|(name, _)| name.clone()).collect()
 }

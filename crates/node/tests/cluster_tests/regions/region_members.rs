@@ -1,10 +1,12 @@
 //! Regions that are rebuilt after their disks were lost, and regions that are new.
 
-use crate::cluster_tests::harness::testing::{Cluster, change, delete, eventually, options, put};
+use crate::cluster_tests::harness::testing::{
+    Cluster, answered, change, delete, eventually, options, put,
+};
 use crate::node::Node;
 use meridian_api::admin::{AdminBackend, AdminCall, AdminError};
 use meridian_api::backend::Backend;
-use meridian_control::global::RegionStatus;
+use meridian_control::global::{Command, RegionStatus};
 use meridian_replica::messages::regions::{RegionsAnswer, RegionsRequest};
 use serde_json::Value;
 use std::sync::Arc;
@@ -197,5 +199,56 @@ async fn a_node_without_a_catalog_does_not_deny_a_table() {
     let answer = empty.replication.answer_regions(RegionsRequest::Table { name: "t".into() }).await;
     assert!(matches!(answer, Ok(RegionsAnswer::NotHere)));
     cluster.nodes.push(empty);
+    cluster.stop().await;
+}
+
+/// Marks region 1 Lost and removes it. Only a call that found no quorum is repeated.
+async fn remove_first_region(survivor: &Node) {
+    let fail = AdminCall::RegionFail {
+        region: "region-1".to_owned(),
+        override_epoch: None,
+        without_majority: false,
+        force: true,
+    };
+    call_with_retries(survivor, fail).await;
+    let remove = async || match survivor.region_remove("region-1", true).await {
+        Err(AdminError::Unavailable(why)) => Err(why),
+        result => Ok(result),
+    };
+    answered(remove).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn one_call_removes_a_region_with_its_replicas() {
+    let cluster = Cluster::global_table(3).await;
+    let survivor = cluster.node(2);
+    remove_first_region(survivor).await;
+    assert_eq!(survivor.control.global_state().tables()["t"].status_in("region-1"), None);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_incomplete_replica_becomes_regional_when_its_only_source_is_removed() {
+    let cluster = Cluster::start(3).await;
+    cluster.make_table().await;
+    let (survivor, table) = (cluster.node(2), cluster.node(1).table("t").unwrap());
+    // Otherwise the replica would activate itself as soon as its source is Lost.
+    cluster.node(3).options.switch.set(true);
+    let share = Command::CreateGlobalTable {
+        name: "t".to_owned(),
+        table: table.id,
+        definition: table.definition.clone(),
+        region: "region-1".to_owned(),
+        at_ms: 1,
+    };
+    let add = Command::AddReplica { name: "t".to_owned(), region: "region-3".to_owned(), at_ms: 2 };
+    for command in [share, add] {
+        let _ = answered(async || survivor.control.global(&command).await).await;
+    }
+    let record = || survivor.control.global_state().tables().get("t").map(|it| it.replicas.len());
+    eventually("the replica is recorded", async || record() == Some(2)).await;
+
+    remove_first_region(survivor).await;
+    assert_eq!(record(), None, "the rebuilt region would report the table as deleted");
     cluster.stop().await;
 }
