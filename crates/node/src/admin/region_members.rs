@@ -192,6 +192,9 @@ impl Node {
         region: &str,
         tables: Option<Vec<String>>,
     ) -> Result<Value, AdminError> {
+        // A stale state still shows the replicas that a region had before its rebuild, and a stale catalog lacks tables.
+        let is_current =
+            self.replication.confirm_global().await && self.region_as_of_now().await.is_some();
         record(&self.control.global_state(), region)?;
         if region == self.options.region {
             return Err(AdminError::Invalid(format!("{region} is filled by other regions")));
@@ -201,6 +204,11 @@ impl Node {
         let is_wanted = |name: &String| tables.as_ref().is_none_or(|tables| tables.contains(name));
         let mut shown = Vec::new();
         for name in own.filter(is_wanted) {
+            if !is_current {
+                let problem = format!("node {} cannot reach a quorum", self.id());
+                shown.push(json!({"name": name, "replica": null, "problem": problem}));
+                continue;
+            }
             let replica = || {
                 let global = self.control.global_state();
                 global.tables().get(&name)?.status_in(region)

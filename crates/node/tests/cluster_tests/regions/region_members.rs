@@ -252,3 +252,18 @@ async fn an_incomplete_replica_becomes_regional_when_its_only_source_is_removed(
     assert_eq!(record(), None, "the rebuilt region would report the table as deleted");
     cluster.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_region_is_not_reported_as_filled_on_an_unconfirmed_state() {
+    let cluster = Cluster::global_table(3).await;
+    let node = cluster.node(2);
+    filled(node, "region-1").await;
+    node.options.switch.set(true);
+    eventually("it cannot be confirmed", async || !node.replication.confirm_global().await).await;
+    let response = node.region_fill("region-1", None).await.unwrap();
+    let table = &response["tables"][0];
+    assert!(table["replica"].is_null() && table["problem"].is_string(), "{response}");
+    node.options.switch.set(false);
+    filled(node, "region-1").await;
+    cluster.stop().await;
+}
