@@ -36,8 +36,12 @@ def stored(endpoint, table, identity):
     return insist(endpoint, "GetItem", request).get("Item")
 
 
-@pytest.mark.ci
-def test_create_a_table_add_a_replica_and_edit_an_item(program, folder, page):
+# The browser needs a minute to lay out an item near the size limit.
+@pytest.mark.parametrize(
+    "length",
+    [pytest.param(10_000, marks=pytest.mark.ci), pytest.param(380_000, marks=pytest.mark.soak(minutes=2))],
+)
+def test_create_a_table_add_a_replica_and_edit_an_item(program, folder, page, length):
     with playground(program, folder, regions=2) as cluster:
         page.goto(cluster.url)
         expect(page.locator("#health")).to_contain_text("Healthy")
@@ -61,7 +65,7 @@ def test_create_a_table_add_a_replica_and_edit_an_item(program, folder, page):
             MARKUP: {"M": {"lines": {"S": "\r\n\t\0\u0085\u2028 \\"}}},
             "number": {"N": "-1234567890123456789012345678901234567.8"},
             "binary": {"B": base64.b64encode(bytes(range(256))).decode()},
-            "large": {"S": (MARKUP * 5000)[:380_000]},
+            "large": {"S": (MARKUP * 5000)[:length]},
         }
         click(page, "Browse items")
         click(page, "New item")

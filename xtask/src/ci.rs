@@ -144,7 +144,7 @@ fn tests(unlocked: impl FnOnce() -> Result<()>) -> Result<bool> {
 fn transcripts() -> Result<bool> {
     // `cargo xtask golden` would wait for the lints to release the build directory.
     let golden = build::program("golden")?;
-    succeeds(script("tests/golden/run.sh")?.arg("region").env("GOLDEN", golden))
+    succeeds(script("tests/golden/run.sh")?.env("GOLDEN", golden))
 }
 
 /// A script of the repository, with the binary as its first argument.
