@@ -12,7 +12,7 @@
 //! - A replica that does not answer is a difference, not an exception.
 //! - Two regions are compared only where the table says that it is replicated.
 //!
-//! Tested in `verify/dump.rs` and `verify/replicas.rs`, and as a whole by `rehearsal.rs`.
+//! Tested below, in `verify/dump.rs` and `verify/replicas.rs`, and as a whole by `rehearsal.rs`.
 
 mod dump;
 mod indexes;
@@ -39,6 +39,8 @@ use crate::cluster::client::{Client, Outcome};
 const NAMED_MAX: usize = 20;
 /// How long differences may persist before they count.
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a comparison is retried while it fails with a different error each time, as it does while partitions split.
+const CHANGING_ERROR_TIMEOUT: Duration = Duration::from_secs(120);
 /// Interval between comparisons.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Timeout for a response about a table.
@@ -148,11 +150,18 @@ async fn compare_until_converged(
     table: &str,
     scope: Scope,
 ) -> anyhow::Result<Comparison> {
-    let deadline = Instant::now() + CONVERGENCE_TIMEOUT;
+    repeat(|| compare_once(cluster, table, scope)).await
+}
+
+async fn repeat<F: Future<Output = anyhow::Result<Comparison>>>(
+    mut compare: impl FnMut() -> F,
+) -> anyhow::Result<Comparison> {
+    let began = Instant::now();
     let mut before: Option<Vec<String>> = None;
+    let mut errors: BTreeSet<String> = BTreeSet::new();
     loop {
-        let compared = compare_once(cluster, table, scope).await;
-        let is_late = Instant::now() >= deadline;
+        let compared = compare().await;
+        let is_late = began.elapsed() >= CONVERGENCE_TIMEOUT;
         match compared {
             Ok(mut comparison) => {
                 let is_first = before.is_none();
@@ -164,8 +173,12 @@ async fn compare_until_converged(
                 }
                 before = Some(comparison.differences);
             }
-            Err(error) if is_late => return Err(error),
-            Err(_) => {}
+            Err(error) => {
+                let is_repeated = !errors.insert(format!("{error:#}"));
+                if is_late && is_repeated || began.elapsed() >= CHANGING_ERROR_TIMEOUT {
+                    return Err(error);
+                }
+            }
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
@@ -284,5 +297,22 @@ mod tests {
         assert_eq!(persisting(&before, now), Vec::<String>::new());
         let now = text(&["key a: one has version 5", "key b: one has version 6"]);
         assert_eq!(persisting(&before, now), text(&["key a: one has version 5"]));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_slow_comparison_is_retried_while_its_error_changes() {
+        let cases = [(vec![1, 2, 3], true), (vec![1, 1], false), (Vec::from_iter(0..100), false)];
+        for (missing, succeeds) in cases {
+            let mut partitions = missing.iter();
+            let compare = || {
+                let partition = partitions.next();
+                async move {
+                    tokio::time::sleep(CONVERGENCE_TIMEOUT).await;
+                    anyhow::ensure!(partition.is_none(), "there is no partition {partition:?}");
+                    Ok(Comparison::default())
+                }
+            };
+            assert_eq!(repeat(compare).await.is_ok(), succeeds, "{missing:?}");
+        }
     }
 }
