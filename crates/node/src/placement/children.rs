@@ -4,36 +4,67 @@
 //! Tested by `cluster_tests/splits`.
 
 use crate::node::Node;
+use crate::placement::ownership::SealFlush;
 use crate::placement::partitions::{Begins, Moving, open};
 use crate::placement::{assigned, ownership};
+use crate::splits::next_finished;
 use crate::startup::freshness::Freshness;
+use futures_util::FutureExt as _;
 use futures_util::future::join_all;
 use meridian_base::{GroupId, PartitionId};
 use meridian_control::region::Stage;
 use meridian_raft::rt;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 /// Retry interval while a pending child of this node is not open.
-const RETRY: Duration = Duration::from_millis(250);
+const RETRY: Duration = Duration::from_millis(50);
 
-/// Runs until the node stops.
+/// Runs until the node stops. Splits proceed concurrently, so that none waits for the disk writes of another.
 pub async fn open_pending(node: Arc<Node>) {
+    let mut catalogs = node.control.watch_catalog();
+    catalogs.mark_changed();
+    let (mut jobs, mut running) = (Vec::new(), BTreeSet::new());
+    loop {
+        tokio::select! {
+            biased;
+            children = next_finished(&mut jobs) => {
+                running.remove(&children);
+            }
+            changed = node.until_stopped(catalogs.changed()) => {
+                let Some(Ok(())) = changed else { break };
+                let catalog = Arc::clone(&catalogs.borrow_and_update());
+                let splits = catalog.state().tables().values().flat_map(|table| table.splits.values());
+                for children in splits.filter(|it| it.sealed.is_none()).map(|it| it.children) {
+                    if running.insert(children) {
+                        jobs.push(open_both(&node, children).map(move |()| children).boxed());
+                    }
+                }
+            }
+        }
+    }
+    // Opening a replica is not cancellation-safe.
+    join_all(jobs).await;
+}
+
+/// Returns when nothing is left to do for either child, or when the node stops.
+async fn open_both(node: &Arc<Node>, children: [PartitionId; 2]) {
     let (mut catalogs, mut seals) = (node.control.watch_catalog(), node.hosting.seals.subscribe());
     loop {
+        catalogs.mark_unchanged();
         seals.mark_unchanged();
-        let catalog = Arc::clone(&catalogs.borrow_and_update());
-        let splits = catalog.state().tables().values().flat_map(|table| table.splits.values());
-        let pending =
-            splits.filter(|split| split.sealed.is_none()).flat_map(|split| split.children);
-        let opened = join_all(pending.map(|id| open_child(&node, id))).await;
-        let is_complete = opened.into_iter().all(|is_done| is_done);
+        let flush = SealFlush::default();
+        let opened = join_all(children.map(|id| open_child(node, id, flush.clone()))).await;
+        if opened.into_iter().all(|is_done| is_done) {
+            return;
+        }
         let is_running = async {
             tokio::select! {
                 biased;
                 changed = catalogs.changed() => changed.is_ok(),
-                _ = seals.changed(), if !is_complete => true,
-                () = rt::sleep(RETRY), if !is_complete => true,
+                _ = seals.changed() => true,
+                () = rt::sleep(RETRY) => true,
             }
         };
         let Some(true) = node.until_stopped(is_running).await else { return };
@@ -41,7 +72,7 @@ pub async fn open_pending(node: Arc<Node>) {
 }
 
 /// Returns true if nothing is left to do for the child on this node.
-async fn open_child(node: &Arc<Node>, id: PartitionId) -> bool {
+async fn open_child(node: &Arc<Node>, id: PartitionId, flush: SealFlush) -> bool {
     // Read before the catalog, which is then at least as new.
     let may_create = node.region_freshness.get() == Freshness::Confirmed
         || node.log.knows(GroupId::Partition(id).to_u64());
@@ -62,7 +93,7 @@ async fn open_child(node: &Arc<Node>, id: PartitionId) -> bool {
         return true;
     }
     node.table_keys.follow(node);
-    if let Err(why) = open(moving, record, table, Begins::Open).await {
+    if let Err(why) = open(moving, record, table, Begins::Child(flush)).await {
         tracing::warn!(table = table.name, partition = id.0, %why, "a replica cannot be opened yet");
         return false;
     }

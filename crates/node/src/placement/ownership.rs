@@ -14,7 +14,7 @@ use meridian_partition::{PartitionError, PartitionReplica, PartitionSpec, owners
 use meridian_raft::rt;
 use meridian_replica::partitions::partition_machine::Access;
 use meridian_storage::Engine;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 /// Whether no ancestor of a partition owns its items on this node.
 pub fn may_open(node: &Node, state: &RegionState, record: &PartitionRecord) -> bool {
@@ -52,19 +52,36 @@ fn has_disowned(node: &Node, id: PartitionId) -> bool {
     }
 }
 
+/// The engine flush that makes a seal durable. Both children share it, because one batch creates them.
+#[derive(Clone, Default)]
+pub struct SealFlush(Arc<Mutex<bool>>);
+
+impl SealFlush {
+    /// The caller must have seen the seal's batch in the engine.
+    fn run_once(&self, engine: &dyn Engine) -> Result<(), PartitionError> {
+        let mut is_done = self.0.lock().expect("no holder panics");
+        if !*is_done {
+            engine.persist()?;
+            *is_done = true;
+        }
+        Ok(())
+    }
+}
+
 /// Opens the engine's copy of a replica. It may block.
 pub fn open(
     engine: Arc<dyn Engine>,
     spec: PartitionSpec,
     has_log: bool,
     stage: Stage,
+    flush: &SealFlush,
 ) -> Result<PartitionReplica, PartitionError> {
     if !has_log
         && ownership::is_newborn(engine.as_ref(), &spec)?
         && !rt::is_planted(rt::Planted::NewbornDeleted)
     {
         // Its log begins after the seal, so it cannot restore the parent's writes after a crash.
-        engine.persist()?;
+        flush.run_once(engine.as_ref())?;
     } else if !has_log {
         // What the engine holds was left by a replica whose log was dropped.
         PartitionReplica::for_install(Arc::clone(&engine), spec.clone()).destroy()?;
@@ -96,11 +113,23 @@ mod tests {
         let birth = Birth { parent: PartitionId(16), position: Position(1), commit_ms: 1 };
         let marks = Marks { birth: Some(birth), ..Marks::default() };
         let (engine, mut seal) = (Arc::new(MemoryEngine::new()), Batch::new());
-        seal.put(layout::marks_key(spec.partition), marks.encode());
-        seal.put(layout::header_key(spec.partition), Header::default().encode());
+        let sibling = PartitionSpec { partition: PartitionId(21), ..spec.clone() };
+        for child in [spec.partition, sibling.partition] {
+            seal.put(layout::marks_key(child), marks.encode());
+            seal.put(layout::header_key(child), Header::default().encode());
+        }
         engine.write(seal).unwrap();
 
-        open(Arc::<MemoryEngine>::clone(&engine), spec.clone(), false, Stage::Pending).unwrap();
-        assert_eq!(Marks::load(&engine.crash(), &spec).unwrap(), marks);
+        let (flush, later) = (SealFlush::default(), layout::header_key(PartitionId(30)));
+        for child in [spec, sibling] {
+            open(Arc::<MemoryEngine>::clone(&engine), child.clone(), false, Stage::Pending, &flush)
+                .unwrap();
+            let durable = engine.crash();
+            assert_eq!(Marks::load(&durable, &child).unwrap(), marks);
+            assert!(durable.get(&later).unwrap().is_none(), "the sibling flushed again");
+            let mut unrelated = Batch::new();
+            unrelated.put(later.clone(), Header::default().encode());
+            engine.write(unrelated).unwrap();
+        }
     }
 }

@@ -218,9 +218,10 @@ async fn close_if_mode_changed(
 }
 
 /// How a replica begins.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Begins {
     Open,
+    /// Open, together with the other child of its split.
+    Child(ownership::SealFlush),
     /// Asleep, if nothing is left to do for it.
     Asleep,
 }
@@ -237,10 +238,15 @@ pub async fn open(
     let engine = Arc::clone(&node.engine);
     let (has_log, stage) = (node.log.knows(GroupId::Partition(record.id).to_u64()), record.stage);
     let opened = spec.clone();
-    let replica = rt::blocking(move || ownership::open(engine, opened, has_log, stage)).await;
+    let flush = match &begins {
+        Begins::Child(flush) => flush.clone(),
+        Begins::Open | Begins::Asleep => ownership::SealFlush::default(),
+    };
+    let replica =
+        rt::blocking(move || ownership::open(engine, opened, has_log, stage, &flush)).await;
     let replica = replica.map_err(|e| e.to_string())?;
     let group = GroupId::Partition(record.id);
-    if begins == Begins::Asleep && node.log.is_settled(group.to_u64()) {
+    if matches!(begins, Begins::Asleep) && node.log.is_settled(group.to_u64()) {
         let has_all =
             replica.applied().map(|at| at.index.0) >= node.log.recovered_purge(group.to_u64());
         let settings = TableSettings::of(table);

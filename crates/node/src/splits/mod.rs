@@ -99,7 +99,7 @@ pub async fn run(node: Arc<Node>) {
 
 /// Removes the first job that finishes. The jobs are polled in order: `FuturesUnordered` follows the order of wake-ups,
 /// which is random among the receivers of one watch channel, so a simulation would not replay.
-async fn next_finished<T>(jobs: &mut Vec<BoxFuture<'_, T>>) -> T {
+pub async fn next_finished<T>(jobs: &mut Vec<BoxFuture<'_, T>>) -> T {
     if jobs.is_empty() {
         return pending().await;
     }
