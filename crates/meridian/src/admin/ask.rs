@@ -275,29 +275,36 @@ impl Cluster {
         self.time
     }
 
-    /// Has something done by one node of each region but one; gives the answers. Regions of which no node answers
-    /// are passed over as long as another does.
+    /// Sends an idempotent change to every region except `but`, and returns one response per region: that of the first
+    /// node that reports no `problem`, if there is one. Also returns the unreachable regions, and fails if all are.
     pub(super) async fn change_everywhere(
         &self,
         path: &str,
         body: &Value,
         but: &str,
-    ) -> anyhow::Result<Vec<Value>> {
-        let (mut answers, mut failure) = (Vec::new(), None);
-        for (_, nodes) in self.regions.iter().filter(|(name, _)| name != but) {
-            match self.change_by(nodes.iter(), path, body, |_| false).await {
-                Ok(answer) => answers.push(answer),
-                Err(error)
-                    if matches!(error.downcast_ref(), Some(CallError::Unreachable { .. })) =>
-                {
-                    failure = Some(error);
+    ) -> anyhow::Result<(Vec<Value>, Vec<&str>)> {
+        let (mut answers, mut unreachable, mut failure) = (Vec::new(), Vec::new(), None);
+        for (region, nodes) in self.regions.iter().filter(|(name, _)| name != but) {
+            let mut best: Option<Value> = None;
+            for node in nodes {
+                match self.client(node, self.time).post(path, body).await {
+                    Ok(answer) => best = Some(answer),
+                    Err(error @ CallError::Unreachable { .. }) => failure = Some(error),
+                    Err(_) if best.is_some() => {}
+                    Err(error) => return Err(error.into()),
                 }
-                Err(error) => return Err(error),
+                if best.as_ref().is_some_and(|answer| answer["problem"].is_null()) {
+                    break;
+                }
+            }
+            match best {
+                Some(answer) => answers.push(answer),
+                None => unreachable.push(region.as_str()),
             }
         }
         match failure {
-            Some(error) if answers.is_empty() => Err(error),
-            _ => Ok(answers),
+            Some(error) if answers.is_empty() => Err(error.into()),
+            _ => Ok((answers, unreachable)),
         }
     }
 

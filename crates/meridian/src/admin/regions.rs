@@ -5,7 +5,7 @@ use super::ask::{Cluster, is_denied};
 use super::escaped;
 use anyhow::{Context, bail};
 use serde_json::{Map, Value, json};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 /// Interval between polls of a region's backfill progress.
@@ -134,42 +134,93 @@ async fn fill(
 ) -> anyhow::Result<Value> {
     let path = format!("/admin/region/{}/fill", escaped(region));
     let body = json!({ "tables": wanted });
-    let (began, mut told) = (Instant::now(), None);
+    let (began, mut told, mut warned) = (Instant::now(), None, BTreeSet::new());
     loop {
-        // By table, the best that any region says of it.
-        let mut tables: BTreeMap<String, Value> = BTreeMap::new();
-        for answer in cluster.change_everywhere(&path, &body, region).await? {
-            for table in answer["tables"].as_array().into_iter().flatten() {
-                let name = table["name"].as_str().unwrap_or_default().to_owned();
-                let is_better = tables.get(&name).is_none_or(|known| known["replica"].is_null());
-                if is_better {
-                    tables.insert(name, table.clone());
-                }
-            }
+        let (responses, unreachable) = cluster.change_everywhere(&path, &body, region).await?;
+        for other in unreachable.into_iter().filter(|other| warned.insert(*other)) {
+            eprintln!(
+                "warning: {other} is unreachable, so tables that exist only there are not copied"
+            );
         }
-        let missing = wanted.iter().flatten().find(|name| !tables.contains_key(*name));
-        if let Some(name) = missing {
-            bail!("no other region has a table {name}");
+        let progress = FillProgress::of(&responses, wanted.as_deref())?;
+        if progress.is_complete() {
+            return Ok(progress.tables.into_values().cloned().collect());
         }
-        let is_over =
-            |table: &&Value| table["replica"] == "Active" || table["replica"] == "CreationFailed";
-        let over = tables.values().filter(is_over).count();
-        if over == tables.len() {
-            return Ok(tables.into_values().collect());
-        }
-        if told.replace(over) != Some(over) {
-            eprintln!("{over} of {} tables are filled in {region}", tables.len());
+        let (finished, total) = (progress.finished(), progress.tables.len());
+        if told.replace(finished) != Some(finished) {
+            eprintln!("{finished} of {total} tables are filled in {region}");
         }
         if began.elapsed() >= cluster.time() {
-            let problem = tables.values().find_map(|table| table["problem"].as_str());
+            if let Some(why) = progress.incomplete_list {
+                bail!(
+                    "{region} has {finished} of {total} known tables, but the list may be incomplete because {why}. \
+                     Check `admin status` and run the command again, or name only reachable tables with --tables"
+                );
+            }
+            let problem = progress.tables.values().find_map(|table| table["problem"].as_str());
             bail!(
-                "{region} has {over} of {} tables so far{}: they go on being filled. The same command waits \
+                "{region} has {finished} of {total} tables so far{}: they go on being filled. The same command waits \
                  for them, with --tables {}",
-                tables.len(),
                 problem.map_or_else(String::new, |problem| format!(" ({problem})")),
                 wanted.as_ref().map_or_else(|| "all".to_owned(), |wanted| wanted.join(","))
             );
         }
         tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// The combined responses of all regions to a fill request.
+struct FillProgress<'a> {
+    /// For each table, the first report that shows a replica.
+    tables: BTreeMap<&'a str, &'a Value>,
+    /// Why a requested table may be missing from `tables`.
+    incomplete_list: Option<&'a str>,
+}
+
+impl<'a> FillProgress<'a> {
+    /// Fails if a requested table exists in none of the regions.
+    fn of(responses: &'a [Value], wanted: Option<&[String]>) -> anyhow::Result<Self> {
+        let mut tables: BTreeMap<&str, &Value> = BTreeMap::new();
+        for table in responses.iter().filter_map(|it| it["tables"].as_array()).flatten() {
+            let name = table["name"].as_str().unwrap_or_default();
+            if tables.get(name).is_none_or(|known| known["replica"].is_null()) {
+                tables.insert(name, table);
+            }
+        }
+        let missing = wanted.into_iter().flatten().find(|name| !tables.contains_key(name.as_str()));
+        let stale = responses.iter().find_map(|response| response["problem"].as_str());
+        if let (Some(name), None) = (missing, stale) {
+            bail!("no other region has a table {name}");
+        }
+        let incomplete_list = stale.filter(|_| wanted.is_none() || missing.is_some());
+        Ok(FillProgress { tables, incomplete_list })
+    }
+
+    fn finished(&self) -> usize {
+        let states = self.tables.values().map(|table| table["replica"].as_str());
+        states.filter(|state| matches!(state, Some("Active" | "CreationFailed"))).count()
+    }
+
+    fn is_complete(&self) -> bool {
+        self.incomplete_list.is_none() && self.finished() == self.tables.len()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stale_catalog_proves_neither_completion_nor_absence() {
+        let current = json!({"tables": [{"name": "a", "replica": "Active"}]});
+        let responses = [current, json!({"tables": [], "problem": "no quorum"})];
+        let is_complete = |responses: &[Value], tables| {
+            FillProgress::of(responses, wanted(tables).as_deref()).ok().map(|it| it.is_complete())
+        };
+        assert_eq!(is_complete(&responses, "all"), Some(false));
+        assert_eq!(is_complete(&responses, "a,b"), Some(false));
+        assert_eq!(is_complete(&responses, "a"), Some(true));
+        assert_eq!(is_complete(&responses[..1], "all"), Some(true));
+        assert_eq!(is_complete(&responses[..1], "a,b"), None);
     }
 }

@@ -195,7 +195,10 @@ impl Node {
         // A stale state still shows the replicas that a region had before its rebuild, and a stale catalog lacks tables.
         let is_current =
             self.replication.confirm_global().await && self.region_as_of_now().await.is_some();
-        record(&self.control.global_state(), region)?;
+        let stale = (!is_current).then(|| format!("node {} cannot reach a quorum", self.id()));
+        if is_current {
+            record(&self.control.global_state(), region)?;
+        }
         if region == self.options.region {
             return Err(AdminError::Invalid(format!("{region} is filled by other regions")));
         }
@@ -204,8 +207,7 @@ impl Node {
         let is_wanted = |name: &String| tables.as_ref().is_none_or(|tables| tables.contains(name));
         let mut shown = Vec::new();
         for name in own.filter(is_wanted) {
-            if !is_current {
-                let problem = format!("node {} cannot reach a quorum", self.id());
+            if let Some(problem) = &stale {
                 shown.push(json!({"name": name, "replica": null, "problem": problem}));
                 continue;
             }
@@ -227,7 +229,7 @@ impl Node {
             });
             shown.push(json!({"name": name, "replica": state, "problem": problem}));
         }
-        Ok(json!({"region": region, "tables": shown}))
+        Ok(json!({"region": region, "tables": shown, "problem": stale}))
     }
 
     /// Gives a lost region up: its replicas and its nodes are forgotten.

@@ -7,12 +7,18 @@ use meridian_base::{NodeId, TableId, Version};
 use meridian_control::global::{GlobalState, NodeRecord, RegionStatus};
 use meridian_geo::ReceivedTimestamps;
 use meridian_partition::ConflictRecord;
+use meridian_raft::rt;
 use meridian_replica::errors::unavailable;
 use meridian_replica::messages::regions::Findings;
 use meridian_replication::failover::evacuate::record;
 use meridian_replication::watch::{holders, lag_ms};
 use serde_json::{Value, json};
 use std::hash::{DefaultHasher, Hash, Hasher};
+use std::time::Duration;
+
+/// How long a command waits for the global group to elect a leader.
+const QUORUM_TIMEOUT: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 impl Node {
     /// The regions of the cluster and their states.
@@ -143,11 +149,26 @@ impl Node {
         override_epoch: Option<u64>,
         force: bool,
     ) -> Result<Value, AdminError> {
-        self.replication.confirm_global().await;
-        let known = record(&self.control.global_state(), region)?.clone();
-        if known.status == RegionStatus::Lost {
-            return Ok(json!({"region": region, "state": "Lost", "epoch": known.epoch}));
-        }
+        let deadline = rt::now() + QUORUM_TIMEOUT;
+        let known = loop {
+            let is_confirmed = self.replication.confirm_global().await;
+            let known = record(&self.control.global_state(), region)?.clone();
+            if known.status != RegionStatus::Lost {
+                break known;
+            }
+            // A stale state may predate the region's failback.
+            if is_confirmed {
+                return Ok(json!({"region": region, "state": "Lost", "epoch": known.epoch}));
+            }
+            if rt::now() >= deadline {
+                return Err(unavailable(format!(
+                    "node {} last saw {region} as Lost, but cannot reach a quorum of the global group to confirm \
+                     it: ask another node with --endpoint, or pass --without-majority if the majority is permanently lost",
+                    self.id()
+                )));
+            }
+            rt::sleep(POLL_INTERVAL).await;
+        };
         if !force && self.region_answers(region) {
             return Err(AdminError::Refused(format!(
                 "{region} answers: if it takes writes, leave it without a lost one by `region evacuate \

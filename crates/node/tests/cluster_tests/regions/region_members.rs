@@ -204,13 +204,7 @@ async fn a_node_without_a_catalog_does_not_deny_a_table() {
 
 /// Marks region 1 Lost and removes it. Only a call that found no quorum is repeated.
 async fn remove_first_region(survivor: &Node) {
-    let fail = AdminCall::RegionFail {
-        region: "region-1".to_owned(),
-        override_epoch: None,
-        without_majority: false,
-        force: true,
-    };
-    call_with_retries(survivor, fail).await;
+    answered(async || survivor.region_fail("region-1", None, true).await).await;
     let remove = async || match survivor.region_remove("region-1", true).await {
         Err(AdminError::Unavailable(why)) => Err(why),
         result => Ok(result),
@@ -263,7 +257,24 @@ async fn a_region_is_not_reported_as_filled_on_an_unconfirmed_state() {
     let response = node.region_fill("region-1", None).await.unwrap();
     let table = &response["tables"][0];
     assert!(table["replica"].is_null() && table["problem"].is_string(), "{response}");
+    let response = node.region_fill("new-region", Some(vec!["newer".into()])).await.unwrap();
+    assert!(response["problem"].is_string(), "the list may be incomplete: {response}");
     node.options.switch.set(false);
     filled(node, "region-1").await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_region_is_not_reported_as_lost_on_an_unconfirmed_state() {
+    let cluster = Cluster::start(3).await;
+    let node = cluster.node(2);
+    let fail = async || node.region_fail("region-1", None, true).await;
+    answered(fail).await;
+    node.options.switch.set(true);
+    eventually("it cannot be confirmed", async || !node.replication.confirm_global().await).await;
+    let response = fail().await;
+    assert!(matches!(response, Err(AdminError::Unavailable(_))), "{response:?}");
+    node.options.switch.set(false);
+    assert_eq!(answered(fail).await["state"], "Lost");
     cluster.stop().await;
 }
