@@ -182,7 +182,10 @@ impl Repair<'_, '_> {
 
     /// Brings a learner that the record names one step further.
     fn advance(&mut self, partition: &Partition<'_>, learner: Learner) -> Option<Step> {
-        if !self.view.is_fit(learner.node) || self.is_stalled(partition, learner.node) {
+        if !self.view.is_fit(learner.node)
+            || self.is_stalled(partition, learner.node)
+            || self.is_obsolete(partition, learner)
+        {
             let mut learners = partition.record.replicas.learners.clone();
             learners.retain(|other| other.node != learner.node);
             return Some(partition.record_replicas(&partition.voters, learners));
@@ -202,6 +205,17 @@ impl Repair<'_, '_> {
             voters.remove(leaving);
         });
         self.change_voters(partition, voters)
+    }
+
+    /// Whether a strong partition no longer needs a learner, whose promotion might then be blocked forever.
+    fn is_obsolete(&self, partition: &Partition<'_>, learner: Learner) -> bool {
+        let Some(span) = &partition.observed.span else { return false };
+        match learner.replaces {
+            // The node has recovered and leads, and has no reason to transfer the leadership.
+            Some(node) => node == partition.observed.leader && self.view.is_fit(node),
+            // Other regions have shrunk, so another voter could give this one the majority.
+            None => partition.voters.len() >= span.voters_wanted,
+        }
     }
 
     fn is_stalled(&self, partition: &Partition<'_>, node: NodeId) -> bool {

@@ -211,3 +211,44 @@ fn a_region_with_too_many_voters_gives_up_a_silent_one_first() {
     let [Step::ChangeVoters { voters, .. }] = steps.as_slice() else { panic!("{steps:?}") };
     assert_eq!(*voters, BTreeSet::from([2, 3].map(NodeId)));
 }
+
+#[test]
+fn a_learner_that_a_strong_partition_no_longer_needs_is_withdrawn() {
+    let (voter, node, foreign) = (NodeId(1), NodeId(2), NodeId(8));
+    let cases = [
+        (Some(voter), voter, 1, true),
+        (Some(voter), foreign, 1, false),
+        (None, foreign, 1, true),
+        (None, foreign, 2, false),
+    ];
+    for (replaces, leader, voters_wanted, is_withdrawn) in cases {
+        let mut model = model::Model::with_nodes(3);
+        model.create("t", 1).unwrap();
+        model.converge();
+        let record = model.view().partitions().next().unwrap().clone();
+        let set = |expected_epoch, learners| Command::PartitionReplicas {
+            partition: record.id,
+            expected_epoch,
+            replicas: region::Replicas { voters: vec![voter], learners },
+        };
+        model.region.done(set(record.epoch, vec![region::Learner { node, replaces }]));
+        let mut view = model.view();
+        let foreign_voters = BTreeSet::from([foreign, NodeId(9)]);
+        view.silent_ms.extend(foreign_voters.iter().map(|node| (*node, model::LIVE)));
+        let observed = Observed {
+            leader,
+            configs: vec![[voter].into()],
+            learners: [node].into(),
+            caught_up: [voter, node].into(),
+            span: Some(Span { foreign_voters, voters_wanted }),
+            ..Observed::default()
+        };
+        view.groups.insert(record.id, observed);
+        let steps = plan_joins(&view);
+        if is_withdrawn {
+            assert_eq!(steps, [Step::Propose(set(record.epoch + 1, Vec::new()))]);
+        } else {
+            assert!(matches!(steps[..], [Step::ChangeVoters { .. }]), "{steps:?}");
+        }
+    }
+}
