@@ -42,12 +42,16 @@ def node():
 def add_region(program, folder, **urls):
     ids = iter(range(1, 100))
     regions = [
-        {"name": name, "endpoints": own, "nodes": [{"id": next(ids), "endpoint": url, "admin": url} for url in own]}
+        {
+            "name": name,
+            "endpoints": own,
+            "nodes": [{"id": next(ids), "endpoint": url, "admin": url} for url in own],
+        }
         for name, own in urls.items()
     ]
     file = folder / "cluster.json"
     file.write_text(json.dumps({"router": regions[0]["endpoints"][0], "regions": regions}))
-    words = [program, "admin", "region", "add", "new", "--tables", "all", "--cluster", file, "--output", "json"]
+    words = [program, "admin", "region", "add", "new", "--tables=all", "--cluster", file, "--output=json"]
     done = subprocess.run(words, capture_output=True, text=True, timeout=120)
     assert done.returncode == 0, done
     assert json.loads(done.stdout)["tables"] == FILLED["tables"]
