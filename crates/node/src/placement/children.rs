@@ -21,7 +21,7 @@ use std::time::Duration;
 /// Retry interval while a pending child of this node is not open.
 const RETRY: Duration = Duration::from_millis(50);
 
-/// Runs until the node stops. Splits proceed concurrently, so that none waits for the disk writes of another.
+/// Runs until the node stops. Splits proceed concurrently, although the engine serializes their flushes.
 pub async fn open_pending(node: Arc<Node>) {
     let mut catalogs = node.control.watch_catalog();
     catalogs.mark_changed();

@@ -146,16 +146,26 @@ async fn the_archive_of_a_table_that_sleeps_is_maintained_and_outlives_it() {
     let region = archived_region().await;
     let (node, slept_ms) = (region.node(1), archived_in_sleep(&region).await);
     let objects = objects_of(node);
-    // First it takes a base backup; when that is older than what is kept, the one before goes.
-    for _ in 0..2 {
+    let segments = async || {
+        let mut all = Vec::new();
+        for partition in node.table("t").unwrap().partitions.iter().copied() {
+            all.extend(objects.segments(partition, meridian_base::Position(0)).await.unwrap());
+        }
+        all
+    };
+    assert_ne!(segments().await, []);
+    // One round takes a base backup, and the next expires the log before it. A partition misses a round if it is
+    // awake when the clock jumps, or if `fall_asleep` closes it before its archiver has started.
+    for _ in 0..8 {
         region.pass(2 * 24 * 3600 * 1000).await;
         eventually("it wakes", async || !node.hosting.partitions().is_empty()).await;
         archived_in_sleep(&region).await;
+        if segments().await.is_empty() {
+            break;
+        }
     }
+    assert_eq!(segments().await, []);
     let times = content(&objects).await.unwrap().unwrap().times.unwrap();
-    for partition in node.table("t").unwrap().partitions.iter().copied() {
-        assert_eq!(objects.segment_sizes(partition, meridian_base::Position(0)).await.unwrap(), []);
-    }
     assert!(times.latest_ms > slept_ms);
     eventually("the table is gone", async || {
         let _ = node.delete_table("t").await;
