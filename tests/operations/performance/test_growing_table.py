@@ -118,6 +118,7 @@ def test_cost_per_request(program, folder, small_mb=200, large_mb=1000, requests
             fill(endpoint, filled, items)
             filled = items
             costs.append(measure(port, pid, items, requests))
+            print(f"peak memory so far: {peak_mb(pid):.0f} MB", flush=True)
         for name, small, large in zip(["get", "put"], *costs, strict=True):
             figures.check(f"{name} in the larger table", 100 * large / small, percent_max, "% of the smaller")
         figures.check("peak memory", peak_mb(pid), ENGINE_MB + OTHER_MB, "MB")
