@@ -45,7 +45,9 @@ pub async fn open_pending(node: Arc<Node>) {
         }
     }
     // Opening a replica is not cancellation-safe.
-    join_all(jobs).await;
+    while !jobs.is_empty() {
+        next_finished(&mut jobs).await;
+    }
 }
 
 /// Returns when nothing is left to do for either child, or when the node stops.
