@@ -8,11 +8,16 @@
 //!
 //! Tested by openraft's own storage suite rules through the group tests, and by every seed.
 
+mod entry_cache;
+
+pub(crate) use entry_cache::CacheBudget;
+
 use crate::codec::{
     decode_log_id, decode_payload, decode_vote, encode_log_id, encode_payload, encode_vote,
 };
 use crate::log::{Completion, NodeLog};
 use crate::types::{Config, Entry, LogId, Vote, log_id};
+use entry_cache::EntryCache;
 use meridian_base::codec::DecodeError;
 use meridian_base::{GroupId, NodeId};
 use meridian_storage::{Location, LogRecord, Purged, RecoveredEntry, RecoveredGroup};
@@ -24,16 +29,12 @@ use std::io;
 use std::ops::{Bound, RangeBounds};
 use std::sync::{Arc, Mutex, MutexGuard};
 
-/// Bytes of entries that a group keeps in memory for its followers.
-const CACHE_BYTES_MAX: usize = 1024 * 1024;
 /// Bytes of entries handed to replication at once.
 const READ_BYTES_MAX: usize = 1024 * 1024;
 
 struct Slot {
     term: u64,
     location: Option<Location>,
-    cached: Option<Entry>,
-    bytes: usize,
 }
 
 #[derive(Default)]
@@ -45,9 +46,7 @@ struct Index {
     purged: Option<LogId>,
     first: u64,
     slots: VecDeque<Slot>,
-    cached_bytes: usize,
-    /// The first slot, counted from `first`, that may still be cached.
-    cache_from: u64,
+    cache: EntryCache,
 }
 
 impl Index {
@@ -63,50 +62,34 @@ impl Index {
         self.slots.get_mut(at)
     }
 
-    fn push(&mut self, entry: &Entry, bytes: usize) {
+    fn push(&mut self, entry: Entry, bytes: usize) {
         if self.slots.is_empty() {
             self.first = entry.log_id.index;
-            self.cache_from = self.first;
         }
         let term = entry.log_id.committed_leader_id().term;
-        self.cached_bytes += bytes;
-        self.slots.push_back(Slot { term, location: None, cached: Some(entry.clone()), bytes });
+        self.slots.push_back(Slot { term, location: None });
+        self.cache.push(entry, bytes);
     }
 
-    /// Drops cached entries from the oldest on until the cache fits; those that are not on disk yet
-    /// stay.
     fn shrink_cache(&mut self) {
-        while self.cached_bytes > CACHE_BYTES_MAX {
-            let at = self.cache_from;
-            let Some(slot) = self.slot(at) else { return };
-            if slot.location.is_none() {
-                return;
-            }
-            let bytes = if slot.cached.take().is_some() { slot.bytes } else { 0 };
-            self.cached_bytes -= bytes;
-            self.cache_from += 1;
-        }
+        let slot =
+            |index: u64| self.slots.get(usize::try_from(index.checked_sub(self.first)?).ok()?);
+        let is_on_disk = |index| slot(index).is_some_and(|slot| slot.location.is_some());
+        self.cache.evict(self.committed.map_or(0, |id| id.index), is_on_disk);
     }
 
     fn truncate_from(&mut self, index: u64) {
-        while self.first + self.slots.len() as u64 > index {
-            let Some(slot) = self.slots.pop_back() else { return };
-            if slot.cached.is_some() {
-                self.cached_bytes -= slot.bytes;
-            }
-        }
+        self.slots
+            .truncate(usize::try_from(index.saturating_sub(self.first)).unwrap_or(usize::MAX));
+        self.cache.truncate_from(index);
     }
 
     fn purge_to(&mut self, index: u64) {
-        while self.first <= index {
-            let Some(slot) = self.slots.pop_front() else { break };
-            if slot.cached.is_some() {
-                self.cached_bytes -= slot.bytes;
-            }
+        while self.first <= index && self.slots.pop_front().is_some() {
             self.first += 1;
         }
         self.first = self.first.max(index + 1);
-        self.cache_from = self.cache_from.max(self.first);
+        self.cache.purge_to(index);
     }
 }
 
@@ -133,22 +116,18 @@ impl GroupLog {
         let purged = found.purged.as_ref().map(|p| decode_id(&p.bytes)).transpose()?;
         let next = purged.as_ref().map_or(0, |id| id.index + 1);
         let first = found.entries.keys().next().copied().unwrap_or(next);
-        let slots = found.entries.into_values().map(|entry| Slot {
-            term: entry.term,
-            location: Some(entry.location),
-            cached: None,
-            bytes: 0,
-        });
-        let slots: VecDeque<Slot> = slots.collect();
+        let slots = found
+            .entries
+            .into_values()
+            .map(|entry| Slot { term: entry.term, location: Some(entry.location) });
         let index = Index {
             vote: found.vote.map(|b| decode_vote(&b)).transpose().map_err(invalid)?,
             committed: found.committed.as_ref().map(decode_id).transpose()?,
             is_committed_news: false,
             purged,
             first,
-            cache_from: first + slots.len() as u64,
-            slots,
-            cached_bytes: 0,
+            slots: slots.collect(),
+            cache: EntryCache::new(&log.cache_budget),
         };
         Ok(GroupLog { group, log, index: Arc::new(Mutex::new(index)) })
     }
@@ -251,15 +230,15 @@ impl GroupLog {
         for at in start..end {
             let (term, location) = {
                 let mut index = self.index();
-                let Some(slot) = index.slot(at) else { break };
-                if let Some(entry) = &slot.cached {
-                    bytes += slot.bytes;
-                    entries.push(entry.clone());
+                if let Some(cached) = index.cache.get(at) {
+                    bytes += cached.bytes;
+                    entries.push(cached.entry.clone());
                     if bytes >= bytes_max {
                         break;
                     }
                     continue;
                 }
+                let Some(slot) = index.slot(at) else { break };
                 let location = slot.location.expect("an entry that is not cached is on disk");
                 (slot.term, location)
             };
@@ -360,8 +339,8 @@ impl RaftLogStorage<Config> for GroupLog {
             let mut index = self.index();
             for entry in entries {
                 let payload = encode_payload(&entry);
-                index.push(&entry, payload.len());
                 let (i, term) = (entry.log_id.index, entry.log_id.committed_leader_id().term);
+                index.push(entry, payload.len());
                 terms.push(term);
                 records.push(LogRecord::Entry { group, index: i, term, payload });
             }

@@ -10,6 +10,7 @@
 //!
 //! Tested by the group tests and by every simulation seed.
 
+use crate::group_log::CacheBudget;
 use crate::rt;
 use meridian_storage::{
     Location, LogReader, LogRecord, Pin, RecoveredGroup, SegmentedLog, StorageError,
@@ -53,6 +54,7 @@ pub struct NodeLog {
     reader: LogReader,
     held: Arc<Mutex<Held>>,
     groups: Arc<Mutex<Groups>>,
+    pub(crate) cache_budget: CacheBudget,
 }
 
 /// What the log keeps on disk.
@@ -100,8 +102,8 @@ impl NodeLog {
                 .expect("a thread for the log starts at process start");
         }
         let known = recovered.keys().copied().collect();
-        let groups = Groups { found: recovered, known };
-        NodeLog { queue, reader, held, groups: Arc::new(Mutex::new(groups)) }
+        let groups = Arc::new(Mutex::new(Groups { found: recovered, known }));
+        NodeLog { queue, reader, held, groups, cache_budget: CacheBudget::default() }
     }
 
     fn groups(&self) -> MutexGuard<'_, Groups> {
