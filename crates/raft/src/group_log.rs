@@ -8,16 +8,12 @@
 //!
 //! Tested by openraft's own storage suite rules through the group tests, and by every seed.
 
-mod entry_cache;
-
-pub(crate) use entry_cache::CacheBudget;
-
 use crate::codec::{
     decode_log_id, decode_payload, decode_vote, encode_log_id, encode_payload, encode_vote,
 };
+use crate::entry_cache::EntryCache;
 use crate::log::{Completion, NodeLog};
 use crate::types::{Config, Entry, LogId, Vote, log_id};
-use entry_cache::EntryCache;
 use meridian_base::codec::DecodeError;
 use meridian_base::{GroupId, NodeId};
 use meridian_storage::{Location, LogRecord, Purged, RecoveredEntry, RecoveredGroup};

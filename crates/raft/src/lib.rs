@@ -11,6 +11,7 @@
 pub mod closed;
 pub mod codec;
 mod election_guard;
+mod entry_cache;
 mod floor;
 mod group;
 mod group_log;

@@ -10,7 +10,7 @@
 //!
 //! Tested by the group tests and by every simulation seed.
 
-use crate::group_log::CacheBudget;
+use crate::entry_cache::CacheBudget;
 use crate::rt;
 use meridian_storage::{
     Location, LogReader, LogRecord, Pin, RecoveredGroup, SegmentedLog, StorageError,

@@ -15,7 +15,7 @@ const GROUP_BYTES_MAX: usize = 1024 * 1024;
 #[derive(Clone, Default)]
 pub(crate) struct CacheBudget(Arc<()>);
 
-pub(super) struct Cached {
+pub(crate) struct Cached {
     pub entry: Entry,
     /// The size of the encoded payload.
     pub bytes: usize,
@@ -23,7 +23,7 @@ pub(super) struct Cached {
 
 /// Consecutive entries that end with the last one of the log.
 #[derive(Default)]
-pub(super) struct EntryCache {
+pub(crate) struct EntryCache {
     entries: VecDeque<Cached>,
     payload_bytes: usize,
     budget: Weak<()>,
