@@ -119,8 +119,13 @@ impl Served {
     async fn settled(&self) {
         if !self.is_held() {
             let nodes = &self.cluster.nodes;
-            eventually("every table is settled", async || nodes.iter().all(|one| is_settled(one)))
-                .await;
+            eventually("every table is settled", async || {
+                // A region that has not applied the last global change would appear settled.
+                let states: Vec<_> = nodes.iter().map(|one| one.control.global_state()).collect();
+                states.windows(2).all(|pair| pair[0].tables() == pair[1].tables())
+                    && nodes.iter().all(|one| is_settled(one))
+            })
+            .await;
         }
     }
 }
