@@ -37,6 +37,7 @@ use meridian_replica::partitions::pipeline::Order;
 use meridian_replica::refused::Refused;
 use meridian_replica::tasks::attempts::Retries;
 use meridian_replica::tasks::task::Task;
+use meridian_replica::tasks::task_board::Report;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
@@ -109,11 +110,12 @@ struct Progress {
 impl Archiver {
     /// Starts to archive; ends with the task.
     pub fn start(self) -> Task {
-        Task::start_background(self.run())
+        // Registered first, so that the partition cannot sleep before the task is polled.
+        let report = self.hosted.tasks.begin("archive", "");
+        Task::start_background(self.run(report))
     }
 
-    async fn run(self) {
-        let report = self.hosted.tasks.begin("archive", "");
+    async fn run(self, report: Report) {
         let mut retries = Retries::new(report, BACKOFF_MIN, BACKOFF_MAX);
         let mut closed_ms = self.node.options.clock.now_ms();
         let (mut next_base, mut maintenance) = (None, Maintenance::default());

@@ -155,8 +155,8 @@ async fn the_archive_of_a_table_that_sleeps_is_maintained_and_outlives_it() {
     };
     assert_ne!(segments().await, []);
     // One round takes a base backup, and the next expires the log before it. A partition misses a round if it is
-    // awake when the clock jumps, or if `fall_asleep` closes it before its archiver has started.
-    for _ in 0..8 {
+    // awake when the clock jumps.
+    for _ in 0..4 {
         region.pass(2 * 24 * 3600 * 1000).await;
         eventually("it wakes", async || !node.hosting.partitions().is_empty()).await;
         archived_in_sleep(&region).await;
