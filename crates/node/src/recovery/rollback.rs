@@ -65,7 +65,7 @@ fn lost_since(
     })
 }
 
-/// What a starting node has learned from its region peers.
+/// What a starting node has learned from its region peers, and from the other voters of its strong partitions.
 #[derive(Default)]
 pub struct Findings {
     /// The evidence, if the directory was rolled back.
@@ -97,17 +97,19 @@ pub async fn check(
     };
     let (deadline, mut evidence) = (rt::now() + ELECTION_TIMEOUT, None);
     let (mut far_peers, mut endangers_strong) = (other_regions(options, identity, log), false);
+    let mut strong_peers = Vec::new();
     loop {
         let far = std::mem::take(&mut far_peers);
         let (said, far) = tokio::join!(biased; report_at(options, peers, &region_peers, own), report_at(options, peers, &far, own));
         // They remember even if the whole region was restored from snapshots.
-        let mut strong = far.iter().filter(|(_, one)| one.is_strong_voter);
-        if let Some(why) = strong.find_map(|(_, one)| lost_since(one, own, log)) {
+        strong_peers.extend(far.into_iter().filter(|(_, one)| one.is_strong_voter));
+        if let Some(why) = strong_peers.iter().find_map(|(_, one)| lost_since(one, own, log)) {
             (evidence, endangers_strong) = (Some(why), true);
         }
         evidence = evidence.or_else(|| said.iter().find_map(|(_, one)| lost_since(one, own, log)));
         let is_led = said.iter().any(|(_, one)| one.is_led);
-        let witnesses = said.into_iter().map(|(address, one)| (address, one.start)).collect();
+        let witnesses = said.iter().chain(&strong_peers);
+        let witnesses = witnesses.map(|(address, one)| (address.clone(), one.start)).collect();
         match &evidence {
             // Without a majority, quarantined data could not be rebuilt.
             Some(_) if !is_led && rt::now() < deadline => rt::sleep(POLL_INTERVAL).await,
