@@ -44,7 +44,15 @@ pub(super) async fn run(cluster: &Cluster, command: &RegionCommand) -> anyhow::R
             let had: Option<Vec<String>> = serde_json::from_value(answer["tables"].clone())?;
             let tables = match (tables, had) {
                 (Some(tables), _) => wanted(tables),
-                (None, Some(had)) => Some(had),
+                (None, Some(had)) => {
+                    if had.is_empty() {
+                        eprintln!(
+                            "warning: {region} had no replicas, so it gets none. If an earlier rebuild was \
+                             interrupted, repeat this command with --tables"
+                        );
+                    }
+                    Some(had)
+                }
                 (None, None) => bail!(
                     "{region} was given up before, and its list of tables with it: name them by --tables \
                      music,orders or --tables all. A node's log has them: \"a lost region is being given up\""
@@ -94,6 +102,9 @@ fn wanted(tables: &str) -> Option<Vec<String>> {
 async fn add(cluster: &Cluster, region: &str, rebuild: bool) -> anyhow::Result<Value> {
     let path = format!("/admin/region/{}/add", escaped(region));
     let answer = cluster.change_where_known(&path, &json!({ "rebuild": rebuild })).await?;
+    for warning in answer["warnings"].as_array().into_iter().flatten().filter_map(Value::as_str) {
+        eprintln!("warning: {warning}");
+    }
     await_votes(cluster).await?;
     Ok(answer)
 }

@@ -22,7 +22,7 @@ use std::time::Duration;
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a node that is to be removed may take to give its replicas away.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(300);
-/// Interval between checks of the replicas that the node still holds.
+/// Polling interval.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 impl Node {
@@ -58,7 +58,7 @@ impl Node {
         founder: &BootstrapNode,
         founded: &Bootstrap,
     ) -> Result<(), AdminError> {
-        self.register(node, founder, founded.cluster, false).await?;
+        self.register(node, founder, founded, false).await?;
         let (zone, addresses) = (founder.zone.clone(), founder.addresses.clone());
         refused(self.control.region(&RegionCommand::JoinNode { node, zone, addresses }).await)?;
         self.invite(founder, founded, None).await
@@ -70,10 +70,18 @@ impl Node {
         &self,
         node: NodeId,
         caller: &BootstrapNode,
-        cluster: u64,
+        founded: &Bootstrap,
         founds_region: bool,
     ) -> Result<(), AdminError> {
-        let heard = self.check_joining(node, caller, cluster).await?;
+        // Until a new cluster has reached its initial level, the node's claim would not be recorded.
+        let deadline = rt::now() + CALL_TIMEOUT;
+        while self.feature_level() < founded.feature_level {
+            if rt::now() >= deadline {
+                return Err(unavailable("the cluster is still starting: repeat the command"));
+            }
+            rt::sleep(POLL_INTERVAL).await;
+        }
+        let heard = self.check_joining(node, caller, founded.cluster).await?;
         let taken = |advice: String| {
             Err(AdminError::Refused(format!(
                 "node {node} is a member already, and the process at {} has its id but an empty data directory: {advice}",

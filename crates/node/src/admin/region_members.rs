@@ -5,10 +5,12 @@
 //! - A region is removed only once the remaining regions all have every change that any of them
 //!   received from it, unless the operator forces the removal.
 //! - An interrupted command resumes where it stopped when it is run again.
+//! - A rebuild reuses no node id of a Lost region. A node whose invitation failed cannot be distinguished from a
+//!   member whose disk was emptied, so the response asks the operator to give it a new id.
 //!
 //! Tested by `cluster_tests/regions/region_members.rs`.
 
-use crate::membership::bootstrap;
+use crate::membership::bootstrap::{self, Heard};
 use crate::node::Node;
 use futures_util::future::join_all;
 use meridian_api::admin::AdminError;
@@ -18,7 +20,6 @@ use meridian_control::global::{Command, GlobalTable, Refusal, RegionRecord, Regi
 use meridian_control::table::ReplicaStatus;
 use meridian_raft::rt;
 use meridian_replica::errors::{refused, unavailable};
-use meridian_replica::identity::BootstrapNode;
 use meridian_replica::messages::regions::{RegionsAnswer, RegionsRequest};
 use meridian_replication::failover::evacuate::record;
 use meridian_replication::failover::relay::absent_from_relay;
@@ -50,23 +51,31 @@ impl Node {
         };
         let gives_up = rebuild && has_nodes && global.regions().get(region).is_some_and(is_lost);
         let is_new = |id: &u64| !global.nodes().contains_key(&NodeId(*id));
-        if (gives_up || !has_nodes) && !self.callers_of(region).await.keys().any(is_new) {
-            return Err(AdminError::NotFound(format!(
-                "no new node of {region} has called this node: start them, with a peer address of each \
-                 living region among their seeds"
-            )));
+        if gives_up || !has_nodes {
+            let callers = self.callers_of(region).await;
+            if !callers.keys().any(is_new) {
+                let mut text = vec![format!(
+                    "no new node of {region} has called this node: start them, with a peer address of each \
+                     living region among their seeds"
+                )];
+                text.extend(callers.values().filter_map(used_id_warning));
+                return Err(AdminError::NotFound(text.join("; ")));
+            }
         }
         let given_up =
             if gives_up { self.region_remove(region, false).await? } else { Value::Null };
         self.open_region(region).await?;
-        let mut callers = Vec::from_iter(self.callers_of(region).await);
-        // An interrupted call may have registered the region's first node without inviting it.
+        let callers = self.callers_of(region).await;
         let global = self.control.global_state();
+        let (removed, mut callers): (Vec<_>, Vec<_>) = callers.into_iter().partition(|(id, _)| {
+            global.nodes().get(&NodeId(*id)).is_some_and(|known| known.state.is_removed())
+        });
+        // An interrupted call may have registered the region's first node without inviting it.
         callers.sort_by_key(|(id, _)| !global.nodes().contains_key(&NodeId(*id)));
-        for (id, founder) in &callers {
+        for (id, Heard { founder, .. }) in &callers {
             let global = self.control.global_state();
             let is_first = global.nodes_of(region).all(|(known, _)| known.0 == *id);
-            self.register(NodeId(*id), founder, founded.cluster, is_first).await?;
+            self.register(NodeId(*id), founder, &founded, is_first).await?;
             self.invite(founder, &founded, is_first.then_some(*id)).await?;
         }
         self.await_region(region).await?;
@@ -78,19 +87,14 @@ impl Node {
             "nodes": nodes,
             // Null when an earlier call gave it up: what it had is forgotten.
             "tables": given_up.get("tables"),
+            "warnings": Vec::from_iter(removed.iter().filter_map(|(_, it)| used_id_warning(it))),
         }))
     }
 
-    /// The nodes of a region that have called this one without a cluster and answer, but for those that were
-    /// removed since.
-    async fn callers_of(&self, region: &str) -> BTreeMap<u64, BootstrapNode> {
-        let global = self.control.global_state();
+    /// The nodes of a region that have called this one without a cluster and still respond.
+    async fn callers_of(&self, region: &str) -> BTreeMap<u64, Heard> {
         let callers = self.callers.lock().expect("no holder panics").clone();
-        let stays = |id: u64| {
-            let known = global.nodes().get(&NodeId(id));
-            known.is_none_or(|known| !known.state.is_removed())
-        };
-        let of_region = callers.iter().filter(|(id, one)| one.region == region && stays(**id));
+        let of_region = callers.iter().filter(|(_, one)| one.region == region);
         let cluster = self.identity_file.founding().map(|founded| founded.cluster);
         let asked = of_region.map(|(id, one)| async {
             let (addr, own) = (&one.addresses.peer, self.founder());
@@ -102,7 +106,8 @@ impl Node {
                     "a node that called does not answer, and is left out"
                 );
             }
-            heard.is_ok_and(|heard| heard.node == *id).then(|| (*id, one.clone()))
+            let heard = heard.ok().filter(|it| it.node == *id && it.founder.region == region)?;
+            Some((*id, heard))
         });
         join_all(asked).await.into_iter().flatten().collect()
     }
@@ -312,6 +317,17 @@ impl Node {
             "gone": gone,
         }))
     }
+}
+
+/// The advice for a caller whose id cannot be reused, if it is waiting to join.
+fn used_id_warning(caller: &Heard) -> Option<String> {
+    caller.founding.is_none().then(|| {
+        format!(
+            "node {} cannot join because its id was used before: restart it with a new node_id and an empty data \
+             directory, and repeat this command",
+            caller.node
+        )
+    })
 }
 
 /// The regions whose replicas are Creating and have no source but `lost`.

@@ -6,7 +6,7 @@ use crate::membership::bootstrap;
 use crate::startup::options::NodeOptions;
 use meridian_api::admin::{AdminBackend, AdminCall};
 use meridian_base::NodeId;
-use meridian_control::feature_level::{Feature, FeatureLevel};
+use meridian_control::feature_level::FeatureLevel;
 use meridian_control::global::RegionStatus;
 use meridian_replica::identity::Bootstrap;
 use std::time::Duration;
@@ -23,19 +23,12 @@ async fn nodes_wait_for_init_and_later_ones_join_together() {
     for id in 3..=5 {
         fleet.start_auto_with(id, &[1], silence).await;
     }
-    // Until then `node add` records no claim, and a node whose invitation fails rejoins as a new incarnation.
-    eventually("the feature level is raised", async || {
-        fleet.node(1).control.global_state().feature_level().allows(Feature::AutoJoin)
-    })
-    .await;
     // A script adds one of them while it joins, and one afterwards through a node that is not its seed.
     answered(async || fleet.node(1).node_add(5).await).await;
     fleet.is_ready().await;
     fleet.node(2).callers.lock().unwrap().clear();
     assert_eq!(answered(async || fleet.node(2).node_add(3).await).await["added"], true);
-    for (id, node) in &fleet.nodes {
-        assert_eq!(node.identity.incarnation(), 0, "node {id}");
-    }
+    assert!(fleet.nodes.values().all(|node| node.identity.incarnation() == 0));
     fleet.stop().await;
 }
 

@@ -3,6 +3,7 @@
 use crate::cluster_tests::harness::testing::{
     Cluster, answered, change, delete, eventually, options, put,
 };
+use crate::membership::bootstrap;
 use crate::node::Node;
 use meridian_api::admin::{AdminBackend, AdminCall, AdminError};
 use meridian_api::backend::Backend;
@@ -276,5 +277,31 @@ async fn a_region_is_not_reported_as_lost_on_an_unconfirmed_state() {
     assert!(matches!(response, Err(AdminError::Unavailable(_))), "{response:?}");
     node.options.switch.set(false);
     assert_eq!(answered(fail).await["state"], "Lost");
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_rebuild_names_a_waiting_node_whose_id_was_used() {
+    let mut cluster = Cluster::start(3).await;
+    let (node, region) = (Arc::clone(&cluster.nodes[1]), "region-4");
+    // The state after a failed invitation.
+    let first = empty_node(11, region, &node).await;
+    let add = Command::AddRegion { region: region.to_owned(), at_ms: 1 };
+    for command in [add, bootstrap::upsert_command(first.id(), &first.founder())] {
+        let _ = answered(async || node.control.global(&command).await).await;
+    }
+    answered(async || node.region_fail(region, None, true).await).await;
+
+    let advice = "node 11 cannot join because its id was used before";
+    eventually("the refusal names the node", async || {
+        node.region_add(region, true).await.unwrap_err().to_string().contains(advice)
+    })
+    .await;
+    let second = empty_node(12, region, &node).await;
+    let rebuild = AdminCall::RegionAdd { region: region.to_owned(), rebuild: true };
+    let rebuilt = call_with_retries(&node, rebuild).await;
+    assert_eq!(rebuilt["nodes"], serde_json::json!([12]));
+    assert!(rebuilt["warnings"].to_string().contains(advice), "{rebuilt}");
+    cluster.nodes.extend([first, second]);
     cluster.stop().await;
 }

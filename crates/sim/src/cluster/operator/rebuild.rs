@@ -51,20 +51,28 @@ pub async fn destroy_and_rebuild(operator: &mut Session, region: usize) {
     }
     let seeds: Vec<_> = world.hosts().iter().map(|host| host.id).collect();
     let site = Site { region, generation: old[0].site.generation + 1 };
-    let new: Vec<_> = old.iter().map(|_| world.add_host(site, seeds.clone()).id).collect();
+    let mut new: Vec<_> = old.iter().map(|_| world.add_host(site, seeds.clone()).id).collect();
     loop {
         operator.pause(500, 2_500).await;
         return_others(operator, region).await;
         return_if_lost(operator, region, &new).await;
         let add = AdminCall::RegionAdd { region: name.clone(), rebuild: true };
-        match operator.call(survives, add).await {
+        let output = match operator.call(survives, add).await {
             // A node that was down at the time is left out.
             Ok(added) if added["nodes"].as_array().is_some_and(|all| all.len() == new.len()) => {
                 break;
             }
-            Ok(added) => operator.wait(added).await,
-            Err(why) => operator.wait(why).await,
+            Ok(added) => added.to_string(),
+            Err(why) => why,
+        };
+        for host in world.hosts_of(region) {
+            if output.contains(&format!("node {} cannot join because its id was used", host.id)) {
+                world.retire(&host);
+                new.retain(|id| *id != host.id);
+                new.push(world.add_host(site, seeds.clone()).id);
+            }
         }
+        operator.wait(output).await;
     }
     let tables = Some(vec![ITEMS.to_owned(), COLD.to_owned()]);
     loop {
