@@ -55,8 +55,8 @@ impl Node {
             let callers = self.callers_of(region).await;
             if !callers.keys().any(is_new) {
                 let mut text = vec![format!(
-                    "no new node of {region} has called this node: start them, with a peer address of each \
-                     living region among their seeds"
+                    "no new node of {region} has called this node: start them with empty data directories, node ids \
+                     that were never registered, and a peer address of each living region among their seeds"
                 )];
                 text.extend(callers.values().filter_map(used_id_warning));
                 return Err(AdminError::NotFound(text.join("; ")));
@@ -324,7 +324,7 @@ fn used_id_warning(caller: &Heard) -> Option<String> {
     caller.founding.is_none().then(|| {
         format!(
             "node {} cannot join because its id was used before: restart it with a new node_id and an empty data \
-             directory, and repeat this command",
+             directory, and repeat this command with --tables",
             caller.node
         )
     })
