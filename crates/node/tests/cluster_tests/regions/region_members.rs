@@ -297,6 +297,8 @@ async fn a_rebuild_names_a_waiting_node_whose_id_was_used() {
         node.region_add(region, true).await.unwrap_err().to_string().contains(advice)
     })
     .await;
+    // A rebuild removes the node by itself only while it does not respond.
+    answered(async || node.region_remove(region, true).await).await;
     let second = empty_node(12, region, &node).await;
     let rebuild = AdminCall::RegionAdd { region: region.to_owned(), rebuild: true };
     let rebuilt = call_with_retries(&node, rebuild).await;
