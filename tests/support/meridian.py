@@ -76,12 +76,12 @@ def get(url):
 
 
 def until(what, holds, seconds=60):
-    """Polls a condition until it holds. A condition that raises `OSError` or `Failed` does not hold yet."""
+    """Polls a condition and returns its first true value. `OSError` and `Failed` count as false."""
     deadline = time.monotonic() + seconds
     while True:
         with contextlib.suppress(OSError, Failed):
-            if holds():
-                return
+            if value := holds():
+                return value
         if time.monotonic() >= deadline:
             raise AssertionError(f"timed out after {seconds} s waiting until {what}")
         time.sleep(0.05)

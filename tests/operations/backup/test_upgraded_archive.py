@@ -55,6 +55,11 @@ def window(endpoint):
     return recovery.get("EarliestRestorableDateTime"), recovery.get("LatestRestorableDateTime", 0)
 
 
+def window_start(endpoint):
+    """The response omits the window if reading the archive takes more than a second."""
+    return until("the window is reported", lambda: window(endpoint)[0])
+
+
 def write(endpoint, name):
     """Adds items, and returns an archived second at which the table had them, with all its ids."""
     for number in range(150):
@@ -77,8 +82,8 @@ def test_archive_of_an_older_release_survives_splits(released, program, folder):
         create_table(endpoint, TABLE)
         recovery = {"PointInTimeRecoverySpecification": {"PointInTimeRecoveryEnabled": True}}
         insist(endpoint, "UpdateContinuousBackups", {"TableName": TABLE, **recovery})
-        until("the archive has begun", lambda: window(endpoint)[0])
-        moments, (earliest, _) = [write(endpoint, "old")], window(endpoint)
+        window_start(endpoint)
+        moments, earliest = [write(endpoint, "old")], window_start(endpoint)
 
         configure(nodes, f"split_bytes = {SPLIT_BYTES}\n")
         for node in nodes:
@@ -87,7 +92,7 @@ def test_archive_of_an_older_release_survives_splits(released, program, folder):
         moments.append(write(endpoint, "finalized"))
         until("children have split too", lambda: len(list(archive.glob("*/*/tables/*/splits/*"))) > 2)
         moments.append(write(endpoint, "split"))
-        assert window(endpoint)[0] == earliest
+        assert window_start(endpoint) == earliest
 
         for second, expected in moments:
             name = f"restored-{second}"

@@ -100,7 +100,7 @@ def fill(endpoint, size):
     def is_restorable():
         described = call(endpoint, "DescribeContinuousBackups", {"TableName": "old"})
         window = described["ContinuousBackupsDescription"]["PointInTimeRecoveryDescription"]
-        return window["LatestRestorableDateTime"] >= at
+        return window.get("LatestRestorableDateTime", 0) >= at
 
     until("the writes are archived", is_restorable, 120)
     return at
