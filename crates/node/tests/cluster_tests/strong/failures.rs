@@ -226,9 +226,12 @@ async fn a_region_that_was_rolled_back_does_not_vote() {
     const REGIONS: &[u64] = &[1, 2, 3];
     let mut fleet = strong_fleet(REGIONS).await;
     let (data, snapshot) = (fleet.data(3), fleet.data(30));
+    let before = fleet.node(3).starts.own().unwrap();
     fleet.stop_node(3).await;
     copy(&data, &snapshot);
     start_in(&mut fleet, REGIONS, 3).await.unwrap();
+    let has_heard = |peer| fleet.node(peer).starts.hear(3, 0, 1) > before;
+    assert!(has_heard(1) || has_heard(2), "the start is reported before the node serves");
     put(fleet.node(1), "k", "v").await;
     assert_eq!(strong_get(fleet.node(3), "t", "k").await.as_deref(), Some("v"));
     fleet.wipe(3).await;
