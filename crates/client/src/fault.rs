@@ -18,7 +18,9 @@ pub use fleet::{FaultClient, Responses};
 pub const DURATION_MS_MAX: u64 = 12 * 60 * 60 * 1000;
 /// Largest offset of a clock fault, ms.
 pub const CLOCK_OFFSET_MS_MAX: i64 = 10 * 60 * 1000;
-/// Largest round trip that a delay fault adds, ms.
+/// Longest full or slow disk, ms. Memtables cannot be flushed and the log cannot be purged, so both grow meanwhile.
+pub const DISK_FAULT_MS_MAX: u64 = 10 * 60 * 1000;
+/// Largest delay that a fault adds to a round trip or a sync, ms.
 pub const DELAY_MS_MAX: u64 = 10_000;
 
 /// What a fault does to its target.
@@ -52,6 +54,14 @@ pub enum FaultKind {
     },
     /// Writes to the data directory fail as on a full disk.
     FullDisk,
+    /// Syncs of the Raft log and the engine are delayed, or block until the fault ends. Exactly one field is set.
+    SlowDisk {
+        /// Added to each sync.
+        #[serde(default)]
+        delay_ms: u64,
+        #[serde(default)]
+        hang: bool,
+    },
 }
 
 impl FaultKind {
@@ -65,6 +75,7 @@ impl FaultKind {
             FaultKind::PauseReplication { .. } => "pause-replication",
             FaultKind::Clock { .. } => "clock",
             FaultKind::FullDisk => "full-disk",
+            FaultKind::SlowDisk { .. } => "slow-disk",
         }
     }
 }
@@ -76,7 +87,10 @@ impl fmt::Display for FaultKind {
             FaultKind::Isolate { traffic: Traffic::Inbound } => f.write_str(" (inbound)"),
             FaultKind::Isolate { traffic: Traffic::Outbound } => f.write_str(" (outbound)"),
             FaultKind::Isolate { traffic: Traffic::Control } => f.write_str(" (control groups)"),
-            FaultKind::Delay { delay_ms } => write!(f, " ({delay_ms} ms)"),
+            FaultKind::SlowDisk { hang: true, .. } => f.write_str(" (hung)"),
+            FaultKind::Delay { delay_ms } | FaultKind::SlowDisk { delay_ms, .. } => {
+                write!(f, " ({delay_ms} ms)")
+            }
             FaultKind::PauseReplication { tables } if !tables.is_empty() => {
                 write!(f, " ({})", tables.join(", "))
             }

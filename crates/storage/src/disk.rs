@@ -12,7 +12,7 @@ use crate::StorageError;
 use std::fs::{File, OpenOptions, TryLockError};
 use std::io;
 use std::os::unix::fs::FileExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
 /// A directory of log files.
@@ -51,7 +51,7 @@ pub trait DiskFile: Send + Sync + 'static {
 /// The directory of a real file system. It is locked against other processes.
 #[derive(Debug)]
 pub struct RealDisk {
-    dir: PathBuf,
+    dir: Arc<Path>,
     _lock: File,
 }
 
@@ -65,7 +65,7 @@ impl RealDisk {
     /// [`StorageError::Locked`] when another process has it.
     pub fn open(dir: &Path) -> Result<Self, StorageError> {
         ensure_dir(dir)?;
-        Ok(RealDisk { dir: dir.to_path_buf(), _lock: lock_dir(dir)? })
+        Ok(RealDisk { dir: dir.into(), _lock: lock_dir(dir)? })
     }
 }
 
@@ -118,12 +118,12 @@ impl Disk for RealDisk {
     fn create(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
         let file =
             OpenOptions::new().read(true).write(true).create_new(true).open(self.dir.join(name))?;
-        Ok(Arc::new(RealFile { file }))
+        Ok(Arc::new(RealFile { file, dir: Arc::clone(&self.dir) }))
     }
 
     fn open(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
         let file = OpenOptions::new().read(true).write(true).open(self.dir.join(name))?;
-        Ok(Arc::new(RealFile { file }))
+        Ok(Arc::new(RealFile { file, dir: Arc::clone(&self.dir) }))
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
@@ -131,12 +131,14 @@ impl Disk for RealDisk {
     }
 
     fn sync_dir(&self) -> io::Result<()> {
+        crate::fault::delay_sync(&self.dir);
         File::open(&self.dir)?.sync_all()
     }
 }
 
 struct RealFile {
     file: File,
+    dir: Arc<Path>,
 }
 
 impl DiskFile for RealFile {
@@ -157,6 +159,7 @@ impl DiskFile for RealFile {
     }
 
     fn sync(&self) -> io::Result<()> {
+        crate::fault::delay_sync(&self.dir);
         self.file.sync_data()
     }
 }

@@ -2,7 +2,7 @@
 //! [`Disk`].
 //!
 //! This crate deals with files and bytes, and knows nothing about items, Raft or the network. It
-//! reads no clock and awaits nothing. Its only threads are those of on-disk engines.
+//! awaits nothing, and reads a clock only for an injected [`fault`]. Its only threads are those of on-disk engines.
 //!
 //! # Invariants
 //!

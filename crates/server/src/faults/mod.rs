@@ -1,7 +1,8 @@
 //! The injected faults of one node: which are active, and when each ends.
 //!
 //! The registry belongs to the process, not to the node, because it also runs while the node is crashed. It sets the
-//! black-hole switch itself and leaves the other kinds to a [`FaultHost`]. See `docs/internals/faults.md`.
+//! black-hole switch and slows the disk itself, and leaves the other kinds to a [`FaultHost`]. See
+//! `docs/internals/faults.md`.
 //!
 //! # Invariants
 //!
@@ -254,6 +255,9 @@ impl Faults {
         self.switch.set(faults.iter().any(|fault| fault.kind == FaultKind::Blackhole));
         if let Some(host) = &state.host {
             host.apply(&faults);
+            if let Some(dir) = &self.options.data_dir {
+                meridian_storage::fault::set_slow(dir, state.slowdowns());
+            }
         }
         state.publish_metrics();
         self.changed.send_replace(());

@@ -3,13 +3,22 @@
 use super::FaultHost;
 use super::store::Timed;
 use meridian_client::fault::{ActiveFault, Fault, FaultKind, Member};
+use meridian_storage::fault::Slowdown;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
 /// The values of the label `kind`. Each is always exported, so that the end of a fault shows as 0.
-const KINDS: [&str; 7] =
-    ["crash", "blackhole", "isolate", "delay", "pause-replication", "clock", "full-disk"];
+const KINDS: [&str; 8] = [
+    "crash",
+    "blackhole",
+    "isolate",
+    "delay",
+    "pause-replication",
+    "clock",
+    "full-disk",
+    "slow-disk",
+];
 
 #[derive(Default)]
 pub(super) struct State {
@@ -44,6 +53,16 @@ impl State {
         let claim = self.clock_claim.clone().filter(is_pending);
         faults.extend(claim);
         faults
+    }
+
+    /// The slow-disk faults. They carry their deadlines, because blocked syncs can keep the registry from running.
+    pub fn slowdowns(&self) -> Vec<Slowdown> {
+        let slowdown = |timed: &Timed| {
+            let FaultKind::SlowDisk { delay_ms, hang } = timed.fault.kind else { return None };
+            let delay = (!hang).then_some(Duration::from_millis(delay_ms));
+            Some(Slowdown { delay, deadline: timed.deadline.into_std() })
+        };
+        self.timed.iter().filter_map(slowdown).collect()
     }
 
     pub fn members(&self) -> Vec<Member> {

@@ -5,7 +5,8 @@
 use super::FaultOptions;
 use meridian_api::admin::AdminError;
 use meridian_client::fault::{
-    CLOCK_OFFSET_MS_MAX, DELAY_MS_MAX, DURATION_MS_MAX, Fault, FaultKind, StartFault, Target,
+    CLOCK_OFFSET_MS_MAX, DELAY_MS_MAX, DISK_FAULT_MS_MAX, DURATION_MS_MAX, Fault, FaultKind,
+    StartFault, Target,
 };
 
 /// Begins the ids of the faults of `/admin/blackhole` and `/admin/fault`.
@@ -14,8 +15,6 @@ pub(super) const UNTIMED_PREFIX: &str = "untimed-";
 pub(super) const CLOCK_OFFSET_MS_MIN: i64 = 1000;
 /// Most active faults on one node.
 pub(super) const FAULTS_MAX: usize = 32;
-/// Longest full disk, ms: memtables cannot be flushed and the log cannot be purged, so both grow meanwhile.
-const FULL_DISK_MS_MAX: u64 = 10 * 60 * 1000;
 const ID_BYTES_MAX: usize = 64;
 /// Most tables that one fault names.
 const TABLES_MAX: usize = 100;
@@ -50,10 +49,12 @@ pub(super) fn request(request: &StartFault, options: &FaultOptions) -> Result<()
         format!("a fault must last between 1 ms and {} hours", DURATION_MS_MAX / 3_600_000),
     )?;
     require(
-        fault.kind != FaultKind::FullDisk || request.duration_ms <= FULL_DISK_MS_MAX,
+        !matches!(fault.kind, FaultKind::FullDisk | FaultKind::SlowDisk { .. })
+            || request.duration_ms <= DISK_FAULT_MS_MAX,
         format!(
-            "full-disk must last at most {} minutes, because the node's memory and log grow meanwhile",
-            FULL_DISK_MS_MAX / 60_000
+            "{} must last at most {} minutes, because the node's memory and log grow meanwhile",
+            fault.kind.name(),
+            DISK_FAULT_MS_MAX / 60_000
         ),
     )?;
     require(
@@ -74,6 +75,13 @@ fn kind(fault: &Fault, options: &FaultOptions) -> Result<(), AdminError> {
             (1..=DELAY_MS_MAX).contains(delay_ms),
             format!("the delay must be between 1 and {DELAY_MS_MAX} ms"),
         ),
+        FaultKind::SlowDisk { delay_ms, hang } => {
+            require(
+                if *hang { *delay_ms == 0 } else { (1..=DELAY_MS_MAX).contains(delay_ms) },
+                format!("slow-disk needs either `hang` or a delay between 1 and {DELAY_MS_MAX} ms"),
+            )?;
+            data_dir(&fault.kind, options)
+        }
         FaultKind::PauseReplication { tables } => {
             require(
                 matches!(fault.target, Target::Region { .. }),
@@ -100,12 +108,16 @@ fn kind(fault: &Fault, options: &FaultOptions) -> Result<(), AdminError> {
     }
 }
 
-/// Checks that the node would start again after a fault that may re-execute its process.
-fn restart(kind: &FaultKind, options: &FaultOptions) -> Result<(), AdminError> {
+fn data_dir(kind: &FaultKind, options: &FaultOptions) -> Result<(), AdminError> {
     allow(
         options.data_dir.is_some(),
         format!("{kind} needs a data directory, and the node keeps its data in memory"),
-    )?;
+    )
+}
+
+/// Checks that the node would start again after a fault that may re-execute its process.
+fn restart(kind: &FaultKind, options: &FaultOptions) -> Result<(), AdminError> {
+    data_dir(kind, options)?;
     options.check_config.as_ref().map_or(Ok(()), |check| check()).map_err(|error| {
         AdminError::Refused(format!(
             "the node could not restart after {kind}; correct its configuration first: {error}"

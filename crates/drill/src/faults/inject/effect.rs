@@ -115,6 +115,7 @@ impl Probe<'_> {
             FaultKind::Clock { .. } => {
                 self.member(self.node, self.node).await.map(|own| own.wrong_clock)
             }
+            FaultKind::SlowDisk { .. } => None,
             FaultKind::FullDisk => {
                 let is_ready =
                     Admin::of_node(self.cluster, self.node)?.answers("/health/ready").await;

@@ -43,9 +43,12 @@ pub struct StartArgs {
     /// For isolate: which peer traffic is dropped [default: both].
     #[arg(long, value_name = "both|inbound|outbound|control", value_parser = traffic)]
     traffic: Option<Traffic>,
-    /// For delay: the time added to each round trip, such as 200ms.
+    /// For delay and slow-disk: the time added to each round trip or sync, such as 200ms.
     #[arg(long, value_name = "SPAN", value_parser = span)]
     delay: Option<Duration>,
+    /// For slow-disk: syncs block until the fault ends.
+    #[arg(long, conflicts_with = "delay")]
+    hang: bool,
     /// For pause-replication: a table to pause; may be repeated [default: all tables].
     #[arg(long, value_name = "TABLE")]
     table: Vec<String>,
@@ -70,6 +73,8 @@ enum Kind {
     Clock,
     /// The data directory has no free space.
     FullDisk,
+    /// Syncs of the data directory are delayed, or hang.
+    SlowDisk,
 }
 
 fn traffic(text: &str) -> Result<Traffic, String> {
@@ -96,25 +101,36 @@ impl StartArgs {
     pub fn kind(&self) -> anyhow::Result<FaultKind> {
         for (is_given, option, kind, name) in [
             (self.traffic.is_some(), "--traffic", Kind::Isolate, "isolate"),
-            (self.delay.is_some(), "--delay", Kind::Delay, "delay"),
+            (self.hang, "--hang", Kind::SlowDisk, "slow-disk"),
             (!self.table.is_empty(), "--table", Kind::PauseReplication, "pause-replication"),
             (self.offset.is_some(), "--offset", Kind::Clock, "clock"),
         ] {
             ensure!(!is_given || self.kind == kind, "{option} applies only to the fault {name}");
         }
+        ensure!(
+            self.delay.is_none() || matches!(self.kind, Kind::Delay | Kind::SlowDisk),
+            "--delay applies only to the faults delay and slow-disk"
+        );
+        let delay_ms = self.delay.map(|delay| u64::try_from(delay.as_millis()).unwrap_or(u64::MAX));
         Ok(match self.kind {
             Kind::Crash => FaultKind::Crash,
             Kind::Blackhole => FaultKind::Blackhole,
             Kind::Isolate => FaultKind::Isolate { traffic: self.traffic.unwrap_or_default() },
-            Kind::Delay => {
-                let delay = self.delay.context("the fault delay needs --delay, such as 200ms")?;
-                FaultKind::Delay { delay_ms: u64::try_from(delay.as_millis()).unwrap_or(u64::MAX) }
-            }
+            Kind::Delay => FaultKind::Delay {
+                delay_ms: delay_ms.context("the fault delay needs --delay, such as 200ms")?,
+            },
             Kind::PauseReplication => FaultKind::PauseReplication { tables: self.table.clone() },
             Kind::Clock => FaultKind::Clock {
                 offset_ms: self.offset.context("the fault clock needs --offset, such as -5m")?,
             },
             Kind::FullDisk => FaultKind::FullDisk,
+            Kind::SlowDisk => {
+                ensure!(
+                    self.hang || delay_ms.is_some(),
+                    "the fault slow-disk needs --hang or --delay, such as 400ms"
+                );
+                FaultKind::SlowDisk { delay_ms: delay_ms.unwrap_or(0), hang: self.hang }
+            }
         })
     }
 }
@@ -139,6 +155,8 @@ mod tests {
     fn each_kind_takes_its_own_options() {
         for (line, fault) in [
             ("clock --offset -5m --node 1 --for 1s", "clock (-300 s) on node 1"),
+            ("slow-disk --delay 400ms --node 1 --for 1s", "slow-disk (400 ms) on node 1"),
+            ("slow-disk --hang --region r --for 1s", "slow-disk (hung) on r"),
             ("isolate --traffic inbound --region r --for 1s", "isolate (inbound) on r"),
             ("delay --delay 0.2s --region r --zone a --for 1s", "delay (200 ms) on zone a of r"),
             (
@@ -156,6 +174,9 @@ mod tests {
             "crash --node 1 --for 1s --delay 1s",
             "clock --node 1 --for 1s",
             "delay --node 1 --for 1s",
+            "delay --node 1 --for 1s --hang",
+            "slow-disk --node 1 --for 1s",
+            "slow-disk --node 1 --for 1s --hang --delay 1s",
         ] {
             assert!(parse(line).is_err(), "{line}");
         }
