@@ -305,6 +305,16 @@ pub trait AdminBackend: Send + Sync + 'static {
     /// `Ok` when the node serves clients; otherwise what it is waiting for.
     async fn ready(&self) -> Result<(), String>;
 
+    /// What the node reports to routers with each probe. It must not block.
+    fn health(&self) -> Option<meridian_control::health::ProbeHealth> {
+        None
+    }
+
+    /// `Ok` while load balancers should send clients to this node's region; otherwise the reason.
+    async fn region_ready(&self) -> Result<(), String> {
+        self.ready().await
+    }
+
     /// Does what an operator asks; returns when it is done or has failed.
     async fn call(&self, call: AdminCall) -> Result<Value, AdminError>;
 }

@@ -18,6 +18,7 @@ pub mod change_history;
 pub mod changes;
 pub mod feature_level;
 pub mod global;
+pub mod health;
 pub mod identities;
 pub mod key_name;
 pub mod node;

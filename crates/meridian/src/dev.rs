@@ -87,6 +87,7 @@ pub fn config(args: &DevArgs) -> anyhow::Result<NodeConfig> {
         auto_join: false,
         latency: Duration::ZERO,
         disk_free_bytes_min: meridian_server::config::DISK_FREE_BYTES_MIN_DEFAULT,
+        busy_disk_bytes_per_s: meridian_server::config::BUSY_DISK_BYTES_PER_S_DEFAULT,
         region_failure_policy: FailurePolicy::Manual,
         silence: Duration::from_millis(meridian_server::config::SILENCE_MS_DEFAULT),
         repair_delay_ms: meridian_server::config::REPAIR_DELAY_MS_DEFAULT,

@@ -109,6 +109,7 @@ async fn options(config: &NodeConfig, kind: Kind, switch: Switch) -> anyhow::Res
         rollback_check_timeout: meridian_replica::options::ROLLBACK_CHECK_TIMEOUT,
         index_read_wait: config.index_read_wait,
         disk_free_bytes_min: config.disk_free_bytes_min,
+        busy_disk_bytes_per_s: config.busy_disk_bytes_per_s,
         free_bytes: Arc::new(meridian_storage::free_bytes),
         switch,
         clock: Arc::new(SystemClock),

@@ -209,6 +209,13 @@ impl Node {
                 entered.await.map_err(|error| error.to_string())??;
                 Ok(ControlAnswer::Done)
             }
+            ControlRequest::Health(report) => {
+                self.performance.record_peer(from, *report);
+                Ok(ControlAnswer::Done)
+            }
+            ControlRequest::RegionHealth => {
+                Ok(ControlAnswer::RegionHealth(self.region_health().map(Box::new)))
+            }
             ControlRequest::Version => Ok(ControlAnswer::Version(feature_level::own_version())),
             ControlRequest::StoreFeatureLevel(level) => {
                 self.store_feature_level(level).map(|()| ControlAnswer::Done)

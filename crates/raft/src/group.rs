@@ -10,6 +10,7 @@
 
 mod incoming;
 mod regions;
+mod resignation;
 mod status;
 mod stuck_transfer;
 pub(crate) mod voter_change;
@@ -37,6 +38,7 @@ use openraft::errors::{
 use openraft::impls::{EmptyNode, ProgressResponder};
 use openraft::raft::ClientWriteResult;
 use openraft::{ChangeMembers, ReadPolicy};
+use resignation::Resignation;
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::pin::Pin;
@@ -164,6 +166,7 @@ pub struct Group {
     ticks: Arc<Ticks>,
     election_guard: Arc<ElectionGuard>,
     participant: Arc<Participant>,
+    resignation: Arc<Resignation>,
     /// Whether this replica has ever proposed other voters.
     has_proposed_voters: Arc<AtomicBool>,
     expects_proposal: Arc<AtomicBool>,
@@ -209,6 +212,7 @@ impl Group {
             holds: Arc::clone(&holds),
             expects_proposal: Arc::clone(&expects_proposal),
             local_acks: Arc::clone(&local_acks),
+            campaign_delay: Arc::default(),
         };
         let raft = Raft::new(node.0, Arc::new(config), links, log.clone(), machine.clone())
             .await
@@ -241,6 +245,7 @@ impl Group {
             ticks,
             election_guard,
             participant,
+            resignation: Arc::default(),
             has_proposed_voters,
             expects_proposal,
             transfer_timeout: Duration::from_millis(2 * timing.election_ms_max),
@@ -257,6 +262,7 @@ impl Group {
     }
 
     async fn begin_proposal(&self) -> Result<Arc<()>, ProposeError> {
+        self.refuse_if_resigned()?;
         self.participant.begin_proposal().await.ok_or(ProposeError::NotLeader { hint: None })
     }
 
@@ -276,11 +282,14 @@ impl Group {
         self.log.is_pristine()
     }
 
-    /// The term in which this replica leads; none when it does not.
-    ///
-    /// Read from the channel that [`Group::watch`] follows: openraft tells its other channel later,
-    /// and whoever was woken would still see what was before, and would not be woken again.
+    /// The term in which this replica leads; none if it does not, or has resigned.
     pub fn leading(&self) -> Option<u64> {
+        self.elected_term().filter(|term| !self.resignation.covers(*term))
+    }
+
+    /// Reads the channel that [`Group::watch`] follows. openraft updates its other channel later, so a
+    /// woken watcher would see the old state there and would not be woken again.
+    fn elected_term(&self) -> Option<u64> {
         let metrics = self.raft.server_metrics();
         let vote = openraft::async_runtime::WatchReceiver::borrow_watched(&metrics).vote;
         let leads = vote.committed && vote.leader_id.voted_for == self.node.0;
@@ -320,19 +329,18 @@ impl Group {
         let metrics = self.raft.server_metrics();
         let leader =
             openraft::async_runtime::WatchReceiver::borrow_watched(&metrics).current_leader;
-        leader.map(NodeId)
+        leader.map(NodeId).filter(|leader| *leader != self.node || !self.has_resigned())
     }
 
     /// Resolves when leadership, term or membership may have changed; an error means that the
     /// replica has stopped.
     pub async fn changed(&self) -> Result<(), ()> {
-        let mut metrics = self.raft.server_metrics();
-        openraft::async_runtime::WatchReceiver::changed(&mut metrics).await.map_err(|_| ())
+        self.watch().changed().await
     }
 
     /// A watcher of leadership; unlike [`Group::changed`] it misses nothing between two calls.
     pub fn watch(&self) -> GroupWatch {
-        GroupWatch { metrics: self.raft.server_metrics() }
+        GroupWatch { metrics: self.raft.server_metrics(), resigned: self.resignation.subscribe() }
     }
 
     /// Proposes bytes and waits for the state machine's answer.
@@ -366,6 +374,7 @@ impl Group {
     /// Returns when this replica has applied everything that any leader had acknowledged before
     /// the call (one ReadIndex round).
     pub async fn read_barrier(&self) -> Result<(), ProposeError> {
+        self.refuse_if_resigned()?;
         if self.spans_regions() {
             return Box::pin(self.confirm_leadership()).await;
         }
@@ -416,7 +425,7 @@ impl Group {
 
     /// Asks another voter to take over. This replica steps down even if nobody does.
     pub async fn hand_over(&self, to: NodeId) -> Result<(), String> {
-        if let Some(term) = self.leading().filter(|_| to != self.node) {
+        if let Some(term) = self.elected_term().filter(|_| to != self.node) {
             self.participant.note_transfer(term);
             rt::spawn(stuck_transfer::end_after(
                 self.raft.clone(),
@@ -553,12 +562,18 @@ impl Group {
 /// Watches leadership of one replica.
 pub struct GroupWatch {
     metrics: openraft::alias::WatchReceiverOf<Config, openraft::metrics::RaftServerMetrics<Config>>,
+    resigned: watch::Receiver<()>,
 }
 
 impl GroupWatch {
     /// Resolves at the next change; an error means that the replica has stopped.
     pub async fn changed(&mut self) -> Result<(), ()> {
-        openraft::async_runtime::WatchReceiver::changed(&mut self.metrics).await.map_err(|_| ())
+        let changed = openraft::async_runtime::WatchReceiver::changed(&mut self.metrics);
+        tokio::select! {
+            biased;
+            changed = changed => changed.map_err(|_| ()),
+            Ok(()) = self.resigned.changed() => Ok(()),
+        }
     }
 }
 

@@ -10,6 +10,10 @@
 //!
 //! Tested by the group tests and by every simulation seed.
 
+mod sync_timer;
+
+pub use sync_timer::SyncTimes;
+
 use crate::entry_cache::CacheBudget;
 use crate::rt;
 use meridian_storage::{
@@ -18,12 +22,15 @@ use meridian_storage::{
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
+use sync_timer::SyncTimer;
 use tokio::sync::mpsc;
 
 /// Jobs that may wait for the writer; a full queue holds its groups back.
-const QUEUE_JOBS_MAX: usize = 8192;
+pub(crate) const QUEUE_JOBS_MAX: usize = 8192;
 /// Jobs written before one sync.
 const DRAIN_JOBS_MAX: usize = 4096;
+/// The group that a probe forgets. It is below the id of every partition, so the record has no effect.
+const PROBE_GROUP: u64 = 3;
 
 /// Runs when the records of a job are written (and synced, for a durable job).
 pub type Completion = Box<dyn FnOnce(Result<&[Location], &StorageError>) + Send>;
@@ -44,7 +51,7 @@ pub struct LogOptions {
     /// Called when the log can no longer be trusted.
     pub fatal: Fatal,
     /// Tells the writer how long a sync takes; only a simulation, which has no thread, says so.
-    pub simulated_sync: Option<fn() -> Duration>,
+    pub simulated_sync: Option<Arc<dyn Fn() -> Duration + Send + Sync>>,
 }
 
 /// A handle to the node's log; clones share the writer.
@@ -54,6 +61,7 @@ pub struct NodeLog {
     reader: LogReader,
     held: Arc<Mutex<Held>>,
     groups: Arc<Mutex<Groups>>,
+    timer: Arc<SyncTimer>,
     pub(crate) cache_budget: CacheBudget,
 }
 
@@ -92,7 +100,14 @@ impl NodeLog {
         let (queue, jobs) = mpsc::channel(QUEUE_JOBS_MAX);
         let reader = log.reader();
         let held = Arc::new(Mutex::new(Held::of(&log)));
-        let writer = Writer { log, options, jobs: Vec::new(), held: Arc::clone(&held) };
+        let timer = Arc::new(SyncTimer::default());
+        let writer = Writer {
+            log,
+            options,
+            jobs: Vec::new(),
+            held: Arc::clone(&held),
+            timer: Arc::clone(&timer),
+        };
         if writer.options.simulated_sync.is_some() {
             rt::spawn(writer.run_task(jobs));
         } else {
@@ -103,7 +118,7 @@ impl NodeLog {
         }
         let known = recovered.keys().copied().collect();
         let groups = Arc::new(Mutex::new(Groups { found: recovered, known }));
-        NodeLog { queue, reader, held, groups, cache_budget: CacheBudget::default() }
+        NodeLog { queue, reader, held, groups, timer, cache_budget: CacheBudget::default() }
     }
 
     fn groups(&self) -> MutexGuard<'_, Groups> {
@@ -171,6 +186,18 @@ impl NodeLog {
         self.held.lock().expect("no holder panics").clone()
     }
 
+    pub fn sync_times(&self) -> SyncTimes {
+        self.timer.times()
+    }
+
+    /// Queues a sync only to measure the disk. It needs a record, because an empty sync is skipped.
+    pub fn probe(&self) {
+        let records = vec![LogRecord::Forget { group: PROBE_GROUP }];
+        // A full queue is followed by syncs anyway.
+        let _ =
+            self.queue.try_send(Job { records, count: 0, durable: true, done: Box::new(|_| ()) });
+    }
+
     /// Reads a payload that was written earlier.
     pub fn read(&self, at: Location) -> Result<Vec<u8>, StorageError> {
         self.reader.read(at)
@@ -200,6 +227,7 @@ struct Writer {
     options: LogOptions,
     jobs: Vec<Job>,
     held: Arc<Mutex<Held>>,
+    timer: Arc<SyncTimer>,
 }
 
 impl Writer {
@@ -221,7 +249,7 @@ impl Writer {
         while let Some(first) = queue.recv().await {
             self.drain(first, &mut queue);
             let written = self.append();
-            if let Some(duration) = self.options.simulated_sync {
+            if let Some(duration) = &self.options.simulated_sync {
                 rt::sleep(duration()).await;
             }
             let result = written.and_then(|written| self.make_durable(written));
@@ -242,6 +270,7 @@ impl Writer {
     }
 
     fn append(&mut self) -> Result<Written, StorageError> {
+        self.timer.begin();
         let mut records = Vec::new();
         for job in &mut self.jobs {
             job.count = job.records.len();
@@ -267,6 +296,7 @@ impl Writer {
     /// Answers the drained jobs; false when the writer must stop.
     fn complete(&mut self, result: Result<Vec<Location>, StorageError>) -> bool {
         let jobs = std::mem::take(&mut self.jobs);
+        self.timer.end(jobs.iter().any(|job| job.durable && job.count > 0));
         match result {
             Ok(locations) => {
                 finish(jobs, &locations);

@@ -9,12 +9,14 @@
 //! Tested by `network/tests.rs`, `group/tests.rs` and every simulation seed.
 
 mod adaptive_timeout;
+mod campaign_delay;
 mod commit_notice;
 mod local_acks;
 mod pipelined;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use campaign_delay::CampaignDelay;
 pub(crate) use local_acks::LocalAcks;
 
 use crate::Timing;
@@ -84,6 +86,11 @@ pub trait Network: Send + Sync + 'static {
         head: Bytes,
         chunks: Chunks,
     ) -> NetworkFuture<'_, Bytes>;
+
+    /// Whether this node's replicas give the other voters a head start in elections.
+    fn delays_campaigns(&self) -> bool {
+        false
+    }
 }
 
 /// Makes a group's connections.
@@ -94,6 +101,7 @@ pub(crate) struct Links {
     pub(crate) holds: Arc<Holds>,
     pub(crate) expects_proposal: Arc<AtomicBool>,
     pub(crate) local_acks: Arc<LocalAcks>,
+    pub(crate) campaign_delay: Arc<CampaignDelay>,
     pub(crate) timing: Timing,
 }
 
@@ -106,6 +114,7 @@ pub(crate) struct Link {
     holds: Arc<Holds>,
     expects_proposal: Arc<AtomicBool>,
     local_acks: Arc<LocalAcks>,
+    campaign_delay: Arc<CampaignDelay>,
     adaptive_timeout: AdaptiveTimeout,
     /// Replaces sequential appends in a group that spans regions.
     pipeline: Option<Arc<Pipeline>>,
@@ -123,6 +132,7 @@ impl RaftNetworkFactory<Config> for Links {
             holds: Arc::clone(&self.holds),
             expects_proposal: Arc::clone(&self.expects_proposal),
             local_acks: Arc::clone(&self.local_acks),
+            campaign_delay: Arc::clone(&self.campaign_delay),
             adaptive_timeout: AdaptiveTimeout::default(),
             pipeline: self.timing.round_trip_ms.map(|_| Pipeline::new(self, NodeId(target))),
         }
@@ -243,6 +253,9 @@ impl RaftNetworkV2<Config> for Link {
         rpc: VoteRequest<Config>,
         option: RPCOption,
     ) -> Result<VoteResponse<Config>, RPCError<Config>> {
+        if self.network.delays_campaigns() && self.campaign_delay.holds(rpc.vote.leader_id.term) {
+            return Err(rpc_error(SendError::NoAnswer("the campaign is delayed".into())));
+        }
         self.request_vote(Request::PreVote, rpc, option.soft_ttl()).await
     }
 

@@ -4,6 +4,7 @@
 use crate::clock::NodeClock;
 use crate::control::control_client::ControlClient;
 use crate::health::disk_space::DiskSpace;
+use crate::health::performance::Performance;
 use crate::health::replica_health::ReplicaHealth;
 use crate::health::request_rates::RequestRates;
 use crate::identity::{BootstrapNode, IdentityFile};
@@ -55,6 +56,7 @@ pub struct NodeContext {
     /// The log of all its replicas.
     pub log: NodeLog,
     pub disk_space: Arc<DiskSpace>,
+    pub performance: Arc<Performance>,
     pub replica_health: Arc<ReplicaHealth>,
     pub request_rates: RequestRates,
     pub identity_file: Arc<IdentityFile>,

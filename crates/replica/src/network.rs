@@ -14,6 +14,7 @@ use meridian_raft::rt;
 use meridian_raft::snapshot::Chunks;
 use meridian_transport::{CallError, Kind, NODE_BATCHES, Peers};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 /// The address of batched heartbeats, which is below the id of every partition.
@@ -26,13 +27,20 @@ pub struct PeerNetwork {
     peers: Peers,
     /// Shared by all snapshots of partitions that this node sends.
     snapshot_pacer: Option<Arc<Pacer>>,
+    delays_campaigns: AtomicBool,
 }
 
 impl PeerNetwork {
     /// A rate of 0 is unlimited.
     pub fn new(peers: Peers, snapshot_bytes_per_s_max: u64) -> Self {
         let limit = Some(snapshot_bytes_per_s_max).filter(|limit| *limit > 0);
-        PeerNetwork { peers, snapshot_pacer: limit.map(|limit| Arc::new(Pacer::new(limit))) }
+        let snapshot_pacer = limit.map(|limit| Arc::new(Pacer::new(limit)));
+        PeerNetwork { peers, snapshot_pacer, delays_campaigns: AtomicBool::new(false) }
+    }
+
+    /// Sets [`Network::delays_campaigns`].
+    pub fn delay_campaigns(&self, is_delayed: bool) {
+        self.delays_campaigns.store(is_delayed, Ordering::Relaxed);
     }
 }
 
@@ -95,6 +103,10 @@ impl HeartbeatNetwork for PeerNetwork {
 }
 
 impl Network for PeerNetwork {
+    fn delays_campaigns(&self) -> bool {
+        self.delays_campaigns.load(Ordering::Relaxed)
+    }
+
     fn call(
         &self,
         to: NodeId,

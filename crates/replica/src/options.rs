@@ -109,6 +109,8 @@ pub struct Options {
     pub index_read_wait: Duration,
     /// Free bytes on disk below which the node takes no writes.
     pub disk_free_bytes_min: u64,
+    /// Disk I/O above which the node is busy, so that slow syncs do not degrade its region.
+    pub busy_disk_bytes_per_s: u64,
     /// Tells how much is free.
     pub free_bytes: FreeBytes,
     /// The black-hole switch, shared with the client listener.

@@ -271,6 +271,8 @@ fn show_lag(node: &Replication, shown: &mut Shown) {
         let lag = lag_ms(newest(node, heard), now_ms).filter(|_| is_known);
         lags.push(((heard.table, heard.received.region.number), lag));
     }
+    node.performance
+        .record_lags(lags.iter().filter_map(|((_, origin), lag)| Some((*origin, (*lag)?))));
     // The first of a table and region is the one to show: an unknown lag, or else the greatest.
     lags.sort_by_key(|(id, lag)| (*id, lag.map(Reverse)));
     lags.dedup_by_key(|(id, _)| *id);

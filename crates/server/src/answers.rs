@@ -33,6 +33,14 @@ pub fn text(status: StatusCode, body: impl Into<Bytes>) -> HttpResponse {
     answer(status, "text/plain; charset=utf-8", body)
 }
 
+/// The response of a health check: 200, or 503 with the reason.
+pub fn readiness(check: Result<(), String>) -> HttpResponse {
+    match check {
+        Ok(()) => text(StatusCode::OK, "ready"),
+        Err(reason) => text(StatusCode::SERVICE_UNAVAILABLE, reason),
+    }
+}
+
 /// Why a request body was not read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum BodyError {

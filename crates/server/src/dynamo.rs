@@ -6,6 +6,7 @@ use bytes::Bytes;
 use http::HeaderValue;
 use meridian_api::admin::AdminBackend;
 use meridian_api::{Backend, RequestContext, Sender, replica_regions};
+use meridian_control::health::ProbeHealth;
 use meridian_wire::{ApiError, Operation};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -59,5 +60,13 @@ impl RequestHandler for ApiHandler {
 
     async fn ready(&self) -> Result<(), String> {
         self.admin.ready().await
+    }
+
+    fn health(&self) -> Option<ProbeHealth> {
+        self.admin.health()
+    }
+
+    async fn region_ready(&self) -> Result<(), String> {
+        self.admin.region_ready().await
     }
 }

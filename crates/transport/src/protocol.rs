@@ -39,6 +39,10 @@ pub const LIVENESS_ROUNDS: u32 = 3;
 pub const FEATURE_LEVELS: u32 = 4;
 /// From this version on nodes batch the heartbeats and closed timestamps of their partitions.
 pub const NODE_BATCHES: u32 = 4;
+/// From this version on nodes exchange health reports.
+pub const HEALTH_REPORTS: u32 = 5;
+/// From this version on nodes support feature level 3.
+pub const HANDOVERS: u32 = 5;
 
 /// The versions of `proto/peer.proto` that a node speaks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -50,7 +54,7 @@ pub(crate) struct Protocols {
 impl Protocols {
     /// The versions that this release supports. All include the messages of version 1; the
     /// constants above describe the additions.
-    pub(crate) const OURS: Protocols = Protocols { oldest: 1, newest: FEATURE_LEVELS };
+    pub(crate) const OURS: Protocols = Protocols { oldest: 1, newest: HANDOVERS };
 
     /// Those that a peer says it speaks.
     pub(crate) fn said(protocol: u32, nonce: &[u8]) -> Protocols {

@@ -130,7 +130,7 @@ pub struct View<'a> {
     pub state: &'a RegionState,
     /// For how long each node was silent. A node that is missing is neither live nor dead.
     pub silent_ms: BTreeMap<NodeId, u64>,
-    /// Nodes that are short of disk, or whose clock is wrong: they get nothing new and no leaderships.
+    /// Nodes that are short of disk, evicted, or whose clock is wrong: they get nothing new and no leaderships.
     pub held_back: BTreeSet<NodeId>,
     /// What the leader of each partition says. Partitions without a leader are missing.
     pub groups: BTreeMap<PartitionId, Observed>,

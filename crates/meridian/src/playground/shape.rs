@@ -190,6 +190,7 @@ impl Shape {
             auto_join: false,
             latency,
             disk_free_bytes_min: DISK_FREE_BYTES_MIN_DEFAULT,
+            busy_disk_bytes_per_s: meridian_server::config::BUSY_DISK_BYTES_PER_S_DEFAULT,
             region_failure_policy: FailurePolicy::Auto,
             silence: Duration::from_millis(SILENCE_MS_DEFAULT),
             repair_delay_ms: meridian_server::config::REPAIR_DELAY_MS_DEFAULT,

@@ -231,6 +231,10 @@ impl AdminBackend for Backend {
         self.node()?.ready()
     }
 
+    async fn region_ready(&self) -> Result<(), String> {
+        self.node()?.region_ready()
+    }
+
     async fn call(&self, call: AdminCall) -> Result<Value, AdminError> {
         AdminBackend::call(self.node().map_err(AdminError::Unavailable)?, call).await
     }

@@ -101,6 +101,7 @@ impl Node {
             ],
             "regions": regions,
             "nodes": nodes,
+            "health": self.performance.regions(),
             "partitions": partitions,
             "unrouted_partitions": unrouted,
         });

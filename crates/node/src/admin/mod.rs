@@ -2,6 +2,7 @@
 
 mod compare;
 mod entries;
+mod health;
 mod identities;
 mod init;
 mod inspect;
@@ -18,6 +19,7 @@ mod tasks;
 use crate::node::Node;
 use async_trait::async_trait;
 use meridian_api::admin::{AdminBackend, AdminCall, AdminError};
+use meridian_control::health::ProbeHealth;
 use serde_json::{Value, json};
 
 impl Node {
@@ -40,6 +42,14 @@ impl Node {
 impl AdminBackend for Node {
     async fn ready(&self) -> Result<(), String> {
         Node::ready(self)
+    }
+
+    fn health(&self) -> Option<ProbeHealth> {
+        Some(self.performance.probe())
+    }
+
+    async fn region_ready(&self) -> Result<(), String> {
+        Node::region_ready(self)
     }
 
     async fn call(&self, call: AdminCall) -> Result<Value, AdminError> {

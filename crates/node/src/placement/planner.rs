@@ -181,8 +181,9 @@ async fn plan_region(
     if state.region().is_none() {
         return false;
     }
-    let Seen { groups: observed, held_back, room_bytes, .. } =
+    let Seen { groups: observed, mut held_back, room_bytes, .. } =
         observe_region(node, &if is_whole { Scope::All } else { unsettled(state) }).await;
+    held_back.extend(node.performance.evicted());
     let mut groups: BTreeMap<PartitionId, Observed> = BTreeMap::new();
     let mut own = None;
     for (group, (_, said)) in observed {

@@ -4,7 +4,7 @@
 //! The leader of an idle group initiates sleep. It releases its log, stops its heartbeats and asks
 //! the other members to close their replicas. Once all have done so, it closes its own. The group's
 //! vote and applied state are on disk. Any request or message reopens a replica before it is
-//! handled, and the previous leader is elected again.
+//! handled, and the previous leader is elected again unless it is evicted.
 //!
 //! # Invariants
 //!
@@ -270,9 +270,14 @@ async fn wake_one(node: &Arc<Node>, id: PartitionId, needs_leader: bool) {
     let Some(moving) = Moving::begin(node, id) else { return };
     let Some(sleeping) = node.hosting.sleeping_partition(id) else { return };
     open_again(node, moving, Begins::Open).await;
+    // The last leader campaigns. If it is evicted, any other replica that a request reaches does.
+    let campaigns = match sleeping.status.leader {
+        Some(leader) if node.performance.is_evicted(leader) => leader != node.id(),
+        _ => sleeping.status.leading.is_some(),
+    };
     if let Some(hosted) = node.hosting.partition(id)
         && needs_leader
-        && sleeping.status.leading.is_some()
+        && campaigns
         && let Err(why) = hosted.group.elect().await
     {
         tracing::debug!(partition = %id, why, "a replica that was woken does not ask to lead");

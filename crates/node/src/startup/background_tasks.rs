@@ -5,7 +5,9 @@
 use crate::auth::identities;
 use crate::encryption::rewrite;
 use crate::membership::{addresses, auto_join, discovery, duplicate, registrar};
-use crate::monitors::{clocks, disk_watch, health_watch, hot_partitions, log_limit};
+use crate::monitors::{
+    clocks, disk_watch, eviction, health_watch, hot_partitions, log_limit, performance,
+};
 use crate::node::Node;
 use crate::placement::{children, partitions, planner};
 use crate::recovery::rollback;
@@ -42,6 +44,8 @@ pub fn start(node: &Arc<Node>) {
     node.spawn_restartable("liveness rounds", context, |node, _| liveness_round::run(node));
     // Monitors.
     node.spawn_restartable("disk space", context, disk_watch::watch);
+    node.spawn_restartable("performance", context, |node, _| performance::watch(node));
+    node.spawn_restartable("eviction", context, |node, _| eviction::watch(node));
     node.spawn_restartable("replica health", context, |node, _| health_watch::watch(node));
     node.spawn_restartable("hot partitions", context, |node, _| hot_partitions::watch(node));
     let hold = node.clock_hold.clone();

@@ -201,6 +201,7 @@ impl Node {
         let context = Arc::new(NodeContext {
             liveness_round: Default::default(),
             request_rates: Default::default(),
+            performance: Arc::default(),
             heartbeats: Heartbeats::new(network.clone(), Timing::REGIONAL),
             network,
             hosting,

@@ -80,7 +80,7 @@ impl StrongLeader {
             let first = self.hosted.spec.partition.0 % (voters.len().max(1) as u64);
             voters.rotate_left(usize::try_from(first).unwrap_or(0));
             for voter in voters {
-                if has_disk_space(node, voter).await {
+                if !node.performance.is_evicted(voter) && has_disk_space(node, voter).await {
                     return Some(voter);
                 }
             }

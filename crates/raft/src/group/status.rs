@@ -41,7 +41,10 @@ impl Group {
         let matched = metrics.replication.unwrap_or_default();
         GroupStatus {
             term: metrics.current_term,
-            leader: metrics.current_leader.map(NodeId),
+            leader: metrics
+                .current_leader
+                .map(NodeId)
+                .filter(|id| *id != self.node || !self.has_resigned()),
             leading: self.leading(),
             applied: metrics.last_applied.map(|id| LogIndex(id.index)),
             last: metrics.last_log_index.map(LogIndex),

@@ -109,7 +109,7 @@ type Applied = Arc<Mutex<(Vec<Bytes>, Position)>>;
 async fn open(node: u64, dir: &Path, wires: &Arc<Wires>) -> (Group, Applied) {
     let disk = RealDisk::open(&dir.join(node.to_string())).unwrap();
     let (log, found) = SegmentedLog::open(Arc::new(disk), Default::default()).unwrap();
-    let slow_sync: fn() -> Duration = || SLOW_SYNC;
+    let slow_sync: Arc<dyn Fn() -> Duration + Send + Sync> = Arc::new(|| SLOW_SYNC);
     let simulated_sync = wires.has_slow_syncs.lock().unwrap().then_some(slow_sync);
     let options = WriterOptions { fatal: Arc::new(|reason| panic!("{reason}")), simulated_sync };
     let machine = Journal::default();

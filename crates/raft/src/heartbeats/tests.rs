@@ -1,5 +1,7 @@
 //! Three nodes with several groups each, in simulated time.
 
+mod eviction;
+
 use super::*;
 use crate::codec::{Request, decode_request};
 use crate::group::tests::Journal;
@@ -26,6 +28,10 @@ struct World {
     messages: usize,
     votes: usize,
     batches: usize,
+    logs: Vec<NodeLog>,
+    /// The end of a stall of the first node's log.
+    stalled_until: Option<rt::Instant>,
+    evicted: Option<NodeId>,
 }
 
 #[derive(Clone, Default)]
@@ -65,6 +71,10 @@ impl Network for Port {
     fn transfer(&self, _: NodeId, _: GroupId, _: Bytes, _: Chunks) -> NetworkFuture<'_, Bytes> {
         unreachable!("no log is purged")
     }
+
+    fn delays_campaigns(&self) -> bool {
+        self.1.world().evicted == Some(self.0)
+    }
 }
 
 impl HeartbeatNetwork for Port {
@@ -92,8 +102,14 @@ impl Cluster {
             let disk = Arc::new(SimDisk::new("log"));
             let (log, found) = SegmentedLog::open(disk, Default::default()).unwrap();
             let fatal = Arc::new(|reason: String| panic!("{reason}"));
-            let options = LogOptions { fatal, simulated_sync: Some(|| Duration::ZERO) };
+            let faulty = cluster.clone();
+            let sync = move || {
+                let until = faulty.world().stalled_until.filter(|_| node == NODES[0]);
+                until.map_or(Duration::ZERO, |until| until.saturating_duration_since(rt::now()))
+            };
+            let options = LogOptions { fatal, simulated_sync: Some(Arc::new(sync)) };
             let log = NodeLog::start(log, found, options);
+            cluster.world().logs.push(log.clone());
             let port = Arc::new(Port(node, cluster.clone()));
             let heartbeats = Heartbeats::new(port.clone(), Timing::REGIONAL);
             for id in (16..16 + GROUPS).map(|id| GroupId::Partition(PartitionId(id))) {

@@ -92,16 +92,20 @@ impl NodeContext {
         // An empty process counts as dead: once it is a voter, `node add` must refuse it.
         let mut silent_ms = silent_ms(self);
         silent_ms.extend(seen.without_cluster.iter().map(|node| (*node, u64::MAX)));
-        let view = View {
+        let mut view = View {
             state: &state,
             silent_ms,
-            held_back: seen.held_back,
+            held_back: seen.held_back.iter().copied().chain(self.performance.evicted()).collect(),
             groups: BTreeMap::new(),
             stalled: Default::default(),
             usage: Default::default(),
             limits: planner_limits(self),
         };
-        place_table(&view, ranges).ok()
+        place_table(&view, ranges).ok().or_else(|| {
+            // Slow nodes are better than none.
+            view.held_back = seen.held_back;
+            place_table(&view, ranges).ok()
+        })
     }
 
     pub async fn change(&self, command: &Command) -> Result<Done, ChangeError> {

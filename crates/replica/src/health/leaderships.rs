@@ -5,6 +5,7 @@ use crate::health::observe;
 use crate::messages::control::ControlAnswer;
 use futures_util::future::join_all;
 use meridian_base::NodeId;
+use meridian_control::health::Verdict;
 use meridian_raft::Group;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -12,22 +13,34 @@ use std::time::Duration;
 /// How long leaderships may take to go.
 const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Hands every leadership to a voter that may have it, where there is one.
+/// Transfers every leadership for which there is an eligible voter.
 pub async fn hand_over(node: &NodeContext) {
     let led = node.hosting.groups().into_iter().filter(|group| group.leading().is_some());
     let led: Vec<Group> = led.collect();
-    let voters: BTreeSet<NodeId> = led.iter().flat_map(|group| group.status().voters).collect();
-    let others = voters.into_iter().filter(|voter| *voter != node.id());
-    let asked = others.map(|voter| async move { (voter, has_disk_space(node, voter).await) });
-    let answers = join_all(asked).await;
-    let roomy: BTreeSet<NodeId> =
-        answers.into_iter().filter(|(_, roomy)| *roomy).map(|(voter, _)| voter).collect();
-    join_all(led.iter().map(|group| hand_one_over(group, &roomy))).await;
+    // A slow leader is better than one that refuses writes, but a stalled voter cannot take over.
+    let is_stalled =
+        |voter| node.performance.node(voter).is_some_and(|it| it.verdict == Verdict::Stalled);
+    let eligible = eligible_voters(node, &led, |voter| !is_stalled(voter)).await;
+    join_all(led.iter().map(|group| hand_one_over(group, &eligible))).await;
 }
 
-async fn hand_one_over(group: &Group, roomy: &BTreeSet<NodeId>) {
+/// The other voters of these groups that satisfy a condition and [`has_disk_space`].
+pub async fn eligible_voters(
+    node: &NodeContext,
+    groups: &[Group],
+    condition: impl Fn(NodeId) -> bool,
+) -> BTreeSet<NodeId> {
+    let mut voters: BTreeSet<NodeId> = groups.iter().flat_map(|it| it.status().voters).collect();
+    voters.retain(|voter| *voter != node.id() && condition(*voter));
+    let asked = voters
+        .into_iter()
+        .map(|voter| async move { has_disk_space(node, voter).await.then_some(voter) });
+    join_all(asked).await.into_iter().flatten().collect()
+}
+
+async fn hand_one_over(group: &Group, eligible: &BTreeSet<NodeId>) {
     let status = group.status();
-    let heirs = status.voters.iter().filter(|voter| roomy.contains(voter));
+    let heirs = status.voters.iter().filter(|voter| eligible.contains(voter));
     let Some(heir) = heirs.max_by_key(|voter| status.matched.get(voter).copied()) else { return };
     tracing::info!(group = %group.id(), to = heir.0, "leadership transferred to a node with enough disk space");
     if let Err(why) = group.hand_over_and_wait(*heir, HAND_OVER_TIMEOUT).await {

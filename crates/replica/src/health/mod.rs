@@ -3,5 +3,6 @@
 pub mod disk_space;
 pub mod leaderships;
 pub mod observe;
+pub mod performance;
 pub mod replica_health;
 pub mod request_rates;

@@ -40,12 +40,17 @@ fn unreachable_ms(link: &LinkState) -> Option<u64> {
     (link.silent.is_some() || ms > Limits::default().live_ms_max).then_some(ms)
 }
 
+/// The members whose logs are close to the leader's.
+pub fn caught_up(status: &GroupStatus) -> impl Iterator<Item = NodeId> {
+    let last = status.last.map_or(0, |index| index.0);
+    let is_close = move |index: &LogIndex| index.0.saturating_add(CAUGHT_UP_ENTRIES) >= last;
+    status.matched.iter().filter(move |(_, index)| is_close(index)).map(|(node, _)| *node)
+}
+
 /// What this node says of a group that it leads; nothing while a change of members may still be
 /// undone by another leader.
 pub fn observe(group: GroupId, status: &GroupStatus) -> Option<Observation> {
     let term = status.leading.filter(|_| status.members_settled)?;
-    let last = status.last.map_or(0, |index| index.0);
-    let close = |index: &u64| index.saturating_add(CAUGHT_UP_ENTRIES) >= last;
     let moving = status.learners.iter().filter(|_| matches!(group, GroupId::Partition(_)));
     let progress = moving.map(|node| LearnerProgress {
         node: node.0,
@@ -57,12 +62,7 @@ pub fn observe(group: GroupId, status: &GroupStatus) -> Option<Observation> {
         term,
         configs: status.configs.iter().map(|c| c.iter().map(|n| n.0).collect()).collect(),
         learners: status.learners.iter().map(|n| n.0).collect(),
-        caught_up: status
-            .matched
-            .iter()
-            .filter(|(_, index)| close(&index.0))
-            .map(|(node, _)| node.0)
-            .collect(),
+        caught_up: caught_up(status).map(|node| node.0).collect(),
         applied: status.applied.map_or(0, |index| index.0),
         progress: progress.collect(),
         bytes: None,

@@ -6,6 +6,7 @@ use crate::messages::regions::{RegionsAnswer, RegionsRequest};
 use meridian_base::codec::DecodeError;
 use meridian_control::feature_level::FeatureLevel;
 use meridian_control::global::Claim;
+use meridian_control::health::{NodeReport, RegionHealth};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -96,6 +97,10 @@ pub enum ControlRequest {
     GlobalGroup,
     /// Belong to this global group from now on, which replaces yours.
     EnterGlobalGroup(GlobalGroup),
+    /// The sender's report, for a node of its region. From peer protocol 5 on.
+    Health(Box<NodeReport>),
+    /// Requests the health of the receiver's region. From peer protocol 5 on.
+    RegionHealth,
     /// Requests the node's version. From peer protocol 4 on.
     Version,
     /// Makes the node refuse versions that do not support this level. From peer protocol 4 on.
@@ -314,6 +319,8 @@ pub enum ControlAnswer {
         /// Whether the group has a leader with a majority, which the node reaches.
         works: bool,
     },
+    /// To `RegionHealth`; none if the node cannot speak for its region.
+    RegionHealth(Option<Box<RegionHealth>>),
     /// To `Version`.
     Version(NodeVersion),
     /// To `Return`.

@@ -19,7 +19,7 @@ mod route;
 mod tests;
 
 use crate::answers::{
-    BodyError, REQUEST_ID, RequestIds, answer, forget_body, json, read_body, text,
+    BodyError, REQUEST_ID, RequestIds, answer, forget_body, json, read_body, readiness, text,
 };
 use crate::audit::{AuditLog, Call, Entry, Source};
 use crate::credentials::{Refused, Signatures, Signed};
@@ -193,14 +193,8 @@ impl AdminEdge {
         AdminEdge { config: Some(config), ..self }
     }
 
-    async fn ready(&self) -> HttpResponse {
-        if self.switch.is_on() {
-            return text(StatusCode::SERVICE_UNAVAILABLE, "the black hole is on");
-        }
-        match self.backend.ready().await {
-            Ok(()) => text(StatusCode::OK, "ready"),
-            Err(waiting) => text(StatusCode::SERVICE_UNAVAILABLE, waiting),
-        }
+    fn health(&self, check: Result<(), String>) -> HttpResponse {
+        readiness(if self.switch.is_on() { Err("the black hole is on".to_owned()) } else { check })
     }
 
     async fn act(
@@ -414,7 +408,8 @@ impl Answer for AdminEdge {
         let open = matches!(*request.method(), Method::GET | Method::HEAD);
         match request.uri().path() {
             "/health/live" if open => text(StatusCode::OK, "live"),
-            "/health/ready" if open => self.ready().await,
+            "/health/ready" if open => self.health(self.backend.ready().await),
+            "/health/region" if open => self.health(self.backend.region_ready().await),
             "/metrics" if open => {
                 answer(StatusCode::OK, MetricsPage::CONTENT_TYPE, self.metrics.render())
             }

@@ -36,8 +36,8 @@ pub use field::{ConfigErrors, FieldDoc, Problem, markdown};
 pub use master_key::{ARCHIVE, ENCRYPTION, KeySettings, KeySource, MasterKeys};
 pub use node::NodeConfig;
 pub use node::{
-    DISK_FREE_BYTES_MIN_DEFAULT, PARTITIONS_DEFAULT, REPAIR_DELAY_MS_DEFAULT, SILENCE_MS_DEFAULT,
-    SNAPSHOT_BYTES_PER_S_MAX_DEFAULT,
+    BUSY_DISK_BYTES_PER_S_DEFAULT, DISK_FREE_BYTES_MIN_DEFAULT, PARTITIONS_DEFAULT,
+    REPAIR_DELAY_MS_DEFAULT, SILENCE_MS_DEFAULT, SNAPSHOT_BYTES_PER_S_MAX_DEFAULT,
 };
 pub use node_fields::NODE_FIELDS;
 pub use overrides::Overrides;

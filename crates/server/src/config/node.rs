@@ -51,6 +51,7 @@ struct RawNodeConfig {
     allow_faults: Field<bool>,
     latency_ms: Field<u64>,
     disk_free_bytes_min: Field<u64>,
+    busy_disk_bytes_per_s: Field<u64>,
     region_failure_policy: Field<String>,
     silence_ms: Field<u64>,
     repair_delay_ms: Field<u64>,
@@ -136,6 +137,7 @@ pub struct NodeConfig {
     pub latency: Duration,
     /// Free disk below which writes are refused.
     pub disk_free_bytes_min: u64,
+    pub busy_disk_bytes_per_s: u64,
     /// Who marks a silent region Lost.
     pub region_failure_policy: FailurePolicy,
     /// How long a region must be silent.
@@ -217,6 +219,7 @@ impl NodeConfig {
             format!("partitions = {}", self.partitions),
             format!("latency_ms = {}", self.latency.as_millis()),
             format!("disk_free_bytes_min = {}", self.disk_free_bytes_min),
+            format!("busy_disk_bytes_per_s = {}", self.busy_disk_bytes_per_s),
             format!("region_failure_policy = \"{policy}\""),
             format!("silence_ms = {}", self.silence.as_millis()),
             format!("repair_delay_ms = {}", self.repair_delay_ms),
@@ -364,6 +367,8 @@ fn validate(raw: RawNodeConfig, kinds: &dyn StoreKinds) -> Result<NodeConfig, Co
     let latency_ms = r.or("latency_ms", raw.latency_ms, 0);
     let disk_free_bytes_min =
         r.or("disk_free_bytes_min", raw.disk_free_bytes_min, DISK_FREE_BYTES_MIN_DEFAULT);
+    let busy_disk_bytes_per_s =
+        r.or("busy_disk_bytes_per_s", raw.busy_disk_bytes_per_s, BUSY_DISK_BYTES_PER_S_DEFAULT);
     let policy = match raw.region_failure_policy {
         Field::Absent => Some(FailurePolicy::Manual),
         given => r.parsed("region_failure_policy", given),
@@ -471,6 +476,7 @@ fn validate(raw: RawNodeConfig, kinds: &dyn StoreKinds) -> Result<NodeConfig, Co
             allow_faults,
             latency: Duration::from_millis(latency_ms),
             disk_free_bytes_min,
+            busy_disk_bytes_per_s,
             region_failure_policy: policy,
             silence: Duration::from_millis(silence_ms),
             repair_delay_ms,
@@ -497,6 +503,8 @@ pub const DISK_FREE_BYTES_MIN_DEFAULT: u64 = 256 * 1024 * 1024;
 pub const SILENCE_MS_DEFAULT: u64 = 3_000;
 /// Long enough for a reboot.
 pub const REPAIR_DELAY_MS_DEFAULT: u64 = 300_000;
+/// Far below what any working disk sustains.
+pub const BUSY_DISK_BYTES_PER_S_DEFAULT: u64 = 8 * 1024 * 1024;
 /// About half of a gigabit link.
 pub const SNAPSHOT_BYTES_PER_S_MAX_DEFAULT: u64 = 64 * 1024 * 1024;
 

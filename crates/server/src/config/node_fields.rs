@@ -135,6 +135,12 @@ pub const NODE_FIELDS: &[FieldDoc] = &[
         "Below this much free disk space, the node transfers its leaderships or rejects writes. 0 disables the check.",
     ),
     doc(
+        "busy_disk_bytes_per_s",
+        "an integer from 0",
+        "`8388608`",
+        "Disk reads and writes, in bytes per second, above which the node counts as busy. Slow syncs of a busy node do not degrade its region.",
+    ),
+    doc(
         "region_failure_policy",
         "`\"manual\"` or `\"auto\"`",
         "`\"manual\"`",

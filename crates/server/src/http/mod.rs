@@ -18,7 +18,9 @@ mod sts;
 #[cfg(test)]
 mod tests;
 
-use crate::answers::{BodyError, REQUEST_ID, RequestIds, answer, forget_body, read_body, text};
+use crate::answers::{
+    BodyError, REQUEST_ID, RequestIds, answer, forget_body, read_body, readiness, text,
+};
 use crate::audit::{AuditLog, Call, Entry, Source};
 use crate::credentials::{Refused, Signatures, Signed};
 use crate::listener::{Answer, Caller, HttpResponse, HttpServer, ListenLimits, Standing, closing};
@@ -34,6 +36,7 @@ use hyper::body::Incoming;
 use meridian_api::Sender;
 use meridian_base::limits;
 use meridian_client::tls::Encryption;
+use meridian_control::health::{HEALTH_HEADER, ProbeHealth};
 use meridian_transport::Switch;
 use meridian_wire::{ApiError, Fault, Operation};
 use meters::Meters;
@@ -70,6 +73,16 @@ pub trait RequestHandler: Send + Sync + 'static {
 
     /// `Ok` when clients are served; otherwise what is being waited for.
     async fn ready(&self) -> Result<(), String>;
+
+    /// See [`meridian_api::admin::AdminBackend::health`].
+    fn health(&self) -> Option<ProbeHealth> {
+        None
+    }
+
+    /// See [`meridian_api::admin::AdminBackend::region_ready`].
+    async fn region_ready(&self) -> Result<(), String> {
+        self.ready().await
+    }
 }
 
 /// Limits of the endpoint.
@@ -243,13 +256,16 @@ impl DynamoEdge {
             }
             "/health/live" => text(StatusCode::OK, "live"),
             "/health/ready" => {
-                let mut response = match self.handler.ready().await {
-                    Ok(()) => text(StatusCode::OK, "ready"),
-                    Err(waiting) => text(StatusCode::SERVICE_UNAVAILABLE, waiting),
-                };
+                let mut response = readiness(self.handler.ready().await);
                 self.notice.respond(&head.headers, response.headers_mut());
+                if let Some(health) =
+                    self.handler.health().and_then(|it| it.to_string().parse().ok())
+                {
+                    response.headers_mut().insert(HEALTH_HEADER, health);
+                }
                 response
             }
+            "/health/region" => readiness(self.handler.region_ready().await),
             _ => unknown_operation(),
         }
     }

@@ -41,6 +41,14 @@ impl RequestHandler for Echo {
     async fn ready(&self) -> Result<(), String> {
         Err("waiting for a leader".to_owned())
     }
+
+    fn health(&self) -> Option<ProbeHealth> {
+        Some(ProbeHealth { degraded_ms: Some(3_200), ..ProbeHealth::default() })
+    }
+
+    async fn region_ready(&self) -> Result<(), String> {
+        Err("the region is Lost".to_owned())
+    }
 }
 
 async fn serve(edge: DynamoEdge) -> HttpServer {
@@ -240,6 +248,10 @@ async fn other_methods_and_paths() {
     assert_eq!(ask(Method::GET, "/").await, (200, healthy));
     assert_eq!(ask(Method::GET, "/health/live").await.0, 200);
     assert_eq!(ask(Method::GET, "/health/ready").await, (503, "waiting for a leader".to_owned()));
+    assert_eq!(ask(Method::GET, "/health/region").await, (503, "the region is Lost".to_owned()));
+    let probe = Request::get("/health/ready").body(Full::default()).unwrap();
+    let probed = endpoint.call(probe, Duration::from_secs(20)).await.unwrap();
+    assert_eq!(probed.headers()["x-meridian-health"], "verdict=healthy, degraded=3200");
     assert_eq!(ask(Method::OPTIONS, "/").await.0, 200);
     let unknown = (404, "<UnknownOperationException/>\n".to_owned());
     assert_eq!(ask(Method::PUT, "/").await, unknown);

@@ -172,7 +172,7 @@ impl Parts {
         let life = Arc::clone(&self.life);
         let options = LogOptions {
             fatal: Arc::new(move |_| life.die()),
-            simulated_sync: Some(sync_duration),
+            simulated_sync: Some(Arc::new(sync_duration)),
         };
         Ok(NodeLog::start(log, recovered, options))
     }

@@ -1,5 +1,6 @@
-//! Tests of clock, network and replication faults.
+//! Tests of clock, disk, network and replication faults.
 
 pub(crate) mod clocks;
 pub(crate) mod network_faults;
 pub(crate) mod paused_replication;
+pub(crate) mod slow_disks;

@@ -58,6 +58,8 @@ pub fn options(id: u64, peer: String) -> NodeOptions {
         index_read_wait: Duration::ZERO,
         splits: Default::default(),
         disk_free_bytes_min: 0,
+        // The nodes of all tests share the I/O counters of one process.
+        busy_disk_bytes_per_s: u64::MAX,
         free_bytes: Arc::new(meridian_storage::free_bytes),
         switch: Switch::new(),
         clock: Arc::new(SystemClock),

@@ -4,6 +4,7 @@
 mod deposed_leader;
 mod hosts;
 mod links;
+mod slow_disks;
 
 use crate::cluster::record::event::{Event, Kind};
 use crate::cluster::world::World;
@@ -45,6 +46,9 @@ pub async fn run(world: &Arc<World>, end: rt::Instant) {
                 | Event::Delay
                 | Event::ConnectionsReset => links::inject(&world, fault, &host, &mut dice).await,
                 Event::LeaderIsolated => deposed_leader::inject(&world, &mut dice).await,
+                Event::SlowDisk | Event::RegionSlowDisks => {
+                    slow_disks::inject(&world, fault, &host, &mut dice).await
+                }
                 Event::StoreFailing | Event::StoreSlow => {
                     disturb_store(&world, fault, &mut dice).await
                 }

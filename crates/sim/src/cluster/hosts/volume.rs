@@ -13,6 +13,7 @@ use crate::environment::lifeline::Lifeline;
 use crate::environment::living_disk::LivingDisk;
 use crate::random::Dice;
 use meridian_raft::log::LogOptions as WriterOptions;
+use meridian_raft::rt;
 use meridian_replica::volume::{OpenedLog, Volume};
 use meridian_storage::lsm_tree::Sizes;
 use meridian_storage::sim_disk::SimDisk;
@@ -21,8 +22,9 @@ use meridian_storage::{
 };
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 /// What outlives a host's processes. Clones share the files.
 #[derive(Clone)]
@@ -78,6 +80,20 @@ pub struct DiskFaults {
     pub full: AtomicU64,
     /// True from the loss or rollback of the log until the node has recovered.
     pub has_lost_log: AtomicBool,
+    /// The delay that a slow disk adds to each sync of the log, and when that ends.
+    slow: Mutex<Vec<(Duration, rt::Instant)>>,
+}
+
+impl DiskFaults {
+    pub fn slow_down(&self, delay: Duration, end: rt::Instant) {
+        self.slow.lock().expect("no holder panics").push((delay, end));
+    }
+
+    fn sync_delay(&self) -> Duration {
+        let (mut slow, now) = (self.slow.lock().expect("no holder panics"), rt::now());
+        slow.retain(|(_, end)| *end > now);
+        slow.iter().map(|(delay, end)| (*end - now).min(*delay)).max().unwrap_or_default()
+    }
 }
 
 /// The data directory as one process sees it.
@@ -132,7 +148,9 @@ impl Volume for SimVolume {
             }
             life.die();
         };
-        WriterOptions { fatal: Arc::new(fatal), simulated_sync: Some(sync_duration) }
+        let faults = Arc::clone(&self.faults);
+        let sync = move || sync_duration() + faults.sync_delay();
+        WriterOptions { fatal: Arc::new(fatal), simulated_sync: Some(Arc::new(sync)) }
     }
 
     fn open_engine(

@@ -48,6 +48,8 @@ events! {
         SyncFailure
         DiskShort
         DiskFull
+        SlowDisk
+        RegionSlowDisks
         ClockStep
         WrongClock
         StoreFailing
@@ -105,6 +107,8 @@ events! {
         LogQuarantined
         NewIncarnation
         WrongClockDetected
+        LeadershipEvicted
+        RegionDegraded
         SleepingTimestampClosed
         Backfill
         CleanupFinished
@@ -121,7 +125,7 @@ events! {
 }
 
 /// The states that are recognized by a part of a node's log line.
-pub const LOGGED: [(&str, Event); 8] = [
+pub const LOGGED: [(&str, Event); 10] = [
     ("cause=\"size\"", Event::SplitBySize),
     ("cause=\"load\"", Event::SplitByLoad),
     ("a transaction that was left behind is finished", Event::TransactionRecovered),
@@ -129,5 +133,7 @@ pub const LOGGED: [(&str, Event); 8] = [
     ("a replica was rebuilt from a peer", Event::ReplicaRebuilt),
     ("the data directory is empty: rejoining as a new incarnation", Event::NewIncarnation),
     ("this node's wall clock is wrong", Event::WrongClockDetected),
+    ("event=\"leadership_evicted\"", Event::LeadershipEvicted),
+    ("event=\"region_degraded\"", Event::RegionDegraded),
     ("a partition is copied to another region", Event::Backfill),
 ];

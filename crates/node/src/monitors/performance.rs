@@ -1,0 +1,128 @@
+//! Measures this node's disk and network, and publishes the verdicts of `control::health` on it and its region.
+//!
+//! # Invariants
+//!
+//! - The monitor waits for nothing but its timer, so it keeps reporting while disks hang or peers are silent.
+//!
+//! Tested by `cluster_tests/faults/slow_disks.rs` and the cluster simulation. See `docs/internals/health.md`.
+
+mod exchange;
+mod meters;
+mod region;
+
+use exchange::Exchange;
+use meridian_base::NodeId;
+use meridian_control::health::{Judge, Members, SAMPLE_INTERVAL_MS, Sample};
+use meridian_raft::log::SyncTimes;
+use meridian_raft::rt;
+use meridian_replica::context::NodeContext;
+use meridian_replica::health::observe::silent_ms;
+use meridian_replica::options::DataDir;
+use meters::Meters;
+use region::RegionMonitor;
+use std::sync::Arc;
+use std::time::Duration;
+
+const INTERVAL: Duration = Duration::from_millis(SAMPLE_INTERVAL_MS);
+/// A log that has not synced for this long is probed at the next sample, which makes about two probes a second.
+const PROBE_AFTER: Duration = Duration::from_millis(300);
+/// A slower sync is followed by a probe at once, so that it does not count for longer than it took.
+const PROBE_AFTER_SYNC: Duration = Duration::from_millis(100);
+
+/// Runs until the node stops.
+pub async fn watch(node: Arc<NodeContext>) {
+    let mut monitor = Monitor {
+        judge: Judge::new(node.id(), node.options.busy_disk_bytes_per_s),
+        exchange: Exchange::new(&node),
+        region: RegionMonitor::new(),
+        meters: Meters::default(),
+        io_bytes: io_bytes(&node),
+        node,
+    };
+    loop {
+        let began = rt::now();
+        rt::sleep(INTERVAL).await;
+        monitor.sample(began.elapsed());
+    }
+}
+
+struct Monitor {
+    node: Arc<NodeContext>,
+    judge: Judge,
+    exchange: Exchange,
+    region: RegionMonitor,
+    meters: Meters,
+    io_bytes: u64,
+}
+
+impl Monitor {
+    fn sample(&mut self, elapsed: Duration) {
+        let (node, state) = (&*self.node, self.node.control.region_state());
+        if !state.nodes().contains_key(&node.id()) {
+            return;
+        }
+        let others = state.nodes().iter().filter(|(_, known)| !known.state.is_removed());
+        let others = others.map(|(id, _)| *id).filter(|id| *id != node.id());
+        let (peers, silent): (Vec<NodeId>, Vec<NodeId>) = others.partition(|id| node.answers(*id));
+        let mut members = members(node, &peers, &silent);
+
+        let (syncs, io_bytes) = (node.log.sync_times(), io_bytes(node));
+        if needs_probe(node, syncs) {
+            node.log.probe();
+        }
+        let spare_bytes = node.disk_space.room_bytes();
+        let sample = Sample {
+            elapsed_ms: millis(elapsed),
+            last_sync_ms: millis(syncs.last),
+            pending_sync_ms: syncs.pending.map_or(0, millis),
+            io_bytes: io_bytes.saturating_sub(std::mem::replace(&mut self.io_bytes, io_bytes)),
+            round_trips_ms: self
+                .exchange
+                .round_trips(&peers)
+                .map(|(id, time)| (id.0, millis(time)))
+                .collect(),
+            is_short_of_disk: node.disk_space.is_short(),
+            has_spare_space: spare_bytes.is_none_or(|it| it >= node.options.disk_free_bytes_min),
+            nodes: members.count,
+        };
+        let report = self.judge.sample(sample, &members.reports);
+        let (report, region) = self.region.assess(node, report, &mut members);
+
+        node.network.delay_campaigns(report.is_evicted);
+        self.meters.update(&report, &region);
+        node.performance.publish(report.verdict, region);
+        self.exchange.advance(report, &peers);
+    }
+}
+
+/// The region without this node's own report.
+fn members(node: &NodeContext, peers: &[NodeId], silent: &[NodeId]) -> Members {
+    let mut reports = node.performance.peers();
+    reports.retain(|id, _| peers.contains(id));
+    let known_ms = if silent.is_empty() { Default::default() } else { silent_ms(node) };
+    let silent_ms = silent.iter().map(|id| (*id, known_ms.get(id).copied().unwrap_or(0))).collect();
+    Members { count: 1 + peers.len() + silent.len(), reports, silent_ms }
+}
+
+/// A node that is alone in its cluster has nowhere to send its work, and a probe must not use up the disk's reserve.
+fn needs_probe(node: &NodeContext, syncs: SyncTimes) -> bool {
+    syncs.pending.is_none()
+        && (syncs.age.is_none_or(|age| age >= PROBE_AFTER) || syncs.last > PROBE_AFTER_SYNC)
+        && !matches!(node.options.data, DataDir::Memory)
+        && !node.disk_space.is_short()
+        && node.control.global_state().nodes().len() > 1
+}
+
+/// What this process has read from and written to storage devices; 0 where the system does not tell.
+fn io_bytes(node: &NodeContext) -> u64 {
+    let DataDir::Path(_) = node.options.data else { return 0 };
+    // The kernel produces this file from memory.
+    let text = std::fs::read_to_string("/proc/self/io").unwrap_or_default();
+    let counters = text.lines().filter_map(|line| line.split_once(": "));
+    let of_devices = counters.filter(|(name, _)| matches!(*name, "read_bytes" | "write_bytes"));
+    of_devices.filter_map(|(_, bytes)| bytes.parse::<u64>().ok()).sum()
+}
+
+fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}

@@ -1,0 +1,139 @@
+//! Nodes and regions whose disks hang.
+
+use crate::cluster_tests::harness::region::{FREE_MIN, Region};
+use crate::cluster_tests::harness::testing::{Cluster, TIMEOUT, eventually, put, strong_get};
+use crate::cluster_tests::sleep::idle::fall_asleep;
+use crate::node::Node;
+use meridian_control::health::{Cause, Condition, RegionHealth, Verdict};
+use meridian_replica::options::DataDir;
+use meridian_storage::EngineKind;
+use meridian_storage::fault::{Slowdown, set_slow};
+use std::path::PathBuf;
+use std::time::Instant;
+
+/// Blocks the syncs of a node until it is dropped.
+struct HungDisk(PathBuf);
+
+impl HungDisk {
+    fn of(node: &Node) -> HungDisk {
+        let DataDir::Path(dir) = &node.options.data else { panic!("the node has no disk") };
+        set_slow(dir, vec![Slowdown { delay: None, deadline: Instant::now() + 10 * TIMEOUT }]);
+        HungDisk(dir.clone())
+    }
+}
+
+impl Drop for HungDisk {
+    fn drop(&mut self) {
+        set_slow(&self.0, Vec::new());
+    }
+}
+
+fn leads(node: &Node) -> usize {
+    node.hosting.groups().iter().filter(|group| group.leading().is_some()).count()
+}
+
+/// What the node's status reports of a region.
+async fn reported(node: &Node, region: &str) -> RegionHealth {
+    let health = node.status_json().await["health"].take();
+    let regions: Vec<RegionHealth> = serde_json::from_value(health).unwrap();
+    regions.into_iter().find(|it| it.region == region).unwrap_or_default()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_idle_node_whose_disk_hangs_gives_up_its_leaderships() {
+    let region = Region::start(EngineKind::Lsm).await;
+    let slow = region.nodes.values().max_by_key(|node| leads(node)).unwrap();
+    let other = region.nodes.values().find(|node| node.id() != slow.id()).unwrap();
+    let disk = HungDisk::of(slow);
+    eventually("it is evicted", async || {
+        other.performance.evicted() == [slow.id()] && leads(slow) == 0
+    })
+    .await;
+    assert_eq!(slow.performance.probe().verdict, Verdict::Stalled);
+    for n in 0..20 {
+        put(if n % 2 == 0 { slow } else { other }, &format!("k{n}"), "v").await;
+    }
+    let ranges = meridian_model::KeyRange::full().split_evenly(8);
+    eventually("it leads no new partition", async || {
+        let placed = other.placement(&ranges).await;
+        placed.is_some_and(|placed| placed.iter().all(|it| it.first_leader != slow.id()))
+    })
+    .await;
+    drop(disk);
+    eventually("it is on probation", async || {
+        slow.performance.probe().verdict == Verdict::SlowDisk
+    })
+    .await;
+    region.is_whole().await;
+    region.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn partitions_sleep_through_an_eviction_and_wake_under_another_leader() {
+    let region = Region::start(EngineKind::Lsm).await;
+    put(region.node(1), "k", "before").await;
+    fall_asleep(region.nodes.values()).await;
+    let last_leader = region.node(1).hosting.sleeping_partitions()[0].status.leader.unwrap();
+    let (slow, other) = (region.node(last_leader.0), region.node(last_leader.0 % 3 + 1));
+    let disk = HungDisk::of(slow);
+    eventually("it is evicted", async || {
+        other.performance.is_evicted(last_leader) && leads(slow) == 0
+    })
+    .await;
+    assert!(region.nodes.values().all(|node| node.hosting.partitions().is_empty()));
+    assert_eq!(strong_get(other, "t", "k").await.as_deref(), Some("before"));
+    for n in 0..20 {
+        put(other, &format!("k{n}"), "v").await;
+    }
+    assert_eq!(leads(slow), 0);
+    drop(disk);
+    region.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_region_without_disk_space_is_degraded_but_keeps_its_traffic_if_it_is_alone() {
+    let region = Region::start(EngineKind::Memory).await;
+    (1..=3).for_each(|id| region.set_free(id, FREE_MIN - 1));
+    let node = region.node(1);
+    eventually("it is degraded", async || {
+        let health = reported(node, &node.options.region).await;
+        (health.condition, health.cause) == (Condition::Degraded, Some(Cause::FullDisks))
+            && node.region_ready().is_ok()
+    })
+    .await;
+    region.set_free(2, 2 * FREE_MIN);
+    eventually("it has recovered", async || node.performance.probe().degraded_ms.is_none()).await;
+    region.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_region_whose_disks_hang_withdraws_while_another_can_replace_it() {
+    let dir = tempfile::TempDir::new().unwrap();
+    let cluster = Cluster::start_with(2, |options| {
+        options.data = DataDir::Path(dir.path().join(options.node.to_string()));
+    })
+    .await;
+    cluster.make_table().await;
+    cluster.add_replica(2).await;
+    cluster.put(1, "k", "v").await;
+    cluster.shows(2, "k", "v").await;
+    let (first, second) = (cluster.node(1), cluster.node(2));
+    let disk = HungDisk::of(first);
+    eventually("it has withdrawn", async || {
+        let degraded_ms = first.performance.probe().degraded_ms;
+        degraded_ms.is_some_and(|ms| second.performance.probe().can_replace("region-1", ms))
+            && first.region_ready() == Err("the region is degraded by slow or hung disks".into())
+            && reported(second, "region-1").await.condition == Condition::Degraded
+    })
+    .await;
+    assert_eq!((first.ready(), second.region_ready()), (Ok(()), Ok(())));
+
+    let disks = [disk, HungDisk::of(second)];
+    eventually("both are degraded, and both serve", async || {
+        second.performance.probe().degraded_ms.is_some()
+            && first.region_ready().and(second.region_ready()).is_ok()
+    })
+    .await;
+    drop(disks);
+    cluster.stop().await;
+}

@@ -1,0 +1,57 @@
+//! Lets a leader give up its term without waiting for its own disk.
+//!
+//! openraft blocks while it saves a vote or while the log's queue is full. It then neither begins a transfer nor
+//! reports that it was replaced, so requests would keep waiting for it. A resignation takes effect outside openraft.
+//! A blocked leader sends no heartbeats of its own, and the resignation ends its batched ones, so the followers elect.
+//!
+//! # Invariants
+//!
+//! - A resignation only refuses requests that were not proposed. Earlier proposals keep their outcomes.
+//! - The term ends as soon as openraft runs, even if nobody takes over (`stuck_transfer`).
+//!
+//! Tested by `heartbeats/tests/eviction.rs`.
+
+use super::{Group, ProposeError};
+use crate::rt;
+use meridian_base::NodeId;
+use std::sync::atomic::{AtomicU64, Ordering};
+use tokio::sync::watch;
+
+#[derive(Default)]
+pub(super) struct Resignation {
+    /// The first term in which the replica may lead.
+    term_min: AtomicU64,
+    changed: watch::Sender<()>,
+}
+
+impl Resignation {
+    pub(super) fn covers(&self, term: u64) -> bool {
+        term < self.term_min.load(Ordering::Acquire)
+    }
+
+    pub(super) fn subscribe(&self) -> watch::Receiver<()> {
+        self.changed.subscribe()
+    }
+}
+
+impl Group {
+    /// Stops leading at once, and asks another voter to take over. It does nothing unless this replica leads.
+    pub fn resign(&self, successor: NodeId) {
+        let Some(term) = self.leading().filter(|_| successor != self.node) else { return };
+        self.resignation.term_min.fetch_max(term + 1, Ordering::AcqRel);
+        self.resignation.changed.send_replace(());
+        let group = self.clone();
+        // In a task, because openraft's queue may be full. A replica that has stopped leads nothing.
+        rt::spawn(async move { group.hand_over(successor).await.ok() });
+    }
+
+    /// Whether openraft still holds a term that this replica has given up.
+    pub(super) fn has_resigned(&self) -> bool {
+        self.resignation.covers(0)
+            && self.elected_term().is_some_and(|term| self.resignation.covers(term))
+    }
+
+    pub(super) fn refuse_if_resigned(&self) -> Result<(), ProposeError> {
+        if self.has_resigned() { Err(ProposeError::NotLeader { hint: None }) } else { Ok(()) }
+    }
+}

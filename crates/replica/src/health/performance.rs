@@ -1,0 +1,118 @@
+//! What this node knows of the performance of nodes and regions. `node::monitors::performance` keeps it current.
+//!
+//! # Invariants
+//!
+//! - A report that is not renewed expires, so a node or region that falls silent has no verdict.
+//!
+//! Tested by `cluster_tests/faults/slow_disks.rs` of `meridian-node`.
+
+use meridian_base::NodeId;
+use meridian_control::health::{NodeHealth, NodeReport, ProbeHealth, RegionHealth, Verdict};
+use meridian_raft::rt;
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard};
+use std::time::Duration;
+
+/// How long the report of a node in this region counts.
+const NODE_REPORT_AGE_MAX: Duration = Duration::from_secs(3);
+/// How long the report of another region counts.
+const REGION_REPORT_AGE_MAX: Duration = Duration::from_secs(5);
+
+#[derive(Default)]
+pub struct Performance(Mutex<State>);
+
+#[derive(Default)]
+struct State {
+    verdict: Verdict,
+    /// None until the node belongs to a region.
+    own_region: Option<RegionHealth>,
+    peers: BTreeMap<NodeId, (rt::Instant, NodeReport)>,
+    other_regions: BTreeMap<String, (rt::Instant, RegionHealth)>,
+    lag_ms: BTreeMap<u16, u64>,
+}
+
+impl State {
+    fn other_regions(&self) -> impl Iterator<Item = &RegionHealth> {
+        let all = self.other_regions.values();
+        all.filter(|(at, _)| at.elapsed() <= REGION_REPORT_AGE_MAX).map(|(_, region)| region)
+    }
+}
+
+impl Performance {
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.0.lock().expect("no holder panics")
+    }
+
+    /// Records this node's verdict and its view of its region.
+    pub fn publish(&self, verdict: Verdict, region: RegionHealth) {
+        let mut state = self.state();
+        (state.verdict, state.own_region) = (verdict, Some(region));
+    }
+
+    pub fn record_peer(&self, peer: NodeId, report: NodeReport) {
+        self.state().peers.insert(peer, (rt::now(), report));
+    }
+
+    pub fn record_region(&self, region: RegionHealth) {
+        self.state().other_regions.insert(region.region.clone(), (rt::now(), region));
+    }
+
+    /// Replaces the replication lags that this node has measured, given as pairs of an origin region and a lag.
+    pub fn record_lags(&self, lags_ms: impl Iterator<Item = (u16, u64)>) {
+        let mut greatest = BTreeMap::new();
+        for (origin, ms) in lags_ms {
+            greatest.entry(origin).and_modify(|known| *known = ms.max(*known)).or_insert(ms);
+        }
+        self.state().lag_ms = greatest;
+    }
+
+    /// The greatest lag from each origin region.
+    pub fn lag_ms(&self) -> BTreeMap<u16, u64> {
+        self.state().lag_ms.clone()
+    }
+
+    /// The recent reports of the other nodes of this region.
+    pub fn peers(&self) -> BTreeMap<NodeId, NodeReport> {
+        let mut state = self.state();
+        state.peers.retain(|_, (at, _)| at.elapsed() <= NODE_REPORT_AGE_MAX);
+        state.peers.iter().map(|(id, (_, report))| (*id, report.clone())).collect()
+    }
+
+    pub fn own_region(&self) -> Option<RegionHealth> {
+        self.state().own_region.clone()
+    }
+
+    /// The other regions that have reported recently.
+    pub fn other_regions(&self) -> Vec<RegionHealth> {
+        self.state().other_regions().cloned().collect()
+    }
+
+    /// This node's region, followed by the others.
+    pub fn regions(&self) -> Vec<RegionHealth> {
+        self.own_region().into_iter().chain(self.other_regions()).collect()
+    }
+
+    /// A node of any region, if it has reported recently.
+    pub fn node(&self, id: NodeId) -> Option<NodeHealth> {
+        let state = self.state();
+        let regions = state.own_region.iter().chain(state.other_regions());
+        regions.flat_map(|region| &region.nodes).find(|node| node.node == id.0).copied()
+    }
+
+    pub fn is_evicted(&self, id: NodeId) -> bool {
+        self.node(id).is_some_and(|node| node.is_evicted)
+    }
+
+    /// The evicted nodes of this region.
+    pub fn evicted(&self) -> Vec<NodeId> {
+        let state = self.state();
+        let nodes = state.own_region.iter().flat_map(|region| &region.nodes);
+        nodes.filter(|node| node.is_evicted).map(|node| NodeId(node.node)).collect()
+    }
+
+    pub fn probe(&self) -> ProbeHealth {
+        let state = self.state();
+        let region = state.own_region.as_ref();
+        region.map(|region| ProbeHealth::new(state.verdict, region)).unwrap_or_default()
+    }
+}

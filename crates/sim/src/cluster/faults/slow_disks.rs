@@ -1,0 +1,30 @@
+//! Disks that stay slow or hang for long enough to evict their nodes or degrade their region.
+//!
+//! A verdict outlasts its cause by at least 30 s, so the final checks of a run also cover healthy nodes that are still
+//! evicted.
+
+use crate::cluster::hosts::host::Host;
+use crate::cluster::record::event::Event;
+use crate::cluster::world::World;
+use crate::random::Dice;
+use meridian_raft::rt;
+use std::sync::Arc;
+
+/// Injects a fault, and returns when it has ended.
+pub async fn inject(world: &World, fault: Event, host: &Arc<Host>, dice: &mut Dice) {
+    let hosts = match fault {
+        Event::RegionSlowDisks => world.hosts_of(host.site.region),
+        _ => vec![Arc::clone(host)],
+    };
+    let duration = dice.millis(1_000, 8_000);
+    let delay = if dice.chance(500) { duration } else { dice.millis(150, 1_500) };
+    let what = format!("node {} of {}, {delay:?} per sync for {duration:?}", host.id, host.site);
+    world.journal.event(fault, what);
+    // The disks of a region slow down one after the other, so that its nodes disagree for a while.
+    let end = rt::now() + duration;
+    for host in hosts {
+        host.disk_faults.slow_down(delay, end);
+        rt::sleep(dice.millis(0, 300)).await;
+    }
+    rt::sleep_until(end).await;
+}
