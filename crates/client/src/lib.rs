@@ -13,6 +13,7 @@ pub mod cluster_file;
 pub mod fault;
 pub mod http;
 pub mod members;
+pub mod name_cache;
 pub mod notice;
 pub mod open_files;
 pub mod operator_file;

@@ -12,7 +12,7 @@ const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 
 /// Connects to `host:port`, at whichever of its addresses accepts first.
 pub async fn connect(address: &str) -> io::Result<TcpStream> {
-    connect_any(tokio::net::lookup_host(address).await?.collect()).await
+    connect_any(crate::name_cache::resolve(address).await?).await
 }
 
 /// Tries the addresses in order, without waiting for a silent one to time out. Fails with the last error.

@@ -11,7 +11,6 @@
 //! Tested by `tests/`.
 
 use std::future::Future;
-use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
@@ -20,8 +19,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use hyper_util::rt::TokioIo;
 use meridian_base::NodeId;
-use meridian_client::tcp;
 use meridian_client::tls::{self, ClientConfig, MaybeTls, ServerName};
+use meridian_client::{name_cache, tcp};
 use meridian_raft::rt;
 use thiserror::Error;
 use tokio::net::TcpStream;
@@ -205,9 +204,8 @@ async fn connect(config: &PeerConfig, address: &str) -> Result<Socket, DialError
         let connected = network.connect(address).await;
         return connected.map(Socket::Simulated).map_err(|error| unreachable(error.to_string()));
     }
-    let found = tokio::net::lookup_host(address).await;
-    let mut found: Vec<SocketAddr> =
-        found.map_err(|error| unreachable(error.to_string()))?.collect();
+    let found = name_cache::resolve(address).await;
+    let mut found = found.map_err(|error| unreachable(error.to_string()))?;
     if config.secret.is_none() && !found.is_empty() {
         found.retain(|candidate| handshake::is_loopback(candidate.ip()));
         if found.is_empty() {

@@ -1,0 +1,166 @@
+//! Resolves host names, and falls back on their last known addresses while the name service is down.
+//!
+//! # Invariants
+//!
+//! - Every call prefers a fresh lookup, so a changed address takes effect with the next connection.
+//! - A name that was resolved before has at most one lookup in progress, because a lookup cannot be cancelled and
+//!   occupies a thread.
+//!
+//! Tested below.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::{Instant, timeout_at};
+
+/// How long a lookup may take before the last known addresses are used. It is well below a probe's timeout.
+const LOOKUP_WAIT: Duration = Duration::from_millis(100);
+/// The number of names that are remembered. The least recently resolved one is dropped first.
+const NAMES_MAX: usize = 4096;
+
+static OF_PROCESS: LazyLock<NameCache> = LazyLock::new(|| NameCache::new(LOOKUP_WAIT));
+
+/// Returns the addresses of `host:port`. Fails only for a name that this process has never resolved.
+pub async fn resolve(address: &str) -> io::Result<Vec<SocketAddr>> {
+    if let Ok(literal) = address.parse() {
+        return Ok(vec![literal]);
+    }
+    let name = address.to_owned();
+    let lookup = async move { Ok(tokio::net::lookup_host(name).await?.collect()) };
+    OF_PROCESS.resolve(address, lookup).await
+}
+
+struct Entry {
+    addresses: Vec<SocketAddr>,
+    resolved: Instant,
+    /// When the latest lookup began, and a channel that closes when it ends.
+    lookup: Option<(Instant, watch::Receiver<()>)>,
+    is_failing: bool,
+}
+
+#[derive(Clone)]
+struct NameCache {
+    entries: Arc<Mutex<BTreeMap<String, Entry>>>,
+    lookup_wait: Duration,
+}
+
+impl NameCache {
+    fn new(lookup_wait: Duration) -> Self {
+        NameCache { entries: Arc::default(), lookup_wait }
+    }
+
+    fn entries(&self) -> MutexGuard<'_, BTreeMap<String, Entry>> {
+        self.entries.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    async fn resolve(
+        &self,
+        name: &str,
+        lookup: impl Future<Output = io::Result<Vec<SocketAddr>>> + Send + 'static,
+    ) -> io::Result<Vec<SocketAddr>> {
+        let known = match self.entries().get_mut(name) {
+            Some(entry) => Ok((entry.addresses.clone(), self.refresh(name, entry, lookup))),
+            None => Err(lookup),
+        };
+        match known {
+            Ok((last, (began, mut ended))) => {
+                // Whether the lookup succeeds, fails or is late, the entry then has the best addresses.
+                let _ = timeout_at(began + self.lookup_wait, ended.changed()).await;
+                Ok(self.entries().get(name).map_or(last, |entry| entry.addresses.clone()))
+            }
+            Err(lookup) => lookup.await.inspect(|found| self.store(name, found)),
+        }
+    }
+
+    /// Starts `lookup` unless one is in progress, and returns the one that is.
+    fn refresh(
+        &self,
+        name: &str,
+        entry: &mut Entry,
+        lookup: impl Future<Output = io::Result<Vec<SocketAddr>>> + Send + 'static,
+    ) -> (Instant, watch::Receiver<()>) {
+        if let Some(running) = entry.lookup.as_ref().filter(|(_, it)| it.has_changed().is_ok()) {
+            return running.clone();
+        }
+        let (running, ended) = watch::channel(());
+        let (cache, name) = (self.clone(), name.to_owned());
+        tokio::spawn(async move {
+            match lookup.await {
+                Ok(found) => cache.store(&name, &found),
+                Err(error) => cache.report(&name, &error),
+            }
+            drop(running);
+        });
+        entry.lookup.insert((Instant::now(), ended)).clone()
+    }
+
+    fn store(&self, name: &str, found: &[SocketAddr]) {
+        if found.is_empty() {
+            return;
+        }
+        let (addresses, resolved) = (found.to_vec(), Instant::now());
+        let mut entries = self.entries();
+        entries.insert(
+            name.to_owned(),
+            Entry { addresses, resolved, lookup: None, is_failing: false },
+        );
+        if entries.len() > NAMES_MAX
+            && let Some((oldest, _)) = entries.iter().min_by_key(|(_, entry)| entry.resolved)
+        {
+            let oldest = oldest.clone();
+            entries.remove(&oldest);
+        }
+    }
+
+    /// Logs the first of a series of failed lookups.
+    fn report(&self, name: &str, error: &io::Error) {
+        if let Some(entry) = self.entries().get_mut(name)
+            && !std::mem::replace(&mut entry.is_failing, true)
+        {
+            tracing::warn!(name, %error, "cannot resolve a host name; using its last known addresses");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::future::{pending, ready};
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    fn at(port: u16) -> Vec<SocketAddr> {
+        vec![SocketAddr::from(([127, 0, 0, 1], port))]
+    }
+
+    #[tokio::test]
+    async fn a_failed_lookup_returns_the_last_addresses_and_a_successful_one_replaces_them() {
+        let cache = NameCache::new(Duration::from_secs(600));
+        let fails = || ready(Err(io::Error::other("no name service")));
+        assert!(cache.resolve("n:1", fails()).await.is_err());
+        assert_eq!(cache.resolve("n:1", ready(Ok(at(1)))).await.unwrap(), at(1));
+        assert_eq!(cache.resolve("n:1", fails()).await.unwrap(), at(1));
+        assert_eq!(cache.resolve("n:1", ready(Ok(Vec::new()))).await.unwrap(), at(1));
+        assert_eq!(cache.resolve("n:1", ready(Ok(at(2)))).await.unwrap(), at(2));
+        assert!(cache.resolve("other:1", fails()).await.is_err());
+    }
+
+    #[tokio::test]
+    async fn a_lookup_that_hangs_is_neither_awaited_nor_repeated() {
+        let cache = NameCache::new(Duration::from_millis(10));
+        cache.resolve("n:1", ready(Ok(at(1)))).await.unwrap();
+        let started = Arc::new(AtomicUsize::new(0));
+        for _ in 0..5 {
+            let started = Arc::clone(&started);
+            let hangs = async move {
+                started.fetch_add(1, Ordering::SeqCst);
+                pending().await
+            };
+            assert_eq!(cache.resolve("n:1", hangs).await.unwrap(), at(1));
+            tokio::task::yield_now().await;
+        }
+        assert_eq!(started.load(Ordering::SeqCst), 1);
+    }
+}
