@@ -163,6 +163,11 @@ pub trait Backend: Send + Sync {
     /// Tells whether the cluster has a region of that name, in whatever state.
     fn has_region(&self, name: &str) -> bool;
 
+    /// Tells whether a region of the cluster has nodes. One that was removed keeps its name, but has none.
+    fn has_nodes_in(&self, _region: &str) -> bool {
+        false
+    }
+
     /// Returns the table of that name as this node knows it now.
     fn table(&self, name: &str) -> Option<Arc<TableRecord>>;
 

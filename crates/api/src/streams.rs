@@ -15,7 +15,7 @@ use std::sync::Arc;
 use meridian_base::{Cause, PartitionId, Position, hex};
 use meridian_control::region::{StreamRecord, TableRecord};
 use meridian_model::Item;
-use meridian_wire::arn::{Arn, stream_arn};
+use meridian_wire::arn::{Arn, arn_region, stream_arn};
 use meridian_wire::{ApiError, Fields};
 use xxhash_rust::xxh64::xxh64;
 
@@ -106,6 +106,17 @@ impl Stream {
         arn: &str,
     ) -> Result<Stream, ApiError> {
         let table = backend.table(check_arn(arn)?);
+        // Consumers record a shard that is not found as finished, so a stream that may exist is never reported so.
+        if let Some(home) = arn_region(arn)
+            && home != context.region
+            && backend.has_nodes_in(home)
+        {
+            return Err(ApiError::ServiceUnavailable(format!(
+                "Stream {arn} is served only by region {home}, and this node is in {}. Send the request to \
+                 {home} or to a router.",
+                context.region
+            )));
+        }
         let found = table
             .as_ref()
             .and_then(|table| Stream::all_of(table).find(|stream| stream.arn(context) == arn));

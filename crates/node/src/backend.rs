@@ -118,6 +118,10 @@ impl Backend for Node {
         name == self.options.region || self.control.global_state().regions().contains_key(name)
     }
 
+    fn has_nodes_in(&self, region: &str) -> bool {
+        self.control.global_state().nodes_of(region).next().is_some()
+    }
+
     fn table(&self, name: &str) -> Option<Arc<TableRecord>> {
         let table = self.catalog().table(name).filter(|table| table.is_visible()).cloned()?;
         let own = table.global.as_ref().and_then(|all| all.replicas.get(&self.options.region));
