@@ -210,14 +210,14 @@ cluster_secret_file = "{self.secret}"
     def of(self, region):
         return [node for node, name in self.regions.items() if name == region]
 
-    def start_router(self, stack, leave_after_ms=10_000, latency_ms=0):
+    def start_router(self, stack, leave_after_ms=10_000, latency_ms=0, settings=""):
         """Starts a router that prefers the first region and ends with `stack`, and returns its endpoint."""
         client, admin = free_ports(2)
         text = f'listen = "127.0.0.1:{client}"\nlisten_admin = "127.0.0.1:{admin}"\n'
         # A busy machine must not cause a failover. A crash still does, at once.
         text += f"leave_after_ms = {leave_after_ms}\nleave_refused_after_ms = 100\n"
         text += f'cluster_secret_file = "{self.secret}"\nlog_level = "error"\n'
-        text += f"latency_ms = {latency_ms}\n"
+        text += f"latency_ms = {latency_ms}\n{settings}\n"
         for region in dict.fromkeys(self.regions.values()):
             text += f'[[regions]]\nname = "{region}"\n'
             for key, url in ("endpoints", self.endpoint), ("admin_endpoints", self.admin):

@@ -226,6 +226,8 @@ impl Shape {
             probe_interval: Duration::from_millis(100),
             leave_after: Duration::from_millis(1000),
             leave_refused_after: Some(RouterConfig::LEAVE_REFUSED_AFTER),
+            leave_degraded: true,
+            follow_routers: true,
             request_timeout: REQUEST_TIMEOUT,
             latency,
             state_file: Some(folder.join("router.json")),

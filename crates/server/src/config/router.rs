@@ -59,6 +59,18 @@ pub const ROUTER_FIELDS: &[FieldDoc] = &[
         "The router fails over when all nodes in a crashed region have refused connections for this long. `0` disables this. A graceful shutdown does not count as a crash.",
     ),
     doc(
+        "leave_degraded",
+        "`true` or `false`",
+        "`false`",
+        "The router fails over from a region whose nodes report it as degraded, if another region qualifies. Otherwise it only reports the region.",
+    ),
+    doc(
+        "follow_routers",
+        "`true` or `false`",
+        "`false`",
+        "The router publishes its failovers and follows those of the routers with the same region order, so that they all write to one region.",
+    ),
+    doc(
         "request_timeout_ms",
         "an integer from 10 to 600000",
         "`5000`",
@@ -74,7 +86,7 @@ pub const ROUTER_FIELDS: &[FieldDoc] = &[
         "state_file",
         "a path",
         "none",
-        "File that persists the abandoned regions and each region's tables across restarts.",
+        "File that persists the abandoned regions, the notices and each region's tables across restarts.",
     ),
     doc(
         "cluster_secret_file",
@@ -105,6 +117,8 @@ struct RawRouterConfig {
     probe_interval_ms: Field<u64>,
     leave_after_ms: Field<u64>,
     leave_refused_after_ms: Field<u64>,
+    leave_degraded: Field<bool>,
+    follow_routers: Field<bool>,
     request_timeout_ms: Field<u64>,
     latency_ms: Field<u64>,
     state_file: Field<PathBuf>,
@@ -150,6 +164,10 @@ pub struct RouterConfig {
     pub leave_after: Duration,
     /// How long all nodes of a crashed region must refuse connections before it is left; `None` if that is off.
     pub leave_refused_after: Option<Duration>,
+    /// Whether a degraded region is left.
+    pub leave_degraded: bool,
+    /// Whether failovers are published to, and taken from, the routers with the same region order.
+    pub follow_routers: bool,
     /// The request timeout.
     pub request_timeout: Duration,
     /// Round trip added to regions other than the preferred one.
@@ -203,6 +221,8 @@ impl RouterConfig {
             format!("probe_interval_ms = {}", self.probe_interval.as_millis()),
             format!("leave_after_ms = {}", self.leave_after.as_millis()),
             format!("leave_refused_after_ms = {}", self.leave_refused_after_ms()),
+            format!("leave_degraded = {}", self.leave_degraded),
+            format!("follow_routers = {}", self.follow_routers),
             format!("request_timeout_ms = {}", self.request_timeout.as_millis()),
             format!("latency_ms = {}", self.latency.as_millis()),
             format!("log_format = \"{format}\""),
@@ -258,6 +278,8 @@ fn validate(raw: RawRouterConfig) -> Result<RouterConfig, ConfigErrors> {
     let probe_ms = r.or("probe_interval_ms", raw.probe_interval_ms, 100);
     let leave_ms = r.or("leave_after_ms", raw.leave_after_ms, LEAVE_AFTER_MS_DEFAULT);
     let leave_refused_after = leave_refused_after(&mut r, raw.leave_refused_after_ms, leave_ms);
+    let leave_degraded = r.or("leave_degraded", raw.leave_degraded, false);
+    let follow_routers = r.or("follow_routers", raw.follow_routers, false);
     let timeout_ms = r.or("request_timeout_ms", raw.request_timeout_ms, 5_000);
     let latency_ms = r.or("latency_ms", raw.latency_ms, 0);
     r.within("probe_interval_ms", probe_ms, 10..=10_000);
@@ -292,6 +314,8 @@ fn validate(raw: RawRouterConfig) -> Result<RouterConfig, ConfigErrors> {
         probe_interval: Duration::from_millis(probe_ms),
         leave_after: Duration::from_millis(leave_ms),
         leave_refused_after,
+        leave_degraded,
+        follow_routers,
         request_timeout: Duration::from_millis(timeout_ms),
         latency: Duration::from_millis(latency_ms),
         state_file,

@@ -1,6 +1,6 @@
 //! The router's admin API.
 
-use super::Shared;
+use super::{Shared, slow_nodes};
 use crate::admin::{Guard, error, read_json};
 use crate::answers::{answer, json, text};
 use crate::listener::{Answer, Caller, HttpResponse, Standing};
@@ -38,12 +38,15 @@ impl RouterAdmin {
         let scheme = if required { "https" } else { "http" };
         let nodes = known.iter().map(|node| {
             let region = self.shared.config.regions.get(node.region).map(|r| r.name.as_str());
-            json!({
+            let mut entry = json!({
                 "endpoint": format!("{scheme}://{}", node.address),
                 "region": region,
                 "healthy": node.is_healthy(),
-            })
+            });
+            slow_nodes::describe_node(node, &mut entry);
+            entry
         });
+        slow_nodes::describe_regions(&self.shared, &mut status["regions"]);
         status["leave_after_ms"] = json!(self.shared.config.leave_after.as_millis() as u64);
         status["leave_refused_after_ms"] = json!(self.shared.config.leave_refused_after_ms());
         status["nodes"] = nodes.collect();
@@ -52,16 +55,23 @@ impl RouterAdmin {
 
     /// The metrics, with the state of each region as of now.
     fn metrics(&self) -> String {
-        let status = self.shared.choice().status(self.shared.since_begin());
-        for region in status["regions"].as_array().into_iter().flatten() {
+        let status = self.status();
+        let list = |member: &str| status[member].as_array().into_iter().flatten();
+        for (position, region) in list("regions").enumerate() {
             let labels = [("region", region["name"].as_str().unwrap_or_default().to_owned())];
             for (metric, field) in [
                 ("meridian_router_region_current", "current"),
                 ("meridian_router_region_healthy", "healthy"),
                 ("meridian_router_region_abandoned", "abandoned"),
+                ("meridian_router_region_degraded", "degraded"),
+                ("meridian_router_region_slow_path", "slow_path"),
             ] {
                 metrics::gauge!(metric, &labels).set(f64::from(region[field] == true));
             }
+            let nodes = list("nodes").filter(|node| node["region"] == region["name"]);
+            let ejected = nodes.filter(|node| node["ejected"] == true).count();
+            metrics::gauge!("meridian_router_nodes_ejected", &labels).set(ejected as f64);
+            metrics::gauge!("meridian_router_region_position", &labels).set(position as f64);
         }
         self.metrics.render()
     }
@@ -78,7 +88,7 @@ impl RouterAdmin {
             return error(StatusCode::NOT_FOUND, &format!("no region {region}"));
         }
         tracing::info!(region, "region may take traffic again");
-        self.shared.remember();
+        self.shared.announce();
         json(StatusCode::OK, &self.status())
     }
 }

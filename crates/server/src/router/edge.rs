@@ -1,9 +1,9 @@
 //! Handles client requests at the global and the regional listener.
 
-use super::Shared;
 use super::forward::{NoAnswer, forward};
 use super::regional::{self, Mismatches, Route};
 use super::tables::TableUnavailable;
+use super::{Shared, streams};
 use crate::answers::{REQUEST_ID, RequestIds, read_body, text};
 use crate::http::{JSON_1_0, Protocol, needs_tls};
 use crate::listener::{Answer, Caller, HttpResponse, Standing, closing};
@@ -58,6 +58,7 @@ pub(super) struct RouterEdge {
     unknown: Counter,
     table_unavailable: Counter,
     region_refused: Counter,
+    server_errors: Counter,
     mismatches: Mismatches,
     seconds: Histogram,
 }
@@ -75,6 +76,7 @@ impl RouterEdge {
             unknown: count("unknown"),
             table_unavailable: count("table_unavailable"),
             region_refused: count("region_refused"),
+            server_errors: counter!("meridian_router_server_errors_total"),
             mismatches: Mismatches::new(),
             seconds: histogram!("meridian_router_request_seconds"),
         }
@@ -107,6 +109,7 @@ impl RouterEdge {
         let shared = &*self.shared;
         let route =
             if is_regional { regional::route(shared, &head, protocol) } else { Ok(Route::Current) };
+        let route = route.map(|route| streams::route(shared, &head, &body).unwrap_or(route));
         let answer = match &route {
             Ok(route) => forward(shared, *route, protocol, &head, body).await,
             Err(error) => Err(NoAnswer::Region(error.clone())),
@@ -115,7 +118,7 @@ impl RouterEdge {
         match answer {
             Ok((region, answer)) => {
                 self.ok.increment(1);
-                if !is_regional {
+                if !is_regional && matches!(route, Ok(Route::Current)) {
                     self.mismatches.check(shared, &head, region, shared.since_begin());
                 }
                 let is_doubtful = !is_known && !answer.status().is_success();
@@ -129,6 +132,7 @@ impl RouterEdge {
                 self.unsent.increment(1);
                 let error = match route {
                     Ok(Route::Pinned(region)) => regional::unreachable(shared, region),
+                    Ok(Route::Owner(region)) => regional::owner_unreachable(shared, region),
                     _ => ApiError::ServiceUnavailable(UNAVAILABLE.to_owned()),
                 };
                 self.failed(protocol, &error)
@@ -202,7 +206,13 @@ impl Answer for ClientListener {
                     None => text(StatusCode::SERVICE_UNAVAILABLE, "no node answers"),
                 }
             }
-            _ => self.edge.pass_on(request, caller, standing, self.is_regional).await,
+            _ => {
+                let response = self.edge.pass_on(request, caller, standing, self.is_regional).await;
+                if response.status().is_server_error() {
+                    self.edge.server_errors.increment(1);
+                }
+                response
+            }
         }
     }
 

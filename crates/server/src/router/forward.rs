@@ -5,12 +5,14 @@
 //! - A write is sent at most once: after [`SendError::Unknown`] or a timeout it is not repeated.
 //! - While no node is reachable, a request waits for one until its deadline.
 //! - A pinned request reaches no other region than its own.
+//! - During a hold, only eventually consistent reads reach the region that has taken over.
 
 pub(super) mod resend;
 
 use super::node::Node;
+use super::reads::{is_eventual_read, is_read};
 use super::regional::{self, Route};
-use super::tables::{self, TableUnavailable};
+use super::tables::{self, Elsewhere, TableUnavailable};
 use super::{Course, Shared};
 use crate::http::{Protocol, RESEND_TO, target};
 use bytes::Bytes;
@@ -39,16 +41,8 @@ pub(super) enum NoAnswer {
     Unknown,
     /// It changed nothing, because it names a table that exists only in an unavailable region.
     Table(TableUnavailable),
-    /// It is not signed for a region that is in service.
+    /// It is not signed for a region that is in service, or its stream or table is in an unreachable one.
     Region(ApiError),
-}
-
-/// Whether an operation changes nothing, so that it may be sent twice.
-fn is_read(target: &str) -> bool {
-    let operation = target.rsplit_once('.').map_or("", |(_, operation)| operation);
-    ["Get", "BatchGet", "TransactGet", "Query", "Scan", "Describe", "List"]
-        .iter()
-        .any(|prefix| operation.starts_with(prefix))
 }
 
 fn is_resendable(answer: &Response<Bytes>) -> bool {
@@ -67,7 +61,7 @@ enum Attempt {
 /// region that responded, and its response.
 pub(super) async fn forward(
     shared: &Shared,
-    route: Route,
+    mut route: Route,
     protocol: Protocol,
     head: &Parts,
     body: Bytes,
@@ -81,16 +75,25 @@ pub(super) async fn forward(
     let mut tried: Vec<Arc<Node>> = Vec::new();
     let mut sent = false;
     loop {
-        let current = course.borrow_and_update().region;
+        let Course { region: current, held_for, .. } = *course.borrow_and_update();
         let region = match route {
             Route::Current => current,
             Route::Pinned(region) => {
                 regional::check_in_service(shared, region).map_err(NoAnswer::Region)?;
                 region
             }
+            Route::Owner(region) if shared.choice().is_healthy(region, shared.since_begin()) => {
+                region
+            }
+            Route::Owner(region) => {
+                return Err(NoAnswer::Region(regional::owner_unreachable(shared, region)));
+            }
         };
         risen.mark_unchanged();
-        let Some(node) = shared.pick(region, &tried) else {
+        let is_held = held_for.is_some()
+            && route == Route::Current
+            && !operation.map_or(read, |operation| is_eventual_read(operation, &body));
+        let Some(node) = (!is_held).then(|| shared.pick(region, &tried)).flatten() else {
             let again = !tried.is_empty();
             tried.clear();
             let change = async {
@@ -106,7 +109,10 @@ pub(super) async fn forward(
         };
         // A pinned request is about its own region, so the tables of other regions do not matter.
         let guarded = operation.filter(|_| route == Route::Current);
-        tables::check_request(shared, region, guarded, &body).map_err(NoAnswer::Table)?;
+        if let Err(elsewhere) = tables::check_request(shared, region, guarded, &body) {
+            route = home(elsewhere)?;
+            continue;
+        }
         match attempt(shared, &node, route, head, body.clone(), (read, deadline)).await {
             Attempt::Answer(answer) if route == Route::Current && is_resendable(&answer) => {
                 return Box::pin(resend::elsewhere(
@@ -120,8 +126,10 @@ pub(super) async fn forward(
             }
             Attempt::Answer(mut answer) => {
                 tables::record(shared, region, operation, &body, answer.status());
-                let checked = tables::check_response(shared, region, guarded, &body, &mut answer);
-                return checked.map(|()| (region, answer)).map_err(NoAnswer::Table);
+                match tables::check_response(shared, region, guarded, &body, &mut answer) {
+                    Ok(()) => return Ok((region, answer)),
+                    Err(elsewhere) => route = home(elsewhere)?,
+                }
             }
             Attempt::NotSent => {}
             Attempt::Silent if read => sent = true,
@@ -131,6 +139,14 @@ pub(super) async fn forward(
             return Err(if sent { NoAnswer::Unknown } else { NoAnswer::NotSent });
         }
         tried.push(node);
+    }
+}
+
+/// The new route of a request that had no effect because its table is in another region.
+fn home(elsewhere: Elsewhere) -> Result<Route, NoAnswer> {
+    match elsewhere {
+        Elsewhere::Home(region) => Ok(Route::Owner(region)),
+        Elsewhere::Unavailable(error) => Err(NoAnswer::Table(error)),
     }
 }
 

@@ -54,7 +54,9 @@ impl Membership {
         }
         let admins = self.nodes.iter().filter_map(|((of, _), n)| Some((*of, n.admin.clone()?)));
         *shared.named_admins.lock().unwrap_or_else(PoisonError::into_inner) = admins.collect();
-        removed(&shared.config, answer).into_iter().for_each(|at| shared.tables().forget(at));
+        let removed = removed(&shared.config, answer);
+        removed.iter().for_each(|at| shared.tables().forget(*at));
+        *shared.removed() = removed;
         let mut nodes = shared.nodes.write().unwrap_or_else(PoisonError::into_inner);
         let configured = shared.config.regions.iter().map(|region| region.endpoints.len()).sum();
         nodes.truncate(configured);

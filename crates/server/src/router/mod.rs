@@ -8,26 +8,31 @@
 //! - A write goes to another node or region only when no byte of it was sent, or when a node refused it because
 //!   of an RPO limit.
 //! - The router needs no control group: its own probes are enough to leave a region.
-//! - An abandoned region takes no traffic of the global listener before it is restored, also
-//!   after a restart of the router when it has a state file.
+//! - An abandoned region takes no traffic of the global listener before it is restored or is the last
+//!   resort, also after a restart of the router when it has a state file.
 //!
-//! `region_selector` and `liveness` make the decisions as pure functions, and `probe` monitors the
-//! nodes. `membership` tracks the nodes and `tables` the tables. `node` holds connections and
+//! `region_selector`, `liveness` and `ejection` make the decisions as pure functions. `probe` monitors the
+//! nodes, `slow_nodes` ejects some, and `publisher` posts notices to them. `membership` tracks the nodes and `tables` the tables. `node` holds connections and
 //! `standby` opens them in advance. `forward` forwards requests, `edge` serves clients, and `admin`
 //! serves operators. Tested by `router/tests.rs` over sockets.
 
 mod admin;
 mod edge;
+mod ejection;
 mod forward;
 mod liveness;
 mod membership;
 mod node;
 mod node_admin;
 mod probe;
+mod publisher;
+mod reads;
 pub mod region_selector;
 mod regional;
+mod slow_nodes;
 mod standby;
 mod state_file;
+mod streams;
 mod tables;
 #[cfg(test)]
 mod tests;
@@ -39,10 +44,11 @@ use crate::certificate_watch;
 use crate::config::{Address, RouterConfig};
 use crate::listener::{HttpServer, ListenLimits};
 use crate::metering::MetricsPage;
+use ejection::RegionPath;
 use meridian_client::open_files::Budget;
 use meridian_transport::Switch;
 use node::Node;
-use region_selector::{Move, Reason, RegionSelector};
+use region_selector::{Move, Policy, Reason, RegionSelector};
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -50,7 +56,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard};
 use std::time::Duration;
 use tables::Inventory;
 use tokio::net::TcpListener;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
@@ -61,6 +67,8 @@ struct Course {
     region: usize,
     /// The region that was left because it is gone: requests in flight to it have no hope.
     gone: Option<usize>,
+    /// While writes and strong reads are held: the region whose last writes they wait for.
+    held_for: Option<usize>,
 }
 
 /// What the parts of a router share.
@@ -72,7 +80,12 @@ struct Shared {
     named_admins: Mutex<Vec<(usize, Address)>>,
     /// The names of the configured regions and of all others that the cluster has reported.
     cluster_regions: Mutex<BTreeSet<String>>,
+    /// The configured regions that were removed from the cluster.
+    removed: Mutex<Vec<usize>>,
     choice: Mutex<RegionSelector>,
+    /// One for each region.
+    paths: Mutex<Vec<RegionPath>>,
+    notices_changed: Notify,
     tables: Mutex<Inventory>,
     /// Held while the state file is written, so that the newest state is written last.
     saving: Mutex<()>,
@@ -86,9 +99,14 @@ struct Shared {
 impl Shared {
     fn new(config: RouterConfig) -> Self {
         let names = config.regions.iter().map(|r| r.name.clone());
-        let mut choice = RegionSelector::new(names.clone(), config.leave_after);
+        let policy = Policy {
+            leave_after: config.leave_after,
+            leave_degraded: config.leave_degraded,
+            follow_routers: config.follow_routers,
+        };
+        let mut choice = RegionSelector::new(names.clone(), policy);
         let mut state = config.state_file.as_deref().map(state_file::read).unwrap_or_default();
-        state.abandoned.iter().for_each(|(name, restored)| choice.abandon(name, *restored));
+        choice.restore(state.abandoned, state.notices);
         let mut tables = Inventory::default();
         for (at, region) in config.regions.iter().enumerate() {
             let names = state.tables.remove(&region.name).unwrap_or_default();
@@ -103,10 +121,13 @@ impl Shared {
             nodes: RwLock::new(nodes.collect()),
             named_admins: Mutex::default(),
             cluster_regions: Mutex::new(names.collect()),
+            removed: Mutex::default(),
             choice: Mutex::new(choice),
+            paths: Mutex::new(vec![RegionPath::default(); config.regions.len()]),
+            notices_changed: Notify::new(),
             tables: Mutex::new(tables),
             saving: Mutex::default(),
-            course: watch::channel(Course { region, gone: None }).0,
+            course: watch::channel(Course { region, gone: None, held_for: None }).0,
             risen: watch::channel(0).0,
             turn: AtomicUsize::new(0),
             begin: Instant::now(),
@@ -127,6 +148,10 @@ impl Shared {
 
     fn cluster_regions(&self) -> MutexGuard<'_, BTreeSet<String>> {
         self.cluster_regions.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn removed(&self) -> MutexGuard<'_, Vec<usize>> {
+        self.removed.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn name(&self, region: usize) -> &str {
@@ -150,37 +175,58 @@ impl Shared {
         self.nodes.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A healthy node of the region, other than those in `tried`; each in turn. If the region has no healthy node, one
-    /// that is shutting down but still serves.
+    /// A healthy node of the region, other than those in `tried`; each in turn, and an ejected one only if no other
+    /// remains. If the region has no healthy node, one that is shutting down but still serves.
     fn pick(&self, region: usize, tried: &[Arc<Node>]) -> Option<Arc<Node>> {
         let nodes = self.nodes();
         let has_healthy = nodes.iter().any(|node| node.region == region && node.is_healthy());
-        let usable = |node: &&Arc<Node>| {
+        let serves = |node: &&Arc<Node>| {
             node.region == region
                 && (node.is_healthy() || (!has_healthy && node.is_draining(self.since_begin())))
                 && !tried.iter().any(|t| Arc::ptr_eq(t, node))
         };
+        let has_fast = nodes.iter().filter(serves).any(|node| !node.is_ejected());
+        let usable = |node: &&Arc<Node>| serves(node) && !(has_fast && node.is_ejected());
         let count = nodes.iter().filter(usable).count();
         let turn = self.turn.fetch_add(1, Ordering::Relaxed).checked_rem(count)?;
         nodes.iter().filter(usable).nth(turn).cloned()
     }
 
-    fn steer(&self, step: Move) {
+    fn steer(&self, step: Move, held_for: Option<usize>) {
         let (from, to) = (self.name(step.from), self.name(step.to));
         let gone = match step.reason {
-            Reason::Silent | Reason::Refused | Reason::Recorded(region_selector::Status::Lost) => {
-                Some(step.from)
-            }
+            Reason::Silent
+            | Reason::Refused
+            | Reason::Degraded
+            | Reason::Recorded(region_selector::Status::Lost) => Some(step.from),
+            // The region may be well, so requests in flight have until the end of the hold.
+            Reason::Notice => held_for.is_none().then_some(step.from),
             Reason::Recorded(_) | Reason::Preference => None,
         };
         // A failover needs attention; an evacuation or a return was asked for.
-        if gone.is_some() {
-            tracing::warn!(from, to, reason = ?step.reason, "traffic moves to another region");
+        if gone.is_some() || step.reason == Reason::Notice {
+            let last_resort = step.is_last_resort;
+            tracing::warn!(from, to, reason = ?step.reason, last_resort, "traffic moves to another region");
         } else {
             tracing::info!(from, to, reason = ?step.reason, "traffic moves to another region");
         }
         metrics::counter!("meridian_router_moves_total").increment(1);
-        self.course.send_replace(Course { region: step.to, gone });
+        self.course.send_replace(Course { region: step.to, gone, held_for });
+        self.announce();
+    }
+
+    /// Releases the held requests, and gives up those that are still in flight to the region that was left.
+    fn end_hold(&self) {
+        self.course.send_if_modified(|course| {
+            let left = course.held_for.take();
+            course.gone = left.or(course.gone);
+            left.is_some()
+        });
+    }
+
+    /// Publishes and saves a change of the abandoned regions or the notices.
+    fn announce(&self) {
+        self.notices_changed.notify_one();
         self.remember();
     }
 
@@ -188,11 +234,15 @@ impl Shared {
     fn remember(&self) {
         let Some(file) = &self.config.state_file else { return };
         let _saving = self.saving.lock().unwrap_or_else(PoisonError::into_inner);
-        let abandoned = self.choice().abandoned();
+        let (abandoned, notices) = {
+            let choice = self.choice();
+            (choice.abandoned(), choice.notices())
+        };
         let regions = 0..self.config.regions.len();
         let tables =
             regions.map(|at| (self.name(at).to_owned(), self.tables().names(at))).collect();
-        if let Err(error) = state_file::write(file, &state_file::State { abandoned, tables }) {
+        let state = state_file::State { abandoned, notices, tables };
+        if let Err(error) = state_file::write(file, &state) {
             tracing::warn!(file = %file.display(), %error, "cannot remember the abandoned regions");
         }
     }
@@ -284,6 +334,8 @@ impl Router {
             tasks.spawn(tables::poll(shared.clone(), region));
         }
         tasks.spawn(probe::decide(shared.clone()));
+        tasks.spawn(publisher::publish(shared.clone()));
+        tasks.spawn(slow_nodes::eject(shared.clone()));
         tasks.spawn(standby::keep_warm(shared.clone()));
         tasks.spawn(probe::learn(shared.clone()));
         Ok(Router { shared, clients, local_regional, admin, is_followed: false, _tasks: tasks })

@@ -2,6 +2,7 @@
 //!
 //! Tested by `router/tests.rs`.
 
+use super::ejection::NodePath;
 use super::liveness::Liveness;
 use crate::config::{Address, RouterConfig};
 use bytes::Bytes;
@@ -32,6 +33,8 @@ pub(super) struct Node {
     pub(super) region: usize,
     one_way: Duration,
     healthy: AtomicBool,
+    ejected: AtomicBool,
+    path: Mutex<NodePath>,
     /// While it shuts down: until when, since the router started, a request surely finds its port open. Otherwise zero.
     usable_until: Mutex<Duration>,
     liveness: Mutex<Liveness>,
@@ -63,6 +66,8 @@ impl Node {
             region,
             one_way,
             healthy: AtomicBool::new(false),
+            ejected: AtomicBool::new(false),
+            path: Mutex::default(),
             usable_until: Mutex::default(),
             liveness: Mutex::default(),
             round_trip: Mutex::default(),
@@ -77,6 +82,27 @@ impl Node {
     /// Whether its last probe was answered and no request met a dead end since.
     pub(super) fn is_healthy(&self) -> bool {
         self.healthy.load(Ordering::Relaxed)
+    }
+
+    /// Whether it is slow, and gets requests only if no other node can take them.
+    pub(super) fn is_ejected(&self) -> bool {
+        self.ejected.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn set_ejected(&self, is_ejected: bool) {
+        if self.ejected.swap(is_ejected, Ordering::Relaxed) == is_ejected {
+            return;
+        }
+        if is_ejected {
+            let verdict = self.path().verdict.map(|verdict| verdict.name());
+            tracing::warn!(node = %self.address, verdict, "node is slow and was ejected");
+        } else if self.is_healthy() {
+            tracing::info!(node = %self.address, "node is no longer ejected");
+        }
+    }
+
+    pub(super) fn path(&self) -> MutexGuard<'_, NodePath> {
+        self.path.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// A probe was answered.

@@ -23,9 +23,21 @@ impl NodeAdmin {
     }
 
     pub(super) async fn get(&self, path: &str) -> Result<Value, CallError> {
+        self.call(path, None).await
+    }
+
+    pub(super) async fn post(&self, path: &str, body: &Value) -> Result<Value, CallError> {
+        self.call(path, Some(body)).await
+    }
+
+    async fn call(&self, path: &str, body: Option<&Value>) -> Result<Value, CallError> {
         let mut unreachable = None;
         for client in self.clients() {
-            match client.get(path).await {
+            let result = match body {
+                Some(body) => client.post(path, body).await,
+                None => client.get(path).await,
+            };
+            match result {
                 Err(error @ CallError::Unreachable { .. }) => unreachable = Some(error),
                 ended => return ended,
             }

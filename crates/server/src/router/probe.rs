@@ -12,6 +12,9 @@ use bytes::Bytes;
 use http::{Request, Response, StatusCode, header};
 use http_body_util::Full;
 use meridian_client::http::NoAnswer;
+use meridian_client::notice::Notices;
+use meridian_control::health::{HEALTH_HEADER, ProbeHealth};
+use serde::Deserialize;
 use serde_json::Value;
 use std::io::ErrorKind;
 use std::sync::Arc;
@@ -87,13 +90,20 @@ fn request(config: &RouterConfig, node: &Node) -> Request<Full<Bytes>> {
 }
 
 pub(super) fn responded(shared: &Shared, node: &Node, sent: Duration, response: &Response<Bytes>) {
-    node.record_round_trip(shared.since_begin().saturating_sub(sent));
+    let round_trip = shared.since_begin().saturating_sub(sent);
+    node.record_round_trip(round_trip);
+    let health = response.headers().get(HEALTH_HEADER).and_then(|text| text.to_str().ok());
+    let health: Option<ProbeHealth> = health.and_then(|text| text.parse().ok());
+    node.path().responded(round_trip, health.as_ref().map(|health| health.verdict));
     let leased_until = node.liveness().leased_until();
     node.liveness().responded(sent, shutdown_notice::lease(response.headers()));
     if response.status() != StatusCode::OK {
         return node.fail("not ready");
     }
     shared.choice().answered(node.region, sent);
+    if let Some(health) = health {
+        shared.choice().reported(node.region, sent, health);
+    }
     if response.headers().contains_key(&shutdown_notice::STOPPING) {
         node.drain(leased_until);
     } else if !node.is_healthy() {
@@ -120,16 +130,19 @@ pub(super) async fn decide(shared: Arc<Shared>) {
         last = Instant::now();
         let regions = 0..shared.config.regions.len();
         let crashed: Vec<bool> = regions.map(|region| has_crashed(&shared, region)).collect();
-        let step = {
+        let (step, held_for) = {
             let mut choice = shared.choice();
             if pause > LATE {
                 choice.discount_stall(pause, shared.since_begin());
             }
             crashed.into_iter().enumerate().for_each(|(at, is)| choice.set_crashed(at, is));
-            choice.decide(shared.since_begin())
+            let now = shared.since_begin();
+            (choice.decide(now), choice.held_for(now))
         };
-        if let Some(step) = step {
-            shared.steer(step);
+        match step {
+            Some(step) => shared.steer(step, held_for),
+            None if held_for.is_none() => shared.end_hold(),
+            None => {}
         }
     }
 }
@@ -153,14 +166,25 @@ pub(super) async fn learn(shared: Arc<Shared>) {
         // A node that does not answer is no news: the probes see it.
         let Ok(answer) = client.get("/admin/regions").await else { continue };
         membership.follow(&shared, &answer);
-        let before = shared.choice().abandoned();
-        for (name, record) in records(&answer) {
-            shared.choice().recorded(&name, record);
-            shared.cluster_regions().insert(name);
-        }
-        if shared.choice().abandoned() != before {
-            shared.remember();
-        }
+        absorb(&shared, &answer);
+    }
+}
+
+/// Passes the records and notices in a response of `/admin/regions` to the selector.
+pub(super) fn absorb(shared: &Shared, response: &Value) {
+    let records = records(response);
+    shared.cluster_regions().extend(records.iter().map(|(name, _)| name.clone()));
+    // A node of an earlier release lists no notices.
+    let notices = Notices::deserialize(response).unwrap_or_default().notices;
+    let is_changed = {
+        let mut choice = shared.choice();
+        let before = (choice.abandoned(), choice.notices());
+        records.into_iter().for_each(|(name, record)| choice.recorded(&name, record));
+        notices.into_iter().for_each(|notice| choice.noticed(notice));
+        (choice.abandoned(), choice.notices()) != before
+    };
+    if is_changed {
+        shared.announce();
     }
 }
 

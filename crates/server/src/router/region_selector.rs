@@ -6,22 +6,40 @@
 //!
 //! - A region is abandoned only for another that can take over at once.
 //! - An abandoned region receives no traffic until it is restored, either because its record has
-//!   advanced and is Active again or because an operator returned it.
+//!   advanced and is Active again or because an operator returned it, unless it is the last resort.
 //! - A rebuilt region receives no traffic until an operator returns it, because only the operator
 //!   knows when its backfill is complete.
 //! - Draining keeps its traffic; Evacuated, Lost and Recovering take none.
 //!
-//! Tested by `region_selector/tests.rs`.
+//! `notices` tracks the abandoned regions of a group of routers, and `targets` has the rules that use
+//! the nodes' health reports. Tested by `region_selector/tests.rs`.
 
+mod notices;
+mod status;
+mod targets;
 #[cfg(test)]
 mod tests;
 
-use serde_json::{Value, json};
+pub use notices::Abandoned;
+
+use meridian_client::notice::Notice;
+use meridian_control::health::ProbeHealth;
 use std::collections::VecDeque;
 use std::time::Duration;
 
 /// How many of the latest moves the status lists.
 const MOVES_MAX: usize = 32;
+/// How long writes and strong reads wait after the traffic has left a region that still responds, so that the
+/// writes which that region has acknowledged arrive first.
+pub const HOLD: Duration = Duration::from_secs(1);
+
+/// The router's settings that concern the choice of region.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Policy {
+    pub leave_after: Duration,
+    pub leave_degraded: bool,
+    pub follow_routers: bool,
+}
 
 /// The status of a region as the global group records it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -86,6 +104,10 @@ pub enum Reason {
     Silent,
     /// It has crashed, and all its nodes refuse connections.
     Refused,
+    /// Its nodes report that it cannot serve writes in time.
+    Degraded,
+    /// Another router of the group has left it.
+    Notice,
     /// The cluster says that it takes no traffic.
     Recorded(Status),
     /// A region of higher preference can take the traffic again.
@@ -98,6 +120,8 @@ impl Reason {
         match self {
             Reason::Silent => "silent".to_owned(),
             Reason::Refused => "refused".to_owned(),
+            Reason::Degraded => "degraded".to_owned(),
+            Reason::Notice => "notice".to_owned(),
             Reason::Recorded(status) => status.name().to_ascii_lowercase(),
             Reason::Preference => "preference".to_owned(),
         }
@@ -110,9 +134,11 @@ pub struct Move {
     pub from: usize,
     pub to: usize,
     pub reason: Reason,
+    /// Whether `to` had been abandoned, and was taken because no other region was usable.
+    pub is_last_resort: bool,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct Region {
     name: String,
     record: Option<Record>,
@@ -120,12 +146,21 @@ struct Region {
     last_ok: Option<Duration>,
     /// Since when some node has been responding without a gap of `leave_after`.
     healthy_since: Option<Duration>,
-    /// Left by probes; holds when it was last restored then, once that is known.
-    abandoned: Option<Option<u64>>,
+    abandoned: Option<Abandoned>,
+    /// The latest notice of this router's group about it, unless that is void.
+    notice: Option<Notice>,
+    /// What its nodes reported last, and when that probe was sent.
+    report: Option<(Duration, ProbeHealth)>,
     /// Rebuilt, and not returned since.
     is_rebuilt: bool,
     /// Has definitely failed, as `liveness` defines it.
     has_crashed: bool,
+}
+
+impl Region {
+    fn is_left(&self) -> bool {
+        self.abandoned.is_some() || self.is_rebuilt
+    }
 }
 
 /// The regions in order of preference and the one that takes the traffic.
@@ -133,7 +168,9 @@ struct Region {
 pub struct RegionSelector {
     regions: Vec<Region>,
     current: usize,
-    leave_after: Duration,
+    policy: Policy,
+    /// The region that was left while it responded, and when the hold ends.
+    hold: Option<(usize, Duration)>,
     /// Named by the current region's drain.
     target: Option<String>,
     /// Regions before this one are preferred to the current one. One that took over from a drained
@@ -145,21 +182,12 @@ pub struct RegionSelector {
 
 impl RegionSelector {
     /// Starts with the first region.
-    pub fn new(names: impl Iterator<Item = String>, leave_after: Duration) -> Self {
-        let region = |name| Region {
-            name,
-            record: None,
-            last_ok: None,
-            healthy_since: None,
-            abandoned: None,
-            is_rebuilt: false,
-            has_crashed: false,
-        };
-        let regions = names.map(region).collect();
+    pub fn new(names: impl Iterator<Item = String>, policy: Policy) -> Self {
         RegionSelector {
-            regions,
+            regions: names.map(|name| Region { name, ..Region::default() }).collect(),
             current: 0,
-            leave_after,
+            policy,
+            hold: None,
             target: None,
             preferred_before: 0,
             moves: VecDeque::new(),
@@ -171,26 +199,13 @@ impl RegionSelector {
         self.current
     }
 
-    /// Names of the abandoned regions, each with when it had last been restored, if known.
-    pub fn abandoned(&self) -> Vec<(String, Option<u64>)> {
-        let regions = self.regions.iter();
-        let left = |r: &Region| r.abandoned.or(r.is_rebuilt.then_some(None));
-        regions.filter_map(|r| Some((r.name.clone(), left(r)?))).collect()
-    }
-
-    /// Takes up where an earlier router stopped.
-    pub fn abandon(&mut self, name: &str, restored_ms: Option<u64>) {
-        if let Some(region) = self.regions.iter_mut().find(|r| r.name == name) {
-            region.abandoned = Some(restored_ms);
-        }
-        let usable = self.regions.iter().position(|r| r.abandoned.is_none());
-        self.current = usable.unwrap_or(self.current);
-        self.preferred_before = self.current;
+    fn position(&self, name: &str) -> Option<usize> {
+        self.regions.iter().position(|region| region.name == name)
     }
 
     /// A node of `region` answered a probe that was sent at `sent`.
     pub fn answered(&mut self, region: usize, sent: Duration) {
-        let leave_after = self.leave_after;
+        let leave_after = self.policy.leave_after;
         let Some(region) = self.regions.get_mut(region) else { return };
         let pause = region.last_ok.map_or(Duration::MAX, |last| sent.saturating_sub(last));
         if pause >= leave_after {
@@ -216,8 +231,8 @@ impl RegionSelector {
 
     /// The cluster's record of a region. Older ones than the one known change nothing.
     pub fn recorded(&mut self, name: &str, record: Record) {
-        let current = self.regions.get(self.current).is_some_and(|r| r.name == name);
-        let Some(region) = self.regions.iter_mut().find(|r| r.name == name) else { return };
+        let Some(at) = self.position(name) else { return };
+        let (current, region) = (at == self.current, &mut self.regions[at]);
         if region.record.as_ref().is_some_and(|known| known.epoch >= record.epoch) {
             return;
         }
@@ -232,26 +247,12 @@ impl RegionSelector {
             | Status::Lost
             | Status::Recovering => {}
         }
-        match region.abandoned {
-            Some(Some(was)) if record.restored_ms > was && record.status == Status::Active => {
-                region.abandoned = None;
-            }
-            Some(None) => region.abandoned = Some(Some(record.restored_ms)),
-            Some(Some(_)) | None => {}
-        }
         region.record = Some(record);
+        self.review_abandonment(at);
     }
 
-    /// An operator says that the region is restored. False when there is none of that name.
-    pub fn readmit(&mut self, name: &str) -> bool {
-        let Some(region) = self.regions.iter_mut().find(|r| r.name == name) else { return false };
-        region.abandoned = None;
-        region.is_rebuilt = false;
-        true
-    }
-
-    /// Whether a node of the region answered of late.
-    fn is_healthy(&self, at: usize, now: Duration) -> bool {
+    /// Whether a node of the region has responded recently.
+    pub fn is_healthy(&self, at: usize, now: Duration) -> bool {
         !self.is_silent(at, now) && !self.has_crashed(at)
     }
 
@@ -261,22 +262,33 @@ impl RegionSelector {
 
     fn is_silent(&self, at: usize, now: Duration) -> bool {
         let last = self.regions.get(at).and_then(|r| r.last_ok).unwrap_or_default();
-        now.saturating_sub(last) >= self.leave_after
+        now.saturating_sub(last) >= self.policy.leave_after
+    }
+
+    /// As `is_healthy`, but false before the first response.
+    fn responds(&self, at: usize, now: Duration) -> bool {
+        self.is_healthy(at, now) && self.regions.get(at).is_some_and(|r| r.last_ok.is_some())
+    }
+
+    /// Whether the region serves its regional tables, even if it takes no other traffic.
+    pub fn serves_own_tables(&self, at: usize, now: Duration) -> bool {
+        self.responds(at, now)
+            && self.refuses(at) != Some(Status::Lost)
+            && !self.regions[at].is_rebuilt
     }
 
     /// Whether the region could take the traffic.
     pub fn is_usable(&self, at: usize, now: Duration) -> bool {
-        self.regions.get(at).is_some_and(|region| {
-            let taken = region.record.as_ref().is_none_or(|r| r.status.takes_traffic());
-            // Proven for as long as it takes to be left, so that of regions that start together
-            // the preferred one is not left for one that was faster by a moment.
-            let proven = region.healthy_since.is_some_and(|s| now >= s + self.leave_after);
-            region.abandoned.is_none()
-                && !region.is_rebuilt
-                && taken
-                && proven
-                && self.is_healthy(at, now)
-        })
+        self.is_in_service(at, now) && !self.regions[at].is_left()
+    }
+
+    /// The same, whether or not it is abandoned.
+    fn is_in_service(&self, at: usize, now: Duration) -> bool {
+        // Proven for as long as it takes to be left, so that of regions that start together
+        // the preferred one is not left for one that was faster by a moment.
+        let since = self.regions.get(at).and_then(|region| region.healthy_since);
+        let is_proven = since.is_some_and(|since| now >= since + self.policy.leave_after);
+        is_proven && self.refuses(at).is_none() && self.is_healthy(at, now)
     }
 
     /// The recorded status of a region, if it is one in which the region takes no traffic.
@@ -287,56 +299,67 @@ impl RegionSelector {
 
     /// The region that the current one's drain names, if it could take the traffic.
     fn usable_target(&self, now: Duration) -> Option<usize> {
-        let name = self.target.as_ref()?;
-        let at = self.regions.iter().position(|r| r.name == *name)?;
+        let at = self.position(self.target.as_ref()?)?;
         (at != self.current && self.is_usable(at, now)).then_some(at)
     }
 
-    fn first_usable(&self, before: usize, now: Duration) -> Option<usize> {
-        (0..before).find(|at| *at != self.current && self.is_usable(*at, now))
+    /// The other regions that could take the traffic, in order of preference.
+    fn usable(&self, now: Duration) -> impl Iterator<Item = usize> {
+        (0..self.regions.len()).filter(move |at| *at != self.current && self.is_usable(*at, now))
     }
 
     /// The region that would take the traffic if the current one failed now.
     pub fn next(&self, now: Duration) -> Option<usize> {
-        self.usable_target(now).or_else(|| self.first_usable(self.regions.len(), now))
+        self.usable_target(now).or_else(|| self.usable(now).next())
     }
 
     /// The regions that a request served by `serving` could not use: those that are down or out of service, those
     /// that the router waits to return to, and the current one if the traffic has moved since.
     pub fn unavailable(&self, serving: usize, now: Duration) -> Vec<usize> {
         let regions = self.regions.iter().enumerate().filter(|(at, region)| {
-            let is_left = region.abandoned.is_some() || region.is_rebuilt;
             let is_down = self.refuses(*at).is_some() || !self.is_healthy(*at, now);
             let is_wanted = *at < self.preferred_before || *at == self.current;
-            *at != serving && (is_left || is_down || is_wanted)
+            *at != serving && (region.is_left() || is_down || is_wanted)
         });
         regions.map(|(at, _)| at).collect()
+    }
+
+    /// The region whose last writes the router is waiting for, while it holds writes and strong reads. The hold ends
+    /// early if that region stops responding, because it then sends nothing.
+    pub fn held_for(&self, now: Duration) -> Option<usize> {
+        let (from, until) = self.hold?;
+        (now < until && from != self.current && self.is_healthy(from, now)).then_some(from)
     }
 
     /// Moves the traffic where it must or may.
     pub fn decide(&mut self, now: Duration) -> Option<Move> {
         let from = self.current;
-        let reason = match self.refuses(from) {
-            Some(status) => Some(Reason::Recorded(status)),
-            None if self.is_silent(from, now) => Some(Reason::Silent),
-            None if self.has_crashed(from) => Some(Reason::Refused),
-            None => None,
-        };
-        let named = self.usable_target(now).filter(|_| reason.is_some());
-        let until = if reason.is_some() { self.regions.len() } else { self.preferred_before };
-        let to = named.or_else(|| self.first_usable(until, now))?;
-        let reason = reason.unwrap_or(Reason::Preference);
-        // One that never answered had nothing of this router's clients.
-        if matches!(reason, Reason::Silent | Reason::Refused)
-            && self.regions[from].last_ok.is_some()
-        {
-            let region = &mut self.regions[from];
-            region.abandoned = Some(region.record.as_ref().map(|r| r.restored_ms));
+        let (to, reason) = self.choose(now)?;
+        let step = Move { from, to, reason, is_last_resort: self.regions[to].abandoned.is_some() };
+        let is_named = reason != Reason::Preference && self.usable_target(now) == Some(to);
+        match reason {
+            // One that never answered had nothing of this router's clients.
+            Reason::Silent | Reason::Refused if self.regions[from].last_ok.is_none() => {}
+            // The group has left it already.
+            Reason::Silent | Reason::Refused
+                if self.policy.follow_routers && self.is_under_notice(from) => {}
+            Reason::Silent | Reason::Refused => self.abandon(from, reason),
+            Reason::Degraded => {
+                // The group takes the first region without a notice, so those that did not qualify get one too.
+                let skipped: Vec<usize> = self.usable(now).take_while(|at| *at < to).collect();
+                skipped.into_iter().chain([from]).for_each(|at| self.abandon(at, reason));
+            }
+            Reason::Notice | Reason::Recorded(_) | Reason::Preference => {}
+        }
+        if matches!(reason, Reason::Degraded | Reason::Notice) {
+            self.hold = Some((from, now + HOLD));
+        }
+        if step.is_last_resort {
+            self.take_back(to);
         }
         self.current = to;
-        self.preferred_before = if named.is_some() { to.min(from + 1) } else { to };
+        self.preferred_before = if is_named { to.min(from + 1) } else { to };
         self.target = None;
-        let step = Move { from, to, reason };
         if self.moves.len() == MOVES_MAX {
             self.moves.pop_front();
         }
@@ -344,33 +367,36 @@ impl RegionSelector {
         Some(step)
     }
 
-    /// The status for operators and scripts.
-    pub fn status(&self, now: Duration) -> Value {
-        let regions = self.regions.iter().enumerate().map(|(at, region)| {
-            let silent = region.last_ok.map(|last| now.saturating_sub(last).as_millis() as u64);
-            json!({
-                "name": region.name,
-                "current": at == self.current,
-                "healthy": self.is_healthy(at, now) && region.last_ok.is_some(),
-                "abandoned": region.abandoned.is_some() || region.is_rebuilt,
-                "state": region.record.as_ref().map(|r| r.status.name()),
-                "epoch": region.record.as_ref().map(|r| r.epoch),
-                "silent_ms": silent,
-            })
-        });
-        let name = |at: usize| self.regions.get(at).map(|r| r.name.as_str());
-        let moves = self.moves.iter().map(|(step, at)| {
-            json!({
-                "from": name(step.from),
-                "to": name(step.to),
-                "reason": step.reason.name(),
-                "age_ms": now.saturating_sub(*at).as_millis() as u64,
-            })
-        });
-        json!({
-            "region": name(self.current),
-            "moves": moves.collect::<Vec<_>>(),
-            "regions": regions.collect::<Vec<_>>(),
-        })
+    fn choose(&self, now: Duration) -> Option<(usize, Reason)> {
+        let from = self.current;
+        let outage = match self.refuses(from) {
+            Some(status) => Some(Reason::Recorded(status)),
+            None if self.is_silent(from, now) => Some(Reason::Silent),
+            None if self.has_crashed(from) => Some(Reason::Refused),
+            None => None,
+        };
+        if let Some(reason) = outage {
+            let to = self.next(now).or_else(|| self.last_resort(self.regions.len(), now))?;
+            return Some((to, reason));
+        }
+        if self.policy.follow_routers && self.is_under_notice(from) {
+            // If every region has a notice, the group meets in the first one that can serve.
+            let to = self.followed_target(now).or_else(|| self.last_resort(from, now))?;
+            return Some((to, Reason::Notice));
+        }
+        let degraded = self.degraded_target(now).map(|to| (to, Reason::Degraded));
+        degraded.or_else(|| Some((self.preferred(now)?, Reason::Preference)))
+    }
+
+    /// A region of higher preference than the current one that could take the traffic back.
+    fn preferred(&self, now: Duration) -> Option<usize> {
+        // A drain's target keeps the traffic for the drained region. If that is back but under a notice, the target
+        // has no claim, and routers that never saw the drain are elsewhere.
+        let drained = self.preferred_before.checked_sub(1);
+        let has_lapsed = self.policy.follow_routers
+            && drained.is_some_and(|at| self.is_under_notice(at) && self.refuses(at).is_none());
+        let before = if has_lapsed { self.current } else { self.preferred_before };
+        let is_avoided = |at: usize| self.policy.leave_degraded && self.is_degraded(at, now);
+        self.usable(now).find(|at| *at < before && !is_avoided(*at))
     }
 }

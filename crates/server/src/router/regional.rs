@@ -31,6 +31,8 @@ pub(super) enum Route {
     Current,
     /// The one at this position, whichever takes the traffic.
     Pinned(usize),
+    /// The one at this position, in any status, because only it has the stream or table.
+    Owner(usize),
 }
 
 /// The route of a request that arrived at the regional listener.
@@ -85,6 +87,14 @@ pub(super) fn unreachable(shared: &Shared, region: usize) -> ApiError {
     ApiError::ServiceUnavailable(format!(
         "No node of region {} is reachable, and this endpoint does not fail over. Retry later.",
         shared.name(region)
+    ))
+}
+
+/// The error for a stream or regional table whose region is unreachable.
+pub(super) fn owner_unreachable(shared: &Shared, region: usize) -> ApiError {
+    let name = shared.name(region);
+    ApiError::ServiceUnavailable(format!(
+        "The stream or table exists only in region {name}, which is unreachable. Retry when {name} is back."
     ))
 }
 

@@ -1,18 +1,19 @@
-//! What a router remembers across its restarts: the regions that it has abandoned, and the tables of each region.
+//! What a router remembers across its restarts: the regions that it has abandoned, the notices of its group, and the
+//! tables of each region.
 //!
-//! The member `tables` is optional, and releases that do not know it ignore it.
+//! The members `tables` and `notices` are optional, and releases that do not know them ignore them.
 
+use super::region_selector::Abandoned;
+use meridian_client::notice::Notice;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::Path;
 
-/// Names of abandoned regions, each with when it had last been restored, if known.
-pub(super) type Abandoned = Vec<(String, Option<u64>)>;
-
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct State {
-    pub(super) abandoned: Abandoned,
+    pub(super) abandoned: Vec<Abandoned>,
+    pub(super) notices: Vec<Notice>,
     /// By the name of the region.
     pub(super) tables: BTreeMap<String, BTreeSet<String>>,
 }
@@ -36,24 +37,16 @@ pub(super) fn read(file: &Path) -> State {
 
 fn parse(text: &str) -> Option<State> {
     let value: Value = serde_json::from_str(text).ok()?;
-    let regions = value.get("abandoned")?.as_array()?.iter();
-    let region = |r: &Value| {
-        let name = r.get("region")?.as_str()?;
-        Some((name.to_owned(), r.get("restored_ms").and_then(Value::as_u64)))
-    };
-    let abandoned = regions.map(region).collect::<Option<_>>()?;
+    let abandoned = serde_json::from_value(value.get("abandoned")?.clone()).ok()?;
+    let notices = serde_json::from_value(value["notices"].clone()).unwrap_or_default();
     let tables = serde_json::from_value(value["tables"].clone()).unwrap_or_default();
-    Some(State { abandoned, tables })
+    Some(State { abandoned, notices, tables })
 }
 
 /// Replaces the file at once; makes its folder where there is none.
 pub(super) fn write(file: &Path, state: &State) -> io::Result<()> {
-    let regions: Vec<Value> = state
-        .abandoned
-        .iter()
-        .map(|(region, restored_ms)| json!({ "region": region, "restored_ms": restored_ms }))
-        .collect();
-    let text = json!({ "abandoned": regions, "tables": state.tables }).to_string();
+    let State { abandoned, notices, tables } = state;
+    let text = json!({ "abandoned": abandoned, "notices": notices, "tables": tables }).to_string();
     if let Some(folder) = file.parent() {
         std::fs::create_dir_all(folder)?;
     }
@@ -69,13 +62,25 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("not-there-yet/state.json");
         assert_eq!(read(&file), State::default());
-        let abandoned = vec![("a".to_owned(), Some(4)), ("b".to_owned(), None)];
+        let old =
+            Abandoned { region: "a".to_owned(), restored_ms: Some(4), ..Abandoned::default() };
+        let reason = Some("degraded".to_owned());
+        let new = Abandoned { incarnation: Some(1), reason, rebuilt: true, ..old.clone() };
+        let notices = vec![Notice {
+            group: vec!["a".to_owned()],
+            region: "a".to_owned(),
+            incarnation: 1,
+            restored_ms: 4,
+            sequence: 2,
+            withdrawn: false,
+            reason: "degraded".to_owned(),
+        }];
         let tables = [("a".to_owned(), ["orders".to_owned()].into())].into();
-        let state = State { abandoned, tables };
+        let state = State { abandoned: vec![old, new], notices, tables };
         write(&file, &state).unwrap();
         assert_eq!(read(&file), state);
         std::fs::write(&file, r#"{"abandoned":[{"region":"a","restored_ms":4}]}"#).unwrap();
-        assert_eq!(read(&file).abandoned, state.abandoned[..1], "a file without tables");
+        assert_eq!(read(&file).abandoned, state.abandoned[..1], "a file of release 0.2.0");
         std::fs::write(&file, "{").unwrap();
         assert_eq!(read(&file), State::default());
     }

@@ -1,6 +1,8 @@
 //! Tests of `router`.
 
+mod degraded;
 mod fast_failover;
+mod owners;
 mod regional;
 mod resend;
 mod unavailable_tables;
@@ -32,6 +34,10 @@ struct Script {
     resend_to: Mutex<Option<&'static str>>,
     records: Mutex<Value>,
     tables: Mutex<Value>,
+    /// Serves every operation, as a node that has all tables.
+    has_tables: std::sync::atomic::AtomicBool,
+    /// The header of its responses to probes.
+    health: Mutex<Option<&'static str>>,
     /// Calls of `/admin/regions` and of `/admin/tables`.
     checks: AtomicU64,
     lists: AtomicU64,
@@ -46,6 +52,11 @@ impl Answer for Script {
                 self.checks.fetch_add(1, Ordering::SeqCst);
                 return json(StatusCode::OK, &self.records.lock().unwrap());
             }
+            meridian_client::notice::NOTICES_PATH => {
+                let body = crate::admin::read_json(request.into_body()).await.unwrap();
+                self.records.lock().unwrap()["notices"] = body["notices"].clone();
+                return json(StatusCode::OK, &json!({}));
+            }
             "/admin/tables" => {
                 self.lists.fetch_add(1, Ordering::SeqCst);
                 return json(StatusCode::OK, &self.tables.lock().unwrap());
@@ -53,6 +64,10 @@ impl Answer for Script {
             "/health/ready" => {
                 let mut response = text(StatusCode::OK, "ready");
                 self.notice.respond(request.headers(), response.headers_mut());
+                if let Some(health) = *self.health.lock().unwrap() {
+                    let name = meridian_control::health::HEALTH_HEADER;
+                    response.headers_mut().insert(name, health.parse().unwrap());
+                }
                 return response;
             }
             _ => {}
@@ -67,7 +82,9 @@ impl Answer for Script {
             response.headers_mut().insert(&crate::http::RESEND_TO, regions.parse().unwrap());
             return response;
         }
-        if let Some(operation) = target.as_deref().and_then(meridian_wire::Operation::from_target) {
+        if let Some(operation) = target.as_deref().and_then(meridian_wire::Operation::from_target)
+            && !self.has_tables.load(Ordering::SeqCst)
+        {
             return unavailable_tables::without_tables(operation);
         }
         let mut response = text(StatusCode::OK, self.name.clone());

@@ -5,7 +5,7 @@ use crate::cluster::hosts::host::Host;
 use crate::cluster::plan::REGIONS;
 use crate::cluster::record::event::Event;
 use crate::cluster::record::journal::Journal;
-use meridian_server::router::region_selector::{Record, RegionSelector, Status};
+use meridian_server::router::region_selector::{Policy, Record, RegionSelector, Status};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -22,7 +22,9 @@ pub struct Router(Mutex<State>);
 
 impl Router {
     pub fn new() -> Router {
-        let selector = RegionSelector::new(REGIONS.into_iter().map(str::to_owned), LEAVE_AFTER);
+        let policy =
+            Policy { leave_after: LEAVE_AFTER, leave_degraded: false, follow_routers: false };
+        let selector = RegionSelector::new(REGIONS.into_iter().map(str::to_owned), policy);
         Router(Mutex::new(State { selector, healthy: Vec::new() }))
     }
 
@@ -70,7 +72,7 @@ impl Router {
 
     /// Whether a region gets no traffic until its failback.
     pub fn has_abandoned(&self, region: usize) -> bool {
-        self.state().selector.abandoned().iter().any(|(name, _)| name == REGIONS[region])
+        self.state().selector.abandoned().iter().any(|it| it.region == REGIONS[region])
     }
 
     /// Lets the traffic return to a region, as `meridian admin` does after a failback or rebuild.

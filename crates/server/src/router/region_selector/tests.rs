@@ -1,6 +1,11 @@
-//! Tests of `choice`.
+//! Tests of `region_selector`.
+
+mod degraded;
+mod last_resort;
+mod notices;
 
 use super::*;
+use serde_json::json;
 
 const LEAVE: Duration = Duration::from_millis(1000);
 
@@ -13,6 +18,8 @@ struct Script {
     choice: RegionSelector,
     restored_ms: u64,
     incarnation: u64,
+    /// What the nodes of each region report in response to probes.
+    reports: [Option<ProbeHealth>; 3],
     now: u64,
     moves: Vec<(u64, &'static str)>,
 }
@@ -21,8 +28,49 @@ const NAMES: [&str; 3] = ["a", "b", "c"];
 
 impl Script {
     fn new() -> Self {
-        let choice = RegionSelector::new(NAMES.iter().map(|n| (*n).to_owned()), LEAVE);
-        Script { choice, restored_ms: 0, incarnation: 0, now: 0, moves: Vec::new() }
+        Script::with(false)
+    }
+
+    /// A router with both optional settings on or off.
+    fn with(is_enabled: bool) -> Self {
+        let policy =
+            Policy { leave_after: LEAVE, leave_degraded: is_enabled, follow_routers: is_enabled };
+        let choice = RegionSelector::new(NAMES.iter().map(|n| (*n).to_owned()), policy);
+        let reports = Default::default();
+        Script { choice, restored_ms: 0, incarnation: 0, reports, now: 0, moves: Vec::new() }
+    }
+
+    /// The same after 5 s in which all regions were Active, healthy and caught up.
+    fn settled(is_enabled: bool) -> Self {
+        let mut s = Script::with(is_enabled);
+        s.activate().run(5_000, "abc");
+        s
+    }
+
+    fn activate(&mut self) -> &mut Self {
+        let lag_ms = NAMES.map(|name| (name.to_owned(), 100)).into();
+        self.reports.fill(Some(ProbeHealth { is_target: true, lag_ms, ..ProbeHealth::default() }));
+        NAMES.iter().fold(self, |s, name| s.record(name, Status::Active, 1))
+    }
+
+    /// A new process with the state that this one has saved.
+    fn restarted(&self) -> Self {
+        let mut s = Script::with(self.choice.policy.follow_routers);
+        s.choice.restore(self.choice.abandoned(), self.choice.notices());
+        s
+    }
+
+    fn report(&mut self, region: usize) -> &mut ProbeHealth {
+        self.reports[region].as_mut().unwrap()
+    }
+
+    fn hear(&mut self, other: &Script) -> &mut Self {
+        other.choice.notices().into_iter().for_each(|notice| self.choice.noticed(notice));
+        self
+    }
+
+    fn abandoned(&self) -> String {
+        self.choice.abandoned().into_iter().map(|it| it.region).collect()
     }
 
     /// Lets time pass until `until`, ms.
@@ -32,6 +80,9 @@ impl Script {
             for (at, name) in NAMES.iter().enumerate() {
                 if up.contains(name) {
                     self.choice.answered(at, ms(self.now));
+                    if let Some(health) = &self.reports[at] {
+                        self.choice.reported(at, ms(self.now), health.clone());
+                    }
                 }
             }
             if let Some(step) = self.choice.decide(ms(self.now)) {
@@ -58,6 +109,10 @@ impl Script {
     fn moved(&mut self) -> Vec<(u64, &'static str)> {
         std::mem::take(&mut self.moves)
     }
+}
+
+fn saved_by_earlier_release(restored_ms: Option<u64>) -> Vec<Abandoned> {
+    serde_json::from_value(json!([{"region": "a", "restored_ms": restored_ms}])).unwrap()
 }
 
 #[test]
@@ -171,7 +226,7 @@ fn the_routers_own_pause_is_no_silence() {
 #[test]
 fn what_an_earlier_router_abandoned_stays_so() {
     let mut s = Script::new();
-    s.choice.abandon("a", Some(0));
+    s.choice.restore(saved_by_earlier_release(Some(0)), Vec::new());
     assert_eq!(s.choice.current(), 1);
     s.record("a", Status::Active, 4).run(9_000, "abc");
     assert_eq!(s.moved(), []);
@@ -188,7 +243,7 @@ fn a_rebuilt_region_is_entered_only_when_it_is_returned() {
     s.incarnation = 1;
     s.record("a", Status::Lost, 3).restore("a", 4).run(20_000, "abc");
     assert_eq!(s.moved(), [], "it may still be empty");
-    assert_eq!(s.choice.abandoned(), [("a".to_owned(), None)]);
+    assert_eq!(s.abandoned(), "a");
     assert!(s.choice.readmit("a"));
     s.run(22_000, "abc");
     assert_eq!(s.moved(), [(20_100, "a")]);
@@ -213,8 +268,9 @@ fn a_crashed_region_is_abandoned_at_once_but_not_for_another_crashed_one() {
     s.choice.set_crashed(1, true);
     s.run(5_500, "c");
     assert_eq!(s.moved(), [(5_100, "c")]);
-    assert_eq!(s.choice.abandoned(), [("a".to_owned(), None)]);
-    let moves = json!([{"from": "a", "to": "c", "reason": "refused", "age_ms": 400}]);
+    assert_eq!(s.abandoned(), "a");
+    let moves =
+        json!([{"from": "a", "to": "c", "reason": "refused", "last_resort": false, "age_ms": 400}]);
     assert_eq!(s.choice.status(ms(5_500))["moves"], moves);
 }
 
@@ -230,7 +286,8 @@ fn the_status_lists_only_the_latest_moves() {
     let moves = status["moves"].as_array().unwrap();
     assert_eq!(moves.len(), MOVES_MAX);
     assert_eq!(moves[0]["reason"], "evacuated");
-    let last = json!({"from": "b", "to": "a", "reason": "preference", "age_ms": 0});
+    let last =
+        json!({"from": "b", "to": "a", "reason": "preference", "last_resort": false, "age_ms": 0});
     assert_eq!(moves.last(), Some(&last));
 }
 

@@ -1,14 +1,16 @@
 //! Tables that exist only in an unavailable region.
 //!
 //! The region that serves the traffic reports such a table as not found, and frameworks react by creating it. The
-//! router reports it as unavailable instead, which clients retry.
+//! router instead forwards the request to the table's region if that still serves it, and otherwise reports the table
+//! as unavailable, which clients retry.
 //!
 //! # Invariants
 //!
 //! - While every region is available, no body is parsed except those of `CreateTable` and `DeleteTable`.
-//! - Only a request that changed nothing gets the 503.
+//! - Only a request that changed nothing is forwarded again or gets the 503.
+//! - No write or strong read of a table that the serving region has goes to the region that was left.
 //!
-//! Tested by `router/tests/unavailable_tables.rs`.
+//! Tested by `router/tests/unavailable_tables.rs` and `router/tests/owners.rs`.
 
 mod inventory;
 mod poll;
@@ -17,6 +19,7 @@ pub(super) use inventory::Inventory;
 pub(super) use poll::poll;
 
 use super::Shared;
+use super::reads::is_eventual_read;
 use crate::http::set_checksum;
 use bytes::Bytes;
 use http::{Response, StatusCode};
@@ -31,16 +34,30 @@ const NOT_FOUND: [&str; 2] = ["#ResourceNotFoundException", "#TableNotFoundExcep
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct TableUnavailable(pub(super) String);
 
+/// What becomes of a request for a table that the serving region lacks.
+pub(super) enum Elsewhere {
+    /// It goes to the region at this position.
+    Home(usize),
+    Unavailable(TableUnavailable),
+}
+
 /// Checks a request before it is sent to `region`: it must not create a second table of the same name.
 pub(super) fn check_request(
     shared: &Shared,
     region: usize,
     operation: Option<Operation>,
     body: &[u8],
-) -> Result<(), TableUnavailable> {
+) -> Result<(), Elsewhere> {
     match operation {
         Some(Operation::CreateTable) => Outage::seen_from(shared, region)
             .map_or(Ok(()), |outage| outage.check_named(Operation::CreateTable, body)),
+        // Its response comes too late, because other statements may have been applied by then.
+        Some(operation @ Operation::BatchExecuteStatement) => {
+            match Outage::seen_from(shared, region).map(|it| it.check_named(operation, body)) {
+                Some(Err(home @ Elsewhere::Home(_))) => Err(home),
+                Some(Err(Elsewhere::Unavailable(_)) | Ok(())) | None => Ok(()),
+            }
+        }
         _ => Ok(()),
     }
 }
@@ -70,7 +87,7 @@ pub(super) fn check_response(
     operation: Option<Operation>,
     body: &[u8],
     response: &mut Response<Bytes>,
-) -> Result<(), TableUnavailable> {
+) -> Result<(), Elsewhere> {
     let Some(operation) = operation else { return Ok(()) };
     match (response.status(), operation) {
         (StatusCode::OK, Operation::BatchExecuteStatement) => {
@@ -107,8 +124,30 @@ impl<'s> Outage<'s> {
         (!unavailable.is_empty()).then_some(Outage { shared, serving, unavailable })
     }
 
-    fn check_named(&self, operation: Operation, body: &[u8]) -> Result<(), TableUnavailable> {
-        named_tables(operation, body).iter().try_for_each(|table| self.check(table))
+    fn check_named(&self, operation: Operation, body: &[u8]) -> Result<(), Elsewhere> {
+        let named = named_tables(operation, body);
+        let Some((table, error)) = named.iter().find_map(|it| Some((it, self.check(it).err()?)))
+        else {
+            return Ok(());
+        };
+        let now = self.shared.since_begin();
+        let mut homes = self.unavailable.clone();
+        homes.retain(|region| self.shared.choice().serves_own_tables(*region, now));
+        let tables = self.shared.tables();
+        let has_all = |home: &usize| named.iter().all(|table| tables.has(*home, table));
+        let Some(home) = homes.into_iter().find(has_all) else {
+            return Err(Elsewhere::Unavailable(error));
+        };
+        match named.iter().find(|table| tables.has(self.serving, table)) {
+            Some(global) if !is_eventual_read(operation, body) => {
+                let (home, serving) = (self.shared.name(home), self.shared.name(self.serving));
+                Err(Elsewhere::Unavailable(TableUnavailable(format!(
+                    "Table {table} exists only in region {home}, and table {global} is served by {serving}. \
+                     Send a separate request for each, or retry when traffic has returned to {home}."
+                ))))
+            }
+            Some(_) | None => Err(Elsewhere::Home(home)),
+        }
     }
 
     fn check(&self, table: &str) -> Result<(), TableUnavailable> {

@@ -1,8 +1,8 @@
 //! Keeps the inventory of one region current, and the state file with it.
 
 use crate::config::Address;
-use crate::router::Shared;
 use crate::router::node_admin::NodeAdmin;
+use crate::router::{Shared, probe};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -64,6 +64,8 @@ async fn refresh(
     last: Option<&Listed>,
 ) -> Result<Option<Listed>, Unavailable> {
     let regions = client.get("/admin/regions").await.map_err(|_| Unavailable)?;
+    // This loop waits for no other region, so a notice is seen here even while `learn` waits for a silent node.
+    probe::absorb(shared, &regions);
     let digest = regions["tables_digest"].as_str().map(str::to_owned);
     let requested = shared.since_begin();
     let is_due = last.is_none_or(|last| {

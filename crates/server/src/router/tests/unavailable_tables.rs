@@ -73,14 +73,12 @@ async fn every_way_to_name_the_table_gets_a_retryable_error() {
     let key = json!({"k": {"S": "x"}});
     let keys = json!({ "Keys": [key] });
     let put = json!({"Put": {"TableName": "local", "Item": key}});
-    let stream = format!("{ARN}/stream/2026-01-01T00:00:00.000");
     for (operation, body) in [
         (Operation::GetItem, json!({"TableName": ARN, "Key": key})),
         (Operation::BatchGetItem, json!({"RequestItems": {"global": keys, "local": keys}})),
         (Operation::TransactWriteItems, json!({ "TransactItems": [put] })),
         (Operation::ExecuteStatement, json!({"Statement": "SELECT * FROM \"local\".\"index\""})),
         (Operation::ListTagsOfResource, json!({ "ResourceArn": ARN })),
-        (Operation::DescribeStream, json!({ "StreamArn": stream })),
         (Operation::CreateBackup, json!({"TableName": "local", "BackupName": "copy"})),
     ] {
         let (status, error) = call(router, operation, &body).await;

@@ -1,0 +1,45 @@
+//! Posts the router's notices to every node, when they change and every second, because nodes keep them in memory.
+
+use super::Shared;
+use super::node_admin::NodeAdmin;
+use crate::config::Address;
+use meridian_client::notice::{NOTICES_PATH, Notices};
+use serde_json::json;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::task::JoinSet;
+
+const POST_INTERVAL: Duration = Duration::from_secs(1);
+/// Timeout of a post, beyond the delay.
+const POST_TIMEOUT: Duration = Duration::from_secs(1);
+
+pub(super) async fn publish(shared: Arc<Shared>) {
+    let config = &shared.config;
+    let mut clients: BTreeMap<String, Arc<NodeAdmin>> = BTreeMap::new();
+    // Concurrent, so that an unreachable node delays neither the others nor the next notice.
+    let mut posts: JoinSet<Option<String>> = JoinSet::new();
+    loop {
+        while let Some(ended) = posts.try_join_next() {
+            // The next attempt uses the certificates that are current then.
+            if let Ok(Some(failed)) = ended {
+                clients.remove(&failed);
+            }
+        }
+        let notices = shared.choice().notices();
+        let regions = (0..config.regions.len()).filter(|_| !notices.is_empty());
+        let addresses: Vec<Address> = regions.flat_map(|at| shared.admin_endpoints(at)).collect();
+        clients.retain(|known, _| addresses.iter().any(|address| address.as_str() == known));
+        let body = json!(Notices { notices });
+        for address in addresses {
+            let new = || Arc::new(NodeAdmin::new(config, &address, POST_TIMEOUT + config.latency));
+            let client = Arc::clone(clients.entry(address.to_string()).or_insert_with(new));
+            let body = body.clone();
+            // The probes report a node that is down, and one of an earlier release has no such route.
+            posts.spawn(async move {
+                client.post(NOTICES_PATH, &body).await.err().map(|_| address.to_string())
+            });
+        }
+        let _ = tokio::time::timeout(POST_INTERVAL, shared.notices_changed.notified()).await;
+    }
+}

@@ -1,0 +1,79 @@
+//! Leaving a degraded region.
+
+use super::*;
+
+fn degrade(s: &mut Script, region: usize) -> &mut Script {
+    (s.report(region).degraded_ms, s.report(region).is_target) = (Some(3_000), false);
+    s
+}
+
+#[test]
+fn a_degraded_region_is_abandoned_with_a_notice_and_a_hold() {
+    let mut s = Script::settled(true);
+    degrade(&mut s, 0).run(6_000, "abc");
+    assert_eq!((s.moved(), s.abandoned()), (vec![(5_100, "b")], "a".to_owned()));
+    assert_eq!(s.choice.notices()[0].reason, "degraded");
+    assert_eq!([6_000, 6_100].map(|now| s.choice.held_for(ms(now))), [Some(0), None]);
+}
+
+#[test]
+fn without_the_setting_it_is_only_reported() {
+    let mut s = Script::settled(false);
+    assert_eq!(degrade(&mut s, 0).run(20_000, "abc").moved(), []);
+    assert_eq!(s.choice.status(ms(s.now))["regions"][0]["degraded"], true);
+}
+
+#[test]
+fn the_nodes_get_the_notice_even_if_the_router_follows_nobody() {
+    let mut s = Script::settled(false);
+    s.choice.policy.leave_degraded = true;
+    degrade(&mut s, 0).run(6_000, "abc");
+    assert!(!s.choice.notices()[0].withdrawn);
+    s.choice.readmit("a");
+    assert!(s.choice.notices()[0].withdrawn);
+}
+
+#[test]
+fn traffic_stays_unless_another_region_qualifies() {
+    let faults: [fn(&mut Script, usize); 5] = [
+        |s, at| _ = degrade(s, at),
+        |s, at| s.report(at).is_target = false,
+        |s, at| s.report(at).lag_ms.clear(),
+        |s, at| _ = s.report(at).lag_ms.insert("a".to_owned(), 60_000),
+        |s, at| s.reports[at] = None,
+    ];
+    for fault in faults {
+        let mut s = Script::settled(true);
+        (1..3).for_each(|at| fault(&mut s, at));
+        s.run(7_000, "abc");
+        assert_eq!(degrade(&mut s, 0).run(20_000, "abc").moved(), []);
+    }
+}
+
+#[test]
+fn degradation_moves_traffic_once_until_a_failback_but_outages_still_do() {
+    let mut s = Script::settled(true);
+    degrade(&mut s, 0).run(6_000, "abc");
+    let mut s = s.restarted();
+    s.activate().run(2_000, "abc");
+    assert_eq!(degrade(&mut s, 1).run(10_000, "abc").moved(), []);
+    assert_eq!(s.run(12_000, "ac").moved(), [(11_000, "c")]);
+    s.activate().restore("a", 2).restore("b", 2).run(14_000, "abc");
+    assert_eq!(s.moved(), [(12_100, "a")]);
+    assert_eq!(degrade(&mut s, 0).run(15_000, "abc").moved(), [(14_100, "b")]);
+}
+
+#[test]
+fn the_group_passes_over_a_region_that_did_not_qualify() {
+    let (mut s, mut other) = (Script::settled(true), Script::settled(true));
+    s.report(1).is_target = false;
+    assert_eq!(degrade(&mut s, 0).run(9_000, "abc").moved(), [(5_100, "c")]);
+    assert_eq!(other.hear(&s).run(9_000, "abc").moved(), [(5_100, "c")]);
+}
+
+#[test]
+fn traffic_does_not_return_to_a_degraded_region() {
+    let mut s = Script::settled(true);
+    s.record("a", Status::Evacuated, 2).run(6_000, "abc").moved();
+    assert_eq!(degrade(&mut s, 0).restore("a", 4).run(9_000, "abc").moved(), []);
+}
