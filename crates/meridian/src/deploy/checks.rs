@@ -3,7 +3,7 @@
 //! Tested by `tests.rs`.
 
 use super::report::Report;
-use super::topology::{Region, Topology};
+use super::topology::{Region, Router, Topology};
 use meridian_client::tls::TlsMode;
 use std::collections::BTreeSet;
 use toml::Value;
@@ -47,6 +47,24 @@ fn check_nodes(topology: &Topology, report: &mut Report) {
     }
 }
 
+fn check_order(topology: &Topology, router: &Router, place: &str, report: &mut Report) {
+    if router.preferred.is_some() && !router.order.is_empty() {
+        report.mistake(
+            place,
+            "set `preferred` or `order`, not both; the first of `order` is preferred",
+        );
+    }
+    let preferred = router.preferred.iter().map(|name| ("preferred", name));
+    let mut seen = BTreeSet::new();
+    for (key, name) in preferred.chain(router.order.iter().map(|name| ("order", name))) {
+        if !topology.regions.iter().any(|region| region.name == *name && !region.is_witness) {
+            report.mistake(place, format!("{key}: \"{name}\" is not a region, or is a witness"));
+        } else if !seen.insert((key, name)) {
+            report.mistake(place, format!("{key}: \"{name}\" is listed twice"));
+        }
+    }
+}
+
 fn check_routers(topology: &Topology, report: &mut Report) {
     let mut names = BTreeSet::new();
     for router in &topology.routers {
@@ -54,12 +72,7 @@ fn check_routers(topology: &Topology, report: &mut Report) {
         if !names.insert(router.host.address.host_name()) {
             report.mistake(&place, "is listed twice; a host runs at most one router");
         }
-        if let Some(preferred) = &router.preferred
-            && !topology.regions.iter().any(|r| r.name == *preferred && !r.is_witness)
-        {
-            let text = format!("preferred: \"{preferred}\" is not a region, or is a witness");
-            report.mistake(&place, text);
-        }
+        check_order(topology, router, &place, report);
         for (_, node) in topology.nodes().filter(|(_, n)| n.host.address == router.host.address) {
             if let Some(port) = router.ports().iter().find(|port| node.ports().contains(port)) {
                 let text = format!(

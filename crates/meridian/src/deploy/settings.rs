@@ -29,7 +29,7 @@ const DERIVED: [(&str, &str); 11] = [
     ("zone", "`zone`"),
     ("listen listen_client listen_admin listen_peer listen_regional", "`bind` and `port`"),
     ("advertise_client advertise_admin advertise_peer", "`address` and `port`"),
-    ("preferred", "`preferred` in the router's entry"),
+    ("preferred", "`preferred` or `order` in the router's entry"),
     ("archive_dir archive_url", "`archive`"),
     ("require_access_keys", "`access_keys`"),
     ("cluster_secret_file", "secrets/cluster.secret in the output directory"),
@@ -81,7 +81,7 @@ pub fn processes<'a>(
         }
     });
     let routers = topology.routers.iter().map(|router| {
-        let config = router_config(topology, router);
+        let config = router_config(topology, state, router);
         Process { host: &router.host, kind: Kind::Router(router), config, prefers_https }
     });
     let mut processes: Vec<Process> = nodes.chain(routers).collect();
@@ -143,7 +143,7 @@ fn node_config(topology: &Topology, state: &State, id: u64, region: &Region, nod
     config
 }
 
-fn router_config(topology: &Topology, router: &Router) -> Table {
+fn router_config(topology: &Topology, state: &State, router: &Router) -> Table {
     let Host { address, bind, .. } = &router.host;
     let mut config = Table::new();
     // A wildcard also serves the clients on the router's own machine.
@@ -156,8 +156,12 @@ fn router_config(topology: &Topology, router: &Router) -> Table {
     {
         set(&mut config, key, SocketAddr::new(bind, port).to_string());
     }
-    let regions = || topology.serving_regions();
-    let named = regions().find(|region| Some(&region.name) == router.preferred.as_ref());
+    let mut ordered: Vec<&Region> = topology.serving_regions().collect();
+    let rank = |region: &Region| router.order.iter().position(|name| *name == region.name);
+    ordered.sort_by_key(|region| rank(region).unwrap_or(usize::MAX));
+    let regions = || ordered.iter().copied();
+    let first = router.preferred.as_ref().or(router.order.first());
+    let named = regions().find(|region| Some(&region.name) == first);
     let local = regions().find(|region| region.nodes.iter().any(|n| n.host.address == *address));
     if let Some(preferred) = named.or(local).or(regions().next()) {
         set(&mut config, "preferred", preferred.name.as_str());
@@ -177,6 +181,10 @@ fn router_config(topology: &Topology, router: &Router) -> Table {
     };
     set(&mut config, "regions", regions().map(entry).collect::<Vec<_>>());
     set(&mut config, "state_file", "/var/lib/meridian-router/state.json");
+    if state.routers_follow {
+        set(&mut config, "follow_routers", true);
+        set(&mut config, "leave_degraded", true);
+    }
     config
 }
 

@@ -36,6 +36,10 @@ pub struct State {
     pub removed_nodes: Vec<NodeRecord>,
     routers: Vec<RouterRecord>,
     pub removed_routers: Vec<RouterRecord>,
+    /// Whether routers get `follow_routers` and `leave_degraded`. False in a directory that a release before 0.4.0
+    /// created, so that an upgrade does not change when traffic moves.
+    #[serde(default)]
+    pub routers_follow: bool,
     pub seeds: Vec<String>,
     /// The files in `secrets/` that hosts may have received.
     pub secrets: BTreeSet<String>,
@@ -86,6 +90,7 @@ impl State {
                 TlsMode::Off => false,
             },
             nodes: self.assign_ids(topology, report),
+            routers_follow: self.routers_follow || self.cluster.is_empty() && self.nodes.is_empty(),
             seeds: self.choose_seeds(topology),
             is_creating_authority: false,
             ..self.clone()

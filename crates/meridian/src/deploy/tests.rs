@@ -449,3 +449,43 @@ fn the_variant_for_0_2_0_omits_newer_settings() {
     }
     assert_eq!(read("hosts-0.2.0"), expected);
 }
+
+#[test]
+fn a_router_has_its_own_order_of_regions() {
+    let with = |keys: &str| {
+        SHIPPED.replace("\"10.0.0.11\"]", &format!("{{ address = '10.0.0.11', {keys} }}]"))
+    };
+    let site = Site::new();
+    let order = |host: &str| {
+        let names: Vec<String> = site.router(host).regions.into_iter().map(|r| r.name).collect();
+        names.join(" ")
+    };
+    site.render(&with("order = ['ap-northeast-1', 'eu-west-1']"));
+    assert_eq!(order("10.0.0.10"), "us-east-1 eu-west-1 ap-northeast-1");
+    assert_eq!(order("10.0.0.11"), "ap-northeast-1 eu-west-1 us-east-1");
+    site.refuses(
+        &with("order = ['mars', 'eu-west-1', 'eu-west-1'], preferred = 'eu-west-1'"),
+        &["order: \"mars\" is not a region", "\"eu-west-1\" is listed twice", "not both"],
+    );
+    site.refuses(&with("order = []"), &["one or more regions"]);
+}
+
+#[test]
+fn only_a_new_topology_lets_routers_follow_and_leave_degraded_regions() {
+    let site = Site::shipped();
+    let enabled = || {
+        let router = site.router("10.0.0.10");
+        (router.follow_routers, router.leave_degraded)
+    };
+    site.render(SHIPPED);
+    assert_eq!(enabled(), (true, true));
+    site.render(&format!("{SHIPPED}[router_settings]\nleave_degraded = false"));
+    assert_eq!(enabled(), (true, false));
+
+    let mut state: serde_json::Value = serde_json::from_str(&site.read("state.json")).unwrap();
+    state.as_object_mut().unwrap().remove("routers_follow").unwrap();
+    site.put("state.json", &state.to_string());
+    site.render(SHIPPED);
+    assert!(!site.read("hosts/10.0.0.10/router.toml").contains("follow_routers"));
+    assert_eq!(enabled(), (false, false));
+}

@@ -54,6 +54,8 @@ pub struct Node {
 pub struct Router {
     pub host: Host,
     pub preferred: Option<String>,
+    /// The regions that come first in its order of failover. The others follow in the order of the file.
+    pub order: Vec<String>,
 }
 
 /// What nodes and routers have in common.
@@ -120,7 +122,9 @@ impl Topology {
         let entries = top.parsed("routers", HOSTS, host_entries).unwrap_or_default();
         let routers = hosts(&mut top, "router", entries, &router_settings, |section, host| {
             let preferred = section.optional("preferred", "the name of a region");
-            Some(Router { host: host?, preferred })
+            let order =
+                section.parsed("order", "an array of one or more regions", non_empty::<String>);
+            Some(Router { host: host?, preferred, order: order.unwrap_or_default() })
         });
         let tables = top.required("regions", "one or more [[regions]] tables", non_empty::<Table>);
         let mut regions = Vec::new();
