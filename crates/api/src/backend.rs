@@ -346,6 +346,12 @@ pub trait Backend: Send + Sync {
         Ok(())
     }
 
+    /// Runs `work` where it delays no small request. Drops it instead if too much other work is waiting, unless
+    /// `held_bytes`, the memory that it occupies meanwhile, is 0.
+    async fn run_long_work<'w>(&self, _held_bytes: usize, work: Box<dyn FnOnce() + Send + 'w>) {
+        work();
+    }
+
     /// Reads the changes of a partition, for a stream of its table.
     async fn stream_page(
         &self,

@@ -65,6 +65,8 @@ pub struct StreamPage {
     pub end: Position,
     /// The changes, in order; none where the position is before those that are kept.
     pub changes: Vec<StreamChange>,
+    /// The stored size of their images.
+    pub bytes: usize,
 }
 
 /// A change of an item.

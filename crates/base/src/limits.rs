@@ -41,3 +41,13 @@ pub const SPLIT_BYTES_DEFAULT: u64 = 1 << 30;
 pub const SPLIT_BYTES: std::ops::RangeInclusive<u64> = 1 << 14..=1 << 40;
 /// The sustained load at which a partition splits unless `split_requests_per_second` is set.
 pub const SPLIT_REQUESTS_PER_SECOND_DEFAULT: u64 = 2_000;
+
+/// The most items that a request reads or encodes on a serving thread.
+pub const SHORT_WORK_ITEMS_MAX: usize = 256;
+/// The most bytes that a request parses, reads or encodes on a serving thread.
+pub const SHORT_WORK_BYTES_MAX: usize = 128 * 1024;
+
+/// Whether work of this size would noticeably delay probes, Raft and point requests.
+pub fn is_long_work(items: usize, bytes: usize) -> bool {
+    items > SHORT_WORK_ITEMS_MAX || bytes > SHORT_WORK_BYTES_MAX
+}

@@ -472,6 +472,11 @@ impl Backend for Node {
         caught_up.ok_or(BackendError::Unavailable { maybe_applied: false })
     }
 
+    async fn run_long_work<'w>(&self, held_bytes: usize, work: Box<dyn FnOnce() + Send + 'w>) {
+        // The caller notices that the work was not run.
+        let _ = rt::long_work::run_holding(held_bytes, work).await;
+    }
+
     async fn stream_page(
         &self,
         table: &Arc<TableRecord>,

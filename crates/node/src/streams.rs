@@ -5,9 +5,11 @@
 use bytes::Bytes;
 use meridian_api::backend::BackendError;
 use meridian_api::streams::{StreamChange, StreamPage, StreamRead};
+use meridian_base::limits::is_long_work;
 use meridian_base::{PartitionId, TableId};
 use meridian_partition::ChangeRecord;
 use meridian_partition::record::item_of;
+use meridian_raft::rt;
 use meridian_replica::context::NodeContext;
 use meridian_replica::errors::item_error;
 use meridian_replica::messages::items::{ItemAnswer, ItemRequest};
@@ -36,9 +38,10 @@ pub async fn page(
             new: item(record.new.as_ref())?,
         })
     };
-    Ok(StreamPage {
-        kept_after: answer.kept_after,
-        end: answer.end,
-        changes: answer.records.iter().map(change).collect::<Result<_, BackendError>>()?,
-    })
+    let images = answer.records.iter().flat_map(|record| record.old.iter().chain(&record.new));
+    let bytes = images.map(Bytes::len).sum();
+    let decode = || answer.records.iter().map(change).collect::<Result<_, BackendError>>();
+    let is_long = is_long_work(answer.records.len(), bytes);
+    let changes = if is_long { rt::long_work::run(decode).await } else { decode() }?;
+    Ok(StreamPage { kept_after: answer.kept_after, end: answer.end, changes, bytes })
 }

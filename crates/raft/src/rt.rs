@@ -10,6 +10,7 @@
 
 mod background;
 mod knobs;
+pub mod long_work;
 mod simulation;
 
 pub use knobs::{Knobs, Planted, is_planted, knobs, set_knobs};

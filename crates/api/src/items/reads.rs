@@ -24,6 +24,7 @@ use crate::errors::{backend as backend_error, invalid};
 use crate::indexes::index_source::Source;
 use crate::items::capacity::{Consumed, Report, block_units, read_units};
 use crate::items::projection::Wanted;
+use crate::request::long_work;
 
 /// The keys of a page, in encoded form.
 pub type Bounds = (Bound<Vec<u8>>, Bound<Vec<u8>>);
@@ -139,23 +140,26 @@ pub async fn run(
     let page = backend.page(table, source.global_name(), request, read.consistency).await;
     let page = page.map_err(backend_error)?;
     let last = last_key(source, &page)?;
-    let mut out = Vec::with_capacity(256);
-    let mut answer = Object::open(&mut out);
-    read.report.write(&mut answer, &read.name, &consumed(source, &page, read.consistency));
-    answer.number("Count", u64::from(page.count));
-    if !count_only {
-        let mut items = Array::open(answer.key("Items"));
-        for item in page.items {
-            read.wanted.write(items.element(), item)?;
+    long_work::encode(backend, (page.items.len(), page.bytes), || {
+        let mut out = Vec::with_capacity(256);
+        let mut answer = Object::open(&mut out);
+        read.report.write(&mut answer, &read.name, &consumed(source, &page, read.consistency));
+        answer.number("Count", u64::from(page.count));
+        if !count_only {
+            let mut items = Array::open(answer.key("Items"));
+            for item in page.items {
+                read.wanted.write(items.element(), item)?;
+            }
+            items.close();
         }
-        items.close();
-    }
-    if let Some(last) = last {
-        write_item(answer.key("LastEvaluatedKey"), &last);
-    }
-    answer.number("ScannedCount", u64::from(page.scanned));
-    answer.close();
-    Ok(out)
+        if let Some(last) = last {
+            write_item(answer.key("LastEvaluatedKey"), &last);
+        }
+        answer.number("ScannedCount", u64::from(page.scanned));
+        answer.close();
+        Ok(out)
+    })
+    .await
 }
 
 /// Reads the key of the last item evaluated; the backend made its bytes, so other ones are a fault

@@ -16,6 +16,7 @@ use crate::backend::Backend;
 use crate::errors::invalid;
 use crate::items::capacity::{Consumed, Report};
 use crate::partiql::{self, One, Outcome, Plan, Request};
+use crate::request::long_work;
 
 pub async fn run(backend: &dyn Backend, mut fields: Fields) -> Result<Vec<u8>, ApiError> {
     let report = Report::take(&mut fields);
@@ -28,7 +29,8 @@ pub async fn run(backend: &dyn Backend, mut fields: Fields) -> Result<Vec<u8>, A
     check_kinds(&members)?;
     let tables: Vec<Option<String>> = members.iter().map(Member::table).collect();
     let outcomes = join_all(members.into_iter().map(|member| member.run(backend))).await;
-    Ok(answer(report, &tables, &outcomes))
+    let size = (outcomes.len(), outcomes.iter().flatten().map(|one| one.read_bytes).sum());
+    long_work::encode(backend, size, move || Ok(answer(report, &tables, &outcomes))).await
 }
 
 /// One statement of a batch, as far as it could be read.

@@ -24,6 +24,7 @@ use crate::items::capacity::{Consumed, Report, read_units};
 use crate::items::expressions::{Parameters, unused};
 use crate::items::projection::Wanted;
 use crate::items::reads;
+use crate::request::long_work;
 use crate::tables::table_lookup;
 
 const PARAMETERS: Parameters = Parameters {
@@ -41,7 +42,8 @@ pub async fn run(backend: &dyn Backend, mut fields: Fields) -> Result<Vec<u8>, A
         reads.push(request.bind(table)?);
     }
     let found = join_all(reads.iter().map(|read| read.run(backend))).await;
-    answer(report, &reads, found)
+    let size = long_work::size_of(found.iter().flatten().flatten());
+    long_work::encode(backend, size, || answer(report, &reads, found)).await
 }
 
 /// What was found under each key of a table.

@@ -6,8 +6,10 @@ use meridian_wire::{ApiError, Fields, write_item};
 
 use crate::backend::Backend;
 use crate::items::capacity::Report;
+use crate::items::projection::decoded;
 use crate::items::reads;
 use crate::partiql::{self, Fingerprint, One, Plan, Request, Start};
+use crate::request::long_work;
 
 pub async fn run(backend: &dyn Backend, mut fields: Fields) -> Result<Vec<u8>, ApiError> {
     let request = Request::take(&mut fields)?;
@@ -26,11 +28,14 @@ pub async fn run(backend: &dyn Backend, mut fields: Fields) -> Result<Vec<u8>, A
                 None => None,
                 Some((place, last)) => Some((last, fingerprint.token(&place, &pages)?)),
             };
-            return Ok(answer(
-                |object| report.write(object, &name, &found.consumed),
-                &found.items,
-                next,
-            ));
+            let size = (found.items.len(), found.bytes);
+            let encode = || {
+                let shown =
+                    found.items.into_iter().map(|item| Ok(pages.columns.of(decoded(item)?)));
+                let items = shown.collect::<Result<Vec<Item>, ApiError>>()?;
+                Ok(answer(|object| report.write(object, &name, &found.consumed), &items, next))
+            };
+            return long_work::encode(backend, size, encode).await;
         }
         // A statement about one item never gives a token.
         Plan::One(_) | Plan::Write(_) if token.is_some() => return Err(partiql::mismatch()),
@@ -38,9 +43,10 @@ pub async fn run(backend: &dyn Backend, mut fields: Fields) -> Result<Vec<u8>, A
         Plan::Write(write) => One::Write(write),
     };
     let outcome = partiql::run_one(backend, one).await?;
-    let items: Vec<Item> = outcome.item.into_iter().collect();
+    let items = outcome.item.as_slice();
     let capacity = |object: &mut Object<'_>| report.write(object, &name, &outcome.consumed);
-    Ok(answer(capacity, &items, None))
+    let size = (items.len(), outcome.read_bytes);
+    long_work::encode(backend, size, || Ok(answer(capacity, items, None))).await
 }
 
 /// Writes the answer; `next` is the last key and the token.

@@ -13,6 +13,7 @@ use crate::errors::invalid;
 use crate::items::capacity::{Consumed, Report, Units, read_units};
 use crate::items::projection::decoded;
 use crate::partiql::{self, OneRead, OneWrite, Plan, Request};
+use crate::request::long_work;
 use crate::transactions::transact::{TransactGetOutcome, TransactToken, TransactWrite};
 use crate::transactions::transaction::{self, Written};
 
@@ -81,22 +82,25 @@ async fn read(
         (name.as_str(), Consumed::from(read_units(found.bytes, Consistency::Strong)))
     });
     let costs = transaction::costs(parts);
-    let mut out = Vec::new();
-    let mut answer = Object::open(&mut out);
-    report.write_list_of(&mut answer, &costs, Units::Read);
-    let mut responses = Array::open(answer.key("Responses"));
-    for (one, found) in reads.into_iter().zip(found) {
-        let mut response = Object::open(responses.element());
-        let item = found.item.map(decoded).transpose()?;
-        let shown = item.filter(|item| one.filter.as_ref().is_none_or(|f| f.matches(item)));
-        if let Some(item) = shown {
-            write_item(response.key("Item"), &one.columns.of(item));
+    long_work::encode(backend, long_work::size_of(&found), || {
+        let mut out = Vec::new();
+        let mut answer = Object::open(&mut out);
+        report.write_list_of(&mut answer, &costs, Units::Read);
+        let mut responses = Array::open(answer.key("Responses"));
+        for (one, found) in reads.into_iter().zip(found) {
+            let mut response = Object::open(responses.element());
+            let item = found.item.map(decoded).transpose()?;
+            let shown = item.filter(|item| one.filter.as_ref().is_none_or(|f| f.matches(item)));
+            if let Some(item) = shown {
+                write_item(response.key("Item"), &one.columns.of(item));
+            }
+            response.close();
         }
-        response.close();
-    }
-    responses.close();
-    answer.close();
-    Ok(out)
+        responses.close();
+        answer.close();
+        Ok(out)
+    })
+    .await
 }
 
 async fn write(

@@ -9,6 +9,7 @@ use crate::items::capacity::{Report, read_units};
 use crate::items::expressions::{Parameters, unused};
 use crate::items::projection::Wanted;
 use crate::items::reads;
+use crate::request::long_work;
 use crate::tables::table_lookup;
 
 const PARAMETERS: Parameters = Parameters {
@@ -31,12 +32,15 @@ pub async fn run(backend: &dyn Backend, mut fields: Fields) -> Result<Vec<u8>, A
     let key = schema.key_exact(&key).map_err(key_error)?;
     wanted.check_keys(schema)?;
     let found = backend.get(&table, key, consistency).await.map_err(backend_error)?;
-    let mut out = Vec::with_capacity(256);
-    let mut answer = Object::open(&mut out);
-    report.write(&mut answer, &name, &read_units(found.bytes, consistency).into());
-    if let Some(item) = found.item {
-        wanted.write(answer.key("Item"), item)?;
-    }
-    answer.close();
-    Ok(out)
+    long_work::encode(backend, (1, found.bytes), || {
+        let mut out = Vec::with_capacity(256);
+        let mut answer = Object::open(&mut out);
+        report.write(&mut answer, &name, &read_units(found.bytes, consistency).into());
+        if let Some(item) = found.item {
+            wanted.write(answer.key("Item"), item)?;
+        }
+        answer.close();
+        Ok(out)
+    })
+    .await
 }

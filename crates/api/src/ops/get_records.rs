@@ -13,6 +13,7 @@ use xxhash_rust::xxh64::xxh64;
 use crate::backend::Backend;
 use crate::errors::backend as backend_error;
 use crate::request::context::RequestContext;
+use crate::request::long_work;
 use crate::streams::{
     ShardIterator, Stream, StreamChange, StreamRead, no_shard, sequence_number, take_limit, trimmed,
 };
@@ -50,19 +51,22 @@ pub async fn run(
         let passed = page.changes.last().is_some_and(|last| last.commit_ms >= end);
         passed || next >= page.end
     }) || stream.closed_at(iterator.partition).is_some_and(|last| next >= last);
-    let mut out = Vec::with_capacity(512);
-    let mut answer = Object::open(&mut out);
-    if !is_over {
-        let next = ShardIterator { after: next, given_ms: now_ms, ..iterator };
-        answer.text("NextShardIterator", &next.print());
-    }
-    let mut records = Array::open(answer.key("Records"));
-    for change in told {
-        write_record(records.element(), context, &stream, iterator.partition, change);
-    }
-    records.close();
-    answer.close();
-    Ok(out)
+    long_work::encode(backend, (told.len(), page.bytes), || {
+        let mut out = Vec::with_capacity(512);
+        let mut answer = Object::open(&mut out);
+        if !is_over {
+            let next = ShardIterator { after: next, given_ms: now_ms, ..iterator };
+            answer.text("NextShardIterator", &next.print());
+        }
+        let mut records = Array::open(answer.key("Records"));
+        for change in told {
+            write_record(records.element(), context, &stream, iterator.partition, change);
+        }
+        records.close();
+        answer.close();
+        Ok(out)
+    })
+    .await
 }
 
 fn write_record(

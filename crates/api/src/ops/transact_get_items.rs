@@ -14,6 +14,7 @@ use crate::errors::WriteFault;
 use crate::items::capacity::{Consumed, Report, Units, read_units};
 use crate::items::expressions::{Parameters, unused};
 use crate::items::projection::Wanted;
+use crate::request::long_work;
 use crate::tables::table_lookup;
 use crate::transactions::transact::TransactGetOutcome;
 use crate::transactions::transaction;
@@ -42,20 +43,23 @@ pub async fn run(backend: &dyn Backend, mut fields: Fields) -> Result<Vec<u8>, A
         (read.name.as_str(), Consumed::from(units))
     });
     let costs = transaction::costs(parts);
-    let mut out = Vec::with_capacity(256);
-    let mut answer = Object::open(&mut out);
-    report.write_list_of(&mut answer, &costs, Units::Read);
-    let mut responses = Array::open(answer.key("Responses"));
-    for (read, found) in reads.iter().zip(found) {
-        let mut response = Object::open(responses.element());
-        if let Some(item) = found.item {
-            read.wanted.write(response.key("Item"), item)?;
+    long_work::encode(backend, long_work::size_of(&found), || {
+        let mut out = Vec::with_capacity(256);
+        let mut answer = Object::open(&mut out);
+        report.write_list_of(&mut answer, &costs, Units::Read);
+        let mut responses = Array::open(answer.key("Responses"));
+        for (read, found) in reads.iter().zip(found) {
+            let mut response = Object::open(responses.element());
+            if let Some(item) = found.item {
+                read.wanted.write(response.key("Item"), item)?;
+            }
+            response.close();
         }
-        response.close();
-    }
-    responses.close();
-    answer.close();
-    Ok(out)
+        responses.close();
+        answer.close();
+        Ok(out)
+    })
+    .await
 }
 
 /// A read as the request states it.

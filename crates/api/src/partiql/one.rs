@@ -11,6 +11,7 @@ use crate::errors::backend as backend_error;
 use crate::items::capacity::{Consumed, read_units};
 use crate::items::projection::decoded;
 use crate::items::writes::write;
+use crate::request::long_work;
 
 /// A plan about one item.
 #[derive(Debug)]
@@ -24,6 +25,8 @@ pub enum One {
 pub struct Outcome {
     /// The item to answer with, if there is one.
     pub item: Option<Item>,
+    /// The size of the item that a read found; 0 for a write.
+    pub read_bytes: usize,
     pub consumed: Consumed,
 }
 
@@ -43,8 +46,10 @@ async fn run_read(
     let found = backend.get(&read.table, read.key, consistency).await.map_err(backend_error)?;
     let consumed = read_units(found.bytes, consistency).into();
     let shown = |item: &Item| read.filter.as_ref().is_none_or(|filter| filter.matches(item));
-    let item = found.item.map(decoded).transpose()?.filter(shown).map(|item| read.columns.of(item));
-    Ok(Outcome { item, consumed })
+    let decode =
+        || Ok(found.item.map(decoded).transpose()?.filter(shown).map(|item| read.columns.of(item)));
+    let item = long_work::encode(backend, (1, found.bytes), decode).await?;
+    Ok(Outcome { item, read_bytes: found.bytes, consumed })
 }
 
 async fn run_write(backend: &dyn Backend, one: OneWrite) -> Result<Outcome, ApiError> {
@@ -58,7 +63,7 @@ async fn run_write(backend: &dyn Backend, one: OneWrite) -> Result<Outcome, ApiE
     })?;
     let consumed = Consumed::of_write(&table, &done);
     let item = returning.and_then(|returning| returned(returning, &action, done));
-    Ok(Outcome { item, consumed })
+    Ok(Outcome { item, read_bytes: 0, consumed })
 }
 
 /// Picks what `RETURNING` asks for; nothing at all is no item.

@@ -7,7 +7,7 @@
 //! - A token is returned exactly when a limit ended the page and another item follows.
 
 use meridian_base::limits::PAGE_BYTES_MAX;
-use meridian_model::Item;
+use meridian_model::{Item, LazyItem};
 use meridian_partition::PageRequest;
 use meridian_wire::ApiError;
 
@@ -17,7 +17,6 @@ use crate::backend::{Backend, Consistency};
 use crate::errors::backend as backend_error;
 use crate::indexes::index_source::Source;
 use crate::items::capacity::Consumed;
-use crate::items::projection::decoded;
 use crate::items::reads;
 
 /// Most items of a page of several values of the partition key (AWS developer guide, "PartiQL
@@ -37,8 +36,10 @@ pub struct Start {
 /// A page.
 #[derive(Debug)]
 pub struct Found {
-    /// The items as they are shown.
-    pub items: Vec<Item>,
+    /// The items before their projection.
+    pub items: Vec<LazyItem>,
+    /// The size of all items that were read.
+    pub bytes: usize,
     pub consumed: Consumed,
     /// Where to go on, and the key there.
     pub next: Option<(Place, Item)>,
@@ -55,7 +56,8 @@ pub async fn run_pages(
     let mut limit = start.limit.into_iter().chain(several).min();
     let mut bytes_max = PAGE_BYTES_MAX;
     let (first, mut after) = start.place.map_or((0, None), |place| (place.range, Some(place.key)));
-    let mut found = Found { items: Vec::new(), consumed: Consumed::default(), next: None };
+    let mut found =
+        Found { items: Vec::new(), bytes: 0, consumed: Consumed::default(), next: None };
     for (number, bounds) in pages.ranges.iter().enumerate().skip(first) {
         let (low, high) = match after.take() {
             None => bounds.clone(),
@@ -78,9 +80,8 @@ pub async fn run_pages(
         let last = reads::last_key(source, &page)?;
         limit = limit.map(|limit| limit.saturating_sub(page.scanned));
         bytes_max = bytes_max.saturating_sub(page.bytes);
-        for item in page.items {
-            found.items.push(pages.columns.of(decoded(item)?));
-        }
+        found.bytes += page.bytes;
+        found.items.extend(page.items);
         if let (Some(key), Some(last)) = (page.resume, last) {
             let place = Place { range: number, key };
             if goes_on(backend, pages, source, (&place, start.consistency)).await {

@@ -15,7 +15,7 @@ use crate::access::Sender;
 use crate::backend::Backend;
 use crate::indexes::index_source;
 use crate::request::context::RequestContext;
-use crate::request::subjects;
+use crate::request::{long_work, subjects};
 use crate::tables::table_lookup;
 use crate::{access, ops};
 
@@ -67,7 +67,7 @@ async fn attempt(
     if let Some(why) = backend.out_of_service() {
         return Err(ApiError::ServiceUnavailable(why));
     }
-    let fields = read_request(operation, body)?;
+    let fields = long_work::parse(backend, body.len(), || read_request(operation, body)).await?;
     if let Some(resources) = resources {
         subjects::add(resources, &fields);
     }

@@ -7,6 +7,7 @@ use meridian_api::admin::AdminError;
 use meridian_base::{PartitionId, hex};
 use meridian_model::GlobalIndex;
 use meridian_partition::read;
+use meridian_raft::rt;
 use meridian_replica::partitions::hosting::HostedPartition;
 use serde_json::{Value, json};
 
@@ -32,9 +33,9 @@ impl Node {
         let bad = || AdminError::Invalid("after must be what the last page named as next".into());
         let after = after.map(|text| hex::decode(text).ok_or_else(bad)).transpose()?;
         let (entries, next) = if record.partitions.contains(&id) {
-            wanted(&hosted, &index.definition.index, after)?
+            rt::long_work::run(|| wanted(&hosted, &index.definition.index, after)).await?
         } else if hosted.spec.table == index.id {
-            held(&hosted, after)?
+            rt::long_work::run(|| held(&hosted, after)).await?
         } else {
             return Err(missing(format!("partition {partition} of the table or the index")));
         };

@@ -10,6 +10,7 @@ use meridian_base::{GroupId, hex};
 use meridian_partition::indexes::index;
 use meridian_partition::{layout, record, replica};
 use meridian_raft::Group;
+use meridian_raft::rt;
 use meridian_replica::health::observe::{Scope, Seen, observe_region};
 use meridian_replica::partitions::hosting::HostedPartition;
 use meridian_replica::partitions::partition_machine::Access;
@@ -196,8 +197,11 @@ impl Node {
         partition: Option<u64>,
     ) -> Result<Value, AdminError> {
         let hosted = self.hosted_of(table, partition).await?;
-        let digests = hosted.iter().map(|hosted| self.digest(hosted));
-        Ok(Value::Array(digests.collect::<Result<_, _>>()?))
+        let mut digests = Vec::new();
+        for hosted in &hosted {
+            digests.push(rt::long_work::run(|| self.digest(hosted)).await?);
+        }
+        Ok(Value::Array(digests))
     }
 
     fn digest(&self, hosted: &HostedPartition) -> Result<Value, AdminError> {
@@ -238,7 +242,8 @@ impl Node {
         let after = after.map(|text| hex::decode(text).ok_or_else(bad)).transpose()?;
         let view = hosted.engine.view().map_err(broken)?;
         ensure_unsealed(hosted)?;
-        let (items, next) = dump_page(view.as_ref(), hosted, after)?;
+        let (items, next) =
+            rt::long_work::run(move || dump_page(view.as_ref(), hosted, after)).await?;
         Ok(json!({"partition": partition, "node": self.id().0, "items": items, "next": next}))
     }
 }

@@ -17,6 +17,7 @@ use crate::layout::{self, PartitionSpec};
 use crate::record::{ItemState, Tombstone, decode_item_record, item_of};
 use crate::request::{Get, GetOutcome, IndexRead, Page, PageRequest};
 use meridian_base::codec::DecodeError;
+use meridian_base::limits::is_long_work;
 use meridian_base::{Position, Version};
 use meridian_model::local_index::item_of_entry;
 use meridian_model::{EncodedKey, Item, Key, LazyItem, item_bytes};
@@ -91,12 +92,40 @@ pub fn page(
     spec: &PartitionSpec,
     request: &PageRequest,
 ) -> Result<Page, PartitionError> {
+    page_while(view, spec, request, |_| true)
+}
+
+/// As [`page`], but gives up and returns `None` as soon as the page proves to be long work.
+pub fn short_page(
+    view: &dyn View,
+    spec: &PartitionSpec,
+    request: &PageRequest,
+) -> Result<Option<Page>, PartitionError> {
+    let mut is_short = true;
+    let page = page_while(view, spec, request, |page| {
+        let fetched_bytes = (page.fetched as usize).saturating_mul(READ_BLOCK_BYTES);
+        is_short = !is_long_work(page.scanned as usize + 1, page.bytes.max(fetched_bytes));
+        is_short
+    })?;
+    Ok(is_short.then_some(page))
+}
+
+/// `may_continue` is asked before each item.
+fn page_while(
+    view: &dyn View,
+    spec: &PartitionSpec,
+    request: &PageRequest,
+    mut may_continue: impl FnMut(&Page) -> bool,
+) -> Result<Page, PartitionError> {
     let mut page = Page::default();
     if request.limit == Some(0) {
         return Ok(page);
     }
     let mut damage = None;
     view.scan(within(spec, request), &mut |key, value| {
+        if !may_continue(&page) {
+            return Control::Break(());
+        }
         let added = match &request.index {
             None => add(&mut page, request, layout::encoded_of(key), value),
             Some(index) => add_entry(&mut page, (view, spec), (request, index), key),

@@ -47,6 +47,19 @@ fn pages_follow_each_other_by_resume_key_in_both_directions() {
 }
 
 #[test]
+fn a_short_page_is_complete_or_absent() {
+    let most = u32::try_from(meridian_base::limits::SHORT_WORK_ITEMS_MAX).unwrap();
+    let leader = leader(i64::from(most) + 1);
+    let view = leader.replica.engine().view().unwrap();
+    let short = |request| short_page(view.as_ref(), leader.replica.spec(), request).unwrap();
+    let limited = PageRequest { limit: Some(most), ..whole() };
+    let bounded = PageRequest { start: Bound::Excluded(encoded(0)), ..whole() };
+    assert_eq!(short(&limited), Some(read(&leader, &limited)));
+    assert_eq!(short(&bounded), Some(read(&leader, &bounded)));
+    assert_eq!(short(&whole()), None);
+}
+
+#[test]
 fn limits_hold_before_the_filter() {
     let leader = leader(10);
     let filter = Some(condition("v = :v", &[(":v", text("odd"))]));

@@ -12,6 +12,7 @@ use crate::partitions::barrier::Barrier;
 use crate::partitions::load::Load;
 use crate::partitions::partition_machine::{Access, SharedReplica};
 use crate::partitions::pipeline::{Order, TableSettings, Work};
+use crate::partitions::range_reads::RangeReads;
 use crate::partitions::rpo_gate::RpoGate;
 use crate::partitions::strong::StrongReplica;
 use crate::refused::Refused;
@@ -24,8 +25,7 @@ use meridian_partition::read::Stamped;
 use meridian_partition::transact::{Abandoned, Transact, TransactAnswer};
 use meridian_partition::{
     ClosedCommitTime, ClosedTimestamp, Consumer, Get, GetOutcome, IndexBatch, Marks, Page,
-    PageRequest, PartitionError, PartitionSpec, ReadLimits, Replicated, Write, WriteOutcome, read,
-    read_changes,
+    PageRequest, PartitionError, PartitionSpec, Replicated, Write, WriteOutcome, read,
 };
 use meridian_raft::{Group, GroupStatus, rt};
 use meridian_storage::Engine;
@@ -59,6 +59,7 @@ pub struct HostedPartition {
     /// How many requests it had.
     pub uses: AtomicU64,
     pub load: Load,
+    pub range_reads: RangeReads,
     /// Shared with the pipeline.
     pub rpo_gate: Arc<RpoGate>,
     pub sleep_state: SleepState,
@@ -77,8 +78,6 @@ fn broken(error: &PartitionError) -> Refused {
 const WAKE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a replica that another member knows already may take to be made here: less than an election timeout.
 const CREATE_TIMEOUT: Duration = Duration::from_millis(250);
-/// What one reading of a stream answers with at most, bytes of stored records (AWS: 1 MB).
-const READ_BYTES: usize = 1024 * 1024;
 
 impl HostedPartition {
     pub(super) async fn ask<T>(
@@ -194,10 +193,12 @@ impl HostedPartition {
         if limit == 0 || after >= end || after < kept_after {
             return Ok(ChangesAnswer { kept_after, end, records: Vec::new() });
         }
-        let limits = ReadLimits { records: limit, bytes: READ_BYTES };
-        let page = read_changes(self.engine.as_ref(), self.spec.partition, after, limits);
-        let page = page.map_err(|e| Refused::Broken(e.to_string()))?;
-        Ok(ChangesAnswer { kept_after, end, records: page.records })
+        let (engine, id) = (self.engine.as_ref(), self.spec.partition);
+        let records = self.range_reads.changes(engine, id, (after, end), limit).await?;
+        // The log may have been trimmed while the read was waiting, which must not look like a gap.
+        let kept_after = self.cursor(Consumer::Stream).unwrap_or(end);
+        let records = if after < kept_after { Vec::new() } else { records };
+        Ok(ChangesAnswer { kept_after, end, records })
     }
 
     /// How far a reader of the change log is done with it; none where it does not read.
@@ -259,10 +260,12 @@ impl HostedPartition {
         if strong {
             self.strong().await?;
         }
-        self.check_access()?;
-        let view = self.engine.view().map_err(|e| Refused::Broken(e.to_string()))?;
-        self.check_access()?;
-        read::page(view.as_ref(), &self.spec, request).map_err(|e| broken(&e))
+        let open = || {
+            self.check_access()?;
+            let view = self.engine.view().map_err(|e| Refused::Broken(e.to_string()))?;
+            self.check_access().map(|()| view)
+        };
+        self.range_reads.page(open, &self.spec, request).await
     }
 
     /// Follows the end of the change log.

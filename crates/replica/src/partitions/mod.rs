@@ -5,6 +5,7 @@ pub mod hosting;
 pub mod load;
 pub mod partition_machine;
 pub mod pipeline;
+pub mod range_reads;
 pub mod rpo_gate;
 mod steward;
 pub mod strong;

@@ -37,6 +37,7 @@ use meridian_api::Sender;
 use meridian_base::limits;
 use meridian_client::tls::Encryption;
 use meridian_control::health::{HEALTH_HEADER, ProbeHealth};
+use meridian_raft::rt::long_work;
 use meridian_transport::Switch;
 use meridian_wire::{ApiError, Fault, Operation};
 use meters::Meters;
@@ -218,7 +219,9 @@ impl DynamoEdge {
         let take = |bytes| share.grow(bytes);
         let body = read_body(body, limits::BODY_BYTES_MAX, self.limits.body, take).await;
         let body = body.map_err(Unheard::Body)?;
-        let signed = claim.map(|claim| claim.prove(head, &body)).transpose();
+        let is_long = claim.is_some() && limits::is_long_work(0, body.len());
+        let prove = || claim.map(|claim| claim.prove(head, &body)).transpose();
+        let signed = if is_long { Box::pin(long_work::run(prove)).await } else { prove() };
         let signed = signed.map_err(|refused| Unheard::Signature(refused, true))?;
         standing.become_known();
         share.carry_out().map_err(|exhausted| Unheard::Body(exhausted.into()))?;

@@ -244,6 +244,7 @@ impl Site {
             transactions: tokio::sync::watch::Sender::new(0),
             uses: AtomicU64::new(0),
             load: Default::default(),
+            range_reads: Default::default(),
             rpo_gate: Arc::default(),
         };
         Ok(Endpoint { life: Arc::clone(&self.life), hosted: Arc::new(hosted), site: self })

@@ -1,0 +1,44 @@
+//! Moves the parsing of large requests and the encoding of large responses off the serving threads.
+
+use meridian_base::limits::is_long_work;
+use meridian_partition::GetOutcome;
+use meridian_wire::ApiError;
+
+use crate::backend::Backend;
+
+const OVERLOADED: &str =
+    "Too many large reads are in progress on this node. Send the request again later.";
+
+/// Parses a request body of the given size.
+pub async fn parse<T: Send>(
+    backend: &dyn Backend,
+    bytes: usize,
+    work: impl FnOnce() -> Result<T, ApiError> + Send,
+) -> Result<T, ApiError> {
+    // The listener has already charged the body to its memory limit.
+    if is_long_work(0, bytes) { run(backend, 0, work).await } else { work() }
+}
+
+/// Decodes or encodes items that were read. It may refuse, so it must not follow a write.
+pub async fn encode<T: Send>(
+    backend: &dyn Backend,
+    (items, bytes): (usize, usize),
+    work: impl FnOnce() -> Result<T, ApiError> + Send,
+) -> Result<T, ApiError> {
+    if items > 0 && is_long_work(items, bytes) { run(backend, bytes, work).await } else { work() }
+}
+
+/// The number and the total size of the items.
+pub fn size_of<'f>(found: impl IntoIterator<Item = &'f GetOutcome>) -> (usize, usize) {
+    found.into_iter().fold((0, 0), |(items, bytes), one| (items + 1, bytes + one.bytes))
+}
+
+async fn run<T: Send>(
+    backend: &dyn Backend,
+    held_bytes: usize,
+    work: impl FnOnce() -> Result<T, ApiError> + Send,
+) -> Result<T, ApiError> {
+    let mut result = None;
+    backend.run_long_work(held_bytes, Box::new(|| result = Some(work()))).await;
+    result.unwrap_or_else(|| Err(ApiError::Throttling(OVERLOADED.to_owned(), Vec::new())))
+}

@@ -1,0 +1,118 @@
+//! Decides on which thread a replica reads a range: a page of items, or a page of its change log.
+//!
+//! The size of a page is unknown until it has been read. Each read is therefore tried in place with a small budget,
+//! and is repeated as [long work](rt::long_work) if it exceeds that budget.
+//!
+//! Tested below, and by `cluster_tests/tables/reads.rs` of `meridian-node`.
+
+use crate::refused::Refused;
+use meridian_base::limits::{SHORT_WORK_BYTES_MAX, SHORT_WORK_ITEMS_MAX};
+use meridian_base::{PartitionId, Position};
+use meridian_partition::{
+    ChangeRecord, Page, PageRequest, PartitionSpec, ReadLimits, read, read_changes,
+};
+use meridian_raft::rt;
+use meridian_storage::{Engine, View};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+/// A read within the budget that takes longer has skipped many deleted keys, or has waited for the disk.
+const SHORT_READ_MAX: Duration = Duration::from_millis(5);
+/// How long a long read waits for its turn. It is refused before a remote caller times out and sends it again.
+const WAIT_MAX: Duration = Duration::from_millis(1500);
+/// The most that one read of a stream returns, in bytes of stored records (AWS: 1 MB).
+const STREAM_BYTES_MAX: usize = 1024 * 1024;
+
+/// The range reads of one replica.
+#[derive(Default)]
+pub struct RangeReads {
+    /// The last read within the budget was slow, so the next one leaves the serving threads too.
+    is_slow: AtomicBool,
+}
+
+fn broken(error: impl ToString) -> Refused {
+    Refused::Broken(error.to_string())
+}
+
+impl RangeReads {
+    /// Reads a page from one view. `open` may be called twice; no view stays open while the read waits.
+    pub async fn page(
+        &self,
+        open: impl Fn() -> Result<Box<dyn View>, Refused>,
+        spec: &PartitionSpec,
+        request: &PageRequest,
+    ) -> Result<Page, Refused> {
+        let short = || read::short_page(open()?.as_ref(), spec, request).map_err(broken);
+        self.read(short, || read::page(open()?.as_ref(), spec, request).map_err(broken)).await
+    }
+
+    /// Reads at most `limit` records of the change log.
+    pub async fn changes(
+        &self,
+        engine: &dyn Engine,
+        partition: PartitionId,
+        (after, end): (Position, Position),
+        limit: usize,
+    ) -> Result<Vec<ChangeRecord>, Refused> {
+        let read = |records, bytes| {
+            read_changes(engine, partition, after, ReadLimits { records, bytes }).map_err(broken)
+        };
+        let short = || {
+            let page = read(limit.min(SHORT_WORK_ITEMS_MAX), SHORT_WORK_BYTES_MAX)?;
+            Ok((page.upto >= end || page.records.len() == limit).then_some(page.records))
+        };
+        self.read(short, || Ok(read(limit, STREAM_BYTES_MAX)?.records)).await
+    }
+
+    async fn read<T>(
+        &self,
+        short: impl FnOnce() -> Result<Option<T>, Refused>,
+        long: impl FnOnce() -> Result<T, Refused>,
+    ) -> Result<T, Refused> {
+        let was_slow = self.is_slow.load(Ordering::Relaxed);
+        let timed = || {
+            let began = rt::now();
+            let result = short();
+            if (began.elapsed() > SHORT_READ_MAX) != was_slow {
+                self.is_slow.store(!was_slow, Ordering::Relaxed);
+            }
+            result
+        };
+        // Boxed, because every item request would otherwise carry these futures.
+        let found = if was_slow { Box::pin(rt::long_work::run(timed)).await } else { timed() };
+        match found? {
+            Some(found) => Ok(found),
+            None => {
+                Box::pin(rt::long_work::start(WAIT_MAX, long)).await.map_err(|_| Refused::Retry)?
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::sync::mpsc;
+
+    /// Succeeds only if the calling thread is not the one that the runtime needs to run another task.
+    fn await_other_task() -> Result<(), Refused> {
+        let (done, is_done) = mpsc::channel();
+        rt::spawn(async move { done.send(()) });
+        is_done.recv_timeout(Duration::from_secs(60)).map_err(broken)
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+    async fn long_reads_and_those_after_a_slow_one_leave_the_serving_thread() {
+        let on_worker = rt::spawn(async {
+            let reads = RangeReads::default();
+            reads.read(|| Ok(None), await_other_task).await?;
+            let slow = || {
+                std::thread::sleep(2 * SHORT_READ_MAX);
+                Ok(Some(()))
+            };
+            reads.read(slow, || Err(Refused::Unknown)).await?;
+            reads.read(|| await_other_task().map(Some), || Err(Refused::Unknown)).await
+        });
+        assert_eq!(on_worker.await.unwrap(), Ok(()));
+    }
+}
