@@ -10,6 +10,7 @@
 
 use crate::identities::IdentityCall;
 use async_trait::async_trait;
+use meridian_client::notice::Notice;
 use meridian_control::identities::AdminPermission;
 use meridian_control::rpo_limit::RpoLimit;
 use serde_json::Value;
@@ -50,6 +51,8 @@ pub enum AdminCall {
         /// Also whether the others have the same of a lost one, which takes a question to each node.
         survivors: bool,
     },
+    /// The notices of a router, which the node adds to those that it keeps.
+    Notices(Vec<Notice>),
     /// The recorded conflicts of a table.
     Conflicts {
         /// Name of the table.
@@ -256,6 +259,7 @@ impl AdminCall {
             | AdminCall::Restoring { .. } => AdminPermission::Read,
             AdminCall::Identities(_) => AdminPermission::Identities,
             AdminCall::Conflicts { .. }
+            | AdminCall::Notices(_)
             | AdminCall::Dump { .. }
             | AdminCall::Entries { .. }
             | AdminCall::Rewrap { .. }

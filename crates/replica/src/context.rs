@@ -12,6 +12,7 @@ use crate::items::Items;
 use crate::messages::control::{ControlAnswer, ControlRequest, decode, encode};
 use crate::messages::regions::{RegionsAnswer, RegionsRequest};
 use crate::network::PeerNetwork;
+use crate::notices::NoticeStore;
 use crate::options::Options;
 use crate::partitions::hosting::{HostedPartition, Hosting};
 use crate::partitions::pipeline::Order;
@@ -50,6 +51,7 @@ pub struct NodeContext {
     /// The batched heartbeats of its partitions.
     pub heartbeats: Arc<Heartbeats>,
     pub items: Items,
+    pub notices: Arc<NoticeStore>,
     pub control: ControlClient,
     /// The engine of all its replicas.
     pub engine: Arc<dyn Engine>,

@@ -22,6 +22,7 @@ pub mod identity;
 pub mod items;
 pub mod messages;
 pub mod network;
+pub mod notices;
 pub mod options;
 pub mod pacer;
 pub mod partitions;

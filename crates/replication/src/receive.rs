@@ -11,7 +11,7 @@ use crate::context::Replication;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use meridian_base::{Change, Hlc, NodeId};
-use meridian_control::global::{GlobalState, RegionStatus};
+use meridian_control::global::RegionStatus;
 use meridian_geo::{Ack, ReplicationBatch};
 use meridian_partition::Replicated;
 use meridian_partition::evaluator::ReplicatedOutcome;
@@ -48,7 +48,7 @@ async fn receive_batch(node: &Replication, payload: &[u8]) -> Result<Bytes, Stri
         return Err(format!("table {} is not here", node.table_name(sequenced.batch.table)));
     }
     check_sender(node, &sequenced.batch)?;
-    let is_late = may_be_stranded(&node.control.global_state(), &sequenced.batch);
+    let is_late = may_be_stranded(node, &sequenced.batch);
     let closed = if sequenced.is_copy() {
         commit_tokens(node, &sequenced).await?;
         commit(node, &sequenced.batch, is_late).await?;
@@ -94,13 +94,17 @@ fn better(node: &Replication, batch: &ReplicationBatch) -> Option<NodeId> {
     node.hosting.partition(target.id)?.group.leader()
 }
 
-/// True while what a region sends may be what only it had.
-fn may_be_stranded(global: &GlobalState, batch: &ReplicationBatch) -> bool {
+/// Whether clients may have left the origin before these changes arrived. Routers leave a degraded region although
+/// it is neither silent nor Lost.
+fn may_be_stranded(node: &Replication, batch: &ReplicationBatch) -> bool {
+    let global = node.control.global_state();
     let region = global.region_numbered(batch.region.number);
     batch.late
-        || region.is_some_and(|(_, record)| match record.status {
+        || region.is_some_and(|(name, record)| match record.status {
             RegionStatus::Lost | RegionStatus::Recovering => true,
-            RegionStatus::Active | RegionStatus::Draining { .. } | RegionStatus::Evacuated => false,
+            RegionStatus::Active | RegionStatus::Draining { .. } | RegionStatus::Evacuated => {
+                node.notices.covers(name)
+            }
         })
 }
 

@@ -57,6 +57,7 @@ impl AdminBackend for Node {
             AdminCall::Status => Ok(self.status_json().await),
             AdminCall::Tables => Ok(self.tables_json().await),
             AdminCall::Regions { survivors } => Ok(self.regions_json(survivors).await),
+            AdminCall::Notices(notices) => self.notices.add(notices).map(|()| json!({})),
             AdminCall::Conflicts { table } => self.conflicts_json(&table).await,
             AdminCall::Lag => Ok(self.lag_json().await),
             AdminCall::Tasks => Ok(self.tasks_json()),

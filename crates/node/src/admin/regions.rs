@@ -67,6 +67,7 @@ impl Node {
             "votes_settled": is_settled,
             "region_failure_policy": if self.options.auto_fail_ms.is_some() { "auto" } else { "manual" },
             "regions": join_all(regions).await,
+            "notices": self.notices.list(),
         })
     }
 

@@ -40,6 +40,7 @@ use meridian_replica::health::replica_health::ReplicaHealth;
 use meridian_replica::identity::{Bootstrap, IdentityFile};
 use meridian_replica::items::Items;
 use meridian_replica::network::PeerNetwork;
+use meridian_replica::notices::NoticeStore;
 use meridian_replica::partitions::hosting::Hosting;
 use meridian_replica::tasks::task_board::Report;
 use meridian_replication::context::Replication;
@@ -183,6 +184,7 @@ impl Node {
             region_state,
             catalog.clone(),
         );
+        let notices = Arc::new(NoticeStore::new(global_state.clone()));
         let regions =
             Arc::new(Regions::new(options.region.clone(), Arc::clone(&hosting), global_state));
         let gate: Arc<Regions> = Arc::clone(&regions);
@@ -207,6 +209,7 @@ impl Node {
             hosting,
             peers,
             items,
+            notices,
             control,
             engine,
             log,

@@ -9,7 +9,7 @@
 //! - The black-hole switch never applies to this listener, because the listener is needed to turn
 //!   the switch off.
 //! - The audit log records every denied call, and every other call that changes something or
-//!   returns items.
+//!   returns items, except the notices that routers repeat every second.
 //!
 //! Tested by `admin/tests.rs`.
 
@@ -35,6 +35,7 @@ use meridian_api::identities::KnownKey;
 use meridian_client::Secret;
 use meridian_client::admin::SECRET_HEADER;
 use meridian_client::fault::FaultKind;
+use meridian_client::notice::NOTICES_PATH;
 use meridian_client::tls::Role;
 use meridian_transport::Switch;
 use meridian_wire::ApiError;
@@ -140,6 +141,10 @@ fn is_signed(headers: &HeaderMap) -> bool {
 
 /// The refusal of who may not do something.
 fn not_allowed(key: &KnownKey, action: &Action) -> Option<HttpResponse> {
+    if matches!(action, Action::Call(AdminCall::Notices(_))) {
+        let text = "only routers post notices, with the cluster secret; access keys cannot";
+        return Some(error(StatusCode::FORBIDDEN, text));
+    }
     let needed = action.needs();
     (!needed.is_among(&key.admin)).then(|| {
         let (who, needed) = (key.identity.user.arn(), needed.name());
@@ -352,7 +357,7 @@ fn noted(
     let shows_items = ["/admin/dump/", "/admin/entries/", "/admin/conflicts/"];
     let mut call = Call::begin(log, entry);
     call.is_noted = admitted.is_err()
-        || head.method == Method::POST
+        || head.method == Method::POST && path != NOTICES_PATH
         || shows_items.iter().any(|shown| path.starts_with(shown));
     call
 }

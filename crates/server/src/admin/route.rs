@@ -6,8 +6,10 @@ use super::faults::FaultCall;
 use http::{Method, Uri};
 use meridian_api::admin::{AdminCall, ArchivedSource, RestoreKind};
 use meridian_api::identities::IdentityCall;
+use meridian_client::notice::Notices;
 use meridian_control::identities::AdminPermission;
 use meridian_control::rpo_limit::RpoLimit;
+use serde::Deserialize;
 use serde_json::Value;
 
 /// What a request wants done.
@@ -106,6 +108,10 @@ fn partition(query: &Query<'_>) -> Result<u64, Unroutable> {
 fn doing(path: &[&str], body: &Value) -> Result<AdminCall, Unroutable> {
     Ok(match *path {
         ["admin", "cluster", "init"] => AdminCall::ClusterInit { nodes: number(body, "nodes")? },
+        ["admin", "notices"] => match Notices::deserialize(body) {
+            Ok(posted) => AdminCall::Notices(posted.notices),
+            Err(error) => return Err(invalid(&format!("invalid notice: {error}"))),
+        },
         ["admin", "upgrade", "finalize"] => AdminCall::FinalizeUpgrade,
         ["admin", "region", region, "fail"] => AdminCall::RegionFail {
             region: region.to_owned(),

@@ -350,6 +350,21 @@ async fn a_signed_call_is_limited_to_the_permissions_of_its_access_key() {
 }
 
 #[tokio::test]
+async fn notices_are_validated_and_need_the_cluster_secret() {
+    const SECRET: &str = "a-secret-of-the-cluster";
+    let running = start(Some(Secret::new(SECRET))).await;
+    let (router, none) = (running.client(Some(SECRET)), json!({"notices": []}));
+    assert_eq!(router.post(NOTICES_PATH, &none).await.unwrap(), "Notices([])");
+    let (status, text) = refusal(router.post(NOTICES_PATH, &json!({"notices": [{}]})).await);
+    assert_eq!((status, text.as_str()), (400, "invalid notice: missing field `group`"));
+    assert_eq!(refusal(running.client(None).post(NOTICES_PATH, &none).await).0, 403);
+    let key = AccessKey { id: "operate".to_owned(), secret: "hush".to_owned(), token: None };
+    let operator = running.client(None).signing(key);
+    let (status, text) = refusal(operator.post(NOTICES_PATH, &none).await);
+    assert!(status == 403 && text.starts_with("only routers post notices"), "{text}");
+}
+
+#[tokio::test]
 async fn calls_about_identities_are_understood() {
     let running = start(None).await;
     let client = running.client(None);

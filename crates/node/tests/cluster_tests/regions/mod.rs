@@ -2,6 +2,7 @@
 
 pub(crate) mod housekeeping;
 pub(crate) mod idempotency_tokens;
+pub(crate) mod notices;
 pub(crate) mod region_members;
 pub(crate) mod rpo_limit;
 pub(crate) mod silence;

@@ -1,0 +1,164 @@
+//! The union of the [notices](meridian_client::notice) that routers have posted to this node.
+//!
+//! # Invariants
+//!
+//! - The store is bounded and is kept only in memory, so it works with a hung disk. Routers refill it after a restart.
+//! - A void notice has no effect and is never listed. A withdrawn one is kept, because it supersedes stale copies.
+//!
+//! Tested below, and by `cluster_tests/regions/notices.rs` of `meridian-node`.
+
+use meridian_api::admin::AdminError;
+use meridian_client::notice::Notice;
+use meridian_control::global::GlobalState;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard};
+use tokio::sync::watch;
+
+/// There is at most one notice for each router group and region.
+const NOTICES_MAX: usize = 256;
+/// The total length of the names and the reason in one notice.
+const NOTICE_BYTES_MAX: usize = 1024;
+
+/// By region and router group.
+type Kept = BTreeMap<(String, Vec<String>), Notice>;
+
+pub struct NoticeStore {
+    global: watch::Receiver<Arc<GlobalState>>,
+    kept: Mutex<Kept>,
+}
+
+impl NoticeStore {
+    pub fn new(global: watch::Receiver<Arc<GlobalState>>) -> NoticeStore {
+        NoticeStore { global, kept: Mutex::default() }
+    }
+
+    /// Locks the notices, after dropping those that a failback or rebuild has voided.
+    fn current(&self) -> MutexGuard<'_, Kept> {
+        let mut kept = self.kept.lock().expect("no holder panics");
+        kept.retain(|_, notice| self.applies(notice));
+        kept
+    }
+
+    /// False if the notice is void, or if this node does not know its region.
+    fn applies(&self, notice: &Notice) -> bool {
+        self.global.borrow().regions().get(&notice.region).is_some_and(|record| {
+            !notice.is_void(record.id.incarnation.into(), record.restored_ms.unwrap_or(0))
+        })
+    }
+
+    /// Merges posted notices. If the store is full, it still updates those that it has.
+    pub fn add(&self, notices: Vec<Notice>) -> Result<(), AdminError> {
+        notices.iter().try_for_each(validate)?;
+        let (mut kept, mut result) = (self.current(), Ok(()));
+        for notice in notices.into_iter().filter(|notice| self.applies(notice)) {
+            let key = (notice.region.clone(), notice.group.clone());
+            match kept.get(&key) {
+                Some(known) if !notice.supersedes(known) => {}
+                None if kept.len() >= NOTICES_MAX => {
+                    result = Err(AdminError::Refused(format!(
+                        "this node already keeps {NOTICES_MAX} notices; use fewer distinct region orders \
+                         among the routers, and fail back the regions that they have left"
+                    )));
+                }
+                Some(_) | None => {
+                    let Notice { region, group, reason, withdrawn, .. } = &notice;
+                    tracing::info!(region, ?group, reason, withdrawn, "received a router's notice");
+                    kept.insert(key, notice);
+                }
+            }
+        }
+        result
+    }
+
+    pub fn list(&self) -> Vec<Notice> {
+        self.current().values().cloned().collect()
+    }
+
+    /// Whether some group of routers has left the region and has not returned.
+    pub fn covers(&self, region: &str) -> bool {
+        self.current().values().any(|notice| notice.region == region && !notice.withdrawn)
+    }
+}
+
+fn validate(notice: &Notice) -> Result<(), AdminError> {
+    let texts = notice.group.iter().chain([&notice.region, &notice.reason]);
+    let problem = if texts.map(|text| text.len() + 1).sum::<usize>() > NOTICE_BYTES_MAX {
+        format!("its names exceed {NOTICE_BYTES_MAX} bytes")
+    } else if !notice.group.contains(&notice.region) {
+        format!("its `group` does not list its region {}", notice.region)
+    } else {
+        return Ok(());
+    };
+    Err(AdminError::Invalid(format!("invalid notice: {problem}")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use meridian_base::LogIndex;
+    use meridian_control::global::{Command, RegionStatus};
+
+    fn cluster() -> (watch::Sender<Arc<GlobalState>>, NoticeStore) {
+        let (mut global, regions) = (GlobalState::new(), vec!["a".to_owned(), "b".to_owned()]);
+        let init = Command::InitCluster { cluster: "c".to_owned(), regions, at_ms: 1 };
+        global.apply(LogIndex(1), &init).unwrap();
+        let (state, global) = watch::channel(Arc::new(global));
+        (state, NoticeStore::new(global))
+    }
+
+    fn notice(store: &NoticeStore, region: &str, other: &str) -> Notice {
+        Notice {
+            group: vec![region.to_owned(), other.to_owned()],
+            region: region.to_owned(),
+            incarnation: store.global.borrow().regions()["a"].id.incarnation.into(),
+            restored_ms: 0,
+            sequence: 1,
+            withdrawn: false,
+            reason: "silent".to_owned(),
+        }
+    }
+
+    #[test]
+    fn a_stale_copy_does_not_undo_a_withdrawal() {
+        let (_state, store) = cluster();
+        let left = notice(&store, "a", "b");
+        store.add(vec![left.clone(), notice(&store, "unknown", "b")]).unwrap();
+        assert_eq!((store.covers("a"), store.covers("b"), store.list().len()), (true, false, 1));
+        let withdrawn = Notice { sequence: 2, withdrawn: true, ..left.clone() };
+        store.add(vec![withdrawn.clone(), left]).unwrap();
+        assert_eq!((store.covers("a"), store.list()), (false, vec![withdrawn]));
+    }
+
+    #[test]
+    fn a_failback_voids_a_notice_although_routers_repeat_it() {
+        let (state, store) = cluster();
+        let left = notice(&store, "a", "b");
+        store.add(vec![left.clone()]).unwrap();
+        let steps = [RegionStatus::Lost, RegionStatus::Recovering, RegionStatus::Active];
+        for (index, to) in (2..).zip(steps) {
+            assert!(store.covers("a"));
+            state.send_modify(|global| {
+                let (region, expected_epoch) = ("a".to_owned(), global.regions()["a"].epoch);
+                let step = Command::SetRegionState { region, to, expected_epoch, at_ms: 9 };
+                Arc::make_mut(global).apply(LogIndex(index), &step).unwrap();
+            });
+        }
+        store.add(vec![left]).unwrap();
+        assert_eq!((store.covers("a"), store.list()), (false, vec![]));
+    }
+
+    #[test]
+    fn the_store_is_bounded() {
+        let (_state, store) = cluster();
+        let long = notice(&store, "a", &"x".repeat(NOTICE_BYTES_MAX));
+        let foreign = Notice { group: vec!["b".to_owned()], ..notice(&store, "a", "b") };
+        for invalid in [long, foreign] {
+            assert!(matches!(store.add(vec![invalid]), Err(AdminError::Invalid(_))));
+        }
+        let newer = Notice { sequence: 2, ..notice(&store, "a", "0") };
+        let many = (0..=NOTICES_MAX).map(|group| notice(&store, "a", &group.to_string()));
+        let refused = store.add(many.chain([newer.clone()]).collect());
+        assert!(matches!(refused, Err(AdminError::Refused(_))));
+        assert!(store.list().len() == NOTICES_MAX && store.list().contains(&newer));
+    }
+}
