@@ -8,7 +8,9 @@
 
 use super::snapshot::{Poll, Snapshot};
 use meridian_client::admin::CallError;
-use meridian_drill::health::{Report, Runbook, joined, problems, routers, text};
+use meridian_drill::health::{
+    Evidence, Report, Runbook, degradation, merged, problems, replication, routers, text,
+};
 use serde_json::Value;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -22,12 +24,15 @@ pub enum Verdict {
 pub fn judge(snapshot: &Snapshot) -> (Verdict, Report) {
     let mut report = Report::default();
     snapshot.faults().into_iter().for_each(|fault| problems::injected_fault(fault, &mut report));
+    let views = || snapshot.regions.keys().filter_map(|name| snapshot.region(name));
+    // One view per region lacks the votes of the global group, so the console never suggests recreating it.
+    let evidence = Evidence::of(views().map(|view| &view.status));
     let (mut statuses, mut silent) = (Vec::new(), Vec::new());
     for (name, observed) in &snapshot.regions {
         if let Some(view) = snapshot.region(name) {
             statuses.push(view.status.clone());
         } else if snapshot.is_down(name) {
-            problems::silent_region(name, &mut report);
+            problems::silent_region(name, &evidence, &mut report);
             silent.push(name.as_str());
         } else if observed.poll != Poll::Pending {
             report.problem(
@@ -40,16 +45,19 @@ pub fn judge(snapshot: &Snapshot) -> (Verdict, Report) {
             );
         }
     }
-    let mut status = joined(statuses).unwrap_or_default();
+    let mut status = merged(statuses).unwrap_or_default();
     // One problem stands for all nodes of a silent region.
     for node in status.get_mut("nodes").and_then(Value::as_array_mut).into_iter().flatten() {
         if silent.contains(&text(node, "region")) && node.is_object() {
             node["alive"] = Value::Null;
         }
     }
-    problems::find(&status, &mut report);
+    problems::find(&status, &evidence, &mut report);
+    degradation::find(&status, &mut report);
+    let lags: Vec<Value> = views().flat_map(|view| view.long_lags.iter().cloned()).collect();
+    replication::find(&status, &lags, &evidence, &mut report);
     find_in_nodes(snapshot, &status, &silent, &mut report);
-    for view in snapshot.regions.keys().filter_map(|name| snapshot.region(name)) {
+    for view in views() {
         report.problems.extend(view.findings.problems.iter().cloned());
         report.warnings.extend(view.findings.warnings.iter().cloned());
     }
@@ -65,6 +73,10 @@ pub fn judge(snapshot: &Snapshot) -> (Verdict, Report) {
         };
         response.map(|response| routers::row(url, &response, &status, &mut report));
     }
+    let responses = snapshot.routers.iter();
+    let responses =
+        responses.filter_map(|(url, it)| Some((url.as_str(), it.current()?.status.as_ref()?)));
+    routers::find_splits(responses, &mut report);
     let is_current = snapshot.nodes.values().all(|node| node.current().is_some())
         && snapshot.routers.values().all(|router| router.current().is_some());
     let verdict = match report.problems.is_empty() {

@@ -10,7 +10,7 @@ use http::Method;
 use meridian_client::admin::{AdminClient, CallError};
 use meridian_client::fault::NodeFaults;
 use meridian_drill::cluster::metrics::series;
-use meridian_drill::health::{list, replicas, routers, text};
+use meridian_drill::health::{list, replicas, replication, routers, text};
 use serde_json::Value;
 use std::time::Duration;
 
@@ -163,6 +163,8 @@ fn digest(mut status: Value, tables: &Value, lag: &Value) -> RegionView {
     for table in view.tables.values_mut() {
         table.partitions.sort_by(|one, other| one.start.cmp(&other.start));
     }
+    view.long_lags =
+        list(lag, "lag").iter().filter(|one| replication::is_long(one)).cloned().collect();
     for listed in list(lag, "lag") {
         let (origin, lag_ms) = (text(listed, "origin").to_owned(), listed["lag_ms"].as_f64());
         if let Some(table) = view.tables.get_mut(text(listed, "table")) {

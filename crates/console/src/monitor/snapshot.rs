@@ -106,6 +106,8 @@ pub struct RegionView {
     pub moves: Vec<Value>,
     /// The longest lag of any table behind each origin region; none if a table's lag is unknown.
     pub lag_ms: BTreeMap<String, Option<f64>>,
+    /// The entries of `/admin/lag` that show stalled replication.
+    pub long_lags: Vec<Value>,
 }
 
 /// What a node holds.

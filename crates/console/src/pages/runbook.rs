@@ -13,7 +13,8 @@ macro_rules! runbooks {
 }
 
 /// The pages of every `Runbook`.
-const RUNBOOKS: [(&str, &str); 8] = runbooks!(
+const RUNBOOKS: [(&str, &str); 10] = runbooks!(
+    "degraded",
     "disk-full",
     "drill-production",
     "evacuate-region",
@@ -21,7 +22,8 @@ const RUNBOOKS: [(&str, &str); 8] = runbooks!(
     "first-cluster",
     "lost-node",
     "lost-region",
-    "refused-access-keys"
+    "refused-access-keys",
+    "router-problems"
 );
 
 fn find(name: &str) -> Option<&'static str> {

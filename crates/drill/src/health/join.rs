@@ -1,11 +1,43 @@
 //! Combines the admin responses of several regions.
 
+use super::report::list;
 use anyhow::bail;
 use serde_json::{Map, Value, json};
 use std::cmp::Reverse;
 
-/// Puts answers of several regions together: lists are joined, of two records of one thing the
-/// one with the higher epoch, or the one of who heard of it last, stays; of other fields the first.
+/// Merges responses to `/admin/status`, using the first of each region. A region's own account of its health replaces
+/// what it reported to the others.
+pub fn merged(mut statuses: Vec<Value>) -> anyhow::Result<Value> {
+    let mut regions = Vec::new();
+    // A node that has not joined the cluster does not speak for its region.
+    if statuses.iter().any(|status| !status["cluster_id"].is_null()) {
+        statuses.retain(|status| !status["cluster_id"].is_null());
+    }
+    statuses.retain(|status| {
+        let is_first = !regions.contains(&status["region"]);
+        regions.push(status["region"].clone());
+        is_first
+    });
+    let mut health: Vec<Value> = Vec::new();
+    for status in &statuses {
+        for entry in list(status, "health") {
+            let is_own = entry["region"] == status["region"];
+            match health.iter_mut().find(|known| known["region"] == entry["region"]) {
+                Some(known) if is_own => *known = entry.clone(),
+                Some(_) => {}
+                None => health.push(entry.clone()),
+            }
+        }
+    }
+    let mut whole = joined(statuses)?;
+    if !health.is_empty() {
+        whole["health"] = health.into();
+    }
+    Ok(whole)
+}
+
+/// Combines the responses of several regions. Lists are concatenated. Of two records of the same thing, the one with
+/// the higher epoch or the more recent contact is kept. Other fields keep their first value.
 pub fn joined(answers: Vec<Value>) -> anyhow::Result<Value> {
     let mut whole = Map::new();
     for answer in answers {
@@ -51,6 +83,22 @@ fn identity(entry: &Value) -> Option<&Value> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn each_region_speaks_once_and_for_its_own_health() {
+        let health =
+            |region: &str, condition: &str| json!({"region": region, "condition": condition});
+        let status = |region: &str, partition: u64, health: Value| json!({"cluster_id": "c", "region": region, "partitions": [partition], "health": health});
+        let whole = merged(vec![
+            json!({"cluster_id": null, "region": "eu"}),
+            status("eu", 1, json!([health("us", "healthy"), health("ap", "damaged")])),
+            status("eu", 2, json!([])),
+            status("us", 3, json!([health("us", "degraded")])),
+        ]);
+        let expected = json!([health("us", "degraded"), health("ap", "damaged")]);
+        let whole = whole.unwrap();
+        assert_eq!((&whole["partitions"], &whole["health"]), (&json!([1, 3]), &expected));
+    }
 
     #[test]
     fn answers_are_joined() {

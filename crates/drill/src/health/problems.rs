@@ -2,16 +2,18 @@
 //!
 //! Tested below, and by the tests of `admin status`.
 
+use super::evidence::Evidence;
 use super::report::{Report, Runbook, list, members, text};
 use meridian_client::fault::{ActiveFault, Fault};
 use serde_json::Value;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// Identities older than this are reported as a problem. Nodes check the age of theirs every 2 s.
 const AGE_MS_MAX: u64 = 20_000;
 const IF_UNREADY: &str = "if that lasts, see its log and: meridian admin tasks";
 
-pub fn find(status: &Value, report: &mut Report) {
+pub fn find(status: &Value, evidence: &Evidence, report: &mut Report) {
     if let Some(why) = status["ready"].as_str() {
         let what = format!("node {} is not ready: {why}", status["node"]);
         match status.get("cluster_id") {
@@ -22,10 +24,10 @@ pub fn find(status: &Value, report: &mut Report) {
             _ => report.problem(Runbook::LostNode, what, IF_UNREADY),
         }
     }
-    list(status, "groups").iter().for_each(|group| of_group(group, report));
+    list(status, "groups").iter().for_each(|group| of_group(status, group, evidence, report));
     list(status, "regions").iter().for_each(|region| of_region(status, region, report));
     let nodes = list(status, "nodes").iter().filter(|node| node["state"] != "Removed");
-    nodes.for_each(|node| of_node(status, node, report));
+    nodes.for_each(|node| of_node(status, node, evidence, report));
     list(status, "identities").iter().for_each(|known| of_identities(known, report));
     list(status, "trimmed_streams").iter().for_each(|stream| of_trimmed_stream(stream, report));
 }
@@ -53,12 +55,14 @@ pub fn remaining(active: &ActiveFault) -> Option<String> {
     Some(humantime::format_duration(seconds).to_string())
 }
 
-pub fn silent_region(region: &str, report: &mut Report) {
-    report.problem(
-        Runbook::LostRegion,
-        format!("no node of region {region} answers"),
-        start_or_fail(region),
-    );
+pub fn silent_region(region: &str, evidence: &Evidence, report: &mut Report) {
+    let next = match evidence.witness(|node| node["region"] == region) {
+        Some(witness) => format!(
+            "node {witness} still hears it, so check the route to its admin addresses: meridian admin regions"
+        ),
+        None => start_or_fail(region),
+    };
+    report.problem(Runbook::LostRegion, format!("no node of region {region} answers"), next);
 }
 
 /// Only a region's own nodes report its partitions.
@@ -83,18 +87,35 @@ fn start_or_fail(region: &str) -> String {
     )
 }
 
-fn of_group(group: &Value, report: &mut Report) {
+fn of_group(status: &Value, group: &Value, evidence: &Evidence, report: &mut Report) {
     if !group["leader"].is_null() {
         return;
     }
-    match group["region"].as_str() {
-        Some(region) => report.problem(Runbook::LostRegion, format!("the region group {region} has no leader"), start_or_fail(region)),
-        None => report.problem(Runbook::LostRegion,
-            "the global group has no leader",
-            "start the nodes that are down, or if most of its votes are lost with a region: meridian admin region \
-             fail REGION --without-majority",
-        ),
+    let region = group["region"].as_str();
+    let name = region.map_or("the global group".to_owned(), |it| format!("the region group {it}"));
+    let (leaders, unaware) = evidence.leaders_of(group);
+    let ids = |ids: BTreeSet<u64>| ids.iter().map(u64::to_string).collect::<Vec<_>>().join(", ");
+    if !leaders.is_empty() {
+        let (unaware, leaders) = (ids(unaware), ids(leaders));
+        return report.problem(
+            Runbook::LostRegion,
+            format!(
+                "node {unaware} knows no leader of {name}, but other nodes name node {leaders}"
+            ),
+            "if that lasts, repair the network between them, and check: meridian admin regions",
+        );
     }
+    let next = match (region, evidence.regions_with_lost_majority(status).first()) {
+        (Some(region), _) => start_or_fail(region),
+        (None, Some(lost)) => format!(
+            "the reachable nodes lack its majority, so start the nodes that are down, or only if {lost} is permanently \
+             lost and all its nodes are stopped: meridian admin region fail {lost} --without-majority"
+        ),
+        (None, None) => "start the nodes that are down or repair the network, and ask every node: meridian admin \
+                         status --cluster FILE"
+            .to_owned(),
+    };
+    report.problem(Runbook::LostRegion, format!("{name} has no leader"), next);
 }
 
 fn of_region(status: &Value, region: &Value, report: &mut Report) {
@@ -113,7 +134,7 @@ fn of_region(status: &Value, region: &Value, report: &mut Report) {
     report.problem(runbook, format!("region {name} is {state}"), next);
 }
 
-fn of_node(status: &Value, node: &Value, report: &mut Report) {
+fn of_node(status: &Value, node: &Value, evidence: &Evidence, report: &mut Report) {
     let (id, region) = (&node["id"], text(node, "region"));
     let mut problem = |runbook, what: &str, next: String| {
         report.problem(runbook, format!("node {id} of {region} {what}"), next)
@@ -132,7 +153,15 @@ fn of_node(status: &Value, node: &Value, report: &mut Report) {
             format!("it rejoins by itself while it runs; otherwise: {remove}"),
         ),
     }
-    if node["alive"] == false {
+    if node["alive"] == false && evidence.witness(|other| other["id"] == *id).is_some() {
+        let next =
+            "repair the network between their peer addresses, and check: meridian admin status";
+        problem(
+            Runbook::LostNode,
+            "is running, but does not answer some other nodes",
+            next.to_owned(),
+        );
+    } else if node["alive"] == false {
         // Only its own region can remove a node.
         let has_live_peer = members(status, region).iter().any(|other| other["alive"] == true);
         let is_lost = list(status, "regions")
@@ -197,8 +226,62 @@ mod tests {
     #[test]
     fn a_stream_that_was_trimmed_early_is_a_warning() {
         let mut report = Report::default();
-        find(&json!({"trimmed_streams": [{"region": "a", "table": "orders"}]}), &mut report);
+        find(
+            &json!({"trimmed_streams": [{"region": "a", "table": "orders"}]}),
+            &Evidence::default(),
+            &mut report,
+        );
         assert!(report.warnings[0].what.starts_with("the stream of table orders in a keeps less"));
+    }
+
+    /// The view of one of the nodes 1 to 3, each of which is a region with one vote.
+    fn view(own: u64, hears: &[u64], leader: Option<u64>) -> Value {
+        let node = |id: u64| json!({"id": id, "region": format!("r{id}"), "state": "Active", "alive": hears.contains(&id)});
+        json!({
+            "node": own, "region": format!("r{own}"), "nodes": [node(1), node(2), node(3)],
+            "groups": [{"group": "global", "leader": leader}],
+        })
+    }
+
+    /// The problems of the first view, given all of them.
+    fn problems(views: &[Value]) -> Vec<String> {
+        let (mut evidence, mut report) = (Evidence::of(views), Report::default());
+        let votes = ["r1", "r2", "r3"].map(|name| json!({"name": name, "votes": 1}));
+        evidence.set_regions(json!({"regions": votes}));
+        assert!(evidence.is_doubtful());
+        find(&views[0], &evidence, &mut report);
+        report.problems.iter().map(ToString::to_string).collect()
+    }
+
+    #[test]
+    fn recreating_the_global_group_needs_evidence_from_every_reachable_node() {
+        let alone = view(1, &[1], None);
+        assert!(
+            problems(std::slice::from_ref(&alone))[0]
+                .ends_with("region fail r2 --without-majority")
+        );
+        for (others, why) in [
+            (view(2, &[2, 3], Some(3)), "another node has a leader"),
+            (view(2, &[2, 3], None), "node 3 is heard and was not asked"),
+            (view(2, &[2], None), "a majority is running"),
+        ] {
+            let found = problems(&[alone.clone(), others]);
+            assert!(!found[0].contains("--without-majority"), "{why}: {found:?}");
+        }
+        assert!(!problems(&[view(1, &[1, 2], None)])[0].contains("--without-majority"));
+    }
+
+    #[test]
+    fn what_another_node_hears_is_not_given_up() {
+        let views = [view(1, &[1], Some(1)), view(2, &[2, 3], Some(1))];
+        let found = problems(&views);
+        assert!(
+            found.len() == 2 && found.iter().all(|one| one.contains("is running, but")),
+            "{found:?}"
+        );
+        let mut report = Report::default();
+        silent_region("r3", &Evidence::of(&views), &mut report);
+        assert!(report.problems[0].next.starts_with("node 2 still hears it"), "{report:?}");
     }
 
     #[test]
@@ -213,7 +296,7 @@ mod tests {
             "nodes": [node(1, "down", "Active"), node(2, "lost", "Active"), node(3, "removed", "Removed")],
         });
         let mut report = Report::default();
-        find(&status, &mut report);
+        find(&status, &Evidence::default(), &mut report);
         let commands =
             report.problems.iter().map(|one| one.next.rsplit("meridian admin ").next().unwrap());
         let expected = ["region failback lost", "region fail down", "region rebuild lost"];

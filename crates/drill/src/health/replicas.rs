@@ -5,14 +5,11 @@
 //!
 //! Tested below.
 
-use super::report::{Report, Runbook, list, members, text};
+use super::report::{Report, Runbook, list, members, named_tables, text};
 use meridian_control::planner::Limits;
 use meridian_control::strong;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
-
-/// Tables that one finding names; the rest is counted.
-const NAMED_TABLES_MAX: usize = 3;
 
 /// The nodes of the replicas that vote.
 fn voters(partition: &Value) -> impl Iterator<Item = &Value> {
@@ -140,14 +137,8 @@ impl Region<'_> {
     fn affected(&self, matches: impl Fn(&Value) -> bool) -> Option<(usize, String)> {
         let affected: Vec<&&Value> = self.partitions.iter().filter(|one| matches(one)).collect();
         let tables: BTreeSet<&str> = affected.iter().map(|one| text(one, "table")).collect();
-        let named = tables.iter().copied().take(NAMED_TABLES_MAX).collect::<Vec<_>>().join(", ");
-        let tables = match tables.len() {
-            0 => return None,
-            1 => format!("table {named}"),
-            2..=NAMED_TABLES_MAX => format!("tables {named}"),
-            count => format!("tables {named} and {} more", count - NAMED_TABLES_MAX),
-        };
-        Some((affected.len(), format!("in {} ({tables})", self.name)))
+        let place = || format!("in {} ({})", self.name, named_tables(&tables));
+        (!affected.is_empty()).then(|| (affected.len(), place()))
     }
 
     fn check_leaders(&self, report: &mut Report) {

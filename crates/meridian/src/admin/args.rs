@@ -47,6 +47,9 @@ pub enum AdminCommand {
         /// Exit with status 1 if the cluster is not healthy. With --watch, wait until it is healthy, for at most --timeout.
         #[arg(long)]
         check: bool,
+        /// Let --check also fail for concerns, such as slow nodes and split routers.
+        #[arg(long, requires = "check")]
+        strict: bool,
         /// Refresh at this interval until interrupted [default: 2s].
         #[arg(long, value_name = "INTERVAL", num_args = 0..=1, default_missing_value = "2s", value_parser = interval)]
         watch: Option<Duration>,

@@ -221,25 +221,32 @@ impl Cluster {
     /// Asks one node of each region and joins the answers. Regions that do not answer are passed
     /// over as long as one does.
     pub(super) async fn everywhere(&self, path: &str) -> anyhow::Result<Value> {
-        Ok(self.heard(path).await?.0)
-    }
-
-    /// The same, with the names of the regions that do not answer.
-    pub(super) async fn heard(&self, path: &str) -> anyhow::Result<(Value, Vec<String>)> {
-        let (mut answers, mut silent, mut failure) = (Vec::new(), Vec::new(), None);
-        for (region, nodes) in &self.regions {
+        let (mut answers, mut failure) = (Vec::new(), None);
+        for (_, nodes) in &self.regions {
             match self.any(nodes, path, READ_TIMEOUT).await {
                 Ok(answer) => answers.push(answer),
-                Err(error) => {
-                    silent.push(region.clone());
-                    failure = Some(error);
-                }
+                Err(error) => failure = Some(error),
             }
         }
         match failure {
             Some(error) if answers.is_empty() => Err(error),
-            _ => Ok((super::joined(answers)?, silent)),
+            _ => super::joined(answers),
         }
+    }
+
+    /// Asks one node of each region, concurrently. Without a cluster file the regions are unknown, so every endpoint
+    /// is asked.
+    pub(super) async fn each_region(
+        &self,
+        path: &str,
+    ) -> Vec<(Option<String>, anyhow::Result<Value>)> {
+        let sources = self.regions.iter().flat_map(|(name, nodes)| match name.is_empty() {
+            true => nodes.chunks(1).map(|node| (None, node)).collect(),
+            false => vec![(Some(name.clone()), nodes.as_slice())],
+        });
+        let asked =
+            sources.map(async |(name, nodes)| (name, self.any(nodes, path, READ_TIMEOUT).await));
+        futures_util::future::join_all(asked).await
     }
 
     async fn any(&self, nodes: &[String], path: &str, time: Duration) -> anyhow::Result<Value> {

@@ -44,11 +44,12 @@ use std::collections::BTreeMap;
 pub async fn run(args: &AdminArgs, shell: &Shell) -> anyhow::Result<()> {
     let cluster = Cluster::find(args, shell).await?;
     let answer = match &args.command {
-        AdminCommand::Status { check, watch: None } => {
-            return status::run(&cluster, *check, shell).await;
-        }
-        AdminCommand::Status { check, watch: Some(interval) } => {
-            return status::watch::run(cluster, args, shell, *interval, *check).await;
+        AdminCommand::Status { check, strict, watch } => {
+            let check = check.then_some(status::Check { is_strict: *strict });
+            return match watch {
+                None => status::run(&cluster, check, shell).await,
+                Some(interval) => status::watch::run(cluster, args, shell, *interval, check).await,
+            };
         }
         AdminCommand::DebugBundle { out } => {
             return debug_bundle::run(&cluster, out.as_deref(), shell).await;

@@ -2,6 +2,7 @@
 //!
 //! Tested below, with injected faults by `tests/faults.rs`, and with routers by `tests/operations/cluster/test_status.py`.
 
+mod views;
 pub(super) mod watch;
 
 use super::ask::Cluster;
@@ -9,14 +10,44 @@ use super::faults::{self, Survey};
 use super::show;
 use crate::cli::Shell;
 use crate::output;
-use meridian_drill::health::{Finding, Report, Runbook, list, problems, replicas, routers};
+use meridian_drill::health::{
+    Evidence, Finding, Report, Runbook, degradation, list, problems, replicas, replication, routers,
+};
 use serde_json::{Map, Value, json};
+use views::Views;
 
-pub(super) async fn run(cluster: &Cluster, check: bool, shell: &Shell) -> anyhow::Result<()> {
+/// `--check`, and whether it is `--strict`.
+#[derive(Clone, Copy)]
+pub(super) struct Check {
+    pub is_strict: bool,
+}
+
+impl Check {
+    fn passes(self, status: &Status) -> bool {
+        let is_clear = |name| list(&status.summary, name).is_empty();
+        is_clear("problems") && (!self.is_strict || is_clear("concerns"))
+    }
+
+    fn failure(self) -> &'static str {
+        if self.is_strict {
+            "the cluster has problems or concerns"
+        } else {
+            "the cluster is not healthy"
+        }
+    }
+}
+
+pub(super) async fn run(
+    cluster: &Cluster,
+    check: Option<Check>,
+    shell: &Shell,
+) -> anyhow::Result<()> {
     let status = Status::collect(cluster).await?;
     output::result(shell.output, &status.json(), |_| status.text());
-    anyhow::ensure!(!check || status.is_healthy(), "the cluster is not healthy");
-    Ok(())
+    match check {
+        Some(check) if !check.passes(&status) => anyhow::bail!(check.failure()),
+        Some(_) | None => Ok(()),
+    }
 }
 
 /// The state of the cluster at one moment.
@@ -28,8 +59,8 @@ pub(super) struct Status {
 impl Status {
     /// Fails if no node responds.
     pub(super) async fn collect(cluster: &Cluster) -> anyhow::Result<Status> {
-        let (heard, survey, routers, unready) = tokio::join!(
-            cluster.heard("/admin/status"),
+        let (views, survey, routers, unready) = tokio::join!(
+            Views::collect(cluster),
             Survey::for_status(cluster),
             cluster.router_statuses(),
             cluster.unready_nodes()
@@ -37,15 +68,19 @@ impl Status {
         let active = survey.faults();
         let mut report = Report::default();
         active.iter().for_each(|(fault, _)| problems::injected_fault(fault, &mut report));
-        let answer = match heard {
-            Ok((answer, silent)) => {
-                silent.iter().for_each(|region| problems::silent_region(region, &mut report));
+        let (answer, evidence) = match views {
+            Ok(Views { status: answer, silent, without_lag, lags, evidence }) => {
+                silent
+                    .iter()
+                    .for_each(|region| problems::silent_region(region, &evidence, &mut report));
+                replication::find(&answer, &lags, &evidence, &mut report);
+                without_lag.iter().for_each(|region| replication::unchecked(region, &mut report));
                 let is_wanted = |region: &str| {
                     cluster.includes(region) && !silent.iter().any(|one| one == region)
                 };
                 problems::unchecked_regions(&answer, is_wanted, &mut report);
                 problems::unready_nodes(&answer, &unready, &mut report);
-                answer
+                (answer, evidence)
             }
             // Crashed nodes report their faults and nothing else.
             Err(error) if !active.is_empty() => {
@@ -55,18 +90,17 @@ impl Status {
                     what,
                     "to end all faults: meridian admin fault stop",
                 );
-                json!({})
+                (json!({}), Evidence::default())
             }
             Err(error) => return Err(error),
         };
+        let responses =
+            routers.iter().filter_map(|(url, it)| Some((url.as_str(), it.as_ref().ok()?)));
+        routers::find_splits(responses, &mut report);
         let routers =
             routers.iter().map(|(url, status)| routers::row(url, status, &answer, &mut report));
         let routers = routers.collect();
-        Ok(Status { survey, summary: summarised(answer, report, routers) })
-    }
-
-    fn is_healthy(&self) -> bool {
-        list(&self.summary, "problems").is_empty()
+        Ok(Status { survey, summary: summarised(answer, &evidence, report, routers) })
     }
 
     pub(super) fn json(&self) -> Value {
@@ -89,15 +123,22 @@ impl Status {
     }
 }
 
-/// The answer of the nodes behind what is wrong, if anything is; `report` has the findings that it does not show.
-fn summarised(mut answer: Value, mut report: Report, routers: Vec<Value>) -> Value {
+/// Puts the findings before the merged status. `report` has those that the status alone does not show.
+fn summarised(
+    mut answer: Value,
+    evidence: &Evidence,
+    mut report: Report,
+    routers: Vec<Value>,
+) -> Value {
     replicas::annotate(&mut answer);
-    problems::find(&answer, &mut report);
+    problems::find(&answer, evidence, &mut report);
+    degradation::find(&answer, &mut report);
     replicas::find(&answer, &mut report);
     let lines = |findings: &[Finding]| findings.iter().map(Finding::to_string).collect();
     let mut whole = Map::new();
     whole.insert("healthy".to_owned(), json!(report.problems.is_empty()));
     whole.insert("problems".to_owned(), lines(&report.problems));
+    whole.insert("concerns".to_owned(), lines(&report.concerns));
     whole.insert("warnings".to_owned(), lines(&report.warnings));
     whole.insert("routers".to_owned(), json!(routers));
     let strong = replicas::strong_tables(list(&answer, "partitions"));
@@ -116,7 +157,9 @@ fn shortened(mut answer: Value) -> Value {
     if fields.get("ready") == Some(&Value::Null) {
         fields.insert("ready".to_owned(), json!("yes"));
     }
-    for (name, column) in [("problems", "problem"), ("warnings", "warning")] {
+    for (name, column) in
+        [("problems", "problem"), ("concerns", "concern"), ("warnings", "warning")]
+    {
         if let Some(Value::Array(lines)) = fields.get_mut(name) {
             *lines = std::mem::take(lines).into_iter().map(|line| json!({column: line})).collect();
         }
@@ -126,6 +169,9 @@ fn shortened(mut answer: Value) -> Value {
         _ => Vec::new(),
     };
     fields.remove("unrouted_partitions");
+    if let Some(Value::Array(health)) = fields.remove("health") {
+        add_health(fields, &health);
+    }
     if let Some(Value::Array(nodes)) = fields.get_mut("nodes") {
         for node in nodes {
             let id = node["id"].clone();
@@ -142,6 +188,19 @@ fn shortened(mut answer: Value) -> Value {
         fields.insert("moves".to_owned(), moves.into());
     }
     answer
+}
+
+/// Adds the column `condition` to the regions and `verdict` to the nodes.
+fn add_health(fields: &mut Map<String, Value>, health: &[Value]) {
+    for region in fields.get_mut("regions").and_then(Value::as_array_mut).into_iter().flatten() {
+        let found = health.iter().find(|one| one["region"] == region["name"]);
+        region["condition"] = json!(found.map(|one| &one["condition"]));
+    }
+    for node in fields.get_mut("nodes").and_then(Value::as_array_mut).into_iter().flatten() {
+        let mut reports = health.iter().flat_map(|region| list(region, "nodes"));
+        let found = reports.find(|one| one["node"] == node["id"]);
+        node["verdict"] = json!(found.map(|one| &one["verdict"]));
+    }
 }
 
 #[cfg(test)]
@@ -167,11 +226,12 @@ mod tests {
                 }],
             })
         };
-        let well = summarised(answer(true, json!(1)), Report::default(), Vec::new());
+        let evidence = Evidence::default();
+        let well = summarised(answer(true, json!(1)), &evidence, Report::default(), Vec::new());
         assert_eq!((&well["healthy"], &well["problems"]), (&json!(true), &json!([])));
         let mut report = Report::default();
-        problems::silent_region("us", &mut report);
-        let ill = summarised(answer(false, Value::Null), report, Vec::new());
+        problems::silent_region("us", &evidence, &mut report);
+        let ill = summarised(answer(false, Value::Null), &evidence, report, Vec::new());
         let expected = [
             "no node of region us answers",
             "node 2 of eu does not answer",

@@ -61,6 +61,12 @@ fn problem_list(visit: &Visit) -> Markup {
             Verdict::Unhealthy => { h2.verdict.bad { "✕ " (plural(report.problems.len(), "problem")) } }
         }
         ul.findings { @for problem in &report.problems { (finding(visit, problem)) } }
+        @if !report.concerns.is_empty() {
+            details open {
+                summary { (badge(Tone::Doubtful, &plural(report.concerns.len(), "concern"))) }
+                ul.findings { @for concern in &report.concerns { (finding(visit, concern)) } }
+            }
+        }
         @if !report.warnings.is_empty() {
             details {
                 summary { (badge(Tone::Doubtful, &plural(report.warnings.len(), "warning"))) }

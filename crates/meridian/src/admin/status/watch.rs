@@ -2,12 +2,12 @@
 //!
 //! Tested by `tests/operations/cluster/test_command_line.py`.
 
-use super::Status;
+use super::{Check, Status};
 use crate::admin::AdminArgs;
 use crate::admin::ask::{self, Cluster};
 use crate::cli::{Output, Shell};
 use crate::output;
-use anyhow::{bail, ensure};
+use anyhow::bail;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use serde_json::json;
 use std::time::{Duration, Instant, SystemTime};
@@ -18,7 +18,7 @@ pub(in crate::admin) async fn run(
     args: &AdminArgs,
     shell: &Shell,
     interval: Duration,
-    check: bool,
+    check: Option<Check>,
 ) -> anyhow::Result<()> {
     let (screen, started) = (screen(shell.output)?, Instant::now());
     let mut status = Status::collect(&cluster).await;
@@ -27,10 +27,9 @@ pub(in crate::admin) async fn run(
         return status.map(drop);
     }
     loop {
-        let is_healthy = status.as_ref().is_ok_and(Status::is_healthy);
-        let remaining =
-            if check { args.timeout.saturating_sub(started.elapsed()) } else { interval };
-        let is_last = check && (is_healthy || remaining.is_zero());
+        let failed = check.filter(|check| !status.as_ref().is_ok_and(|it| check.passes(it)));
+        let remaining = check.map_or(interval, |_| args.timeout.saturating_sub(started.elapsed()));
+        let is_last = check.is_some() && (failed.is_none() || remaining.is_zero());
         let frame = frame(&status, shell.output);
         let has_reader = match &screen {
             Some(screen) if !is_last => {
@@ -42,12 +41,13 @@ pub(in crate::admin) async fn run(
                 output::refresh(shell.output, &frame).is_ok()
             }
         };
-        if is_last && !is_healthy {
-            bail!("the cluster is not healthy after {}", humantime::format_duration(args.timeout));
-        }
-        if is_last || !has_reader {
-            ensure!(!check || is_healthy, "the cluster is not healthy");
-            return Ok(());
+        match failed.map(Check::failure) {
+            Some(why) if is_last => {
+                bail!("{why} after {}", humantime::format_duration(args.timeout))
+            }
+            Some(why) if !has_reader => bail!(why),
+            None if is_last || !has_reader => return Ok(()),
+            Some(_) | None => {}
         }
         tokio::time::sleep(interval.min(remaining)).await;
         // Nodes may have joined or left. The cluster file may be unreadable while it is being replaced.
