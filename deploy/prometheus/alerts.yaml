@@ -9,6 +9,13 @@ groups:
         annotations:
           summary: '{{ $labels.region }} is Lost'
           runbook: docs/operations/lost-region.md
+      - alert: MeridianRegionDegraded
+        expr: max by (region) (meridian_region_condition{condition="degraded"}) > 0
+        labels:
+          severity: critical
+        annotations:
+          summary: '{{ $labels.region }} is degraded: most of its partitions cannot commit writes promptly'
+          runbook: docs/operations/degraded.md
       - alert: MeridianTrafficMoved
         expr: increase(meridian_router_moves_total[5m]) > 0
         labels:
@@ -16,6 +23,45 @@ groups:
         annotations:
           summary: 'A router has moved its traffic to another region'
           runbook: docs/operations/lost-region.md
+      - alert: MeridianRouterDown
+        expr: up{job="meridian-router"} == 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: 'The router {{ $labels.instance }} does not answer Prometheus'
+          runbook: docs/operations/router-problems.md
+      # Compares counts, because a rollout in Kubernetes renames every router.
+      - alert: MeridianRouterVanished
+        expr: >-
+          (count(up{job="meridian-router"}) or vector(0))
+          < quantile_over_time(0.5, count(up{job="meridian-router"})[2h:1m])
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: 'Prometheus knows only {{ $value }} routers, which is fewer than before'
+          runbook: docs/operations/router-problems.md
+      - alert: MeridianRouterErrors
+        expr: >-
+          sum by (instance) (rate(meridian_router_server_errors_total[5m]))
+          / sum by (instance) (rate(meridian_router_requests_total[5m])) > 0.01
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: '{{ $value | humanizePercentage }} of the requests through {{ $labels.instance }} get a server error'
+          runbook: docs/operations/router-problems.md
+      - alert: MeridianRouterSlow
+        expr: >-
+          1 - sum by (instance) (rate(meridian_router_request_seconds_bucket{le=~"1|1.0"}[5m]))
+          / sum by (instance) (rate(meridian_router_request_seconds_bucket{le="+Inf"}[5m])) > 0.01
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: '{{ $value | humanizePercentage }} of the requests through {{ $labels.instance }} take more than 1 s'
+          runbook: docs/operations/router-problems.md
       - alert: MeridianNodeUnreachable
         expr: min by (peer) (meridian_transport_connected) == 0
         for: 1m
@@ -32,6 +78,30 @@ groups:
         annotations:
           summary: '{{ $labels.instance }} does not answer Prometheus'
           runbook: docs/operations/lost-node.md
+      - alert: MeridianNodeVanished
+        expr: count(up{job="meridian"}) < quantile_over_time(0.5, count(up{job="meridian"})[2h:1m])
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'Prometheus knows only {{ $value }} nodes, which is fewer than before'
+          runbook: docs/operations/lost-node.md
+      - alert: MeridianNotMonitored
+        expr: absent(up{job="meridian"})
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: 'Prometheus knows no node, so no other alert about nodes can fire'
+          runbook: docs/operations/lost-node.md
+      - alert: MeridianNodeSlow
+        expr: meridian_node_verdict > 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: '{{ $labels.instance }} is slow: {{ $labels.verdict }}'
+          runbook: docs/operations/degraded.md
       - alert: MeridianPartitionsWithoutLeader
         expr: max by (instance) (meridian_partitions_without_leader) > 0
         for: 1m

@@ -42,11 +42,13 @@ COUNTERS = {
     "MeridianPanic": "meridian_http_panics_total",
     "MeridianAuditLogIncomplete": "meridian_audit_lines_dropped_total",
     "MeridianRequestsFail": 'meridian_requests_total{operation="PutItem",outcome="failed"}',
+    "MeridianRouterErrors": "meridian_router_server_errors_total",
 }
 HISTOGRAMS = {
     "MeridianDiskSlow": ("meridian_log_sync_seconds", ""),
     "MeridianArchiveBehind": ("meridian_archive_lag_seconds", 'table="t",'),
     "MeridianRequestsSlow": ("meridian_request_seconds", 'operation="GetItem",'),
+    "MeridianRouterSlow": ("meridian_router_request_seconds", ""),
 }
 
 
@@ -60,6 +62,7 @@ class Page(http.server.BaseHTTPRequestHandler):
         Page.grown += 10 * Page.is_wrong
         lines = [f"{name} {bad if Page.is_wrong else good}" for name, bad, good in GAUGES.values()]
         lines += [f"{name} {Page.grown}" for name in COUNTERS.values()]
+        lines.append(f'meridian_router_requests_total{{outcome="answered"}} {Page.grown}')
         for name, labels in HISTOGRAMS.values():
             lines += [f'{name}_bucket{{{labels}le="{le}"}} 0' for le in ("0.05", "1", "5")]
             lines += [f'{name}_bucket{{{labels}le="{le}"}} {Page.grown}' for le in ("10", "+Inf")]
@@ -82,14 +85,16 @@ class Prometheus:
         rules = (ROOT / "deploy/prometheus/alerts.yaml").read_text()
         self.names = re.findall(r"alert: (\w+)", rules)
         quick = re.sub(r"for: \d+m", "for: 2s", re.sub(r"\[\d+[mh]\]", "[15s]", rules))
-        Path(folder, "alerts.yaml").write_text(quick)
-        targets = {"meridian": nodes, "meridian-router": [router]}
+        Path(folder, "alerts.yaml").write_text(quick.replace("[2h:1m]", "[2m:1s]"))
+        self.folder, self.targets = folder, {"meridian": nodes, "meridian-router": [router]}
+        for job, urls in self.targets.items():
+            self.discover(job, urls)
         config = {
             "global": {"scrape_interval": "1s", "scrape_timeout": "1s", "evaluation_interval": "1s"},
             "rule_files": [f"{folder}/alerts.yaml"],
             "scrape_configs": [
-                {"job_name": job, "static_configs": [{"targets": [one.split("//")[-1] for one in urls]}]}
-                for job, urls in targets.items()
+                {"job_name": job, "file_sd_configs": [{"files": [f"{folder}/{job}.json"]}]}
+                for job in self.targets
             ],
         }
         Path(folder, "prometheus.yml").write_text(json.dumps(config))
@@ -102,6 +107,21 @@ class Prometheus:
         ]
         self.process = subprocess.Popen(words)
         until("Prometheus is ready", lambda: get(f"{self.url}/-/ready"))
+
+    def discover(self, job, urls):
+        """Replaces the targets of a job, as service discovery does."""
+        written = Path(self.folder, "targets.tmp")
+        written.write_text(json.dumps([{"targets": [one.split("//")[-1] for one in urls]}]))
+        written.rename(Path(self.folder, f"{job}.json"))
+
+    def drill_targets(self, what, alerts, changed):
+        """Gives some jobs other targets for the duration of a drill."""
+
+        def discover(targets):
+            for job, urls in targets.items():
+                self.discover(job, urls)
+
+        return self.drill(what, alerts, lambda: discover(changed), lambda: discover(self.targets))
 
     def firing(self):
         answer = json.loads(get(f"{self.url}/api/v1/alerts"))["data"]["alerts"]
@@ -128,7 +148,15 @@ class Prometheus:
         return set(alerts)
 
 
-@pytest.mark.soak(minutes=5)
+@pytest.mark.ci
+def test_every_alert_has_a_runbook():
+    rules = (ROOT / "deploy/prometheus/alerts.yaml").read_text()
+    runbooks = re.findall(r"runbook: (\S+)", rules)
+    assert len(runbooks) == rules.count("- alert: ")
+    assert [page for page in runbooks if not (ROOT / page).is_file()] == []
+
+
+@pytest.mark.soak(minutes=8)
 @pytest.mark.requires("prometheus")
 def test_alerts(program, folder):
     page = http.server.ThreadingHTTPServer(("127.0.0.1", 0), Page)
@@ -152,6 +180,9 @@ def test_alerts(program, folder):
         def fault(node, **what):
             request = urllib.request.Request(f"{node['admin']}/admin/fault", json.dumps(what).encode())
             urllib.request.urlopen(request, timeout=10).close()
+
+        def slow_disk(*target):
+            assert admin("fault", "start", "slow-disk", *target, "--delay", "400ms", "--for", "5m")
 
         def kill(victims):
             for node in victims:
@@ -184,6 +215,28 @@ def test_alerts(program, folder):
                 ["MeridianFaultInjected"],
                 lambda: admin("fault", "start", "full-disk", "--node", str(nodes[1]["id"]), "--for", "5m"),
                 lambda: admin("fault", "stop"),
+            )
+            drilled |= prometheus.drill(
+                "the disks of a standby region are slow",
+                ["MeridianRegionDegraded"],
+                lambda: slow_disk("--region", known["regions"][-1]["name"]),
+                lambda: admin("fault", "stop"),
+            )
+            drilled |= prometheus.drill(
+                "the disk of one node is slow",
+                ["MeridianNodeSlow"],
+                lambda: slow_disk("--node", str(nodes[4]["id"])),
+                lambda: admin("fault", "stop"),
+            )
+            drilled |= prometheus.drill_targets(
+                "a node and the router leave service discovery",
+                ["MeridianNodeVanished", "MeridianRouterVanished"],
+                {"meridian": urls[1:], "meridian-router": []},
+            )
+            drilled |= prometheus.drill_targets(
+                "no node is discovered, and nothing listens at the router's address",
+                ["MeridianNotMonitored", "MeridianRouterDown"],
+                {"meridian": [], "meridian-router": [f"127.0.0.1:{free_ports(1)[0]}"]},
             )
             drilled |= prometheus.drill(
                 "two of three nodes are killed",
