@@ -10,11 +10,11 @@ groups:
           summary: '{{ $labels.region }} is Lost'
           runbook: docs/operations/lost-region.md
       - alert: MeridianRegionDegraded
-        expr: max by (region) (meridian_region_condition{condition="degraded"}) > 0
+        expr: max by (node_region) (meridian_region_condition{condition="degraded"}) > 0
         labels:
           severity: critical
         annotations:
-          summary: '{{ $labels.region }} is degraded: most of its partitions cannot commit writes promptly'
+          summary: '{{ or $labels.node_region "A region" }} is degraded: most of its partitions cannot commit writes promptly'
           runbook: docs/operations/degraded.md
       - alert: MeridianTrafficMoved
         expr: increase(meridian_router_moves_total[5m]) > 0

@@ -124,6 +124,25 @@ def zones_and_new_members(cluster):
     cluster.succeeds("verify", "orders")
 
 
+def split_routers(cluster):
+    """A second router with the same region order cannot reach `eu`, so it uses `us`."""
+    listen, admin, nowhere = (f"127.0.0.1:{port}" for port in free_ports(3))
+    config = toml({"listen": listen, "listen_admin": admin})
+    for region, endpoint in (("eu", nowhere), ("us", cluster.at[4]["client"])):
+        config += "[[regions]]\n" + toml({"name": region, "endpoints": [endpoint]})
+    cluster.spawn("second-router", "router", config)
+    routers = ["--router", cluster.url("router", "admin"), "--router", f"http://{admin}"]
+
+    def is_reported():
+        done = cluster.run("admin", "status", "--check", "--strict", *routers, "--output", "json")
+        concerns = json.loads(done.stdout)["concerns"]
+        return done.returncode == 1 and any("the routers are split" in line for line in concerns)
+
+    until("the split is reported", is_reported, SECONDS)
+    cluster.processes["second-router"].kill()
+    assert "--check" in cluster.run("admin", "status", "--strict").stderr
+
+
 def dead_replica(cluster):
     cluster.processes[5].kill()
     line, status = cluster.problem("2 partitions in eu (table orders) have fewer than 3 live replicas")
@@ -164,5 +183,6 @@ def test_status_reports_problems(program, folder):
         create_table(cluster.url(1), "orders")
         put(cluster.url(1), "orders", "first", ask=insist)
         zones_and_new_members(cluster)
+        split_routers(cluster)
         dead_replica(cluster)
         failed_hand_over_and_failover(cluster)

@@ -58,17 +58,21 @@ def enter_namespaces() -> pathlib.Path:
 
 @contextlib.contextmanager
 def deployed(
-    program: str, folder: pathlib.Path, nodes_per_region: int = 3, allow_faults: bool = True
+    program: str, folder: pathlib.Path, nodes_per_region: int = 3, allow_faults: bool = True, extra: str = ""
 ) -> Iterator[Cluster]:
-    """A deployed cluster. Its processes end with the namespaces in which the caller runs."""
+    """A deployed cluster. Its processes end with the namespaces in which the caller runs.
+
+    `extra` holds further settings of every node, as TOML.
+    """
     assert namespaces.is_inside(), "a deployment would change the network of this host"
     cluster = prepare(os.path.realpath(program), folder, nodes_per_region)
     network = Network(folder, len(cluster.regions))
+    settings = extra + ("allow_faults = true\n" if allow_faults else "")
     for number, region in enumerate(cluster.regions, 1):
         cluster.drop_packets[region] = network.drop_command(number)
         cluster.restore_packets[region] = network.restore_command(number)
         for zone, node in zip("abc", cluster.nodes(region), strict=False):
-            install_node(cluster, network, node, CONFIG / f"{region}-{zone}.toml", allow_faults)
+            install_node(cluster, network, node, CONFIG / f"{region}-{zone}.toml", settings)
             cluster.shell(cluster.start_node, node["id"])
     count = len(cluster.nodes())
     until("the cluster is initialized", lambda: cluster.run("admin", "cluster", "init", "--nodes", count))
@@ -149,12 +153,11 @@ def write_config(cluster: Cluster, name: str, text: str, command: str) -> list[s
 
 
 def install_node(
-    cluster: Cluster, network: Network, node: dict[str, Any], shipped: pathlib.Path, allow_faults: bool
+    cluster: Cluster, network: Network, node: dict[str, Any], shipped: pathlib.Path, settings: str
 ) -> None:
     """Gives a node its host, certificate, configuration and start script."""
     address, name = urllib.parse.urlparse(node["admin"]).netloc.split(":")[0], f"node-{node['id']}"
     make_certificate(cluster, "node", node["id"], "--host", address)
-    settings = "allow_faults = true\n" if allow_faults else ""
     serve = write_config(cluster, name, settings + shipped.read_text(), "serve")
     path = shlex.quote(str(cluster.folder / name))
     # Like `systemctl start`, the script does nothing if the node is running.

@@ -1,6 +1,6 @@
 //! Degraded regions and slow nodes, as the nodes themselves judge them. Releases before 0.4.0 report neither.
 //!
-//! Tested below, and by `tests/operations/cluster/test_status.py`.
+//! Tested below, and by `tests/operations/cluster/test_status_findings.py`.
 
 use super::report::{Report, Runbook, list};
 use meridian_control::health::{Condition, NodeHealth, RegionHealth, Verdict};

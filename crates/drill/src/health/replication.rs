@@ -1,6 +1,6 @@
 //! Replication that has stalled between regions that are both running.
 //!
-//! Tested below, and by `tests/operations/cluster/test_status.py`.
+//! Tested below, and by `tests/operations/cluster/test_status_findings.py`.
 
 use super::evidence::Evidence;
 use super::report::{Report, Runbook, list, named_tables, text};

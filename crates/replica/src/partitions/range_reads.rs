@@ -3,7 +3,7 @@
 //! The size of a page is unknown until it has been read. Each read is therefore tried in place with a small budget,
 //! and is repeated as [long work](rt::long_work) if it exceeds that budget.
 //!
-//! Tested below, and by `cluster_tests/tables/reads.rs` of `meridian-node`.
+//! Tested below, and by `tests/operations/node/test_long_reads.py`.
 
 use crate::refused::Refused;
 use meridian_base::limits::{SHORT_WORK_BYTES_MAX, SHORT_WORK_ITEMS_MAX};
