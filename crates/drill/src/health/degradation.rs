@@ -79,7 +79,7 @@ mod tests {
         });
         let health = json!({
             "region": "eu", "condition": condition, "cause": "slow-disks", "degraded_ms": null, "partitions": 8,
-            "partitions_impaired": 6, "is_target": false, "lag_ms": {}, "nodes": [node],
+            "partitions_impaired": 6, "is_target": false, "is_withdrawn": false, "lag_ms": {}, "nodes": [node],
         });
         let mut report = Report::default();
         find(&json!({"health": [health]}), &mut report);
