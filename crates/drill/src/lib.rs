@@ -7,7 +7,8 @@
 //! # Invariants
 //!
 //! - This crate links neither the server nor the node, so it measures the shipped binary.
-//! - Measurements use client times on one monotonic clock, never server timestamps.
+//! - Measurements use client times on one monotonic clock, never server timestamps. The exception is
+//!   `measure::user_tables`, because no client of a drill sees those writes.
 //! - Only results go to stdout; progress goes to stderr.
 //!
 //! Tested beside the code without a cluster, and by running the drills.

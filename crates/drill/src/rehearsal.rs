@@ -121,7 +121,7 @@ async fn a_sound_cluster_loses_nothing() {
     assert_eq!(number(trial, "lost"), 0.0);
     assert_eq!(trial["regions_equal"], true);
     // What the cluster does: it replicates after 300 ms, and leaves a region after as long.
-    let (rto, rpo) = (number(trial, "rto_ms"), number(trial, "rpo_ms"));
+    let (rto, rpo) = (number(trial, "rto_ms"), number(&trial["measures"], "rpo_ms_drill_table"));
     assert!((250.0..60_000.0).contains(&rto), "{rto}");
     assert!((20.0..1000.0).contains(&rpo), "{rpo}");
     let missing = number(trial, "rpo_writes");
@@ -130,6 +130,9 @@ async fn a_sound_cluster_loses_nothing() {
     assert!(number(trial, "merged") > 0.0);
     assert!(number(trial, "gap_ms_max") >= 250.0);
     assert!(number(trial, "unknown") > 0.0);
+    assert!(number(trial, "rpo_ms") >= 5_000.0, "the application's write is older: {trial}");
+    assert!(number(&trial["measures"], "lost_updates_failover") > 0.0, "{trial}");
+    assert_eq!(number(&trial["measures"], "lost_updates_failback"), 0.0);
     assert!(report["summary"]["departure_ms"]["p50"].is_number());
     assert_eq!(
         trial["user_tables"],
@@ -284,6 +287,35 @@ async fn an_evacuation_costs_nothing() {
     for field in ["rpo_writes", "rpo_ms", "lost", "failed", "unknown"] {
         assert_eq!(number(trial, field), 0.0, "{field}");
     }
+    assert!(page.contains("No update was lost."), "{page}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_failback_that_loses_updates_fails_the_drill() {
+    for (line, is_failover) in [("evacuate", false), (BLACK_HOLE, true)] {
+        let (report, page, passed) = drilled(Plant::NoHandover, line).await;
+        let lost = |name| number(&report["trials"][0]["measures"], name) > 0.0;
+        assert!(!passed && page.contains("a planned move must lose none"), "{report}");
+        assert!(lost("lost_updates_failback") && !lost("lost_updates_evacuation"), "{report}");
+        assert_eq!(lost("lost_updates_failover"), is_failover, "{report}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_workload_is_an_objective_and_each_report_is_kept() {
+    let site = Site::new(Plant::Nothing).await;
+    let script = site.folder.path().join("workload");
+    for (status, verdict) in [(0, "passed"), (4, "objective_missed")] {
+        std::fs::write(&script, format!("echo $DRILL_REGIONS $DRILL_ENDPOINT; exit {status}"))
+            .unwrap();
+        let (report, _) = site.drill("evacuate --workload sh<@/workload --workload-wait 1m").await;
+        assert_eq!(report["verdict"], verdict, "{report}");
+        assert_eq!(report["objectives"]["workload_exit_status"]["worst"], f64::from(status));
+    }
+    let kept = crate::report::history::kept(&site.folder.path().join("report"));
+    assert_eq!(kept.len(), 2);
+    let log = std::fs::read_to_string(kept[0].join("workload-1.log")).unwrap();
+    assert!(log.starts_with("home,away http://127.0.0.1:"), "{log}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -17,7 +17,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use meridian_client::cluster_file::Cluster;
 
-use crate::cli::args::{Common, LoadSettings, Output, Shell};
+use crate::cli::args::{Common, CompareArgs, LoadSettings, Output, Shell};
 use crate::cli::command::{DrillArgs, DrillCommand};
 use crate::cli::progress::Progress;
 use crate::cluster::admin;
@@ -25,21 +25,25 @@ use crate::cluster::playground::Shape;
 use crate::faults::plan;
 use crate::growth;
 use crate::measure::rpo_rto::Past;
-use crate::report::{Ending, Report, TrialReport};
+use crate::report::compare::Comparison;
+use crate::report::{Ending, Objectives, Report, TrialReport, history};
 use crate::restore;
 use crate::safety::session::{Session, warn};
 use crate::safety::{cleanup, preflight};
 use crate::scenario::{Scenario, Workload, chaos, file, presets};
 use crate::trials::stage::{POOL_KEYS, Stage};
-use crate::trials::{node_loss, region_trial, transactions};
+use crate::trials::{node_loss, region_trial, transactions, user_workload};
 use crate::workload::load::Writers;
 use crate::workload::record::Clock;
+use crate::workload::user_command::UserCommand;
 use crate::workload::{rpo_limit, table};
 
 /// Regions of a playground for region drills, as `meridian playground` has them.
 const REGIONS: [&str; 3] = ["us-east-1", "eu-west-1", "ap-northeast-1"];
 /// Shortest wait for the cluster to be healthy before a trial.
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(60);
+/// The default of `--p99-limit`.
+const LATENCY_LIMIT: Duration = Duration::from_millis(500);
 /// Steps of the progress bar that a trial has at most.
 const STEPS_PER_TRIAL: u64 = 6;
 
@@ -58,14 +62,19 @@ pub async fn run(args: DrillArgs, shell: Shell) -> anyhow::Result<ExitCode> {
         }
         DrillCommand::Restore(args) => {
             let directory = args.report.clone();
+            history::keep(&directory)?;
             return conclude(&restore::run(args, &shell).await?, &directory, &shell);
         }
         DrillCommand::Growth(args) => {
             let directory = args.report.clone();
+            history::keep(&directory)?;
             return conclude(&growth::run(args, &shell).await?, &directory, &shell);
         }
         DrillCommand::Cleanup(args) => return cleanup::run(args, shell).await,
+        DrillCommand::Compare(args) => return compare(&args, &shell),
     };
+    // The last report may be of a release that kept no history.
+    history::keep(&common.report)?;
     let mut report = Report { scenario: "drill".to_owned(), ..Report::default() };
     let performed = async { perform(scenario?, home, &common, &shell, &mut report).await };
     if let Err(error) = performed.await {
@@ -91,6 +100,7 @@ async fn perform(
         scenario.objectives.rpo_max = stated.chain(common.consistency.rpo_max()).min();
     }
     let (load, seed) = (common.load.over(scenario.load), common.seed.unwrap_or_else(rand::random));
+    let latency_limit = common.p99_limit.or(scenario.latency_limit).unwrap_or(LATENCY_LIMIT);
     *report = Report {
         scenario: scenario.name.clone(),
         fault: scenario.fault.clone(),
@@ -98,8 +108,11 @@ async fn perform(
         seed: Some(seed),
         rate: load.rate,
         window: common.window,
-        latency_limit: common.p99_limit,
-        objectives: common.limits.over(scenario.objectives),
+        latency_limit,
+        objectives: Objectives {
+            has_workload: common.workload.is_some(),
+            ..common.limits.over(scenario.objectives)
+        },
         ..Report::default()
     };
     let follows_router = home.is_none() && !scenario.is_preset;
@@ -116,6 +129,7 @@ async fn perform(
     let progress =
         Progress::new(u64::from(load.trials) * STEPS_PER_TRIAL + 2).verbose(common.verbose);
     progress.say(&format!("seed {seed}"));
+    let mut command = UserCommand::default();
     let drill = async |session: &Session, report: &mut Report| {
         if let Some(length) = scenario.chaos {
             scenario.variants = vec![chaos::draw(seed, length, &session.survey.nodes)];
@@ -125,6 +139,7 @@ async fn perform(
             scenario,
             common: common.clone(),
             load,
+            latency_limit,
             operator: Rc::clone(&session.operator),
             faults: admin::faults(&session.operator.access.cluster()?)?,
             survey: session.survey.clone(),
@@ -138,10 +153,12 @@ async fn perform(
             fault_count: Cell::new(0),
         };
         announce(&stage, shell, report).await?;
-        trials(&mut stage, &mut report.trials).await
+        trials(&mut stage, &mut command, report).await
     };
     let limits = (&common.access, common.limits.abort_unless.as_deref(), common.report.as_path());
-    Session::run((shell.cluster.as_deref(), &shape), limits, &progress, report, drill).await
+    Session::run((shell.cluster.as_deref(), &shape), limits, &progress, report, drill).await?;
+    // A trial that was cancelled has terminated its workload, but has not waited for it.
+    command.ended().await.map(drop)
 }
 
 /// The regions of the cluster or of the playground, with the drill's default region first. A playground's router
@@ -198,7 +215,11 @@ async fn announce(stage: &Stage, shell: &Shell, report: &mut Report) -> anyhow::
     Ok(())
 }
 
-async fn trials(stage: &mut Stage, trials: &mut Vec<TrialReport>) -> anyhow::Result<()> {
+async fn trials(
+    stage: &mut Stage,
+    command: &mut UserCommand,
+    report: &mut Report,
+) -> anyhow::Result<()> {
     stage.progress.say(&format!("table {}", stage.table));
     stage.operator.record_table(&stage.table)?;
     let (indexes, consistency) = (stage.load.indexes, &stage.common.consistency);
@@ -217,6 +238,7 @@ async fn trials(stage: &mut Stage, trials: &mut Vec<TrialReport>) -> anyhow::Res
         // A prompt or a trial can take long, and a fault must not meet a cluster that has become unhealthy since.
         preflight::survey(&stage.cluster()?, stage.common.recovery_timeout.max(HEALTH_TIMEOUT))
             .await?;
+        let lease = user_workload::start(stage, command, number)?;
         let trial = match workload {
             Workload::Writes => region_trial::run(stage, number).await,
             Workload::SharedKeys => node_loss::run(stage, number).await,
@@ -225,12 +247,15 @@ async fn trials(stage: &mut Stage, trials: &mut Vec<TrialReport>) -> anyhow::Res
         let trial = trial.with_context(|| format!("trial {}", number + 1))?;
         stage.progress.say(&told(number, &trial));
         stage.progress.reach(u64::from(number + 1) * STEPS_PER_TRIAL + 1);
-        trials.push(trial);
+        report.trials.push(trial);
+        if let Some(lease) = lease {
+            user_workload::finish(stage, command, lease, number, report).await?;
+        }
         stage.operator.release_regions().await?;
         stage.await_router().await?;
     }
     if workload == Workload::Writes
-        && let Some(last) = trials.last_mut()
+        && let Some(last) = report.trials.last_mut()
     {
         let lost = region_trial::final_check(stage).await?;
         last.trial.lost += u64::try_from(lost.len()).unwrap_or(u64::MAX);
@@ -253,6 +278,9 @@ fn told(number: u32, report: &TrialReport) -> String {
         trial.overwritten,
         trial.lost
     );
+    if let Some(lost) = report.measures.get("lost_updates") {
+        text.push_str(&format!(", {lost} lost updates"));
+    }
     for finding in &report.findings {
         text.push_str("\n  ");
         text.push_str(finding);
@@ -261,7 +289,7 @@ fn told(number: u32, report: &TrialReport) -> String {
 }
 
 fn settings(stage: &Stage) -> Vec<(String, String)> {
-    let LoadSettings { trials, rate, clients, hot_percent, .. } = stage.load;
+    let LoadSettings { trials, rate, clients, hot_percent, update_rate, .. } = stage.load;
     let settings = [
         ("region", stage.home.clone()),
         ("trials", trials.to_string()),
@@ -271,18 +299,35 @@ fn settings(stage: &Stage) -> Vec<(String, String)> {
         ("table", stage.table.clone()),
     ];
     let settings = settings.into_iter().map(|(name, value)| (name.to_owned(), value));
-    settings.chain(stage.common.consistency.setting()).collect()
+    let updates = (stage.scenario.workload == Workload::Writes)
+        .then(|| ("counters".to_owned(), format!("{update_rate} requests/s, open loop")));
+    // The command of --workload is omitted, because it can contain credentials and reports are shared.
+    settings.chain(updates).chain(stage.common.consistency.setting()).collect()
+}
+
+fn compare(args: &CompareArgs, shell: &Shell) -> anyhow::Result<ExitCode> {
+    let comparison = Comparison::read(&args.reports, &args.report)?;
+    match shell.output {
+        Output::Json => println!("{}", comparison.json()),
+        Output::Text => print!("{}", comparison.table()),
+    }
+    Ok(ExitCode::SUCCESS)
 }
 
 /// Writes and prints the report, and returns the exit status.
 fn conclude(report: &Report, directory: &Path, shell: &Shell) -> anyhow::Result<ExitCode> {
     let written = report.write(directory);
+    let kept = written.is_ok().then(|| history::keep(directory));
     if let Ending::Error(error) = &report.ending {
         // Without a trial the error is the whole result.
         anyhow::ensure!(!report.trials.is_empty(), "{error}");
         eprintln!("error: {error}");
     }
     written?;
+    // The verdict stands, because the report itself has been written.
+    if let Some(Err(error)) = kept {
+        eprintln!("warning: {error:#}");
+    }
     match shell.output {
         Output::Json => println!("{}", report.json()),
         Output::Text => println!(

@@ -1,34 +1,63 @@
 """Measures RTO and RPO on the deployed cluster of `cluster.py`, and prints them as a Markdown table. Requires
 root, and an otherwise idle machine.
 
-The drills run at 100 writes and 100 reads a second, which leaves two cores some headroom. Beside them,
+The drills run at 100 writes and 100 reads a second, with 60 updates of counters, which leaves two cores some headroom. Beside them,
 an independent client writes 50 times a second through the router; its figure is the longest gaps between two
 successful writes, as many as there are trials. A drill that does not pass ends the run.
 """
 
 import copy
+import dataclasses
 import itertools
 import json
 import pathlib
 import shlex
 import statistics
 import sys
+import time
 from typing import Any
 
 sys.path.append(str(pathlib.Path(__file__).resolve().parents[2]))
 
 from support.drills.client import Load
-from support.drills.deployment import argument_parser, deployed, enter_namespaces
+from support.drills.deployment import argument_parser, deployed, enter_namespaces, recreate
 from support.drills.drill import Drill
 from support.drills.handle import TABLE, Cluster
+from support.meridian import ROOT
 
-# By name: the title, the default number of trials, and the drill.
+
+@dataclasses.dataclass
+class Row:
+    title: str
+    drill: list[object]
+    trials: int = 5
+    # Nodes and routers distrust a node that was slow for 30 s or more. A new cluster for each trial takes less time.
+    needs_new_cluster: bool = False
+
+
+def region_loss(fault: str) -> list[object]:
+    return ["region-loss", "--fault", fault]
+
+
+def scenario(name: str) -> list[object]:
+    return ["run", ROOT / f"deploy/drills/{name}.toml", "--yes"]
+
+
+HEAVY_LOAD = ["--item-bytes", 20_000]
 ROWS = {
-    "kill": ("`kill -9`", 30, "region-loss --fault kill"),
-    "nftables": ("packets dropped by nftables", 5, "region-loss --fault blackhole-net"),
-    "evacuation": ("evacuation", 5, "evacuate"),
-    "crash": ("injected `crash`", 5, "region-loss --fault kill"),
-    "blackhole": ("injected `blackhole`", 5, "region-loss --fault blackhole"),
+    "kill": Row("`kill -9`", region_loss("kill"), trials=30),
+    "nftables": Row("packets dropped by nftables", region_loss("blackhole-net")),
+    "evacuation": Row("evacuation", ["evacuate"]),
+    "crash": Row("injected `crash`", region_loss("kill")),
+    "blackhole": Row("injected `blackhole`", region_loss("blackhole")),
+    "slow-node": Row("one node is 200 ms slower", scenario("slow-node"), needs_new_cluster=True),
+    "hung-node": Row("the disk of one node hangs", scenario("hung-node"), needs_new_cluster=True),
+    "hung-disks": Row("all disks hang", region_loss("hung-disks"), needs_new_cluster=True),
+    "slow-disks": Row("all syncs take 600 ms", region_loss("slow-disks"), needs_new_cluster=True),
+    "full-disks": Row("all disks are full", region_loss("full-disks"), needs_new_cluster=True),
+    "busy-hung-disks": Row(
+        "all disks hang under heavy load", [*region_loss("hung-disks"), *HEAVY_LOAD], needs_new_cluster=True
+    ),
 }
 # Every trial compares the whole table, so long drills slow down.
 TRIALS_PER_DRILL = 5
@@ -42,7 +71,7 @@ DISTRIBUTIONS = {
     "failed": "failed requests",
     "unknown": "unknown outcomes",
 }
-TOTALS = {"lost": "lost writes"}
+TOTALS = {"lost": "lost writes", "lost_updates": "lost updates"}
 
 
 def cluster_options(cluster: Cluster, row: str) -> list[str]:
@@ -60,23 +89,24 @@ def cluster_options(cluster: Cluster, row: str) -> list[str]:
 
 
 def run_drill(cluster: Cluster, row: str, count: int, more: list[str]) -> list[dict[str, Any]]:
-    words = [*ROWS[row][2].split(), "--trials", count, *more]
+    words = [*ROWS[row].drill, "--trials", count, *more]
     with Load(cluster.client(), TABLE) as load:
         with Drill(cluster, *words, options=cluster_options(cluster, row)) as drill:
             trials = drill.finish("passed")["trials"]
+    trials = [trial | trial["measures"] for trial in trials]
     times = sorted(load.completed)
     gaps = sorted((1000 * (later - earlier) for earlier, later in itertools.pairwise(times)), reverse=True)
     for trial, gap in zip(trials, gaps, strict=False):
         trial["independent_gap_ms"] = gap
-    return [{name: round(trial[name]) for name in DISTRIBUTIONS | TOTALS} for trial in trials]
+    return [{name: round(trial.get(name, 0)) for name in DISTRIBUTIONS | TOTALS} for trial in trials]
 
 
 def print_table(results: dict[str, list[dict[str, Any]]]) -> None:
     titles = ["fault", "trials", *DISTRIBUTIONS.values(), *TOTALS.values()]
-    print(f"Median / maximum over the trials; lost writes are a total.\n\n| {' | '.join(titles)} |")
+    print(f"Median / maximum over the trials; lost writes and updates are totals.\n\n| {' | '.join(titles)} |")
     print("|---" * len(titles) + "|")
     for row, trials in results.items():
-        cells = [ROWS[row][0], str(len(trials))]
+        cells = [ROWS[row].title, str(len(trials))]
         for name in DISTRIBUTIONS:
             values = [trial[name] for trial in trials]
             cells.append(f"{statistics.median(values):g} / {max(values)}")
@@ -86,7 +116,7 @@ def print_table(results: dict[str, list[dict[str, Any]]]) -> None:
 
 def main() -> None:
     parser = argument_parser(__doc__)
-    defaults = [f"{row}={trials}" for row, (_, trials, _) in ROWS.items()]
+    defaults = [f"{name}={row.trials}" for name, row in ROWS.items()]
     parser.add_argument("rows", nargs="*", metavar="ROW[=TRIALS]", help=f"default: {' '.join(defaults)}")
     parser.add_argument("--options", default=OPTIONS, help=f"for each drill (default: {OPTIONS})")
     arguments = parser.parse_args()
@@ -95,19 +125,27 @@ def main() -> None:
         row, _, count = word.partition("=")
         if row not in ROWS or not (count or "1").isdigit():
             parser.error(f"{word} is not of the form {defaults[0]}, with a row of {', '.join(ROWS)}")
-        counts[row] = int(count or ROWS[row][1])
+        counts[row] = int(count or ROWS[row].trials)
     with deployed(arguments.program, enter_namespaces()) as cluster:
-        cluster.create_table()
-        before = cluster.healthy_state()
         results: dict[str, list[dict[str, Any]]] = {}
+        # The state to which a drill must return the cluster; None while the cluster is new.
+        before, is_spent = None, False
         try:
             for row, count in counts.items():
-                for done in range(0, count, TRIALS_PER_DRILL):
-                    size = min(TRIALS_PER_DRILL, count - done)
-                    trials = run_drill(cluster, row, size, shlex.split(arguments.options))
+                size = 1 if ROWS[row].needs_new_cluster else TRIALS_PER_DRILL
+                for done in range(0, count, size):
+                    started = time.monotonic()
+                    if is_spent:
+                        recreate(cluster)
+                    if is_spent or before is None:
+                        cluster.create_table()
+                        before = cluster.healthy_state()
+                    trials = run_drill(cluster, row, min(size, count - done), shlex.split(arguments.options))
                     results.setdefault(row, []).extend(trials)
-                    print(f"{row}: {json.dumps(trials)}", file=sys.stderr)
-                    cluster.expect_state(before)
+                    print(f"{row}, {time.monotonic() - started:.0f} s: {json.dumps(trials)}", file=sys.stderr)
+                    is_spent = ROWS[row].needs_new_cluster
+                    if not is_spent:
+                        cluster.expect_state(before)
         finally:
             print_table(results)
 

@@ -73,15 +73,43 @@ def deployed(
         cluster.restore_packets[region] = network.restore_command(number)
         for zone, node in zip("abc", cluster.nodes(region), strict=False):
             install_node(cluster, network, node, CONFIG / f"{region}-{zone}.toml", settings)
-            cluster.shell(cluster.start_node, node["id"])
+    start_cluster(cluster)
+    yield cluster
+
+
+def start_cluster(cluster: Cluster) -> None:
+    """Starts installed nodes that have no data, initializes the cluster, and starts its router."""
+    for node in cluster.nodes():
+        cluster.shell(cluster.start_node, node["id"])
     count = len(cluster.nodes())
     until("the cluster is initialized", lambda: cluster.run("admin", "cluster", "init", "--nodes", count))
     for node in cluster.nodes():
         cluster.wait_until_ready(node)
-    start_router(cluster)
+    cluster.router_pid = start_router(cluster, "router", cluster.layout["router_admin"])
     add_access_key(cluster)
     cluster.healthy_state()
-    yield cluster
+
+
+def recreate(cluster: Cluster) -> None:
+    """Replaces a deployed cluster with an empty one on the same hosts."""
+    for pid in cluster.router_pid, *(cluster.pid(node["id"]) for node in cluster.nodes()):
+        os.kill(pid, signal.SIGKILL)
+        until(f"process {pid} has ended", lambda pid=pid: has_ended(pid))
+    for file in cluster.folder.glob("node-*.pid"):
+        file.unlink()
+    for data in (cluster.folder / "data").iterdir():
+        shutil.rmtree(data)
+        data.mkdir()
+    start_cluster(cluster)
+
+
+def has_ended(pid: int) -> bool:
+    """A zombie has ended once its other threads have."""
+    try:
+        is_zombie = pathlib.Path(f"/proc/{pid}/stat").read_text().rsplit(")", 1)[1].split()[0] == "Z"
+        return is_zombie and len(os.listdir(f"/proc/{pid}/task")) == 1
+    except (FileNotFoundError, ProcessLookupError):
+        return True
 
 
 @contextlib.contextmanager
@@ -134,7 +162,7 @@ def make_certificate(cluster: Cluster, *words: object) -> None:
 def write_config(cluster: Cluster, name: str, text: str, command: str) -> list[str]:
     """Adapts a shipped configuration to this machine, and returns the command that runs it."""
     folder, hosts = cluster.folder, json.dumps(cluster.nodes())
-    (folder / "data" / name).mkdir(parents=True)
+    (folder / "data" / name).mkdir(parents=True, exist_ok=True)
     text = re.sub(r', "(10\.[\d.]+:)\d+"', lambda address: address[0] if address[1] in hosts else "", text)
     text = re.sub(r"(?m)^archive_.*\n", "", text)
     text = re.sub(r"/var/lib/meridian(-router)?", f"{folder}/data/{name}", text)
@@ -168,14 +196,27 @@ echo $! >{path}.pid
 """)
 
 
-def start_router(cluster: Cluster) -> None:
-    make_certificate(cluster, "client", "router", "--host", "127.0.0.1")
-    command = write_config(cluster, "router", (CONFIG / "router.toml").read_text(), "router")
-    with open(cluster.folder / "router.log", "a") as log:
+def start_router(cluster: Cluster, name: str, admin: str, port_offset: int = 0) -> int:
+    """Starts a router on the shipped ports plus an offset, and returns its pid once `admin` reports it ready."""
+    if not (cluster.folder / f"certs/{name}.crt").exists():
+        make_certificate(cluster, "client", name, "--host", "127.0.0.1")
+    shipped = (CONFIG / "router.toml").read_text()
+    text = re.sub(r"(?<=0\.0\.0\.0:)\d+", lambda port: str(int(port[0]) + port_offset), shipped)
+    command = write_config(cluster, name, text, "router")
+    with open(cluster.folder / f"{name}.log", "a") as log:
         # Linux shares the processors between sessions, so each server has its own, as under systemd.
         router = subprocess.Popen(["setsid", *command], stdin=subprocess.DEVNULL, stdout=log, stderr=log)
-    cluster.router_pid = router.pid
-    until("the router is ready", lambda: cluster.get(f"{cluster.layout['router_admin']}/health/ready"))
+    until(f"{name} is ready", lambda: cluster.get(f"{admin}/health/ready"))
+    return router.pid
+
+
+def add_second_router(cluster: Cluster) -> tuple[str, str]:
+    """Starts another router and adds it to the cluster file. Returns its client and admin URLs."""
+    url, admin = "https://127.0.0.1:8010", "https://127.0.0.1:8110"
+    start_router(cluster, "router-2", admin, port_offset=10)
+    cluster.layout["router_admins"] = [cluster.layout["router_admin"], admin]
+    cluster.file.write_text(json.dumps(cluster.layout, indent=2))
+    return url, admin
 
 
 def add_access_key(cluster: Cluster) -> None:

@@ -162,6 +162,10 @@ pub struct LoadArgs {
     /// Percentage of writes that go to hot keys [default: 10].
     #[arg(long, value_parser = clap::value_parser!(u8).range(0..=100))]
     pub hot_percent: Option<u8>,
+    /// Increments, conditional writes and transactions per second on a few counters, which reveal lost updates; 0
+    /// disables them [default: the rate, but at most 60].
+    #[arg(long, value_name = "RATE", value_parser = update_rate)]
+    pub update_rate: Option<f64>,
 }
 
 /// [`LoadArgs`] with every value decided.
@@ -173,18 +177,21 @@ pub struct LoadSettings {
     pub item_bytes: usize,
     pub indexes: u8,
     pub hot_percent: u8,
+    pub update_rate: f64,
 }
 
 impl LoadArgs {
     /// These values, else those of the scenario, else the defaults.
     pub fn over(self, scenario: LoadArgs) -> LoadSettings {
+        let rate = self.rate.or(scenario.rate).unwrap_or(300.0);
         LoadSettings {
             trials: self.trials.or(scenario.trials).unwrap_or(3),
-            rate: self.rate.or(scenario.rate).unwrap_or(300.0),
+            rate,
             clients: self.clients.or(scenario.clients).unwrap_or(32),
             item_bytes: self.item_bytes.or(scenario.item_bytes).unwrap_or(100),
             indexes: self.indexes.or(scenario.indexes).unwrap_or(0),
             hot_percent: self.hot_percent.or(scenario.hot_percent).unwrap_or(10),
+            update_rate: self.update_rate.or(scenario.update_rate).unwrap_or(rate.min(60.0)),
         }
     }
 
@@ -192,6 +199,10 @@ impl LoadArgs {
     pub fn check(self) -> anyhow::Result<()> {
         let load = self.over(LoadArgs::default());
         rate(&load.rate.to_string()).map_err(|why| anyhow::anyhow!("`rate`: {why}"))?;
+        if let Some(given) = self.update_rate {
+            update_rate(&given.to_string())
+                .map_err(|why| anyhow::anyhow!("`update_rate`: {why}"))?;
+        }
         anyhow::ensure!(
             (1..=10_000).contains(&load.trials),
             "`trials` must be between 1 and 10000"
@@ -277,12 +288,20 @@ pub struct Common {
     /// Where the playground keeps its data; a temporary folder when absent.
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
-    /// Where `report.html`, `report.json` and `junit.xml` go.
+    /// Shell command that runs your own load or test during each trial, with the router's URL in DRILL_ENDPOINT and
+    /// AWS_ENDPOINT_URL_DYNAMODB. The drill exits with status 3 if the command fails.
+    #[arg(long, value_name = "COMMAND", value_parser = command)]
+    pub workload: Option<String>,
+    /// How long the workload may continue after a trial before it gets SIGTERM.
+    #[arg(long, value_name = "DURATION", default_value = "0s", value_parser = span, requires = "workload")]
+    pub workload_wait: Duration,
+    /// Where `report.html`, `report.json` and `junit.xml` go; `history` in it keeps a copy of every report.
     #[arg(long, value_name = "DIR", default_value = "drill-report")]
     pub report: PathBuf,
-    /// The 99th percentile latency up to which the load counts as recovered.
-    #[arg(long, default_value = "500ms", value_parser = span)]
-    pub p99_limit: Duration,
+    /// The 99th percentile latency up to which the load counts as recovered [default: 500ms, unless the scenario
+    /// sets another].
+    #[arg(long, value_parser = span)]
+    pub p99_limit: Option<Duration>,
     /// Load before the fault.
     #[arg(long, default_value = "5s", value_parser = span)]
     pub warmup: Duration,
@@ -306,6 +325,34 @@ pub struct Common {
     /// Seed of the phases, the keys and the steps of a chaos run; random when absent, and printed.
     #[arg(long)]
     pub seed: Option<u64>,
+}
+
+/// Arguments of `meridian drill compare`.
+#[derive(Debug, Clone, Args)]
+pub struct CompareArgs {
+    /// Each a `report.json` or its directory. One report is compared with the latest, and without any the latest
+    /// two are compared.
+    #[arg(value_name = "REPORT", num_args = 0..=2)]
+    pub reports: Vec<PathBuf>,
+    /// Where the latest reports are.
+    #[arg(long, value_name = "DIR", default_value = "drill-report")]
+    pub report: PathBuf,
+}
+
+/// An empty command would succeed, as when a variable is not set.
+fn command(text: &str) -> Result<String, String> {
+    if text.trim().is_empty() {
+        Err("give a shell command".to_owned())
+    } else {
+        Ok(text.to_owned())
+    }
+}
+
+fn update_rate(text: &str) -> Result<f64, String> {
+    match text.parse::<f64>() {
+        Ok(rate) if rate == 0.0 || (0.1..=10_000.0).contains(&rate) => Ok(rate),
+        Ok(_) | Err(_) => Err("give 0, or a rate between 0.1 and 10,000 a second".to_owned()),
+    }
 }
 
 /// The length of a chaos run.
@@ -346,6 +393,9 @@ mod tests {
             "drill run crash.toml --yes --rto-max 2s --abort-unless true --stop-node x --start-node y",
             "drill chaos --minutes 3 --seed 1",
             "drill cleanup --state-dir d",
+            "drill compare",
+            "drill compare old new",
+            "drill evacuate --workload ./test.sh --workload-wait 1m --update-rate 0",
             "drill restore --rto-max 1m --rpo-max 0",
             "drill region-loss --trials 10 --rate 300 --fault blackhole --lose us-east-1",
             "drill region-loss --fault blackhole-net --latency 60ms --report out",
@@ -363,6 +413,9 @@ mod tests {
             "drill region-loss --rate 0",
             "drill region-loss --latency 60",
             "drill restore --items 0",
+            "drill compare a b c",
+            "drill evacuate --workload=",
+            "drill evacuate --workload-wait 1m",
         ] {
             assert!(Program::try_parse_from(line.split(' ')).is_err(), "{line}");
         }

@@ -3,7 +3,8 @@
 use clap::{Args, Subcommand};
 
 use crate::cli::args::{
-    AccessArgs, ChaosArgs, EvacuateArgs, NodeLossArgs, RegionLossArgs, RunArgs, TransactionsArgs,
+    AccessArgs, ChaosArgs, CompareArgs, EvacuateArgs, NodeLossArgs, RegionLossArgs, RunArgs,
+    TransactionsArgs,
 };
 use crate::growth::GrowthArgs;
 use crate::restore::RestoreArgs;
@@ -25,6 +26,8 @@ pub enum DrillCommand {
     Chaos(ChaosArgs),
     /// Undo what a killed drill left in a cluster: faults, regions out of service, and tables.
     Cleanup(AccessArgs),
+    /// Show two reports side by side.
+    Compare(CompareArgs),
     /// Fail a whole region under load, then bring it back.
     RegionLoss(RegionLossArgs),
     /// Evacuate a region in an orderly way, then bring it back.

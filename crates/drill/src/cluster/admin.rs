@@ -101,6 +101,10 @@ pub struct StrandedWrite {
     pub key: String,
     /// `merged` or `overwritten`.
     pub outcome: String,
+    /// The time of its version, in milliseconds since the Unix epoch.
+    pub written_ms: Option<u64>,
+    /// When it reached another region. Releases before 0.4.0 do not report this.
+    pub found_ms: Option<u64>,
 }
 
 /// The admin endpoint of one node.
@@ -341,6 +345,8 @@ pub fn stranded(answer: &Value) -> Vec<StrandedWrite> {
             table: text(entry, "table"),
             key: entry.get("key").and_then(key_text).unwrap_or_default(),
             outcome: text(entry, "outcome").to_lowercase(),
+            written_ms: text(entry, "version").split_once(':').and_then(|(ms, _)| ms.parse().ok()),
+            found_ms: entry["found_ms"].as_u64(),
         })
         .collect()
 }

@@ -8,6 +8,7 @@
 //! Tested by `rehearsal.rs`, and on real processes by `tests/operations/drills`.
 
 use std::cell::{Ref, RefCell};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::Context as _;
@@ -20,6 +21,7 @@ use crate::faults::inject::Injection;
 use crate::measure::rpo_rto::{MS, Rule, SECOND, worst_recovery};
 use crate::scenario::{Action, Operation, Step};
 use crate::trials::stage::Stage;
+use crate::workload::counters::Periods;
 use crate::workload::load::retry;
 use crate::workload::record::{Nanos, Record, nanos};
 
@@ -28,6 +30,8 @@ const EFFECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Longest time for which an operator action of a scenario is retried.
 const OPERATION_TIMEOUT: Duration = Duration::from_secs(30);
 const RECOVERY_POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Routers have followed a planned move this long after its command has returned.
+const MOVE_AFTERMATH: Nanos = 2 * SECOND;
 
 /// A step that has begun.
 #[derive(Debug, Clone)]
@@ -46,6 +50,23 @@ pub struct Event {
     pub cuts_replication: bool,
 }
 
+/// An evacuation or a failback, whether it is a step or part of the healing.
+#[derive(Debug, Clone)]
+pub struct PlannedMove {
+    pub operation: Operation,
+    pub region: String,
+    pub began: Nanos,
+}
+
+/// What a failback listed.
+#[derive(Debug)]
+pub struct Failback {
+    pub region: String,
+    /// T0 of the first step that hit the region since its last failback, in milliseconds since the Unix epoch.
+    pub left_ms: u64,
+    pub stranded: Vec<StrandedWrite>,
+}
+
 /// What has happened in a trial so far.
 #[derive(Debug, Default)]
 pub struct Course {
@@ -53,8 +74,9 @@ pub struct Course {
     pub events: Vec<Event>,
     pub marks: Vec<(Nanos, String)>,
     pub findings: Vec<String>,
-    /// What the failbacks listed.
-    pub stranded: Vec<StrandedWrite>,
+    /// In order of time.
+    pub moves: Vec<PlannedMove>,
+    pub failbacks: Vec<Failback>,
     /// The longest failback.
     pub failback: Option<Nanos>,
     /// When healing began, and when it was complete.
@@ -66,6 +88,11 @@ impl Course {
     /// T0 of the first step.
     pub fn began(&self) -> Nanos {
         self.events.first().map_or(self.returning, |event| event.began)
+    }
+
+    /// The writes that the failbacks listed.
+    pub fn stranded(&self) -> impl Iterator<Item = &StrandedWrite> {
+        self.failbacks.iter().flat_map(|failback| &failback.stranded)
     }
 
     /// The worst RTO of the steps, from the calls that were due before `until`.
@@ -91,6 +118,10 @@ pub struct Timeline<'a> {
     /// The faults that last until recovery, each with the position of its event.
     held: RefCell<Vec<(Injection<'a>, usize)>>,
     operating: tokio::sync::Mutex<()>,
+    /// A period begins with each planned move, and another once the routers have followed it.
+    pub periods: Periods,
+    /// When the last failback of each region began.
+    failed_back: RefCell<BTreeMap<String, Nanos>>,
 }
 
 impl<'a> Timeline<'a> {
@@ -100,6 +131,8 @@ impl<'a> Timeline<'a> {
             course: RefCell::default(),
             held: RefCell::default(),
             operating: tokio::sync::Mutex::default(),
+            periods: Periods::new(stage.clock.now()),
+            failed_back: RefCell::default(),
         }
     }
 
@@ -214,7 +247,12 @@ impl<'a> Timeline<'a> {
         let (began, label) = (event.began, format!("{operation} of {region}"));
         let event = self.begin(label.clone(), event);
         let attempt = async || self.stage.operator.operate(region, operation).await;
-        match retry(if is_chaos { Duration::ZERO } else { OPERATION_TIMEOUT }, attempt).await {
+        let attempts = retry(if is_chaos { Duration::ZERO } else { OPERATION_TIMEOUT }, attempt);
+        let ended = match operation {
+            Operation::Fail => attempts.await,
+            _ => self.planned(operation, region, began, attempts).await,
+        };
+        match ended {
             Ok(stranded) if operation == Operation::Failback => {
                 self.failed_back(region, began, stranded)
             }
@@ -224,6 +262,25 @@ impl<'a> Timeline<'a> {
             Err(error) => return Err(error.context(format!("the {label} failed"))),
         }
         Ok(())
+    }
+
+    /// Performs a planned move in a period of its own.
+    async fn planned<T>(
+        &self,
+        operation: Operation,
+        region: &str,
+        began: Nanos,
+        perform: impl Future<Output = T>,
+    ) -> T {
+        self.course.borrow_mut().moves.push(PlannedMove {
+            operation,
+            region: region.to_owned(),
+            began,
+        });
+        self.periods.begin(began);
+        let ended = perform.await;
+        self.periods.begin(self.stage.clock.now() + MOVE_AFTERMATH);
+        ended
     }
 
     fn refused(&self, label: &str, event: usize, error: &anyhow::Error) {
@@ -248,7 +305,11 @@ impl<'a> Timeline<'a> {
         let now = self.stage.clock.now();
         self.mark(now, format!("{region} is back in service"));
         let course = &mut *self.course.borrow_mut();
-        course.stranded.extend(stranded);
+        let previous = self.failed_back.borrow_mut().insert(region.to_owned(), began);
+        let is_cause = |event: &&Event| event.region == region && Some(event.began) > previous;
+        let left = course.events.iter().find(is_cause).map_or(began, |event| event.began);
+        let left_ms = self.stage.clock.unix_ms(left);
+        course.failbacks.push(Failback { region: region.to_owned(), left_ms, stranded });
         course.failback = course.failback.max(Some(now - began));
         for event in course
             .events
@@ -284,8 +345,14 @@ impl<'a> Timeline<'a> {
         for (region, _) in
             operator.journal.changes().regions.iter().filter(|(_, claim)| claim.disrupted)
         {
-            let began = clock.now();
-            if let Some(stranded) = operator.restore_region(region).await? {
+            // The failback repeats this check if it fails.
+            if !operator.needs_failback(region).await.unwrap_or(true) {
+                continue;
+            }
+            let (began, restore) = (clock.now(), operator.restore_region(region));
+            if let Some(stranded) =
+                self.planned(Operation::Failback, region, began, restore).await?
+            {
                 self.mark(began, format!("failback of {region}"));
                 self.failed_back(region, began, stranded);
             }

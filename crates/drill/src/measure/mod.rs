@@ -1,5 +1,7 @@
-//! Measurements of replication lag, RPO and RTO.
+//! Measurements of replication lag, RPO, RTO and lost updates.
 
 pub(crate) mod exposure;
 pub mod lag;
+pub(crate) mod lost_updates;
 pub mod rpo_rto;
+pub(crate) mod user_tables;

@@ -24,6 +24,10 @@ use tokio::time::{Instant, sleep};
 const REPLICATION: Duration = Duration::from_millis(300);
 /// Time from a region's silence to the router's move.
 const FAILOVER_DELAY: Duration = Duration::from_millis(300);
+/// Time from a request for a failback to the router's return.
+const FAILBACK_DELAY: Duration = Duration::from_millis(300);
+/// The application's stranded write is this much older than the world.
+const APPLICATION_LAG_MS: u128 = 5_000;
 
 /// What is wrong with the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -45,6 +49,8 @@ pub(super) enum Plant {
     OldVersion,
     /// An operator fails the region back and over again while the drill's fault lasts.
     Intervention,
+    /// Traffic returns to a region that lacks the latest writes.
+    NoHandover,
 }
 
 #[derive(Clone)]
@@ -73,6 +79,7 @@ struct Region {
 pub(super) struct World {
     regions: Vec<Region>,
     routed: usize,
+    began_ms: u128,
     version: u64,
     reads: u64,
     plant: Plant,
@@ -128,6 +135,7 @@ impl World {
         let world = World {
             regions,
             routed: 0,
+            began_ms: std::time::UNIX_EPOCH.elapsed().unwrap().as_millis(),
             version: 0,
             reads: 0,
             plant,
@@ -185,6 +193,13 @@ impl World {
             "DeleteTable" | "ListBackups" | "UpdateContinuousBackups" => (200, json!({})),
             "DescribeTable" => (200, description(self.claims_strong)),
             "PutItem" => self.put(at, body),
+            "UpdateItem" => self.increment(body),
+            "TransactWriteItems" => {
+                for item in body["TransactItems"].as_array().unwrap() {
+                    self.increment(&item["Update"]);
+                }
+                (200, json!({}))
+            }
             "GetItem" => (200, self.get(at, &text(&body["Key"]["pk"]["S"]))),
             "BatchGetItem" => (200, self.batch_get(at, body)),
             "Scan" => {
@@ -215,6 +230,21 @@ impl World {
             (Some("ALL_OLD"), Some(before)) => (200, json!({ "Attributes": before })),
             _ => (200, json!({})),
         }
+    }
+
+    /// Counters are updated only through the router, whose region is chosen here so that a move is atomic.
+    fn increment(&mut self, body: &Value) -> (u16, Value) {
+        let (at, key) = (self.routed, &body["Key"]["pk"]);
+        let before = self.regions[at].items.get(&text(&key["S"])).map(|stored| stored.item.clone());
+        let before = before.unwrap_or_default();
+        let expected = &body["ExpressionAttributeValues"][":expected"];
+        if body.get("ConditionExpression").is_some() && before["n"] != *expected {
+            return (400, json!({ "__type": "x#ConditionalCheckFailedException", "Item": before }));
+        }
+        let value = before["n"]["N"].as_str().map_or(0, |value| value.parse::<u64>().unwrap());
+        let item = json!({ "pk": key, "n": { "N": (value + 1).to_string() } });
+        self.put(at, &json!({ "Item": item }));
+        (200, json!({ "Attributes": item }))
     }
 
     fn get(&mut self, at: usize, key: &str) -> Value {
@@ -309,13 +339,19 @@ impl World {
             );
         }
         for change in std::mem::take(&mut self.regions[1 - at].outgoing) {
-            self.deliver(at, change);
+            if self.plant == Plant::NoHandover && change.due > Instant::now() {
+                self.regions[1 - at].outgoing.push(change);
+            } else {
+                self.deliver(at, change);
+            }
         }
         self.regions[at].epoch += if self.regions[at].state == "Active" { 3 } else { 2 };
         self.regions[at].state = "Active";
-        self.regions[at].evacuated = false;
         self.routed = 0;
-        listed.push(json!({ "table": "orders", "key": "o1", "outcome": "overwritten" }));
+        if !std::mem::take(&mut self.regions[at].evacuated) {
+            let version = format!("{}:0@1", self.began_ms - APPLICATION_LAG_MS);
+            listed.push(json!({ "table": "orders", "key": "o1", "version": version, "outcome": "overwritten" }));
+        }
         if self.plant == Plant::ListsNothing {
             listed.clear();
         }
@@ -423,6 +459,9 @@ async fn answer(
         let world = lock(&world);
         (world.plant == Plant::OldVersion, world.routed)
     };
+    if path.ends_with("/restore") {
+        sleep(FAILBACK_DELAY).await;
+    }
     let mut response = Response::builder();
     let (status, answer) = match role {
         Role::Admin(_) if is_old && path.starts_with("/admin/faults") => (404, json!({})),

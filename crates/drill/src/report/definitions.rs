@@ -7,11 +7,21 @@ use super::{Kind, Report};
 
 /// Figures that mean the same in every report, one a line: the name, then the definition.
 const COMMON: &str = "\
-rpo_writes: Missing writes: acknowledged by the affected region before its clients left it, and not visible in the region that took over.
+rpo_writes: Missing writes: acknowledged by the affected region before its clients left it, and not visible in the region that took over. The stranded writes of application tables are included.
 stranded: Missing writes that were found again when the region returned: merged or overwritten.
 merged: Stranded writes that are visible at the end.
 overwritten: Acknowledged writes that a concurrent write to the same key superseded. The cluster must list each of them, in the failback or in its conflict log.
 lost: Acknowledged writes that are neither visible nor superseded at the end. Must be 0.
+lost_updates: Acknowledged updates of counters whose effect is missing once the regions have converged, because a later request was evaluated on an older item. A transaction counts once for each item. Updates with an unknown outcome can hide losses, but never add any.
+lost_updates_failover: Updates that were lost while a fault or a forced failover could move the traffic. They do not fail the drill.
+lost_updates_evacuation: Updates that an evacuation lost. Must be 0.
+lost_updates_failback: Updates that a failback or the abort of an evacuation lost. Must be 0.
+updates_acknowledged: Updates of counters that were acknowledged: increments, conditional writes and items of transactions.
+updates_not_served: Updates of counters that failed or timed out, other than by a condition or a transaction conflict. They are not part of failed and unknown.
+updates_stranded: Writes of counters that the failback listed as stranded. Successive writes of one counter can count as one. They are not part of the RPO.
+rpo_ms_drill_table: The RPO of the drill's own writes, as its clients measured it.
+rpo_ms_user_tables: The RPO of the stranded writes of application tables. No client of the drill saw them, so their times come from their versions, and T0 from the wall clock of the drill's host.
+workload_exit_status: The exit status of the command of --workload, or 128 plus the signal that ended it. It is 0 if the drill's own SIGTERM ended it.
 failed: Requests that certainly had no effect. The clients do not retry.
 unknown: Requests that timed out or lost their connection, and may or may not have had an effect.
 gap_ms_max: The longest time without a successful response, for any one client or partition.
@@ -98,7 +108,7 @@ stream_records: Stream records that were compared with the clients' history.
 restore_points: Past seconds to which the table was restored, and then compared with the clients' history.";
 const TRANSACTIONS: &str = "\
 rto_ms: The longest time without a completed transaction while the node was away.
-rpo_ms: Always 0: within a region, a missing acknowledged write counts as a violation.
+rpo_ms: 0 unless application tables had stranded writes: within a region, a missing acknowledged write counts as a violation.
 lost: Violations: a wrong total, no serial order, a missing acknowledged write, or an item that stays held. Must be 0.
 failed: Transactions that were cancelled or certainly had no effect.";
 
@@ -138,7 +148,8 @@ impl Report {
              in which at least 99 % of the requests succeed within {limit} ms. A relapse restarts \
              that window. It is never shorter than the longest time without a response.\n\
              rpo_ms: Recovery point: from the acknowledgement of the oldest missing write to that \
-             of the newest, or to T0 if that is later.{resolution}"
+             of the newest, or to T0 if that is later. If application tables had stranded writes, \
+             it is the larger of their figure and that of the drill's table.{resolution}"
         )
     }
 }

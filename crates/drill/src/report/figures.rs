@@ -9,11 +9,14 @@
 
 use std::collections::BTreeMap;
 
-use super::{Kind, Report, Trial};
+use super::{Kind, Report, Trial, WORKLOAD_STATUS};
 use crate::measure::rpo_rto::percentile;
 
 /// Values from which on a 99th percentile differs from the maximum.
 const P99_VALUES_MIN: usize = 100;
+
+/// Figures of which any other value fails the drill.
+const MUST_BE_ZERO: [&str; 3] = ["lost", "lost_updates_evacuation", "lost_updates_failback"];
 
 type Field = (&'static str, &'static str, fn(&Trial) -> f64);
 
@@ -74,16 +77,8 @@ impl Report {
         applies.then(|| 1000.0 / self.rate)
     }
 
-    /// A value of a measure, with its unit if it is a time.
     fn show(&self, name: &str, value: Option<f64>) -> String {
-        match (value, self.resolution_ms()) {
-            (None, _) => "not measured".to_owned(),
-            (Some(value), Some(resolution)) if name == "rpo_ms" && value < resolution => {
-                format!("under {}", duration(resolution))
-            }
-            (Some(value), _) if name.split('_').any(|word| word == "ms") => duration(value),
-            (Some(value), _) => number(value),
-        }
+        value.map_or("not measured".to_owned(), |value| show(name, value, self.resolution_ms()))
     }
 
     /// The headings of the statistics of so many values, with their percentiles.
@@ -108,7 +103,9 @@ impl Report {
             let (objective, met) = match checks.iter().find(|check| check.name == *name) {
                 Some(check) => (format!("at most {}", check.show(check.limit)), check.met),
                 None if values.is_empty() => continue,
-                None if *name == "lost" => ("0".to_owned(), Some(values.iter().all(|n| *n == 0.0))),
+                None if MUST_BE_ZERO.contains(name) => {
+                    ("0".to_owned(), Some(values.iter().all(|n| *n == 0.0)))
+                }
                 None if ["rto_ms", "rpo_ms", "failed_requests"].contains(name) => {
                     ("none stated".to_owned(), None)
                 }
@@ -127,6 +124,7 @@ impl Report {
         const RTO: (&str, &str) = ("rto_ms", "Recovery time (RTO)");
         const RPO: (&str, &str) = ("rpo_ms", "Recovery point (RPO)");
         const FAILED: (&str, &str) = ("failed_requests", "Requests failed or with unknown outcome");
+        const WORKLOAD: (&str, &str) = (WORKLOAD_STATUS, "Exit status of the workload");
         match self.kind() {
             Kind::Growth => &[
                 ("partitions_at_start", "Partitions at the start"),
@@ -138,16 +136,21 @@ impl Report {
                 ("bytes_deviation_percent", "Largest deviation of a node's bytes, in percent"),
             ],
             Kind::Restore => &[RTO, RPO, ("lost", "Items that lack a write"), FAILED],
-            Kind::Transactions => &[RTO, RPO, ("lost", "Violations found"), FAILED],
+            Kind::Transactions => &[RTO, RPO, ("lost", "Violations found"), FAILED, WORKLOAD],
             Kind::Fault | Kind::Monitor => &[
                 RTO,
                 ("outage_ms", "Longest time without a response"),
                 RPO,
+                ("rpo_ms_user_tables", "RPO of application tables, from their versions"),
                 ("lag_ms_p50", "Replication lag before the fault, median"),
                 ("lag_ms_p99", "Replication lag before the fault, p99"),
                 ("rpo_writes", "Acknowledged writes missing at the failover"),
                 ("lost", "Acknowledged writes lost"),
+                ("lost_updates_failover", "Updates lost in a failover"),
+                ("lost_updates_evacuation", "Updates lost in an evacuation"),
+                ("lost_updates_failback", "Updates lost in a failback"),
                 FAILED,
+                WORKLOAD,
             ],
         }
     }
@@ -205,6 +208,19 @@ impl Report {
     }
 }
 
+/// A value of a measure, with its unit if it is a time.
+pub(super) fn show(name: &str, value: f64, resolution_ms: Option<f64>) -> String {
+    match resolution_ms {
+        Some(resolution)
+            if ["rpo_ms", "rpo_ms_drill_table"].contains(&name) && value < resolution =>
+        {
+            format!("under {}", duration(resolution))
+        }
+        _ if name.split('_').any(|word| word == "ms") => duration(value),
+        _ => number(value),
+    }
+}
+
 fn number(value: f64) -> String {
     if !value.is_finite() {
         "never".to_owned()
@@ -229,6 +245,6 @@ pub(super) fn duration(ms: f64) -> String {
 }
 
 /// `1 trial`, `2 trials`.
-pub(super) fn count_of(count: u64, noun: &str) -> String {
+pub(crate) fn count_of(count: u64, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }

@@ -6,7 +6,7 @@ use super::{Ending, Kind, Report, TrialReport};
 use crate::measure::rpo_rto::percentile;
 
 /// Version of `report.json`; adding a field does not change it.
-const SCHEMA: u32 = 1;
+pub(super) const SCHEMA: u32 = 1;
 
 impl Report {
     /// The document of `report.json`.

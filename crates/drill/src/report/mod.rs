@@ -11,9 +11,11 @@
 //! Tested by `report/tests.rs` on recorded histories, without a cluster.
 
 pub mod chart;
+pub(crate) mod compare;
 mod definitions;
 mod environment;
 mod figures;
+pub(crate) mod history;
 mod html;
 mod json;
 mod junit;
@@ -33,8 +35,12 @@ use anyhow::Context as _;
 use serde::Serialize;
 
 pub use environment::Environment;
+pub(crate) use figures::count_of;
 pub use series::{Bucket, LagSample, buckets};
 pub use verdict::{Ending, Objectives, Verdict};
+
+/// The name of the measure and the objective of `--workload`.
+pub(crate) const WORKLOAD_STATUS: &str = "workload_exit_status";
 
 /// The measures of one trial; `report/definitions.rs` defines each.
 #[derive(Debug, Clone, PartialEq, Default, Serialize)]
@@ -86,6 +92,24 @@ pub struct TrialReport {
     /// The region in which writes were stranded.
     pub region: Option<String>,
     pub user_tables: Vec<UserTable>,
+}
+
+impl TrialReport {
+    /// Counts the stranded writes of the user's tables towards the trial's figures. `tables` has the stranded writes
+    /// of each and the conflicts among them, and `rpo_ms` is the time that they span.
+    pub(crate) fn add_user_tables(&mut self, tables: BTreeMap<String, (u64, u64)>, rpo_ms: f64) {
+        let trial = &mut self.trial;
+        self.measures.insert("rpo_ms_drill_table".to_owned(), trial.rpo_ms);
+        self.measures.insert("rpo_ms_user_tables".to_owned(), rpo_ms);
+        trial.rpo_ms = trial.rpo_ms.max(rpo_ms);
+        for (table, (stranded, conflicts)) in tables {
+            trial.rpo_writes += stranded;
+            trial.stranded += stranded;
+            trial.merged += stranded - conflicts;
+            trial.overwritten += conflicts;
+            self.user_tables.push(UserTable { table, stranded, conflicts });
+        }
+    }
 }
 
 /// A whole drill, or one outage that `meridian monitor` observed.

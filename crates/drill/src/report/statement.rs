@@ -3,6 +3,7 @@
 //! # Invariants
 //!
 //! - "Not served" is said only where the throughput was zero for about as long as the RTO.
+//! - "No write was stranded" is said only if no figure and no failback of the report shows one.
 //! - "Recovered" is said only of writes that were found again.
 //!
 //! Tested by `report/tests.rs`.
@@ -17,7 +18,7 @@ use crate::measure::rpo_rto::percentile;
 const OUTAGE_MS_MIN: f64 = 100.0;
 
 impl Report {
-    /// What happened, in two or three plain sentences.
+    /// What happened, in a few plain sentences.
     pub fn statement(&self) -> String {
         let trials = self.trials.len() as u64;
         let ended = match self.ending {
@@ -44,9 +45,49 @@ impl Report {
         if stranded + conflicts > 0 {
             let (stranded, conflicts) =
                 (count_of(stranded, "stranded write"), count_of(conflicts, "conflict"));
-            sentences.push(format!("Application tables had {stranded} and {conflicts}."));
+            sentences.push(format!(
+                "Application tables had {stranded} and {conflicts}. They count towards the RPO, with the age of their versions."
+            ));
         }
+        sentences.extend(self.updates());
         sentences.join(" ")
+    }
+
+    /// The sum of a measure over the trials.
+    fn total(&self, name: &str) -> u64 {
+        self.values(name).iter().sum::<f64>() as u64
+    }
+
+    /// What became of the updates of the counters, if there were any.
+    fn updates(&self) -> Option<String> {
+        self.values("lost_updates").first()?;
+        let mut parts = Vec::new();
+        for name in ["failover", "evacuation", "failback"] {
+            let lost = self.total(&format!("lost_updates_{name}"));
+            let plural = if self.trials.len() > 1 { "s" } else { "" };
+            parts.extend((lost > 0).then(|| format!("{lost} in the {name}{plural}")));
+        }
+        Some(match parts.is_empty() {
+            true => "No update was lost.".to_owned(),
+            false => format!("Updates of counters were lost: {}.", parts.join(" and ")),
+        })
+    }
+
+    /// The sentence for a report in which no write was missing.
+    fn nothing_missing(&self) -> String {
+        let stranded = self.total("updates_stranded");
+        let subject = match (self.kind(), &self.ending) {
+            (Kind::Monitor, _) => "None of the monitor's writes",
+            _ if stranded + self.total("lost_updates") > 0 => "None of the writes of unique values",
+            (_, Ending::Completed) => "No acknowledged write",
+            // The failback that undoes an unfinished trial can list stranded writes.
+            _ => "In the completed trials, no acknowledged write",
+        };
+        let counters = match stranded {
+            0 => String::new(),
+            _ => format!(", but the counters had {}", count_of(stranded, "stranded write")),
+        };
+        format!("{subject} was stranded or lost{counters}.")
     }
 
     fn sum(&self, of: impl Fn(&Trial) -> u64) -> u64 {
@@ -139,7 +180,7 @@ impl Report {
             );
         }
         if missing == 0 {
-            return "No acknowledged write was stranded or lost.".to_owned();
+            return self.nothing_missing();
         }
         let affected = self.trials.iter().filter(|one| one.trial.rpo_writes > 0);
         let regions: BTreeSet<Option<&str>> = affected.map(|one| one.region.as_deref()).collect();

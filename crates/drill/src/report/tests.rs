@@ -148,6 +148,36 @@ fn the_statement_is_true_of_each_outcome() {
 }
 
 #[test]
+fn nothing_is_called_safe_beside_stranded_writes_or_lost_updates() {
+    let clean =
+        || trial(|one| *one = Trial { rto_ms: Some(4.0), regions_equal: true, ..Trial::default() });
+    let mut application = clean();
+    application.add_user_tables([("orders".to_owned(), (5, 1))].into(), 4_000.0);
+    let objectives = Objectives { rpo_max: Some(Duration::from_secs(1)), ..Objectives::default() };
+    let application = Report { objectives, ..report(vec![application]) };
+    assert_eq!(application.verdict(), Verdict::ObjectiveMissed);
+    let measured = |measures: &[(&str, f64)]| {
+        let measures = measures.iter().map(|(name, value)| ((*name).to_owned(), *value)).collect();
+        report(vec![TrialReport { measures, ..clean() }])
+    };
+    let lost =
+        [("lost_updates", 5.0), ("lost_updates_failover", 2.0), ("lost_updates_failback", 3.0)];
+    for (report, part) in [
+        (application, "5 acknowledged writes were stranded in us-east-1; 4 were recovered"),
+        (measured(&lost), "were lost: 2 in the failover and 3 in the failback."),
+        (measured(&[("updates_stranded", 1.0)]), "but the counters had 1 stranded write."),
+        (Report { ending: Ending::Interrupted, ..measured(&[]) }, "In the completed trials"),
+        (Report { scenario: "monitor".into(), ..measured(&[]) }, "of the monitor's writes"),
+    ] {
+        let statement = report.statement();
+        assert!(
+            statement.contains(part) && !statement.contains("No acknowledged write"),
+            "{statement}"
+        );
+    }
+}
+
+#[test]
 fn json_keeps_the_fields_of_schema_1() {
     let mut report = report(vec![trial(|_| {}), trial(|one| one.rto_ms = None)]);
     report.measures.insert("ratio".to_owned(), vec![1.5, 1.25, 40.0]);

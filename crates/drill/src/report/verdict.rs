@@ -11,7 +11,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use super::figures::{count_of, duration};
-use super::{Report, TrialReport};
+use super::{Report, TrialReport, WORKLOAD_STATUS};
 
 /// How the run ended.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -38,6 +38,8 @@ pub struct Objectives {
     pub split_pause_max: Option<Duration>,
     /// For the distance of any node's bytes from the mean.
     pub deviation_percent_max: Option<u32>,
+    /// The command of `--workload` must exit with status 0.
+    pub has_workload: bool,
 }
 
 /// What a report concludes.
@@ -101,6 +103,9 @@ impl Check {
         let worst = self.worst.filter(|_| self.met == Some(false))?;
         let (label, limit) = (self.label, self.show(self.limit));
         let result = if worst > self.limit { self.show(worst) } else { "above 0".to_owned() };
+        if self.name == WORKLOAD_STATUS {
+            return Some(format!("The workload failed with exit status {result}."));
+        }
         Some(format!("{label}: {result}, but the objective is at most {limit}."))
     }
 }
@@ -150,6 +155,7 @@ impl Report {
             failed_requests_max,
             split_pause_max,
             deviation_percent_max,
+            has_workload,
         } = self.objectives;
         let ms = |limit: Duration| limit.as_micros() as f64 / 1e3;
         let missing = self.trials.iter().any(|one| one.trial.rpo_writes > 0);
@@ -163,6 +169,7 @@ impl Report {
                 "Deviation from the mean, in percent",
                 deviation_percent_max.map(f64::from),
             ),
+            (WORKLOAD_STATUS, "Exit status of the workload", has_workload.then_some(0.0)),
         ];
         let check = |(name, label, limit): (&'static str, &'static str, Option<f64>)| {
             let limit = limit?;

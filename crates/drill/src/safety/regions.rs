@@ -59,13 +59,19 @@ impl RegionClaim {
 /// The epochs and states through which an operation can take a region, beginning with the present one.
 fn outcomes(region: &RegionView, operation: Operation) -> Vec<(u64, String)> {
     let next: &[(u64, &str)] = match (operation, region.state.as_str()) {
-        (Operation::Evacuate, "Active") => &[(1, "Draining"), (2, "Evacuated"), (2, "Active")],
+        // From feature level 3 on, an abort advances the epoch of the Draining region first.
+        (Operation::Evacuate, "Active") => {
+            &[(1, "Draining"), (2, "Evacuated"), (2, "Active"), (2, "Draining"), (3, "Active")]
+        }
         (Operation::Evacuate | Operation::Failback, "Draining") => {
-            &[(1, "Evacuated"), (1, "Active")]
+            &[(1, "Evacuated"), (1, "Active"), (1, "Draining"), (2, "Active")]
         }
         (Operation::Evacuate, _) | (Operation::Fail, "Lost") => &[],
         (Operation::Fail, _) => &[(1, "Lost")],
-        (Operation::Failback, "Active") => &[(1, "Lost"), (2, "Recovering"), (3, "Active")],
+        // From feature level 3 on, the region stays Active.
+        (Operation::Failback, "Active") => {
+            &[(1, "Active"), (1, "Lost"), (2, "Recovering"), (3, "Active")]
+        }
         (Operation::Failback, "Recovering") => &[(1, "Active")],
         (Operation::Failback, _) => &[(1, "Recovering"), (2, "Active")],
     };

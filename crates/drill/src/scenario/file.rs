@@ -47,6 +47,7 @@ struct FileObjectives {
     rto_max: Option<Span>,
     rpo_max: Option<Span>,
     failed_requests_max: Option<u64>,
+    p99_limit: Option<Span>,
 }
 
 #[derive(Deserialize)]
@@ -109,7 +110,7 @@ fn parse(text: &str, default_name: &str) -> anyhow::Result<Scenario> {
             labels.push(label);
         }
     }
-    let FileObjectives { rto_max, rpo_max, failed_requests_max } = file.objectives;
+    let FileObjectives { rto_max, rpo_max, failed_requests_max, p99_limit } = file.objectives;
     let (rto_max, rpo_max) = (rto_max.map(|span| span.0), rpo_max.map(|span| span.0));
     let name = file.name.unwrap_or_else(|| default_name.to_owned());
     ensure!(
@@ -122,6 +123,7 @@ fn parse(text: &str, default_name: &str) -> anyhow::Result<Scenario> {
         description: file.description,
         variants: vec![steps],
         load: file.load,
+        latency_limit: p99_limit.map(|span| span.0),
         objectives: Objectives { rto_max, rpo_max, failed_requests_max, ..Objectives::default() },
         ..Scenario::default()
     })
@@ -268,6 +270,10 @@ mod tests {
             ("fault = 'pause-replication'\nfor = '9s'\nnode = 1", "`node` does not apply"),
             ("fault = 'kill'\nfor = '9s'", "unknown fault kill"),
             ("action = 'evacuate'\nzone = 'a'", "`zone` does not apply to an action"),
+            ("action = 'fail'\n[load]\nupdate_rate = -1", "[load]: `update_rate`"),
+            ("action = 'fail'\nworkload = 'true'", "unknown field `workload`"),
+            ("action = 'fail'\n[load]\nworkload = 'true'", "unknown field `workload`"),
+            ("action = 'fail'\n[objectives]\nworkload = 'true'", "unknown field `workload`"),
             ("at = '1s'", "either `fault` or `action`"),
             ("action = 'fail'\n[load]\nclients = 0", "[load]: `clients`"),
         ] {

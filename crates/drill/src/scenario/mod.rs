@@ -34,6 +34,8 @@ pub struct Scenario {
     pub is_preset: bool,
     pub load: LoadArgs,
     pub objectives: Objectives,
+    /// The default of `--p99-limit`.
+    pub latency_limit: Option<Duration>,
 }
 
 /// The clients of a drill, and what is checked afterwards.

@@ -6,3 +6,5 @@ mod pool;
 pub(crate) mod region_trial;
 pub(crate) mod stage;
 pub(crate) mod transactions;
+mod updates;
+pub(crate) mod user_workload;

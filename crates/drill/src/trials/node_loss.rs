@@ -15,6 +15,7 @@ use crate::cluster::admin::{self, PartitionView};
 use crate::cluster::client::Client;
 use crate::faults::timeline::{Course, Timeline};
 use crate::measure::rpo_rto::{count, longest_gap};
+use crate::measure::user_tables::add_user_tables;
 use crate::report::{Trial, TrialReport, buckets, ms};
 use crate::trials::across_regions::Contenders;
 use crate::trials::pool::{self, CONDITIONAL_PERCENT};
@@ -86,6 +87,7 @@ pub async fn run(stage: &mut Stage, number: u32) -> anyhow::Result<TrialReport> 
     let found = succession.map(Succession::finish).unwrap_or_default();
     let mut report = conclude(stage, records, &course, (&of_key, target.partition)).await?;
     report.findings.extend(found);
+    add_user_tables(&course, &stage.table, &mut report);
     Ok(report)
 }
 

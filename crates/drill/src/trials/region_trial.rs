@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
+use futures_util::future::OptionFuture;
 
 use crate::cluster::admin;
 use crate::cluster::client::Client;
@@ -21,11 +22,14 @@ use crate::measure::lag::{self, LagProbe};
 use crate::measure::rpo_rto::{
     Contents, Evidence, Losses, SECOND, count, longest_gap, losses, percentile,
 };
-use crate::report::{LagSample, Trial, TrialReport, UserTable, buckets, ms};
+use crate::measure::user_tables::add_user_tables;
+use crate::report::{LagSample, Trial, TrialReport, buckets, ms};
 use crate::scenario::Operation;
 use crate::trials::across_regions::Contenders;
 use crate::trials::stage::Stage;
+use crate::trials::updates;
 use crate::verify;
+use crate::workload::counters::CounterLoad;
 use crate::workload::items;
 use crate::workload::load::Mix;
 use crate::workload::record::{Fate, Key, Nanos, Record, Write};
@@ -48,8 +52,9 @@ pub async fn run(stage: &mut Stage, number: u32) -> anyhow::Result<TrialReport> 
     let markers = u64::from(number) * 1_000_000 + 1;
     let probe = LagProbe::start(stage.clock, &stage.cluster()?, &stage.table, markers)?;
     let contenders = Contenders::start(stage, number).await?;
-    stage.warm_up(number).await;
     let timeline = Timeline::new(stage);
+    let counters = updates::start(stage, &timeline)?;
+    stage.warm_up(number).await;
     let steps = async {
         timeline.play(number, usize::try_from(number)?).await?;
         timeline.await_recovery(|| load.records(), &stage.rule(1.0)).await;
@@ -58,10 +63,20 @@ pub async fn run(stage: &mut Stage, number: u32) -> anyhow::Result<TrialReport> 
     let observed = Observer::new(stage, &load, &timeline)?.during(steps).await?;
     let course = timeline.heal().await?;
     tokio::time::sleep(stage.common.cooldown).await;
-    let (records, contended) = tokio::join!(load.finish(), contenders.finish());
+    let updates = OptionFuture::from(counters.map(CounterLoad::finish));
+    let (records, contended, updates) = tokio::join!(load.finish(), contenders.finish(), updates);
     stage.progress.step("comparing the regions");
     let recorded = Recorded { records, course, observed, lags: probe.finish() };
+    let finals = updates::converged(stage, updates.as_deref().unwrap_or_default()).await;
     let mut report = conclude(stage, &recorded).await?;
+    add_user_tables(&recorded.course, &stage.table, &mut report);
+    match (updates, finals) {
+        (Some(updates), Ok(finals)) => {
+            updates::judge(stage, &updates, &finals, &recorded.course, &mut report)
+        }
+        (_, Err(error)) => report.findings.push(format!("{error:#}")),
+        (None, Ok(_)) => {}
+    }
     if let Some(contended) = contended {
         contended.judge(stage, &mut report).await?;
     }
@@ -80,7 +95,7 @@ async fn conclude(stage: &mut Stage, recorded: &Recorded) -> anyhow::Result<Tria
     let comparison = verify::compare(&cluster, &stage.table).await?;
     findings.extend(comparison.differences.iter().take(NAMED_MAX).cloned());
     let mut listed = stage.conflicting_keys().await?;
-    let ours = course.stranded.iter().filter(|one| one.table == stage.table);
+    let ours = course.stranded().filter(|one| one.table == stage.table);
     listed.extend(ours.filter_map(|one| one.key.parse::<Key>().ok()));
     // Not stranded in the lost region: another survivor had it all the time.
     listed.extend(&observed.elsewhere);
@@ -145,7 +160,7 @@ async fn conclude(stage: &mut Stage, recorded: &Recorded) -> anyhow::Result<Tria
         marks: course.marks(),
         findings,
         region: losses.region.map(|at| cluster.regions[usize::from(at)].name.clone()),
-        user_tables: user_tables(course, &stage.table),
+        user_tables: Vec::new(),
     })
 }
 
@@ -182,18 +197,6 @@ fn measures(Recorded { records, course, observed, lags }: &Recorded) -> BTreeMap
         ("faults", Some(faults as f64)),
     ];
     measures.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?))).collect()
-}
-
-/// What the failbacks listed for tables other than the drill's.
-fn user_tables(course: &Course, own: &str) -> Vec<UserTable> {
-    let mut tables: BTreeMap<&str, UserTable> = BTreeMap::new();
-    for write in course.stranded.iter().filter(|write| write.table != own) {
-        let table = tables.entry(&write.table).or_default();
-        table.table.clone_from(&write.table);
-        table.stranded += 1;
-        table.conflicts += u64::from(write.outcome == "overwritten");
-    }
-    tables.into_values().collect()
 }
 
 fn explain(losses: &Losses) -> Vec<String> {

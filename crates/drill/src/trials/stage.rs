@@ -37,6 +37,8 @@ pub struct Stage {
     pub scenario: Scenario,
     pub common: Common,
     pub load: LoadSettings,
+    /// The latency within which a request counts as served.
+    pub latency_limit: Duration,
     pub operator: Rc<Operator>,
     /// Keeps its connections, so that no handshake lies between T0 and a fault.
     pub faults: FaultClient,
@@ -98,7 +100,7 @@ impl Stage {
             &self.writers,
             self.trial_seed(trial),
         )?;
-        let limit = self.common.p99_limit;
+        let limit = self.latency_limit;
         let is_served = async || {
             load.records().iter().any(|call| call.served() && call.latency() <= nanos(limit))
         };
@@ -113,7 +115,7 @@ impl Stage {
     /// What counts as recovered, for a share of the load.
     pub fn rule(&self, share: f64) -> Rule {
         let calls = (self.load.rate * 2.0 * self.common.window.as_secs_f64() * share) as usize;
-        Rule { window: nanos(self.common.window), latency_max: nanos(self.common.p99_limit), calls }
+        Rule { window: nanos(self.common.window), latency_max: nanos(self.latency_limit), calls }
     }
 
     /// A warm-up that ends at a random phase.

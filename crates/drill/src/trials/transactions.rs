@@ -22,6 +22,7 @@ use meridian_checker::{Anomaly, check_append};
 
 use crate::cluster::client::Client;
 use crate::faults::timeline::{Course, Timeline};
+use crate::measure::user_tables::add_user_tables;
 use crate::report::{Trial, TrialReport, ms};
 use crate::trials::stage::Stage;
 use crate::verify;
@@ -56,7 +57,9 @@ pub async fn run(stage: &Stage, number: u32, history: &mut History) -> anyhow::R
     let comparison = verify::compare(&stage.cluster()?, &stage.table).await?;
     findings.extend(comparison.differences.iter().take(NAMED_MAX).cloned());
     let equal = comparison.differences.is_empty();
-    Ok(report(&tally, &course, free_after_ms, equal, findings))
+    let mut report = report(&tally, &course, free_after_ms, equal, findings);
+    add_user_tables(&course, &stage.table, &mut report);
+    Ok(report)
 }
 
 /// Reads all accounts and lists, each kind in one transaction, as soon as none is held; gives the

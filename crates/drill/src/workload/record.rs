@@ -35,6 +35,12 @@ impl Clock {
         nanos(self.0.elapsed())
     }
 
+    /// A past time on this clock, in milliseconds since the Unix epoch on this host's wall clock.
+    pub fn unix_ms(&self, at: Nanos) -> u64 {
+        let now = std::time::UNIX_EPOCH.elapsed().unwrap_or_default();
+        nanos(now).saturating_sub(self.now().saturating_sub(at)) / 1_000_000
+    }
+
     /// The instant of a time on this clock.
     pub fn instant(&self, at: Nanos) -> Instant {
         self.0 + std::time::Duration::from_nanos(at)

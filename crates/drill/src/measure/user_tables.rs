@@ -1,0 +1,78 @@
+//! The stranded writes of the application's own tables, which no client of the drill has seen.
+//!
+//! Their age comes from their versions, and so from the nodes' clocks. This is the only figure of a drill that does.
+//!
+//! Tested below.
+
+use std::collections::BTreeMap;
+
+use crate::cluster::admin::StrandedWrite;
+use crate::faults::timeline::{Course, Failback};
+use crate::report::TrialReport;
+
+/// By how much the clocks of the drill and the nodes may differ when a write is attributed to a fault.
+const CLOCKS_APART_MS: u64 = 1_000;
+
+/// Adds what the failbacks listed for tables other than the drill's `own` to the trial's RPO and its stranded writes.
+pub fn add_user_tables(course: &Course, own: &str, report: &mut TrialReport) {
+    let mut tables = BTreeMap::new();
+    let mut worst_ms = None;
+    for Failback { region, left_ms, stranded } in &course.failbacks {
+        // A failback also lists the writes that arrived late in earlier incidents.
+        let is_of_trial = |write: &&StrandedWrite| {
+            write.table != own && write.found_ms.is_none_or(|at| at + CLOCKS_APART_MS >= *left_ms)
+        };
+        let writes: Vec<&StrandedWrite> = stranded.iter().filter(is_of_trial).collect();
+        if writes.is_empty() {
+            continue;
+        }
+        for write in &writes {
+            let (stranded, conflicts) = tables.entry(write.table.clone()).or_insert((0, 0));
+            *stranded += 1;
+            *conflicts += u64::from(write.outcome == "overwritten");
+        }
+        let written = || writes.iter().filter_map(|write| write.written_ms);
+        let span_ms =
+            written().min().map_or(0, |oldest| written().fold(*left_ms, u64::max) - oldest);
+        worst_ms = worst_ms.max(Some(span_ms));
+        let is_elsewhere = report.region.as_ref().is_some_and(|other| other != region);
+        report.region = (!is_elsewhere).then(|| region.clone());
+    }
+    if let Some(rpo_ms) = worst_ms {
+        report.add_user_tables(tables, rpo_ms as f64);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::admin::stranded;
+    use crate::report::Trial;
+    use serde_json::json;
+
+    #[test]
+    fn the_rpo_is_the_larger_of_the_two_figures() {
+        let write = |table, ms: u64, outcome, found_ms: Option<u64>| json!({"table": table, "version": format!("{ms}:3@1.0"), "outcome": outcome, "found_ms": found_ms});
+        let listed = json!({"stranded": [
+            write("orders", 95_000, "merged", None),
+            write("orders", 99_000, "overwritten", Some(120_000)),
+            write("orders", 10_000, "merged", Some(12_000)),
+            write("drill", 50_000, "merged", None),
+        ]});
+        let failback =
+            Failback { region: "a".into(), left_ms: 100_000, stranded: stranded(&listed) };
+        let course = Course { failbacks: vec![failback], ..Course::default() };
+        for (own_ms, expected_ms) in [(20.0, 5_000.0), (9_000.0, 9_000.0)] {
+            let trial = Trial { rpo_ms: own_ms, rpo_writes: 1, ..Trial::default() };
+            let mut report = TrialReport { trial, ..TrialReport::default() };
+            add_user_tables(&course, "drill", &mut report);
+            let Trial { rpo_ms, rpo_writes, stranded, merged, overwritten, .. } = report.trial;
+            assert_eq!(
+                (rpo_ms, rpo_writes, stranded, merged, overwritten),
+                (expected_ms, 3, 2, 1, 1)
+            );
+            assert_eq!(report.measures["rpo_ms_user_tables"], 5_000.0);
+            assert_eq!(report.measures["rpo_ms_drill_table"], own_ms);
+        }
+    }
+}

@@ -1,0 +1,108 @@
+//! Keeps every report. A report directory holds the latest one, and `history` in it has a copy of each.
+//!
+//! Tested below.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::SystemTime;
+
+use anyhow::Context as _;
+use serde_json::Value;
+
+pub const REPORT_FILE: &str = "report.json";
+const HISTORY: &str = "history";
+/// Longest part of a directory's name that comes from the scenario's.
+const NAME_CHARS_MAX: usize = 60;
+
+/// Copies the report in a directory to the history, unless it is there already. Returns the directory of the copy,
+/// or `None` if there is no report. The report may be of any release.
+pub fn keep(directory: &Path) -> anyhow::Result<Option<PathBuf>> {
+    let failed = || format!("cannot keep the report in {}", directory.join(HISTORY).display());
+    directory.join(REPORT_FILE).is_file().then(|| copy(directory)).transpose().with_context(failed)
+}
+
+fn copy(directory: &Path) -> std::io::Result<PathBuf> {
+    let file = directory.join(REPORT_FILE);
+    let content = fs::read(&file)?;
+    let report: Value = serde_json::from_slice(&content).unwrap_or_default();
+    // Releases before 0.3.0 recorded no date.
+    let date = report["environment"]["date"].as_str();
+    let began = date.and_then(|date| humantime::parse_rfc3339(date).ok());
+    let began = began.map_or_else(|| file.metadata()?.modified(), Ok)?;
+    let name = name(began, report["scenario"].as_str().unwrap_or("drill"));
+    let mut target = directory.join(HISTORY).join(&name);
+    for number in 2.. {
+        match fs::read(target.join(REPORT_FILE)) {
+            Ok(kept) if kept == content => return Ok(target),
+            Ok(_) => target.set_file_name(format!("{name}-{number}")),
+            Err(_) => break,
+        }
+    }
+    fs::create_dir_all(&target)?;
+    for entry in fs::read_dir(directory)? {
+        let entry = entry?;
+        let name = entry.file_name().to_string_lossy().into_owned();
+        let is_attachment = name.starts_with("failback-") && name.ends_with(".json")
+            || name.starts_with("workload-") && name.ends_with(".log");
+        let is_page = name == "report.html" || name == "junit.xml";
+        if is_page || is_attachment && entry.metadata()?.modified()? >= began {
+            fs::copy(entry.path(), target.join(name))?;
+        }
+    }
+    // Last, because it marks the copy as complete.
+    let partial = target.join(".partial");
+    fs::write(&partial, content)?;
+    fs::rename(partial, target.join(REPORT_FILE))?;
+    Ok(target)
+}
+
+/// A scenario file chooses its own name, which must not become a path.
+fn name(began: SystemTime, scenario: &str) -> String {
+    let time = humantime::format_rfc3339_seconds(began).to_string().replace(':', "");
+    let safe = |letter: char| if letter.is_ascii_alphanumeric() { letter } else { '-' };
+    format!("{time}-{}", scenario.chars().take(NAME_CHARS_MAX).map(safe).collect::<String>())
+}
+
+/// The directories of the kept reports, oldest first.
+pub fn kept(directory: &Path) -> Vec<PathBuf> {
+    let entries = fs::read_dir(directory.join(HISTORY)).into_iter().flatten().flatten();
+    let mut kept: Vec<PathBuf> = entries.map(|entry| entry.path()).collect();
+    kept.retain(|path| path.join(REPORT_FILE).is_file());
+    kept.sort();
+    kept
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::report::Report;
+
+    #[test]
+    fn every_report_is_kept_once_with_its_own_attachments() {
+        let folder = tempfile::tempdir().unwrap();
+        let directory = folder.path();
+        assert_eq!(keep(directory).unwrap(), None);
+        let write = |name: &str, text: &str| {
+            fs::write(directory.join(name), text).unwrap();
+            fs::File::options().write(true).open(directory.join(name)).unwrap()
+        };
+        let old = include_str!("../../samples/report-0.2.0.json");
+        write(REPORT_FILE, old).set_modified(SystemTime::UNIX_EPOCH).unwrap();
+        let first = keep(directory).unwrap().unwrap();
+        assert!(first.ends_with("history/1970-01-01T000000Z-region-loss"), "{first:?}");
+        write("failback-a-4.json", "{}").set_modified(SystemTime::UNIX_EPOCH).unwrap();
+        let mut report = Report { scenario: "../up".into(), ..Report::default() };
+        report.environment.date = "2020-01-01T00:00:00Z".into();
+        for rate in [1.0, 1.0, 2.0] {
+            write("workload-1.log", &rate.to_string());
+            Report { rate, ..report.clone() }.write(directory).unwrap();
+            keep(directory).unwrap();
+        }
+        let kept = kept(directory);
+        let read = |at: usize, name| fs::read_to_string(kept[at].join(name)).ok();
+        assert_eq!((kept.len(), read(0, REPORT_FILE).unwrap().as_str()), (3, old));
+        assert!(kept[2].ends_with("history/2020-01-01T000000Z----up-2"), "{kept:?}");
+        assert_eq!([1, 2].map(|at| read(at, "workload-1.log").unwrap()), ["1", "2"]);
+        assert!(read(2, "report.html").is_some() && read(2, "failback-a-4.json").is_none());
+    }
+}

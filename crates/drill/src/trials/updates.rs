@@ -1,0 +1,100 @@
+//! The counters of a trial: starts their load, and adds their lost updates to the report.
+//!
+//! Tested by `rehearsal.rs`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use anyhow::{Context as _, ensure};
+use futures_util::future::try_join_all;
+
+use crate::cluster::client::Client;
+use crate::faults::timeline::{Course, Timeline};
+use crate::measure::lost_updates::{LostUpdates, lost_updates};
+use crate::report::{TrialReport, count_of};
+use crate::trials::stage::Stage;
+use crate::workload::counters::{Counter, CounterLoad, KEY_PREFIX, Update, Updater};
+use crate::workload::load::retry;
+use crate::workload::record::Fate;
+use crate::workload::table::client_of;
+
+/// Longest wait for the regions to agree on a counter.
+const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Starts the load through the router, unless its rate is zero.
+pub fn start(stage: &Stage, timeline: &Timeline<'_>) -> anyhow::Result<Option<CounterLoad>> {
+    let updater = Updater {
+        clock: stage.clock,
+        client: Client::new(&stage.cluster()?.router)?,
+        table: stage.table.clone(),
+        periods: timeline.periods.clone(),
+        has_transactions: !stage.common.consistency.is_strong(),
+    };
+    let rate = stage.load.update_rate;
+    Ok((rate > 0.0).then(|| CounterLoad::start(updater, rate)))
+}
+
+/// The values at which all regions have converged.
+pub async fn converged(
+    stage: &Stage,
+    updates: &[Update],
+) -> anyhow::Result<BTreeMap<Counter, u64>> {
+    let cluster = stage.cluster()?;
+    let clients = cluster.regions.iter().map(|region| client_of(&cluster, &region.name));
+    let clients = clients.collect::<anyhow::Result<Vec<_>>>()?;
+    let mut finals = BTreeMap::new();
+    for counter in updates.iter().map(|update| update.counter).collect::<BTreeSet<_>>() {
+        let read = async || {
+            let reads = clients.iter().map(|client| counter.read(client, &stage.table));
+            let values = try_join_all(reads).await?;
+            ensure!(values.iter().all(|value| *value == values[0]), "they return {values:?}");
+            Ok(values[0])
+        };
+        let value = retry(CONVERGENCE_TIMEOUT, read).await;
+        let failed = || format!("the regions do not agree on {}", counter.name());
+        finals.insert(counter, value.with_context(failed)?);
+    }
+    Ok(finals)
+}
+
+/// Adds the figures of the counters to a report, and a finding for each planned move that lost updates.
+pub fn judge(
+    stage: &Stage,
+    updates: &[Update],
+    finals: &BTreeMap<Counter, u64>,
+    course: &Course,
+    report: &mut TrialReport,
+) {
+    let LostUpdates { failover, evacuation, failback, excessive } =
+        lost_updates(updates, finals, course);
+    let count = |fate| updates.iter().filter(|update| update.fate == fate).count() as u64;
+    let is_counter = |table: &str, key: &str| table == stage.table && key.starts_with(KEY_PREFIX);
+    let stranded = course.stranded().filter(|write| is_counter(&write.table, &write.key));
+    let measures = [
+        ("lost_updates", failover + evacuation + failback),
+        ("lost_updates_failover", failover),
+        ("lost_updates_evacuation", evacuation),
+        ("lost_updates_failback", failback),
+        ("updates_acknowledged", count(Fate::Ok)),
+        ("updates_not_served", count(Fate::Failed) + count(Fate::Unknown)),
+        ("updates_stranded", stranded.count() as u64),
+    ];
+    report.measures.extend(measures.map(|(name, value)| (name.to_owned(), value as f64)));
+    for (lost, name) in [(evacuation, "evacuation"), (failback, "failback")] {
+        if lost > 0 {
+            report.findings.push(format!(
+                "the {name} lost {}, although a planned move must lose none; \
+                 check that nodes and routers are of release 0.4.0 or later, and that \
+                 `meridian admin upgrade finalize` has been run",
+                count_of(lost, "acknowledged update")
+            ));
+        }
+    }
+    for counter in excessive {
+        let name = counter.name();
+        report.findings.push(format!("{name} is higher than the number of its updates"));
+    }
+    if count(Fate::Ok) == 0 {
+        report.findings.push("no update of a counter was acknowledged".to_owned());
+    }
+}

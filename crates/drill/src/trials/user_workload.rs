@@ -1,0 +1,91 @@
+//! Runs the command of `--workload` beside a trial, and adds its result to the report.
+//!
+//! Tested by `rehearsal.rs`.
+
+use std::path::PathBuf;
+
+use meridian_client::tls::Trust;
+use meridian_client::{AccessKey, region_of_environment};
+
+use crate::report::{Report, WORKLOAD_STATUS};
+use crate::safety::session::warn;
+use crate::trials::stage::Stage;
+use crate::workload::user_command::{Exit, Lease, UserCommand};
+
+/// Starts the command, if there is one, for the trial with this number from 0.
+pub fn start(
+    stage: &Stage,
+    command: &mut UserCommand,
+    trial: u32,
+) -> anyhow::Result<Option<Lease>> {
+    let Some(line) = &stage.common.workload else { return Ok(None) };
+    let cluster = stage.cluster()?;
+    let regions: Vec<&str> = cluster.regions.iter().map(|region| region.name.as_str()).collect();
+    let mut variables = vec![
+        ("AWS_ENDPOINT_URL_DYNAMODB", cluster.router.clone()),
+        ("AWS_ENDPOINT_URL_DYNAMODB_STREAMS", cluster.router.clone()),
+        ("DRILL_ENDPOINT", cluster.router.clone()),
+        ("DRILL_REGION", stage.home.clone()),
+        ("DRILL_REGIONS", regions.join(",")),
+        ("DRILL_TRIAL", (trial + 1).to_string()),
+    ];
+    variables.extend(Trust::for_children().map(|(name, file)| (name, file.display().to_string())));
+    if region_of_environment().is_none() {
+        variables
+            .extend(["AWS_REGION", "AWS_DEFAULT_REGION"].map(|name| (name, stage.home.clone())));
+    }
+    // A playground accepts any key, but SDKs send no request without one.
+    let has_credentials =
+        AccessKey::of_environment().is_some() || std::env::var_os("AWS_PROFILE").is_some();
+    if cluster.control.is_some() && !has_credentials {
+        variables.extend(
+            ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"].map(|name| (name, "drill".to_owned())),
+        );
+    }
+    command.start(line, &variables, &log(stage, trial)).map(Some)
+}
+
+/// Ends the command, and adds its exit status to the last trial of the report.
+pub async fn finish(
+    stage: &Stage,
+    command: &mut UserCommand,
+    lease: Lease,
+    trial: u32,
+    report: &mut Report,
+) -> anyhow::Result<()> {
+    stage.progress.status("waiting for the workload");
+    lease.end_after(stage.common.workload_wait).await;
+    let Some(exit) = command.ended().await? else { return Ok(()) };
+    let (status, warning) = match exit {
+        Exit::Terminated => {
+            let warning = "the workload was still running at the end of a trial and was terminated, which counts as \
+                           success; for a result, let it handle SIGTERM or give --workload-wait";
+            (0, Some(warning.to_owned()))
+        }
+        Exit::Status(0, ran) if ran < stage.common.warmup => (
+            0,
+            Some(
+                "the workload ended during the warm-up, so it did not meet the scenario".to_owned(),
+            ),
+        ),
+        Exit::Status(0, _) => (0, None),
+        Exit::Status(status, _) => {
+            let log = log(stage, trial);
+            (
+                status,
+                Some(format!("the workload exited with status {status}; see {}", log.display())),
+            )
+        }
+    };
+    if let Some(warning) = warning {
+        warn(report, &stage.progress, warning);
+    }
+    if let Some(last) = report.trials.last_mut() {
+        last.measures.insert(WORKLOAD_STATUS.to_owned(), f64::from(status));
+    }
+    Ok(())
+}
+
+fn log(stage: &Stage, trial: u32) -> PathBuf {
+    stage.common.report.join(format!("workload-{}.log", trial + 1))
+}
