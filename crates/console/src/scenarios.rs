@@ -13,18 +13,23 @@ macro_rules! shipped {
     };
 }
 
-const SHIPPED: [(&str, &str); 13] = shipped!(
+const SHIPPED: [(&str, &str); 18] = shipped!(
     "clock-skew",
     "control-groups-lost",
     "disk-full",
     "evacuation",
+    "hung-node",
     "node-crash",
     "one-way-partition",
     "region-blackhole",
     "region-crash",
+    "region-full-disks",
+    "region-hung-disks",
     "region-isolated",
     "region-return",
+    "region-slow-disks",
     "replication-paused",
+    "slow-node",
     "slow-region",
     "zone-blackhole"
 );

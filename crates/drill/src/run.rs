@@ -235,6 +235,9 @@ async fn trials(
     }
     for number in 0..stage.load.trials {
         stage.progress.part(format!("trial {}/{}", number + 1, stage.load.trials));
+        if stage.scenario.slows_nodes() && stage.scenario.chaos.is_none() {
+            preflight::await_no_slow_node(&stage.cluster()?, &stage.progress).await?;
+        }
         // A prompt or a trial can take long, and a fault must not meet a cluster that has become unhealthy since.
         preflight::survey(&stage.cluster()?, stage.common.recovery_timeout.max(HEALTH_TIMEOUT))
             .await?;

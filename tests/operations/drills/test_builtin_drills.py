@@ -1,6 +1,7 @@
 """Runs the built-in drills, each on a playground that it starts itself.
 
-A drill exits with a failure if an acknowledged write is lost or the replicas differ at the end.
+A drill exits with a failure if an acknowledged write is lost, a planned move loses an update, or the
+replicas differ at the end.
 """
 
 import subprocess
@@ -25,11 +26,15 @@ def drill(name, minutes, words):
         drill("clock-ahead", 3, "node-loss --fault clock-ahead"),
         drill("clock-behind", 3, "node-loss --fault clock-behind"),
         drill("full-disk", 2, "node-loss --fault full-disk"),
+        drill("hung-disk", 2, "node-loss --fault hung-disk --trials 2"),
         drill("old-disk", 2, "node-loss --fault old-disk"),
         drill("transactions", 4, "transactions --trials 6"),
         drill("region-loss", 6, "region-loss"),
         drill("region-blackhole", 6, "region-loss --fault blackhole"),
         drill("region-majority", 6, "region-loss --fault kill-majority"),
+        drill("region-hung-disks", 2, "region-loss --fault hung-disks --rate 100 --trials 2"),
+        drill("region-slow-disks", 2, "region-loss --fault slow-disks --rate 100 --trials 2"),
+        drill("region-full-disks", 2, "region-loss --fault full-disks --rate 100 --trials 2"),
         drill("evacuate", 5, "evacuate"),
         drill("strong-node-loss", 3, "node-loss --consistency strong --rate 50"),
         drill("strong-evacuate", 3, "evacuate --consistency strong --rate 50 --indexes 1"),

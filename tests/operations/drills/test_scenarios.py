@@ -30,7 +30,7 @@ def run_drills(cluster: Cluster, drills: dict[str, list[object]], short: bool) -
     run_cases(cluster, {name: functools.partial(run, *words, *options) for name, words in drills.items()})
 
 
-@pytest.mark.soak(minutes=10)
+@pytest.mark.soak(minutes=15)
 @pytest.mark.root(namespaces=True)
 def test_scenarios(program, folder, scenarios="", short=False, playground=False):
     """`scenarios` selects some files of `deploy/drills`, without their suffix and separated by commas."""

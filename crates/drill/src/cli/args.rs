@@ -85,6 +85,12 @@ pub enum RegionFault {
     Blackhole,
     /// As root, for nodes in network namespaces: their packets are dropped.
     BlackholeNet,
+    /// Every disk hangs, while the nodes keep responding to probes.
+    HungDisks,
+    /// Every disk sync takes 600 ms longer.
+    SlowDisks,
+    /// Every disk is full.
+    FullDisks,
 }
 
 /// How a node is lost.
@@ -98,6 +104,8 @@ pub enum NodeFault {
     ClockAhead,
     /// Its clock is ten minutes behind for a while; requires several regions.
     ClockBehind,
+    /// Its disk hangs, while it keeps responding to probes.
+    HungDisk,
     /// Its disk is full for a while.
     FullDisk,
     /// SIGKILL; the node is restarted on an older copy of its data.

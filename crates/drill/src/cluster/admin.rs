@@ -19,6 +19,8 @@ use meridian_client::admin::AdminClient;
 use meridian_client::cluster_file::Cluster;
 use meridian_client::fault::{FaultClient, FaultKind, Location, Responses};
 use meridian_client::http::authority;
+use meridian_control::health::{NodeHealth, RegionHealth};
+use serde::Deserialize as _;
 use serde_json::{Value, json};
 
 use crate::cluster::operator_key;
@@ -78,6 +80,8 @@ pub struct RouterView {
     pub region: String,
     /// The regions that take no traffic until their failback.
     pub abandoned: Vec<String>,
+    /// The endpoints of the nodes that it avoids because they are slow.
+    pub ejected: Vec<String>,
 }
 
 /// What a node says of the cluster.
@@ -90,6 +94,8 @@ pub struct StatusView {
     pub regions: Vec<RegionView>,
     /// The partitions that it knows of.
     pub partitions: Vec<PartitionView>,
+    /// The nodes with a recent health report. Releases before 0.4.0 have none.
+    pub health: Vec<NodeHealth>,
 }
 
 /// A stranded write and what became of it, as `region failback` lists it.
@@ -175,7 +181,9 @@ impl Admin {
             None => self.get("/admin/router/status").await?,
         };
         let abandoned = list(&status, "regions").filter(|region| region["abandoned"] == true);
+        let ejected = list(&status, "nodes").filter(|node| node["ejected"] == true);
         Ok(RouterView {
+            ejected: ejected.map(|node| text(node, "endpoint")).collect(),
             region: text(&status, "region"),
             abandoned: abandoned.map(|one| text(one, "name")).collect(),
         })
@@ -398,7 +406,9 @@ fn parse_status(answer: &Value) -> anyhow::Result<StatusView> {
         anyhow::ensure!(answer[field].is_array(), "the status names no {field}");
     }
     let members = list(answer, "nodes").filter(|node| node["state"] != "Removed");
+    let health = list(answer, "health").filter_map(|region| RegionHealth::deserialize(region).ok());
     Ok(StatusView {
+        health: health.flat_map(|region| region.nodes).collect(),
         cluster_id: answer["cluster_id"].as_str().map(str::to_owned),
         node: answer["node"].as_u64(),
         nodes: members.filter_map(parse_member).collect(),

@@ -15,7 +15,9 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use futures_util::future::try_join_all;
-use meridian_client::fault::{Fault, FaultKind, Location, StartFault, Target, Traffic};
+use meridian_client::fault::{
+    DISK_FAULT_MS_MAX, Fault, FaultKind, Location, StartFault, Target, Traffic,
+};
 
 use crate::cluster::admin::{self, Admin};
 use crate::cluster::operator_key;
@@ -90,14 +92,19 @@ impl<'a> Injection<'a> {
             .with_context(|| format!("cannot inject the {label}"))?;
         let is_harmless =
             matches!(disruption, Disruption::Admin(FaultKind::PauseReplication { .. }));
+        let mut until_recovery =
+            stage.common.recovery_timeout + stage.common.window + DEADLINE_MARGIN;
+        if matches!(disruption, Disruption::Admin(FaultKind::SlowDisk { .. } | FaultKind::FullDisk))
+        {
+            until_recovery = until_recovery.min(Duration::from_millis(DISK_FAULT_MS_MAX));
+        }
         Ok(Injection {
             stage,
             id: stage.next_fault_id(),
             disruption: disruption.clone(),
             method,
             targets,
-            deadline: duration
-                .unwrap_or(stage.common.recovery_timeout + stage.common.window + DEADLINE_MARGIN),
+            deadline: duration.unwrap_or(until_recovery),
             processes: Vec::new(),
             old_disk: None,
             is_outage: is_half && disruption.stops_service(),

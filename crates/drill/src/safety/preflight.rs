@@ -15,10 +15,14 @@ use meridian_client::admin::CallError;
 use meridian_client::cluster_file::{Cluster, Node};
 use meridian_client::fault::Location;
 
+use crate::cli::progress::Progress;
 use crate::cluster::admin::{self, Admin, StatusView};
 use crate::cluster::operator_key;
 use crate::cluster::process::Process;
 use crate::workload::load::retry;
+
+/// A node that has relapsed is regarded as slow for up to 10 minutes.
+const SLOW_NODE_TIMEOUT: Duration = Duration::from_secs(11 * 60);
 
 /// A healthy cluster as a drill found it.
 #[derive(Debug, Clone, Default)]
@@ -39,6 +43,31 @@ pub struct Survey {
 pub async fn survey(cluster: &Cluster, timeout: Duration) -> anyhow::Result<Survey> {
     let surveyed = retry(timeout, async || survey_once(cluster).await).await;
     surveyed.context("the cluster is not healthy (see `meridian admin status`)")
+}
+
+/// Waits until neither the nodes nor the router avoid a node as slow. They avoid only a third of a region's nodes, so
+/// a fault on another node would otherwise not be handled, and one on the same node would not need to be detected.
+pub async fn await_no_slow_node(cluster: &Cluster, progress: &Progress) -> anyhow::Result<()> {
+    let check = async || {
+        let mut slow = Vec::new();
+        for (_, node) in cluster.nodes() {
+            let health = Admin::of_node(cluster, node.id)?.status().await?.health;
+            if health.iter().any(|one| one.node == node.id && !one.verdict.is_healthy()) {
+                slow.push(format!("node {}", node.id));
+            }
+        }
+        if let Some(router) = admin::router(cluster)? {
+            slow.extend(router.router_status().await?.ejected);
+        }
+        ensure!(slow.is_empty(), "still regarded as slow: {}", slow.join(", "));
+        Ok(())
+    };
+    if let Err(why) = check().await {
+        progress.say(&format!("waiting before the trial; {why:#}"));
+        let recovered = retry(SLOW_NODE_TIMEOUT, check).await;
+        recovered.context("the cluster is not healthy (see `meridian admin status`)")?;
+    }
+    Ok(())
 }
 
 async fn survey_once(cluster: &Cluster) -> anyhow::Result<Survey> {

@@ -63,6 +63,7 @@ struct FileStep {
     node: Option<toml::Value>,
     traffic: Option<Traffic>,
     delay: Option<Span>,
+    hang: Option<bool>,
     offset: Option<String>,
     tables: Option<Vec<String>>,
 }
@@ -143,6 +144,7 @@ impl FileStep {
             ("node", self.node.is_some()),
             ("traffic", self.traffic.is_some()),
             ("delay", self.delay.is_some()),
+            ("hang", self.hang.is_some()),
             ("offset", self.offset.is_some()),
             ("tables", self.tables.is_some()),
         ];
@@ -185,6 +187,15 @@ impl FileStep {
                     .context("give the added round trip, such as delay = \"200ms\"")?;
                 FaultKind::Delay { delay_ms: u64::try_from(delay.as_millis())? }
             }
+            "slow-disk" => match (self.delay.take(), self.hang.take().unwrap_or(false)) {
+                (Some(Span(delay)), false) => {
+                    FaultKind::SlowDisk { delay_ms: u64::try_from(delay.as_millis())?, hang: false }
+                }
+                (None, true) => FaultKind::SlowDisk { delay_ms: 0, hang: true },
+                _ => bail!(
+                    "give either the time added to each sync, such as delay = \"400ms\", or hang = true"
+                ),
+            },
             "clock" => {
                 let offset = self
                     .offset
@@ -196,7 +207,7 @@ impl FileStep {
                 FaultKind::Clock { offset_ms: if offset.starts_with('-') { -ms } else { ms } }
             }
             _ => bail!(
-                "unknown fault {name}; use crash, blackhole, isolate, delay, pause-replication, clock or full-disk"
+                "unknown fault {name}; use crash, blackhole, isolate, delay, pause-replication, clock, slow-disk or full-disk"
             ),
         })
     }
@@ -225,7 +236,7 @@ mod tests {
         let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../deploy/drills");
         let files: Vec<_> =
             std::fs::read_dir(folder).unwrap().map(|file| file.unwrap().path()).collect();
-        assert!(files.len() >= 11, "{files:?}");
+        assert!(files.len() >= 18, "{files:?}");
         for file in files {
             let scenario = read(&file).unwrap();
             assert!(
@@ -268,6 +279,9 @@ mod tests {
                 "`delay` does not apply to the fault crash",
             ),
             ("fault = 'pause-replication'\nfor = '9s'\nnode = 1", "`node` does not apply"),
+            ("fault = 'slow-disk'\nfor = '9s'", "or hang = true"),
+            ("fault = 'slow-disk'\nfor = '9s'\nhang = true\ndelay = '1s'", "give either"),
+            ("fault = 'crash'\nfor = '9s'\nhang = true", "`hang` does not apply"),
             ("fault = 'kill'\nfor = '9s'", "unknown fault kill"),
             ("action = 'evacuate'\nzone = 'a'", "`zone` does not apply to an action"),
             ("action = 'fail'\n[load]\nupdate_rate = -1", "[load]: `update_rate`"),

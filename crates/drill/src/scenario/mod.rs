@@ -121,19 +121,35 @@ impl Scenario {
         })
     }
 
+    /// Whether a step slows a part of a region, which the cluster then avoids.
+    pub fn slows_nodes(&self) -> bool {
+        self.steps().any(|step| match &step.action {
+            Action::Fault { disruption: Disruption::Admin(kind), scope, .. } => {
+                matches!(kind, FaultKind::Delay { .. } | FaultKind::SlowDisk { .. })
+                    && *scope != Scope::Region
+            }
+            _ => false,
+        })
+    }
+
     pub fn has_clock_fault(&self) -> bool {
         self.disruptions().any(|one| matches!(one, Disruption::Admin(FaultKind::Clock { .. })))
     }
 }
 
 impl Disruption {
-    /// Whether a node that it hits stops serving clients.
+    /// Whether a node that it hits certainly stops serving clients.
     pub fn stops_service(&self) -> bool {
-        use FaultKind::{Clock, Delay, Isolate, PauseReplication};
-        !matches!(
-            self,
-            Self::Admin(Isolate { .. } | Delay { .. } | PauseReplication { .. } | Clock { .. })
-        )
+        match self {
+            Self::Admin(kind) => matches!(
+                kind,
+                FaultKind::Crash
+                    | FaultKind::Blackhole
+                    | FaultKind::FullDisk
+                    | FaultKind::SlowDisk { hang: true, .. }
+            ),
+            Self::Kill | Self::Stop | Self::DropPackets | Self::OldDisk => true,
+        }
     }
 
     /// Whether a region that it hits as a whole acknowledges writes without replicating them.

@@ -12,6 +12,9 @@ use crate::cli::args::{NodeFault, RegionFault, TransactionFault};
 const SLOW_FAULT_DURATION: Duration = Duration::from_secs(20);
 /// How long a node is down while transactions run.
 const TRANSACTION_FAULT_DURATION: Duration = Duration::from_secs(4);
+const HUNG_DISK: FaultKind = FaultKind::SlowDisk { delay_ms: 0, hang: true };
+/// Slower than the default latency limit, and faster than a disk that counts as stalled.
+const SLOW_DISK: FaultKind = FaultKind::SlowDisk { delay_ms: 600, hang: false };
 
 pub fn region_loss(fault: RegionFault) -> Scenario {
     let (disruption, scope) = match fault {
@@ -19,6 +22,9 @@ pub fn region_loss(fault: RegionFault) -> Scenario {
         RegionFault::KillMajority => (Disruption::Kill, Scope::Majority),
         RegionFault::Blackhole => (Disruption::Admin(FaultKind::Blackhole), Scope::Region),
         RegionFault::BlackholeNet => (Disruption::DropPackets, Scope::Region),
+        RegionFault::HungDisks => (Disruption::Admin(HUNG_DISK), Scope::Region),
+        RegionFault::SlowDisks => (Disruption::Admin(SLOW_DISK), Scope::Region),
+        RegionFault::FullDisks => (Disruption::Admin(FaultKind::FullDisk), Scope::Region),
     };
     let action = Action::Fault { disruption, scope, duration: None };
     let description = "A region is lost under load and returns.";
@@ -39,6 +45,7 @@ pub fn node_loss(fault: NodeFault) -> Scenario {
         NodeFault::OldDisk => (Disruption::OldDisk, None),
         NodeFault::ClockAhead => slow(FaultKind::Clock { offset_ms: CLOCK_OFFSET_MS_MAX }),
         NodeFault::ClockBehind => slow(FaultKind::Clock { offset_ms: -CLOCK_OFFSET_MS_MAX }),
+        NodeFault::HungDisk => (Disruption::Admin(HUNG_DISK), None),
         NodeFault::FullDisk => slow(FaultKind::FullDisk),
     };
     let action = Action::Fault { disruption, scope: Scope::AnyNode, duration };

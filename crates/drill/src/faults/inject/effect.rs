@@ -27,6 +27,8 @@ const PROBE_INTERVAL: Duration = Duration::from_millis(100);
 const REPLICATION_TIME: Duration = Duration::from_millis(1500);
 /// A control command that takes longer has not reached its group.
 const CONTROL_TIMEOUT: Duration = Duration::from_secs(2);
+/// A sync that has been pending for this long is hung.
+const HUNG_SYNC_MS_MIN: u64 = 1_000;
 /// Nodes tolerate smaller clock offsets, so that they have no symptom.
 const CLOCK_OFFSET_MS_MIN: u64 = 1_000;
 
@@ -115,7 +117,12 @@ impl Probe<'_> {
             FaultKind::Clock { .. } => {
                 self.member(self.node, self.node).await.map(|own| own.wrong_clock)
             }
-            FaultKind::SlowDisk { .. } => None,
+            FaultKind::SlowDisk { delay_ms, hang } => {
+                let status = Admin::of_node(self.cluster, self.node)?.status().await.ok();
+                let own = status
+                    .and_then(|status| status.health.into_iter().find(|one| one.node == self.node));
+                own.map(|own| own.sync_ms >= if *hang { HUNG_SYNC_MS_MIN } else { *delay_ms })
+            }
             FaultKind::FullDisk => {
                 let is_ready =
                     Admin::of_node(self.cluster, self.node)?.answers("/health/ready").await;
