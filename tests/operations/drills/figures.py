@@ -1,9 +1,10 @@
 """Measures RTO and RPO on the deployed cluster of `cluster.py`, and prints them as a Markdown table. Requires
 root, and an otherwise idle machine.
 
-The drills run at 100 writes and 100 reads a second, with 60 updates of counters, which leaves two cores some headroom. Beside them,
-an independent client writes 50 times a second through the router; its figure is the longest gaps between two
-successful writes, as many as there are trials. A drill that does not pass ends the run.
+The drills run at 100 writes, 100 reads and 60 updates of counters a second, which leaves two cores some
+headroom. Beside them, an independent client writes 50 times a second through the router; its figure is the
+longest gaps between two successful writes, as many as there are trials. A drill that does not pass ends the
+run.
 """
 
 import copy
@@ -31,8 +32,9 @@ class Row:
     title: str
     drill: list[object]
     trials: int = 5
-    # Nodes and routers distrust a node that was slow for 30 s or more. A new cluster for each trial takes less time.
+    # A node that was slow is avoided for 30 s or more. A new cluster for each trial takes less time.
     needs_new_cluster: bool = False
+    node_variables: str = ""
 
 
 def region_loss(fault: str) -> list[object]:
@@ -43,7 +45,6 @@ def scenario(name: str) -> list[object]:
     return ["run", ROOT / f"deploy/drills/{name}.toml", "--yes"]
 
 
-HEAVY_LOAD = ["--item-bytes", 20_000]
 ROWS = {
     "kill": Row("`kill -9`", region_loss("kill"), trials=30),
     "nftables": Row("packets dropped by nftables", region_loss("blackhole-net")),
@@ -52,11 +53,14 @@ ROWS = {
     "blackhole": Row("injected `blackhole`", region_loss("blackhole")),
     "slow-node": Row("one node is 200 ms slower", scenario("slow-node"), needs_new_cluster=True),
     "hung-node": Row("the disk of one node hangs", scenario("hung-node"), needs_new_cluster=True),
-    "hung-disks": Row("all disks hang", region_loss("hung-disks"), needs_new_cluster=True),
-    "slow-disks": Row("all syncs take 600 ms", region_loss("slow-disks"), needs_new_cluster=True),
-    "full-disks": Row("all disks are full", region_loss("full-disks"), needs_new_cluster=True),
+    "hung-disks": Row("all disks hang", region_loss("hung-disks")),
+    "slow-disks": Row("all syncs take 600 ms", region_loss("slow-disks")),
+    "full-disks": Row("all disks are full", region_loss("full-disks")),
+    # Two cores cannot write 8 MiB/s on each of nine nodes, so this lowers the threshold for a busy disk.
     "busy-hung-disks": Row(
-        "all disks hang under heavy load", [*region_loss("hung-disks"), *HEAVY_LOAD], needs_new_cluster=True
+        "all disks hang while they are busy",
+        [*region_loss("hung-disks"), "--item-bytes", 4000],
+        node_variables="MERIDIAN_BUSY_DISK_BYTES_PER_S=131072",
     ),
 }
 # Every trial compares the whole table, so long drills slow down.
@@ -103,7 +107,9 @@ def run_drill(cluster: Cluster, row: str, count: int, more: list[str]) -> list[d
 
 def print_table(results: dict[str, list[dict[str, Any]]]) -> None:
     titles = ["fault", "trials", *DISTRIBUTIONS.values(), *TOTALS.values()]
-    print(f"Median / maximum over the trials; lost writes and updates are totals.\n\n| {' | '.join(titles)} |")
+    print(
+        f"Median / maximum over the trials; lost writes and updates are totals.\n\n| {' | '.join(titles)} |"
+    )
     print("|---" * len(titles) + "|")
     for row, trials in results.items():
         cells = [ROWS[row].title, str(len(trials))]
@@ -135,15 +141,16 @@ def main() -> None:
                 size = 1 if ROWS[row].needs_new_cluster else TRIALS_PER_DRILL
                 for done in range(0, count, size):
                     started = time.monotonic()
-                    if is_spent:
-                        recreate(cluster)
-                    if is_spent or before is None:
+                    if is_spent or ROWS[row].node_variables:
+                        recreate(cluster, ROWS[row].node_variables)
+                        before = None
+                    if before is None:
                         cluster.create_table()
                         before = cluster.healthy_state()
                     trials = run_drill(cluster, row, min(size, count - done), shlex.split(arguments.options))
                     results.setdefault(row, []).extend(trials)
                     print(f"{row}, {time.monotonic() - started:.0f} s: {json.dumps(trials)}", file=sys.stderr)
-                    is_spent = ROWS[row].needs_new_cluster
+                    is_spent = ROWS[row].needs_new_cluster or bool(ROWS[row].node_variables)
                     if not is_spent:
                         cluster.expect_state(before)
         finally:

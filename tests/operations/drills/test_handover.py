@@ -22,9 +22,9 @@ from support.drills.handle import TABLE
 from support.figures import Figures
 from support.meridian import until
 
-# Shorter than the round trip, so that every counter is written on both sides of a move within the replication lag.
+# Short enough for every counter to be written on both sides of a move within the replication lag.
 THINK_S = 0.02
-# The time between moves, and the part of it that belongs to the pause of the previous one.
+# The time after a move that counts towards its pause.
 REST_S = 0.7
 ONE = {":one": {"N": "1"}}
 
@@ -144,13 +144,18 @@ def test_planned_moves_lose_no_update(program, folder, cycles=20, pause_ms_max=5
         second, second_admin = add_second_router(cluster)
         routers = [cluster.layout["router_admin"], second_admin]
         requests = Updater.add, Updater.compare_and_set, Updater.transact
-        updaters = [Updater(cluster, url, one) for url in (cluster.layout["router"], second) for one in requests]
+        updaters = [
+            Updater(cluster, url, one) for url in (cluster.layout["router"], second) for one in requests
+        ]
         home, away = cluster.regions[:2]
         moves, stopped = collections.defaultdict(list), threading.Event()
         with concurrent.futures.ThreadPoolExecutor(len(updaters)) as pool:
             running = [pool.submit(one.run, stopped) for one in updaters]
             try:
-                until("every client is served", lambda: all(one.acknowledged for one in updaters))
+                until(
+                    "every client has a result", lambda: all(one.responses or one.errors for one in updaters)
+                )
+                assert not any(one.errors for one in updaters), [one.errors[:1] for one in updaters]
                 for _ in range(cycles):
                     moves["evacuation"].append(move(cluster, routers, away, "evacuate", home, "--to", away))
                     moves["failback"].append(move(cluster, routers, home, "failback", home))
@@ -161,7 +166,7 @@ def test_planned_moves_lose_no_update(program, folder, cycles=20, pause_ms_max=5
         lost = lost_updates(cluster, updaters)
         errors = [error for one in updaters for error in one.errors]
         retries = sum(one.retries for one in updaters)
-        print(f"{cycles} cycles: {sum(lost.values())} lost updates, {len(errors)} failed requests, {retries} retries")
+        print(f"{cycles} cycles: {sum(lost.values())} lost updates, {len(errors)} errors, {retries} retries")
         with Figures() as figures:
             for name, spans in moves.items():
                 pauses = [max(one.pause_ms(*span) for one in updaters) for span in spans]

@@ -28,8 +28,14 @@ from support.meridian import ROOT, playground, until
 # Passes the folder of a command to its run inside the namespaces.
 FOLDER_VARIABLE = "MERIDIAN_DRILLS_FOLDER"
 CONFIG = ROOT / "deploy/config"
-# The shipped settings that release 0.2.0 does not know.
-NEWER_SETTINGS = ("auto_join", "listen_regional", "require_s3_permissions")
+# The shipped settings that earlier releases do not know.
+NEWER_SETTINGS = (
+    "auto_join",
+    "follow_routers",
+    "leave_degraded",
+    "listen_regional",
+    "require_s3_permissions",
+)
 POLICY = {"Version": "2012-10-17", "Statement": {"Effect": "Allow", "Action": "dynamodb:*", "Resource": "*"}}
 
 
@@ -77,10 +83,10 @@ def deployed(
     yield cluster
 
 
-def start_cluster(cluster: Cluster) -> None:
+def start_cluster(cluster: Cluster, node_variables: str = "") -> None:
     """Starts installed nodes that have no data, initializes the cluster, and starts its router."""
     for node in cluster.nodes():
-        cluster.shell(cluster.start_node, node["id"])
+        cluster.shell(f"{node_variables} {cluster.start_node}", node["id"])
     count = len(cluster.nodes())
     until("the cluster is initialized", lambda: cluster.run("admin", "cluster", "init", "--nodes", count))
     for node in cluster.nodes():
@@ -90,8 +96,8 @@ def start_cluster(cluster: Cluster) -> None:
     cluster.healthy_state()
 
 
-def recreate(cluster: Cluster) -> None:
-    """Replaces a deployed cluster with an empty one on the same hosts."""
+def recreate(cluster: Cluster, node_variables: str = "") -> None:
+    """Replaces a deployed cluster with an empty one on the same hosts. `node_variables` is `NAME=VALUE …`."""
     for pid in cluster.router_pid, *(cluster.pid(node["id"]) for node in cluster.nodes()):
         os.kill(pid, signal.SIGKILL)
         until(f"process {pid} has ended", lambda pid=pid: has_ended(pid))
@@ -100,7 +106,7 @@ def recreate(cluster: Cluster) -> None:
     for data in (cluster.folder / "data").iterdir():
         shutil.rmtree(data)
         data.mkdir()
-    start_cluster(cluster)
+    start_cluster(cluster, node_variables)
 
 
 def has_ended(pid: int) -> bool:
@@ -152,6 +158,7 @@ def prepare(program: str, folder: pathlib.Path, nodes_per_region: int) -> Cluste
         authority=folder / "certs/ca.crt",
     )
     make_certificate(cluster, "ca", "prod")
+    make_certificate(cluster, "client", "router", "--host", "127.0.0.1")
     return cluster
 
 
@@ -166,7 +173,8 @@ def write_config(cluster: Cluster, name: str, text: str, command: str) -> list[s
     text = re.sub(r', "(10\.[\d.]+:)\d+"', lambda address: address[0] if address[1] in hosts else "", text)
     text = re.sub(r"(?m)^archive_.*\n", "", text)
     text = re.sub(r"/var/lib/meridian(-router)?", f"{folder}/data/{name}", text)
-    text = re.sub(r"/etc/meridian/(tls|router)\.", f"/etc/meridian/certs/{name}.", text)
+    text = text.replace("/etc/meridian/tls.", f"/etc/meridian/certs/{name}.")
+    text = text.replace("/etc/meridian/router.", "/etc/meridian/certs/router.")
     text = text.replace("/etc/meridian/ca.crt", str(cluster.authority)).replace("/etc/meridian", str(folder))
     file = folder / f"{name}.toml"
     file.write_text(text)
@@ -197,9 +205,7 @@ echo $! >{path}.pid
 
 
 def start_router(cluster: Cluster, name: str, admin: str, port_offset: int = 0) -> int:
-    """Starts a router on the shipped ports plus an offset, and returns its pid once `admin` reports it ready."""
-    if not (cluster.folder / f"certs/{name}.crt").exists():
-        make_certificate(cluster, "client", name, "--host", "127.0.0.1")
+    """Starts a router on the shipped ports plus an offset, and returns its pid once it is ready."""
     shipped = (CONFIG / "router.toml").read_text()
     text = re.sub(r"(?<=0\.0\.0\.0:)\d+", lambda port: str(int(port[0]) + port_offset), shipped)
     command = write_config(cluster, name, text, "router")
