@@ -30,12 +30,12 @@ type Retries = BTreeMap<GroupId, (rt::Instant, Backoff)>;
 
 /// Runs until the node stops.
 pub async fn watch(node: Arc<NodeContext>) {
-    let mut retries = Retries::new();
     loop {
-        rt::sleep(INTERVAL).await;
-        match node.performance.node(node.id()).filter(|own| own.is_evicted) {
-            Some(own) => resign(&node, &own, &mut retries).await,
-            None => retries.clear(),
+        node.performance.await_eviction().await;
+        let mut retries = Retries::new();
+        while let Some(own) = node.performance.node(node.id()).filter(|own| own.is_evicted) {
+            resign(&node, &own, &mut retries).await;
+            rt::sleep(INTERVAL).await;
         }
     }
 }

@@ -90,7 +90,7 @@ impl Monitor {
 
         node.network.delay_campaigns(report.is_evicted);
         self.meters.update(&report, &region);
-        node.performance.publish(report.verdict, region);
+        node.performance.publish(&report, region);
         self.exchange.advance(report, &peers);
     }
 }

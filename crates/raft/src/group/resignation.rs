@@ -13,7 +13,9 @@
 
 use super::{Group, ProposeError};
 use crate::rt;
+use crate::types::Config;
 use meridian_base::NodeId;
+use openraft::RaftMetrics;
 use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::watch;
 
@@ -40,9 +42,23 @@ impl Group {
         let Some(term) = self.leading().filter(|_| successor != self.node) else { return };
         self.resignation.term_min.fetch_max(term + 1, Ordering::AcqRel);
         self.resignation.changed.send_replace(());
-        let group = self.clone();
-        // In a task, because openraft's queue may be full. A replica that has stopped leads nothing.
-        rt::spawn(async move { group.hand_over(successor).await.ok() });
+        self.participant.note_transfer(term);
+        rt::spawn(self.clone().transfer_when_caught_up(term, successor));
+    }
+
+    /// A successor waits only briefly for missing entries, which a slow network may deliver too late.
+    async fn transfer_when_caught_up(self, term: u64, successor: NodeId) {
+        let is_caught_up = |metrics: &RaftMetrics<Config>| {
+            let matched = metrics.replication.as_ref().map(|all| all.get(&successor.0).copied());
+            matched.is_none_or(|id| id.flatten().map(|id| id.index) >= metrics.last_log_index)
+        };
+        let wait = self.raft.wait(Some(self.transfer_timeout / 2));
+        // The transfer must be attempted in any case, because it is what ends the term.
+        let _ = wait.metrics(is_caught_up, "the successor has every entry").await;
+        if self.elected_term() == Some(term) {
+            // A replica that has stopped leads nothing.
+            let _ = self.hand_over(successor).await;
+        }
     }
 
     /// Whether openraft still holds a term that this replica has given up.

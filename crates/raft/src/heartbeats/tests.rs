@@ -32,6 +32,8 @@ struct World {
     /// The end of a stall of the first node's log.
     stalled_until: Option<rt::Instant>,
     evicted: Option<NodeId>,
+    /// Added to the requests of the first node.
+    delay: Duration,
 }
 
 #[derive(Clone, Default)]
@@ -41,7 +43,8 @@ struct Port(NodeId, Cluster);
 
 impl Port {
     async fn travel(&self, to: NodeId) {
-        rt::sleep(ONE_WAY).await;
+        let delay = if self.0 == NODES[0] { self.1.world().delay } else { Duration::ZERO };
+        rt::sleep(ONE_WAY + delay).await;
         if self.1.world().cut.contains(&(self.0, to)) {
             std::future::pending::<()>().await;
         }

@@ -12,6 +12,7 @@ use meridian_raft::rt;
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
+use tokio::sync::watch;
 
 /// How long the report of a node in this region counts.
 const NODE_REPORT_AGE_MAX: Duration = Duration::from_secs(3);
@@ -19,7 +20,10 @@ const NODE_REPORT_AGE_MAX: Duration = Duration::from_secs(3);
 const REGION_REPORT_AGE_MAX: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
-pub struct Performance(Mutex<State>);
+pub struct Performance {
+    state: Mutex<State>,
+    is_evicted: watch::Sender<bool>,
+}
 
 #[derive(Default)]
 struct State {
@@ -40,13 +44,21 @@ impl State {
 
 impl Performance {
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().expect("no holder panics")
+        self.state.lock().expect("no holder panics")
     }
 
     /// Records this node's verdict and its view of its region.
-    pub fn publish(&self, verdict: Verdict, region: RegionHealth) {
+    pub fn publish(&self, own: &NodeReport, region: RegionHealth) {
         let mut state = self.state();
-        (state.verdict, state.own_region) = (verdict, Some(region));
+        (state.verdict, state.own_region) = (own.verdict, Some(region));
+        self.is_evicted
+            .send_if_modified(|it| std::mem::replace(it, own.is_evicted) != own.is_evicted);
+    }
+
+    /// Returns once this node is evicted.
+    pub async fn await_eviction(&self) {
+        // The sender lives as long as `self`.
+        let _ = self.is_evicted.subscribe().wait_for(|is_evicted| *is_evicted).await;
     }
 
     pub fn record_peer(&self, peer: NodeId, report: NodeReport) {

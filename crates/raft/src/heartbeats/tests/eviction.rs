@@ -62,6 +62,26 @@ fn a_stalled_leader_that_resigns_refuses_requests_and_is_replaced() {
 }
 
 #[test]
+fn a_leader_on_a_slow_network_is_succeeded_without_an_election_timeout() {
+    simulate(3, |cluster| async move {
+        cluster.world().delay = Duration::from_millis(190);
+        let group = cluster.groups(1)[0].clone();
+        // The second entry is sent only after the first has been acknowledged.
+        let mut proposals = Vec::new();
+        for _ in 0..2 {
+            proposals.push(group.propose_in_term(1, WRITE).await.unwrap());
+            pass(5).await;
+        }
+        group.resign(NodeId(2));
+        pass(700).await;
+        assert_eq!(cluster.groups(2)[0].leading(), Some(2));
+        for proposal in proposals {
+            proposal.wait().await.unwrap();
+        }
+    });
+}
+
+#[test]
 fn a_node_that_delays_its_campaigns_loses_every_election() {
     simulate(3, |cluster| async move {
         cluster.world().evicted = Some(NodeId(2));
