@@ -183,7 +183,8 @@ impl Judge {
 
     fn begin_probation(&mut self, verdict: Verdict) {
         if self.held.is_healthy() {
-            let is_relapse = self.recovered_ms < PROBATION_MS_MAX;
+            // A node that receives replicas can be slow whenever the planner resumes, and must not wait ever longer.
+            let is_relapse = self.recovered_ms < PROBATION_MS_MAX && !self.is_disk_busy;
             let doubled_ms = if is_relapse { 2 * self.probation_ms } else { 0 };
             self.probation_ms = doubled_ms.clamp(PROBATION_MS_MIN, PROBATION_MS_MAX);
         }

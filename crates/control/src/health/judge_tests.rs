@@ -121,6 +121,8 @@ fn probation_doubles_with_each_relapse_and_is_forgotten_after_ten_minutes() {
         probation(&mut region, seconds);
     }
     probation(region.run(600_000), 30);
+    region.set(&[0], |sample| sample.io_bytes = BUSY_BYTES_PER_S).run(5_000);
+    probation(&mut region, 30);
 }
 
 #[test]
