@@ -102,13 +102,9 @@ impl RegionMonitor {
         let (global, mut others) = (node.control.global_state(), node.performance.other_regions());
         others.retain(|other| {
             global.regions().get(&other.region).is_some_and(|record| record.status.is_active())
-                && !has_notice(node, &other.region)
+                && !node.notices.covers(&other.region)
         });
-        let has_notice = has_notice(node, &own.region);
+        let has_notice = node.notices.covers(&own.region);
         self.withdrawal.update(millis(self.began.elapsed()), own, has_notice, &others)
     }
-}
-
-fn has_notice(_node: &NodeContext, _region: &str) -> bool {
-    false
 }

@@ -1,9 +1,10 @@
-//! Nodes and regions whose disks hang.
+//! Nodes and regions whose disks hang or fill up, and what load balancers are told.
 
 use crate::cluster_tests::harness::region::{FREE_MIN, Region};
 use crate::cluster_tests::harness::testing::{Cluster, TIMEOUT, eventually, put, strong_get};
 use crate::cluster_tests::sleep::idle::fall_asleep;
 use crate::node::Node;
+use meridian_client::notice::Notice;
 use meridian_control::health::{Cause, Condition, RegionHealth, Verdict};
 use meridian_replica::options::DataDir;
 use meridian_storage::EngineKind;
@@ -135,5 +136,32 @@ async fn a_region_whose_disks_hang_withdraws_while_another_can_replace_it() {
     })
     .await;
     drop(disks);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_region_that_a_router_has_left_withdraws_unless_the_other_was_left_too() {
+    let cluster = Cluster::global_table(2).await;
+    let first = cluster.node(1);
+    let leave = |region: &str| {
+        let record = first.control.global_state().regions()[region].clone();
+        let notice = Notice {
+            group: vec!["region-1".to_owned(), "region-2".to_owned()],
+            region: region.to_owned(),
+            incarnation: record.id.incarnation.into(),
+            restored_ms: record.restored_ms.unwrap_or(0),
+            sequence: 1,
+            withdrawn: false,
+            reason: "silent".to_owned(),
+        };
+        first.notices.add(vec![notice]).unwrap();
+    };
+    leave("region-1");
+    eventually("it has withdrawn", async || {
+        first.region_ready().is_err_and(|reason| reason.contains("a router has left"))
+    })
+    .await;
+    leave("region-2");
+    eventually("it serves", async || first.region_ready().is_ok()).await;
     cluster.stop().await;
 }
