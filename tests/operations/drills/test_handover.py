@@ -143,7 +143,7 @@ def test_planned_moves_lose_no_update(program, folder, cycles=20, pause_ms_max=5
         cluster.create_table()
         second, second_admin = add_second_router(cluster)
         routers = [cluster.layout["router_admin"], second_admin]
-        requests = Updater.add, Updater.compare_and_set, Updater.transact
+        requests = Updater.add, Updater.add, Updater.add, Updater.compare_and_set, Updater.transact
         updaters = [
             Updater(cluster, url, one) for url in (cluster.layout["router"], second) for one in requests
         ]
@@ -171,6 +171,9 @@ def test_planned_moves_lose_no_update(program, folder, cycles=20, pause_ms_max=5
             for name, spans in moves.items():
                 pauses = [max(one.pause_ms(*span) for one in updaters) for span in spans]
                 figures.check(f"median pause, {name}", statistics.median(pauses), pause_ms_max, "ms")
-                print(f"longest pause, {name}: {max(pauses):.0f} ms")
+                for one in updaters:
+                    own = [one.pause_ms(*span) for span in spans]
+                    client = f"{one.request.__name__} through {one.dynamodb.meta.endpoint_url}"
+                    print(f"  {client}: median {statistics.median(own):.0f} ms, longest {max(own):.0f} ms")
             assert lost == dict.fromkeys(("added", "compared", "left", "right"), 0)
             assert not errors
