@@ -14,6 +14,7 @@ use crate::cluster::properties::{cleanup, contents, health, monitor};
 use crate::cluster::record::event::Event;
 use crate::cluster::record::journal::Journal;
 use crate::cluster::record::log_capture::capture;
+use crate::cluster::router;
 use crate::cluster::workload::client::{Client, Route};
 use crate::cluster::workload::stream::Consumer;
 use crate::cluster::workload::tables::{ITEMS, REGISTERS, STRONG};
@@ -169,6 +170,7 @@ async fn scenario(world: Arc<World>) {
         let (told, history) = (results(writers).await, results(histories).await.concat());
         let (receipts, consumers) = (results(receipts).await.concat(), results(consumers).await);
         let strong_history = results(strong_histories).await.concat();
+        router::await_convergence(&world).await;
         become_healthy(&world).await;
         registers::check(&world, at_home(), REGISTERS, history).await;
         if plan.strong.is_some() {
@@ -191,9 +193,7 @@ async fn become_healthy(world: &Arc<World>) {
     loop {
         failback::return_all(&mut operator).await;
         match health::health(world) {
-            Ok(()) if world.router.targets().is_empty() => {
-                operator.wait("the router has no region").await
-            }
+            Ok(()) if !world.routers.are_serving() => operator.wait("a router has no region").await,
             Ok(()) => return world.journal.note("the cluster is healthy"),
             Err(why) => operator.wait(why).await,
         }

@@ -4,7 +4,7 @@ use crate::cluster::hosts::host::Host;
 use crate::cluster::hosts::surroundings::Surroundings;
 use crate::cluster::plan::{REGIONS, Site};
 use crate::cluster::record::waivers::Waivers;
-use crate::cluster::router::Router;
+use crate::cluster::router::Routers;
 use meridian_base::{NodeId, TableId};
 use meridian_control::global::{GlobalState, RegionStatus};
 use meridian_control::region::{RegionState, TableRecord};
@@ -26,7 +26,7 @@ pub struct World {
     /// The region of every host that there has been, in the order of their ids.
     regions: Mutex<Vec<usize>>,
     last_number: AtomicU64,
-    pub router: Router,
+    pub routers: Routers,
     /// Held from a loss of data until the cluster has its full redundancy again. This keeps a run
     /// within the documented fault tolerance.
     pub redundancy: tokio::sync::Mutex<()>,
@@ -59,7 +59,7 @@ impl World {
             hosts: Mutex::default(),
             regions: Mutex::default(),
             last_number: 0.into(),
-            router: Router::new(),
+            routers: Routers::new(),
             redundancy: Default::default(),
             calm: Default::default(),
             is_turbulent: false.into(),
@@ -83,7 +83,7 @@ impl World {
             rt::sleep(RESTART_INTERVAL).await;
             let hosts = self.hosts();
             hosts.iter().for_each(Host::supervise);
-            self.router.probe(&hosts, &self.journal);
+            self.routers.probe(&hosts, &self.journal);
         }
     }
 

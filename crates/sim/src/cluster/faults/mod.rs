@@ -7,6 +7,7 @@ mod links;
 mod slow_disks;
 
 use crate::cluster::record::event::{Event, Kind};
+use crate::cluster::router;
 use crate::cluster::world::World;
 use crate::environment::disk;
 use crate::random::Dice;
@@ -48,6 +49,9 @@ pub async fn run(world: &Arc<World>, end: rt::Instant) {
                 Event::LeaderIsolated => deposed_leader::inject(&world, &mut dice).await,
                 Event::SlowDisk | Event::RegionSlowDisks => {
                     slow_disks::inject(&world, fault, &host, &mut dice).await
+                }
+                Event::RouterCutOff | Event::RouterPaused | Event::RouterRestarted => {
+                    router::inject(&world, fault, &mut dice).await
                 }
                 Event::StoreFailing | Event::StoreSlow => {
                     disturb_store(&world, fault, &mut dice).await

@@ -16,7 +16,7 @@ pub async fn return_all(operator: &mut Session) {
     while !std::mem::replace(&mut is_done, true) {
         for region in 0..REGIONS.len() {
             let result = match world.status(region) {
-                Some(RegionStatus::Active) if !world.router.has_abandoned(region) => continue,
+                Some(RegionStatus::Active) if !world.routers.has_abandoned(region) => continue,
                 Some(RegionStatus::Draining { .. }) => abort(operator, region).await,
                 _ => operator.fail_back(region).await,
             };

@@ -86,7 +86,7 @@ pub async fn destroy_and_rebuild(operator: &mut Session, region: usize) {
         operator.wait(filled).await;
         operator.pause(500, 1_500).await;
     }
-    world.router.readmit(region);
+    world.routers.readmit(region);
     world.journal.event(Event::RegionRebuilt, &name);
     operator.await_redundancy().await;
 }

@@ -99,7 +99,7 @@ impl Session {
         let call = AdminCall::RegionRestore { region: REGIONS[region].to_owned() };
         let returned = self.call(|host| host.site.region != region, call).await?;
         self.world.journal.count(Event::Failback);
-        self.world.router.readmit(region);
+        self.world.routers.readmit(region);
         Ok(returned)
     }
 

@@ -56,6 +56,9 @@ events! {
         StoreSlow
         LogPurge
         LeadershipTransfer
+        RouterCutOff
+        RouterPaused
+        RouterRestarted
     }
     Loss {
         LogLost
@@ -98,6 +101,7 @@ events! {
         StreamRecordRead
         Election
         RouterMoved
+        RouterFollowed
         RegionEvacuated
         RegionLostAutomatically
         StrandedWriteListed

@@ -2,6 +2,7 @@
 
 use crate::cluster::plan::Site;
 use crate::cluster::record::event::Event;
+use crate::cluster::router::ROUTERS;
 use crate::cluster::workload::tables::{key_of, value_of};
 use crate::cluster::world::World;
 use crate::random::Dice;
@@ -36,6 +37,7 @@ pub enum Route {
     /// To any node of a region, whether or not it is ready.
     Region(usize),
     Node(NodeId),
+    /// Through any of the routers, as behind a load balancer.
     Router,
 }
 
@@ -74,7 +76,7 @@ impl Client {
         let hosts = match self.route {
             Route::Region(region) => self.world.hosts_of(region),
             Route::Node(id) => self.world.hosts_where(|host| host.id == id),
-            Route::Router => self.world.router.targets(),
+            Route::Router => self.world.routers.targets(self.dice.place(ROUTERS)),
         };
         let host = self.dice.pick(&hosts).ok_or(Failure::NotApplied)?;
         if let Some(after) = self.kill_after.take() {

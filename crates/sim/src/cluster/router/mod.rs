@@ -1,0 +1,61 @@
+//! A group of routers that choose their regions with the production `RegionSelector`, and exchange notices through
+//! the nodes. A router's probes and requests reach a running node at once, unless its link to that region is cut.
+//!
+//! `process` is one router, `faults` disturbs it, and `properties` checks the group.
+
+mod faults;
+mod process;
+mod properties;
+
+pub use faults::inject;
+pub use properties::await_convergence;
+
+use crate::cluster::hosts::host::Host;
+use crate::cluster::plan::REGIONS;
+use crate::cluster::record::journal::Journal;
+use process::Router;
+use std::sync::{Arc, Mutex, MutexGuard};
+
+/// The number of routers. They all have the same region order.
+pub const ROUTERS: usize = 2;
+
+pub struct Routers([Mutex<Router>; ROUTERS]);
+
+impl Routers {
+    pub fn new() -> Routers {
+        Routers(std::array::from_fn(|number| Mutex::new(Router::new(number))))
+    }
+
+    fn get(&self, number: usize) -> MutexGuard<'_, Router> {
+        self.0[number].lock().expect("no holder panics")
+    }
+
+    fn all(&self) -> impl Iterator<Item = MutexGuard<'_, Router>> {
+        (0..ROUTERS).map(|number| self.get(number))
+    }
+
+    /// Lets each router probe the hosts, learn from them, and move its traffic if it must.
+    pub fn probe(&self, hosts: &[Arc<Host>], journal: &Journal) {
+        self.all().for_each(|mut router| router.probe(hosts, journal));
+    }
+
+    /// The hosts to which a router may forward a request.
+    pub fn targets(&self, router: usize) -> Vec<Arc<Host>> {
+        self.get(router).targets()
+    }
+
+    /// Whether every router can forward requests.
+    pub fn are_serving(&self) -> bool {
+        self.all().all(|router| !router.targets().is_empty())
+    }
+
+    /// Whether some router sends a region no traffic until its failback.
+    pub fn has_abandoned(&self, region: usize) -> bool {
+        self.all().any(|it| it.selector.abandoned().iter().any(|it| it.region == REGIONS[region]))
+    }
+
+    /// Lets the traffic return to a region, as `meridian admin` does after a failback or rebuild.
+    pub fn readmit(&self, region: usize) {
+        self.all().for_each(|mut router| _ = router.selector.readmit(REGIONS[region]));
+    }
+}
