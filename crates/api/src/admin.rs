@@ -170,6 +170,14 @@ pub enum AdminCall {
     RegionRestore {
         /// Name of the region.
         region: String,
+        /// Returns the traffic even if the handover cannot be proven.
+        force: bool,
+    },
+    /// Hands traffic over to an Active region, for a router that prefers it.
+    RegionHandover {
+        region: String,
+        /// The router's fencing token. Nothing is done if a completed handover already covers it.
+        token: u64,
     },
     /// Takes a region into the cluster, with its nodes that have called.
     RegionAdd {
@@ -200,6 +208,8 @@ pub enum AdminCall {
         target: Option<String>,
         /// Undoes a drain that is under way.
         abort: bool,
+        /// Leaves the tables without a replica in the target in service, instead of refusing.
+        keep_regional: bool,
     },
     /// Makes this node's wall clock wrong or its disk full, or ends that; only in a playground.
     Fault {
@@ -273,6 +283,7 @@ impl AdminCall {
             | AdminCall::FinalizeUpgrade
             | AdminCall::RegionFail { .. }
             | AdminCall::RegionRestore { .. }
+            | AdminCall::RegionHandover { .. }
             | AdminCall::RegionAdd { .. }
             | AdminCall::RegionFill { .. }
             | AdminCall::RegionRemove { .. }

@@ -278,6 +278,7 @@ fn by_global(refusal: global::Refusal, table: &str) -> ApiError {
         | Refusal::NodeLostLog
         | Refusal::NodeElsewhere { .. }
         | Refusal::Unconfirmed { .. }
+        | Refusal::StaleHandover
         | Refusal::NodeTaken
         | Refusal::NotFinalized
         | Refusal::Identities(_) => unavailable(),

@@ -14,6 +14,7 @@ pub mod admin;
 pub mod backend;
 pub mod backups;
 mod errors;
+pub mod fencing;
 mod global_tables;
 pub mod golden;
 pub mod identities;

@@ -19,7 +19,7 @@ impl FeatureLevel {
     /// The level of a cluster that was created by a version without feature levels.
     pub const BASELINE: FeatureLevel = FeatureLevel(1);
     /// The highest level that this version supports.
-    pub const LATEST: FeatureLevel = FeatureLevel(2);
+    pub const LATEST: FeatureLevel = FeatureLevel(3);
 
     pub fn is_baseline(&self) -> bool {
         *self == FeatureLevel::BASELINE
@@ -69,6 +69,8 @@ pub enum Feature {
     StrongTables,
     /// The resend limits of a partition, in its log and its marks.
     ResendLimits,
+    /// Handovers of traffic to a region: their commands, their epochs in the global state, and fences in catalogs.
+    Handovers,
 }
 
 impl Feature {
@@ -84,6 +86,7 @@ impl Feature {
             Feature::RpoLimit => FeatureLevel(2),
             Feature::StrongTables => FeatureLevel(2),
             Feature::ResendLimits => FeatureLevel(2),
+            Feature::Handovers => FeatureLevel(3),
         }
     }
 
@@ -100,6 +103,7 @@ impl Feature {
             Feature::RpoLimit => "an RPO limit",
             Feature::StrongTables => "multi-region strong consistency",
             Feature::ResendLimits => "storing the resend limits of a partition",
+            Feature::Handovers => "returning traffic to a region without losing updates",
         }
     }
 }

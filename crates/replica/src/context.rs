@@ -9,7 +9,6 @@ use crate::health::replica_health::ReplicaHealth;
 use crate::health::request_rates::RequestRates;
 use crate::identity::{BootstrapNode, IdentityFile};
 use crate::items::Items;
-use crate::messages::control::{ControlAnswer, ControlRequest, decode, encode};
 use crate::messages::regions::{RegionsAnswer, RegionsRequest};
 use crate::network::PeerNetwork;
 use crate::notices::NoticeStore;
@@ -18,8 +17,7 @@ use crate::partitions::hosting::{HostedPartition, Hosting};
 use crate::partitions::pipeline::Order;
 use crate::sleep::closed_replicas::LivenessRound;
 use crate::tasks::task_board::TaskBoard;
-use bytes::Bytes;
-use meridian_base::{GroupId, LogIndex, NodeId, PartitionId, RegionId, TableId};
+use meridian_base::{GroupId, NodeId, PartitionId, RegionId, TableId};
 use meridian_control::feature_level::FeatureLevel;
 use meridian_control::region::{Catalog, Command, RegionState};
 use meridian_partition::Consumer;
@@ -27,14 +25,11 @@ use meridian_raft::Group;
 use meridian_raft::heartbeats::Heartbeats;
 use meridian_raft::log::NodeLog;
 use meridian_storage::Engine;
-use meridian_transport::{Kind, Peers};
+use meridian_transport::Peers;
 use serde_json::Value;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
-
-/// How long a node may take to answer: twice the longest round trip, and a lost packet.
-const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A node that was heard within this time lives: signs of life come twice a second.
 const ALIVE_MAX: Duration = Duration::from_secs(3);
@@ -100,26 +95,18 @@ impl NodeContext {
     /// older; none as long as it cannot be had.
     pub async fn region_as_of_now(&self) -> Option<Arc<RegionState>> {
         let leader = self.hosting.group(GroupId::Region)?.leader()?;
-        if leader == self.id() {
-            let is_confirmed = self.confirmed(self.hosting.group(GroupId::Region)).await.ok()?;
-            return is_confirmed.then(|| self.control.region_state());
+        if leader == self.id() || self.peers.protocol(leader) != Some(1) {
+            return self.control.region_at(self.control.region_index().await?).await;
         }
-        match self.call_regions(leader, &RegionsRequest::RegionIndex).await {
-            Ok(RegionsAnswer::Index(index)) => self.control.region_at(LogIndex(index)).await,
-            // A node of release 0.1.0 does not support the request, so use the log index of a
-            // command that changes nothing.
-            Err(_) if self.peers.protocol(leader) == Some(1) => {
-                let BootstrapNode { zone, addresses, .. } = self.founder();
-                // Only the registrar may change the record.
-                let known = self.control.region_state().nodes().get(&self.id())?.clone();
-                if known.zone != zone || known.addresses != addresses {
-                    return None;
-                }
-                let join = Command::JoinNode { node: self.id(), zone, addresses };
-                self.control.region_after(&join).await
-            }
-            Ok(_) | Err(_) => None,
+        // A node of release 0.1.0 cannot report its index, so use that of a command that changes nothing.
+        let BootstrapNode { zone, addresses, .. } = self.founder();
+        // Only the registrar may change the record.
+        let known = self.control.region_state().nodes().get(&self.id())?.clone();
+        if known.zone != zone || known.addresses != addresses {
+            return None;
         }
+        let join = Command::JoinNode { node: self.id(), zone, addresses };
+        self.control.region_after(&join).await
     }
 
     /// Lets go of a partition's change log for a reader that nothing wants; true when that is done. The
@@ -193,13 +180,7 @@ impl NodeContext {
         to: NodeId,
         request: &RegionsRequest,
     ) -> Result<RegionsAnswer, String> {
-        let message = Bytes::from(encode(&ControlRequest::Regions(request.clone())));
-        let answer = self.peers.call(to, Kind::Control, message, CALL_TIMEOUT).await;
-        match decode(&answer.map_err(|e| e.to_string())?) {
-            Ok(ControlAnswer::Regions(answer)) => Ok(answer),
-            Ok(_) => Err("the answer is of another kind than the question".into()),
-            Err(error) => Err(error.to_string()),
-        }
+        self.control.call_regions(to, request).await
     }
 
     /// An encoded key of a table as DynamoDB writes it.

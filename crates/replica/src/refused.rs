@@ -1,5 +1,6 @@
 //! The reasons why a request has no result.
 
+use meridian_api::fencing::Hold;
 use meridian_base::NodeId;
 use meridian_partition::header::Freeze;
 
@@ -30,6 +31,9 @@ pub enum Refused {
     /// This node reaches no majority of the voters of a strong partition: nothing was done.
     #[error("no majority of the voters is reachable")]
     NoQuorum,
+    /// Traffic is moving to another region: nothing was done.
+    #[error("traffic is moving to another region")]
+    Moving(Hold),
     /// The write may be applied, now or later, or never.
     #[error("the outcome is unknown")]
     Unknown,

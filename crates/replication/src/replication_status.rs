@@ -140,6 +140,13 @@ impl Replication {
                 let status = self.replication_status(&(TableId(first)..=TableId(last.max(first))));
                 Ok(RegionsAnswer::ReplicationStatus(Box::new(status)))
             }
+            RegionsRequest::Fence { region, epoch } => {
+                let status = Box::pin(self.fence(&region, epoch)).await?;
+                Ok(RegionsAnswer::ReplicationStatus(Box::new(status)))
+            }
+            RegionsRequest::Merged => {
+                Ok(RegionsAnswer::ReplicationStatus(Box::new(Box::pin(self.merged()).await?)))
+            }
             RegionsRequest::Sleepers { known } => Ok(liveness_round::answer(self, known)),
             RegionsRequest::Roster { node, region, update } => {
                 let region = RegionId::from_u32(region);
@@ -219,7 +226,6 @@ impl Replication {
     }
 
     fn replication_status(&self, tables: &RangeInclusive<TableId>) -> ReplicationStatus {
-        let state = self.control.region_state();
         let heard = self.regions.heard(tables).into_iter().map(|heard| {
             let mut received = Vec::new();
             heard.received.encode(&mut received);
@@ -230,6 +236,21 @@ impl Replication {
             Some(hosted) => self.led(&hosted),
             None => self.led_asleep(&*self.hosting.sleeping_partition(id)?),
         };
+        let partitions = self.partition_status(tables, led);
+        ReplicationStatus {
+            heard: heard.collect(),
+            strong: self.strong_status(tables),
+            ..partitions
+        }
+    }
+
+    /// A status with only the partitions of this node's catalog, and what `led` reports for them.
+    pub(crate) fn partition_status(
+        &self,
+        tables: &RangeInclusive<TableId>,
+        mut led: impl FnMut(PartitionId) -> Option<LeaderStatus>,
+    ) -> ReplicationStatus {
+        let state = self.control.region_state();
         // Each region fills its own global indexes.
         let is_meant = |table: TableId| {
             tables.contains(&table)
@@ -249,12 +270,11 @@ impl Replication {
             partitions: at_stage(&[Stage::Active, Stage::Splitting]),
             retired: at_stage(&[Stage::Retired]),
             led: partitions().filter_map(|one| led(one.id)).collect(),
-            heard: heard.collect(),
-            strong: self.strong_status(tables),
+            ..ReplicationStatus::default()
         }
     }
 
-    fn led(&self, hosted: &HostedPartition) -> Option<LeaderStatus> {
+    pub(crate) fn led(&self, hosted: &HostedPartition) -> Option<LeaderStatus> {
         let spec = &hosted.spec;
         let term = hosted.group.leading()?;
         // Before that it may lack what its predecessors acknowledged.
@@ -293,22 +313,23 @@ impl Replication {
     /// If other regions follow a partition, only a liveness round proves that it has not advanced
     /// without this replica.
     fn led_asleep(&self, sleeping: &SleepingPartition) -> Option<LeaderStatus> {
+        let is_publisher = match cursors(&sleeping.marks()).is_empty() {
+            true => sleeping.status.leading.is_some(),
+            false => self.liveness_round.borrow().has(sleeping.spec.partition),
+        };
+        is_publisher.then(|| self.sleeper_status(sleeping))
+    }
+
+    pub(crate) fn sleeper_status(&self, sleeping: &SleepingPartition) -> LeaderStatus {
         let (spec, marks) = (&sleeping.spec, sleeping.marks());
         let acked = cursors(&marks);
-        let speaks = match acked.is_empty() {
-            true => sleeping.status.leading.is_some(),
-            false => self.liveness_round.borrow().has(spec.partition),
-        };
-        if !speaks {
-            return None;
-        }
         // The freeze of an earlier evacuation proves nothing: a leader may be about to end it.
         let freeze =
             marks.freeze.filter(|_| !self.freeze_is_due(&self.control.global_state(), &marks));
         let mut lost = self.regions.lost(spec.table);
         lost.retain(|lost| self.everywhere(spec, &marks, *lost) >= sleeping.newest);
         let relayed = lost.iter().flat_map(|lost| acked.keys().map(|to| (*lost, *to))).collect();
-        Some(LeaderStatus {
+        LeaderStatus {
             table: spec.table.0,
             partition: spec.partition.0,
             term: sleeping.status.term,
@@ -321,7 +342,7 @@ impl Replication {
             backfilling: Vec::new(),
             relayed,
             is_sealed: marks.seal.is_some(),
-        })
+        }
     }
 
     /// Asks every node of a region how it stands.

@@ -6,7 +6,7 @@
 //!   marks a region Lost, and only if a majority of the other regions agrees.
 
 use crate::context::Replication;
-use crate::failover::evacuate;
+use crate::failover::{evacuate, fences, handover};
 use crate::global_tables::replicas;
 use crate::progress::{ALL_TABLES, Elsewhere, Heard, MOVED_AFTER};
 use crate::sleep::local_partitions;
@@ -44,6 +44,8 @@ pub fn start(node: &Arc<Replication>) {
     node.spawn_restartable("global tables", node, |node, _| keep_replicas(node));
     node.spawn_restartable("replication lag", node, |node, _| note_received(node));
     node.spawn_restartable("sleeping timestamps", node, |node, _| local_partitions::announce(node));
+    node.spawn_restartable("handover fences", node, |node, _| fences::cancel_abandoned(node));
+    handover::register_metrics();
     if node.options.auto_fail_ms.is_some() {
         node.spawn_restartable("region failure detection", node, |node, _| listen(node));
     }

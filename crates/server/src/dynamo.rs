@@ -48,9 +48,13 @@ impl RequestHandler for ApiHandler {
         let (backend, sender) = (&*self.backend, sender.as_ref());
         let context = &self.context;
         match meridian_api::handle(backend, context, sender, target, &body, resources).await {
-            Ok(answer) => {
-                HttpAnswer { status: 200, body: Bytes::from(answer), error: None, resend_to: None }
-            }
+            Ok(answer) => HttpAnswer {
+                status: 200,
+                body: Bytes::from(answer),
+                error: None,
+                resend_to: None,
+                hold: None,
+            },
             Err(error @ (ApiError::RpoLimitReached(_) | ApiError::NoQuorum(_))) => {
                 HttpAnswer { resend_to: self.resend_to(target, &body), ..HttpAnswer::of(&error) }
             }

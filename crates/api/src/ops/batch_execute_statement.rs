@@ -29,6 +29,15 @@ pub async fn run(backend: &dyn Backend, mut fields: Fields) -> Result<Vec<u8>, A
     check_kinds(&members)?;
     let tables: Vec<Option<String>> = members.iter().map(Member::table).collect();
     let outcomes = join_all(members.into_iter().map(|member| member.run(backend))).await;
+    // A router holds and resends only a request that failed as a whole.
+    let is_unavailable =
+        |outcome: &Result<_, _>| matches!(outcome, Err(ApiError::ServiceUnavailable(_)));
+    if crate::fencing::hold().is_some()
+        && outcomes.iter().all(is_unavailable)
+        && let Some(Err(error)) = outcomes.first()
+    {
+        return Err(error.clone());
+    }
     let size = (outcomes.len(), outcomes.iter().flatten().map(|one| one.read_bytes).sum());
     long_work::encode(backend, size, move || Ok(answer(report, &tables, &outcomes))).await
 }

@@ -3,13 +3,13 @@
 //! # Invariants
 //!
 //! - A rejected command changes nothing but the applied index.
-//! - Each change of a region record raises its epoch by one.
+//! - Each change of a region's status, incarnation or `restored_ms` raises its epoch by one.
 //!
 //! Tested by `global/tests.rs`.
 
 use super::{
-    ClusterInfo, Command, CommandResult, Done, GlobalState, NodeRecord, Refusal, RegionRecord,
-    RegionStatus, Silence,
+    ClusterInfo, Command, CommandResult, Done, GlobalState, Handover, NodeRecord, Refusal,
+    RegionRecord, RegionStatus, Silence,
 };
 use crate::feature_level::FeatureLevel;
 use crate::node::{NodeAddresses, NodeState};
@@ -58,6 +58,13 @@ impl GlobalState {
             }
             Command::RaiseFeatureLevel { level, confirmed } => {
                 self.raise_feature_level(*level, confirmed)
+            }
+            Command::CompleteHandover(completion) => self.complete_handover(completion),
+            Command::InterruptDrain { region, expected_epoch } => {
+                self.interrupt_drain(region, *expected_epoch)
+            }
+            Command::CancelHandover { region, handover_epoch } => {
+                self.cancel_handover(region, *handover_epoch)
             }
             Command::Strong { .. }
             | Command::CreateGlobalTable { .. }
@@ -108,12 +115,23 @@ impl GlobalState {
         let number = highest.checked_add(1).ok_or(Refusal::LimitExceeded)?;
         let id = RegionId::new(number);
         let status = RegionStatus::Active;
-        let record = RegionRecord { id, status, epoch: 1, since_ms: at_ms, restored_ms: None };
+        let record = RegionRecord {
+            id,
+            status,
+            epoch: 1,
+            since_ms: at_ms,
+            restored_ms: None,
+            handover: Handover::default(),
+        };
         self.regions.insert(name.to_owned(), record);
         Ok(Done::Region(id))
     }
 
-    fn region_at(&self, name: &str, expected_epoch: u64) -> Result<&RegionRecord, Refusal> {
+    pub(super) fn region_at(
+        &self,
+        name: &str,
+        expected_epoch: u64,
+    ) -> Result<&RegionRecord, Refusal> {
         let region = self.regions.get(name).ok_or(Refusal::RegionNotFound)?;
         if region.epoch != expected_epoch {
             return Err(Refusal::StaleEpoch { current: region.epoch });
@@ -136,7 +154,7 @@ impl GlobalState {
         Ok(Done::Region(region.id))
     }
 
-    fn set_region_state(
+    pub(super) fn set_region_state(
         &mut self,
         name: &str,
         to: &RegionStatus,
@@ -161,12 +179,13 @@ impl GlobalState {
         if region.status == RegionStatus::Recovering && to.is_active() {
             region.restored_ms = Some(at_ms);
         }
-        region.status = to.clone();
+        let before = std::mem::replace(&mut region.status, to.clone());
         region.epoch += 1;
         region.since_ms = at_ms;
         let epoch = region.epoch;
         // What was reported led to this move, or is older than it.
         self.silences.remove(name);
+        self.record_move(name, before);
         Ok(Done::Epoch(epoch))
     }
 

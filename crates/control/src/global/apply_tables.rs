@@ -64,6 +64,9 @@ impl GlobalState {
             | Command::DrainNode { .. }
             | Command::ChangeIdentities(_)
             | Command::RaiseFeatureLevel { .. }
+            | Command::CompleteHandover(_)
+            | Command::CancelHandover { .. }
+            | Command::InterruptDrain { .. }
             | Command::LoseNodeLog { .. }
             | Command::ReturnNode { .. }
             | Command::RemoveNode { .. } => Ok(Done::Changed),

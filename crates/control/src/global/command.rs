@@ -168,6 +168,13 @@ pub enum Command {
         since_ms: u64,
         change: super::StrongChange,
     },
+    /// Requires `Feature::Handovers`.
+    CompleteHandover(super::Completion),
+    /// Ends an attempt without moving traffic, unless it was completed. Requires `Feature::Handovers`.
+    CancelHandover { region: String, handover_epoch: u64 },
+    /// Advances the epoch of a Draining region, so that its evacuation cannot complete during the handover of an
+    /// abort. Requires `Feature::Handovers`.
+    InterruptDrain { region: String, expected_epoch: u64 },
 }
 
 stored::stored!(Command);
@@ -288,6 +295,8 @@ pub enum Refusal {
     /// The change does not apply to a strong table, or the table cannot become one.
     #[error("not possible for a table with multi-region strong consistency")]
     Strong,
+    #[error("the handover was cancelled, or another region entered service during it")]
+    StaleHandover,
 }
 
 /// The answer to a command.

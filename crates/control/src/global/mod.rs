@@ -16,6 +16,7 @@ mod apply;
 mod apply_tables;
 mod claims;
 mod command;
+mod handover;
 mod refound;
 mod silence;
 mod status;
@@ -26,6 +27,7 @@ pub(crate) mod tests;
 use crate::strong::Strong;
 pub use claims::Claim;
 pub use command::{Command, CommandResult, Done, Refusal};
+pub use handover::{Completed, Completion, Handover};
 use refound::Predecessors;
 pub use silence::{AutoPolicy, Silence};
 pub use status::RegionStatus;
@@ -57,9 +59,12 @@ pub struct RegionRecord {
     pub epoch: u64,
     /// Since when it has this status, ms since the Unix epoch.
     pub since_ms: u64,
-    /// When it last came back to Active from Recovering, ms since the Unix epoch.
+    /// When its last failback ended, ms since the Unix epoch.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restored_ms: Option<u64>,
+    /// Changes to it do not advance `epoch`.
+    #[serde(default, skip_serializing_if = "Handover::is_unused")]
+    pub handover: Handover,
 }
 
 /// A node of the cluster.

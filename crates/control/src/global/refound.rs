@@ -10,6 +10,7 @@
 //! Tested by `global/tests.rs`.
 
 use super::{CommandResult, Done, GlobalState, Refusal};
+use crate::feature_level::Feature;
 use serde::{Deserialize, Serialize};
 
 /// How many changes of one thing the group before may have made that its successor does not know.
@@ -71,6 +72,9 @@ impl GlobalState {
         };
         for region in self.regions.values_mut() {
             region.epoch = region.epoch.saturating_add(UNKNOWN_CHANGES_MAX);
+            if self.feature_level.allows(Feature::Handovers) {
+                region.handover.epoch = region.handover.epoch.saturating_add(UNKNOWN_CHANGES_MAX);
+            }
         }
         for name in self.tables.keys().cloned().collect::<Vec<_>>() {
             if let Some(table) = self.tables.get_mut(&name) {

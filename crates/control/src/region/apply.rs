@@ -120,6 +120,11 @@ impl RegionState {
             Command::PartitionReplicas { partition, expected_epoch, replicas } => {
                 self.partition_replicas(*partition, *expected_epoch, replicas)
             }
+            Command::FenceHandover { region, epoch } => {
+                let fence = self.handover_fences.entry(region.clone()).or_default();
+                *fence = (*fence).max(*epoch);
+                Ok(Done::Changed)
+            }
             Command::Split(command) => self.split(command),
             Command::Strong(command) => self.change_strong(command),
             Command::JoinNode { node, zone, addresses } => self.join_node(*node, zone, addresses),

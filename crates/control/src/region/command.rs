@@ -185,6 +185,11 @@ pub enum Command {
         partition: PartitionId,
         floor: (u64, u64),
     },
+    /// Raises the handover fence for another region. Requires `Feature::Handovers`.
+    FenceHandover {
+        region: String,
+        epoch: u64,
+    },
     /// Adds a node, or takes over its new addresses.
     JoinNode {
         #[serde(with = "stored::id")]

@@ -395,6 +395,8 @@ pub struct RegionState {
     pub(crate) last_backup: u64,
     #[serde(default, skip_serializing_if = "Jobs::is_empty")]
     pub(crate) jobs: Jobs,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) handover_fences: BTreeMap<String, u64>,
 }
 
 fn is_none_yet(count: &u32) -> bool {
@@ -426,6 +428,11 @@ impl RegionState {
     /// The region's id; none before `InitRegion`.
     pub fn region(&self) -> Option<RegionId> {
         self.region
+    }
+
+    /// For each other region, the highest fencing token that this region's leaders refuse.
+    pub fn handover_fences(&self) -> &BTreeMap<String, u64> {
+        &self.handover_fences
     }
 
     /// The region's name; empty before `InitRegion`.

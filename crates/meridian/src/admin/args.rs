@@ -234,6 +234,9 @@ pub enum RegionCommand {
     Failback {
         /// Name of the region.
         region: String,
+        /// Return the traffic even if the handover cannot be proven. Updates in flight may be lost.
+        #[arg(long)]
+        force: bool,
     },
     /// Move a region's traffic to another without a failed request.
     Evacuate {
@@ -245,6 +248,10 @@ pub enum RegionCommand {
         /// Undo a drain that is in progress.
         #[arg(long, conflicts_with = "to")]
         abort: bool,
+        /// Leave the tables that the other region lacks in service here, instead of refusing. The
+        /// region's nodes must keep running.
+        #[arg(long, conflicts_with = "abort")]
+        keep_regional: bool,
     },
 }
 

@@ -4,7 +4,7 @@ use super::args::RegionCommand;
 use super::ask::{Cluster, is_denied};
 use super::escaped;
 use anyhow::{Context, bail};
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
@@ -27,9 +27,11 @@ pub(super) async fn run(cluster: &Cluster, command: &RegionCommand) -> anyhow::R
             }
             Ok(answer)
         }
-        RegionCommand::Evacuate { region, to, abort } => {
-            let body = json!({ "target": to, "abort": abort });
-            cluster.change(&path(region, "evacuate"), &body, Some(region)).await
+        RegionCommand::Evacuate { region, to, abort, keep_regional } => {
+            let body = json!({ "target": to, "abort": abort, "keep_regional": keep_regional });
+            let answer = cluster.change(&path(region, "evacuate"), &body, Some(region)).await?;
+            print_warnings(&answer);
+            Ok(answer)
         }
         RegionCommand::Add { region, tables } => {
             let answer = add(cluster, region, false).await?;
@@ -68,9 +70,10 @@ pub(super) async fn run(cluster: &Cluster, command: &RegionCommand) -> anyhow::R
             let body = json!({ "force": force });
             cluster.change(&path(region, "remove"), &body, Some(region)).await
         }
-        RegionCommand::Failback { region } => {
-            let body = Value::Object(Map::new());
+        RegionCommand::Failback { region, force } => {
+            let body = json!({ "force": force });
             let answer = cluster.change(&path(region, "restore"), &body, Some(region)).await?;
+            print_warnings(&answer);
             match cluster.return_at_router(region).await {
                 Err(error) if cluster.uses_access_key() && is_denied(&error) => eprintln!(
                     "routers do not accept access keys, so they return to {region} when they see that it is Active"
@@ -91,6 +94,11 @@ pub(super) async fn run(cluster: &Cluster, command: &RegionCommand) -> anyhow::R
             Ok(answer)
         }
     }
+}
+
+fn print_warnings(answer: &Value) {
+    let warnings = answer["warnings"].as_array().into_iter().flatten();
+    warnings.filter_map(Value::as_str).for_each(|warning| eprintln!("warning: {warning}"));
 }
 
 /// Which tables `--tables` names; none for all.

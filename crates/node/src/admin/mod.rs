@@ -93,9 +93,17 @@ impl AdminBackend for Node {
                 }
                 self.region_fail(&region, override_epoch, force).await
             }
-            AdminCall::RegionRestore { region } => self.region_restore(&region).await,
-            AdminCall::RegionEvacuate { region, target, abort } => {
-                self.region_evacuate(&region, target, abort).await
+            AdminCall::RegionRestore { region, force } => {
+                self.replication.fail_back(&region, force).await
+            }
+            AdminCall::RegionHandover { region, token } => {
+                self.replication.hand_over_to_preferred(&region, token).await
+            }
+            AdminCall::RegionEvacuate { region, abort: true, .. } => {
+                self.replication.abort_evacuation(&region).await
+            }
+            AdminCall::RegionEvacuate { region, target, abort: false, keep_regional } => {
+                self.replication.evacuate(&region, target, keep_regional).await
             }
             AdminCall::RegionAdd { region, rebuild } => self.region_add(&region, rebuild).await,
             AdminCall::RegionFill { region, tables } => self.region_fill(&region, tables).await,

@@ -4,6 +4,7 @@ use crate::node::Node;
 use futures_util::future::join_all;
 use meridian_api::admin::AdminError;
 use meridian_base::{NodeId, TableId, Version};
+use meridian_control::feature_level::Feature;
 use meridian_control::global::{GlobalState, NodeRecord, RegionStatus};
 use meridian_geo::ReceivedTimestamps;
 use meridian_partition::ConflictRecord;
@@ -25,6 +26,7 @@ impl Node {
     pub(crate) async fn regions_json(&self, survivors: bool) -> Value {
         let global = self.control.global_state();
         let (voters, is_settled) = self.global_voters();
+        let has_handovers = global.feature_level().allows(Feature::Handovers);
         let regions = global.regions().iter().map(async |(name, region)| {
             let survivors_equal = match region.status {
                 RegionStatus::Lost if survivors => {
@@ -48,6 +50,7 @@ impl Node {
                 "since_ms": region.since_ms,
                 "restored_ms": region.restored_ms,
                 "incarnation": region.id.incarnation,
+                "handover": has_handovers.then_some(&region.handover),
                 "target": target,
                 "silent_to": silent,
                 "silent_ms": self.silent_ms(name),
@@ -223,20 +226,6 @@ impl Node {
         let shortest =
             global.nodes_of(region).filter_map(|(id, _)| self.peers.round_trip(id)).min();
         shortest.map(|took| took.as_micros() as f64 / 1000.0)
-    }
-
-    /// Brings a region back.
-    pub(crate) async fn region_restore(&self, region: &str) -> Result<Value, AdminError> {
-        self.replication.fail_back(region).await
-    }
-
-    pub(crate) async fn region_evacuate(
-        &self,
-        region: &str,
-        target: Option<String>,
-        abort: bool,
-    ) -> Result<Value, AdminError> {
-        self.replication.evacuate(region, target, abort).await
     }
 }
 

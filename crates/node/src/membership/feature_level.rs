@@ -24,7 +24,7 @@ use meridian_replica::identity::IdentityFile;
 use meridian_replica::messages::control::{
     ControlAnswer, ControlRequest, NodeVersion, decode, encode,
 };
-use meridian_transport::{FEATURE_LEVELS, Identity, Kind};
+use meridian_transport::{FEATURE_LEVELS, HANDOVERS, Identity, Kind};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -42,9 +42,14 @@ pub fn own_version() -> NodeVersion {
     NodeVersion { version, feature_level_max: FeatureLevel::LATEST }
 }
 
+/// Each level above the baseline with the first peer protocol that supports it, the highest first.
+const PROTOCOLS: [(FeatureLevel, u32); 2] =
+    [(FeatureLevel(3), HANDOVERS), (FeatureLevel(2), FEATURE_LEVELS)];
+
 /// The highest level that a node is known to support from its peer protocol alone.
 pub fn level_of_protocol(protocol: u32) -> FeatureLevel {
-    if protocol >= FEATURE_LEVELS { FeatureLevel(2) } else { FeatureLevel::BASELINE }
+    let supported = PROTOCOLS.into_iter().find(|(_, first)| protocol >= *first);
+    supported.map_or(FeatureLevel::BASELINE, |(level, _)| level)
 }
 
 /// The command that raises the level, for a cluster whose nodes all support it.
@@ -54,8 +59,10 @@ pub fn raise_command(state: &GlobalState, level: FeatureLevel) -> Command {
 
 /// Applies the level that a node has stored to its new peer connections.
 pub fn refuse_older_peers(identity: &Identity, file: &IdentityFile) {
-    if !file.feature_level().is_baseline() {
-        identity.require_protocol(FEATURE_LEVELS);
+    if let Some((_, protocol)) =
+        PROTOCOLS.into_iter().find(|(level, _)| file.feature_level() >= *level)
+    {
+        identity.require_protocol(protocol);
     }
 }
 

@@ -374,6 +374,7 @@ async fn serve(
         uses: AtomicU64::new(0),
         load: Default::default(),
         range_reads: Default::default(),
+        catalog_confirmation: Default::default(),
         rpo_gate,
         sleep_state: SleepState::new(node.hosting.sleeping_partition(record.id)),
         strong: strong.map(|it| StrongReplica::new(it, region, node.id(), peers, group.clone())),

@@ -182,7 +182,7 @@ impl Node {
             peers.clone(),
             global_state.clone(),
             region_state,
-            catalog.clone(),
+            catalog,
         );
         let notices = Arc::new(NoticeStore::new(global_state.clone()));
         let regions =
@@ -194,7 +194,7 @@ impl Node {
             options.node,
             Arc::clone(&hosting),
             peers.clone(),
-            catalog,
+            control.clone(),
             gate,
             Arc::clone(&disk_space),
             Arc::clone(&replica_health),

@@ -97,13 +97,18 @@ async fn a_cut_off_region_comes_back_with_its_writes_and_its_conflicts() {
     };
     let failed = cluster.node(2).call(fail).await.unwrap();
     assert_eq!(failed["state"], "Lost");
-    let early = cluster.node(2).call(AdminCall::RegionRestore { region: region() }).await;
+    let early =
+        cluster.node(2).call(AdminCall::RegionRestore { region: region(), force: false }).await;
     assert!(matches!(early, Err(AdminError::Unavailable(_))), "{early:?}");
 
     cluster.node(1).options.switch.set(false);
     let mut restored = Value::Null;
     eventually("it is restored", async || {
-        match cluster.node(3).call(AdminCall::RegionRestore { region: region() }).await {
+        match cluster
+            .node(3)
+            .call(AdminCall::RegionRestore { region: region(), force: false })
+            .await
+        {
             Ok(answer) => restored = answer,
             Err(_) => return false,
         }
@@ -137,8 +142,12 @@ async fn an_evacuated_region_hands_every_write_over() {
     for n in 0..20 {
         cluster.put(1, &format!("k{n}"), "before").await;
     }
-    let evacuate =
-        |abort| AdminCall::RegionEvacuate { region: "region-1".into(), target: None, abort };
+    let evacuate = |abort| AdminCall::RegionEvacuate {
+        region: "region-1".into(),
+        target: None,
+        abort,
+        keep_regional: false,
+    };
     let writing = async {
         for n in 0..40 {
             cluster.put(1, &format!("during-{n}"), "w").await;
@@ -161,7 +170,7 @@ async fn an_evacuated_region_hands_every_write_over() {
     let late = cluster.node(2).call(evacuate(true)).await;
     assert!(matches!(late, Err(AdminError::Refused(_))), "{late:?}");
 
-    let back = AdminCall::RegionRestore { region: "region-1".into() };
+    let back = AdminCall::RegionRestore { region: "region-1".into(), force: false };
     let back = cluster.node(1).call(back).await.unwrap();
     assert_eq!(back["state"], "Active", "{back}");
     assert_eq!(list(&back, "stranded").len(), 0, "{back}");

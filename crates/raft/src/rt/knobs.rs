@@ -64,6 +64,10 @@ pub enum Planted {
     StrongSharedCursors,
     /// A starting node asks only its own region whether its data directory was rolled back.
     StrongRegionalRollbackCheck,
+    /// Traffic returns to a region as soon as it has caught up, without a handover.
+    ReturnWithoutHandover,
+    /// An evacuated region forwards requests without its fencing token.
+    ForwardWithoutToken,
 }
 
 /// The default changes nothing.

@@ -7,6 +7,7 @@
 //!   own write.
 
 use crate::messages::control::{ControlAnswer, ControlRequest, decode, encode};
+use crate::messages::regions::{RegionsAnswer, RegionsRequest};
 use crate::partitions::hosting::Hosting;
 use bytes::Bytes;
 use meridian_base::{GroupId, LogIndex, NodeId};
@@ -21,6 +22,8 @@ use tokio::sync::watch;
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long one node may take to answer.
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a node may take to respond about regions: twice the longest round trip, and a lost packet.
+const REGIONS_TIMEOUT: Duration = Duration::from_secs(2);
 /// Backoff before a retry.
 const BACKOFF: Duration = Duration::from_millis(40);
 /// How long to wait for this node's replica after the leader's.
@@ -132,6 +135,42 @@ impl ControlClient {
         let shown = state.wait_for(|state| state.applied() >= index);
         let shown = rt::timeout(CATCH_UP_TIMEOUT, shown).await.ok()?.ok()?;
         Some(Arc::clone(&shown))
+    }
+
+    /// The last log index that the region group's leader had applied at some moment during this call.
+    pub async fn region_index(&self) -> Option<LogIndex> {
+        let group = self.hosting.group(GroupId::Region)?;
+        let leader = group.leader()?;
+        if leader == self.node {
+            return group.read_barrier().await.ok().map(|()| self.region_state().applied());
+        }
+        match self.call_regions(leader, &RegionsRequest::RegionIndex).await {
+            Ok(RegionsAnswer::Index(index)) => Some(LogIndex(index)),
+            Ok(_) | Err(_) => None,
+        }
+    }
+
+    /// Waits until the catalog shows everything that was decided before this call.
+    pub async fn confirm_catalog(&self) -> bool {
+        let Some(index) = self.region_index().await else { return false };
+        let mut catalog = self.catalog.clone();
+        let shown = catalog.wait_for(|catalog| catalog.applied() >= index);
+        rt::timeout(CATCH_UP_TIMEOUT, shown).await.is_ok_and(|shown| shown.is_ok())
+    }
+
+    /// Asks another node about regions.
+    pub async fn call_regions(
+        &self,
+        to: NodeId,
+        request: &RegionsRequest,
+    ) -> Result<RegionsAnswer, String> {
+        let message = Bytes::from(encode(&ControlRequest::Regions(request.clone())));
+        let answer = self.peers.call(to, Kind::Control, message, REGIONS_TIMEOUT).await;
+        match decode(&answer.map_err(|e| e.to_string())?) {
+            Ok(ControlAnswer::Regions(answer)) => Ok(answer),
+            Ok(_) => Err("the response does not match the request".into()),
+            Err(error) => Err(error.to_string()),
+        }
     }
 
     /// Proposes to the global group.

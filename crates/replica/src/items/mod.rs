@@ -7,8 +7,10 @@
 //! - A request ends within [`REQUEST_TIMEOUT`].
 //! - An eventually consistent read reflects earlier writes through the same node, unless the local
 //!   replica keeps lagging.
-//! - No request waits for a control group, because the catalog is a local replica.
+//! - No request waits for a control group, because the catalog is a local replica. The exception is the first one
+//!   with fencing tokens in a leader's term, whose wait is bounded.
 
+mod forward;
 mod not_leader_retry;
 mod pages;
 mod routing;
@@ -16,29 +18,33 @@ mod serve;
 mod strong;
 pub mod written;
 
+use crate::control::control_client::ControlClient;
 use crate::health::disk_space::DiskSpace;
 use crate::health::replica_health::ReplicaHealth;
 use crate::idempotency_tokens::Tokens;
 use crate::messages::items::{
-    Answered, Destination, ItemAnswer, ItemRequest, decode_answer, encode_request,
+    Answered, Destination, ItemAnswer, ItemRequest, decode_answer, encode_request, with_tokens,
 };
+use crate::partitions::handover_fence::Guard;
 use crate::partitions::hosting::{HostedPartition, Hosting};
 use crate::refused::{ItemError, Refused};
 use crate::throughput_buckets::Buckets;
 use bytes::Bytes;
+use meridian_api::fencing;
 use meridian_base::{GroupId, NodeId, PartitionId, Position, TableId};
+use meridian_control::feature_level::Feature;
 use meridian_control::region::{Catalog, PartitionRecord};
 use meridian_partition::Get;
 use meridian_partition::transact::Transact;
 use meridian_raft::rt;
-use meridian_transport::{CallError, Kind, Peers};
+use meridian_transport::{CallError, HANDOVERS, Kind, Peers};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::watch;
 
+pub use forward::RegionGate;
 pub use routing::Rerouting;
-pub use serve::RegionGate;
 
 /// How long a request may search for a leader. This is longer than an election and shorter than the
 /// timeout of the AWS SDKs.
@@ -55,6 +61,7 @@ pub struct Items {
     node: NodeId,
     hosting: Arc<Hosting>,
     peers: Peers,
+    control: ControlClient,
     catalog: watch::Receiver<Arc<Catalog>>,
     hints: Mutex<BTreeMap<PartitionId, NodeId>>,
     /// How far the leaders of partitions were when they answered writes that went through this node.
@@ -62,6 +69,7 @@ pub struct Items {
     /// Partitions that are known to be sealed, and that the catalog still routes to.
     sealed: Mutex<BTreeSet<PartitionId>>,
     gate: Arc<dyn RegionGate>,
+    fenced_forwarding: forward::FencedSince,
     disk_space: Arc<DiskSpace>,
     replica_health: Arc<ReplicaHealth>,
     tokens: Tokens,
@@ -84,7 +92,7 @@ impl Items {
         node: NodeId,
         hosting: Arc<Hosting>,
         peers: Peers,
-        catalog: watch::Receiver<Arc<Catalog>>,
+        control: ControlClient,
         gate: Arc<dyn RegionGate>,
         disk_space: Arc<DiskSpace>,
         replica_health: Arc<ReplicaHealth>,
@@ -95,7 +103,9 @@ impl Items {
             node,
             hosting,
             peers,
-            catalog,
+            catalog: control.watch_catalog(),
+            control,
+            fenced_forwarding: forward::FencedSince::default(),
             hints,
             written,
             sealed: Mutex::default(),
@@ -161,7 +171,7 @@ impl Items {
         request: &ItemRequest,
     ) -> Attempt {
         let message = Bytes::from(encode_request(Destination::Partition(partition), request));
-        match self.peers.call(target, Kind::Item, message, CALL_TIMEOUT).await {
+        match self.call(target, message, tokens_of(request).as_ref()).await {
             Ok(bytes) => match decode_answer(&bytes) {
                 Ok(Answered { position, answer }) => {
                     if !request.reads() {
@@ -177,6 +187,26 @@ impl Items {
             Err(CallError::Unknown) => Attempt::Failed(ItemError::Unknown),
             Err(CallError::Refused(_)) => Attempt::Again(None),
         }
+    }
+
+    /// Sends an encoded request to another node, with fencing tokens if that node supports them.
+    async fn call(
+        &self,
+        node: NodeId,
+        message: Bytes,
+        tokens: Option<&fencing::Tokens>,
+    ) -> Result<Bytes, CallError> {
+        let message = match tokens.filter(|_| self.supports_tokens(node)) {
+            Some(tokens) => Bytes::from(with_tokens(tokens, &message)),
+            None => message,
+        };
+        self.peers.call(node, Kind::Item, message, CALL_TIMEOUT).await
+    }
+
+    /// The feature level also covers a peer that is not connected yet.
+    fn supports_tokens(&self, node: NodeId) -> bool {
+        self.control.global_state().feature_level().allows(Feature::Handovers)
+            || self.peers.protocol(node) >= Some(HANDOVERS)
     }
 
     /// Reads from any replica, this node's first.
@@ -252,6 +282,11 @@ fn record_of(
     }
 }
 
+/// The fencing tokens that apply to a part of the current request.
+fn tokens_of(request: &ItemRequest) -> Option<fencing::Tokens> {
+    request.is_fenceable().then(fencing::current).flatten()
+}
+
 fn attempt_of(answer: Result<ItemAnswer, Refused>) -> Attempt {
     match answer {
         Ok(answer) => Attempt::Answered(answer),
@@ -261,6 +296,10 @@ fn attempt_of(answer: Result<ItemAnswer, Refused>) -> Attempt {
         Err(Refused::ShortOfDisk) => Attempt::Failed(ItemError::ShortOfDisk),
         Err(Refused::RpoLimit) => Attempt::Failed(ItemError::RpoLimit),
         Err(Refused::NoQuorum) => Attempt::Failed(ItemError::NoQuorum),
+        Err(Refused::Moving(hold)) => {
+            fencing::set_hold(hold);
+            Attempt::Failed(ItemError::Unavailable)
+        }
         Err(Refused::Unknown) => Attempt::Failed(ItemError::Unknown),
         Err(Refused::Broken(why)) => Attempt::Failed(ItemError::Broken(why)),
     }
@@ -270,11 +309,19 @@ fn attempt_of(answer: Result<ItemAnswer, Refused>) -> Attempt {
 async fn on_replica(
     hosted: &HostedPartition,
     request: &ItemRequest,
+    guard: Option<Guard>,
 ) -> Result<ItemAnswer, Refused> {
+    let checked = |answer| {
+        guard.as_ref().map_or(Ok(()), |guard| guard.check(hosted.group.leading())).map(|()| answer)
+    };
     match request {
-        ItemRequest::Write(write) => hosted.write(Arc::clone(write)).await.map(ItemAnswer::Write),
-        ItemRequest::Get(get, strong) => hosted.get(get, *strong).await.map(ItemAnswer::Get),
-        ItemRequest::Page(page, strong) => hosted.page(page, *strong).await.map(ItemAnswer::Page),
+        ItemRequest::Write(write) => {
+            hosted.write_guarded(Arc::clone(write), guard).await.map(ItemAnswer::Write)
+        }
+        ItemRequest::Get(get, strong) => checked(ItemAnswer::Get(hosted.get(get, *strong).await?)),
+        ItemRequest::Page(page, strong) => {
+            checked(ItemAnswer::Page(hosted.page(page, *strong).await?))
+        }
         ItemRequest::Replicate(changes, late) => {
             Box::pin(hosted.replicate(changes.clone(), *late)).await.map(ItemAnswer::Replicate)
         }
@@ -282,9 +329,10 @@ async fn on_replica(
             Box::pin(hosted.feed(feed.clone())).await.map(|()| ItemAnswer::Indexed)
         }
         ItemRequest::Transact(step) => {
-            Box::pin(hosted.transact(Transact::clone(step))).await.map(ItemAnswer::Transact)
+            let step = Transact::clone(step);
+            Box::pin(hosted.transact_guarded(step, guard)).await.map(ItemAnswer::Transact)
         }
-        ItemRequest::Stamped(keys) => hosted.stamped(keys).await.map(ItemAnswer::Stamped),
+        ItemRequest::Stamped(keys) => checked(ItemAnswer::Stamped(hosted.stamped(keys).await?)),
         ItemRequest::Changes(after, limit) => {
             hosted.changes(*after, *limit).await.map(ItemAnswer::Changes)
         }

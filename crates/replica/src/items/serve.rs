@@ -1,44 +1,34 @@
-//! Serves item requests from other nodes, and requests that must be forwarded to another region.
-//!
-//! # Invariants
-//!
-//! - A request held by a frozen partition is forwarded only once the target region has everything
-//!   that was written here, so no condition is evaluated on stale state.
+//! Serves item requests on the replicas of this node, including those that other nodes send.
 
-use crate::items::{BACKOFF_MAX, CALL_TIMEOUT, Items, REQUEST_TIMEOUT, on_replica, pages};
+use crate::items::{Items, on_replica, tokens_of};
 use crate::messages::items::{
-    Destination, ItemAnswer, ItemRequest, decode_answer, decode_request, encode_answer,
-    encode_request,
+    Destination, ItemAnswer, ItemRequest, decode_request, encode_answer, split_tokens,
 };
+use crate::partitions::handover_fence::Guard;
 use crate::partitions::hosting::HostedPartition;
 use crate::partitions::rpo_gate;
 use crate::refused::{ItemError, Refused};
-use async_trait::async_trait;
 use bytes::Bytes;
-use meridian_base::{NodeId, PartitionId, Position};
+use meridian_api::fencing;
+use meridian_base::{PartitionId, Position};
 use meridian_partition::PageRequest;
-use meridian_partition::header::Freeze;
-use meridian_raft::rt;
-use meridian_transport::{CallError, Kind};
-
-/// What item requests ask of the region's evacuation.
-#[async_trait]
-pub trait RegionGate: Send + Sync {
-    /// Returns when the target region has everything that the frozen partition wrote.
-    async fn drained(&self, partition: PartitionId, freeze: &Freeze);
-
-    /// Whether the region serves again since a freeze, so that the partition is about to be thawed.
-    fn is_over(&self, table: meridian_base::TableId, freeze: &Freeze) -> bool;
-
-    /// Nodes of the target region, the preferred one first.
-    fn nodes_of(&self, freeze: &Freeze) -> Vec<NodeId>;
-}
 
 impl Items {
     /// Answers an item message of another node.
     pub async fn serve(&self, message: &[u8]) -> Result<Bytes, String> {
+        let (tokens, message) = split_tokens(message).map_err(|e| e.to_string())?;
         let (to, request) = decode_request(message).map_err(|e| e.to_string())?;
-        let (answer, position) = match to {
+        let served = std::pin::pin!(self.serve_at(to, request));
+        let ((answer, position), _) = fencing::scope(tokens, served).await;
+        Ok(Bytes::from(encode_answer(&answer, position)))
+    }
+
+    async fn serve_at(
+        &self,
+        to: Destination,
+        request: ItemRequest,
+    ) -> (Result<ItemAnswer, Refused>, Position) {
+        match to {
             Destination::Partition(id) => self.on_partition(id, &request).await,
             Destination::Leader(id, region) => {
                 Box::pin(self.serve_as_leader(id, region, &request)).await
@@ -46,8 +36,7 @@ impl Items {
             Destination::Table(table) => {
                 (Box::pin(self.serve_table(table, request)).await, Position(0))
             }
-        };
-        Ok(Bytes::from(encode_answer(&answer, position)))
+        }
     }
 
     /// Runs a request on the replica of a partition here, which is opened first where it sleeps and a leader is
@@ -100,7 +89,8 @@ impl Items {
             | ItemRequest::Changes(..) => return Err(Refused::Elsewhere),
         };
         done.map_err(|error| match error {
-            ItemError::Unavailable | ItemError::NoTable | ItemError::Moved => Refused::Retry,
+            ItemError::Unavailable => fencing::hold().map_or(Refused::Retry, Refused::Moving),
+            ItemError::NoTable | ItemError::Moved => Refused::Retry,
             ItemError::ShortOfDisk => Refused::ShortOfDisk,
             ItemError::RpoLimit => Refused::RpoLimit,
             ItemError::NoQuorum => Refused::NoQuorum,
@@ -136,7 +126,8 @@ impl Items {
             leads()?;
             return Ok(ItemAnswer::Leased(self.buckets.give(hosted.spec.partition, *lease)));
         }
-        match on_replica(hosted, request).await {
+        let guard = self.guard(hosted, request).await?;
+        match on_replica(hosted, request, guard).await {
             Err(Refused::Held(freeze)) => Box::pin(self.forward(hosted, freeze, request)).await,
             Err(Refused::RpoLimit) => Err(self.rpo_refusal(hosted)),
             answer => answer,
@@ -155,51 +146,16 @@ impl Items {
         Refused::RpoLimit
     }
 
-    async fn forward(
+    /// Handover fences concern only requests with tokens, and only global tables.
+    async fn guard(
         &self,
         hosted: &HostedPartition,
-        freeze: Freeze,
         request: &ItemRequest,
-    ) -> Result<ItemAnswer, Refused> {
-        match request {
-            ItemRequest::Write(_) | ItemRequest::Get(..) | ItemRequest::Page(..) => {}
-            // A transaction is not moved to another region: its client asks again there.
-            ItemRequest::Replicate(..)
-            | ItemRequest::IndexBatch(_)
-            | ItemRequest::Transact(_)
-            | ItemRequest::Stamped(_)
-            | ItemRequest::Token(_)
-            | ItemRequest::Lease(_)
-            | ItemRequest::Changes(..) => return Err(Refused::Retry),
+    ) -> Result<Option<Guard>, Refused> {
+        let tokens = tokens_of(request).filter(|tokens| !tokens.is_empty());
+        match tokens.filter(|_| hosted.replica.marks().is_global()) {
+            Some(tokens) => hosted.guard(&self.control, tokens).await.map(Some),
+            None => Ok(None),
         }
-        if self.gate.is_over(hosted.spec.table, &freeze) {
-            return Err(Refused::Retry);
-        }
-        let drained = self.gate.drained(hosted.spec.partition, &freeze);
-        if rt::timeout(REQUEST_TIMEOUT, drained).await.is_err() {
-            return Err(Refused::Retry);
-        }
-        let to = Destination::Table(hosted.spec.table);
-        let message = match request {
-            // The sender reads the other partitions itself.
-            ItemRequest::Page(page, strong) => encode_request(
-                to,
-                &ItemRequest::Page(Box::new(pages::within(page, &hosted.spec.range)), *strong),
-            ),
-            _ => encode_request(to, request),
-        };
-        let message = Bytes::from(message);
-        for node in self.gate.nodes_of(&freeze) {
-            match self.peers.call(node, Kind::Item, message.clone(), CALL_TIMEOUT).await {
-                Ok(bytes) => {
-                    return decode_answer(&bytes).map_or(Err(Refused::Unknown), |a| a.answer);
-                }
-                Err(CallError::NotSent | CallError::Refused(_)) => {}
-                Err(CallError::Unknown) if request.reads() => {}
-                Err(CallError::Unknown) => return Err(Refused::Unknown),
-            }
-        }
-        rt::sleep(BACKOFF_MAX).await;
-        Err(Refused::Retry)
     }
 }

@@ -73,7 +73,7 @@ impl Items {
         match request {
             _ if is_unsupported(request) => Err(Refused::Retry),
             ItemRequest::Get(_, false) | ItemRequest::Page(_, false) => {
-                on_replica(hosted, request).await
+                on_replica(hosted, request, None).await
             }
             ItemRequest::Token(_) | ItemRequest::Lease(_) if !self.keeps_buckets(id, strong) => {
                 Err(Refused::Retry)
@@ -82,7 +82,8 @@ impl Items {
             ItemRequest::Lease(lease) => Ok(ItemAnswer::Leased(self.buckets.give(id, *lease))),
             _ if !strong.reaches_quorum() => Err(Refused::NoQuorum),
             _ if request.reads() => {
-                let read = strong.unless(|| !strong.reaches_quorum(), on_replica(hosted, request));
+                let read =
+                    strong.unless(|| !strong.reaches_quorum(), on_replica(hosted, request, None));
                 read.await.unwrap_or(Err(Refused::Retry))
             }
             _ => match self.write_strong(hosted, strong, request).await {
@@ -143,7 +144,8 @@ impl Items {
         }
         hosted.load.note(request);
         strong.note_write(region);
-        let written = strong.unless(|| !strong.reaches_quorum(), on_replica(hosted, request)).await;
+        let written =
+            strong.unless(|| !strong.reaches_quorum(), on_replica(hosted, request, None)).await;
         (written.unwrap_or(Err(Refused::Unknown)), hosted.replica.end())
     }
 }

@@ -5,6 +5,7 @@
 use crate::idempotency_tokens::{TokenAnswer, TokenUse};
 use crate::refused::{ItemError, Refused};
 use crate::throughput_buckets::{Lease, Milli};
+use meridian_api::fencing::{Hold, Tokens};
 use meridian_base::codec::{DecodeError, Reader, put_bytes, put_var, put_version};
 use meridian_base::{Change, NodeId, PartitionId, Position, TableId};
 use meridian_model::Key;
@@ -18,6 +19,8 @@ use meridian_partition::{
 use std::sync::Arc;
 
 const FORMAT: u8 = 2;
+/// Fencing tokens, followed by a request in [`FORMAT`].
+const FORMAT_WITH_TOKENS: u8 = 3;
 
 /// Some of a partition's changes.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -68,6 +71,27 @@ impl ItemRequest {
             | ItemRequest::Replicate(..)
             | ItemRequest::IndexBatch(_)
             | ItemRequest::Transact(_) => false,
+        }
+    }
+
+    /// Whether it begins a client's write or strong read, and so must stop when traffic moves. The later steps of a
+    /// transaction must complete.
+    pub fn is_fenceable(&self) -> bool {
+        match self {
+            ItemRequest::Write(_) | ItemRequest::Stamped(_) => true,
+            ItemRequest::Get(_, strong) | ItemRequest::Page(_, strong) => *strong,
+            ItemRequest::Transact(step) => matches!(
+                **step,
+                Transact::Single(..)
+                    | Transact::SingleRecorded(..)
+                    | Transact::Prepare(..)
+                    | Transact::PrepareRecorded(..)
+            ),
+            ItemRequest::Replicate(..)
+            | ItemRequest::IndexBatch(_)
+            | ItemRequest::Changes(..)
+            | ItemRequest::Token(_)
+            | ItemRequest::Lease(_) => false,
         }
     }
 }
@@ -186,6 +210,24 @@ pub fn encode_request(to: Destination, request: &ItemRequest) -> Vec<u8> {
         }
     }
     out
+}
+
+/// Prefixes an encoded request with fencing tokens. Requires the peer protocol `HANDOVERS`.
+pub fn with_tokens(tokens: &Tokens, request: &[u8]) -> Vec<u8> {
+    let mut out = vec![FORMAT_WITH_TOKENS];
+    put_bytes(&mut out, tokens.to_string().as_bytes());
+    out.extend_from_slice(request);
+    out
+}
+
+/// Separates the fencing tokens, if there are any, from an encoded request.
+pub fn split_tokens(bytes: &[u8]) -> Result<(Option<Tokens>, &[u8]), DecodeError> {
+    let mut reader = Reader::new(bytes);
+    if reader.u8()? != FORMAT_WITH_TOKENS {
+        return Ok((None, bytes));
+    }
+    let tokens = reader.str()?.parse().map_err(|_| DecodeError::Unknown("fencing token"))?;
+    Ok((Some(tokens), reader.rest()))
 }
 
 fn format(reader: &mut Reader<'_>) -> Result<(), DecodeError> {
@@ -360,6 +402,8 @@ pub fn encode_answer(answer: &Result<ItemAnswer, Refused>, position: Position) -
         Err(Refused::ShortOfDisk) => out.push(21),
         Err(Refused::RpoLimit) => out.push(22),
         Err(Refused::NoQuorum) => out.push(23),
+        Err(Refused::Moving(Hold::Fence)) => out.push(24),
+        Err(Refused::Moving(Hold::Drain)) => out.push(25),
         Err(Refused::Unknown) => out.push(19),
         Err(Refused::Broken(why)) => {
             out.push(20);
@@ -412,6 +456,8 @@ fn read_answer(reader: &mut Reader<'_>) -> Result<Result<ItemAnswer, Refused>, D
         21 => Err(Refused::ShortOfDisk),
         22 => Err(Refused::RpoLimit),
         23 => Err(Refused::NoQuorum),
+        24 => Err(Refused::Moving(Hold::Fence)),
+        25 => Err(Refused::Moving(Hold::Drain)),
         19 => Err(Refused::Unknown),
         20 => Err(Refused::Broken(reader.str()?.to_owned())),
         _ => return Err(DecodeError::Unknown("answer")),

@@ -9,6 +9,7 @@ use crate::messages::control::StewardOrder;
 use crate::messages::items::ChangesAnswer;
 use crate::messages::regions::Contents;
 use crate::partitions::barrier::Barrier;
+use crate::partitions::handover_fence::{CatalogConfirmation, Guard};
 use crate::partitions::load::Load;
 use crate::partitions::partition_machine::{Access, SharedReplica};
 use crate::partitions::pipeline::{Order, TableSettings, Work};
@@ -63,6 +64,7 @@ pub struct HostedPartition {
     /// Shared with the pipeline.
     pub rpo_gate: Arc<RpoGate>,
     pub sleep_state: SleepState,
+    pub catalog_confirmation: CatalogConfirmation,
     /// Set while the group may have members in other regions.
     pub strong: Option<StrongReplica>,
 }
@@ -113,7 +115,16 @@ impl HostedPartition {
 
     /// Writes one item, if this replica leads.
     pub async fn write(&self, write: Arc<Write>) -> Result<WriteOutcome, Refused> {
-        self.ask(|reply| Work::Write(write, reply)).await
+        self.write_guarded(write, None).await
+    }
+
+    /// Writes one item, if this replica leads and the guard allows it.
+    pub async fn write_guarded(
+        &self,
+        write: Arc<Write>,
+        guard: Option<Guard>,
+    ) -> Result<WriteOutcome, Refused> {
+        self.ask(|reply| Work::Write(write, reply).guarded(guard)).await
     }
 
     /// Merges changes of another region, if this replica leads.
@@ -127,8 +138,16 @@ impl HostedPartition {
 
     /// Takes a step of a transaction, if this replica leads.
     pub async fn transact(&self, step: Transact) -> Result<TransactAnswer, Refused> {
+        self.transact_guarded(step, None).await
+    }
+
+    pub async fn transact_guarded(
+        &self,
+        step: Transact,
+        guard: Option<Guard>,
+    ) -> Result<TransactAnswer, Refused> {
         self.transactions.send_modify(|steps| *steps = steps.wrapping_add(1));
-        self.ask(|reply| Work::Transact(Box::new(step), reply)).await
+        self.ask(|reply| Work::Transact(Box::new(step), reply).guarded(guard)).await
     }
 
     /// What transactions have left behind since before a time, ms, if this replica leads.

@@ -22,6 +22,7 @@ mod work;
 pub use work::{Order, Reply, TableSettings, Work};
 
 use crate::partitions::barrier::{Barrier, Urgency};
+use crate::partitions::handover_fence::Unfinished;
 use crate::partitions::rpo_gate::RpoGate;
 use crate::refused::Refused;
 use batching_delay::BatchingDelay;
@@ -438,6 +439,25 @@ impl Pipeline {
             }
             // It came with other work.
             Work::Sleep(reply) => drop(reply.send(false)),
+            Work::Flush(reply) => {
+                let evaluator = &self.options.evaluator;
+                let held = evaluator.abandoned(u64::MAX).held;
+                let transactions = held.into_iter().map(|head| head.id).collect();
+                let outcome = Unfinished { transactions, has_parked: self.has_parked() };
+                let after = evaluator.pending();
+                self.settle(Ok(Evaluated::Answer { outcome, after }), reply);
+            }
+            Work::Guarded(guarded) => {
+                let (guard, work) = *guarded;
+                let leading = match self.state {
+                    State::Leading { term } => Some(term),
+                    State::Following | State::Beginning { .. } => None,
+                };
+                match guard.check(leading) {
+                    Ok(()) => self.evaluate(work),
+                    Err(refused) => work.refuse(refused),
+                }
+            }
         }
     }
 

@@ -68,6 +68,11 @@ pub async fn run(node: Arc<NodeContext>) {
     }
 }
 
+/// Runs one more round, for a caller that cannot wait for the next regular one. It is not published.
+pub async fn run_once(node: &NodeContext) -> LivenessRound {
+    Caller::default().call(node).await
+}
+
 #[derive(Default)]
 struct Caller {
     /// The edition and the sorted list of each peer that responded in the last round.

@@ -3,14 +3,17 @@
 //! # Invariants
 //!
 //! - A region is Evacuated only when all its partitions are frozen and every other Active region
-//!   that has the table has acknowledged everything up to the freeze.
+//!   that has the table has acknowledged everything up to the freeze. With `keep_regional`, tables that the target
+//!   lacks are exempt and stay in service.
+//! - A drain that is undone ends with a handover. It ends even without a proof, because Draining can block writes.
 
 use crate::context::Replication;
+use crate::failover::handover::{Attempt, HandoverError, new_epoch, report_unproven, with_outcome};
 use crate::paused::ReplicationPause;
 use crate::replication_status::RegionReplicationStatus;
 use meridian_api::admin::AdminError;
 use meridian_base::{PartitionId, Position, TableId};
-use meridian_control::global::{Command, Done, GlobalState, RegionRecord, RegionStatus};
+use meridian_control::global::{Command, GlobalState, RegionRecord, RegionStatus};
 use meridian_control::table::ReplicaStatus;
 use meridian_geo::{FrozenPartition, evacuated};
 use meridian_raft::rt;
@@ -23,6 +26,8 @@ use std::time::Duration;
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// How much longer for each partition: those that sleep are frozen some at a time.
 const TIMEOUT_PER_PARTITION: Duration = Duration::from_millis(100);
+/// How long the region may take to catch up before the handover that undoes its drain.
+const UNDO_CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 /// Polling interval.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -60,10 +65,7 @@ impl Replication {
         let at_ms = self.options.clock.now_ms();
         let command =
             Command::SetRegionState { region: region.to_owned(), to, expected_epoch, at_ms };
-        match refused(self.control.global(&command).await)? {
-            Done::Epoch(epoch) => Ok(epoch),
-            Done::Changed | Done::Region(_) | Done::Version(_) => Ok(expected_epoch),
-        }
+        Ok(new_epoch(refused(self.control.global(&command).await)?, expected_epoch))
     }
 
     /// A replication pause that prevents a region and the Active regions from catching up with each
@@ -75,31 +77,28 @@ impl Replication {
         })
     }
 
-    /// Drains a region, or undoes a drain.
+    /// Drains a region, or continues its drain.
     pub async fn evacuate(
         &self,
         region: &str,
         target: Option<String>,
-        abort: bool,
+        keep_regional: bool,
     ) -> Result<Value, AdminError> {
         self.confirm_global().await;
         let global = self.control.global_state();
         let known = record(&global, region)?.clone();
-        if abort {
-            return self.abort_evacuation(region, &known).await;
-        }
         if let Some(pause) = self.pause_blocking(region) {
             return Err(AdminError::Refused(format!("{region} cannot be evacuated: {pause}")));
         }
         let began = rt::now();
-        let epoch = match &known.status {
+        let (epoch, target) = match &known.status {
             RegionStatus::Draining { target: under_way } => {
                 if target.is_some_and(|wanted| wanted != *under_way) {
                     return Err(AdminError::Refused(format!(
                         "{region} is being drained to {under_way} already"
                     )));
                 }
-                known.epoch
+                (known.epoch, under_way.clone())
             }
             RegionStatus::Active
             | RegionStatus::Evacuated
@@ -107,17 +106,21 @@ impl Replication {
             | RegionStatus::Recovering => {
                 let target = self.evacuation_target(&global, region, target)?;
                 self.check_answers(&global, region, &target)?;
-                self.check_movable(region, &target).await?;
-                self.move_region(region, RegionStatus::Draining { target }, known.epoch).await?
+                self.check_movable(region, &target, keep_regional).await?;
+                let draining = RegionStatus::Draining { target: target.clone() };
+                (self.move_region(region, draining, known.epoch).await?, target)
             }
         };
-        let proof = match self.await_evacuated(region, epoch).await {
-            Ok(proof) => proof,
+        let drain = Drain { region, epoch, target: &target, keep_regional };
+        let (proof, kept) = match self.await_evacuated(&drain).await {
+            Ok(evacuated) => evacuated,
             // Its writes wait meanwhile.
             Err(AdminError::Unavailable(why)) => {
-                self.move_region(region, RegionStatus::Active, epoch).await?;
+                let undone = self.undo_drain(region, epoch).await?;
+                let warning = undone["warnings"][0].as_str().map(|warning| format!("; {warning}"));
                 return Err(unavailable(format!(
-                    "{why}; the drain is undone, and {region} serves"
+                    "{why}; the drain is undone, and {region} serves{}",
+                    warning.unwrap_or_default()
                 )));
             }
             Err(error) => return Err(error),
@@ -125,20 +128,27 @@ impl Replication {
         let epoch = self.move_region(region, RegionStatus::Evacuated, epoch).await?;
         let took_ms = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
         tracing::info!(region, took_ms, "a region is evacuated");
+        let kept = if kept.is_empty() { Vec::new() } else { self.table_names(region, &kept).await };
+        let warning = (!kept.is_empty()).then(|| {
+            format!(
+                "do not stop the nodes of {region}, which still serve the tables that {target} lacks: {}",
+                kept.join(", ")
+            )
+        });
         Ok(json!({
             "region": region,
             "state": RegionStatus::Evacuated.name(),
             "epoch": epoch,
             "took_ms": took_ms,
             "proof": proof,
+            "kept_tables": kept,
+            "warnings": Vec::from_iter(warning),
         }))
     }
 
-    async fn abort_evacuation(
-        &self,
-        region: &str,
-        known: &RegionRecord,
-    ) -> Result<Value, AdminError> {
+    pub async fn abort_evacuation(&self, region: &str) -> Result<Value, AdminError> {
+        self.confirm_global().await;
+        let known = record(&self.control.global_state(), region)?.clone();
         match known.status {
             RegionStatus::Draining { .. } => {}
             RegionStatus::Active
@@ -149,8 +159,34 @@ impl Replication {
                 return Err(AdminError::Refused(text));
             }
         }
-        let epoch = self.move_region(region, RegionStatus::Active, known.epoch).await?;
-        Ok(json!({"region": region, "state": RegionStatus::Active.name(), "epoch": epoch}))
+        let mut epoch = known.epoch;
+        if self.without_handovers().is_none() {
+            let interrupt =
+                Command::InterruptDrain { region: region.to_owned(), expected_epoch: epoch };
+            epoch = new_epoch(refused(self.control.global(&interrupt).await)?, epoch);
+        }
+        self.undo_drain(region, epoch).await
+    }
+
+    /// Makes a Draining region Active, after stopping the requests that it forwards if that is possible.
+    async fn undo_drain(&self, region: &str, epoch: u64) -> Result<Value, AdminError> {
+        let attempt =
+            Attempt { region, epoch, is_failback: false, catch_up: UNDO_CATCH_UP_TIMEOUT };
+        let handover = match self.without_handovers() {
+            None => self.hand_over(&attempt).await,
+            Some(reason) => Err(HandoverError::Unproven(reason)),
+        };
+        let (epoch, warning) = match handover {
+            Ok(epoch) => (epoch, None),
+            Err(HandoverError::Behind(reason) | HandoverError::Unproven(reason)) => {
+                let warning = report_unproven(region, &reason);
+                (self.move_region(region, RegionStatus::Active, epoch).await?, Some(warning))
+            }
+            Err(HandoverError::Failed(error)) => return Err(error),
+        };
+        let response =
+            json!({"region": region, "state": RegionStatus::Active.name(), "epoch": epoch});
+        Ok(with_outcome(response, warning))
     }
 
     fn evacuation_target(
@@ -192,42 +228,37 @@ impl Replication {
         }
     }
 
-    /// Refuses to drain a region of which a table has no replica in the target region.
-    async fn check_movable(&self, region: &str, target: &str) -> Result<(), AdminError> {
+    /// Refuses to drain a region of which a table has no replica in the target region, unless such tables stay.
+    async fn check_movable(
+        &self,
+        region: &str,
+        target: &str,
+        keep_regional: bool,
+    ) -> Result<(), AdminError> {
         let Some(replication_status) = self.confirmed_standing_of(region).await else {
             return Err(AdminError::Unavailable(match self.region_answers(region) {
                 true => format!("{region} has no quorum: start its nodes, or fail the region"),
                 false => format!("no node of {region} answers; to leave it all the same, fail it"),
             }));
         };
-        let global = self.control.global_state();
-        let moves = |table: &TableId| {
-            global.tables().values().any(|known| {
-                let there = known.replicas.get(target);
-                known.table == *table && there.is_some_and(|r| r.status == ReplicaStatus::Active)
-            })
-        };
-        let mut stuck: BTreeSet<TableId> =
-            replication_status.partitions.values().copied().filter(|table| !moves(table)).collect();
-        // A witness has no clients to move, and takes none.
-        let strong = global.strong_tables().map(|(_, table, _)| table);
-        stuck.extend(
-            strong
-                .filter(|it| it.replicas.contains_key(region) && !moves(&it.table))
-                .map(|it| it.table),
-        );
-        if stuck.is_empty() {
+        let stuck = unmovable(&self.control.global_state(), &replication_status, region, target);
+        if stuck.is_empty() || keep_regional {
             return Ok(());
         }
         let names = self.table_names(region, &Vec::from_iter(stuck)).await;
         Err(AdminError::Refused(format!(
-            "{region} has tables without an Active replica in {target}: {}; add a replica there with UpdateTable, or \
-             delete them",
+            "{region} has tables without an Active replica in {target}: {}; add a replica there with UpdateTable, \
+             delete them, or leave them in service in {region} with --keep-regional",
             names.join(", ")
         )))
     }
 
-    async fn await_evacuated(&self, region: &str, epoch: u64) -> Result<Value, AdminError> {
+    /// Returns the proof, and the tables that stay.
+    async fn await_evacuated(
+        &self,
+        drain: &Drain<'_>,
+    ) -> Result<(Value, Vec<TableId>), AdminError> {
+        let Drain { region, epoch, target, keep_regional } = *drain;
         let (began, mut partitions) = (rt::now(), 0);
         loop {
             let global = self.control.global_state();
@@ -235,17 +266,18 @@ impl Replication {
                 return Err(AdminError::Refused(format!("the drain of {region} was ended")));
             }
             let replication_status = self.confirmed_standing_of(region).await.unwrap_or_default();
-            let missing = match proof(self, &replication_status, &global, (region, epoch)) {
-                Ok(proof) => return Ok(proof),
+            let kept = match keep_regional {
+                true => unmovable(&global, &replication_status, region, target),
+                false => BTreeSet::new(),
+            };
+            let missing = match proof(self, &replication_status, &global, drain, &kept) {
+                Ok(proof) => return Ok((proof, Vec::from_iter(kept))),
                 Err(_) if rt::is_planted(rt::Planted::EvacuationWithoutProof) => {
-                    return Ok(Value::Null);
+                    return Ok((Value::Null, Vec::new()));
                 }
                 Err(missing) => missing,
             };
-            let status = &record(&global, region)?.status;
-            if let RegionStatus::Draining { target } = status
-                && !self.region_answers(target)
-            {
+            if !self.region_answers(target) {
                 return Err(unavailable(format!("{target} does not answer any more")));
             }
             if let Some(pause) = self.pause_blocking(region) {
@@ -276,10 +308,34 @@ pub async fn end_abandoned(node: &Replication) {
     let is_old = node.options.clock.now_ms() > known.since_ms.saturating_add(limit_ms);
     if is_old && matches!(known.status, RegionStatus::Draining { .. }) {
         tracing::warn!("the evacuation lost its coordinator: the region serves again");
-        if let Err(why) = node.move_region(own, RegionStatus::Active, known.epoch).await {
+        if let Err(why) = node.undo_drain(own, known.epoch).await {
             tracing::debug!(%why, "the drain is not ended yet");
         }
     }
+}
+
+#[derive(Clone, Copy)]
+struct Drain<'a> {
+    region: &'a str,
+    epoch: u64,
+    target: &'a str,
+    keep_regional: bool,
+}
+
+/// The tables of a region that have no Active replica in the target.
+fn unmovable(
+    global: &GlobalState,
+    status: &RegionReplicationStatus,
+    region: &str,
+    target: &str,
+) -> BTreeSet<TableId> {
+    let movable =
+        global.tables().values().filter(|it| it.status_in(target) == Some(ReplicaStatus::Active));
+    let movable: BTreeSet<TableId> = movable.map(|table| table.table).collect();
+    // A witness has no clients to move, and takes none.
+    let strong = global.strong_tables().filter(|(_, table, _)| table.replicas.contains_key(region));
+    let tables = status.partitions.values().copied().chain(strong.map(|(_, table, _)| table.table));
+    tables.filter(|table| !movable.contains(table)).collect()
 }
 
 /// Why an evacuation is not complete.
@@ -294,7 +350,8 @@ fn proof(
     node: &Replication,
     replication_status: &RegionReplicationStatus,
     global: &GlobalState,
-    (region, epoch): (&str, u64),
+    &Drain { region, epoch, .. }: &Drain<'_>,
+    kept: &BTreeSet<TableId>,
 ) -> Result<Value, Unproved> {
     if replication_status.answered == 0 {
         return Err(Unproved::Reason("no quorum of the region responds".to_owned()));
@@ -308,7 +365,9 @@ fn proof(
     }
     let (active, none) = (active_others(global, region), BTreeSet::new());
     let mut proof = Vec::new();
-    for (partition, table) in &replication_status.partitions {
+    for (partition, table) in
+        replication_status.partitions.iter().filter(|(_, it)| !kept.contains(it))
+    {
         let mut frozen = frozen_partition(*partition, replication_status);
         // The freeze of an aborted evacuation may still be lifted. That of a replica that is being removed is permanent.
         let status = global.table_by_id(*table).and_then(|known| known.status_in(region));

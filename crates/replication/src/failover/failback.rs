@@ -5,11 +5,14 @@
 //! - The region becomes Active again only once the other regions have everything that it held when
 //!   the failback began, and it has everything that they had written by then. Only the forced failure of
 //!   the last Active region ends a failback earlier.
+//! - It ends with a handover. Without a proof the traffic stays, unless the operator forces it or the feature level
+//!   has no handovers.
 //! - The failback lists each write that only this region had, with its outcome, and the tables that
 //!   the region lacks.
 
 use crate::context::Replication;
 use crate::failover::evacuate::{active_others, record};
+use crate::failover::handover::{Attempt, HandoverError, report_unproven, with_outcome};
 use crate::replication_status::RegionReplicationStatus;
 use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
@@ -28,6 +31,12 @@ use std::time::Duration;
 
 /// How long a return may take before it is left Recovering.
 const TIMEOUT: Duration = Duration::from_secs(150);
+/// How long the relays and evacuated regions may take to deliver the rest, before the handover.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
+/// Attempts of the handover, each of which can hold the returning traffic for 2 s.
+const HANDOVER_ATTEMPTS_MAX: u32 = 3;
+/// Time between attempts, in which held requests are served.
+const HANDOVER_BACKOFF: Duration = Duration::from_secs(1);
 /// How long nodes that were just started may take to answer.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long the list of stranded writes waits for a survivor's partitions to elect leaders.
@@ -41,7 +50,7 @@ const CLOCKS_APART_MS: u64 = 1_000;
 
 impl Replication {
     /// Brings a region back; returns when it is Active and caught up.
-    pub async fn fail_back(&self, region: &str) -> Result<Value, AdminError> {
+    pub async fn fail_back(&self, region: &str, force: bool) -> Result<Value, AdminError> {
         self.confirm_global().await;
         let known = record(&self.control.global_state(), region)?.clone();
         if let Some(pause) = self.pause_blocking(region) {
@@ -61,9 +70,9 @@ impl Replication {
         }
         let began = rt::now();
         let epoch = self.begin_recovery(region, &known).await?;
-        let tables = self.await_returned(region).await?;
+        let tables = self.await_returned(region, epoch).await?;
         let (stranded, summary) = self.stranded_of(region, &tables, since_ms).await?;
-        let epoch = self.move_region(region, RegionStatus::Active, epoch).await?;
+        let (epoch, warning) = self.return_traffic(region, epoch, force).await?;
         let took_ms = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
         tracing::info!(
             region,
@@ -72,7 +81,7 @@ impl Replication {
             overwritten = summary.overwritten,
             "region failback complete"
         );
-        Ok(json!({
+        let response = json!({
             "region": region,
             "state": RegionStatus::Active.name(),
             "epoch": epoch,
@@ -81,7 +90,47 @@ impl Replication {
             "overwritten": summary.overwritten,
             "stranded": stranded,
             "made_meanwhile": self.made_meanwhile(region, &known),
-        }))
+        });
+        Ok(with_outcome(response, warning))
+    }
+
+    /// Returns the region's new epoch, and a warning if the traffic returned without a proof.
+    async fn return_traffic(
+        &self,
+        region: &str,
+        epoch: u64,
+        force: bool,
+    ) -> Result<(u64, Option<String>), AdminError> {
+        let attempt = Attempt { region, epoch, is_failback: true, catch_up: CATCH_UP_TIMEOUT };
+        if let Some(reason) = self.without_handovers() {
+            let warning = report_unproven(region, &reason);
+            return Ok((
+                self.move_region(region, RegionStatus::Active, epoch).await?,
+                Some(warning),
+            ));
+        }
+        let mut attempts = 1;
+        let reason = loop {
+            match self.hand_over(&attempt).await {
+                Ok(epoch) => return Ok((epoch, None)),
+                Err(HandoverError::Unproven(_)) if attempts < HANDOVER_ATTEMPTS_MAX => {
+                    attempts += 1
+                }
+                Err(HandoverError::Unproven(reason) | HandoverError::Behind(reason)) => {
+                    break reason;
+                }
+                Err(HandoverError::Failed(error)) => return Err(error),
+            }
+            rt::sleep(HANDOVER_BACKOFF).await;
+        };
+        if !force {
+            return Err(unavailable(format!(
+                "the traffic stays where it is, because its return to {region} could lose updates: {reason}. \
+                 Repeat the command, or add --force to accept that loss"
+            )));
+        }
+        let warning = report_unproven(region, &reason);
+        Ok((self.force_handover(&attempt).await?, Some(warning)))
     }
 
     /// The tables of this region that were made while another was away, and have no replica there.
@@ -105,7 +154,9 @@ impl Replication {
                 let text = format!("{region} is being drained: abort that, or wait for its end");
                 return Err(AdminError::Refused(text));
             }
-            // Only its clients had left it: from now on its record shows that it was away.
+            // Marking it Lost would move its remaining routers without a proof.
+            RegionStatus::Active if self.without_handovers().is_none() => return Ok(known.epoch),
+            // Only Recovering advances `restored_ms`, for which the routers that abandoned it wait.
             RegionStatus::Active => {
                 self.move_region(region, RegionStatus::Lost, known.epoch).await?
             }
@@ -115,7 +166,11 @@ impl Replication {
     }
 
     /// Waits until both directions are caught up; gives the tables that the region shares.
-    async fn await_returned(&self, region: &str) -> Result<BTreeSet<TableId>, AdminError> {
+    async fn await_returned(
+        &self,
+        region: &str,
+        epoch: u64,
+    ) -> Result<BTreeSet<TableId>, AdminError> {
         let since = Hlc::from_ms(self.options.clock.now_ms());
         let deadline = rt::now() + TIMEOUT;
         // The ends of the change logs as first seen: what may be stranded lies before.
@@ -123,8 +178,12 @@ impl Replication {
         let strong_ends = self.strong_ends(region).await;
         loop {
             let global = self.control.global_state();
-            if record(&global, region)?.status != RegionStatus::Recovering {
-                return Err(AdminError::Refused(format!("{region} is not recovering any more")));
+            let known = record(&global, region)?;
+            if known.epoch > epoch {
+                let status = known.status.name();
+                return Err(AdminError::Refused(format!(
+                    "{region} became {status} during its failback"
+                )));
             }
             let replication_status = self.standing_of(region).await;
             for (id, led) in &replication_status.led {
@@ -251,6 +310,7 @@ impl Replication {
                 "deleted": record.deleted,
                 "outcome": outcome,
                 "kept": record.kept.to_string(),
+                "found_ms": record.found_ms,
             })
         });
         let listed = listed.collect();

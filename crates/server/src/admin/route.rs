@@ -120,12 +120,17 @@ fn doing(path: &[&str], body: &Value) -> Result<AdminCall, Unroutable> {
             force: flag(body, "force")?,
         },
         ["admin", "region", region, "restore"] => {
-            AdminCall::RegionRestore { region: region.to_owned() }
+            AdminCall::RegionRestore { region: region.to_owned(), force: flag(body, "force")? }
         }
+        ["admin", "region", region, "handover"] => AdminCall::RegionHandover {
+            region: region.to_owned(),
+            token: needed_number(body, "token")?,
+        },
         ["admin", "region", region, "evacuate"] => AdminCall::RegionEvacuate {
             region: region.to_owned(),
-            target: body.get("target").and_then(Value::as_str).map(str::to_owned),
-            abort: body.get("abort").and_then(Value::as_bool).unwrap_or(false),
+            target: text(body, "target")?,
+            abort: flag(body, "abort")?,
+            keep_regional: flag(body, "keep_regional")?,
         },
         ["admin", "region", region, "add"] => {
             AdminCall::RegionAdd { region: region.to_owned(), rebuild: flag(body, "rebuild")? }

@@ -163,12 +163,17 @@ async fn calls_reach_the_backend() {
         (
             "region/eu-west-1/restore",
             json!({}),
-            AdminCall::RegionRestore { region: region.clone() },
+            AdminCall::RegionRestore { region: region.clone(), force: false },
         ),
         (
             "region/eu-west-1/evacuate",
             json!({"target": "a"}),
-            AdminCall::RegionEvacuate { region, target: Some("a".to_owned()), abort: false },
+            AdminCall::RegionEvacuate {
+                region,
+                target: Some("a".to_owned()),
+                abort: false,
+                keep_regional: false,
+            },
         ),
         ("node/drain", json!({"node": 3}), AdminCall::NodeDrain { node: 3 }),
         (

@@ -34,6 +34,7 @@ use http::request::Parts;
 use http::{Method, Request, StatusCode};
 use hyper::body::Incoming;
 use meridian_api::Sender;
+use meridian_api::fencing::{self, Hold};
 use meridian_base::limits;
 use meridian_client::tls::Encryption;
 use meridian_control::health::{HEALTH_HEADER, ProbeHealth};
@@ -57,6 +58,8 @@ pub struct HttpAnswer {
     pub error: Option<&'static str>,
     /// With a refusal by an RPO limit or for lack of a quorum: the value of [`RESEND_TO`].
     pub resend_to: Option<HeaderValue>,
+    /// With a refusal because traffic is moving: the value of [`HOLD`].
+    pub hold: Option<Hold>,
 }
 
 /// Answers the operations of the DynamoDB API.
@@ -118,6 +121,10 @@ pub struct DynamoEdge {
 static CRC32: HeaderName = HeaderName::from_static("x-amz-crc32");
 /// Marks a request that had no effect, and lists the regions that have all of its tables, separated by commas.
 pub(crate) static RESEND_TO: HeaderName = HeaderName::from_static("x-meridian-resend-to");
+/// The fencing tokens of a router's request. Even if it is empty, it states that the router holds requests.
+pub(crate) static FENCING: HeaderName = HeaderName::from_static("x-meridian-fencing");
+/// Marks a request that had no effect, and that the router must resend once the traffic has moved.
+pub(crate) static HOLD: HeaderName = HeaderName::from_static("x-meridian-hold");
 static TARGET: HeaderName = HeaderName::from_static("x-amz-target");
 pub(crate) const JSON_1_0: &str = "application/x-amz-json-1.0";
 /// The error for a caller who lacks a required permission.
@@ -242,7 +249,12 @@ impl DynamoEdge {
             address,
             is_encrypted,
         });
-        Ok(self.handler.handle(target(head), body, sender, resources).await)
+        let tokens = head.headers.get(&FENCING).and_then(|it| it.to_str().ok()?.parse().ok());
+        let handled = self.handler.handle(target(head), body, sender, resources);
+        let (answer, hold) = fencing::scope(tokens, handled).await;
+        // A batch that was partly applied succeeds, and lists the rest as unprocessed.
+        let had_no_effect = answer.status == StatusCode::SERVICE_UNAVAILABLE;
+        Ok(HttpAnswer { hold: hold.filter(|_| had_no_effect), ..answer })
     }
 
     /// Puts the headers on an answer that every one has.
@@ -354,6 +366,7 @@ impl HttpAnswer {
             body,
             error: Some(error.row().name),
             resend_to: None,
+            hold: None,
         }
     }
 }

@@ -1,6 +1,6 @@
 //! The two protocols of a client port, and the form that errors take in each.
 
-use super::{HttpAnswer, JSON_1_0, NO_MEMORY, RESEND_TO, dynamo, refused, sts};
+use super::{HOLD, HttpAnswer, JSON_1_0, NO_MEMORY, RESEND_TO, dynamo, refused, sts};
 use crate::answers::BodyError;
 use crate::listener::{HttpResponse, closing};
 use http::request::Parts;
@@ -55,6 +55,9 @@ impl Protocol {
             dynamo(status.unwrap_or(StatusCode::INTERNAL_SERVER_ERROR), kind, answer.body);
         if let Some(regions) = answer.resend_to {
             response.headers_mut().insert(RESEND_TO.clone(), regions);
+        }
+        if let Some(hold) = answer.hold {
+            response.headers_mut().insert(HOLD.clone(), HeaderValue::from_static(hold.name()));
         }
         response
     }

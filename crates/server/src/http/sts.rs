@@ -95,6 +95,7 @@ pub(super) fn respond(
         body: document("GetCallerIdentityResponse", &content),
         error: None,
         resend_to: None,
+        hold: None,
     }
 }
 
@@ -132,6 +133,7 @@ pub(super) fn error(
         body: document("ErrorResponse", &content),
         error: Some(code),
         resend_to: None,
+        hold: None,
     }
 }
 

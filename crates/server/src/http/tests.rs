@@ -35,6 +35,7 @@ impl RequestHandler for Echo {
             body: Bytes::from(format!("{target} {}", body.len())),
             error: None,
             resend_to: None,
+            hold: None,
         }
     }
 

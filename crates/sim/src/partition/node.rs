@@ -230,6 +230,7 @@ impl Site {
         });
         let hosted = HostedPartition {
             sleep_state: Default::default(),
+            catalog_confirmation: Default::default(),
             strong: None,
             spec: spec(),
             group,

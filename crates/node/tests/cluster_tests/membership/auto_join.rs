@@ -57,8 +57,12 @@ async fn a_new_region_needs_region_add_and_an_evacuated_one_does_not() {
     fleet.is_ready().await;
 
     let status = || fleet.node(1).control.global_state().regions()["region-1"].status.clone();
-    let evacuate =
-        AdminCall::RegionEvacuate { region: "region-1".into(), target: None, abort: false };
+    let evacuate = AdminCall::RegionEvacuate {
+        region: "region-1".into(),
+        target: None,
+        abort: false,
+        keep_regional: false,
+    };
     eventually("the region is evacuated", async || {
         fleet.node(1).call(evacuate.clone()).await.is_ok() || status() == RegionStatus::Evacuated
     })

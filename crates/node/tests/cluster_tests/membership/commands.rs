@@ -57,8 +57,12 @@ async fn regions_are_left_only_where_others_can_serve() {
     cluster.node(3).options.switch.set(true);
     eventually("the others notice", async || !cluster.node(1).answers(cluster.node(3).id())).await;
     for target in [Some(name(3)), Some(name(2))] {
-        let evacuate =
-            AdminCall::RegionEvacuate { region: name(1), target: target.clone(), abort: false };
+        let evacuate = AdminCall::RegionEvacuate {
+            region: name(1),
+            target: target.clone(),
+            abort: false,
+            keep_regional: false,
+        };
         let refused = cluster.node(1).call(evacuate).await;
         assert!(matches!(refused, Err(AdminError::Refused(_))), "{target:?} {refused:?}");
         assert_eq!(status(cluster.node(1), &name(1)), RegionStatus::Active);
@@ -76,8 +80,12 @@ async fn a_refused_evacuation_names_a_table_that_only_the_other_region_knows() {
     let cluster = Cluster::start(2).await;
     cluster.make_table().await;
     eventually("the refusal names the table", async || {
-        let evacuate =
-            AdminCall::RegionEvacuate { region: "region-1".into(), target: None, abort: false };
+        let evacuate = AdminCall::RegionEvacuate {
+            region: "region-1".into(),
+            target: None,
+            abort: false,
+            keep_regional: false,
+        };
         let refused = cluster.node(2).call(evacuate).await;
         matches!(refused, Err(AdminError::Refused(why)) if why.contains("replica in region-2: t;"))
     })

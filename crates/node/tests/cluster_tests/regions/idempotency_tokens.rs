@@ -80,7 +80,12 @@ async fn a_retry_after_an_evacuation_or_a_failback_changes_nothing() {
         put(&cluster, 1, overwritten, 7).await;
     }
     let region = || "region-1".to_owned();
-    let evacuate = || AdminCall::RegionEvacuate { region: region(), target: None, abort: false };
+    let evacuate = || AdminCall::RegionEvacuate {
+        region: region(),
+        target: None,
+        abort: false,
+        keep_regional: false,
+    };
     answered(async || cluster.node(2).call(evacuate()).await).await;
     for request in &requests {
         succeeds(&cluster, 2, request).await;
@@ -98,7 +103,7 @@ async fn a_retry_after_an_evacuation_or_a_failback_changes_nothing() {
 
     let meanwhile = deposit("meanwhile", &KEYS);
     succeeds(&cluster, 2, &meanwhile).await;
-    let restore = || AdminCall::RegionRestore { region: region() };
+    let restore = || AdminCall::RegionRestore { region: region(), force: false };
     answered(async || cluster.node(1).call(restore()).await).await;
     reach(&cluster, 1, &KEYS, 200).await;
     succeeds(&cluster, 1, &meanwhile).await;

@@ -40,7 +40,7 @@ async fn a_failback_lists_what_arrived_under_a_notice_and_voids_the_notice() {
     succeeds(&cluster, 1, &(Operation::UpdateItem, add(TABLE, "late"))).await;
     eventually("it arrives", async || balance(&cluster, 2, TABLE, "late").await.is_some()).await;
 
-    let failback = AdminCall::RegionRestore { region: "region-1".into() };
+    let failback = AdminCall::RegionRestore { region: "region-1".into(), force: false };
     let report = answered(async || target.call(failback.clone()).await).await;
     assert_eq!(report["stranded"][0]["key"], json!({"pk": {"S": "late"}}), "{report}");
     eventually("the notice is void", async || listed().await == json!([])).await;

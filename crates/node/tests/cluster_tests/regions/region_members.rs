@@ -150,7 +150,7 @@ async fn with_a_witness_either_of_two_regions_can_be_lost() {
         .await
         .unwrap();
     cluster.nodes[0].options.switch.set(false);
-    let restore = AdminCall::RegionRestore { region: "region-1".to_owned() };
+    let restore = AdminCall::RegionRestore { region: "region-1".to_owned(), force: false };
     let restored = call_with_retries(&survivor, restore).await;
     assert_eq!(restored["made_meanwhile"], serde_json::json!(["later"]));
     cluster.nodes.push(witness);

@@ -216,8 +216,10 @@ async fn the_limit_is_waived_while_the_only_other_replica_is_lost_and_ends_with_
     succeeds(&cluster, 1, &deposit("alone", &KEYS)).await;
 
     cluster.node(2).options.switch.set(false);
-    answered(async || node.call(AdminCall::RegionRestore { region: "region-2".into() }).await)
-        .await;
+    answered(async || {
+        node.call(AdminCall::RegionRestore { region: "region-2".into(), force: false }).await
+    })
+    .await;
     node.set_network_faults(&[pause_replication(2)]);
     await_refusals(&cluster).await;
     node.set_network_faults(&[]);
@@ -241,7 +243,7 @@ async fn a_lost_region_stops_although_its_writes_still_arrive() {
         .await;
     succeeds(&cluster, 2, &deposit("survivor", &KEYS)).await;
 
-    let failback = AdminCall::RegionRestore { region: "region-1".into() };
+    let failback = AdminCall::RegionRestore { region: "region-1".into(), force: false };
     answered(async || cluster.node(2).call(failback.clone()).await).await;
     succeeds(&cluster, 1, &deposit("returned", &KEYS)).await;
     cluster.stop().await;

@@ -70,7 +70,7 @@ async fn survivors_have_what_either_had_of_a_lost_region() {
     cluster.node(1).set_network_faults(&[]);
     let mut restored = serde_json::Value::Null;
     eventually("it is restored", async || {
-        let restore = AdminCall::RegionRestore { region: region() };
+        let restore = AdminCall::RegionRestore { region: region(), force: false };
         restored = cluster.node(3).call(restore).await.unwrap_or_default();
         restored["state"] == "Active"
     })
@@ -100,8 +100,10 @@ async fn a_region_is_not_removed_while_a_second_lost_region_lacks_its_writes() {
     })
     .await;
 
-    answered(async || node.call(AdminCall::RegionRestore { region: "region-3".into() }).await)
-        .await;
+    answered(async || {
+        node.call(AdminCall::RegionRestore { region: "region-3".into(), force: false }).await
+    })
+    .await;
     eventually("it is removed", async || node.region_remove("region-1", false).await.is_ok()).await;
     assert_eq!(cluster.get(3, "k").await.as_deref(), Some("only in 2"));
     cluster.stop().await;
@@ -180,8 +182,10 @@ async fn tombstones_stay_while_a_reachable_region_is_lost() {
     change(recover, || region().status == RegionStatus::Recovering).await;
     await_stable(&cluster).await;
     assert!(keeps_tombstone(&cluster).await);
-    answered(async || node.call(AdminCall::RegionRestore { region: "region-1".into() }).await)
-        .await;
+    answered(async || {
+        node.call(AdminCall::RegionRestore { region: "region-1".into(), force: false }).await
+    })
+    .await;
     eventually("the tombstone is dropped", async || !keeps_tombstone(&cluster).await).await;
     cluster.stop().await;
 }
@@ -218,8 +222,12 @@ async fn a_region_is_not_evacuated_on_an_unconfirmed_catalog() {
     let cluster = Cluster::start(3).await;
     let fault = region_fault(FaultKind::Isolate { traffic: Traffic::Control }, 1);
     cluster.node(1).set_network_faults(&[fault]);
-    let evacuate =
-        || AdminCall::RegionEvacuate { region: "region-1".into(), target: None, abort: false };
+    let evacuate = || AdminCall::RegionEvacuate {
+        region: "region-1".into(),
+        target: None,
+        abort: false,
+        keep_regional: false,
+    };
     eventually("the evacuation is refused", async || {
         let why = cluster.node(2).call(evacuate()).await.unwrap_err();
         why.to_string().contains("region-1 has no quorum")

@@ -103,7 +103,7 @@ fn status(node: &Node, region: &str) -> RegionStatus {
 async fn fail_back(node: &Node, region: &str) -> Value {
     let mut answer = Value::Null;
     eventually("the region is back", async || {
-        let restore = AdminCall::RegionRestore { region: region.to_owned() };
+        let restore = AdminCall::RegionRestore { region: region.to_owned(), force: false };
         answer = node.call(restore).await.unwrap_or_else(|error| Value::from(error.to_string()));
         answer["state"] == "Active"
     })

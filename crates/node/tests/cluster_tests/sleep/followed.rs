@@ -218,7 +218,10 @@ async fn replicated_in_sleep(cluster: &Cluster) {
 }
 
 async fn fail_back(node: &Node) -> Value {
-    answered(async || node.call(AdminCall::RegionRestore { region: "region-1".into() }).await).await
+    answered(async || {
+        node.call(AdminCall::RegionRestore { region: "region-1".into(), force: false }).await
+    })
+    .await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -256,8 +259,12 @@ async fn a_region_that_sleeps_is_evacuated_and_returns() {
     cluster.add_replica(2).await;
     cluster.put(1, "a", "before").await;
     replicated_in_sleep(&cluster).await;
-    let evacuate =
-        AdminCall::RegionEvacuate { region: "region-1".into(), target: None, abort: false };
+    let evacuate = AdminCall::RegionEvacuate {
+        region: "region-1".into(),
+        target: None,
+        abort: false,
+        keep_regional: false,
+    };
     let answer = cluster.node(2).call(evacuate).await.unwrap();
     assert_eq!(list(&answer, "proof").len(), 2, "{answer}");
     // They sleep frozen, and are so when they wake.

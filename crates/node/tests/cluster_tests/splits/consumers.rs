@@ -49,8 +49,12 @@ async fn children_replicate_only_after_their_ancestors() {
     assert!(table.partitions.iter().copied().all(waits));
     here.options.switch.set(false);
     split_all(there, "t").await;
-    let evacuate =
-        AdminCall::RegionEvacuate { region: "region-1".into(), target: None, abort: false };
+    let evacuate = AdminCall::RegionEvacuate {
+        region: "region-1".into(),
+        target: None,
+        abort: false,
+        keep_regional: false,
+    };
     answered(async || there.call(evacuate.clone()).await).await;
     assert_eq!(cluster.get(2, "k0").await, None);
     assert_eq!(cluster.get(2, "k1").await.as_deref(), Some("after"));

@@ -43,7 +43,7 @@ async fn an_isolated_region_refuses_all_but_eventual_reads_and_catches_up() {
 
     fail(survivor, 1).await;
     isolate(&cluster, None);
-    admin(survivor, AdminCall::RegionRestore { region: region(1) }).await;
+    admin(survivor, AdminCall::RegionRestore { region: region(1), force: false }).await;
     assert_eq!(cluster.get(1, "k").await.as_deref(), Some("after"));
     cluster.stop().await;
 }
@@ -53,8 +53,16 @@ async fn a_region_is_evacuated_removed_and_rebuilt() {
     let mut cluster = three_replicas().await;
     let survivor = Arc::clone(cluster.node(2));
     cluster.put(1, "k", "before").await;
-    admin(&survivor, AdminCall::RegionEvacuate { region: region(1), target: None, abort: false })
-        .await;
+    admin(
+        &survivor,
+        AdminCall::RegionEvacuate {
+            region: region(1),
+            target: None,
+            abort: false,
+            keep_regional: false,
+        },
+    )
+    .await;
     eventually("it leads nothing", async || is_led_from(&cluster.nodes, &[2, 3])).await;
 
     cluster.nodes.remove(0).stop().await;

@@ -85,6 +85,8 @@ fn control_requests_match_their_samples() {
         RegionsRequest::WasRemoved { .. },
         RegionsRequest::SealedMarks { .. },
         RegionsRequest::IsRegional { .. },
+        RegionsRequest::Fence { .. },
+        RegionsRequest::Merged,
     );
 }
 

@@ -4,11 +4,12 @@ use super::read_samples;
 use crate::idempotency_tokens::{TokenAnswer, TokenPhase, TokenUse};
 use crate::messages::items::{
     ChangesAnswer, Destination, ItemAnswer, ItemRequest, decode_answer, decode_request,
-    encode_answer, encode_request,
+    encode_answer, encode_request, split_tokens, with_tokens,
 };
 use crate::refused::Refused;
 use crate::throughput_buckets::{Access, Lease, Limit};
 use bytes::Bytes;
+use meridian_api::fencing::{Hold, Tokens};
 use meridian_base::{
     Cause, Change, Hlc, Incarnation, NodeId, Origin, PartitionId, Position, RegionId, TableId,
     Version,
@@ -195,6 +196,17 @@ fn item_requests_match_their_samples() {
 }
 
 #[test]
+fn fencing_tokens_match_their_sample() {
+    let tokens: Tokens = "eu-west-1=3,us-east-1=7".parse().unwrap();
+    let get = ItemRequest::Get(Get { key: key() }, false);
+    let request = encode_request(Destination::Table(TableId(7)), &get);
+    let message = with_tokens(&tokens, &request);
+    assert_recorded("item-requests.v3.txt", std::slice::from_ref(&message));
+    assert_eq!(split_tokens(&message), Ok((Some(tokens), request.as_slice())));
+    assert_eq!(split_tokens(&request), Ok((None, request.as_slice())));
+}
+
+#[test]
 fn every_item_request_has_a_sample() {
     assert_every_variant!(
         requests(),
@@ -365,6 +377,8 @@ fn refusals() -> Vec<Refused> {
         Refused::Broken("damaged".to_owned()),
         Refused::RpoLimit,
         Refused::NoQuorum,
+        Refused::Moving(Hold::Fence),
+        Refused::Moving(Hold::Drain),
     ]
 }
 
@@ -455,6 +469,8 @@ fn every_refusal_has_a_sample() {
         Refused::Broken(_),
         Refused::RpoLimit,
         Refused::NoQuorum,
+        Refused::Moving(Hold::Fence),
+        Refused::Moving(Hold::Drain),
     );
     let outcomes = write_outcomes();
     assert_every_variant!(

@@ -1,5 +1,6 @@
 //! The requests that a pipeline accepts, and its reasons for rejecting them.
 
+use crate::partitions::handover_fence::{Guard, Unfinished};
 use crate::partitions::rpo_gate::RpoGate;
 use crate::refused::Refused;
 use meridian_base::{Change, PartitionId, Position, Received, RegionId, TableId, Version};
@@ -108,9 +109,20 @@ pub enum Work {
     CloseCommits(Reply<ClosedCommitTime>),
     /// End if there is nothing else to do; answers whether it does.
     Sleep(oneshot::Sender<bool>),
+    /// Responds once all earlier work is applied and the leadership is confirmed.
+    Flush(Reply<Unfinished>),
+    /// Work that is evaluated only if its guard allows it at that moment.
+    Guarded(Box<(Guard, Work)>),
 }
 
 impl Work {
+    pub(in crate::partitions) fn guarded(self, guard: Option<Guard>) -> Work {
+        match guard {
+            Some(guard) => Work::Guarded(Box::new((guard, self))),
+            None => self,
+        }
+    }
+
     /// True when nobody waits for the answer any more.
     pub fn is_abandoned(&self) -> bool {
         match self {
@@ -124,6 +136,8 @@ impl Work {
             Work::Close(reply) => reply.is_closed(),
             Work::CloseCommits(reply) => reply.is_closed(),
             Work::Sleep(reply) => reply.is_closed(),
+            Work::Flush(reply) => reply.is_closed(),
+            Work::Guarded(guarded) => guarded.1.is_abandoned(),
         }
     }
 
@@ -139,7 +153,9 @@ impl Work {
             | Work::Settings(_)
             | Work::Close(_)
             | Work::CloseCommits(_)
-            | Work::Sleep(_) => false,
+            | Work::Sleep(_)
+            | Work::Flush(_) => false,
+            Work::Guarded(guarded) => guarded.1.may_write(),
         }
     }
 
@@ -156,6 +172,8 @@ impl Work {
             Work::Close(reply) => drop(reply.send(Err(refused))),
             Work::CloseCommits(reply) => drop(reply.send(Err(refused))),
             Work::Sleep(reply) => drop(reply.send(false)),
+            Work::Flush(reply) => drop(reply.send(Err(refused))),
+            Work::Guarded(guarded) => guarded.1.refuse(refused),
         }
     }
 }

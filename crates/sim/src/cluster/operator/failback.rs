@@ -29,8 +29,12 @@ pub async fn return_all(operator: &mut Session) {
 }
 
 pub async fn abort(operator: &mut Session, region: usize) -> Result<Value, String> {
-    let call =
-        AdminCall::RegionEvacuate { region: REGIONS[region].to_owned(), target: None, abort: true };
+    let call = AdminCall::RegionEvacuate {
+        region: REGIONS[region].to_owned(),
+        target: None,
+        abort: true,
+        keep_regional: false,
+    };
     let aborted = operator.call(|_| true, call).await?;
     operator.world.journal.count(Event::EvacuationAborted);
     Ok(aborted)

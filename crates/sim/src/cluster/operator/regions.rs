@@ -66,7 +66,12 @@ async fn evacuate(operator: &mut Session, region: usize, items: TableId) {
         }
     });
     let target = Some(REGIONS[world.plan.home].to_owned());
-    let call = AdminCall::RegionEvacuate { region: name.to_owned(), target, abort: false };
+    let call = AdminCall::RegionEvacuate {
+        region: name.to_owned(),
+        target,
+        abort: false,
+        keep_regional: false,
+    };
     if operator.call(|host| host.site.region != region, call).await.is_ok() {
         world.journal.count(Event::RegionEvacuated);
         let cold = world.table(world.plan.home, COLD).map(|table| table.id);

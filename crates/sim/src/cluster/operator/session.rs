@@ -96,7 +96,7 @@ impl Session {
     }
 
     pub async fn fail_back(&mut self, region: usize) -> Result<Value, String> {
-        let call = AdminCall::RegionRestore { region: REGIONS[region].to_owned() };
+        let call = AdminCall::RegionRestore { region: REGIONS[region].to_owned(), force: false };
         let returned = self.call(|host| host.site.region != region, call).await?;
         self.world.journal.count(Event::Failback);
         self.world.routers.readmit(region);

@@ -249,6 +249,7 @@ impl Client {
                     | Refused::ShortOfDisk
                     | Refused::RpoLimit
                     | Refused::NoQuorum
+                    | Refused::Moving(_)
                     | Refused::Broken(_) => {
                         self.strange(format!("node {} answered: {refused}", self.at));
                         return Ended::Unknown;

@@ -1,0 +1,135 @@
+//! The fencing tokens of a request, which let a handover stop exactly the traffic that it moves.
+//!
+//! A sender that would return to another region attaches that region's handover epoch. The tokens concern no
+//! operation, so they reach the backend in a task-local scope instead of through every method of `Backend`.
+//!
+//! # Invariants
+//!
+//! - A scope exists only if the sender resends the requests that it is asked to hold.
+//!
+//! Tested below, and by `cluster_tests/regions/handover.rs` of `meridian-node`.
+
+use std::cell::Cell;
+use std::collections::BTreeMap;
+use std::fmt;
+use std::future::Future;
+use std::str::FromStr;
+use std::sync::Arc;
+
+/// Handover epochs by region name. The text form is `us-east-1=7,eu-west-1=3`.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Tokens(Arc<BTreeMap<String, u64>>);
+
+impl Tokens {
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Adds a token. Of two for one region, the lower is kept, because it is fenced first.
+    pub fn with(mut self, region: &str, epoch: u64) -> Tokens {
+        let token = Arc::make_mut(&mut self.0).entry(region.to_owned()).or_insert(epoch);
+        *token = epoch.min(*token);
+        self
+    }
+
+    /// Whether one of these fences refuses the request.
+    pub fn are_fenced(&self, fences: &BTreeMap<String, u64>) -> bool {
+        self.0.iter().any(|(region, token)| fences.get(region).is_some_and(|fence| token <= fence))
+    }
+}
+
+impl fmt::Display for Tokens {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for (at, (region, epoch)) in self.0.iter().enumerate() {
+            write!(f, "{}{region}={epoch}", if at == 0 { "" } else { "," })?;
+        }
+        Ok(())
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("fencing tokens must have the form REGION=EPOCH, separated by commas")]
+pub struct InvalidTokens;
+
+impl FromStr for Tokens {
+    type Err = InvalidTokens;
+
+    fn from_str(text: &str) -> Result<Tokens, InvalidTokens> {
+        text.split_terminator(',').try_fold(Tokens::default(), |tokens, token| {
+            let (region, epoch) = token.rsplit_once('=').ok_or(InvalidTokens)?;
+            Ok(tokens.with(region, epoch.parse().map_err(|_| InvalidTokens)?))
+        })
+    }
+}
+
+/// Why the sender must hold a request that had no effect, and resend it once the move has ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Hold {
+    /// A handover has fenced one of its tokens.
+    Fence,
+    /// It is a transaction, which a region that is being evacuated cannot forward.
+    Drain,
+}
+
+impl Hold {
+    pub fn name(self) -> &'static str {
+        match self {
+            Hold::Fence => "fence",
+            Hold::Drain => "drain",
+        }
+    }
+
+    pub fn from_name(name: &[u8]) -> Option<Hold> {
+        [Hold::Fence, Hold::Drain].into_iter().find(|hold| hold.name().as_bytes() == name)
+    }
+}
+
+struct Scope {
+    tokens: Tokens,
+    hold: Cell<Option<Hold>>,
+}
+
+tokio::task_local! {
+    static SCOPE: Scope;
+}
+
+/// Runs a request with its sender's tokens. Also returns whether a part of it was refused for a move.
+pub async fn scope<F: Future>(tokens: Option<Tokens>, request: F) -> (F::Output, Option<Hold>) {
+    let Some(tokens) = tokens else { return (request.await, None) };
+    let scope = Scope { tokens, hold: Cell::new(None) };
+    SCOPE.scope(scope, async { (request.await, hold()) }).await
+}
+
+/// The tokens of the current request; none if its sender cannot hold requests.
+pub fn current() -> Option<Tokens> {
+    SCOPE.try_with(|scope| scope.tokens.clone()).ok()
+}
+
+/// Records that a part of the current request was refused for a move.
+pub fn set_hold(hold: Hold) {
+    // Without a scope, nobody could hold the request.
+    let _ = SCOPE.try_with(|scope| scope.hold.set(Some(hold)));
+}
+
+/// What [`set_hold`] has recorded for the current request.
+pub fn hold() -> Option<Hold> {
+    SCOPE.try_with(|scope| scope.hold.get()).ok().flatten()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn tokens_are_parsed_and_compared_with_fences() {
+        let tokens: Tokens = "a=7,b=3".parse().unwrap();
+        assert_eq!(tokens.clone().with("a", 9).with("b", 2).to_string(), "a=7,b=2");
+        let is_fenced = |region: &str, fence| tokens.are_fenced(&[(region.into(), fence)].into());
+        assert!(is_fenced("a", 7) && is_fenced("b", 4));
+        assert!(!is_fenced("a", 6) && !is_fenced("c", 9));
+        assert_eq!("".parse(), Ok(Tokens::default()));
+        for invalid in ["a", "a=x", "a=1,,b=2"] {
+            assert_eq!(invalid.parse::<Tokens>(), Err(InvalidTokens), "{invalid}");
+        }
+    }
+}

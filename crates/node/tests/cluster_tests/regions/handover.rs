@@ -1,0 +1,294 @@
+//! Handovers of traffic that returns to region 1, and evacuations that keep regional tables.
+
+use crate::cluster_tests::harness::accounts::{
+    KEYS, Request, TABLES, add, balance, deposit, key, send, start, succeeds,
+};
+use crate::cluster_tests::harness::testing::{
+    Cluster, answered, eventually, pause_replication, put, region_fault, strong_get,
+};
+use crate::cluster_tests::sleep::idle::fall_asleep;
+use futures_util::future::join_all;
+use meridian_api::admin::{AdminBackend, AdminCall, AdminError};
+use meridian_api::backend::Backend;
+use meridian_api::fencing::{self, Hold, Tokens};
+use meridian_base::{Cause, Change, Hlc, Incarnation, Origin, Position, Version, VersionVector};
+use meridian_client::fault::FaultKind;
+use meridian_control::feature_level::FeatureLevel;
+use meridian_control::global::{RegionRecord, RegionStatus};
+use meridian_model::{AttributeValue, Key};
+use meridian_partition::transact::{Place, Transact, TransactId, TransactRef};
+use meridian_partition::{Action, Returns, Write};
+use meridian_replica::messages::items::ItemRequest;
+use meridian_replica::messages::regions::RegionsRequest;
+use meridian_wire::{ApiError, Operation};
+use serde_json::{Value, json};
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
+
+const TARGET: &str = "region-1";
+
+async fn two_regions() -> Cluster {
+    start(FeatureLevel::LATEST, 2, 2, &TABLES[..1]).await
+}
+
+fn record(cluster: &Cluster) -> RegionRecord {
+    cluster.node(2).control.global_state().regions()[TARGET].clone()
+}
+
+fn evacuate(abort: bool, keep_regional: bool) -> AdminCall {
+    AdminCall::RegionEvacuate { region: TARGET.into(), target: None, abort, keep_regional }
+}
+
+fn fail_back(force: bool) -> AdminCall {
+    AdminCall::RegionRestore { region: TARGET.into(), force }
+}
+
+async fn admin(cluster: &Cluster, call: AdminCall) -> Value {
+    answered(async || cluster.node(2).call(call.clone()).await).await
+}
+
+async fn drain(cluster: &Cluster) {
+    let draining = RegionStatus::Draining { target: "region-2".into() };
+    let replication = &cluster.node(2).replication;
+    answered(async || {
+        replication.move_region(TARGET, draining.clone(), record(cluster).epoch).await
+    })
+    .await;
+    eventually("the partitions are frozen", async || {
+        let hosted = cluster.node(1).hosting.partitions();
+        hosted.iter().all(|hosted| hosted.replica.marks().freeze.is_some())
+    })
+    .await;
+}
+
+fn increment() -> Request {
+    let mut update = add(TABLES[0], "a");
+    update["ReturnValues"] = json!("ALL_NEW");
+    (Operation::UpdateItem, update)
+}
+
+/// Sends a request as a router does, until it succeeds or must be held.
+async fn held(
+    cluster: &Cluster,
+    region: usize,
+    tokens: &Tokens,
+    request: &Request,
+) -> Option<Hold> {
+    answered(async || {
+        match fencing::scope(Some(tokens.clone()), send(cluster, region, request)).await {
+            (Ok(_), None) => Ok(None),
+            (Err(ApiError::ServiceUnavailable(_)), Some(hold)) => Ok(Some(hold)),
+            other => Err(other),
+        }
+    })
+    .await
+}
+
+fn token(epoch: u64) -> Tokens {
+    Tokens::default().with(TARGET, epoch)
+}
+
+/// Runs `operation` while direct clients of region 1 increment a counter. Returns how many increments were lost.
+async fn lost_during(cluster: &Cluster, operation: impl Future<Output = ()>) -> usize {
+    let (is_over, acknowledged) = (AtomicBool::new(false), AtomicUsize::new(0));
+    let client = async || {
+        let mut values = Vec::new();
+        while !is_over.load(Relaxed) {
+            if let Ok(response) = send(cluster, 1, &increment()).await {
+                values.push(response["Attributes"]["n"]["N"].to_string());
+                acknowledged.fetch_add(1, Relaxed);
+            }
+        }
+        values
+    };
+    let more_increments = async || {
+        let wanted = acknowledged.load(Relaxed) + 30;
+        eventually("the clients are served", async || acknowledged.load(Relaxed) >= wanted).await;
+    };
+    let operator = async {
+        more_increments().await;
+        operation.await;
+        more_increments().await;
+        is_over.store(true, Relaxed);
+    };
+    let (values, ()) = tokio::join!(join_all((0..8).map(|_| client())), operator);
+    let values = values.concat();
+    values.len() - BTreeSet::from_iter(&values).len()
+}
+
+fn slow_down(cluster: &Cluster) {
+    cluster.node(2).set_network_faults(&[region_fault(FaultKind::Delay { delay_ms: 60 }, 2)]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_failback_loses_no_forwarded_increment() {
+    let cluster = two_regions().await;
+    slow_down(&cluster);
+    for _ in 0..2 {
+        admin(&cluster, evacuate(false, false)).await;
+        let failback =
+            async { assert_eq!(admin(&cluster, fail_back(false)).await["handover"], "proven") };
+        assert_eq!(lost_during(&cluster, failback).await, 0);
+    }
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_aborted_evacuation_loses_nothing_or_is_reported_as_a_failover() {
+    let cluster = two_regions().await;
+    slow_down(&cluster);
+    // An abort has one short attempt, which a busy machine can miss.
+    eventually("an abort is proven", async || {
+        drain(&cluster).await;
+        let mut response = Value::Null;
+        let abort = async { response = admin(&cluster, evacuate(true, false)).await };
+        let lost = lost_during(&cluster, abort).await;
+        assert!(lost == 0 || response["handover"] == "unproven", "{lost} lost: {response}");
+        response["handover"] == "proven"
+    })
+    .await;
+
+    drain(&cluster).await;
+    cluster.node(2).set_network_faults(&[pause_replication(2)]);
+    succeeds(&cluster, 2, &increment()).await;
+    let response = admin(&cluster, evacuate(true, false)).await;
+    assert_eq!((&response["state"], &response["handover"]), (&json!("Active"), &json!("unproven")));
+    assert!(response["warnings"][0].as_str().unwrap().contains("failover"), "{response}");
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_fence_stops_only_the_traffic_that_has_moved() {
+    let cluster = two_regions().await;
+    let stale = token(record(&cluster).handover.epoch);
+    assert_eq!(held(&cluster, 2, &stale, &increment()).await, None);
+    fall_asleep(&cluster.nodes).await;
+    let before = record(&cluster);
+    admin(&cluster, AdminCall::RegionHandover { region: TARGET.into(), token: 0 }).await;
+    assert!(cluster.node(2).hosting.partitions().is_empty(), "sleeping partitions were woken");
+    let after = record(&cluster);
+    assert_eq!((after.epoch, after.restored_ms), (before.epoch, None), "it is no failback");
+
+    let read = |is_strong| {
+        let mut get = key(TABLES[0], "a");
+        get["ConsistentRead"] = json!(is_strong);
+        (Operation::GetItem, get)
+    };
+    let scan = (Operation::Scan, json!({"TableName": TABLES[0], "ConsistentRead": true}));
+    let statement = json!({"Statement": "INSERT INTO accounts VALUE {'pk': 'z'}"});
+    let batch = (Operation::BatchExecuteStatement, json!({"Statements": [statement]}));
+    let (single, two_phase) = (deposit("one", &KEYS[..1]), deposit("all", &KEYS));
+    for request in [increment(), read(true), scan, batch, single, two_phase.clone()] {
+        assert_eq!(held(&cluster, 2, &stale, &request).await, Some(Hold::Fence), "{request:?}");
+    }
+    assert_eq!(
+        balance(&cluster, 2, TABLES[0], "a").await,
+        Some(100),
+        "a held request had an effect"
+    );
+    assert_eq!(held(&cluster, 2, &stale, &read(false)).await, None);
+    assert_eq!(held(&cluster, 2, &Tokens::default(), &increment()).await, None);
+    assert_eq!(held(&cluster, 2, &token(after.handover.epoch), &two_phase).await, None);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_unproven_failback_leaves_the_traffic_unless_it_is_forced() {
+    let cluster = two_regions().await;
+    let node = cluster.node(2);
+    let table = node.table(TABLES[0]).unwrap().id;
+    let key = Key { partition: AttributeValue::S("held".into()), sort: None };
+    let partition = node.catalog().partition_at(table, &key.encode().into_bytes()).unwrap().id;
+    // Recovery leaves it alone, because it began in the future.
+    let began_ms = node.now_ms() + 3_600_000;
+    let head = TransactRef { id: TransactId(7), home: Place { table, partition }, began_ms };
+    let write = Write { key, action: Action::Delete, condition: None, returns: Returns::default() };
+    let prepare = ItemRequest::Transact(Box::new(Transact::Prepare(head, vec![write])));
+    answered(async || node.items.at_partition(table, partition, &prepare).await).await;
+
+    let error = node.call(fail_back(false)).await.unwrap_err();
+    assert!(matches!(&error, AdminError::Unavailable(why) if why.contains("--force")), "{error}");
+    eventually("the traffic continues", async || {
+        held(&cluster, 2, &token(record(&cluster).handover.epoch), &increment()).await.is_none()
+    })
+    .await;
+    let unchanged = record(&cluster);
+    assert_eq!((unchanged.status, unchanged.restored_ms), (RegionStatus::Active, None));
+    assert_eq!(unchanged.handover.completed, None);
+
+    assert_eq!(admin(&cluster, fail_back(true)).await["handover"], "unproven");
+    assert!(record(&cluster).handover.completed.is_some_and(|it| !it.is_proven));
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_parked_change_prevents_a_handover() {
+    let cluster = two_regions().await;
+    let (node, region) = (cluster.node(1), cluster.node(2).region_id().unwrap());
+    let table = node.table(TABLES[0]).unwrap().id;
+    let key = Key { partition: AttributeValue::S("a".into()), sort: None }.encode().into_bytes();
+    let partition = node.catalog().partition_at(table, &key).unwrap().id;
+    let commit_ms = node.now_ms() + 3_600_000;
+    let change = Change {
+        key: key.clone(),
+        image: None,
+        version: Version { hlc: Hlc::from_ms(commit_ms), region },
+        base: VersionVector::default(),
+        origin: Origin { region, partition, incarnation: Incarnation(1), position: Position(1) },
+        cause: Cause::Write,
+        commit_ms,
+    };
+    let replicate = ItemRequest::Replicate(vec![change], false);
+    answered(async || node.items.at_key(table, &key, &replicate).await).await;
+    eventually("the refusal names the cause", async || {
+        let error = node.replication.hand_over_to_preferred(TARGET, 0).await.unwrap_err();
+        error.to_string().contains("clock is ahead")
+    })
+    .await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_fence_without_a_coordinator_is_cancelled() {
+    let cluster = two_regions().await;
+    let fence = RegionsRequest::Fence { region: TARGET.into(), epoch: 0 };
+    answered(async || cluster.node(2).replication.answer_regions(fence.clone()).await).await;
+    eventually("the epoch advances", async || record(&cluster).handover.epoch == 1).await;
+    assert_eq!(record(&cluster).handover.completed, None);
+    assert_eq!(held(&cluster, 2, &token(1), &increment()).await, None);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_failback_warns_below_feature_level_3() {
+    let cluster = start(FeatureLevel(2), 2, 2, &TABLES[..1]).await;
+    let response = admin(&cluster, fail_back(false)).await;
+    assert!(response["warnings"][0].as_str().unwrap().contains("upgrade finalize"), "{response}");
+    let restored = record(&cluster);
+    assert!(restored.restored_ms.is_some() && restored.handover == Default::default());
+    assert!(cluster.node(2).catalog().state().handover_fences().is_empty());
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_evacuation_can_keep_regional_tables_and_asks_routers_to_hold_transactions() {
+    let cluster = two_regions().await;
+    cluster.make_table().await;
+    eventually("the refusal names the option", async || {
+        let error = cluster.node(2).call(evacuate(false, false)).await.unwrap_err();
+        error.to_string().contains("--keep-regional")
+    })
+    .await;
+    let response = admin(&cluster, evacuate(false, true)).await;
+    assert_eq!(
+        (&response["state"], &response["kept_tables"]),
+        (&json!("Evacuated"), &json!(["t"]))
+    );
+    assert!(response["warnings"][0].as_str().unwrap().contains("do not stop"), "{response}");
+    put(cluster.node(1), "k", "served at home").await;
+    assert_eq!(strong_get(cluster.node(1), "t", "k").await.as_deref(), Some("served at home"));
+    let transaction = deposit("moved", &KEYS);
+    assert_eq!(held(&cluster, 1, &Tokens::default(), &transaction).await, Some(Hold::Drain));
+    assert_eq!(admin(&cluster, fail_back(false)).await["handover"], "proven");
+    cluster.stop().await;
+}

@@ -1,0 +1,143 @@
+//! Forwards the requests that a frozen partition holds to the region that takes over from it.
+//!
+//! # Invariants
+//!
+//! - A request is forwarded only once the target region has everything that was written here, so no condition is
+//!   evaluated on stale state.
+//! - It carries this region's fencing token, so the handover that thaws the partition stops it first.
+//!
+//! Tested by `cluster_tests/regions/handover.rs` of `meridian-node`.
+
+use crate::items::{BACKOFF_MAX, Items, REQUEST_TIMEOUT, pages, tokens_of};
+use crate::messages::items::{Destination, ItemAnswer, ItemRequest, decode_answer, encode_request};
+use crate::partitions::handover_fence::{HOLD_MAX, overrides};
+use crate::partitions::hosting::HostedPartition;
+use crate::refused::Refused;
+use async_trait::async_trait;
+use bytes::Bytes;
+use meridian_api::fencing::{Hold, Tokens};
+use meridian_base::{NodeId, PartitionId, TableId};
+use meridian_control::feature_level::Feature;
+use meridian_partition::header::Freeze;
+use meridian_raft::rt;
+use meridian_transport::CallError;
+use std::sync::Mutex;
+
+/// The state of the region's evacuation, as item requests need it.
+#[async_trait]
+pub trait RegionGate: Send + Sync {
+    /// Returns when the target region has everything that the frozen partition wrote.
+    async fn drained(&self, partition: PartitionId, freeze: &Freeze);
+
+    /// Whether the region serves again since a freeze, so that the partition is about to be thawed.
+    fn is_over(&self, table: TableId, freeze: &Freeze) -> bool;
+
+    /// Nodes of the target region, the preferred one first.
+    fn nodes_of(&self, freeze: &Freeze) -> Vec<NodeId>;
+}
+
+/// Since when the target region has refused one of this region's tokens.
+#[derive(Default)]
+pub(super) struct FencedSince(Mutex<Option<Fenced>>);
+
+struct Fenced {
+    token: u64,
+    since: rt::Instant,
+    is_overridden: bool,
+}
+
+impl FencedSince {
+    fn record(&self, token: u64) {
+        let mut fenced = self.0.lock().expect("no holder panics");
+        match fenced.as_mut().filter(|known| known.token >= token) {
+            None => *fenced = Some(Fenced { token, since: rt::now(), is_overridden: false }),
+            Some(known) if !known.is_overridden && known.since.elapsed() >= HOLD_MAX => {
+                known.is_overridden = true;
+                overrides().increment(1);
+                tracing::warn!(
+                    event = "handover_overridden",
+                    "the outcome of a handover is unknown here; requests are forwarded without its protection"
+                );
+            }
+            Some(_) => {}
+        }
+    }
+
+    fn is_overridden(&self, token: u64) -> bool {
+        let fenced = self.0.lock().expect("no holder panics");
+        fenced.as_ref().is_some_and(|known| known.token == token && known.is_overridden)
+    }
+}
+
+impl Items {
+    pub(super) async fn forward(
+        &self,
+        hosted: &HostedPartition,
+        freeze: Freeze,
+        request: &ItemRequest,
+    ) -> Result<ItemAnswer, Refused> {
+        // Read first: a token from after a completed handover would pass its fence.
+        let own_token =
+            self.own_token().filter(|_| !rt::is_planted(rt::Planted::ForwardWithoutToken));
+        if self.gate.is_over(hosted.spec.table, &freeze) {
+            return Err(Refused::Retry);
+        }
+        let (to, senders) = (Destination::Table(hosted.spec.table), tokens_of(request));
+        let message = match request {
+            ItemRequest::Write(_) | ItemRequest::Get(..) => encode_request(to, request),
+            // The sender reads the other partitions itself.
+            ItemRequest::Page(page, strong) => encode_request(
+                to,
+                &ItemRequest::Page(Box::new(pages::within(page, &hosted.spec.range)), *strong),
+            ),
+            // A transaction is not forwarded: its sender repeats it in the other region.
+            _ if senders.is_some() => return Err(Refused::Moving(Hold::Drain)),
+            _ => return Err(Refused::Retry),
+        };
+        let drained = self.gate.drained(hosted.spec.partition, &freeze);
+        if rt::timeout(REQUEST_TIMEOUT, drained).await.is_err() {
+            return Err(Refused::Retry);
+        }
+        let senders = senders.filter(|tokens| !tokens.is_empty());
+        let sender_is_fenceable = senders.is_some();
+        let tokens = match own_token.filter(|own| !self.fenced_forwarding.is_overridden(*own)) {
+            Some(own) => Some(senders.unwrap_or_default().with(self.catalog().region_name(), own)),
+            None => senders,
+        };
+        match self.send_to_target(&freeze, Bytes::from(message), tokens, request.reads()).await {
+            Err(Refused::Moving(_)) if !sender_is_fenceable => {
+                own_token.into_iter().for_each(|own| self.fenced_forwarding.record(own));
+                Err(Refused::Retry)
+            }
+            answer => answer,
+        }
+    }
+
+    /// This region's handover epoch; none below the feature level of handovers.
+    fn own_token(&self) -> Option<u64> {
+        let global = self.control.global_state();
+        let own = global.regions().get(self.catalog().region_name())?;
+        global.feature_level().allows(Feature::Handovers).then_some(own.handover.epoch)
+    }
+
+    async fn send_to_target(
+        &self,
+        freeze: &Freeze,
+        message: Bytes,
+        tokens: Option<Tokens>,
+        is_read: bool,
+    ) -> Result<ItemAnswer, Refused> {
+        for node in self.gate.nodes_of(freeze) {
+            match self.call(node, message.clone(), tokens.as_ref()).await {
+                Ok(bytes) => {
+                    return decode_answer(&bytes).map_or(Err(Refused::Unknown), |a| a.answer);
+                }
+                Err(CallError::NotSent | CallError::Refused(_)) => {}
+                Err(CallError::Unknown) if is_read => {}
+                Err(CallError::Unknown) => return Err(Refused::Unknown),
+            }
+        }
+        rt::sleep(BACKOFF_MAX).await;
+        Err(Refused::Retry)
+    }
+}

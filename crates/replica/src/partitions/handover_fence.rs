@@ -1,0 +1,126 @@
+//! Enforces the handover fences of the catalog on a partition's leader.
+//!
+//! # Invariants
+//!
+//! - A leader serves a request with fencing tokens only after it has confirmed its catalog in its term. Its
+//!   predecessor may have reported a position under a fence that this node has not applied yet.
+//! - A write is checked when it is evaluated, and a strong read after it has read, because a fence can arrive while
+//!   either waits.
+//!
+//! Tested by `cluster_tests/regions/handover.rs` of `meridian-node`, and by the simulation's counters.
+
+use crate::control::control_client::ControlClient;
+use crate::partitions::hosting::HostedPartition;
+use crate::partitions::pipeline::Work;
+use crate::refused::Refused;
+use meridian_api::fencing::{Hold, Tokens};
+use meridian_base::Position;
+use meridian_control::region::Catalog;
+use meridian_partition::transact::TransactId;
+use meridian_raft::rt;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+use tokio::sync::{Mutex, watch};
+
+/// How long a fence may hold traffic when the outcome of its handover cannot be read.
+pub const HOLD_MAX: Duration = Duration::from_secs(3);
+/// How long one request waits for the confirmation before it is retried.
+const CONFIRM_TIMEOUT: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
+
+/// Counts the times that a node served traffic without the protection of a handover.
+pub fn overrides() -> metrics::Counter {
+    metrics::counter!("meridian_handover_overrides_total")
+}
+
+/// Whether a leader has confirmed its catalog.
+#[derive(Default)]
+pub struct CatalogConfirmation {
+    /// The confirmed term plus one, so that zero means none.
+    confirmed: AtomicU64,
+    /// The term that is being confirmed, and since when. Locked during an attempt.
+    pending: Mutex<Option<(u64, rt::Instant)>>,
+}
+
+impl CatalogConfirmation {
+    fn covers(&self, term: u64) -> bool {
+        self.confirmed.load(Ordering::Acquire) == term + 1
+    }
+}
+
+/// The condition under which a request with fencing tokens may be served.
+pub struct Guard {
+    term: u64,
+    tokens: Tokens,
+    catalog: watch::Receiver<Arc<Catalog>>,
+}
+
+impl Guard {
+    /// `leading` is the term in which the replica leads now.
+    pub fn check(&self, leading: Option<u64>) -> Result<(), Refused> {
+        if leading != Some(self.term) {
+            return Err(Refused::Retry);
+        }
+        match self.tokens.are_fenced(self.catalog.borrow().state().handover_fences()) {
+            true => Err(Refused::Moving(Hold::Fence)),
+            false => Ok(()),
+        }
+    }
+}
+
+/// The work that a leader has accepted, but whose writes are not visible yet.
+pub struct Unfinished {
+    /// The transactions that hold items.
+    pub transactions: Vec<TransactId>,
+    pub has_parked: bool,
+}
+
+impl HostedPartition {
+    /// The guard of a request, if this replica leads.
+    pub async fn guard(&self, control: &ControlClient, tokens: Tokens) -> Result<Guard, Refused> {
+        let not_leader = || Refused::NotLeader { hint: self.group.leader() };
+        let term = self.group.leading().ok_or_else(not_leader)?;
+        if !self.catalog_confirmation.covers(term) {
+            let confirmed = rt::timeout(CONFIRM_TIMEOUT, self.confirm_catalog(control, term));
+            Box::pin(confirmed).await.map_err(|_| Refused::Retry)??;
+        }
+        Ok(Guard { term, tokens, catalog: control.watch_catalog() })
+    }
+
+    async fn confirm_catalog(&self, control: &ControlClient, term: u64) -> Result<(), Refused> {
+        let mut pending = self.catalog_confirmation.pending.lock().await;
+        if self.catalog_confirmation.covers(term) {
+            return Ok(());
+        }
+        // This wakes a majority, so no later liveness round finds the partition asleep.
+        self.barrier.pass().await?;
+        let since = pending.filter(|(of, _)| *of == term).map_or_else(rt::now, |(_, since)| since);
+        *pending = Some((term, since));
+        if since.elapsed() >= HOLD_MAX {
+            overrides().increment(1);
+            tracing::warn!(event = "handover_overridden", partition = %self.spec.partition,
+                "the region group does not respond; the partition serves requests without checking for a handover");
+        } else if !control.confirm_catalog().await {
+            return Err(Refused::Retry);
+        }
+        self.catalog_confirmation.confirmed.store(term + 1, Ordering::Release);
+        Ok(())
+    }
+
+    /// Returns once everything that was evaluated before the call is applied, if this replica still leads.
+    pub async fn flush(&self) -> Result<Unfinished, Refused> {
+        self.ask(Work::Flush).await
+    }
+
+    /// A position after which the change log has no write that a fence in this node's catalog refuses.
+    pub async fn fenced_position(&self) -> Result<Position, Refused> {
+        let mut earlier = self.flush().await?.transactions;
+        while !earlier.is_empty() {
+            rt::sleep(POLL_INTERVAL).await;
+            let held = self.flush().await?.transactions;
+            earlier.retain(|id| held.contains(id));
+        }
+        Ok(self.replica.state().0.position)
+    }
+}

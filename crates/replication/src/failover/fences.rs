@@ -1,0 +1,131 @@
+//! A node's part in a handover that another node coordinates.
+//!
+//! # Invariants
+//!
+//! - A leader is reported only with a position that it reached after this node's catalog showed the fence.
+//! - A fence whose coordinator has failed is cancelled before its senders override it.
+//!
+//! Tested by `cluster_tests/regions/handover.rs` of `meridian-node`.
+
+use crate::context::Replication;
+use crate::progress::ALL_TABLES;
+use futures_util::future::join_all;
+use meridian_base::{GroupId, Position};
+use meridian_control::region::Command;
+use meridian_raft::rt;
+use meridian_replica::messages::regions::{LeaderStatus, ReplicationStatus};
+use meridian_replica::partitions::hosting::HostedPartition;
+use meridian_replica::sleep::liveness_round;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How long a fence may remain without an outcome.
+const FENCE_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a leader may take to finish its earlier work. One that takes longer is omitted from the response.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a response waits for acknowledgements, which saves the coordinator a second request.
+const ACKNOWLEDGEMENT_TIMEOUT: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
+
+impl Replication {
+    /// Responds to `RegionsRequest::Fence`.
+    pub(crate) async fn fence(
+        &self,
+        region: &str,
+        epoch: u64,
+    ) -> Result<ReplicationStatus, String> {
+        let global = self.control.global_state();
+        let target = global.regions().get(region).ok_or("the region is unknown")?.id.number;
+        let is_fenced = || self.catalog().state().handover_fences().get(region) >= Some(&epoch);
+        if !is_fenced() {
+            let command = Command::FenceHandover { region: region.to_owned(), epoch };
+            self.propose_to_region(&command).await?;
+        }
+        if !is_fenced() {
+            return Err("the catalog does not show the fence yet".to_owned());
+        }
+        let report = |hosted: Arc<HostedPartition>| async move {
+            let position = rt::timeout(FLUSH_TIMEOUT, hosted.fenced_position()).await.ok()?.ok()?;
+            if self.regions.is_replica(hosted.spec.table, target) {
+                let acknowledged = self.acknowledged(&hosted, target, position);
+                let _ = rt::timeout(ACKNOWLEDGEMENT_TIMEOUT, acknowledged).await;
+            }
+            Some(LeaderStatus { position: position.0, ..self.led(&hosted)? })
+        };
+        Ok(self.status_with(report).await)
+    }
+
+    async fn acknowledged(&self, hosted: &HostedPartition, target: u16, position: Position) {
+        let acked = || self.regions.replication_progress.progress(hosted.spec.partition, target);
+        while acked().is_none_or(|progress| progress.acked < position) {
+            rt::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Responds to `RegionsRequest::Merged`.
+    pub(crate) async fn merged(&self) -> Result<ReplicationStatus, String> {
+        if !self.control.confirm_catalog().await {
+            return Err("the region group has no quorum".to_owned());
+        }
+        let report = |hosted: Arc<HostedPartition>| async move {
+            let unfinished = rt::timeout(FLUSH_TIMEOUT, hosted.flush()).await.ok()?.ok()?;
+            self.led(&hosted).filter(|_| !unfinished.has_parked)
+        };
+        Ok(self.status_with(report).await)
+    }
+
+    /// The status of the global tables, with `report` for each open leader. A sleeping partition has no unfinished
+    /// work, and a new liveness round proves that it still sleeps.
+    async fn status_with<F: Future<Output = Option<LeaderStatus>>>(
+        &self,
+        report: impl Fn(Arc<HostedPartition>) -> F,
+    ) -> ReplicationStatus {
+        let mut leaders = self.hosting.partitions();
+        leaders.retain(|one| one.group.leading().is_some() && one.replica.marks().is_global());
+        let awake = join_all(leaders.into_iter().map(report));
+        let (awake, round) = tokio::join!(biased; awake, liveness_round::run_once(self));
+        let asleep = round.partitions.iter().map(|sleeping| self.sleeper_status(sleeping));
+        let reports = awake.into_iter().flatten().chain(asleep);
+        let mut reports: BTreeMap<_, _> = reports.map(|led| (led.partition(), led)).collect();
+        self.partition_status(&ALL_TABLES, |id| reports.remove(&id))
+    }
+}
+
+/// Cancels the handovers that remain fenced in this region for too long.
+pub(crate) async fn cancel_abandoned(node: Arc<Replication>) {
+    let (mut region, mut global) = (node.control.watch_region(), node.control.watch_global());
+    let is_open = |name: &str, fence: u64| {
+        node.control.global_state().regions().get(name).is_some_and(|it| it.handover.epoch <= fence)
+    };
+    loop {
+        global.borrow_and_update();
+        let mut open = region.borrow_and_update().handover_fences().clone();
+        open.retain(|name, fence| is_open(name, *fence));
+        if open.is_empty() {
+            tokio::select! {
+                biased;
+                Ok(()) = region.changed() => {}
+                Ok(()) = global.changed() => {}
+                else => return,
+            }
+            continue;
+        }
+        // The next attempt must get its full time, and no more.
+        let ended = global.wait_for(|state| {
+            let has_ended = |(name, fence): (&String, &u64)| {
+                state.regions().get(name).is_none_or(|it| it.handover.epoch > *fence)
+            };
+            open.iter().all(has_ended)
+        });
+        if rt::timeout(FENCE_TIMEOUT, ended).await.is_ok() {
+            continue;
+        }
+        let leads = node.hosting.group(GroupId::Region).is_some_and(|it| it.leading().is_some());
+        for (name, fence) in open.into_iter().filter(|(name, fence)| leads && is_open(name, *fence))
+        {
+            tracing::warn!(region = name, "a handover did not end in time and is cancelled");
+            node.cancel_handover(&name, fence).await;
+        }
+    }
+}

@@ -1,0 +1,164 @@
+//! Collects the evidence that the target of a handover has every write of the traffic that moves.
+//!
+//! # Invariants
+//!
+//! - Every partition in the newest catalog of a region must be reported by a leader, so the evidence covers the whole
+//!   key space. A sealed partition proves nothing; a child's cursor passes its birth only once its parent is drained.
+//!
+//! Tested by `cluster_tests/regions/handover.rs` of `meridian-node`.
+
+use crate::context::Replication;
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use meridian_base::{NodeId, PartitionId, Position, TableId};
+use meridian_control::global::{GlobalState, GlobalTable, RegionStatus};
+use meridian_control::table::ReplicaStatus;
+use meridian_geo::{FrozenPartition, evacuated};
+use meridian_raft::rt;
+use meridian_replica::messages::regions::{
+    LeaderStatus, RegionsAnswer, RegionsRequest, ReplicationStatus,
+};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// Interval between requests to a node, and how much longer it is for each partition that a response lists.
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+const INTERVAL_PER_PARTITION: Duration = Duration::from_micros(250);
+
+/// What the nodes of a region have reported so far.
+#[derive(Default)]
+struct Evidence {
+    /// The newest catalog: its log index, and its partitions with their tables.
+    catalog: Option<(u64, Vec<(u64, u64)>)>,
+    /// The first position that was reported for each partition, and its latest report.
+    reports: BTreeMap<PartitionId, (Position, LeaderStatus)>,
+}
+
+impl Evidence {
+    fn add(&mut self, status: ReplicationStatus) {
+        if self.catalog.as_ref().is_none_or(|(applied, _)| *applied < status.applied) {
+            self.catalog = Some((status.applied, status.partitions));
+        }
+        for led in status.led.into_iter().filter(|led| !led.is_sealed) {
+            let first = self.reports.get(&led.partition()).map(|(first, _)| *first);
+            self.reports.insert(led.partition(), (first.unwrap_or(Position(led.position)), led));
+        }
+    }
+}
+
+/// The proof of a handover to one region.
+pub(super) struct Proof<'a> {
+    pub(super) node: &'a Replication,
+    pub(super) global: &'a GlobalState,
+    pub(super) target: &'a str,
+    pub(super) target_number: u16,
+    pub(super) deadline: rt::Instant,
+}
+
+fn has_replica(table: &GlobalTable, region: &str) -> bool {
+    matches!(table.status_in(region), Some(ReplicaStatus::Creating | ReplicaStatus::Active))
+}
+
+impl Proof<'_> {
+    /// Proves that the target has acknowledged the positions that the leaders of `source` report for `request`, and
+    /// what they relay for Lost regions.
+    pub(super) async fn delivered(
+        &self,
+        source: &str,
+        request: &RegionsRequest,
+    ) -> Result<(), String> {
+        let target = BTreeSet::from([self.target_number]);
+        let check = |table: &GlobalTable, position: Position, led: &LeaderStatus| {
+            let name = self.node.table_name(table.table);
+            let (partition, cursors) = (led.partition(), led.cursors());
+            let stopped = FrozenPartition { partition, frozen_at: Some(position), cursors };
+            if let Some(missing) = evacuated(&[stopped], &target).first() {
+                let missing = missing.describe(&name, |number| self.node.region_name(number));
+                return Err(format!("of the writes of {source}, {missing}"));
+            }
+            let relays = table.status_in(source) == Some(ReplicaStatus::Active);
+            let unrelayed = self.global.regions().iter().find(|(other, region)| {
+                relays
+                    && region.status == RegionStatus::Lost
+                    && has_replica(table, other)
+                    && !led.relayed.contains(&(region.id.number, self.target_number))
+            });
+            unrelayed.map_or(Ok(()), |(lost, _)| {
+                Err(format!(
+                    "{source} has not relayed the last writes of {lost} to table {name} yet"
+                ))
+            })
+        };
+        self.collect(source, request, "has no leader that has finished its earlier writes", check)
+            .await
+    }
+
+    /// Proves that the target has merged the changes that it has acknowledged, and parks none.
+    pub(super) async fn merged(&self) -> Result<(), String> {
+        let unreported = "has no leader, or has changes from a region whose clock is ahead";
+        self.collect(self.target, &RegionsRequest::Merged, unreported, |_, _, _| Ok(())).await
+    }
+
+    /// Asks each node of a region repeatedly and independently, so that a slow one delays only its own partitions.
+    async fn collect(
+        &self,
+        region: &str,
+        request: &RegionsRequest,
+        unreported: &str,
+        check: impl Fn(&GlobalTable, Position, &LeaderStatus) -> Result<(), String> + Sync,
+    ) -> Result<(), String> {
+        let tables = self.shared_tables(region);
+        if tables.is_empty() {
+            return Ok(());
+        }
+        if !self.node.region_answers(region) {
+            return Err(format!(
+                "no node of {region} responds: start its nodes, or mark it Lost with `region fail {region}`"
+            ));
+        }
+        let ask = |node: NodeId, delay: Duration| async move {
+            rt::sleep(delay).await;
+            (node, self.node.ask_regions(node, request).await)
+        };
+        let nodes = self.global.nodes_of(region).map(|(id, _)| ask(id, Duration::ZERO));
+        let mut responses: FuturesUnordered<_> = nodes.collect();
+        let (mut evidence, mut missing) = (Evidence::default(), format!("{region} has no quorum"));
+        loop {
+            let left = self.deadline.saturating_duration_since(rt::now());
+            let Ok(Some((node, response))) = rt::timeout(left, responses.next()).await else {
+                return Err(missing);
+            };
+            if let Ok(RegionsAnswer::ReplicationStatus(status)) = response {
+                evidence.add(*status);
+            }
+            let mut interval = POLL_INTERVAL;
+            if let Some((_, partitions)) = &evidence.catalog {
+                let checked = partitions.iter().try_for_each(|(partition, table)| {
+                    let Some(table) = tables.get(&TableId(*table)) else { return Ok(()) };
+                    match evidence.reports.get(&PartitionId(*partition)) {
+                        Some((position, led)) => check(table, *position, led),
+                        None => Err(format!(
+                            "partition {partition} of table {} in {region} {unreported}",
+                            self.node.table_name(table.table)
+                        )),
+                    }
+                });
+                let Err(reason) = checked else { return Ok(()) };
+                missing = reason;
+                interval += INTERVAL_PER_PARTITION * u32::try_from(partitions.len()).unwrap_or(0);
+            }
+            responses.push(ask(node, interval));
+        }
+    }
+
+    /// The tables of a region that can have writes for the target.
+    fn shared_tables(&self, region: &str) -> BTreeMap<TableId, &GlobalTable> {
+        let tables = self.global.tables_of(self.target).map(|(_, table, _)| table);
+        let shared = tables.filter(|table| {
+            let status = table.status_in(region);
+            has_replica(table, self.target)
+                && status.is_some_and(|status| status != ReplicaStatus::CreationFailed)
+        });
+        shared.map(|table| (table.table, table)).collect()
+    }
+}
