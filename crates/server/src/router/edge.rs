@@ -111,7 +111,7 @@ impl RouterEdge {
             if is_regional { regional::route(shared, &head, protocol) } else { Ok(Route::Current) };
         let route = route.map(|route| streams::route(shared, &head, &body).unwrap_or(route));
         let answer = match &route {
-            Ok(route) => forward(shared, *route, protocol, &head, body).await,
+            Ok(route) => forward(shared, *route, protocol, &mut head, body).await,
             Err(error) => Err(NoAnswer::Region(error.clone())),
         };
         self.seconds.record(begin.elapsed().as_secs_f64());

@@ -4,6 +4,7 @@
 //!
 //! - A write is sent at most once: after [`SendError::Unknown`] or a timeout it is not repeated.
 //! - While no node is reachable, a request waits for one until its deadline.
+//! - A request that a node asks the router to hold had no effect, and is resent until its deadline.
 //! - A pinned request reaches no other region than its own.
 //! - During a hold, only eventually consistent reads reach the region that has taken over.
 
@@ -13,8 +14,8 @@ use super::node::Node;
 use super::reads::{is_eventual_read, is_read};
 use super::regional::{self, Route};
 use super::tables::{self, Elsewhere, TableUnavailable};
-use super::{Course, Shared};
-use crate::http::{Protocol, RESEND_TO, target};
+use super::{Course, Shared, handover};
+use crate::http::{FENCING, Protocol, RESEND_TO, target};
 use bytes::Bytes;
 use http::request::Parts;
 use http::{Method, Response, StatusCode};
@@ -63,7 +64,7 @@ pub(super) async fn forward(
     shared: &Shared,
     mut route: Route,
     protocol: Protocol,
-    head: &Parts,
+    head: &mut Parts,
     body: Bytes,
 ) -> Result<(usize, Response<Bytes>), NoAnswer> {
     let target = target(head);
@@ -75,7 +76,11 @@ pub(super) async fn forward(
     let mut tried: Vec<Arc<Node>> = Vec::new();
     let mut sent = false;
     loop {
-        let Course { region: current, held_for, .. } = *course.borrow_and_update();
+        let Course { region: current, held_for, tokens, .. } = course.borrow_and_update().clone();
+        match tokens.filter(|_| route == Route::Current) {
+            Some(tokens) => head.headers.insert(FENCING.clone(), tokens),
+            None => head.headers.remove(&FENCING),
+        };
         let region = match route {
             Route::Current => current,
             Route::Pinned(region) => {
@@ -115,6 +120,7 @@ pub(super) async fn forward(
         }
         match attempt(shared, &node, route, head, body.clone(), (read, deadline)).await {
             Attempt::Answer(answer) if route == Route::Current && is_resendable(&answer) => {
+                head.headers.remove(&FENCING);
                 return Box::pin(resend::elsewhere(
                     shared,
                     (region, answer),
@@ -123,6 +129,14 @@ pub(super) async fn forward(
                     deadline,
                 ))
                 .await;
+            }
+            Attempt::Answer(answer) if handover::holds(shared, &answer) => {
+                let until = deadline.min(Instant::now() + handover::RESEND_INTERVAL);
+                if timeout_at(until, course.changed()).await.is_err() && until == deadline {
+                    return Ok((region, answer));
+                }
+                tried.clear();
+                continue;
             }
             Attempt::Answer(mut answer) => {
                 tables::record(shared, region, operation, &body, answer.status());

@@ -20,6 +20,7 @@ mod admin;
 mod edge;
 mod ejection;
 mod forward;
+mod handover;
 mod liveness;
 mod membership;
 mod node;
@@ -45,6 +46,7 @@ use crate::config::{Address, RouterConfig};
 use crate::listener::{HttpServer, ListenLimits};
 use crate::metering::MetricsPage;
 use ejection::RegionPath;
+use http::HeaderValue;
 use meridian_client::open_files::Budget;
 use meridian_transport::Switch;
 use node::Node;
@@ -61,7 +63,7 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 /// Where the traffic goes, as requests in flight see it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 struct Course {
     /// Position of the region that takes the traffic.
     region: usize,
@@ -69,6 +71,8 @@ struct Course {
     gone: Option<usize>,
     /// While writes and strong reads are held: the region whose last writes they wait for.
     held_for: Option<usize>,
+    /// The fencing tokens of requests to `region`. They change together with it.
+    tokens: Option<HeaderValue>,
 }
 
 /// What the parts of a router share.
@@ -92,6 +96,8 @@ struct Shared {
     course: watch::Sender<Course>,
     /// Changes whenever a node turns healthy.
     risen: watch::Sender<u64>,
+    /// When a node last asked this router to hold a request.
+    last_held: watch::Sender<Option<Instant>>,
     turn: AtomicUsize,
     begin: Instant,
 }
@@ -112,7 +118,7 @@ impl Shared {
             let names = state.tables.remove(&region.name).unwrap_or_default();
             tables.listed(at, names, Duration::ZERO);
         }
-        let region = choice.current();
+        let (region, tokens) = (choice.current(), handover::header(&config, &choice));
         let nodes = config.regions.iter().enumerate().flat_map(|(at, region)| {
             let node = |address: &Address| Arc::new(Node::in_region(&config, address.clone(), at));
             region.endpoints.iter().map(node).collect::<Vec<_>>()
@@ -127,8 +133,9 @@ impl Shared {
             notices_changed: Notify::new(),
             tables: Mutex::new(tables),
             saving: Mutex::default(),
-            course: watch::channel(Course { region, gone: None, held_for: None }).0,
+            course: watch::channel(Course { region, gone: None, held_for: None, tokens }).0,
             risen: watch::channel(0).0,
+            last_held: watch::Sender::new(None),
             turn: AtomicUsize::new(0),
             begin: Instant::now(),
             config,
@@ -192,7 +199,7 @@ impl Shared {
         nodes.iter().filter(usable).nth(turn).cloned()
     }
 
-    fn steer(&self, step: Move, held_for: Option<usize>) {
+    fn steer(&self, step: Move, held_for: Option<usize>, tokens: Option<HeaderValue>) {
         let (from, to) = (self.name(step.from), self.name(step.to));
         let gone = match step.reason {
             Reason::Silent
@@ -201,17 +208,17 @@ impl Shared {
             | Reason::Recorded(region_selector::Status::Lost) => Some(step.from),
             // The region may be well, so requests in flight have until the end of the hold.
             Reason::Notice => held_for.is_none().then_some(step.from),
-            Reason::Recorded(_) | Reason::Preference => None,
+            Reason::Recorded(_) | Reason::Preference | Reason::Unproven => None,
         };
         // A failover needs attention; an evacuation or a return was asked for.
-        if gone.is_some() || step.reason == Reason::Notice {
+        if gone.is_some() || matches!(step.reason, Reason::Notice | Reason::Unproven) {
             let last_resort = step.is_last_resort;
             tracing::warn!(from, to, reason = ?step.reason, last_resort, "traffic moves to another region");
         } else {
             tracing::info!(from, to, reason = ?step.reason, "traffic moves to another region");
         }
         metrics::counter!("meridian_router_moves_total").increment(1);
-        self.course.send_replace(Course { region: step.to, gone, held_for });
+        self.course.send_replace(Course { region: step.to, gone, held_for, tokens });
         self.announce();
     }
 
@@ -308,6 +315,7 @@ impl Router {
         // Prometheus sees an increase only of what it has read before.
         metrics::counter!("meridian_router_moves_total").increment(0);
         forward::resend::counter().increment(0);
+        handover::overrides().increment(0);
         let guard = Guard::new(config.cluster_secret.clone());
         let tls = config.tls.clone();
         let shared = Arc::new(Shared::new(config));
@@ -332,7 +340,9 @@ impl Router {
         }
         for region in 0..shared.config.regions.len() {
             tasks.spawn(tables::poll(shared.clone(), region));
+            tasks.spawn(handover::poll_while_held(shared.clone(), region));
         }
+        tasks.spawn(handover::request(shared.clone()));
         tasks.spawn(probe::decide(shared.clone()));
         tasks.spawn(publisher::publish(shared.clone()));
         tasks.spawn(slow_nodes::eject(shared.clone()));

@@ -5,7 +5,7 @@ use super::membership::Membership;
 use super::node::Node;
 use super::node_admin::NodeAdmin;
 use super::region_selector::{Record, Status};
-use super::{Course, Shared};
+use super::{Course, Shared, handover};
 use crate::config::RouterConfig;
 use crate::shutdown_notice;
 use bytes::Bytes;
@@ -13,6 +13,7 @@ use http::{Request, Response, StatusCode, header};
 use http_body_util::Full;
 use meridian_client::http::NoAnswer;
 use meridian_client::notice::Notices;
+use meridian_control::global::Handover;
 use meridian_control::health::{HEALTH_HEADER, ProbeHealth};
 use serde::Deserialize;
 use serde_json::Value;
@@ -130,19 +131,25 @@ pub(super) async fn decide(shared: Arc<Shared>) {
         last = Instant::now();
         let regions = 0..shared.config.regions.len();
         let crashed: Vec<bool> = regions.map(|region| has_crashed(&shared, region)).collect();
-        let (step, held_for) = {
+        let (step, held_for, tokens) = {
             let mut choice = shared.choice();
             if pause > LATE {
                 choice.discount_stall(pause, shared.since_begin());
             }
             crashed.into_iter().enumerate().for_each(|(at, is)| choice.set_crashed(at, is));
             let now = shared.since_begin();
-            (choice.decide(now), choice.held_for(now))
+            (choice.decide(now), choice.held_for(now), handover::header(&shared.config, &choice))
         };
         match step {
-            Some(step) => shared.steer(step, held_for),
-            None if held_for.is_none() => shared.end_hold(),
-            None => {}
+            Some(step) => shared.steer(step, held_for, tokens),
+            None => {
+                if held_for.is_none() {
+                    shared.end_hold();
+                }
+                shared.course.send_if_modified(|course| {
+                    std::mem::replace(&mut course.tokens, tokens) != course.tokens
+                });
+            }
         }
     }
 }
@@ -180,6 +187,7 @@ pub(super) fn absorb(shared: &Shared, response: &Value) {
         let mut choice = shared.choice();
         let before = (choice.abandoned(), choice.notices());
         records.into_iter().for_each(|(name, record)| choice.recorded(&name, record));
+        handovers(response).for_each(|(name, record)| choice.handover_recorded(name, record));
         notices.into_iter().for_each(|notice| choice.noticed(notice));
         (choice.abandoned(), choice.notices()) != before
     };
@@ -201,4 +209,10 @@ fn records(answer: &Value) -> Vec<(String, Record)> {
         Some((text("name")?.to_owned(), Record { status, epoch, restored_ms, incarnation, target }))
     };
     regions.filter_map(record).collect()
+}
+
+fn handovers(response: &Value) -> impl Iterator<Item = (&str, Handover)> {
+    let regions = response["regions"].as_array().into_iter().flatten();
+    regions
+        .filter_map(|it| Some((it["name"].as_str()?, Handover::deserialize(&it["handover"]).ok()?)))
 }

@@ -11,9 +11,10 @@
 //!   knows when its backfill is complete.
 //! - Draining keeps its traffic; Evacuated, Lost and Recovering take none.
 //!
-//! `notices` tracks the abandoned regions of a group of routers, and `targets` has the rules that use
+//! `handover` decides when traffic returns. `notices` tracks the abandoned regions of a group of routers, and `targets` has the rules that use
 //! the nodes' health reports. Tested by `region_selector/tests.rs`.
 
+mod handover;
 mod notices;
 mod status;
 mod targets;
@@ -112,6 +113,8 @@ pub enum Reason {
     Recorded(Status),
     /// A region of higher preference can take the traffic again.
     Preference,
+    /// The same, but its handover was forced or this router overrode the fence, so updates may be lost.
+    Unproven,
 }
 
 impl Reason {
@@ -124,6 +127,7 @@ impl Reason {
             Reason::Notice => "notice".to_owned(),
             Reason::Recorded(status) => status.name().to_ascii_lowercase(),
             Reason::Preference => "preference".to_owned(),
+            Reason::Unproven => "unproven".to_owned(),
         }
     }
 }
@@ -155,6 +159,7 @@ struct Region {
     is_rebuilt: bool,
     /// Has definitely failed, as `liveness` defines it.
     has_crashed: bool,
+    handover: handover::Return,
 }
 
 impl Region {
@@ -178,6 +183,8 @@ pub struct RegionSelector {
     preferred_before: usize,
     /// The latest moves with their times, oldest first.
     moves: VecDeque<(Move, Duration)>,
+    fenced: Option<handover::Fenced>,
+    declined_returns: u64,
 }
 
 impl RegionSelector {
@@ -191,6 +198,8 @@ impl RegionSelector {
             target: None,
             preferred_before: 0,
             moves: VecDeque::new(),
+            fenced: None,
+            declined_returns: 0,
         }
     }
 
@@ -299,8 +308,9 @@ impl RegionSelector {
 
     /// The region that the current one's drain names, if it could take the traffic.
     fn usable_target(&self, now: Duration) -> Option<usize> {
-        let at = self.position(self.target.as_ref()?)?;
-        (at != self.current && self.is_usable(at, now)).then_some(at)
+        let named = self.target.as_ref().and_then(|name| self.position(name));
+        let named = named.filter(|at| *at != self.current && self.is_usable(*at, now));
+        self.evacuation_target(now).or(named)
     }
 
     /// The other regions that could take the traffic, in order of preference.
@@ -333,10 +343,22 @@ impl RegionSelector {
 
     /// Moves the traffic where it must or may.
     pub fn decide(&mut self, now: Duration) -> Option<Move> {
+        let step = match self.choose(now) {
+            Some((to, reason)) => self.move_to(to, reason, now),
+            None => self.decline_returns(now)?,
+        };
+        if self.moves.len() == MOVES_MAX {
+            self.moves.pop_front();
+        }
+        self.moves.push_back((step, now));
+        Some(step)
+    }
+
+    fn move_to(&mut self, to: usize, reason: Reason, now: Duration) -> Move {
         let from = self.current;
-        let (to, reason) = self.choose(now)?;
         let step = Move { from, to, reason, is_last_resort: self.regions[to].abandoned.is_some() };
-        let is_named = reason != Reason::Preference && self.usable_target(now) == Some(to);
+        let is_named = !matches!(reason, Reason::Preference | Reason::Unproven)
+            && self.usable_target(now) == Some(to);
         match reason {
             // One that never answered had nothing of this router's clients.
             Reason::Silent | Reason::Refused if self.regions[from].last_ok.is_none() => {}
@@ -349,7 +371,7 @@ impl RegionSelector {
                 let skipped: Vec<usize> = self.usable(now).take_while(|at| *at < to).collect();
                 skipped.into_iter().chain([from]).for_each(|at| self.abandon(at, reason));
             }
-            Reason::Notice | Reason::Recorded(_) | Reason::Preference => {}
+            Reason::Notice | Reason::Recorded(_) | Reason::Preference | Reason::Unproven => {}
         }
         if matches!(reason, Reason::Degraded | Reason::Notice) {
             self.hold = Some((from, now + HOLD));
@@ -360,11 +382,8 @@ impl RegionSelector {
         self.current = to;
         self.preferred_before = if is_named { to.min(from + 1) } else { to };
         self.target = None;
-        if self.moves.len() == MOVES_MAX {
-            self.moves.pop_front();
-        }
-        self.moves.push_back((step, now));
-        Some(step)
+        self.renew_unused_tokens();
+        step
     }
 
     fn choose(&self, now: Duration) -> Option<(usize, Reason)> {
@@ -385,18 +404,25 @@ impl RegionSelector {
             return Some((to, Reason::Notice));
         }
         let degraded = self.degraded_target(now).map(|to| (to, Reason::Degraded));
-        degraded.or_else(|| Some((self.preferred(now)?, Reason::Preference)))
+        degraded.or_else(|| self.return_target(now))
     }
 
-    /// A region of higher preference than the current one that could take the traffic back.
-    fn preferred(&self, now: Duration) -> Option<usize> {
+    /// The traffic returns only to the regions before this position.
+    fn return_bound(&self) -> usize {
         // A drain's target keeps the traffic for the drained region. If that is back but under a notice, the target
         // has no claim, and routers that never saw the drain are elsewhere.
         let drained = self.preferred_before.checked_sub(1);
         let has_lapsed = self.policy.follow_routers
             && drained.is_some_and(|at| self.is_under_notice(at) && self.refuses(at).is_none());
-        let before = if has_lapsed { self.current } else { self.preferred_before };
-        let is_avoided = |at: usize| self.policy.leave_degraded && self.is_degraded(at, now);
-        self.usable(now).find(|at| *at < before && !is_avoided(*at))
+        if has_lapsed { self.current } else { self.preferred_before }
+    }
+
+    /// Whether the traffic should return to a region, provided that it responds.
+    fn would_return(&self, at: usize, now: Duration) -> bool {
+        let is_avoided = self.policy.leave_degraded && self.is_degraded(at, now);
+        at < self.return_bound()
+            && !self.regions[at].is_left()
+            && self.refuses(at).is_none()
+            && !is_avoided
     }
 }

@@ -2,6 +2,7 @@
 
 mod degraded;
 mod fast_failover;
+mod handover;
 mod owners;
 mod regional;
 mod resend;
@@ -32,6 +33,9 @@ struct Script {
     mute: std::sync::atomic::AtomicBool,
     /// Refuses writes as an RPO limit does, and lists these regions.
     resend_to: Mutex<Option<&'static str>>,
+    /// Asks the router to hold the requests that have these fencing tokens.
+    fenced: Mutex<Option<&'static str>>,
+    handover_requests: AtomicU64,
     records: Mutex<Value>,
     tables: Mutex<Value>,
     /// Serves every operation, as a node that has all tables.
@@ -57,6 +61,10 @@ impl Answer for Script {
                 self.records.lock().unwrap()["notices"] = body["notices"].clone();
                 return json(StatusCode::OK, &json!({}));
             }
+            "/admin/region/a/handover" => {
+                self.handover_requests.fetch_add(1, Ordering::SeqCst);
+                return json(StatusCode::OK, &json!({}));
+            }
             "/admin/tables" => {
                 self.lists.fetch_add(1, Ordering::SeqCst);
                 return json(StatusCode::OK, &self.tables.lock().unwrap());
@@ -76,6 +84,12 @@ impl Answer for Script {
         if read { &self.reads } else { &self.writes }.fetch_add(1, Ordering::SeqCst);
         if self.mute.load(Ordering::SeqCst) {
             std::future::pending::<()>().await;
+        }
+        let tokens = request.headers().get(&crate::http::FENCING);
+        if self.fenced.lock().unwrap().is_some_and(|fenced| tokens.is_some_and(|it| it == fenced)) {
+            let mut response = text(StatusCode::SERVICE_UNAVAILABLE, self.name.clone());
+            response.headers_mut().insert(&crate::http::HOLD, "fence".parse().unwrap());
+            return response;
         }
         if let Some(regions) = self.resend_to.lock().unwrap().filter(|_| !read) {
             let mut response = text(StatusCode::SERVICE_UNAVAILABLE, self.name.clone());

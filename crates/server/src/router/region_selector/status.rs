@@ -37,6 +37,8 @@ impl RegionSelector {
             "follow_routers": self.policy.follow_routers,
             "leave_degraded": self.policy.leave_degraded,
             "holding": self.held_for(now).is_some(),
+            "fencing_tokens": self.tokens().to_string(),
+            "declined_returns": self.declined_returns,
             "notices": self.regions.iter().filter_map(|r| r.notice.as_ref()).collect::<Vec<_>>(),
             "moves": moves.collect::<Vec<_>>(),
             "regions": regions.collect::<Vec<_>>(),

@@ -1,6 +1,7 @@
 //! Tests of `region_selector`.
 
 mod degraded;
+mod handover;
 mod last_resort;
 mod notices;
 

@@ -44,7 +44,7 @@ async fn a_hold_delays_writes_and_strong_reads_but_not_eventual_reads() {
     let World { router: Router { shared, clients, _tasks: mut tasks, .. }, nodes, .. } = world;
     tasks.shutdown().await;
     let step = Move { from: 0, to: 1, reason: Reason::Notice, is_last_resort: false };
-    shared.steer(step, Some(0));
+    shared.steer(step, Some(0), None);
     let send = |operation: Operation, body: &'static str| {
         let router = clients.local();
         tokio::spawn(async move { respond_to(router, &operation.target(), body).await.status() })

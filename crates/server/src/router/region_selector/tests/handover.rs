@@ -1,0 +1,75 @@
+//! Returns to a preferred region in a cluster with handovers.
+
+use super::*;
+use meridian_control::global::{Completed, Handover};
+
+impl Script {
+    fn handover(&mut self, epoch: u64, completed: Option<(u64, bool)>) -> &mut Self {
+        let completed = completed.map(|(epoch, is_proven)| Completed { epoch, is_proven });
+        self.choice.handover_recorded("a", Handover { epoch, completed, ..Handover::default() });
+        self
+    }
+
+    fn tokens(&self) -> String {
+        self.choice.tokens().to_string()
+    }
+
+    fn last_reason(&self) -> Reason {
+        self.choice.moves.back().unwrap().0.reason
+    }
+}
+
+/// A router that has left `a` at 6 s, when its handover epoch was 5, and that reaches it again at 9 s.
+fn away() -> Script {
+    let mut s = Script::settled(true);
+    assert_eq!(s.handover(5, Some((4, true))).tokens(), "");
+    assert_eq!(s.run(7_000, "bc").run(9_000, "abc").moved(), [(6_000, "b")]);
+    assert_eq!(s.tokens(), "a=5");
+    s
+}
+
+#[test]
+fn a_readmitted_region_gets_traffic_only_after_a_completed_handover() {
+    let mut s = away();
+    assert_eq!(s.choice.wanted_handover(ms(s.now)), None, "it is abandoned");
+    s.choice.readmit("a");
+    assert_eq!(s.run(12_000, "abc").moved(), []);
+    assert_eq!(s.choice.wanted_handover(ms(s.now)), Some((0, 5)));
+    assert_eq!(s.handover(6, Some((4, true))).run(13_000, "abc").moved(), [], "it was cancelled");
+    assert_eq!(s.handover(5, Some((4, true))).tokens(), "a=6", "an older record changes nothing");
+    assert_eq!(s.handover(7, Some((6, true))).tokens(), "a=6", "the token is not renewed");
+    assert_eq!(s.run(14_000, "abc").moved(), [(13_100, "a")]);
+    assert_eq!((s.last_reason(), s.tokens().as_str()), (Reason::Preference, ""));
+}
+
+#[test]
+fn a_fence_without_an_outcome_is_overridden_and_the_return_is_unproven() {
+    let mut s = away();
+    assert!(!s.choice.fenced(ms(1_000)), "an earlier refusal does not count");
+    let overridden = (9_000..13_000).step_by(500).find(|now| s.choice.fenced(ms(*now)));
+    assert_eq!((overridden, s.tokens().as_str()), (Some(12_000), ""));
+    assert_eq!(s.restore("a", 2).handover(6, Some((5, true))).run(10_000, "abc").moved().len(), 1);
+    assert_eq!(s.last_reason(), Reason::Unproven);
+
+    let mut s = away();
+    s.restore("a", 2).handover(6, Some((5, false))).run(10_000, "abc");
+    assert_eq!(s.last_reason(), Reason::Unproven, "the operator has forced it");
+}
+
+#[test]
+fn a_router_that_cannot_reach_the_restored_region_fails_over_again() {
+    let mut s = away();
+    s.run(11_000, "bc").restore("a", 2).handover(6, Some((5, true)));
+    assert_eq!((s.run(11_900, "bc").moved(), s.tokens()), (vec![], "a=5".to_owned()));
+    assert_eq!((s.run(13_000, "bc").moved(), s.tokens()), (vec![(12_100, "b")], "a=6".to_owned()));
+    assert_eq!((s.last_reason(), s.choice.declined_returns()), (Reason::Silent, 1));
+    assert_eq!(s.choice.notices().len(), 1, "the group follows");
+}
+
+#[test]
+fn a_router_that_missed_the_drain_goes_to_its_target() {
+    let mut s = Script::settled(true);
+    let evacuated = Handover { evacuated_to: Some("c".to_owned()), ..Handover::default() };
+    s.record("a", Status::Evacuated, 3).choice.handover_recorded("a", evacuated);
+    assert_eq!(s.run(9_000, "abc").moved(), [(5_100, "c")]);
+}
