@@ -36,12 +36,21 @@ enum Strong {
     Changing,
 }
 
+/// The actions that leave the routers elsewhere, so that no evacuation concerns them.
+const FAILOVERS: [Event; 3] = [Event::RegionOutage, Event::RegionDestroyed, Event::RouterCutOff];
+
 pub const BUGS: &[Bug] = &[
     bug("early-cursor", Planted::EarlyCursor, &[Event::RegionOutage]).violating("convergence"),
     bug("early-tombstone-drop", Planted::EarlyTombstoneDrop, &[Event::RegionOutage])
         .violating("convergence"),
     bug("evacuation-without-proof", Planted::EvacuationWithoutProof, &[Event::Evacuation])
         .violating("evacuation"),
+    bug("return-without-handover", Planted::ReturnWithoutHandover, &[Event::Evacuation])
+        .avoiding(&FAILOVERS)
+        .violating("counters"),
+    bug("forward-without-token", Planted::ForwardWithoutToken, &[Event::Evacuation])
+        .avoiding(&FAILOVERS)
+        .violating("counters"),
     bug("early-sleeping-timestamp", Planted::EarlySleepingTimestamp, &[Event::NodeIsolated])
         .violating("closed-timestamps"),
     bug("skipped-index-update", Planted::SkippedIndexUpdate, &[Event::PowerLoss])
@@ -159,7 +168,10 @@ impl Bug {
             let strong = plan
                 .strong
                 .map(|it| if it.changes_mode { Strong::Changing } else { Strong::Steady });
+            // The home region is never evacuated, and the routers prefer the first.
+            let moves_routers = self.property != Some("counters") || plan.home != 0;
             sleeps
+                && moves_routers
                 && (plan.index_batch_interval.is_some() || !needs_lag)
                 && plan.nodes.iter().sum::<usize>() == 5
                 && plan.splits == Default::default()

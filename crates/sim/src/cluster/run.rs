@@ -18,7 +18,7 @@ use crate::cluster::router;
 use crate::cluster::workload::client::{Client, Route};
 use crate::cluster::workload::stream::Consumer;
 use crate::cluster::workload::tables::{ITEMS, REGISTERS, STRONG};
-use crate::cluster::workload::{accounts, fixed, global, registers};
+use crate::cluster::workload::{accounts, counters, fixed, global, registers};
 use crate::cluster::world::World;
 use crate::environment::disk;
 use crate::environment::runtime::simulate;
@@ -133,6 +133,7 @@ async fn scenario(world: Arc<World>) {
     let mut consumers = vec![rt::spawn(Consumer::run(at_home(), ITEMS))];
     let mut operators = vec![
         rt::spawn(regions::run(Arc::clone(&world), items)),
+        rt::spawn(counters::run(Arc::clone(&world))),
         rt::spawn(nodes::run(Arc::clone(&world))),
         rt::spawn(splits::run(Arc::clone(&world))),
         rt::spawn(tables::change(Arc::clone(&world))),

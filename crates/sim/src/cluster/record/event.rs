@@ -101,6 +101,11 @@ events! {
         StreamRecordRead
         Election
         RouterMoved
+        RouterFailedOver
+        HandoverRequested
+        HandoverOverridden
+        RequestFenced
+        CounterChecked
         RouterFollowed
         RegionEvacuated
         RegionLostAutomatically
@@ -129,7 +134,8 @@ events! {
 }
 
 /// The states that are recognized by a part of a node's log line.
-pub const LOGGED: [(&str, Event); 10] = [
+pub const LOGGED: [(&str, Event); 11] = [
+    ("event=\"handover_overridden\"", Event::HandoverOverridden),
     ("cause=\"size\"", Event::SplitBySize),
     ("cause=\"load\"", Event::SplitByLoad),
     ("a transaction that was left behind is finished", Event::TransactionRecovered),

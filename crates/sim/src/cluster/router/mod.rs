@@ -13,6 +13,7 @@ pub use properties::await_convergence;
 use crate::cluster::hosts::host::Host;
 use crate::cluster::plan::REGIONS;
 use crate::cluster::record::journal::Journal;
+use meridian_api::fencing::Tokens;
 use process::Router;
 use std::sync::{Arc, Mutex, MutexGuard};
 
@@ -39,9 +40,26 @@ impl Routers {
         self.all().for_each(|mut router| router.probe(hosts, journal));
     }
 
-    /// The hosts to which a router may forward a request.
-    pub fn targets(&self, router: usize) -> Vec<Arc<Host>> {
-        self.get(router).targets()
+    /// The hosts to which a router may forward a request, and the request's fencing tokens.
+    pub fn targets(&self, router: usize) -> (Vec<Arc<Host>>, Tokens) {
+        let router = self.get(router);
+        (router.targets(), router.selector.tokens())
+    }
+
+    /// A fence has refused a request of a router.
+    pub fn fenced(&self, router: usize, journal: &Journal) {
+        self.get(router).fenced(journal);
+    }
+
+    /// The region that all routers use, if they also agree on the regions that they have abandoned.
+    pub fn common_region(&self) -> Option<usize> {
+        let view = |router: MutexGuard<'_, Router>| {
+            let abandoned = router.selector.abandoned().into_iter().map(|it| it.region);
+            let is_settled = router.is_settled();
+            is_settled.then(|| (router.selector.current(), abandoned.collect::<Vec<_>>()))
+        };
+        let views: Vec<_> = self.all().map(view).collect::<Option<_>>()?;
+        views.iter().all(|view| *view == views[0]).then(|| views[0].0)
     }
 
     /// Whether every router can forward requests.

@@ -5,7 +5,10 @@ use crate::cluster::hosts::host::Host;
 use crate::cluster::plan::REGIONS;
 use crate::cluster::record::event::Event;
 use crate::cluster::record::journal::Journal;
+use meridian_api::admin::{AdminBackend, AdminCall};
+use meridian_control::feature_level::Feature;
 use meridian_control::global::{RegionRecord, RegionStatus};
+use meridian_raft::rt;
 use meridian_server::router::region_selector::{Policy, Reason, Record, RegionSelector, Status};
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,6 +16,9 @@ use std::time::Duration;
 /// The settings of a new topology.
 const POLICY: Policy =
     Policy { leave_after: Duration::from_secs(1), leave_degraded: true, follow_routers: true };
+
+/// Interval between requests for a handover.
+const REQUEST_INTERVAL: Duration = Duration::from_secs(5);
 
 pub(super) struct Router {
     number: usize,
@@ -29,6 +35,8 @@ pub(super) struct Router {
     /// moment after it resumes.
     pub(super) pauses: u32,
     was_paused: bool,
+    /// The selector's time from which it may request another handover.
+    request_at: Duration,
     checks: Checks,
 }
 
@@ -43,6 +51,7 @@ impl Router {
             cuts: Default::default(),
             pauses: 0,
             was_paused: false,
+            request_at: Duration::ZERO,
             checks: Checks::default(),
         }
     }
@@ -80,14 +89,27 @@ impl Router {
         }
         let states = nodes.iter().map(|(_, node)| node.control.global_state());
         let newest = states.max_by_key(|state| state.applied());
+        let has_handovers =
+            newest.as_ref().is_some_and(|it| it.feature_level().allows(Feature::Handovers));
         for (name, region) in newest.iter().flat_map(|state| state.regions()) {
             self.selector.recorded(name, record(region));
+            if has_handovers {
+                self.selector.handover_recorded(name, region.handover.clone());
+            }
         }
         for notice in nodes.iter().flat_map(|(_, node)| node.notices.list()) {
             self.checks.pass_notice(&mut self.selector, notice);
         }
         self.checks.replay_notices(&self.selector, now, journal);
+        let declined = self.selector.declined_returns();
         if let Some(step) = self.selector.decide(now) {
+            let left = newest.as_ref().and_then(|state| state.regions().get(REGIONS[step.from]));
+            let target = left.and_then(|region| region.handover.evacuated_to.as_deref());
+            let is_evacuation =
+                matches!(step.reason, Reason::Recorded(_)) && target == Some(REGIONS[step.to]);
+            if step.reason != Reason::Preference && !is_evacuation {
+                journal.count(Event::RouterFailedOver);
+            }
             let (number, to, reason) = (self.number, REGIONS[step.to], step.reason);
             journal.event(Event::RouterMoved, format_args!("router {number} to {to}, {reason:?}"));
             if reason == Reason::Notice {
@@ -95,10 +117,54 @@ impl Router {
             }
             self.checks.moved(step, degraded[step.to], journal);
         }
+        if self.selector.declined_returns() > declined {
+            journal.event(
+                Event::RouterFailedOver,
+                format_args!("router {} does not return", self.number),
+            );
+        }
+        self.request_handover(journal);
         self.checks.review(&self.selector);
         for (_, node) in &nodes {
             node.notices.add(self.selector.notices()).expect("one group has few notices");
         }
+    }
+
+    fn request_handover(&mut self, journal: &Journal) {
+        let wanted =
+            self.selector.wanted_handover(self.now).filter(|_| self.now >= self.request_at);
+        let Some((region, token)) = wanted else { return };
+        self.request_at = self.now + REQUEST_INTERVAL;
+        let call = AdminCall::RegionHandover { region: REGIONS[region].to_owned(), token };
+        let turn = usize::try_from(self.now.as_secs()).expect("a run is short");
+        if let Some(host) = self.healthy.get(turn % self.healthy.len().max(1)) {
+            journal.event(
+                Event::HandoverRequested,
+                format_args!("router {} to {}", self.number, REGIONS[region]),
+            );
+            // The router learns the outcome from the records.
+            host.call(|node| async move { node.call(call).await }).map(rt::spawn);
+        }
+    }
+
+    /// A fence has refused a request.
+    pub(super) fn fenced(&mut self, journal: &Journal) {
+        if self.selector.fenced(self.now) {
+            journal.event(
+                Event::RouterFailedOver,
+                format_args!("router {} overrides a fence", self.number),
+            );
+        }
+    }
+
+    /// Whether it serves requests by current records, with a token for every region that it may return to.
+    pub(super) fn is_settled(&self) -> bool {
+        let current = self.selector.current();
+        let tokens = self.selector.tokens().to_string();
+        self.pauses == 0
+            && !self.was_paused
+            && !self.targets().is_empty()
+            && REGIONS[..current].iter().all(|region| tokens.contains(region))
     }
 
     /// None during a hold, so that the client's request has no effect.

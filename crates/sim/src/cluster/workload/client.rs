@@ -7,6 +7,7 @@ use crate::cluster::workload::tables::{key_of, value_of};
 use crate::cluster::world::World;
 use crate::random::Dice;
 use meridian_api::RequestContext;
+use meridian_api::fencing::{self, Hold};
 use meridian_base::NodeId;
 use meridian_raft::rt;
 use meridian_wire::{ApiError, Operation, Retry};
@@ -47,12 +48,14 @@ pub struct Client {
     route: Route,
     /// Kills the node that gets the next request, this long after it was sent.
     pub kill_after: Option<Duration>,
+    /// How long the next request is in flight after its node has been chosen.
+    pub delay: Option<Duration>,
 }
 
 impl Client {
     pub fn new(world: &Arc<World>, route: Route) -> Client {
         let dice = Dice::new(world.plan.seed, 1_000_000 + world.next_number());
-        Client { world: Arc::clone(world), dice, route, kill_after: None }
+        Client { world: Arc::clone(world), dice, route, kill_after: None, delay: None }
     }
 
     pub fn is_at_home(&self) -> bool {
@@ -73,12 +76,19 @@ impl Client {
 
     /// Sends a request once.
     pub async fn attempt(&mut self, operation: Operation, body: &Value) -> Result<Value, Failure> {
-        let hosts = match self.route {
-            Route::Region(region) => self.world.hosts_of(region),
-            Route::Node(id) => self.world.hosts_where(|host| host.id == id),
-            Route::Router => self.world.routers.targets(self.dice.place(ROUTERS)),
+        let router = self.dice.place(ROUTERS);
+        let (hosts, tokens) = match self.route {
+            Route::Region(region) => (self.world.hosts_of(region), None),
+            Route::Node(id) => (self.world.hosts_where(|host| host.id == id), None),
+            Route::Router => {
+                let (hosts, tokens) = self.world.routers.targets(router);
+                (hosts, Some(tokens))
+            }
         };
         let host = self.dice.pick(&hosts).ok_or(Failure::NotApplied)?;
+        if let Some(delay) = self.delay.take() {
+            rt::sleep(delay).await;
+        }
         if let Some(after) = self.kill_after.take() {
             let (world, host) = (Arc::clone(&self.world), Arc::clone(&host));
             rt::spawn(async move {
@@ -92,12 +102,19 @@ impl Client {
             });
         }
         let (target, body) = (operation.target(), body.to_string());
+        let world = Arc::clone(&self.world);
         let response = host.call(|node| async move {
             let region = node.options.region.clone();
             let context =
                 RequestContext { region, endpoint: String::new(), require_s3_permissions: false };
-            meridian_api::handle(node.as_ref(), &context, None, &target, body.as_bytes(), None)
-                .await
+            let handled =
+                meridian_api::handle(node.as_ref(), &context, None, &target, body.as_bytes(), None);
+            let (response, hold) = fencing::scope(tokens, Box::pin(handled)).await;
+            if response.is_err() && hold == Some(Hold::Fence) {
+                world.journal.count(Event::RequestFenced);
+                world.routers.fenced(router, &world.journal);
+            }
+            response
         });
         let failure = match rt::timeout(TIMEOUT, response.ok_or(Failure::NotApplied)?).await {
             Ok(Ok(Ok(body))) => {

@@ -2,6 +2,7 @@
 
 pub mod accounts;
 pub mod client;
+pub mod counters;
 pub mod fixed;
 pub mod global;
 pub mod registers;

@@ -1,0 +1,97 @@
+//! Counters in a global table, and the property `counters`: increments and strong reads are linearizable across
+//! planned moves of traffic.
+//!
+//! A failover may lose updates. It therefore ends the current counter, and the next one begins once the routers agree
+//! on a region again.
+
+use crate::cluster::plan::REGIONS;
+use crate::cluster::record::event::Event;
+use crate::cluster::workload::client::{Client, Route};
+use crate::cluster::workload::tables::{self, ITEMS};
+use crate::cluster::world::World;
+use futures_util::future::join_all;
+use meridian_control::global::RegionStatus;
+use meridian_wire::Operation;
+use serde_json::{Value, json};
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex};
+
+/// The events after which updates may be lost.
+const UNPLANNED: [Event; 7] = [
+    Event::RouterFailedOver,
+    Event::RegionFailed,
+    Event::RegionLostAutomatically,
+    Event::RegionDestroyed,
+    Event::MajorityOfLogsLost,
+    Event::RegionRolledBack,
+    Event::HandoverOverridden,
+];
+
+struct Counter {
+    key: String,
+    /// The number of unplanned events before it began.
+    unplanned: u64,
+    /// The values that increments have returned.
+    values: Mutex<BTreeSet<u64>>,
+}
+
+fn unplanned(world: &World) -> u64 {
+    let counts = world.journal.counts();
+    UNPLANNED.iter().filter_map(|event| counts.get(event)).sum()
+}
+
+pub async fn run(world: Arc<World>) {
+    let mut waiting = Client::new(&world, Route::Router);
+    while waiting.think(500).await {
+        let is_active = |region: &usize| world.status(*region) == Some(RegionStatus::Active);
+        let Some(region) = world.routers.common_region().filter(is_active) else { continue };
+        let key = format!("c{}", world.next_number());
+        world.journal.note(format_args!("counter {key} begins in {}", REGIONS[region]));
+        let counter = Counter { key, unplanned: unplanned(&world), values: Mutex::default() };
+        // The direct clients of another region would stay there when the routers return.
+        let direct = (region == 0).then_some(Route::Region(region));
+        let routes = [Route::Router, Route::Router].into_iter().chain(direct);
+        join_all(routes.map(|route| use_counter(Client::new(&world, route), &counter))).await;
+    }
+}
+
+async fn use_counter(mut client: Client, counter: &Counter) {
+    let world = Arc::clone(&client.world);
+    let values = || counter.values.lock().expect("no holder panics");
+    while client.think(200).await && unplanned(&world) == counter.unplanned {
+        client.delay = client.dice.chance(50).then(|| client.dice.millis(0, 2_000));
+        let before = values().last().copied().unwrap_or(0);
+        let (is_read, mut body) = (
+            client.dice.chance(200),
+            json!({"TableName": ITEMS, "Key": tables::key(&counter.key)}),
+        );
+        let response = if is_read {
+            body["ConsistentRead"] = json!(true);
+            client.attempt(Operation::GetItem, &body).await
+        } else {
+            body["UpdateExpression"] = json!("SET v = :v ADD n :one");
+            let unique = world.next_number().to_string();
+            body["ExpressionAttributeValues"] = json!({":v": {"S": unique}, ":one": {"N": "1"}});
+            body["ReturnValues"] = json!("ALL_NEW");
+            client.attempt(Operation::UpdateItem, &body).await
+        };
+        let Some(response) = response.ok().filter(|_| unplanned(&world) == counter.unplanned)
+        else {
+            continue;
+        };
+        let value = count_of(&response[if is_read { "Item" } else { "Attributes" }]);
+        let is_linearizable =
+            if is_read { value >= before } else { value > before && values().insert(value) };
+        if !is_linearizable {
+            let what = if is_read { "a strong read" } else { "an increment" };
+            let detail =
+                format!("{what} of {} returned {value}; it began after {before}", counter.key);
+            world.journal.violation("counters", detail);
+        }
+        world.journal.count(Event::CounterChecked);
+    }
+}
+
+fn count_of(item: &Value) -> u64 {
+    item["n"]["N"].as_str().map_or(0, |n| n.parse().expect("a counter is a whole number"))
+}
