@@ -1,7 +1,7 @@
 """Three regions of three nodes and their router are upgraded one by one under 100 writes a second, rolled
 back, upgraded again and finalized. Clients that retry like the AWS SDKs see no failure, no acknowledged write
 is lost, and all replicas are equal. Finalizing is refused while a node runs the old binary, and afterwards
-the old binary is refused. The binary of `--released` must be a version without feature levels.
+the old binary is refused. The binary of `--released` must support a lower feature level.
 """
 
 import contextlib
@@ -36,7 +36,7 @@ def check_not_finalized(new, tools, old_node):
     until("finalizing names the old node", names_the_node)
     status = json.loads(admin(new, tools, "status").stdout)
     levels = {node["id"]: node.get("feature_level_max") for node in status["nodes"]}
-    expect(status["feature_level"] == 1 and levels[old_node] == 1 < levels[1], f"mixed levels: {status}")
+    expect(status["feature_level"] == levels[old_node] < levels[1], f"mixed levels: {status}")
 
 
 def check_old_is_refused(old, new, server):
@@ -44,7 +44,8 @@ def check_old_is_refused(old, new, server):
     server.stop()
     config = pathlib.Path(f"{server.path}.toml")
     ended = subprocess.run([old, "serve", "--config", config], text=True, capture_output=True, timeout=60)
-    expect(ended.returncode != 0 and "older versions of Meridian" in ended.stderr, f"a refusal: {ended}")
+    is_explained = "older versions of Meridian" in ended.stderr or "start a newer version" in ended.stderr
+    expect(ended.returncode != 0 and is_explained, f"a refusal: {ended}")
     empty = Server("serve", f"{server.path}-empty", config.read_text().replace("/data-", "/empty-"), None)
     empty.start(old)
     try:
