@@ -10,11 +10,10 @@ use crate::cluster::operator::{
 };
 use crate::cluster::outcome::{Coverage, Outcome};
 use crate::cluster::plan::{Plan, REGIONS};
-use crate::cluster::properties::{cleanup, contents, health, monitor};
+use crate::cluster::properties::{cleanup, contents, health, monitor, routers};
 use crate::cluster::record::event::Event;
 use crate::cluster::record::journal::Journal;
 use crate::cluster::record::log_capture::capture;
-use crate::cluster::router;
 use crate::cluster::workload::client::{Client, Route};
 use crate::cluster::workload::stream::Consumer;
 use crate::cluster::workload::tables::{ITEMS, REGISTERS, STRONG};
@@ -171,7 +170,7 @@ async fn scenario(world: Arc<World>) {
         let (told, history) = (results(writers).await, results(histories).await.concat());
         let (receipts, consumers) = (results(receipts).await.concat(), results(consumers).await);
         let strong_history = results(strong_histories).await.concat();
-        router::await_convergence(&world).await;
+        routers::await_convergence(&world).await;
         become_healthy(&world).await;
         registers::check(&world, at_home(), REGISTERS, history).await;
         if plan.strong.is_some() {

@@ -4,10 +4,10 @@
 mod deposed_leader;
 mod hosts;
 mod links;
+mod routers;
 mod slow_disks;
 
 use crate::cluster::record::event::{Event, Kind};
-use crate::cluster::router;
 use crate::cluster::world::World;
 use crate::environment::disk;
 use crate::random::Dice;
@@ -51,7 +51,7 @@ pub async fn run(world: &Arc<World>, end: rt::Instant) {
                     slow_disks::inject(&world, fault, &host, &mut dice).await
                 }
                 Event::RouterCutOff | Event::RouterPaused | Event::RouterRestarted => {
-                    router::inject(&world, fault, &mut dice).await
+                    routers::inject(&world, fault, &mut dice).await
                 }
                 Event::StoreFailing | Event::StoreSlow => {
                     disturb_store(&world, fault, &mut dice).await

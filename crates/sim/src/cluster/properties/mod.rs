@@ -5,5 +5,6 @@ pub mod cleanup;
 pub mod contents;
 pub mod health;
 pub mod monitor;
+pub mod routers;
 pub mod rpo_limit;
 pub mod strong;

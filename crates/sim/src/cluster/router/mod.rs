@@ -1,14 +1,12 @@
 //! A group of routers that choose their regions with the production `RegionSelector`, and exchange notices through
 //! the nodes. A router's probes and requests reach a running node at once, unless its link to that region is cut.
 //!
-//! `process` is one router, `faults` disturbs it, and `properties` checks the group.
+//! `process` is one router, and `properties` checks its decisions.
 
-mod faults;
 mod process;
 mod properties;
 
-pub use faults::inject;
-pub use properties::await_convergence;
+pub use properties::PROPERTY;
 
 use crate::cluster::hosts::host::Host;
 use crate::cluster::plan::REGIONS;
@@ -60,6 +58,36 @@ impl Routers {
         };
         let views: Vec<_> = self.all().map(view).collect::<Option<_>>()?;
         views.iter().all(|view| *view == views[0]).then(|| views[0].0)
+    }
+
+    /// The region that takes a router's traffic.
+    pub fn current(&self, router: usize) -> usize {
+        self.get(router).selector.current()
+    }
+
+    pub fn cut(&self, router: usize, region: usize) {
+        self.get(router).cuts[region] += 1;
+    }
+
+    pub fn repair(&self, router: usize, region: usize) {
+        self.get(router).cuts[region] -= 1;
+    }
+
+    pub fn pause(&self, router: usize) {
+        self.get(router).pauses += 1;
+    }
+
+    pub fn resume(&self, router: usize) {
+        self.get(router).pauses -= 1;
+    }
+
+    pub fn restart(&self, router: usize, journal: &Journal) {
+        self.get(router).restart(journal);
+    }
+
+    /// Whether some router waits for the operator to return a rebuilt region.
+    pub fn await_rebuild(&self) -> bool {
+        self.all().any(|router| router.selector.abandoned().iter().any(|it| it.rebuilt))
     }
 
     /// Whether every router can forward requests.

@@ -1,19 +1,13 @@
-//! The property `routers`: connected routers converge, stale notices change nothing, and degradation moves traffic
-//! at most once and never to a degraded region.
+//! The property `routers`: stale notices change nothing, and degradation moves traffic at most once and never to a
+//! degraded region. `properties::routers` checks convergence.
 
 use crate::cluster::plan::REGIONS;
 use crate::cluster::record::journal::Journal;
-use crate::cluster::world::World;
 use meridian_client::notice::Notice;
-use meridian_control::global::RegionStatus;
-use meridian_raft::rt;
 use meridian_server::router::region_selector::{Move, Reason, RegionSelector};
 use std::time::Duration;
 
-const PROPERTY: &str = "routers";
-/// It allows for a return to a preferred region, which waits for its nodes to start and for a handover.
-const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(60);
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
+pub const PROPERTY: &str = "routers";
 
 /// The history of one router.
 #[derive(Default)]
@@ -70,26 +64,4 @@ impl Checks {
         let abandoned = selector.abandoned();
         self.left_degraded.take_if(|at| abandoned.iter().all(|it| it.region != REGIONS[*at]));
     }
-}
-
-/// Waits until the routers use one region. It runs after the faults have ended and before the operator's last
-/// failbacks, which would reunite the routers anyway.
-pub async fn await_convergence(world: &World) {
-    let deadline = rt::now() + CONVERGENCE_TIMEOUT;
-    while let Some(regions) = split(world) {
-        if rt::now() >= deadline {
-            return world.journal.violation(PROPERTY, format!("the routers stay in {regions:?}"));
-        }
-        rt::sleep(POLL_INTERVAL).await;
-    }
-}
-
-/// The routers' regions, if they differ although they must not. They may during an evacuation, whose target a router
-/// can have missed, and after a rebuild, which the operator ends at each router.
-fn split(world: &World) -> Option<Vec<&'static str>> {
-    let are_active = (0..REGIONS.len()).all(|at| world.status(at) == Some(RegionStatus::Active));
-    let is_rebuilt =
-        world.routers.all().any(|it| it.selector.abandoned().iter().any(|it| it.rebuilt));
-    let regions: Vec<_> = world.routers.all().map(|it| REGIONS[it.selector.current()]).collect();
-    (are_active && !is_rebuilt && regions.iter().any(|name| *name != regions[0])).then_some(regions)
 }

@@ -1,8 +1,8 @@
 //! Faults of one router.
 
-use super::ROUTERS;
 use crate::cluster::plan::REGIONS;
 use crate::cluster::record::event::Event;
+use crate::cluster::router::ROUTERS;
 use crate::cluster::world::World;
 use crate::random::Dice;
 use meridian_raft::rt;
@@ -10,29 +10,29 @@ use meridian_raft::rt;
 /// Injects a fault, and returns when it has ended.
 pub async fn inject(world: &World, fault: Event, dice: &mut Dice) {
     let (number, duration) = (dice.place(ROUTERS), dice.millis(200, 8_000));
-    let router = || world.routers.get(number);
+    let routers = &world.routers;
     match fault {
         Event::RouterCutOff => {
             // Only the link to its current region makes it fail over.
-            let current = router().selector.current();
+            let current = routers.current(number);
             let region = if dice.chance(600) { current } else { dice.place(REGIONS.len()) };
             let name = REGIONS[region];
             world
                 .journal
                 .event(fault, format_args!("router {number} from {name} for {duration:?}"));
-            router().cuts[region] += 1;
+            routers.cut(number, region);
             rt::sleep(duration).await;
-            router().cuts[region] -= 1;
+            routers.repair(number, region);
         }
         Event::RouterPaused => {
             world.journal.event(fault, format_args!("router {number} for {duration:?}"));
-            router().pauses += 1;
+            routers.pause(number);
             rt::sleep(duration).await;
-            router().pauses -= 1;
+            routers.resume(number);
         }
         _ => {
             world.journal.event(fault, format_args!("router {number}"));
-            router().restart(&world.journal);
+            routers.restart(number, &world.journal);
         }
     }
 }
