@@ -24,7 +24,7 @@ use meridian_replica::refused::Refused;
 use meridian_replica::sleep::closed_replicas::SleepingPartition;
 use meridian_replica::sleep::liveness_round;
 use meridian_storage::Engine;
-use meridian_transport::LIVENESS_ROUNDS;
+use meridian_transport::{HANDOVERS, LIVENESS_ROUNDS};
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -154,7 +154,14 @@ impl Replication {
                 let paused = self.regions.pauses.paused_tables(region.number);
                 let left = self.regions.rosters.update(NodeId(node), region, update, &paused);
                 self.remember(left.ok_or("the update before this one did not come")?);
-                Ok(RegionsAnswer::Done)
+                let renews = self.peers.protocol(NodeId(node)) >= Some(HANDOVERS)
+                    && !self.regions.withholds_renewal(region.number);
+                let paused = paused.iter().map(|table| table.0).collect();
+                Ok(if renews {
+                    RegionsAnswer::RosterAcknowledged { paused }
+                } else {
+                    RegionsAnswer::Done
+                })
             }
             RegionsRequest::Received { partition, received } => {
                 let received = Received::decode(&mut Decoder::new(&received));

@@ -19,7 +19,7 @@ use meridian_partition::{ClosedTimestamp, Consumer};
 use meridian_raft::rt;
 use meridian_replica::partitions::hosting::HostedPartition;
 use meridian_replica::partitions::pipeline::Order;
-use meridian_replica::partitions::rpo_gate::{self, RpoPeers};
+use meridian_replica::partitions::rpo_gate;
 use meridian_replica::tasks::leader_tasks::{LeaderTask, Next};
 use meridian_replica::tasks::task::Task;
 use std::collections::BTreeMap;
@@ -211,7 +211,7 @@ impl LeaderTask for Source {
             self.relays.clear();
             self.closer = None;
             self.term = term;
-            self.hosted.rpo_gate.set_peers(RpoPeers::default());
+            self.hosted.rpo_gate.end_term();
             let (partition, progress) =
                 (self.hosted.spec.partition, &self.node.regions.replication_progress);
             progress.forget(partition);

@@ -344,7 +344,9 @@ async fn serve(
     let engine = Arc::clone(&node.engine);
     let mut evaluator = Evaluator::new(Arc::clone(&engine), spec.clone());
     let settings = TableSettings::of(&table);
-    let rpo_gate = Arc::new(RpoGate::default());
+    let slept = node.hosting.sleeping_partition(record.id);
+    let acknowledged = slept.as_ref().map(|slept| slept.acknowledged()).unwrap_or_default();
+    let rpo_gate = Arc::new(RpoGate::resuming(acknowledged));
     settings.clone().apply_to(&mut evaluator, &rpo_gate);
     let queue = pipeline::start(PipelineOptions {
         group: group.clone(),
@@ -376,7 +378,7 @@ async fn serve(
         range_reads: Default::default(),
         catalog_confirmation: Default::default(),
         rpo_gate,
-        sleep_state: SleepState::new(node.hosting.sleeping_partition(record.id)),
+        sleep_state: SleepState::new(slept),
         strong: strong.map(|it| StrongReplica::new(it, region, node.id(), peers, group.clone())),
     };
     let hosted = Arc::new(hosted);

@@ -239,6 +239,9 @@ fn asleep(node: &Node, hosted: &HostedPartition) -> Result<(SleepingPartition, b
     let mut sleeping = sleeping.map_err(|e| e.to_string())?;
     sleeping.since_ms = Some(now_ms);
     sleeping.newest = hosted.sleep_state.newest(replica.header());
+    for (region, closed) in hosted.rpo_gate.acknowledged() {
+        sleeping.acknowledge(region, closed);
+    }
     Ok((sleeping, can_sleep))
 }
 

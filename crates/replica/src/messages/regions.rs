@@ -94,6 +94,9 @@ pub enum RegionsAnswer {
     Clock(u64),
     #[serde(rename = "Standing")]
     ReplicationStatus(Box<ReplicationStatus>),
+    /// To `Roster`: its timestamp counts towards RPO limits, except those of the paused tables. Sent from
+    /// `HANDOVERS` on. `Done` accepts the update without renewing any limit.
+    RosterAcknowledged { paused: Vec<u64> },
     /// Done, or nothing to do.
     Done,
     /// To `Findings`: number and encoded record, and the next number; none at the end.

@@ -6,6 +6,7 @@
 //! # Invariants
 //!
 //! - With a limit, only an acknowledgement or a waiver opens the gate. It is closed while nothing is known.
+//! - An acknowledgement outlives a term and a sleep, because the other region still has those writes.
 //! - Without a limit, the pipeline pays one atomic load per batch.
 //!
 //! Tested below, by `cluster_tests/regions/rpo_limit.rs` of `meridian-node`, and by the cluster simulation.
@@ -33,12 +34,14 @@ pub struct RpoPeers {
     pub is_waived: bool,
 }
 
+/// The newest closed timestamp of a partition that each region has acknowledged, by the number of the region.
+pub type Acknowledged = BTreeMap<u16, Hlc>;
+
 #[derive(Default)]
 struct State {
     limit: Option<RpoLimit>,
     peers: RpoPeers,
-    /// The newest closed timestamp that each counted region has acknowledged.
-    acknowledged: BTreeMap<u16, Hlc>,
+    acknowledged: Acknowledged,
     grace_until: Option<rt::Instant>,
 }
 
@@ -60,6 +63,16 @@ pub fn refusals(table: &str) -> Counter {
 }
 
 impl RpoGate {
+    /// The gate of a replica that wakes. It stays closed until [`RpoGate::set_peers`] says which regions count.
+    pub fn resuming(acknowledged: Acknowledged) -> RpoGate {
+        let state = Mutex::new(State { acknowledged, ..State::default() });
+        RpoGate { state, ..RpoGate::default() }
+    }
+
+    pub fn acknowledged(&self) -> Acknowledged {
+        self.state().acknowledged.clone()
+    }
+
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().expect("no holder panics")
     }
@@ -67,7 +80,9 @@ impl RpoGate {
     fn update(&self, change: impl FnOnce(&mut State)) {
         let mut state = self.state();
         change(&mut state);
-        let newest_ms = state.acknowledged.values().max().map_or(0, |closed| closed.ms());
+        let counted =
+            state.peers.counted.iter().filter_map(|region| state.acknowledged.get(region));
+        let newest_ms = counted.max().map_or(0, |closed| closed.ms());
         let limit = state.limit.filter(|_| !state.peers.is_waived);
         let limit = limit.map(|limit| Hlc::from_ms(newest_ms.saturating_add(limit.ms())).0);
         self.version_limit.store(limit.unwrap_or(UNLIMITED), Ordering::Relaxed);
@@ -95,6 +110,14 @@ impl RpoGate {
                 state.peers = peers;
                 state.begin_grace_period();
             }
+        });
+    }
+
+    /// Closes the gate until the next leadership has determined which regions count.
+    pub fn end_term(&self) {
+        self.update(|state| {
+            state.peers = RpoPeers::default();
+            state.begin_grace_period();
         });
     }
 
@@ -152,6 +175,20 @@ mod tests {
         assert_eq!(limit_ms(), None);
         gate.set_peers(counting(&[2, 3]));
         assert_eq!(limit_ms(), Some(5_000));
+    }
+
+    #[tokio::test]
+    async fn acknowledgements_from_before_a_sleep_apply_only_while_their_region_counts() {
+        let gate = RpoGate::resuming([(2, Hlc::from_ms(20_000)), (3, Hlc::from_ms(90_000))].into());
+        let limit_ms = || gate.version_limit().map(Hlc::ms);
+        gate.set_limit(Some(RpoLimit::MIN));
+        for _term in 0..2 {
+            gate.end_term();
+            assert_eq!(limit_ms(), Some(5_000));
+            gate.set_peers(counting(&[2]));
+            assert_eq!(limit_ms(), Some(25_000));
+        }
+        assert_eq!(gate.acknowledged(), [(2, Hlc::from_ms(20_000))].into());
     }
 
     #[tokio::test(start_paused = true)]

@@ -10,6 +10,7 @@
 use crate::messages::items::{ItemAnswer, ItemRequest};
 use crate::messages::regions::{Contents, Sleeper};
 use crate::partitions::pipeline::TableSettings;
+use crate::partitions::rpo_gate::Acknowledged;
 use crate::refused::Refused;
 use meridian_base::{GroupId, Hlc, LogIndex, NodeId, PartitionId, Position, Received, TableId};
 use meridian_control::region::{STREAM_KEPT_MS, TableRecord};
@@ -67,6 +68,8 @@ pub struct SleepingPartition {
     caught_up: Vec<Consumer>,
     /// With what other regions have announced since, which is not stored.
     marks: Mutex<Arc<Marks>>,
+    /// What its RPO gate starts from when it wakes.
+    acknowledged: Mutex<Acknowledged>,
     is_sealed: bool,
     due: Due,
     engine: Arc<dyn Engine>,
@@ -139,6 +142,7 @@ impl SleepingPartition {
             all_slept: AtomicBool::new(false),
             caught_up: caught_up.map(|(consumer, _)| *consumer).collect(),
             marks: Mutex::new(Arc::new(Marks::clone(replica.marks()))),
+            acknowledged: Mutex::default(),
             is_sealed: !replica.owns_items(),
             due,
             engine,
@@ -147,6 +151,17 @@ impl SleepingPartition {
 
     pub fn marks(&self) -> Arc<Marks> {
         Arc::clone(&self.marks.lock().expect("no holder panics"))
+    }
+
+    /// Records that a region has acknowledged a closed timestamp of this partition.
+    pub fn acknowledge(&self, region: u16, closed: Hlc) {
+        let mut acknowledged = self.acknowledged.lock().expect("no holder panics");
+        let known = acknowledged.entry(region).or_default();
+        *known = closed.max(*known);
+    }
+
+    pub fn acknowledged(&self) -> Acknowledged {
+        self.acknowledged.lock().expect("no holder panics").clone()
     }
 
     /// Notes what an origin partition announced, in memory.

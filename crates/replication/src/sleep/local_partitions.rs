@@ -136,9 +136,15 @@ async fn announce_to(node: Arc<Replication>, to: NodeId, region: u16) {
             rounds.mark_changed();
         }
         let request = RegionsRequest::Roster { node: node.id().0, region: own.to_u32(), update };
-        if node.call_regions(to, &request).await != Ok(RegionsAnswer::Done) {
-            told = SentRoster::new();
-            rounds.mark_unchanged();
+        match node.call_regions(to, &request).await {
+            Ok(RegionsAnswer::RosterAcknowledged { paused }) => {
+                told.acknowledged(&round, region, &paused)
+            }
+            Ok(RegionsAnswer::Done) => {}
+            Ok(_) | Err(_) => {
+                told = SentRoster::new();
+                rounds.mark_unchanged();
+            }
         }
     }
 }
@@ -153,6 +159,16 @@ struct SentRoster {
 impl SentRoster {
     fn new() -> SentRoster {
         SentRoster { chain: rt::random(), next: 0, partitions: BTreeMap::new() }
+    }
+
+    /// Gives the listed partitions the timestamp that the region has just acknowledged.
+    fn acknowledged(&self, round: &LivenessRound, region: u16, paused: &[u64]) {
+        for one in &round.partitions {
+            let table = self.partitions.get(&one.spec.partition);
+            if table.is_some_and(|table| !paused.contains(&table.0)) {
+                one.acknowledge(region, Hlc::from_ms(round.closed_ms));
+            }
+        }
     }
 
     /// What a node of that region is to be told next; none while nothing sleeps that concerns it. Partitions

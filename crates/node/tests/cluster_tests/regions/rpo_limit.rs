@@ -6,6 +6,7 @@ use crate::cluster_tests::harness::accounts::{
 use crate::cluster_tests::harness::testing::{
     Cluster, answered, change, definition, eventually, pause_replication, region_fault,
 };
+use crate::cluster_tests::sleep::idle::fall_asleep;
 use meridian_api::admin::{AdminBackend, AdminCall, AdminError};
 use meridian_api::backend::{Backend, ReplicaChange};
 use meridian_api::replica_regions;
@@ -246,6 +247,64 @@ async fn a_lost_region_stops_although_its_writes_still_arrive() {
     let failback = AdminCall::RegionRestore { region: "region-1".into(), force: false };
     answered(async || cluster.node(2).call(failback.clone()).await).await;
     succeeds(&cluster, 1, &deposit("returned", &KEYS)).await;
+    cluster.stop().await;
+}
+
+/// The oldest timestamp that the second region has acknowledged for a sleeping partition of the first, ms.
+fn acknowledged_in_sleep_ms(cluster: &Cluster) -> Option<u64> {
+    let sleeping = cluster.node(1).hosting.sleeping_partitions();
+    sleeping.iter().map(|one| one.acknowledged().get(&2).map(|closed| closed.ms())).min().flatten()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_waking_leader_starts_from_the_last_acknowledged_roster() {
+    let cluster = start(FeatureLevel::LATEST, 2, 2, &[BOUNDED]).await;
+    let node = cluster.node(1);
+    set_limit(&cluster, Some(RpoLimit::MAX)).await;
+    fall_asleep([node]).await;
+    let slept_ms = node.now_ms();
+    let is_renewed = async || acknowledged_in_sleep_ms(&cluster) > Some(slept_ms);
+    eventually("a roster is acknowledged", is_renewed).await;
+    cluster.node(2).stop().await;
+    let stopped_ms = node.now_ms();
+
+    let partition = node.table(BOUNDED).unwrap().partitions[0];
+    // The second round shows that the timestamp survives another sleep without any roster.
+    for _ in 0..2 {
+        let hosted = answered(async || node.hosting.wake(partition).await.ok_or("asleep")).await;
+        let start_ms = || hosted.rpo_gate.version_limit().unwrap().ms() - RpoLimit::MAX.ms();
+        eventually("the gate opens", async || start_ms() > slept_ms).await;
+        assert!(start_ms() <= stopped_ms, "it did not start from its own clock");
+        fall_asleep([node]).await;
+    }
+    succeeds(&cluster, 1, &deposit("alone", &KEYS)).await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn rosters_do_not_renew_the_limit_of_a_lost_or_paused_region() {
+    let cluster = bounded(3, 2, &[BOUNDED]).await;
+    let node = cluster.node(1);
+    let assert_not_renewed = async || {
+        fall_asleep([node]).await;
+        // A response that was under way may still arrive, with an earlier timestamp.
+        let since_ms = node.now_ms();
+        let has_rounds = async || node.liveness_round.borrow().closed_ms > since_ms + 2_000;
+        eventually("more rosters were sent", has_rounds).await;
+        assert!(acknowledged_in_sleep_ms(&cluster) <= Some(since_ms));
+    };
+    fall_asleep([node]).await;
+    cluster.node(2).set_network_faults(&[pause_replication(1)]);
+    assert_not_renewed().await;
+    cluster.node(2).set_network_faults(&[]);
+    let resumed_ms = node.now_ms();
+    eventually("it is renewed", async || {
+        fall_asleep([node]).await;
+        acknowledged_in_sleep_ms(&cluster) > Some(resumed_ms)
+    })
+    .await;
+    fail(&cluster, 1, 2).await;
+    assert_not_renewed().await;
     cluster.stop().await;
 }
 

@@ -126,6 +126,7 @@ fn control_responses_match_their_samples() {
         RegionsAnswer::Index(_),
         RegionsAnswer::Clock(_),
         RegionsAnswer::ReplicationStatus(_),
+        RegionsAnswer::RosterAcknowledged { .. },
         RegionsAnswer::Done,
         RegionsAnswer::Findings { .. },
         RegionsAnswer::Table(_),
