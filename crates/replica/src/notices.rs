@@ -1,5 +1,8 @@
 //! The union of the [notices](meridian_client::notice) that routers have posted to this node.
 //!
+//! A write gets its version when it is evaluated. One that waits in a region that the routers have left could therefore
+//! overwrite a newer write that another region has acknowledged, and is refused after [`WRITE_AGE_MAX`].
+//!
 //! # Invariants
 //!
 //! - The store is bounded and is kept only in memory, so it works with a hung disk. Routers refill it after a restart.
@@ -10,32 +13,37 @@
 use meridian_api::admin::AdminError;
 use meridian_client::notice::Notice;
 use meridian_control::global::GlobalState;
+use meridian_raft::rt;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
 use tokio::sync::watch;
 
+/// Half of the time for which routers hold writes after a move; replication needs the rest.
+pub const WRITE_AGE_MAX: Duration = Duration::from_millis(500);
 /// There is at most one notice for each router group and region.
 const NOTICES_MAX: usize = 256;
 /// The total length of the names and the reason in one notice.
 const NOTICE_BYTES_MAX: usize = 1024;
 
-/// By region and router group.
-type Kept = BTreeMap<(String, Vec<String>), Notice>;
+/// By region and router group, each with the time of its arrival.
+type Kept = BTreeMap<(String, Vec<String>), (Notice, rt::Instant)>;
 
 pub struct NoticeStore {
+    own_region: String,
     global: watch::Receiver<Arc<GlobalState>>,
     kept: Mutex<Kept>,
 }
 
 impl NoticeStore {
-    pub fn new(global: watch::Receiver<Arc<GlobalState>>) -> NoticeStore {
-        NoticeStore { global, kept: Mutex::default() }
+    pub fn new(own_region: String, global: watch::Receiver<Arc<GlobalState>>) -> NoticeStore {
+        NoticeStore { own_region, global, kept: Mutex::default() }
     }
 
     /// Locks the notices, after dropping those that a failback or rebuild has voided.
     fn current(&self) -> MutexGuard<'_, Kept> {
         let mut kept = self.kept.lock().expect("no holder panics");
-        kept.retain(|_, notice| self.applies(notice));
+        kept.retain(|_, (notice, _)| self.applies(notice));
         kept
     }
 
@@ -53,7 +61,7 @@ impl NoticeStore {
         for notice in notices.into_iter().filter(|notice| self.applies(notice)) {
             let key = (notice.region.clone(), notice.group.clone());
             match kept.get(&key) {
-                Some(known) if !notice.supersedes(known) => {}
+                Some((known, _)) if !notice.supersedes(known) => {}
                 None if kept.len() >= NOTICES_MAX => {
                     result = Err(AdminError::Refused(format!(
                         "this node already keeps {NOTICES_MAX} notices; use fewer distinct region orders \
@@ -63,7 +71,7 @@ impl NoticeStore {
                 Some(_) | None => {
                     let Notice { region, group, reason, withdrawn, .. } = &notice;
                     tracing::info!(region, ?group, reason, withdrawn, "received a router's notice");
-                    kept.insert(key, notice);
+                    kept.insert(key, (notice, rt::now()));
                 }
             }
         }
@@ -71,12 +79,32 @@ impl NoticeStore {
     }
 
     pub fn list(&self) -> Vec<Notice> {
-        self.current().values().cloned().collect()
+        self.current().values().map(|(notice, _)| notice.clone()).collect()
     }
 
     /// Whether some group of routers has left the region and has not returned.
     pub fn covers(&self, region: &str) -> bool {
-        self.current().values().any(|notice| notice.region == region && !notice.withdrawn)
+        self.any_in_force(region, |_| true)
+    }
+
+    /// Whether a write that a client sent to this node at `arrived` must not be attempted any more.
+    pub fn is_overdue(&self, arrived: rt::Instant) -> bool {
+        arrived.elapsed() >= WRITE_AGE_MAX && self.covers(&self.own_region)
+    }
+
+    /// The same for a leader, which does not know how long the write has waited on another node. It also suspects
+    /// every write that is still queued [`WRITE_AGE_MAX`] after a notice, because that one may precede the notice.
+    pub fn may_be_overdue(&self, arrived: rt::Instant) -> bool {
+        self.any_in_force(&self.own_region, |received| {
+            let now = rt::now();
+            now >= arrived + WRITE_AGE_MAX || (arrived..now).contains(&(received + WRITE_AGE_MAX))
+        })
+    }
+
+    fn any_in_force(&self, region: &str, matches: impl Fn(rt::Instant) -> bool) -> bool {
+        self.current().values().any(|(notice, received)| {
+            notice.region == region && !notice.withdrawn && matches(*received)
+        })
     }
 }
 
@@ -103,7 +131,7 @@ mod tests {
         let init = Command::InitCluster { cluster: "c".to_owned(), regions, at_ms: 1 };
         global.apply(LogIndex(1), &init).unwrap();
         let (state, global) = watch::channel(Arc::new(global));
-        (state, NoticeStore::new(global))
+        (state, NoticeStore::new("a".to_owned(), global))
     }
 
     fn notice(store: &NoticeStore, region: &str, other: &str) -> Notice {
@@ -145,6 +173,22 @@ mod tests {
         }
         store.add(vec![left]).unwrap();
         assert_eq!((store.covers("a"), store.list()), (false, vec![]));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn writes_become_overdue_only_under_a_notice_about_their_own_region() {
+        let ((_state, store), old) = (cluster(), rt::now());
+        let overdue = |arrived| (store.is_overdue(arrived), store.may_be_overdue(arrived));
+        store.add(vec![notice(&store, "b", "a")]).unwrap();
+        rt::sleep(WRITE_AGE_MAX).await;
+        assert_eq!(overdue(old), (false, false));
+        store.add(vec![notice(&store, "a", "b")]).unwrap();
+        assert_eq!(overdue(old), (true, true));
+        rt::sleep(WRITE_AGE_MAX * 4 / 5).await;
+        let forwarded = rt::now();
+        assert_eq!(overdue(forwarded), (false, false));
+        rt::sleep(WRITE_AGE_MAX * 2 / 5).await;
+        assert_eq!((overdue(forwarded), overdue(rt::now())), ((false, true), (false, false)));
     }
 
     #[test]

@@ -40,7 +40,6 @@ use meridian_replica::health::replica_health::ReplicaHealth;
 use meridian_replica::identity::{Bootstrap, IdentityFile};
 use meridian_replica::items::Items;
 use meridian_replica::network::PeerNetwork;
-use meridian_replica::notices::NoticeStore;
 use meridian_replica::partitions::hosting::Hosting;
 use meridian_replica::tasks::task_board::Report;
 use meridian_replication::context::Replication;
@@ -184,14 +183,13 @@ impl Node {
             region_state,
             catalog,
         );
-        let notices = Arc::new(NoticeStore::new(global_state.clone()));
         let regions =
             Arc::new(Regions::new(options.region.clone(), Arc::clone(&hosting), global_state));
         let gate: Arc<Regions> = Arc::clone(&regions);
         let (disk_space, replica_health) =
             (Arc::new(DiskSpace::default()), Arc::new(ReplicaHealth::default()));
         let items = Items::new(
-            options.node,
+            &options,
             Arc::clone(&hosting),
             peers.clone(),
             control.clone(),
@@ -208,8 +206,8 @@ impl Node {
             network,
             hosting,
             peers,
+            notices: Arc::clone(&items.notices),
             items,
-            notices,
             control,
             engine,
             log,

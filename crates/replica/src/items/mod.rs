@@ -25,12 +25,16 @@ use crate::idempotency_tokens::Tokens;
 use crate::messages::items::{
     Answered, Destination, ItemAnswer, ItemRequest, decode_answer, encode_request, with_tokens,
 };
-use crate::partitions::handover_fence::Guard;
+use crate::notices::NoticeStore;
+use crate::options::Options;
+use crate::partitions::guard::Guard;
 use crate::partitions::hosting::{HostedPartition, Hosting};
 use crate::refused::{ItemError, Refused};
 use crate::throughput_buckets::Buckets;
 use bytes::Bytes;
 use meridian_api::fencing;
+use meridian_base::codec::DecodeError;
+use meridian_base::limits::is_long_work;
 use meridian_base::{GroupId, NodeId, PartitionId, Position, TableId};
 use meridian_control::feature_level::Feature;
 use meridian_control::region::{Catalog, PartitionRecord};
@@ -68,6 +72,7 @@ pub struct Items {
     written: Mutex<BTreeMap<PartitionId, Position>>,
     /// Partitions that are known to be sealed, and that the catalog still routes to.
     sealed: Mutex<BTreeSet<PartitionId>>,
+    pub notices: Arc<NoticeStore>,
     gate: Arc<dyn RegionGate>,
     fenced_forwarding: forward::FencedSince,
     disk_space: Arc<DiskSpace>,
@@ -89,7 +94,7 @@ enum Attempt {
 impl Items {
     /// Item requests over these groups and peers.
     pub fn new(
-        node: NodeId,
+        options: &Options,
         hosting: Arc<Hosting>,
         peers: Peers,
         control: ControlClient,
@@ -100,7 +105,8 @@ impl Items {
         let (tokens, buckets) = (Tokens::default(), Buckets::default());
         let (hints, written) = (Mutex::default(), Mutex::default());
         Items {
-            node,
+            node: options.node,
+            notices: Arc::new(NoticeStore::new(options.region.clone(), control.watch_global())),
             hosting,
             peers,
             catalog: control.watch_catalog(),
@@ -129,12 +135,12 @@ impl Items {
         key: &[u8],
         request: &ItemRequest,
     ) -> Result<ItemAnswer, ItemError> {
-        let mut rerouting = Rerouting::default();
+        let (mut rerouting, arrived) = (Rerouting::default(), rt::now());
         loop {
             let find = |catalog: &Catalog| {
                 self.route(catalog, table, key).cloned().ok_or(ItemError::NoTable)
             };
-            match self.to_leader(find, request).await {
+            match self.to_leader(find, request, arrived).await {
                 Err(ItemError::Moved) => rerouting.wait().await?,
                 answer => return answer,
             }
@@ -148,7 +154,7 @@ impl Items {
         partition: PartitionId,
         request: &ItemRequest,
     ) -> Result<ItemAnswer, ItemError> {
-        self.to_leader(|catalog| record_of(catalog, table, partition), request).await
+        self.to_leader(|catalog| record_of(catalog, table, partition), request, rt::now()).await
     }
 
     async fn attempt(
@@ -172,7 +178,7 @@ impl Items {
     ) -> Attempt {
         let message = Bytes::from(encode_request(Destination::Partition(partition), request));
         match self.call(target, message, tokens_of(request).as_ref()).await {
-            Ok(bytes) => match decode_answer(&bytes) {
+            Ok(bytes) => match decoded(request, &bytes).await {
                 Ok(Answered { position, answer }) => {
                     if !request.reads() {
                         self.note_written(partition, position);
@@ -279,6 +285,15 @@ fn record_of(
         None if catalog.table_by_id(table).is_none() => Err(ItemError::NoTable),
         None if catalog.state().is_to_come(id) => Err(ItemError::Unavailable),
         None => Err(ItemError::Moved),
+    }
+}
+
+async fn decoded(request: &ItemRequest, response: &[u8]) -> Result<Answered, DecodeError> {
+    match request {
+        ItemRequest::Page(..) if is_long_work(0, response.len()) => {
+            rt::long_work::run(|| decode_answer(response)).await
+        }
+        _ => decode_answer(response),
     }
 }
 

@@ -12,17 +12,22 @@ use meridian_raft::rt;
 use std::sync::Arc;
 
 impl Items {
-    /// Sends a request to the leader of the partition that `find` names.
+    /// Sends a request to the leader of the partition that `find` names. `arrived` is the time of its first attempt.
     pub(super) async fn to_leader(
         &self,
         find: impl Fn(&Catalog) -> Result<Arc<PartitionRecord>, ItemError>,
         request: &ItemRequest,
+        arrived: rt::Instant,
     ) -> Result<ItemAnswer, ItemError> {
         let deadline = rt::now() + REQUEST_TIMEOUT;
         let mut backoff = BACKOFF_MIN;
         let mut attempts = 0;
         loop {
             let partition = find(&self.catalog())?;
+            if request.is_client_write() && self.is_overdue(&partition, arrived) {
+                metrics::counter!("meridian_notice_refusals_total").increment(1);
+                return Err(ItemError::Unavailable);
+            }
             let target = self.leader_of(&partition, attempts);
             match self.attempt(target, &partition, request).await {
                 Attempt::Answered(answer) => return Ok(answer),
@@ -41,6 +46,13 @@ impl Items {
                 return Err(ItemError::Unavailable);
             }
         }
+    }
+
+    /// Only the writes of a global table that is not strong can overwrite newer writes of another region.
+    fn is_overdue(&self, partition: &PartitionRecord, arrived: rt::Instant) -> bool {
+        self.notices.is_overdue(arrived)
+            && (self.catalog().table_by_id(partition.table))
+                .is_some_and(|table| table.global.is_some() && table.strong().is_none())
     }
 
     /// Who probably leads; with each failed attempt another replica is asked.

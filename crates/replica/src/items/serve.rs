@@ -4,7 +4,7 @@ use crate::items::{Items, on_replica, tokens_of};
 use crate::messages::items::{
     Destination, ItemAnswer, ItemRequest, decode_request, encode_answer, split_tokens,
 };
-use crate::partitions::handover_fence::Guard;
+use crate::partitions::guard::Guard;
 use crate::partitions::hosting::HostedPartition;
 use crate::partitions::rpo_gate;
 use crate::refused::{ItemError, Refused};
@@ -12,6 +12,8 @@ use bytes::Bytes;
 use meridian_api::fencing;
 use meridian_base::{PartitionId, Position};
 use meridian_partition::PageRequest;
+use meridian_raft::rt;
+use std::sync::Arc;
 
 impl Items {
     /// Answers an item message of another node.
@@ -20,7 +22,9 @@ impl Items {
         let (to, request) = decode_request(message).map_err(|e| e.to_string())?;
         let served = std::pin::pin!(self.serve_at(to, request));
         let ((answer, position), _) = fencing::scope(tokens, served).await;
-        Ok(Bytes::from(encode_answer(&answer, position)))
+        let is_long = answer.as_ref().is_ok_and(ItemAnswer::is_long_work);
+        let encode = move || Bytes::from(encode_answer(&answer, position));
+        Ok(if is_long { Box::pin(rt::long_work::run(encode)).await } else { encode() })
     }
 
     async fn serve_at(
@@ -48,9 +52,9 @@ impl Items {
     ) -> (Result<ItemAnswer, Refused>, Position) {
         let mut hosted = self.hosting.partition(id);
         if hosted.is_none() {
-            let sleeping = self.hosting.sleeping_partition(id);
-            let answer = sleeping.as_ref().and_then(|sleeping| sleeping.answer(request));
-            if let (Some(answer), Some(sleeping)) = (answer, sleeping) {
+            if let Some(sleeping) = self.hosting.sleeping_partition(id)
+                && let Some(answer) = Box::pin(sleeping.answer(request)).await
+            {
                 return (answer, sleeping.position);
             }
             hosted = self.hosting.wake(id).await;
@@ -146,16 +150,20 @@ impl Items {
         Refused::RpoLimit
     }
 
-    /// Handover fences concern only requests with tokens, and only global tables.
+    /// Handover fences and notices concern only global tables.
     async fn guard(
         &self,
         hosted: &HostedPartition,
         request: &ItemRequest,
     ) -> Result<Option<Guard>, Refused> {
-        let tokens = tokens_of(request).filter(|tokens| !tokens.is_empty());
-        match tokens.filter(|_| hosted.replica.marks().is_global()) {
-            Some(tokens) => hosted.guard(&self.control, tokens).await.map(Some),
-            None => Ok(None),
+        if !request.is_fenceable() || !hosted.replica.marks().is_global() {
+            return Ok(None);
         }
+        let queued = request.is_client_write().then(|| (Arc::clone(&self.notices), rt::now()));
+        let fence = match tokens_of(request).filter(|tokens| !tokens.is_empty()) {
+            Some(tokens) => Some(hosted.guard(&self.control, tokens).await?),
+            None => None,
+        };
+        Ok(Some(Guard { fence, queued }))
     }
 }

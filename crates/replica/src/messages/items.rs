@@ -7,6 +7,7 @@ use crate::refused::{ItemError, Refused};
 use crate::throughput_buckets::{Lease, Milli};
 use meridian_api::fencing::{Hold, Tokens};
 use meridian_base::codec::{DecodeError, Reader, put_bytes, put_var, put_version};
+use meridian_base::limits::is_long_work;
 use meridian_base::{Change, NodeId, PartitionId, Position, TableId};
 use meridian_model::Key;
 use meridian_partition::evaluator::ReplicatedOutcome;
@@ -94,6 +95,11 @@ impl ItemRequest {
             | ItemRequest::Lease(_) => false,
         }
     }
+
+    /// Whether it is a client's write that has not been evaluated yet, unlike the later steps of a transaction.
+    pub fn is_client_write(&self) -> bool {
+        self.is_fenceable() && !self.reads()
+    }
 }
 
 /// Where a request goes.
@@ -130,6 +136,11 @@ pub enum ItemAnswer {
 }
 
 impl ItemAnswer {
+    /// Whether encoding it takes long. Other responses are small, or consist of a few large byte strings.
+    pub fn is_long_work(&self) -> bool {
+        matches!(self, ItemAnswer::Page(page) if !page.items.is_empty() && is_long_work(page.items.len(), page.bytes))
+    }
+
     /// What to say where this kind of answer was not asked for.
     pub fn unexpected(&self) -> ItemError {
         ItemError::Broken("the answer is of another kind than the question".to_owned())

@@ -50,13 +50,13 @@ impl CatalogConfirmation {
 }
 
 /// The condition under which a request with fencing tokens may be served.
-pub struct Guard {
+pub struct FenceGuard {
     term: u64,
     tokens: Tokens,
     catalog: watch::Receiver<Arc<Catalog>>,
 }
 
-impl Guard {
+impl FenceGuard {
     /// `leading` is the term in which the replica leads now.
     pub fn check(&self, leading: Option<u64>) -> Result<(), Refused> {
         if leading != Some(self.term) {
@@ -78,14 +78,18 @@ pub struct Unfinished {
 
 impl HostedPartition {
     /// The guard of a request, if this replica leads.
-    pub async fn guard(&self, control: &ControlClient, tokens: Tokens) -> Result<Guard, Refused> {
+    pub async fn guard(
+        &self,
+        control: &ControlClient,
+        tokens: Tokens,
+    ) -> Result<FenceGuard, Refused> {
         let not_leader = || Refused::NotLeader { hint: self.group.leader() };
         let term = self.group.leading().ok_or_else(not_leader)?;
         if !self.catalog_confirmation.covers(term) {
             let confirmed = rt::timeout(CONFIRM_TIMEOUT, self.confirm_catalog(control, term));
             Box::pin(confirmed).await.map_err(|_| Refused::Retry)??;
         }
-        Ok(Guard { term, tokens, catalog: control.watch_catalog() })
+        Ok(FenceGuard { term, tokens, catalog: control.watch_catalog() })
     }
 
     async fn confirm_catalog(&self, control: &ControlClient, term: u64) -> Result<(), Refused> {

@@ -10,6 +10,7 @@
 use crate::messages::items::{ItemAnswer, ItemRequest};
 use crate::messages::regions::{Contents, Sleeper};
 use crate::partitions::pipeline::TableSettings;
+use crate::partitions::range_reads::RangeReads;
 use crate::partitions::rpo_gate::Acknowledged;
 use crate::refused::Refused;
 use meridian_base::{GroupId, Hlc, LogIndex, NodeId, PartitionId, Position, Received, TableId};
@@ -72,6 +73,7 @@ pub struct SleepingPartition {
     acknowledged: Mutex<Acknowledged>,
     is_sealed: bool,
     due: Due,
+    range_reads: RangeReads,
     engine: Arc<dyn Engine>,
 }
 
@@ -145,6 +147,7 @@ impl SleepingPartition {
             acknowledged: Mutex::default(),
             is_sealed: !replica.owns_items(),
             due,
+            range_reads: RangeReads::default(),
             engine,
         })
     }
@@ -204,7 +207,7 @@ impl SleepingPartition {
     }
 
     /// Answers what any replica may answer; none where a leader is asked for.
-    pub fn answer(&self, request: &ItemRequest) -> Option<Result<ItemAnswer, Refused>> {
+    pub async fn answer(&self, request: &ItemRequest) -> Option<Result<ItemAnswer, Refused>> {
         let answer = match request {
             ItemRequest::Get(..) | ItemRequest::Page(..) | ItemRequest::Write(_)
                 if self.is_sealed =>
@@ -215,9 +218,10 @@ impl SleepingPartition {
                 read::get(self.engine.as_ref(), &self.spec, get).map(ItemAnswer::Get)
             }
             ItemRequest::Page(page, false) => {
-                let view = self.engine.view().map_err(PartitionError::from);
-                view.and_then(|view| read::page(view.as_ref(), &self.spec, page))
-                    .map(ItemAnswer::Page)
+                let open = || self.engine.view().map_err(|e| Refused::Broken(e.to_string()));
+                return Some(
+                    self.range_reads.page(open, &self.spec, page).await.map(ItemAnswer::Page),
+                );
             }
             _ => return None,
         };

@@ -1,11 +1,16 @@
 //! What a node does while a router's notice names a region.
 
-use crate::cluster_tests::harness::accounts::{TABLES, add, balance, start, succeeds};
-use crate::cluster_tests::harness::testing::{Cluster, answered, eventually};
+use crate::cluster_tests::harness::accounts::{
+    Request, TABLES, add, balance, deposit, send, start, succeeds,
+};
+use crate::cluster_tests::harness::testing::{Cluster, answered, change, definition, eventually};
 use meridian_api::admin::{AdminBackend, AdminCall};
+use meridian_api::backend::Backend;
 use meridian_client::notice::Notice;
 use meridian_control::feature_level::FeatureLevel;
-use meridian_wire::Operation;
+use meridian_raft::rt;
+use meridian_replica::notices::WRITE_AGE_MAX;
+use meridian_wire::{ApiError, Operation};
 use serde_json::json;
 
 const TABLE: &str = TABLES[0];
@@ -44,5 +49,39 @@ async fn a_failback_lists_what_arrived_under_a_notice_and_voids_the_notice() {
     let report = answered(async || target.call(failback.clone()).await).await;
     assert_eq!(report["stranded"][0]["key"], json!({"pk": {"S": "late"}}), "{report}");
     eventually("the notice is void", async || listed().await == json!([])).await;
+    cluster.stop().await;
+}
+
+/// Sends a request while no pipeline of the first region accepts work, as behind a slow disk.
+async fn send_queued(cluster: &Cluster, request: &Request) -> Result<(), ApiError> {
+    let partitions = cluster.node(1).hosting.partitions();
+    let mut full = Vec::new();
+    for hosted in &partitions {
+        full.push(hosted.queue.reserve_many(hosted.queue.max_capacity()).await);
+    }
+    let release = async {
+        rt::sleep(2 * WRITE_AGE_MAX).await;
+        drop(full);
+    };
+    tokio::join!(send(cluster, 1, request), release).0.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_queued_write_to_a_global_table_is_refused_under_a_notice() {
+    let cluster = start(FeatureLevel::LATEST, 2, 2, &[TABLE]).await;
+    let node = cluster.node(1);
+    let create = async || node.create_table("regional", definition(), Vec::new()).await;
+    change(create, || node.table("regional").is_some()).await;
+    let update = |table, key| (Operation::UpdateItem, add(table, key));
+    answered(async || send_queued(&cluster, &update(TABLE, "before")).await).await;
+
+    post_notice(&cluster).await;
+    for request in [update(TABLE, "a"), deposit("one partition", &["a"])] {
+        let refused = send_queued(&cluster, &request).await;
+        assert!(matches!(refused, Err(ApiError::ServiceUnavailable(_))), "{refused:?}");
+        assert_eq!(balance(&cluster, 1, TABLE, "a").await, None);
+    }
+    answered(async || send_queued(&cluster, &update("regional", "a")).await).await;
+    succeeds(&cluster, 1, &update(TABLE, "prompt")).await;
     cluster.stop().await;
 }

@@ -1,6 +1,7 @@
 //! The requests that a pipeline accepts, and its reasons for rejecting them.
 
-use crate::partitions::handover_fence::{Guard, Unfinished};
+use crate::partitions::guard::Guard;
+use crate::partitions::handover_fence::Unfinished;
 use crate::partitions::rpo_gate::RpoGate;
 use crate::refused::Refused;
 use meridian_base::{Change, PartitionId, Position, Received, RegionId, TableId, Version};
