@@ -55,7 +55,8 @@ impl Items {
             if let Some(sleeping) = self.hosting.sleeping_partition(id)
                 && let Some(answer) = Box::pin(sleeping.answer(request)).await
             {
-                return (answer, sleeping.position);
+                let current = || self.hosting.sleeping_partition(id);
+                return (unless_replaced(answer, &sleeping, current), sleeping.position);
             }
             hosted = self.hosting.wake(id).await;
         }
@@ -63,7 +64,7 @@ impl Items {
             return (Err(Refused::NotLeader { hint: None }), Position(0));
         };
         let answer = self.serve_here(&hosted, request).await;
-        (answer, self.position_of(&hosted))
+        (unless_replaced(answer, &hosted, || self.hosting.partition(id)), self.position_of(&hosted))
     }
 
     /// Runs a request that another region forwarded, wherever this region holds the key.
@@ -165,5 +166,35 @@ impl Items {
             None => None,
         };
         Ok(Some(Guard { fence, queued }))
+    }
+}
+
+/// A range read may wait for its turn. If its replica was removed, woken or closed meanwhile, the data may have been
+/// deleted or split, so the result is discarded.
+fn unless_replaced<T>(
+    answer: Result<ItemAnswer, Refused>,
+    read: &Arc<T>,
+    current: impl FnOnce() -> Option<Arc<T>>,
+) -> Result<ItemAnswer, Refused> {
+    let is_range = matches!(answer, Ok(ItemAnswer::Page(_) | ItemAnswer::Changes(_)));
+    if is_range && current().is_none_or(|current| !Arc::ptr_eq(&current, read)) {
+        return Err(Refused::Retry);
+    }
+    answer
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_range_read_of_a_replaced_replica_is_discarded() {
+        let (replica, page) = (Arc::new(1), || Ok(ItemAnswer::Page(Default::default())));
+        assert_eq!(unless_replaced(page(), &replica, || Some(Arc::clone(&replica))), page());
+        for current in [None, Some(Arc::new(1))] {
+            assert_eq!(unless_replaced(page(), &replica, || current), Err(Refused::Retry));
+        }
+        let written = || Ok(ItemAnswer::Indexed);
+        assert_eq!(unless_replaced(written(), &replica, || None), written());
     }
 }
