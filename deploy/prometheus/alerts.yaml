@@ -23,6 +23,16 @@ groups:
         annotations:
           summary: 'A router has moved its traffic to another region'
           runbook: docs/operations/lost-region.md
+      - alert: MeridianUnprovenHandover
+        expr: >-
+          increase(meridian_handovers_total{outcome="unproven"}[5m]) > 0
+          or increase(meridian_handover_overrides_total[5m]) > 0
+          or increase(meridian_router_handover_overrides_total[5m]) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: '{{ $labels.instance }} let traffic move without a proven handover, so updates may be lost'
+          runbook: docs/operations/router-problems.md
       - alert: MeridianRouterDown
         expr: up{job="meridian-router"} == 0
         for: 1m

@@ -39,6 +39,7 @@ COUNTERS = {
     "MeridianRestoreNeedsObject": 'meridian_restore_failures_total{cause="archive"}',
     "MeridianStreamTrimmedEarly": 'meridian_stream_records_trimmed_early_total{table="t"}',
     "MeridianRpoLimitReached": 'meridian_rpo_refusals_total{table="t"}',
+    "MeridianUnprovenHandover": 'meridian_handovers_total{outcome="unproven"}',
     "MeridianPanic": "meridian_http_panics_total",
     "MeridianAuditLogIncomplete": "meridian_audit_lines_dropped_total",
     "MeridianRequestsFail": 'meridian_requests_total{operation="PutItem",outcome="failed"}',

@@ -22,6 +22,10 @@ use meridian_partition::header::Freeze;
 use meridian_raft::rt;
 use meridian_transport::CallError;
 use std::sync::Mutex;
+use std::time::Duration;
+
+/// Refusals that are further apart belong to different fences, since a region further along may forward too.
+const REFUSAL_GAP_MAX: Duration = Duration::from_secs(1);
 
 /// The state of the region's evacuation, as item requests need it.
 #[async_trait]
@@ -43,23 +47,27 @@ pub(super) struct FencedSince(Mutex<Option<Fenced>>);
 struct Fenced {
     token: u64,
     since: rt::Instant,
+    last: rt::Instant,
     is_overridden: bool,
 }
 
 impl FencedSince {
     fn record(&self, token: u64) {
-        let mut fenced = self.0.lock().expect("no holder panics");
-        match fenced.as_mut().filter(|known| known.token >= token) {
-            None => *fenced = Some(Fenced { token, since: rt::now(), is_overridden: false }),
-            Some(known) if !known.is_overridden && known.since.elapsed() >= HOLD_MAX => {
-                known.is_overridden = true;
-                overrides().increment(1);
-                tracing::warn!(
-                    event = "handover_overridden",
-                    "the outcome of a handover is unknown here; requests are forwarded without its protection"
-                );
-            }
-            Some(_) => {}
+        let (mut fenced, now) = (self.0.lock().expect("no holder panics"), rt::now());
+        let continues =
+            |known: &&mut Fenced| known.token >= token && now < known.last + REFUSAL_GAP_MAX;
+        let Some(known) = fenced.as_mut().filter(continues) else {
+            *fenced = Some(Fenced { token, since: now, last: now, is_overridden: false });
+            return;
+        };
+        known.last = now;
+        if !known.is_overridden && now >= known.since + HOLD_MAX {
+            known.is_overridden = true;
+            overrides().increment(1);
+            tracing::warn!(
+                event = "handover_overridden",
+                "the outcome of a handover is unknown here; requests are forwarded without its protection"
+            );
         }
     }
 
@@ -139,5 +147,24 @@ impl Items {
         }
         rt::sleep(BACKOFF_MAX).await;
         Err(Refused::Retry)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn only_continuous_refusals_override_a_token() {
+        let fenced = FencedSince::default();
+        fenced.record(4);
+        rt::sleep(2 * HOLD_MAX).await;
+        for _ in 0..6 {
+            fenced.record(4);
+            assert!(!fenced.is_overridden(4));
+            rt::sleep(HOLD_MAX / 6).await;
+        }
+        fenced.record(4);
+        assert!(fenced.is_overridden(4) && !fenced.is_overridden(5));
     }
 }

@@ -13,7 +13,7 @@ use crate::paused::ReplicationPause;
 use crate::replication_status::RegionReplicationStatus;
 use meridian_api::admin::AdminError;
 use meridian_base::{PartitionId, Position, TableId};
-use meridian_control::global::{Command, GlobalState, RegionRecord, RegionStatus};
+use meridian_control::global::{Command, GlobalState, GlobalTable, RegionRecord, RegionStatus};
 use meridian_control::table::ReplicaStatus;
 use meridian_geo::{FrozenPartition, evacuated};
 use meridian_raft::rt;
@@ -43,7 +43,7 @@ pub fn record<'g>(global: &'g GlobalState, region: &str) -> Result<&'g RegionRec
 
 /// The numbers of the other Active regions that have a replica of each global table of `region`.
 pub fn active_others(global: &GlobalState, region: &str) -> BTreeMap<TableId, BTreeSet<u16>> {
-    let others = |table: &meridian_control::global::GlobalTable| {
+    let others = |table: &GlobalTable| {
         let holds = table
             .replicas
             .iter()
@@ -241,7 +241,16 @@ impl Replication {
                 false => format!("no node of {region} answers; to leave it all the same, fail it"),
             }));
         };
-        let stuck = unmovable(&self.control.global_state(), &replication_status, region, target);
+        let global = self.control.global_state();
+        // Such a table would be frozen, but could not be forwarded.
+        let is_filling =
+            |table: &GlobalTable| table.status_in(target) == Some(ReplicaStatus::Creating);
+        if let Some((name, ..)) = global.tables_of(region).find(|(_, table, _)| is_filling(table)) {
+            return Err(AdminError::Refused(format!(
+                "the replica of table {name} in {target} is still being backfilled: repeat the command once it is Active"
+            )));
+        }
+        let stuck = unmovable(&global, &replication_status, region, target);
         if stuck.is_empty() || keep_regional {
             return Ok(());
         }

@@ -108,9 +108,22 @@ pub(super) async fn request(shared: Arc<Shared>) {
             Ok(_) => _ = shared.last_held.send_replace(Some(Instant::now())),
             Err(error) => {
                 tracing::warn!(region = name, %error, "cannot return to the preferred region yet");
-                tokio::time::sleep(backoff).await;
+                await_quiet(&shared, backoff).await;
                 backoff = BACKOFF_MAX.min(2 * backoff);
             }
+        }
+    }
+}
+
+/// Waits until no attempt has ended for `backoff`. Every router's attempt holds the traffic of all, so all back off
+/// together.
+async fn await_quiet(shared: &Shared, backoff: Duration) {
+    let wanted = || shared.choice().wanted_handover(shared.since_begin());
+    let (mut seen, mut until) = (wanted(), Instant::now() + backoff);
+    while seen.is_some() && Instant::now() < until {
+        tokio::time::sleep(CHECK_INTERVAL).await;
+        if std::mem::replace(&mut seen, wanted()) != seen {
+            until = Instant::now() + backoff;
         }
     }
 }

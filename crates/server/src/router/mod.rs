@@ -113,6 +113,7 @@ impl Shared {
         let mut choice = RegionSelector::new(names.clone(), policy);
         let mut state = config.state_file.as_deref().map(state_file::read).unwrap_or_default();
         choice.restore(state.abandoned, state.notices);
+        state.waiting.into_iter().for_each(|waiting| choice.resume(waiting));
         let mut tables = Inventory::default();
         for (at, region) in config.regions.iter().enumerate() {
             let names = state.tables.remove(&region.name).unwrap_or_default();
@@ -241,14 +242,14 @@ impl Shared {
     fn remember(&self) {
         let Some(file) = &self.config.state_file else { return };
         let _saving = self.saving.lock().unwrap_or_else(PoisonError::into_inner);
-        let (abandoned, notices) = {
+        let (abandoned, notices, waiting) = {
             let choice = self.choice();
-            (choice.abandoned(), choice.notices())
+            (choice.abandoned(), choice.notices(), choice.waiting())
         };
         let regions = 0..self.config.regions.len();
         let tables =
             regions.map(|at| (self.name(at).to_owned(), self.tables().names(at))).collect();
-        let state = state_file::State { abandoned, notices, tables };
+        let state = state_file::State { abandoned, notices, waiting, tables };
         if let Err(error) = state_file::write(file, &state) {
             tracing::warn!(file = %file.display(), %error, "cannot remember the abandoned regions");
         }

@@ -146,9 +146,12 @@ pub(super) async fn decide(shared: Arc<Shared>) {
                 if held_for.is_none() {
                     shared.end_hold();
                 }
-                shared.course.send_if_modified(|course| {
+                let renew = |course: &mut Course| {
                     std::mem::replace(&mut course.tokens, tokens) != course.tokens
-                });
+                };
+                if shared.course.send_if_modified(renew) {
+                    shared.remember();
+                }
             }
         }
     }

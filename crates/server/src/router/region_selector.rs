@@ -21,6 +21,7 @@ mod targets;
 #[cfg(test)]
 mod tests;
 
+pub use handover::Waiting;
 pub use notices::Abandoned;
 
 use meridian_client::notice::Notice;

@@ -1,9 +1,9 @@
-//! What a router remembers across its restarts: the regions that it has abandoned, the notices of its group, and the
-//! tables of each region.
+//! What a router remembers across its restarts: the regions that it has abandoned, the notices of its group, the
+//! tables of each region, and where it waits for a handover.
 //!
-//! The members `tables` and `notices` are optional, and releases that do not know them ignore them.
+//! The members `tables`, `notices` and `waiting` are optional, and releases that do not know them ignore them.
 
-use super::region_selector::Abandoned;
+use super::region_selector::{Abandoned, Waiting};
 use meridian_client::notice::Notice;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,6 +14,7 @@ use std::path::Path;
 pub(super) struct State {
     pub(super) abandoned: Vec<Abandoned>,
     pub(super) notices: Vec<Notice>,
+    pub(super) waiting: Option<Waiting>,
     /// By the name of the region.
     pub(super) tables: BTreeMap<String, BTreeSet<String>>,
 }
@@ -40,13 +41,16 @@ fn parse(text: &str) -> Option<State> {
     let abandoned = serde_json::from_value(value.get("abandoned")?.clone()).ok()?;
     let notices = serde_json::from_value(value["notices"].clone()).unwrap_or_default();
     let tables = serde_json::from_value(value["tables"].clone()).unwrap_or_default();
-    Some(State { abandoned, notices, tables })
+    let waiting = serde_json::from_value(value["waiting"].clone()).unwrap_or_default();
+    Some(State { abandoned, notices, waiting, tables })
 }
 
 /// Replaces the file at once; makes its folder where there is none.
 pub(super) fn write(file: &Path, state: &State) -> io::Result<()> {
-    let State { abandoned, notices, tables } = state;
-    let text = json!({ "abandoned": abandoned, "notices": notices, "tables": tables }).to_string();
+    let State { abandoned, notices, waiting, tables } = state;
+    let text =
+        json!({ "abandoned": abandoned, "notices": notices, "waiting": waiting, "tables": tables })
+            .to_string();
     if let Some(folder) = file.parent() {
         std::fs::create_dir_all(folder)?;
     }
@@ -76,7 +80,8 @@ mod tests {
             reason: "degraded".to_owned(),
         }];
         let tables = [("a".to_owned(), ["orders".to_owned()].into())].into();
-        let state = State { abandoned: vec![old, new], notices, tables };
+        let waiting = serde_json::from_value(json!({"region": "b", "tokens": {"a": 7}})).unwrap();
+        let state = State { abandoned: vec![old, new], notices, waiting, tables };
         write(&file, &state).unwrap();
         assert_eq!(read(&file), state);
         std::fs::write(&file, r#"{"abandoned":[{"region":"a","restored_ms":4}]}"#).unwrap();

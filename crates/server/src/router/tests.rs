@@ -33,8 +33,8 @@ struct Script {
     mute: std::sync::atomic::AtomicBool,
     /// Refuses writes as an RPO limit does, and lists these regions.
     resend_to: Mutex<Option<&'static str>>,
-    /// Asks the router to hold the requests that have these fencing tokens.
-    fenced: Mutex<Option<&'static str>>,
+    /// Responds with this kind of hold to requests whose fencing tokens are `a=7`.
+    hold: Mutex<Option<&'static str>>,
     handover_requests: AtomicU64,
     records: Mutex<Value>,
     tables: Mutex<Value>,
@@ -86,9 +86,11 @@ impl Answer for Script {
             std::future::pending::<()>().await;
         }
         let tokens = request.headers().get(&crate::http::FENCING);
-        if self.fenced.lock().unwrap().is_some_and(|fenced| tokens.is_some_and(|it| it == fenced)) {
+        if let Some(hold) =
+            self.hold.lock().unwrap().filter(|_| tokens.is_some_and(|it| it == "a=7"))
+        {
             let mut response = text(StatusCode::SERVICE_UNAVAILABLE, self.name.clone());
-            response.headers_mut().insert(&crate::http::HOLD, "fence".parse().unwrap());
+            response.headers_mut().insert(&crate::http::HOLD, hold.parse().unwrap());
             return response;
         }
         if let Some(regions) = self.resend_to.lock().unwrap().filter(|_| !read) {

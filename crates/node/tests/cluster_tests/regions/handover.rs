@@ -4,12 +4,12 @@ use crate::cluster_tests::harness::accounts::{
     KEYS, Request, TABLES, add, balance, deposit, key, send, start, succeeds,
 };
 use crate::cluster_tests::harness::testing::{
-    Cluster, answered, eventually, pause_replication, put, region_fault, strong_get,
+    Cluster, answered, change, eventually, pause_replication, put, region_fault, strong_get,
 };
 use crate::cluster_tests::sleep::idle::fall_asleep;
 use futures_util::future::join_all;
 use meridian_api::admin::{AdminBackend, AdminCall, AdminError};
-use meridian_api::backend::Backend;
+use meridian_api::backend::{Backend, ReplicaChange};
 use meridian_api::fencing::{self, Hold, Tokens};
 use meridian_base::{Cause, Change, Hlc, Incarnation, Origin, Position, Version, VersionVector};
 use meridian_client::fault::FaultKind;
@@ -290,5 +290,21 @@ async fn an_evacuation_can_keep_regional_tables_and_asks_routers_to_hold_transac
     let transaction = deposit("moved", &KEYS);
     assert_eq!(held(&cluster, 1, &Tokens::default(), &transaction).await, Some(Hold::Drain));
     assert_eq!(admin(&cluster, fail_back(false)).await["handover"], "proven");
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_table_that_is_being_backfilled_cannot_be_kept() {
+    let cluster = Cluster::start(2).await;
+    cluster.make_table().await;
+    // The backfill waits for the pause, of which only the target knows.
+    cluster.node(2).set_network_faults(&[pause_replication(2)]);
+    let (node, create) = (cluster.node(1), vec![ReplicaChange::Create("region-2".into())]);
+    let is_added = || node.control.global_state().tables_of("region-2").next().is_some();
+    change(async || node.update_replicas("t", create.clone()).await, is_added).await;
+    eventually("the refusal names the backfill", async || {
+        node.call(evacuate(false, true)).await.unwrap_err().to_string().contains("being backfilled")
+    })
+    .await;
     cluster.stop().await;
 }

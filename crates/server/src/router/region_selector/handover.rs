@@ -11,6 +11,8 @@
 use super::{Move, Reason, RegionSelector, Status};
 use meridian_api::fencing::Tokens;
 use meridian_control::global::Handover;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// How long a fence may hold traffic while its outcome cannot be read. The nodes cancel an attempt after 2 s.
@@ -23,10 +25,12 @@ const REFUSAL_GAP_MAX: Duration = Duration::from_millis(1_500);
 pub(super) struct Return {
     /// None before the first record, and below the feature level of handovers.
     record: Option<Handover>,
-    /// Zero before the first record, which every fence refuses.
+    /// Before the first record it is the saved one, or zero, which every fence refuses.
     token: u64,
     /// Requests go without the token, because a fence held them for too long.
     is_overridden: bool,
+    /// The token comes from the state file.
+    is_resumed: bool,
     /// Since when a completed handover has covered the token.
     released_since: Option<Duration>,
 }
@@ -52,7 +56,45 @@ pub(super) struct Fenced {
     last: Duration,
 }
 
+/// Where a router is while it waits for a handover. It is saved, because a restart in the preferred region would
+/// be a return without a proof.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Waiting {
+    region: String,
+    /// The tokens of the regions to which it would return.
+    tokens: BTreeMap<String, u64>,
+}
+
 impl RegionSelector {
+    /// None in the preferred region, and in a cluster without handovers.
+    pub fn waiting(&self) -> Option<Waiting> {
+        let preferred = self.regions.iter().take(self.preferred_before);
+        let preferred =
+            preferred.filter(|it| it.handover.record.is_some() || it.handover.is_resumed);
+        let tokens: BTreeMap<_, _> =
+            preferred.map(|it| (it.name.clone(), it.handover.token)).collect();
+        let region = self.regions.get(self.current)?.name.clone();
+        (!tokens.is_empty()).then_some(Waiting { region, tokens })
+    }
+
+    /// Continues where an earlier process waited. It follows [`RegionSelector::restore`].
+    pub fn resume(&mut self, waiting: Waiting) {
+        let at = self.position(&waiting.region);
+        let Some(at) = at.filter(|at| *at >= self.current && !self.regions[*at].is_left()) else {
+            return;
+        };
+        let mut preferred_before = None;
+        for (position, region) in self.regions.iter_mut().enumerate().take(at) {
+            if let Some(token) = waiting.tokens.get(&region.name) {
+                (region.handover.token, preferred_before) = (*token, Some(position + 1));
+                region.handover.is_resumed = true;
+            }
+        }
+        if let Some(preferred_before) = preferred_before {
+            (self.current, self.preferred_before) = (at, preferred_before);
+        }
+    }
+
     /// The cluster's record of a region's handovers. It must be passed together with the region's record.
     pub fn handover_recorded(&mut self, name: &str, record: Handover) {
         let Some(at) = self.position(name) else { return };
@@ -62,8 +104,15 @@ impl RegionSelector {
         }
         let has_advanced = state.record.as_ref().is_none_or(|known| known.epoch < record.epoch);
         state.record = Some(record);
-        if has_advanced && (at >= self.current || !state.is_released()) {
+        if !has_advanced {
+            return;
+        }
+        if at >= self.current || !state.is_released() {
             state.renew();
+        }
+        // A refusal does not name its fence, so an override has removed the other regions' tokens too.
+        for other in self.regions.iter_mut().filter(|it| !it.handover.is_released()) {
+            other.handover.is_overridden = false;
         }
     }
 

@@ -58,6 +58,7 @@ impl Script {
     fn restarted(&self) -> Self {
         let mut s = Script::with(self.choice.policy.follow_routers);
         s.choice.restore(self.choice.abandoned(), self.choice.notices());
+        self.choice.waiting().into_iter().for_each(|waiting| s.choice.resume(waiting));
         s
     }
 

@@ -16,18 +16,19 @@ async fn until(holds: impl Fn() -> bool) {
     }
 }
 
-/// The router is at `b`, which has fenced its token.
-async fn fenced() -> World {
+/// The router is at `b`, which refuses its token.
+async fn refused(hold: &'static str) -> World {
     let world = World::start(|config| config.leave_after = Duration::from_secs(2)).await;
     record(&world, "Evacuated", 3, json!({"epoch": 7}));
     world.until(|status| status["region"] == "b" && status["fencing_tokens"] == "a=7").await;
-    world.nodes[2..].iter().for_each(|node| *node.script.fenced.lock().unwrap() = Some("a=7"));
+    world.nodes[2..].iter().for_each(|node| *node.script.hold.lock().unwrap() = Some(hold));
     world
 }
 
 #[tokio::test]
 async fn a_held_write_goes_to_the_preferred_region_after_the_requested_handover() {
-    let world = fenced().await;
+    // The router never overrides this kind of hold, however long the test takes.
+    let world = refused("drain").await;
     record(&world, "Active", 5, json!({"epoch": 7}));
     let is_requested = |node: &FakeNode| node.script.handover_requests.load(Ordering::SeqCst) > 0;
     until(|| world.nodes.iter().any(is_requested)).await;
@@ -47,7 +48,7 @@ async fn a_held_write_goes_to_the_preferred_region_after_the_requested_handover(
 
 #[tokio::test]
 async fn a_fence_without_an_outcome_causes_no_outage() {
-    let world = fenced().await;
+    let world = refused("fence").await;
     let (status, node) = world.ask("PutItem").await;
     assert!(status == 200 && node.starts_with('b'), "{status} from {node}");
     world.until(|status| status["fencing_tokens"] == "").await;

@@ -62,6 +62,7 @@ impl Router {
         let mut new =
             Router { started, cuts: self.cuts, pauses: self.pauses, ..Router::new(self.number) };
         new.selector.restore(self.selector.abandoned(), self.selector.notices());
+        self.selector.waiting().into_iter().for_each(|waiting| new.selector.resume(waiting));
         new.checks = std::mem::take(&mut self.checks).after_restart();
         *self = new;
     }

@@ -73,3 +73,23 @@ fn a_router_that_missed_the_drain_goes_to_its_target() {
     s.record("a", Status::Evacuated, 3).choice.handover_recorded("a", evacuated);
     assert_eq!(s.run(9_000, "abc").moved(), [(5_100, "c")]);
 }
+
+#[test]
+fn a_restart_does_not_bypass_a_handover() {
+    let mut s = away();
+    s.choice.readmit("a");
+    let mut s = s.restarted();
+    assert_eq!((s.choice.current(), s.tokens().as_str()), (1, "a=5"));
+    assert_eq!(s.activate().handover(5, Some((4, true))).run(5_000, "abc").moved(), []);
+    assert_eq!(s.choice.wanted_handover(ms(s.now)), Some((0, 5)));
+}
+
+#[test]
+fn an_override_ends_for_every_region_once_an_outcome_is_read() {
+    let mut s = away();
+    s.choice.handover_recorded("b", Handover::default());
+    assert_eq!((s.run(11_000, "c").moved().len(), s.tokens()), (1, "a=5,b=0".to_owned()));
+    assert!((0..4).any(|seconds| s.choice.fenced(ms(11_000 + 1_000 * seconds))));
+    s.choice.handover_recorded("b", Handover { epoch: 1, ..Handover::default() });
+    assert_eq!(s.tokens(), "a=5,b=1");
+}
