@@ -316,6 +316,10 @@ async fn the_workload_is_an_objective_and_each_report_is_kept() {
     assert_eq!(kept.len(), 2);
     let log = std::fs::read_to_string(kept[0].join("workload-1.log")).unwrap();
     assert!(log.starts_with("home,away http://127.0.0.1:"), "{log}");
+    std::fs::write(&script, "exec sleep 600").unwrap();
+    let (report, page) = site.drill("evacuate --workload sh<@/workload").await;
+    assert_eq!(report["objectives"]["workload_exit_status"]["met"], Value::Null, "{report}");
+    assert!(page.contains("gave no result"), "{page}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

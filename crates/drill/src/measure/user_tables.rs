@@ -34,7 +34,12 @@ pub fn add_user_tables(course: &Course, own: &str, report: &mut TrialReport) {
         let written = || writes.iter().filter_map(|write| write.written_ms);
         let span_ms =
             written().min().map_or(0, |oldest| written().fold(*left_ms, u64::max) - oldest);
-        worst_ms = worst_ms.max(Some(span_ms));
+        // A region that routers have left can still replicate, and no write was at risk for longer than it travelled.
+        let delay_ms = |write: &&StrandedWrite| match (write.found_ms, write.written_ms) {
+            (Some(found), Some(written)) => found.saturating_sub(written),
+            _ => u64::MAX,
+        };
+        worst_ms = worst_ms.max(Some(span_ms.min(writes.iter().map(delay_ms).max().unwrap_or(0))));
         let is_elsewhere = report.region.as_ref().is_some_and(|other| other != region);
         report.region = (!is_elsewhere).then(|| region.clone());
     }
@@ -49,6 +54,16 @@ mod tests {
     use crate::cluster::admin::stranded;
     use crate::report::Trial;
     use serde_json::json;
+
+    #[test]
+    fn writes_that_keep_arriving_promptly_do_not_lengthen_the_rpo() {
+        let write = |ms: u64| json!({"table": "orders", "version": format!("{ms}:0@1.0"), "found_ms": ms + 700});
+        let stranded = stranded(&json!({"stranded": [write(100_000), write(120_000)]}));
+        let failbacks = vec![Failback { region: "a".into(), left_ms: 100_000, stranded }];
+        let mut report = TrialReport::default();
+        add_user_tables(&Course { failbacks, ..Course::default() }, "drill", &mut report);
+        assert_eq!(report.trial.rpo_ms, 700.0);
+    }
 
     #[test]
     fn the_rpo_is_the_larger_of_the_two_figures() {

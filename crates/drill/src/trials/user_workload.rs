@@ -56,31 +56,22 @@ pub async fn finish(
     stage.progress.status("waiting for the workload");
     lease.end_after(stage.common.workload_wait).await;
     let Some(exit) = command.ended().await? else { return Ok(()) };
-    let (status, warning) = match exit {
-        Exit::Terminated => {
-            let warning = "the workload was still running at the end of a trial and was terminated, which counts as \
-                           success; for a result, let it handle SIGTERM or give --workload-wait";
-            (0, Some(warning.to_owned()))
-        }
-        Exit::Status(0, ran) if ran < stage.common.warmup => (
-            0,
-            Some(
-                "the workload ended during the warm-up, so it did not meet the scenario".to_owned(),
-            ),
+    let warning = match exit {
+        Exit::Terminated => Some(
+            "the workload was terminated at the end of a trial and gave no result, so its objective was not \
+             checked; let it handle SIGTERM, or give --workload-wait"
+                .to_owned(),
         ),
-        Exit::Status(0, _) => (0, None),
+        Exit::Status(0, ran) => (ran < stage.common.warmup)
+            .then(|| "the workload ended during the warm-up, so it did not meet the scenario".to_owned()),
         Exit::Status(status, _) => {
-            let log = log(stage, trial);
-            (
-                status,
-                Some(format!("the workload exited with status {status}; see {}", log.display())),
-            )
+            Some(format!("the workload exited with status {status}; see {}", log(stage, trial).display()))
         }
     };
     if let Some(warning) = warning {
         warn(report, &stage.progress, warning);
     }
-    if let Some(last) = report.trials.last_mut() {
+    if let (Exit::Status(status, _), Some(last)) = (exit, report.trials.last_mut()) {
         last.measures.insert(WORKLOAD_STATUS.to_owned(), f64::from(status));
     }
     Ok(())
