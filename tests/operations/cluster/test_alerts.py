@@ -17,7 +17,7 @@ from pathlib import Path
 
 import pytest
 
-from support.meridian import ROOT, call, create_table, free_ports, get, insist, playground, until
+from support.meridian import ROOT, call, create_table, free_ports, get, insist_on_table, playground, until
 
 SECONDS = 120
 
@@ -169,7 +169,7 @@ def test_alerts(program, folder):
         create_table(known["router"], "orders")
         for region in known["regions"][1:]:
             create = {"TableName": "orders", "ReplicaUpdates": [{"Create": {"RegionName": region["name"]}}]}
-            insist(known["router"], "UpdateTable", create)
+            insist_on_table(known["router"], "UpdateTable", create)
             until("the replica is active", lambda: is_active(known["router"]))
         urls = [node["admin"] for node in nodes] + [f"127.0.0.1:{page.server_port}"]
         prometheus = Prometheus("prometheus", folder, urls, known["router_admin"])

@@ -128,8 +128,10 @@ def split_routers(cluster):
     """A second router with the same region order cannot reach `eu`, so it uses `us`."""
     listen, admin, nowhere = (f"127.0.0.1:{port}" for port in free_ports(3))
     config = toml({"listen": listen, "listen_admin": admin})
+    # It reaches no admin listener either, because it would discover the nodes of `eu` there.
     for region, endpoint in (("eu", nowhere), ("us", cluster.at[4]["client"])):
-        config += "[[regions]]\n" + toml({"name": region, "endpoints": [endpoint]})
+        config += "[[regions]]\n"
+        config += toml({"name": region, "endpoints": [endpoint], "admin_endpoints": [nowhere]})
     cluster.spawn("second-router", "router", config)
     routers = ["--router", cluster.url("router", "admin"), "--router", f"http://{admin}"]
 
