@@ -24,8 +24,8 @@ spec:
             name: {{ include "meridian.tlsSecret" (list $ $holder) | quote }}
             key: ca.crt
       relabelings:
-        # The alert rules expect this job, and identify a process by its instance.
-        - {targetLabel: job, replacement: meridian}
+        # The alert rules expect these jobs, and identify a process by its instance.
+        - {targetLabel: job, replacement: {{ eq $component "node" | ternary "meridian" "meridian-router" }} }
         - {targetLabel: instance, sourceLabels: [__meta_kubernetes_namespace, __meta_kubernetes_pod_name], separator: /}
 {{- end }}
 {{- end }}
