@@ -21,6 +21,9 @@ use tokio::sync::watch;
 
 /// Half of the time for which routers hold writes after a move; replication needs the rest.
 pub const WRITE_AGE_MAX: Duration = Duration::from_millis(500);
+/// For this long after a notice, a region may still get writes from routers that are leaving it. Later writes come from
+/// clients that stay: other router groups, and clients without a router.
+const DEPARTURE: Duration = Duration::from_secs(30);
 /// There is at most one notice for each router group and region.
 const NOTICES_MAX: usize = 256;
 /// The total length of the names and the reason in one notice.
@@ -89,7 +92,13 @@ impl NoticeStore {
 
     /// Whether a write that a client sent to this node at `arrived` must not be attempted any more.
     pub fn is_overdue(&self, arrived: rt::Instant) -> bool {
-        arrived.elapsed() >= WRITE_AGE_MAX && self.covers(&self.own_region)
+        let age = arrived.elapsed();
+        age >= WRITE_AGE_MAX && self.may_have_stranded(&self.own_region, age)
+    }
+
+    /// Whether a write of this age may have reached the region through a router that has left it since.
+    pub fn may_have_stranded(&self, region: &str, age: Duration) -> bool {
+        self.any_in_force(region, |received| received.elapsed() < age.saturating_add(DEPARTURE))
     }
 
     /// The same for a leader, which does not know how long the write has waited on another node. It also suspects
@@ -97,7 +106,8 @@ impl NoticeStore {
     pub fn may_be_overdue(&self, arrived: rt::Instant) -> bool {
         self.any_in_force(&self.own_region, |received| {
             let now = rt::now();
-            now >= arrived + WRITE_AGE_MAX || (arrived..now).contains(&(received + WRITE_AGE_MAX))
+            (now >= arrived + WRITE_AGE_MAX && arrived < received + DEPARTURE)
+                || (arrived..now).contains(&(received + WRITE_AGE_MAX))
         })
     }
 
@@ -189,6 +199,13 @@ mod tests {
         assert_eq!(overdue(forwarded), (false, false));
         rt::sleep(WRITE_AGE_MAX * 2 / 5).await;
         assert_eq!((overdue(forwarded), overdue(rt::now())), ((false, true), (false, false)));
+
+        rt::sleep(DEPARTURE).await;
+        let staying = rt::now();
+        rt::sleep(WRITE_AGE_MAX).await;
+        assert_eq!((overdue(old), overdue(staying)), ((true, true), (false, false)));
+        let stranded = [old, staying].map(|sent| store.may_have_stranded("b", sent.elapsed()));
+        assert_eq!(stranded, [true, false]);
     }
 
     #[test]

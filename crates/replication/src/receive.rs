@@ -103,7 +103,7 @@ fn may_be_stranded(node: &Replication, batch: &ReplicationBatch) -> bool {
         || region.is_some_and(|(name, record)| match record.status {
             RegionStatus::Lost | RegionStatus::Recovering => true,
             RegionStatus::Active | RegionStatus::Draining { .. } | RegionStatus::Evacuated => {
-                node.notices.covers(name)
+                oldest_age(node, batch).is_some_and(|age| node.notices.may_have_stranded(name, age))
             }
         })
 }
@@ -170,9 +170,13 @@ fn summed(outcomes: &[Replicated]) -> Outcome {
 
 /// Records how long ago the oldest change of a batch was committed at its origin.
 fn measure(node: &Replication, batch: &ReplicationBatch) {
-    let Some(oldest_ms) = batch.changes.iter().map(|change| change.commit_ms).min() else { return };
+    let Some(lag) = oldest_age(node, batch) else { return };
     let (table, origin) = node.names(batch.table, batch.region.number);
-    let lag = Duration::from_millis(node.options.clock.now_ms().saturating_sub(oldest_ms));
     metrics::histogram!("meridian_replication_lag_seconds", "table" => table, "origin" => origin)
         .record(lag.as_secs_f64());
+}
+
+fn oldest_age(node: &Replication, batch: &ReplicationBatch) -> Option<Duration> {
+    let oldest_ms = batch.changes.iter().map(|change| change.commit_ms).min()?;
+    Some(Duration::from_millis(node.options.clock.now_ms().saturating_sub(oldest_ms)))
 }
