@@ -28,6 +28,8 @@ const INTERVAL: Duration = Duration::from_millis(SAMPLE_INTERVAL_MS);
 const PROBE_AFTER: Duration = Duration::from_millis(300);
 /// A slower sync is followed by a probe at once, so that it does not count for longer than it took.
 const PROBE_AFTER_SYNC: Duration = Duration::from_millis(100);
+/// The last sync of an idle log counts for this long, which exceeds the interval between probes.
+const SYNC_AGE_MAX: Duration = Duration::from_millis(700);
 
 /// Runs until the node stops.
 pub async fn watch(node: Arc<NodeContext>) {
@@ -73,7 +75,7 @@ impl Monitor {
         let spare_bytes = node.disk_space.room_bytes();
         let sample = Sample {
             elapsed_ms: millis(elapsed),
-            last_sync_ms: millis(syncs.last),
+            last_sync_ms: millis(recent_sync(syncs)),
             pending_sync_ms: syncs.pending.map_or(0, millis),
             io_bytes: io_bytes.saturating_sub(std::mem::replace(&mut self.io_bytes, io_bytes)),
             round_trips_ms: self
@@ -104,6 +106,12 @@ fn members(node: &NodeContext, peers: &[NodeId], silent: &[NodeId]) -> Members {
     Members { count: 1 + peers.len() + silent.len(), reports, silent_ms }
 }
 
+/// Where the log is not probed, one slow sync would otherwise count until the next write.
+fn recent_sync(syncs: SyncTimes) -> Duration {
+    let is_stale = syncs.pending.is_none() && syncs.age.is_some_and(|age| age > SYNC_AGE_MAX);
+    if is_stale { Duration::ZERO } else { syncs.last }
+}
+
 /// A node that is alone in its cluster has nowhere to send its work, and a probe must not use up the disk's reserve.
 fn needs_probe(node: &NodeContext, syncs: SyncTimes) -> bool {
     syncs.pending.is_none()
@@ -125,4 +133,19 @@ fn io_bytes(node: &NodeContext) -> u64 {
 
 fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_slow_sync_stops_counting_once_the_log_is_idle() {
+        let ms = Duration::from_millis;
+        let recent =
+            |age, pending| recent_sync(SyncTimes { last: ms(1_500), age: Some(ms(age)), pending });
+        assert_eq!(recent(200, None), ms(1_500));
+        assert_eq!(recent(900, Some(ms(800))), ms(1_500));
+        assert_eq!(recent(900, None), Duration::ZERO);
+    }
 }
