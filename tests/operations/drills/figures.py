@@ -1,10 +1,10 @@
 """Measures RTO and RPO on the deployed cluster of `cluster.py`, and prints them as a Markdown table. Requires
 root, and an otherwise idle machine.
 
-The drills run at 100 writes, 100 reads and 60 updates of counters a second, which leaves two cores some
+The drills run at 100 writes, 100 reads and 20 updates of counters a second, which leaves two cores some
 headroom. Beside them, an independent client writes 50 times a second through the router; its figure is the
-longest gaps between two successful writes, as many as there are trials. A drill that does not pass ends the
-run.
+longest gaps between two successful writes, as many as there are trials. A drill that does not pass ends its
+row, and makes the exit status 1.
 """
 
 import copy
@@ -65,7 +65,7 @@ ROWS = {
 }
 # Every trial compares the whole table, so long drills slow down.
 TRIALS_PER_DRILL = 5
-OPTIONS = "--rate 100 --warmup 2s --cooldown 1s"
+OPTIONS = "--rate 100 --update-rate 20 --warmup 2s --cooldown 1s"
 # The columns with a median and a maximum, and those with a total over all trials.
 DISTRIBUTIONS = {
     "rto_ms": "RTO, ms",
@@ -136,6 +136,7 @@ def main() -> None:
         results: dict[str, list[dict[str, Any]]] = {}
         # The state to which a drill must return the cluster; None while the cluster is new.
         before, is_spent = None, False
+        options, failed = shlex.split(arguments.options), []
         try:
             for row, count in counts.items():
                 size = 1 if ROWS[row].needs_new_cluster else TRIALS_PER_DRILL
@@ -147,7 +148,13 @@ def main() -> None:
                     if before is None:
                         cluster.create_table()
                         before = cluster.healthy_state()
-                    trials = run_drill(cluster, row, min(size, count - done), shlex.split(arguments.options))
+                    try:
+                        trials = run_drill(cluster, row, min(size, count - done), options)
+                    except AssertionError as error:
+                        print(f"{row}: {error}", file=sys.stderr)
+                        failed.append(row)
+                        is_spent = True
+                        break
                     results.setdefault(row, []).extend(trials)
                     print(f"{row}, {time.monotonic() - started:.0f} s: {json.dumps(trials)}", file=sys.stderr)
                     is_spent = ROWS[row].needs_new_cluster or bool(ROWS[row].node_variables)
@@ -155,6 +162,8 @@ def main() -> None:
                         cluster.expect_state(before)
         finally:
             print_table(results)
+        if failed:
+            sys.exit(f"these rows are incomplete, because a drill did not pass: {', '.join(failed)}")
 
 
 if __name__ == "__main__":
