@@ -4,12 +4,12 @@
 //!
 //! - A report that is not renewed expires, so a node or region that falls silent has no verdict.
 //!
-//! Tested by `cluster_tests/faults/slow_disks.rs` of `meridian-node`.
+//! Tested below, and by `cluster_tests/faults/slow_disks.rs` of `meridian-node`.
 
 use meridian_base::NodeId;
 use meridian_control::health::{NodeHealth, NodeReport, ProbeHealth, RegionHealth, Verdict};
 use meridian_raft::rt;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::sync::watch;
@@ -112,19 +112,36 @@ impl Performance {
     }
 
     pub fn is_evicted(&self, id: NodeId) -> bool {
-        self.node(id).is_some_and(|node| node.is_evicted)
+        self.evicted().contains(&id) || self.node(id).is_some_and(|node| node.is_evicted)
     }
 
-    /// The evicted nodes of this region.
-    pub fn evicted(&self) -> Vec<NodeId> {
+    /// The evicted nodes of this region. It includes reports that arrived after the last sample, because a planner
+    /// that has just taken over from an evicted node would otherwise give leaderships back to it.
+    pub fn evicted(&self) -> BTreeSet<NodeId> {
         let state = self.state();
         let nodes = state.own_region.iter().flat_map(|region| &region.nodes);
-        nodes.filter(|node| node.is_evicted).map(|node| NodeId(node.node)).collect()
+        let sampled = nodes.filter(|node| node.is_evicted).map(|node| NodeId(node.node));
+        let reported = state.peers.iter().filter(|(_, (_, report))| report.is_evicted);
+        sampled.chain(reported.map(|(id, _)| *id)).collect()
     }
 
     pub fn probe(&self) -> ProbeHealth {
         let state = self.state();
         let region = state.own_region.as_ref();
         region.map(|region| ProbeHealth::new(state.verdict, region)).unwrap_or_default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_eviction_counts_as_soon_as_it_is_reported() {
+        let performance = Performance::default();
+        let report = NodeReport { is_evicted: true, ..NodeReport::default() };
+        performance.record_peer(NodeId(2), report);
+        assert_eq!(performance.evicted(), BTreeSet::from([NodeId(2)]));
+        assert!(performance.is_evicted(NodeId(2)) && !performance.is_evicted(NodeId(3)));
     }
 }

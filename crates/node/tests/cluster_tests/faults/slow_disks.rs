@@ -47,7 +47,7 @@ async fn an_idle_node_whose_disk_hangs_gives_up_its_leaderships() {
     let other = region.nodes.values().find(|node| node.id() != slow.id()).unwrap();
     let disk = HungDisk::of(slow);
     eventually("it is evicted", async || {
-        other.performance.evicted() == [slow.id()] && leads(slow) == 0
+        other.performance.is_evicted(slow.id()) && leads(slow) == 0
     })
     .await;
     assert_eq!(slow.performance.probe().verdict, Verdict::Stalled);
