@@ -1,8 +1,9 @@
 """The `slow-disk` fault reaches a real node, which reports it and gives up its leaderships."""
 
+import contextlib
+import http.client
 import json
 import subprocess
-import urllib.request
 
 import pytest
 
@@ -10,8 +11,10 @@ from support.meridian import create_table, get, insist, playground, put, until
 
 
 def verdict(node):
-    with urllib.request.urlopen(f"{node['endpoint']}/health/ready", timeout=5) as response:
-        return response.headers["x-meridian-health"].split(",")[0].removeprefix("verdict=")
+    """From the probe header, which a node also sends while it is not ready."""
+    with contextlib.closing(http.client.HTTPConnection(node["endpoint"].removeprefix("http://"), timeout=5)) as link:
+        link.request("GET", "/health/ready")
+        return link.getresponse().headers["x-meridian-health"].split(",")[0].removeprefix("verdict=")
 
 
 @pytest.mark.ci
