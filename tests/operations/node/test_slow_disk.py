@@ -12,7 +12,8 @@ from support.meridian import create_table, get, insist, playground, put, until
 
 def verdict(node):
     """From the probe header, which a node also sends while it is not ready."""
-    with contextlib.closing(http.client.HTTPConnection(node["endpoint"].removeprefix("http://"), timeout=5)) as link:
+    address = node["endpoint"].removeprefix("http://")
+    with contextlib.closing(http.client.HTTPConnection(address, timeout=5)) as link:
         link.request("GET", "/health/ready")
         return link.getresponse().headers["x-meridian-health"].split(",")[0].removeprefix("verdict=")
 
@@ -39,6 +40,7 @@ def test_a_node_with_a_hung_disk_is_evicted(program, folder):
         for number in range(20):
             put(cluster["router"], "notes", str(number), ask=insist)
         for port in ("endpoint", "admin"):
-            assert until("the region serves", lambda port=port: get(f"{other[port]}/health/region")) == "ready"
+            url = f"{other[port]}/health/region"
+            assert until("the region serves", lambda url=url: get(url)) == "ready"
         fault("stop")
         until("the node is on probation", lambda: verdict(slow) == "slow-disk")
