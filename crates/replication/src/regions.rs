@@ -13,6 +13,7 @@ use crate::paused::Pauses;
 use crate::progress::{Heard, ReplicationProgress};
 use crate::sleep::remote_partitions::Rosters;
 use async_trait::async_trait;
+use meridian_api::admin::AdminError;
 use meridian_base::{NodeId, PartitionId, Received, RegionId, TableId};
 use meridian_control::global::{GlobalState, RegionRecord, RegionStatus, Replica};
 use meridian_control::table::ReplicaStatus;
@@ -28,6 +29,12 @@ use tokio::sync::watch as channel;
 
 /// Interval between checks of a cursor that has not reached its target yet.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
+
+/// The record of a region.
+pub fn record<'g>(global: &'g GlobalState, region: &str) -> Result<&'g RegionRecord, AdminError> {
+    let unknown = || AdminError::NotFound(format!("there is no region {region}"));
+    global.regions().get(region).ok_or_else(unknown)
+}
 
 /// A region that a table's changes go to.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -22,7 +22,7 @@ use meridian_replica::errors::unavailable;
 use meridian_replica::identity::GlobalGroup;
 use meridian_replica::messages::control::{ControlRequest, encode};
 use meridian_replica::messages::regions::{RegionsAnswer, RegionsRequest};
-use meridian_replication::failover::evacuate::record;
+use meridian_replication::regions::record;
 use meridian_transport::{CallError, Kind};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -11,7 +11,7 @@ use meridian_partition::ConflictRecord;
 use meridian_raft::rt;
 use meridian_replica::errors::unavailable;
 use meridian_replica::messages::regions::Findings;
-use meridian_replication::failover::evacuate::record;
+use meridian_replication::regions::record;
 use meridian_replication::watch::{holders, lag_ms};
 use serde_json::{Value, json};
 use std::hash::{DefaultHasher, Hash, Hasher};

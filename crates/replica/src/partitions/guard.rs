@@ -1,10 +1,13 @@
 //! The conditions that a client's request must still meet at the moment when its partition's leader evaluates it.
 
 use crate::notices::NoticeStore;
-use crate::partitions::handover_fence::FenceGuard;
 use crate::refused::Refused;
+use meridian_api::fencing::{Hold, Tokens};
+use meridian_control::region::Catalog;
 use meridian_raft::rt;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use tokio::sync::{Mutex, watch};
 
 pub struct Guard {
     /// For a request with fencing tokens.
@@ -21,5 +24,40 @@ impl Guard {
             return Err(Refused::Retry);
         }
         self.fence.as_ref().map_or(Ok(()), |fence| fence.check(leading))
+    }
+}
+
+/// Whether a leader has confirmed its catalog.
+#[derive(Default)]
+pub struct CatalogConfirmation {
+    /// The confirmed term plus one, so that zero means none.
+    pub(super) confirmed: AtomicU64,
+    /// The term that is being confirmed, and since when. Locked during an attempt.
+    pub(super) pending: Mutex<Option<(u64, rt::Instant)>>,
+}
+
+impl CatalogConfirmation {
+    pub(super) fn covers(&self, term: u64) -> bool {
+        self.confirmed.load(Ordering::Acquire) == term + 1
+    }
+}
+
+/// The condition under which a request with fencing tokens may be served.
+pub struct FenceGuard {
+    pub(super) term: u64,
+    pub(super) tokens: Tokens,
+    pub(super) catalog: watch::Receiver<Arc<Catalog>>,
+}
+
+impl FenceGuard {
+    /// `leading` is the term in which the replica leads now.
+    pub fn check(&self, leading: Option<u64>) -> Result<(), Refused> {
+        if leading != Some(self.term) {
+            return Err(Refused::Retry);
+        }
+        match self.tokens.are_fenced(self.catalog.borrow().state().handover_fences()) {
+            true => Err(Refused::Moving(Hold::Fence)),
+            false => Ok(()),
+        }
     }
 }

@@ -10,18 +10,15 @@
 //! Tested by `cluster_tests/regions/handover.rs` of `meridian-node`, and by the simulation's counters.
 
 use crate::control::control_client::ControlClient;
+use crate::partitions::guard::FenceGuard;
 use crate::partitions::hosting::HostedPartition;
-use crate::partitions::pipeline::Work;
+use crate::partitions::pipeline::{Unfinished, Work};
 use crate::refused::Refused;
-use meridian_api::fencing::{Hold, Tokens};
+use meridian_api::fencing::Tokens;
 use meridian_base::Position;
-use meridian_control::region::Catalog;
-use meridian_partition::transact::TransactId;
 use meridian_raft::rt;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
-use tokio::sync::{Mutex, watch};
 
 /// How long a fence may hold traffic when the outcome of its handover cannot be read.
 pub const HOLD_MAX: Duration = Duration::from_secs(3);
@@ -32,48 +29,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// Counts the times that a node served traffic without the protection of a handover.
 pub fn overrides() -> metrics::Counter {
     metrics::counter!("meridian_handover_overrides_total")
-}
-
-/// Whether a leader has confirmed its catalog.
-#[derive(Default)]
-pub struct CatalogConfirmation {
-    /// The confirmed term plus one, so that zero means none.
-    confirmed: AtomicU64,
-    /// The term that is being confirmed, and since when. Locked during an attempt.
-    pending: Mutex<Option<(u64, rt::Instant)>>,
-}
-
-impl CatalogConfirmation {
-    fn covers(&self, term: u64) -> bool {
-        self.confirmed.load(Ordering::Acquire) == term + 1
-    }
-}
-
-/// The condition under which a request with fencing tokens may be served.
-pub struct FenceGuard {
-    term: u64,
-    tokens: Tokens,
-    catalog: watch::Receiver<Arc<Catalog>>,
-}
-
-impl FenceGuard {
-    /// `leading` is the term in which the replica leads now.
-    pub fn check(&self, leading: Option<u64>) -> Result<(), Refused> {
-        if leading != Some(self.term) {
-            return Err(Refused::Retry);
-        }
-        match self.tokens.are_fenced(self.catalog.borrow().state().handover_fences()) {
-            true => Err(Refused::Moving(Hold::Fence)),
-            false => Ok(()),
-        }
-    }
-}
-
-/// The work that a leader has accepted, but whose writes are not visible yet.
-pub struct Unfinished {
-    /// The transactions that hold items.
-    pub transactions: Vec<TransactId>,
-    pub has_parked: bool,
 }
 
 impl HostedPartition {

@@ -19,10 +19,9 @@ mod batching_delay;
 mod settle;
 mod work;
 
-pub use work::{Order, Reply, TableSettings, Work};
+pub use work::{Order, Reply, TableSettings, Unfinished, Work};
 
 use crate::partitions::barrier::{Barrier, Urgency};
-use crate::partitions::handover_fence::Unfinished;
 use crate::partitions::rpo_gate::RpoGate;
 use crate::refused::Refused;
 use batching_delay::BatchingDelay;

@@ -10,10 +10,11 @@
 use crate::context::Replication;
 use crate::failover::handover::{Attempt, HandoverError, new_epoch, report_unproven, with_outcome};
 use crate::paused::ReplicationPause;
+use crate::regions::record;
 use crate::replication_status::RegionReplicationStatus;
 use meridian_api::admin::AdminError;
 use meridian_base::{PartitionId, Position, TableId};
-use meridian_control::global::{Command, GlobalState, GlobalTable, RegionRecord, RegionStatus};
+use meridian_control::global::{Command, GlobalState, GlobalTable, RegionStatus};
 use meridian_control::table::ReplicaStatus;
 use meridian_geo::{FrozenPartition, evacuated};
 use meridian_raft::rt;
@@ -33,12 +34,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 fn timeout(partitions: usize) -> Duration {
     TIMEOUT + TIMEOUT_PER_PARTITION * u32::try_from(partitions).unwrap_or(u32::MAX)
-}
-
-/// The record of a region.
-pub fn record<'g>(global: &'g GlobalState, region: &str) -> Result<&'g RegionRecord, AdminError> {
-    let unknown = || AdminError::NotFound(format!("there is no region {region}"));
-    global.regions().get(region).ok_or_else(unknown)
 }
 
 /// The numbers of the other Active regions that have a replica of each global table of `region`.

@@ -11,8 +11,9 @@
 //!   the region lacks.
 
 use crate::context::Replication;
-use crate::failover::evacuate::{active_others, record};
+use crate::failover::evacuate::active_others;
 use crate::failover::handover::{Attempt, HandoverError, report_unproven, with_outcome};
+use crate::regions::record;
 use crate::replication_status::RegionReplicationStatus;
 use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};

@@ -9,8 +9,8 @@
 //! Tested by `cluster_tests/regions/handover.rs` of `meridian-node`, and by the simulation's counters.
 
 use crate::context::Replication;
-use crate::failover::evacuate::record;
 use crate::failover::handover_proof::Proof;
+use crate::regions::record;
 use futures_util::future::try_join_all;
 use meridian_api::admin::AdminError;
 use meridian_control::feature_level::Feature;

@@ -1,7 +1,6 @@
 //! The requests that a pipeline accepts, and its reasons for rejecting them.
 
 use crate::partitions::guard::Guard;
-use crate::partitions::handover_fence::Unfinished;
 use crate::partitions::rpo_gate::RpoGate;
 use crate::refused::Refused;
 use meridian_base::{Change, PartitionId, Position, Received, RegionId, TableId, Version};
@@ -11,7 +10,7 @@ use meridian_control::table::IndexStatus;
 use meridian_model::GlobalIndex;
 use meridian_partition::header::Consumer;
 use meridian_partition::split::boundary::Boundary;
-use meridian_partition::transact::{Abandoned, Transact, TransactAnswer};
+use meridian_partition::transact::{Abandoned, Transact, TransactAnswer, TransactId};
 use meridian_partition::{
     ClosedCommitTime, ClosedTimestamp, Due, Evaluator, IndexBatch, Replicated, Write, WriteOutcome,
 };
@@ -44,6 +43,13 @@ impl TableSettings {
         evaluator.set_ttl(self.ttl);
         rpo_gate.set_limit(self.rpo_limit);
     }
+}
+
+/// The work that a leader has accepted, but whose writes are not visible yet.
+pub struct Unfinished {
+    /// The transactions that hold items.
+    pub transactions: Vec<TransactId>,
+    pub has_parked: bool,
 }
 
 /// Where an answer goes.
@@ -117,7 +123,7 @@ pub enum Work {
 }
 
 impl Work {
-    pub(in crate::partitions) fn guarded(self, guard: Option<Guard>) -> Work {
+    pub(crate) fn guarded(self, guard: Option<Guard>) -> Work {
         match guard {
             Some(guard) => Work::Guarded(Box::new((guard, self))),
             None => self,
