@@ -5,6 +5,7 @@ equally slow in all regions may move traffic either.
 """
 
 import concurrent.futures
+import json
 import os
 import pathlib
 import signal
@@ -67,6 +68,13 @@ def check_automation_is_on(cluster: Cluster) -> None:
     check(router["leave_degraded"] and router["follow_routers"], f"the router only reports: {router}")
 
 
+def allow_imports(cluster: Cluster) -> None:
+    statement = {"Effect": "Allow", "Action": ["s3:ListBucket", "s3:GetObject"], "Resource": "*"}
+    policy = cluster.folder / "imports.json"
+    policy.write_text(json.dumps({"Version": "2012-10-17", "Statement": statement}))
+    cluster.admin("policy", "put", "imports", policy, "--user", "app")
+
+
 def occupy_processors(seconds: float) -> None:
     """The loops end with the PID namespace, or else after their timeout."""
     for _ in os.sched_getaffinity(0):
@@ -112,6 +120,7 @@ def test_heavy_workloads(program, folder, minutes=10, nodes_per_region=3, scanne
     buckets = folder / "buckets"
     with deployed(program, folder, nodes_per_region, extra=f'bucket_dir = "{buckets}"\n') as cluster:
         check_automation_is_on(cluster)
+        allow_imports(cluster)
         cluster.create_table()
         heavy = HeavyLoad(cluster.client(), TABLE, buckets, items, scanners)
         started, seconds, rounds = time.monotonic(), 60 * minutes, 0
