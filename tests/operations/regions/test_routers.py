@@ -79,12 +79,13 @@ def test_routers_leave_a_degraded_region_together_and_return_as_the_last_resort(
         routers = [leader, nodes.start_router(stack, LEAVE_AFTER_MS, settings=follows)]
         await_region(routers, EAST)
 
-        nodes.command(1, "fault", "start", "full-disk", "--region", EAST, "--for", "20s")
+        nodes.command(1, "fault", "start", "full-disk", "--region", EAST, "--for", "5m")
         await_region(routers, WEST)
         for router in routers:
             put(router, "orders", "moved", ask=insist)
             assert has(router, "local", "kept"), "a regional table is served at home"
 
+        until("the fault ends", lambda: nodes.command(1, "fault", "stop"))
         until("the disk has room", lambda: put(nodes.endpoint(1), "local", "later") or True)
         until("the write replicates", lambda: has(nodes.endpoint(1), "orders", "moved"))
         # The recovered region stays abandoned while the other one serves.

@@ -370,7 +370,10 @@ impl RegionSelector {
             Reason::Degraded => {
                 // The group takes the first region without a notice, so those that did not qualify get one too.
                 let skipped: Vec<usize> = self.usable(now).take_while(|at| *at < to).collect();
-                skipped.into_iter().chain([from]).for_each(|at| self.abandon(at, reason));
+                if self.policy.follow_routers {
+                    skipped.into_iter().for_each(|at| self.abandon_as(at, "skipped".to_owned()));
+                }
+                self.abandon(from, reason);
             }
             Reason::Notice | Reason::Recorded(_) | Reason::Preference | Reason::Unproven => {}
         }

@@ -114,13 +114,17 @@ impl RegionSelector {
     }
 
     pub(super) fn abandon(&mut self, at: usize, reason: Reason) {
+        self.abandon_as(at, reason.name());
+    }
+
+    pub(super) fn abandon_as(&mut self, at: usize, reason: String) {
         let region = &mut self.regions[at];
         let record = region.record.as_ref();
         region.abandoned = Some(Abandoned {
             region: region.name.clone(),
             restored_ms: record.map(|r| r.restored_ms),
             incarnation: record.map(|r| r.incarnation),
-            reason: Some(reason.name()),
+            reason: Some(reason),
             rebuilt: false,
         });
         self.publish(at, false);

@@ -32,7 +32,7 @@ impl RegionSelector {
         self.report(at, now).is_some_and(|(_, health)| health.degraded_ms.is_some())
     }
 
-    /// The region that replaces the current one because that is degraded.
+    /// The region that replaces the current one because that is degraded. Abandoned regions come last.
     pub(super) fn degraded_target(&self, now: Duration) -> Option<usize> {
         let degraded_ms = self.report(self.current, now)?.1.degraded_ms?;
         let mut abandoned = self.regions.iter().filter_map(|region| region.abandoned.as_ref());
@@ -40,7 +40,8 @@ impl RegionSelector {
             return None;
         }
         let name = &self.regions[self.current].name;
-        self.usable(now).find(|at| {
+        let recovered = (0..self.regions.len()).filter(|at| self.can_take_back(*at, now));
+        self.usable(now).chain(recovered).find(|at| {
             self.report(*at, now).is_some_and(|(_, health)| health.can_replace(name, degraded_ms))
         })
     }
@@ -59,18 +60,16 @@ impl RegionSelector {
 
     /// The first abandoned region before position `before` that can take over from the current one.
     pub(super) fn last_resort(&self, before: usize, now: Duration) -> Option<usize> {
-        (0..before).find(|at| {
-            let region = &self.regions[*at];
-            // An earlier release saved a rebuilt region like any other, so only a first incarnation is safe.
-            let left_as = region.abandoned.as_ref().map(|it| it.incarnation.unwrap_or(0));
-            let has_its_data =
-                region.record.as_ref().is_some_and(|r| left_as == Some(r.incarnation));
-            *at != self.current
-                && has_its_data
-                && !region.is_rebuilt
-                && self.is_in_service(*at, now)
-                && self.has_caught_up(*at, now)
-        })
+        (0..before).find(|at| self.can_take_back(*at, now) && self.has_caught_up(*at, now))
+    }
+
+    /// Whether another region is abandoned, but is in service and still has its data.
+    fn can_take_back(&self, at: usize, now: Duration) -> bool {
+        let region = &self.regions[at];
+        // An earlier release saved a rebuilt region like any other, so only a first incarnation is safe.
+        let left_as = region.abandoned.as_ref().map(|it| it.incarnation.unwrap_or(0));
+        let has_its_data = region.record.as_ref().is_some_and(|r| left_as == Some(r.incarnation));
+        at != self.current && has_its_data && !region.is_rebuilt && self.is_in_service(at, now)
     }
 
     /// Whether a region's lag was within the limit when the current region last responded. If the cluster has taken

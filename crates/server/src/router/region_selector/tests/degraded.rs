@@ -77,3 +77,21 @@ fn traffic_does_not_return_to_a_degraded_region() {
     s.record("a", Status::Evacuated, 2).run(6_000, "abc").moved();
     assert_eq!(degrade(&mut s, 0).restore("a", 4).run(9_000, "abc").moved(), []);
 }
+
+#[test]
+fn a_recovered_abandoned_region_replaces_a_degraded_one() {
+    let mut s = Script::settled(true);
+    assert_eq!(s.run(7_000, "b").run(10_000, "ab").moved(), [(6_000, "b")]);
+    assert_eq!(degrade(&mut s, 1).run(12_000, "ab").moved(), [(10_100, "a")]);
+    assert_eq!(s.abandoned(), "b");
+}
+
+#[test]
+fn a_skipped_region_does_not_block_the_next_degraded_failover() {
+    let mut s = Script::settled(true);
+    s.report(1).is_target = false;
+    degrade(&mut s, 0).run(6_000, "abc");
+    s.activate().restore("a", 2).run(7_000, "abc").moved();
+    assert_eq!((s.choice.current(), s.abandoned()), (0, "b".to_owned()));
+    assert_eq!(degrade(&mut s, 0).run(8_000, "abc").moved(), [(7_100, "c")]);
+}
