@@ -8,6 +8,7 @@
 //!
 //! Tested by `group/tests.rs` and every simulation seed.
 
+mod first_entry;
 mod incoming;
 mod regions;
 mod resignation;

@@ -197,6 +197,19 @@ impl GroupLog {
         index.vote.is_none() && index.last().is_none()
     }
 
+    /// Queues the entry at index 0 of an empty log that openraft no longer uses.
+    pub async fn store_first(&self, entry: Entry) {
+        let payload = encode_payload(&entry);
+        self.index().push(entry, payload.len());
+        let record = LogRecord::Entry { group: self.group.to_u64(), index: 0, term: 0, payload };
+        let shared = Arc::clone(&self.index);
+        // After a failure the entry has no location, which closing the log reports.
+        let done: Completion = Box::new(move |result| {
+            let _ = result.map(|locations| note_locations(&shared, 0, &[0], locations));
+        });
+        self.log.write(vec![record], true, done).await;
+    }
+
     /// Gives what the log holds of the group back to the node's log, from where it is opened again.
     pub async fn close_for_sleep(&self) -> Result<(), String> {
         if self.index().slots.iter().any(|slot| slot.location.is_none()) {

@@ -18,6 +18,7 @@ use crate::startup::freshness::Freshness;
 use crate::stream_retention::StreamConsumer;
 use crate::strong::leader::StrongLeader;
 use crate::transact::Recovery;
+use futures_util::future::BoxFuture;
 use meridian_backup::supervisor::ArchiveSupervisor;
 use meridian_base::{GroupId, LogIndex, NodeId, PartitionId};
 use meridian_control::changes::Changed;
@@ -388,11 +389,11 @@ async fn serve(
         return Ok(());
     }
     // The group of a partition with a cluster-wide id exists already, and adds this replica as a learner.
-    let is_new = table.status == TableStatus::Creating && group.is_pristine();
+    let is_new = table.status == TableStatus::Creating && !group.has_entries();
     if is_new && strong.is_some() && rt::is_planted(rt::Planted::StrongSecondGroup) {
         let _ = group.initialize(&[node.id()]).await;
     } else if is_new && !record.id.is_cluster_wide() {
-        rt::spawn(found(group, record, node.id()));
+        rt::spawn(start_group(Arc::clone(node), hosted, record, table));
     } else {
         group.elect_if_alone().await;
     }
@@ -418,17 +419,42 @@ fn start_tasks(node: &Arc<Node>, hosted: &Arc<HostedPartition>) {
     leader_tasks::start(&node.context, hosted, tasks);
 }
 
-/// Starts a new partition's group: the first leader at once, any other voter if nobody else did.
-async fn found(group: Group, record: PartitionRecord, node: NodeId) {
-    if record.first_leader != Some(node) {
-        rt::sleep(FIRST_LEADER_TIMEOUT).await;
-        if !group.is_pristine() || group.leader().is_some() {
-            return;
+/// Starts a new partition's group: the first leader at once, and any other voter if no entry reaches it in time. The
+/// future is boxed because it can open the replica again.
+fn start_group(
+    node: Arc<Node>,
+    hosted: Arc<HostedPartition>,
+    record: PartitionRecord,
+    table: TableRecord,
+) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let (group, voters) = (&hosted.group, &record.replicas.voters);
+        let is_open =
+            || node.hosting.partition(record.id).is_some_and(|it| Arc::ptr_eq(&it, &hosted));
+        let mut is_first = record.first_leader == Some(node.id());
+        let started = async {
+            while voters.contains(&node.id()) {
+                let waits = !std::mem::take(&mut is_first);
+                if waits && node.until_stopped(rt::sleep(FIRST_LEADER_TIMEOUT)).await.is_none() {
+                    break;
+                }
+                if group.has_entries() || !is_open() {
+                    break;
+                }
+                if group.is_pristine() {
+                    group.initialize(voters).await?;
+                } else if let Some(moving) = Moving::begin(&node, record.id).filter(|_| is_open()) {
+                    node.hosting.take_partition(record.id);
+                    group.close_with_first_entry(voters).await?;
+                    return open(moving, &record, &table, Begins::Open).await;
+                }
+            }
+            Ok(())
+        };
+        if let Err(why) = started.await {
+            tracing::warn!(partition = record.id.0, %why, "cannot start a new partition");
         }
-    }
-    if let Err(why) = group.initialize(&record.replicas.voters).await {
-        tracing::warn!(partition = record.id.0, %why, "a new partition cannot be started");
-    }
+    })
 }
 
 /// Closes a replica and removes its data; true when nothing is left. The log goes last: as long as it is there, what

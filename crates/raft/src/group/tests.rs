@@ -476,3 +476,38 @@ async fn a_replica_below_its_floor_asks_for_no_votes() {
     rt::sleep(Duration::from_secs(1)).await;
     assert_eq!((voter.status().term, candidate.leading()), (0, None));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn replicas_that_voted_for_a_first_leader_without_a_log_can_start_the_group() {
+    let (dir, wires) = (tempfile::tempdir().unwrap(), Arc::new(Wires::default()));
+    let voters = [1, 2, 3].map(NodeId);
+    let request = openraft::raft::VoteRequest::new(Vote::new(1, 1), Some(log_id(0, 0)));
+    let request = crate::codec::encode_request(&Request::Vote(request));
+    let mut groups = Vec::new();
+    for node in [2, 3] {
+        let disk = RealDisk::open(&dir.path().join(node.to_string())).unwrap();
+        let (log, found) = SegmentedLog::open(Arc::new(disk), Default::default()).unwrap();
+        let fatal = Arc::new(|reason: String| panic!("{reason}"));
+        let log = NodeLog::start(log, found, WriterOptions { fatal, simulated_sync: None });
+        let open = || {
+            Group::open(GroupOptions {
+                node: NodeId(node),
+                group: GroupId::Region,
+                log: log.clone(),
+                network: Arc::clone(&wires) as Arc<dyn Network>,
+                machine: Box::new(Journal::default()),
+                timing: Timing::REGIONAL,
+            })
+        };
+        let group = open().await.unwrap();
+        group.handle(&request).await.unwrap();
+        group.initialize(&voters).await.unwrap();
+        assert!(!group.is_pristine() && !group.has_entries(), "openraft has initialized it");
+        group.close_with_first_entry(&voters).await.unwrap();
+        let group = open().await.unwrap();
+        wires.groups.lock().unwrap().insert(NodeId(node), group.clone());
+        groups.push(group);
+    }
+    let leader = leader_of(&[&groups[0], &groups[1]]).await;
+    assert_eq!(groups[leader].status().voters.len(), 3);
+}
