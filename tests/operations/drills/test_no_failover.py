@@ -147,7 +147,9 @@ def test_all_regions_degraded(program, folder, seconds=30, nodes_per_region=3):
         cluster.create_table()
 
         def start_fault(region: str) -> None:
-            cluster.admin("fault", "start", "slow-disk", "--region", region, "--delay", "400ms", "--for", "10m")
+            cluster.admin(
+                "fault", "start", "slow-disk", "--region", region, "--delay", "400ms", "--for", "10m"
+            )
 
         def degraded() -> list[bool]:
             return [region["degraded"] for region in cluster.router()["regions"]]

@@ -1,4 +1,4 @@
-"""Large reads of every kind run as long work and return everything, while small queries do not queue behind them."""
+"""Large reads of every kind run as long work and return everything. Small queries do not wait for them."""
 
 import json
 import re

@@ -1,4 +1,4 @@
-"""Two routers of one group in front of two regions: stream routing, a degraded region, and the last resort."""
+"""Two routers in front of two regions: stream routing, a degraded region, and the last resort."""
 
 import contextlib
 import time
@@ -60,7 +60,8 @@ def test_a_stream_consumer_survives_an_evacuation(nodes):
         await_region([router], WEST)
         put(router, "orders", "moved", ask=insist)
         records = until(
-            "the record arrives", lambda: streams(router, "GetRecords", {"ShardIterator": position})["Records"]
+            "the record arrives",
+            lambda: streams(router, "GetRecords", {"ShardIterator": position})["Records"],
         )
         assert records[0]["dynamodb"]["Keys"] == {"id": {"S": "moved"}}
 
