@@ -57,6 +57,7 @@ async fn admin_tasks_lists_all_tasks_and_a_stop_ends_them() {
         "exports and imports",
         "global catch-up",
         "global tables",
+        "handover fences",
         "hot partitions",
         "identities",
         "identity upkeep",
