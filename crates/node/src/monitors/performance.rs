@@ -38,7 +38,7 @@ pub async fn watch(node: Arc<NodeContext>) {
         exchange: Exchange::new(&node),
         region: RegionMonitor::new(),
         meters: Meters::default(),
-        io_bytes: io_bytes(&node),
+        io: IoCounters::read(&node),
         node,
     };
     loop {
@@ -54,7 +54,7 @@ struct Monitor {
     exchange: Exchange,
     region: RegionMonitor,
     meters: Meters,
-    io_bytes: u64,
+    io: IoCounters,
 }
 
 impl Monitor {
@@ -68,7 +68,7 @@ impl Monitor {
         let (peers, silent): (Vec<NodeId>, Vec<NodeId>) = others.partition(|id| node.answers(*id));
         let mut members = members(node, &peers, &silent);
 
-        let (syncs, io_bytes) = (node.log.sync_times(), io_bytes(node));
+        let (syncs, io) = (node.log.sync_times(), IoCounters::read(node));
         if needs_probe(node, syncs) {
             node.log.probe();
         }
@@ -77,7 +77,7 @@ impl Monitor {
             elapsed_ms: millis(elapsed),
             last_sync_ms: millis(recent_sync(syncs)),
             pending_sync_ms: syncs.pending.map_or(0, millis),
-            io_bytes: io_bytes.saturating_sub(std::mem::replace(&mut self.io_bytes, io_bytes)),
+            io_bytes: io.bytes_since(std::mem::replace(&mut self.io, io)),
             round_trips_ms: self
                 .exchange
                 .round_trips(&peers)
@@ -121,14 +121,42 @@ fn needs_probe(node: &NodeContext, syncs: SyncTimes) -> bool {
         && node.control.global_state().nodes().len() > 1
 }
 
-/// What this process has read from and written to storage devices; 0 where the system does not tell.
-fn io_bytes(node: &NodeContext) -> u64 {
-    let DataDir::Path(_) = node.options.data else { return 0 };
-    // The kernel produces this file from memory.
-    let text = std::fs::read_to_string("/proc/self/io").unwrap_or_default();
-    let counters = text.lines().filter_map(|line| line.split_once(": "));
-    let of_devices = counters.filter(|(name, _)| matches!(*name, "read_bytes" | "write_bytes"));
-    of_devices.filter_map(|(_, bytes)| bytes.parse::<u64>().ok()).sum()
+/// The kernel's I/O counters of this process, in bytes; 0 where the system has none.
+#[derive(Debug, Clone, Copy, Default)]
+struct IoCounters {
+    /// Read from storage devices.
+    read: u64,
+    /// Page cache that was made dirty.
+    dirtied: u64,
+    /// Passed to write calls, including those on sockets.
+    written: u64,
+}
+
+impl IoCounters {
+    fn read(node: &NodeContext) -> IoCounters {
+        let DataDir::Path(_) = node.options.data else { return IoCounters::default() };
+        // The kernel produces this file from memory.
+        IoCounters::parse(&std::fs::read_to_string("/proc/self/io").unwrap_or_default())
+    }
+
+    fn parse(text: &str) -> IoCounters {
+        let counter = |name: &str| {
+            text.lines().find_map(|line| line.strip_prefix(name)?.parse().ok()).unwrap_or(0)
+        };
+        IoCounters {
+            read: counter("read_bytes: "),
+            dirtied: counter("write_bytes: "),
+            written: counter("wchar: "),
+        }
+    }
+
+    /// The disk I/O since `earlier`. Both write counters are upper bounds: the kernel charges a whole folio, which
+    /// can be 2 MiB, for each small append that follows a sync.
+    fn bytes_since(self, earlier: IoCounters) -> u64 {
+        let dirtied = self.dirtied.saturating_sub(earlier.dirtied);
+        let written = self.written.saturating_sub(earlier.written);
+        self.read.saturating_sub(earlier.read) + dirtied.min(written)
+    }
 }
 
 fn millis(duration: Duration) -> u64 {
@@ -138,6 +166,20 @@ fn millis(duration: Duration) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn neither_large_folios_nor_sockets_count_as_disk_writes() {
+        let counters = |written: u64, read: u64, dirtied: u64| {
+            IoCounters::parse(&format!(
+                "rchar: 5\nwchar: {written}\nread_bytes: {read}\nwrite_bytes: {dirtied}\n\
+                 cancelled_write_bytes: 7\n"
+            ))
+        };
+        let start = counters(1_000, 100, 4_000);
+        assert_eq!(counters(371_000, 100, 63_004_000).bytes_since(start), 370_000);
+        assert_eq!(counters(9_001_000, 100, 12_192).bytes_since(start), 8_192);
+        assert_eq!(counters(1_000, 4_196, 4_000).bytes_since(start), 4_096);
+    }
 
     #[test]
     fn a_slow_sync_stops_counting_once_the_log_is_idle() {
