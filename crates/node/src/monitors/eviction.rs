@@ -10,7 +10,7 @@
 //! Tested by `cluster_tests/faults/slow_disks.rs` and the cluster simulation.
 
 use meridian_base::{GroupId, NodeId};
-use meridian_control::health::{NodeHealth, SAMPLE_INTERVAL_MS};
+use meridian_control::health::{NodeHealth, SAMPLE_INTERVAL_MS, Verdict};
 use meridian_raft::{Group, GroupStatus, rt};
 use meridian_replica::context::NodeContext;
 use meridian_replica::health::leaderships::eligible_voters;
@@ -56,7 +56,7 @@ async fn resign(node: &NodeContext, own: &NodeHealth, retries: &mut Retries) {
     groups.sort_by_key(|group| matches!(group.id(), GroupId::Partition(_)));
     let eligible = eligible_voters(node, &groups, is_faster).await;
     for group in groups {
-        let Some(successor) = successor(node, group.id(), &group.status(), &eligible) else {
+        let Some(successor) = successor(node, own, group.id(), &group.status(), &eligible) else {
             continue;
         };
         tracing::info!(event = "leadership_evicted", group = %group.id(), to = successor.0, "this slow node transfers a leadership");
@@ -69,8 +69,11 @@ async fn resign(node: &NodeContext, own: &NodeHealth, retries: &mut Retries) {
 }
 
 /// A voter that is caught up, preferably a healthy one in this region. The group's id spreads the leaderships.
+///
+/// A stalled node accepts any voter: a replica that blocked as it reopened knows nothing of its followers' progress.
 fn successor(
     node: &NodeContext,
+    own: &NodeHealth,
     group: GroupId,
     status: &GroupStatus,
     eligible: &BTreeSet<NodeId>,
@@ -78,6 +81,9 @@ fn successor(
     let state = node.control.region_state();
     let mut voters: Vec<NodeId> = caught_up(status).collect();
     voters.retain(|id| status.voters.contains(id) && eligible.contains(id));
+    if voters.is_empty() && own.verdict == Verdict::Stalled {
+        voters.extend(status.voters.iter().filter(|id| eligible.contains(id)));
+    }
     let first = group.to_u64().checked_rem(voters.len() as u64)?;
     voters.rotate_left(usize::try_from(first).unwrap_or(0));
     voters.into_iter().min_by_key(|id| {

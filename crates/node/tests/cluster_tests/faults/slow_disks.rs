@@ -86,6 +86,8 @@ async fn partitions_sleep_through_an_eviction_and_wake_under_another_leader() {
     for n in 0..20 {
         put(other, &format!("k{n}"), "v").await;
     }
+    // A reopened replica resumes its old term until it has resigned.
+    eventually("it leads nothing", async || leads(slow) == 0).await;
     drop(disk);
     region.stop().await;
 }
