@@ -32,7 +32,7 @@ pub fn status(
     let leader = vote.filter(|vote| vote.committed).map(|vote| NodeId(vote.leader_id.voted_for));
     let leading = leader.filter(|leader| *leader == node).map(|_| term);
     let voters: Vec<NodeId> = membership.voter_ids().map(NodeId).collect();
-    let learners = membership.membership().learner_ids().map(NodeId).collect();
+    let learners = membership.membership().non_write_voter_ids().map(NodeId).collect();
     // True of a group that was put to sleep, but only presumed of one whose log was found empty at a start.
     let matched = voters.iter().filter_map(|voter| Some((*voter, leading.and(index)?)));
     Ok(GroupStatus {

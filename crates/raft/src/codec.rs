@@ -15,7 +15,7 @@ use bytes::Bytes;
 use meridian_base::codec::{DecodeError, Reader, put_bytes, put_var};
 use openraft::EntryPayload;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderRequest,
     VoteRequest, VoteResponse,
 };
 use std::collections::{BTreeMap, BTreeSet};
@@ -44,13 +44,35 @@ pub enum Request {
 #[derive(Debug)]
 pub enum Response {
     /// To [`Request::Append`].
-    Append(AppendEntriesResponse<Config>),
+    Append(AppendResponse),
     /// To [`Request::Vote`] and [`Request::PreVote`].
     Vote(VoteResponse<Config>),
     /// To [`Request::Transfer`]: whether it was taken.
     Transfer(bool),
     /// To [`Request::ReadIndex`].
     ReadIndex(Vote, Option<LeaderCommit>),
+}
+
+/// A member's response to entries. It omits the log ids that the leader knows from its request.
+#[derive(Debug)]
+pub enum AppendResponse {
+    Success,
+    /// The member accepted the entries up to this one.
+    PartialSuccess(Option<LogId>),
+    /// The member lacks the entry that precedes them.
+    Conflict,
+    HigherVote(Vote),
+}
+
+impl From<AppendResult<Config>> for AppendResponse {
+    /// openraft accepts either all entries of a request or none.
+    fn from(result: AppendResult<Config>) -> Self {
+        match result {
+            Ok(_) => AppendResponse::Success,
+            Err(AppendError::Conflict { .. }) => AppendResponse::Conflict,
+            Err(AppendError::HigherVote(vote)) => AppendResponse::HigherVote(vote),
+        }
+    }
 }
 
 /// What a leader that has committed an entry of its term reports to a reader.
@@ -168,9 +190,7 @@ fn put_payload(out: &mut Vec<u8>, entry: &Entry) {
     }
 }
 
-fn get_payload(
-    r: &mut Reader<'_>,
-) -> Result<EntryPayload<Payload, u64, openraft::impls::EmptyNode>, DecodeError> {
+fn get_payload(r: &mut Reader<'_>) -> Result<EntryPayload<Payload, Membership>, DecodeError> {
     Ok(match r.u8()? {
         0 => EntryPayload::Blank,
         1 => EntryPayload::Normal(Payload(Bytes::copy_from_slice(r.bytes()?))),
@@ -252,13 +272,15 @@ fn put_vote_request(out: &mut Vec<u8>, tag: u8, request: &VoteRequest<Config>) {
     out.push(tag);
     put_vote(out, &request.vote);
     put_option(out, request.last_log_id.as_ref(), put_log_id);
-    out.push(u8::from(request.leadership_transfer));
+    out.push(u8::from(request.leadership_transfer_from.is_some()));
 }
 
 fn get_vote_request(r: &mut Reader<'_>) -> Result<VoteRequest<Config>, DecodeError> {
     let vote = get_vote(r)?;
     let mut request = VoteRequest::new(vote, get_option(r, get_log_id)?);
-    request.leadership_transfer = get_bool(r)?;
+    // The format does not name the leader that began a transfer; see `Group::resolve_transfer`.
+    let previous_term = Vote::new_committed(vote.leader_id.term.saturating_sub(1), 0);
+    request.leadership_transfer_from = get_bool(r)?.then_some(previous_term);
     Ok(request)
 }
 
@@ -298,13 +320,13 @@ fn get_append(r: &mut Reader<'_>) -> Result<AppendEntriesRequest<Config>, Decode
 pub fn encode_response(response: &Response) -> Vec<u8> {
     let mut out = vec![FORMAT];
     match response {
-        Response::Append(AppendEntriesResponse::Success) => out.push(0),
-        Response::Append(AppendEntriesResponse::PartialSuccess(id)) => {
+        Response::Append(AppendResponse::Success) => out.push(0),
+        Response::Append(AppendResponse::PartialSuccess(id)) => {
             out.push(1);
             put_option(&mut out, id.as_ref(), put_log_id);
         }
-        Response::Append(AppendEntriesResponse::Conflict) => out.push(2),
-        Response::Append(AppendEntriesResponse::HigherVote(vote)) => {
+        Response::Append(AppendResponse::Conflict) => out.push(2),
+        Response::Append(AppendResponse::HigherVote(vote)) => {
             out.push(3);
             put_vote(&mut out, vote);
         }
@@ -332,13 +354,13 @@ pub fn decode_response(bytes: &[u8]) -> Result<Response, DecodeError> {
     let mut r = Reader::new(bytes);
     format(&mut r)?;
     let response = match r.u8()? {
-        0 => Response::Append(AppendEntriesResponse::Success),
+        0 => Response::Append(AppendResponse::Success),
         1 => {
             let id = get_option(&mut r, get_log_id)?;
-            Response::Append(AppendEntriesResponse::PartialSuccess(id))
+            Response::Append(AppendResponse::PartialSuccess(id))
         }
-        2 => Response::Append(AppendEntriesResponse::Conflict),
-        3 => Response::Append(AppendEntriesResponse::HigherVote(get_vote(&mut r)?)),
+        2 => Response::Append(AppendResponse::Conflict),
+        3 => Response::Append(AppendResponse::HigherVote(get_vote(&mut r)?)),
         4 => {
             let vote = get_vote(&mut r)?;
             let last = get_option(&mut r, get_log_id)?;

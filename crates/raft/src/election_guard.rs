@@ -1,7 +1,7 @@
 //! Keeps a replica from electing itself on a membership that belongs to the group's history.
 //!
 //! A node that rejoins with an empty log receives the group's entries from the beginning. If it once was the only
-//! voter, it is so again while it has only a part of them, and openraft would elect it at the next tick without asking
+//! voter, it is so again while it has only a part of them, and openraft would elect it at once without asking
 //! any other member. The group would then have two leaders with different histories.
 //!
 //! Such a state is recognizable. A group can leave a membership with one voter only under that voter's leadership,
@@ -16,6 +16,7 @@
 
 use crate::machine::Machine;
 use crate::rt;
+use crate::ticks::Ticks;
 use crate::types::{Config, Entry, Membership};
 use meridian_base::NodeId;
 use openraft::{EntryPayload, RaftState};
@@ -24,8 +25,8 @@ use std::sync::{Arc, Mutex, MutexGuard};
 pub(crate) struct ElectionGuard {
     raft: openraft::Raft<Config, Machine>,
     node: NodeId,
-    /// False if the group schedules its own elections.
-    uses_timer: bool,
+    /// `None` if the group schedules its own elections.
+    timer: Option<Arc<Ticks>>,
     state: Mutex<State>,
 }
 
@@ -42,10 +43,10 @@ impl ElectionGuard {
     pub(crate) async fn open(
         raft: openraft::Raft<Config, Machine>,
         node: NodeId,
-        uses_timer: bool,
+        timer: Option<Arc<Ticks>>,
     ) -> Arc<Self> {
         let state = Mutex::new(State { pending: 1, is_historical: false, allows_elections: false });
-        let guard = Arc::new(ElectionGuard { raft, node, uses_timer, state });
+        let guard = Arc::new(ElectionGuard { raft, node, timer, state });
         guard.check().await;
         guard
     }
@@ -116,7 +117,9 @@ impl ElectionGuard {
     fn update(&self, change: impl FnOnce(&mut State)) {
         let mut state = self.state();
         change(&mut state);
-        self.raft.runtime_config().elect(state.allows_elections && self.uses_timer);
+        if let Some(timer) = &self.timer {
+            timer.allow_elections(state.allows_elections);
+        }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {

@@ -10,6 +10,7 @@
 
 mod first_entry;
 mod incoming;
+mod lease;
 mod regions;
 mod resignation;
 mod status;
@@ -226,7 +227,8 @@ impl Group {
         let wide_area = timing
             .round_trip_ms
             .map(|_| Arc::new(WideArea { group, node, raft: raft.clone(), network, timing }));
-        let election_guard = ElectionGuard::open(raft.clone(), node, wide_area.is_none()).await;
+        let timer = wide_area.is_none().then(|| Arc::clone(&ticks));
+        let election_guard = ElectionGuard::open(raft.clone(), node, timer).await;
         if let Some(wide_area) = &wide_area {
             rt::spawn(Arc::clone(wide_area).campaign(Arc::clone(&election_guard)));
         }
@@ -234,7 +236,7 @@ impl Group {
         let participant =
             Participant::new((group, node), raft.clone(), timer, guard, timing, local_acks);
         let has_proposed_voters = Arc::default();
-        Ok(Group {
+        let opened = Group {
             id: group,
             node,
             raft,
@@ -251,7 +253,9 @@ impl Group {
             expects_proposal,
             transfer_timeout: Duration::from_millis(2 * timing.election_ms_max),
             wide_area,
-        })
+        };
+        opened.end_lease_after_sleep().await;
+        Ok(opened)
     }
 
     pub fn id(&self) -> GroupId {
@@ -528,12 +532,8 @@ impl Group {
     /// As [`Group::release`].
     pub async fn settle(&self, applied: LogIndex) -> Result<(), String> {
         self.release(applied).await?;
-        self.await_purge(applied).await
-    }
-
-    async fn await_purge(&self, upto: LogIndex) -> Result<(), String> {
         let is_purged =
-            |m: &openraft::RaftMetrics<Config>| m.purged.is_some_and(|id| id.index >= upto.0);
+            |m: &openraft::RaftMetrics<Config>| m.purged.is_some_and(|id| id.index >= applied.0);
         let wait = self.raft.wait(Some(RELEASE_TIMEOUT));
         wait.metrics(is_purged, "the log is purged").await.map(drop).map_err(|e| e.to_string())
     }

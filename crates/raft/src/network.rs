@@ -21,26 +21,27 @@ pub(crate) use local_acks::LocalAcks;
 
 use crate::Timing;
 use crate::codec::{
-    Request, Response, decode_response, decode_snapshot_response, encode_request,
+    AppendResponse, Request, Response, decode_response, decode_snapshot_response, encode_request,
     encode_snapshot_head,
 };
 use crate::floor::Floor;
 use crate::purge::Holds;
 use crate::rt;
 use crate::snapshot::{Chunks, GroupSnapshot, SnapshotData};
-use crate::types::{Config, Vote};
+use crate::types::{Config, LogId, Vote};
 use adaptive_timeout::AdaptiveTimeout;
 use bytes::Bytes;
 use futures_util::Stream;
 use meridian_base::{GroupId, NodeId};
 use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
+use openraft::impls::EmptyNode;
 use openraft::network::{
     Backoff, RPCOption, RaftNetworkFactory, RaftNetworkV2, stream_append_sequential,
 };
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult,
-    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{AnyError, OptionalSend};
 use pipelined::Pipeline;
@@ -123,18 +124,28 @@ pub(crate) struct Link {
 impl RaftNetworkFactory<Config> for Links {
     type Network = Link;
 
-    async fn new_client(&mut self, target: u64, _node: &openraft::impls::EmptyNode) -> Link {
+    async fn new_client(&mut self, target: u64, _node: &EmptyNode) -> Link {
+        self.link(NodeId(target), false)
+    }
+
+    async fn new_heartbeat_client(&mut self, target: u64, _node: &EmptyNode) -> Link {
+        self.link(NodeId(target), true)
+    }
+}
+
+impl Links {
+    fn link(&self, to: NodeId, is_for_heartbeats: bool) -> Link {
         Link {
             group: self.group,
             floor: Arc::clone(&self.floor),
-            to: NodeId(target),
+            to,
             network: Arc::clone(&self.network),
             holds: Arc::clone(&self.holds),
             expects_proposal: Arc::clone(&self.expects_proposal),
             local_acks: Arc::clone(&self.local_acks),
             campaign_delay: Arc::clone(&self.campaign_delay),
             adaptive_timeout: AdaptiveTimeout::default(),
-            pipeline: self.timing.round_trip_ms.map(|_| Pipeline::new(self, NodeId(target))),
+            pipeline: self.timing.round_trip_ms.map(|_| Pipeline::new(self, to, is_for_heartbeats)),
         }
     }
 }
@@ -163,8 +174,35 @@ pub(crate) async fn call(
     decode_response(&answer).map_err(|e| SendError::NoAnswer(e.to_string()))
 }
 
-fn odd_answer() -> RPCError<Config> {
-    rpc_error(SendError::NoAnswer("the answer is of another kind than the question".into()))
+fn mismatched_response() -> RPCError<Config> {
+    rpc_error(SendError::NoAnswer("the response does not match the request".into()))
+}
+
+/// The log ids of a request, which its response does not repeat.
+#[derive(Clone, Copy)]
+struct SentRange {
+    previous: Option<LogId>,
+    last: Option<LogId>,
+}
+
+impl SentRange {
+    fn of(request: &AppendEntriesRequest<Config>) -> Self {
+        let previous = request.prev_log_id;
+        SentRange { previous, last: request.entries.last().map(|entry| entry.log_id).or(previous) }
+    }
+
+    fn result(self, response: Response) -> Result<AppendResult<Config>, RPCError<Config>> {
+        let Response::Append(response) = response else { return Err(mismatched_response()) };
+        Ok(match response {
+            AppendResponse::Success => Ok(self.last),
+            AppendResponse::PartialSuccess(last) => Ok(last),
+            AppendResponse::Conflict => {
+                let log_id = self.previous.ok_or_else(mismatched_response)?;
+                Err(AppendError::Conflict { log_id, hint: None })
+            }
+            AppendResponse::HigherVote(vote) => Err(AppendError::HigherVote(vote)),
+        })
+    }
 }
 
 impl Link {
@@ -183,7 +221,7 @@ impl Link {
         match self.ask(kind(rpc), timeout).await? {
             Response::Vote(answer) => Ok(answer),
             Response::Append(_) | Response::Transfer(_) | Response::ReadIndex(..) => {
-                Err(odd_answer())
+                Err(mismatched_response())
             }
         }
     }
@@ -194,7 +232,7 @@ impl Link {
 }
 
 /// What a member answers to entries, one after the other.
-type Appended<'s> = BoxStream<'s, Result<StreamAppendResult<Config>, RPCError<Config>>>;
+type Appended<'s> = BoxStream<'s, Result<AppendResult<Config>, RPCError<Config>>>;
 
 impl RaftNetworkV2<Config> for Link {
     type SnapshotData = SnapshotData;
@@ -203,10 +241,11 @@ impl RaftNetworkV2<Config> for Link {
         &mut self,
         rpc: AppendEntriesRequest<Config>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<Config>, RPCError<Config>> {
+    ) -> Result<AppendResult<Config>, RPCError<Config>> {
+        let range = SentRange::of(&rpc);
         let answer = if rpc.entries.is_empty() {
             if self.local_acks.take(self.to, &rpc) {
-                return Ok(AppendEntriesResponse::Success);
+                return Ok(Ok(range.last));
             }
             self.ask(Request::Append(rpc), option.hard_ttl()).await
         } else {
@@ -217,12 +256,7 @@ impl RaftNetworkV2<Config> for Link {
             self.adaptive_timeout.learn(bytes, began.elapsed(), answer.is_ok());
             answer
         };
-        match answer? {
-            Response::Append(answer) => Ok(answer),
-            Response::Vote(_) | Response::Transfer(_) | Response::ReadIndex(..) => {
-                Err(odd_answer())
-            }
-        }
+        range.result(answer?)
     }
 
     fn stream_append<'s, S>(
@@ -295,7 +329,7 @@ impl RaftNetworkV2<Config> for Link {
             Response::Transfer(false)
             | Response::ReadIndex(..)
             | Response::Append(_)
-            | Response::Vote(_) => Err(odd_answer()),
+            | Response::Vote(_) => Err(mismatched_response()),
         }
     }
 

@@ -6,7 +6,7 @@
 //!   changes nothing.
 //! - A spool file is removed when its snapshot is dropped, for whatever reason.
 
-use crate::types::CommittedLeader;
+use crate::types::Config;
 use bytes::Bytes;
 use meridian_storage::Cipher;
 use std::fs::File;
@@ -18,8 +18,7 @@ use std::sync::Mutex;
 pub type Chunks = Box<dyn Iterator<Item = io::Result<Bytes>> + Send>;
 
 /// A snapshot as openraft hands it around.
-pub type GroupSnapshot =
-    openraft::storage::Snapshot<CommittedLeader, u64, openraft::impls::EmptyNode, SnapshotData>;
+pub type GroupSnapshot = openraft::alias::SnapshotOf<Config, SnapshotData>;
 
 /// Chunks that are read at most once.
 pub struct SnapshotData {

@@ -1,4 +1,4 @@
-//! Stops openraft's timer while a replica needs neither its own heartbeats nor its election timeout.
+//! Stops openraft's timers while a replica needs neither its own heartbeats nor its election timeout.
 //!
 //! # Invariants
 //!
@@ -24,6 +24,7 @@ pub(crate) struct Ticks {
 
 #[derive(Default)]
 struct State {
+    allows_elections: bool,
     is_suspended: bool,
     replaced_under: Option<Vote>,
 }
@@ -51,6 +52,13 @@ impl Ticks {
         self.adjust(&state);
     }
 
+    /// The election timer also needs the permission of the [guard](crate::election_guard).
+    pub(crate) fn allow_elections(&self, is_allowed: bool) {
+        let mut state = self.state();
+        state.allows_elections = is_allowed;
+        self.adjust(&state);
+    }
+
     pub(crate) fn is_suspended(&self) -> bool {
         self.state().is_suspended
     }
@@ -72,7 +80,15 @@ impl Ticks {
         let metrics = WatchReceiver::borrow_watched(&metrics);
         let is_needed =
             !leads_alone(&metrics, self.node) && state.replaced_under != Some(metrics.vote);
-        self.raft.runtime_config().tick(is_needed && !state.is_suspended);
+        let (runs, config) = (is_needed && !state.is_suspended, self.raft.runtime_config());
+        // Each call wakes openraft's task.
+        if config.is_tick_enabled() != runs {
+            config.tick(runs);
+        }
+        let elects = runs && state.allows_elections;
+        if config.is_elect_enabled() != elects {
+            config.elect(elects);
+        }
     }
 }
 

@@ -68,10 +68,10 @@ fn responses_round_trip_and_match_their_samples() {
     let vote = Vote::new(7, 2);
     let mut messages = Vec::new();
     for response in [
-        Response::Append(AppendEntriesResponse::Success),
-        Response::Append(AppendEntriesResponse::PartialSuccess(Some(log_id(1, 2)))),
-        Response::Append(AppendEntriesResponse::Conflict),
-        Response::Append(AppendEntriesResponse::HigherVote(vote)),
+        Response::Append(AppendResponse::Success),
+        Response::Append(AppendResponse::PartialSuccess(Some(log_id(1, 2)))),
+        Response::Append(AppendResponse::Conflict),
+        Response::Append(AppendResponse::HigherVote(vote)),
         Response::Vote(VoteResponse::new(vote, None, true)),
         Response::Transfer(true),
         Response::ReadIndex(vote, None),

@@ -8,7 +8,6 @@ use crate::codec::{
 use crate::snapshot::{Chunks, GroupSnapshot, SnapshotData};
 use crate::types::Config;
 use bytes::Bytes;
-use meridian_base::LogIndex;
 use meridian_base::codec::DecodeError;
 use openraft::errors::RaftError;
 use openraft::raft::VoteResponse;
@@ -40,9 +39,10 @@ impl Group {
     ///
     /// Bytes that are no message, or a replica that has stopped.
     pub async fn handle(&self, message: &[u8]) -> Result<Bytes, String> {
-        let request = decode_request(message).map_err(|e: DecodeError| e.to_string())?;
-        if let Request::Vote(rpc) | Request::PreVote(rpc) = &request {
+        let mut request = decode_request(message).map_err(|e: DecodeError| e.to_string())?;
+        if let Request::Vote(rpc) | Request::PreVote(rpc) = &mut request {
             self.floor.check_candidate(rpc)?;
+            self.resolve_transfer(rpc);
         } else if let Request::Append(rpc) | Request::Pipelined(rpc) = &request {
             self.floor.check_leader(&rpc.vote)?;
         }
@@ -62,7 +62,7 @@ impl Group {
                 let is_alone = rpc.entries.iter().any(|e| self.election_guard.is_alone_after(e));
                 let raft = self.raft.clone();
                 let append = async move { raft.append_entries(rpc).await.map_err(stopped) };
-                Response::Append(self.election_guard.deliver(is_alone, append).await?)
+                Response::Append(self.election_guard.deliver(is_alone, append).await?.into())
             }
             Request::Vote(rpc) => Response::Vote(match self.participant.refuses(&rpc, true) {
                 Some(vote) => VoteResponse::new(vote, self.log.last(), false),
@@ -70,7 +70,10 @@ impl Group {
             }),
             Request::PreVote(rpc) => Response::Vote(match self.participant.refuses(&rpc, false) {
                 Some(vote) => VoteResponse::new(vote, self.log.last(), false),
-                None => self.raft.pre_vote(rpc).await.map_err(stopped)?,
+                None => {
+                    self.end_lease_of_candidate(&rpc).await;
+                    self.raft.pre_vote(rpc).await.map_err(stopped)?
+                }
             }),
             Request::Transfer(rpc) => {
                 self.participant.note_transfer(rpc.from_leader().leader_id.term);
@@ -101,19 +104,12 @@ impl Group {
         self.floor.check_leader(&vote)?;
         self.participant.heard(&vote);
         let is_alone = self.election_guard.is_alone_in(meta.last_membership.membership());
-        let beyond_log = meta.last_log_id.filter(|id| self.log.last() < Some(*id));
         let snapshot = GroupSnapshot { meta, snapshot: SnapshotData::new(chunks) };
         let raft = self.raft.clone();
         let install = async move {
             raft.install_full_snapshot(vote, snapshot).await.map_err(|e| e.to_string())
         };
         let response = self.election_guard.deliver(is_alone, install).await?;
-        if let Some(id) =
-            beyond_log.filter(|id| response.vote == vote && self.log.last() <= Some(*id))
-        {
-            // The leader would count entries as acknowledged that the log lacks after a crash.
-            self.await_purge(LogIndex(id.index)).await?;
-        }
         Ok(Bytes::from(encode_snapshot_response(&response)))
     }
 }

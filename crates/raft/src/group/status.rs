@@ -54,7 +54,7 @@ impl Group {
                 .iter()
                 .map(|config| config.iter().copied().map(NodeId).collect())
                 .collect(),
-            learners: membership.membership().learner_ids().map(NodeId).collect(),
+            learners: membership.membership().non_write_voter_ids().map(NodeId).collect(),
             members_settled: *membership.log_id() <= metrics.last_applied,
             matched: matched
                 .into_iter()

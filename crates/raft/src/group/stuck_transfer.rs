@@ -1,8 +1,8 @@
 //! Ends a leadership transfer whose target never takes over.
 //!
 //! Once openraft has begun a transfer, the leader refuses every proposal and sends no heartbeats for
-//! the rest of its term, and it never starts an election. If the target is down, and the other
-//! members are asleep or lack entries, the group would stay without a working leader.
+//! the rest of its term. It ends that term only if its election timer runs, which it does not in a group that
+//! spans regions, and if it wins a pre-vote.
 //!
 //! Tested by `group/tests.rs`.
 
@@ -37,5 +37,6 @@ pub(super) async fn end_after(
     // comparison of logs.
     let vote = Vote::new(term + 1, target.0);
     let last_log_id = Some(log_id(term + 1, 0));
-    let _ = raft.vote(VoteRequest { vote, last_log_id, leadership_transfer: true }).await;
+    let leadership_transfer_from = Some(Vote::new_committed(term, *raft.node_id()));
+    let _ = raft.vote(VoteRequest { vote, last_log_id, leadership_transfer_from }).await;
 }

@@ -14,7 +14,7 @@ use std::sync::Mutex;
 use std::time::Instant;
 
 /// Keeps the applied commands in order.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(crate) struct Journal {
     shared: Arc<Mutex<(Vec<Bytes>, Position)>>,
 }
@@ -372,7 +372,7 @@ async fn a_snapshot_is_acknowledged_only_when_the_log_has_recorded_it() {
         entries: Vec::new(),
         leader_commit: None,
     };
-    two.raft.append_entries(heartbeat).await.unwrap();
+    two.raft.append_entries(heartbeat).await.unwrap().unwrap();
     one.add_learner(NodeId(2)).await.unwrap();
     until("a snapshot is installed", || !wires.installs.lock().unwrap().is_empty()).await;
     assert!(wires.installs.lock().unwrap()[0] >= SLOW_SYNC);

@@ -322,7 +322,10 @@ impl Participant {
         };
         let is_leased = state.following.as_ref().is_some_and(follows)
             || state.leading.as_ref().is_some_and(leads);
-        if is_leased && !request.leadership_transfer && vote.leader_id.term >= state.term_min {
+        if is_leased
+            && request.leadership_transfer_from != Some(vote)
+            && vote.leader_id.term >= state.term_min
+        {
             return Some(vote);
         }
         if is_binding {

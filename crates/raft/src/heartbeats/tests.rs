@@ -1,6 +1,7 @@
 //! Three nodes with several groups each, in simulated time.
 
 mod eviction;
+mod lease;
 
 use super::*;
 use crate::codec::{Request, decode_request};
@@ -21,6 +22,7 @@ const ONE_WAY: Duration = Duration::from_millis(5);
 #[derive(Default)]
 struct World {
     groups: BTreeMap<(NodeId, GroupId), Group>,
+    journals: BTreeMap<(NodeId, GroupId), Journal>,
     heartbeats: BTreeMap<NodeId, Arc<Heartbeats>>,
     /// Requests from the first node to the second are lost.
     cut: BTreeSet<(NodeId, NodeId)>,
@@ -114,15 +116,9 @@ impl Cluster {
             let log = NodeLog::start(log, found, options);
             cluster.world().logs.push(log.clone());
             let port = Arc::new(Port(node, cluster.clone()));
-            let heartbeats = Heartbeats::new(port.clone(), Timing::REGIONAL);
+            let heartbeats = Heartbeats::new(port, Timing::REGIONAL);
             for id in (16..16 + GROUPS).map(|id| GroupId::Partition(PartitionId(id))) {
-                let (log, network, machine) =
-                    (log.clone(), port.clone(), Box::<Journal>::default());
-                let timing = Timing::REGIONAL;
-                let options = GroupOptions { node, group: id, log, network, machine, timing };
-                let group = Group::open(options).await.unwrap();
-                heartbeats.add(&group);
-                cluster.world().groups.insert((node, id), group);
+                heartbeats.add(&cluster.open(node, id, log.clone()).await);
             }
             if node.0 <= batching {
                 cluster.world().heartbeats.insert(node, heartbeats);
@@ -134,6 +130,15 @@ impl Cluster {
         pass(2000).await;
         cluster.assert_first_leaders();
         cluster
+    }
+
+    async fn open(&self, node: NodeId, id: GroupId, log: NodeLog) -> Group {
+        let machine = Box::new(self.world().journals.entry((node, id)).or_default().clone());
+        let (network, timing) = (Arc::new(Port(node, self.clone())), Timing::REGIONAL);
+        let options = GroupOptions { node, group: id, log, network, machine, timing };
+        let group = Group::open(options).await.unwrap();
+        self.world().groups.insert((node, id), group.clone());
+        group
     }
 
     fn world(&self) -> MutexGuard<'_, World> {
@@ -286,7 +291,8 @@ fn a_member_that_was_asked_for_its_vote_confirms_no_earlier_term() {
     simulate(3, |cluster| async move {
         cluster.cut(&[(1, 3)]);
         let (vote, last_log_id) = (crate::types::Vote::new(2, 3), None);
-        let request = openraft::raft::VoteRequest { vote, last_log_id, leadership_transfer: true };
+        let leadership_transfer_from = Some(crate::types::Vote::new_committed(1, 1));
+        let request = openraft::raft::VoteRequest { vote, last_log_id, leadership_transfer_from };
         assert_eq!(cluster.groups(2)[0].participant().refuses(&request, true), None);
         assert!(!cluster.groups(1)[0].batched_read_barrier().await);
         assert!(cluster.groups(1)[1].batched_read_barrier().await);

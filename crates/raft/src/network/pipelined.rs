@@ -10,15 +10,15 @@
 //!   on them ([`crate::wide_area`]).
 
 use super::adaptive_timeout::AdaptiveTimeout;
-use super::{Appended, Links, Network, SendError, call, odd_answer, rpc_error};
-use crate::codec::{Request, Response, encode_request};
+use super::{Appended, Links, Network, SendError, SentRange, call, rpc_error};
+use crate::codec::{AppendResponse, Request, Response, encode_request};
 use crate::types::{Config, LogId, Vote};
 use crate::{Timing, rt};
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
 use meridian_base::{GroupId, NodeId};
 use openraft::errors::RPCError;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, StreamAppendResult};
+use openraft::raft::{AppendEntriesRequest, AppendResult};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 /// Requests to one member that await their responses.
@@ -31,6 +31,7 @@ pub(super) struct Pipeline {
     to: NodeId,
     network: Arc<dyn Network>,
     timing: Timing,
+    is_for_heartbeats: bool,
     state: Mutex<State>,
 }
 
@@ -42,9 +43,16 @@ struct State {
 }
 
 impl Pipeline {
-    pub(super) fn new(links: &Links, to: NodeId) -> Arc<Pipeline> {
+    pub(super) fn new(links: &Links, to: NodeId, is_for_heartbeats: bool) -> Arc<Pipeline> {
         let (network, state) = (Arc::clone(&links.network), Mutex::default());
-        Arc::new(Pipeline { group: links.group, to, network, timing: links.timing, state })
+        Arc::new(Pipeline {
+            group: links.group,
+            to,
+            network,
+            timing: links.timing,
+            is_for_heartbeats,
+            state,
+        })
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -63,22 +71,18 @@ impl Pipeline {
         self: Arc<Self>,
         rpc: Append,
         is_first: bool,
-    ) -> Result<StreamAppendResult<Config>, RPCError<Config>> {
-        let previous = rpc.prev_log_id;
-        let last = rpc.entries.last().map(|entry| entry.log_id).or(previous);
+    ) -> Result<AppendResult<Config>, RPCError<Config>> {
+        let range = SentRange::of(&rpc);
         let response = match is_first {
-            true if rpc.entries.is_empty() => self.heartbeat(rpc).await,
+            true if self.is_for_heartbeats => self.heartbeat(rpc).await,
             true => self.call(Request::Append(rpc)).await,
             false => self.call(Request::Pipelined(rpc)).await,
         };
         match response.map_err(rpc_error)? {
-            Response::Append(AppendEntriesResponse::Conflict) if !is_first => {
+            Response::Append(AppendResponse::Conflict) if !is_first => {
                 Err(rpc_error(SendError::NoAnswer("the preceding entries did not arrive".into())))
             }
-            Response::Append(response) => Ok(response.into_stream_result(previous, last)),
-            Response::Vote(_) | Response::Transfer(_) | Response::ReadIndex(..) => {
-                Err(odd_answer())
-            }
+            response => range.result(response),
         }
     }
 
@@ -91,13 +95,13 @@ impl Pipeline {
         response
     }
 
-    /// openraft abandons a heartbeat after one interval. If the round trip grows beyond that, the late response to an
-    /// equal heartbeat stands in, or an idle leader would lose its lease for good.
+    /// openraft sends one heartbeat at a time, so this returns within one interval. If the round trip is longer, the
+    /// late response to an equal heartbeat counts instead, or an idle leader would lose its lease permanently.
     async fn heartbeat(self: Arc<Self>, rpc: Append) -> Result<Response, SendError> {
         let (key, pipeline) = ((rpc.vote, rpc.prev_log_id), Arc::clone(&self));
         let mut sent = rt::spawn(async move {
             let response = pipeline.call(Request::Append(rpc)).await;
-            if matches!(response, Ok(Response::Append(AppendEntriesResponse::Success))) {
+            if matches!(response, Ok(Response::Append(AppendResponse::Success))) {
                 pipeline.state().accepted = Some((key, rt::now()));
             }
             response
@@ -110,8 +114,10 @@ impl Pipeline {
         };
         let response = match rt::timeout(interval * 3 / 4, &mut sent).await {
             Ok(response) => response,
-            Err(_) if is_accepted() => return Ok(Response::Append(AppendEntriesResponse::Success)),
-            Err(_) => sent.await,
+            Err(_) if is_accepted() => return Ok(Response::Append(AppendResponse::Success)),
+            Err(_) => rt::timeout(interval / 4, sent)
+                .await
+                .map_err(|late| SendError::NoAnswer(late.to_string()))?,
         };
         response.map_err(|error| SendError::NoAnswer(error.to_string()))?
     }

@@ -16,9 +16,8 @@ use crate::partition::plan::NetworkPlan;
 use crate::random::Dice;
 use bytes::Bytes;
 use meridian_base::{GroupId, NodeId};
-use meridian_raft::codec::{Request, Response, decode_request, encode_response};
+use meridian_raft::codec::{AppendResponse, Request, Response, decode_request, encode_response};
 use meridian_raft::network::{Network, NetworkFuture, SendError};
-use meridian_raft::openraft::raft::AppendEntriesResponse;
 use meridian_raft::rt;
 use meridian_raft::rt::Process;
 use meridian_raft::snapshot::Chunks;
@@ -227,7 +226,7 @@ impl Network for NodeNetwork {
         let early = self.net.bug == Some(Bug::AckBeforeQuorum) && carries_entries(&message);
         let told = self.send(to, Delivery::Message(message));
         if early {
-            let answer = encode_response(&Response::Append(AppendEntriesResponse::Success));
+            let answer = encode_response(&Response::Append(AppendResponse::Success));
             return Box::pin(async move { Ok(Bytes::from(answer)) });
         }
         Box::pin(answer_of(told))

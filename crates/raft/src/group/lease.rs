@@ -1,0 +1,53 @@
+//! Ends a follower's lease early when its leader no longer needs it.
+//!
+//! openraft starts a full lease whenever a follower opens, and refuses pre-votes meanwhile. That protects lease reads,
+//! which Meridian does not use, and would delay the first write to every sleeping partition.
+//!
+//! Tested by `heartbeats/tests/lease.rs`.
+
+use super::Group;
+use crate::types::{Config, Vote};
+use meridian_base::GroupId;
+use openraft::async_runtime::WatchReceiver;
+use openraft::raft::{TransferLeaderRequest, VoteRequest};
+
+impl Group {
+    /// A partition that opens with a purged log has slept, and has no leader. If its leader did stay awake, batched
+    /// heartbeats provide the lease for the rest of the term.
+    pub(super) async fn end_lease_after_sleep(&self) {
+        let can_sleep = matches!(self.id, GroupId::Partition(_)) && !self.spans_regions();
+        if can_sleep && self.log.last() == self.log.purged() {
+            self.end_lease(self.vote()).await;
+        }
+    }
+
+    /// A leader that campaigns for a later term has restarted or stepped down.
+    pub(super) async fn end_lease_of_candidate(&self, request: &VoteRequest<Config>) {
+        let (vote, candidate) = (self.vote(), request.vote.leader_id);
+        if candidate.voted_for == vote.leader_id.voted_for && candidate.term > vote.leader_id.term {
+            self.end_lease(vote).await;
+        }
+    }
+
+    /// A transfer overrides only the lease of the leader that began it, which a message identifies by its term.
+    pub(super) fn resolve_transfer(&self, request: &mut VoteRequest<Config>) {
+        let vote = self.vote();
+        let from = request.leadership_transfer_from;
+        request.leadership_transfer_from =
+            from.filter(|from| from.leader_id.term == vote.leader_id.term).and(Some(vote));
+    }
+
+    fn vote(&self) -> Vote {
+        self.raft.server_metrics().borrow_watched().vote
+    }
+
+    /// Only a transfer ends a lease in openraft. One from the leader to itself has no other effect.
+    async fn end_lease(&self, vote: Vote) {
+        let leader = vote.leader_id.voted_for;
+        if vote.committed && leader != self.node.0 {
+            let transfer = TransferLeaderRequest::new(vote, leader, None);
+            // A replica that has stopped holds no lease.
+            let _ = self.raft.handle_transfer_leader(transfer).await;
+        }
+    }
+}
