@@ -137,9 +137,9 @@ pub fn run(arguments: &Arguments) -> Result<()> {
 }
 
 fn build_release(target: &Path) -> Result<PathBuf> {
-    let build = ["build", "--release", "--locked", "--package", "meridian"];
+    let build = ["build", "--profile", "packaged", "--locked", "--package", "meridian"];
     ensure!(succeeds(cargo()?.args(build))?, "the release build failed");
-    Ok(target.join("release/meridian"))
+    Ok(target.join("packaged/meridian"))
 }
 
 fn tarball(payload: &Payload, work: &Path) -> Result<PathBuf> {

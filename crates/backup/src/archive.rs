@@ -21,7 +21,7 @@ use crate::workspace::{SpillDir, Workspace};
 use meridian_api::backend::BackendError;
 use meridian_api::backups::point_in_time::Restorable;
 use meridian_archive::{ArchivedPartition, MasterKey, Prefix, Subject, TableMeta};
-use meridian_base::TableId;
+use meridian_base::{TableId, boxed};
 use meridian_control::region::{
     ArchiveOwner, BackupKind, BackupRecord, PartitionRecord, RegionState, RestoreSource,
     TableRecord,
@@ -194,6 +194,7 @@ impl Archive {
     }
 
     /// The times to which a table can be restored; none as long as there is none.
+    #[boxed]
     pub async fn restorable(
         &self,
         table: &TableRecord,

@@ -10,7 +10,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use meridian_api::backend::BackendError;
 use meridian_api::backups::point_in_time::{ArchivedTable, Restorable};
 use meridian_archive::{Prefix, Subject, TableMeta};
-use meridian_base::{BackupId, TableId};
+use meridian_base::{BackupId, TableId, boxed};
 use meridian_control::region::{ArchiveOwner, LocalSettings};
 use meridian_control::stored::Stored;
 use meridian_control::table::TableDefinition;
@@ -51,6 +51,7 @@ impl InventoryEntry {
 }
 
 /// What the objects hold; none before they say of what they are.
+#[boxed]
 pub async fn content(objects: &Objects) -> Result<Option<Content>, ObjectError> {
     let Some(meta) = objects.meta(u64::MAX).await? else { return Ok(None) };
     let times = times(objects, &meta).await?;
@@ -71,6 +72,7 @@ async fn times(objects: &Objects, meta: &TableMeta) -> Result<Option<Restorable>
 
 impl Archive {
     /// Whose archives the store holds. Without an archive there are none.
+    #[boxed]
     pub async fn archive_owners(&self) -> Result<Vec<ArchiveOwner>, ObjectError> {
         let Some(store) = self.store() else { return Ok(Vec::new()) };
         let mut owners = Vec::new();
@@ -86,6 +88,7 @@ impl Archive {
     }
 
     /// Everything that somebody's archive holds: tables, then backups, by number.
+    #[boxed]
     pub async fn archived(&self, owner: &ArchiveOwner) -> Result<Vec<InventoryEntry>, ObjectError> {
         let mut found = Vec::new();
         for subject in self.archived_subjects(owner).await? {
@@ -103,6 +106,7 @@ impl Archive {
     }
 
     /// Which tables and backups somebody's archive holds anything of.
+    #[boxed]
     pub async fn archived_subjects(
         &self,
         owner: &ArchiveOwner,
@@ -122,6 +126,7 @@ impl Archive {
 
 impl Archive {
     /// The newest table of that name in the archive of another region of this cluster.
+    #[boxed]
     pub async fn archived_in(
         &self,
         region: &str,

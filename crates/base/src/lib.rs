@@ -20,6 +20,9 @@ pub mod merge;
 pub mod packed;
 pub mod panics;
 
+/// Makes an `async fn` return a boxed future, so that its own crate compiles it once. Otherwise every crate that awaits
+/// it compiles it again, with everything that it awaits in turn.
+pub use async_recursion::async_recursion as boxed;
 pub use batching::BatchHistory;
 pub use change::{Cause, Change, Origin, Position, Received};
 pub use clock::{CLOCK_APART_MS_MAX, Clock, closable_ms};

@@ -33,7 +33,7 @@ use crate::timing::Timing;
 use crate::types::{CommittedLeader, Config, LogId, Payload};
 use crate::wide_area::WideArea;
 use bytes::Bytes;
-use meridian_base::{GroupId, LogIndex, NodeId};
+use meridian_base::{GroupId, LogIndex, NodeId, boxed};
 use openraft::errors::{
     ClientWriteError, Fatal, InitializeError, LinearizableReadError, RaftError,
 };
@@ -42,8 +42,6 @@ use openraft::raft::ClientWriteResult;
 use openraft::{ChangeMembers, ReadPolicy};
 use resignation::Resignation;
 use std::collections::{BTreeMap, BTreeSet};
-use std::future::Future;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -150,9 +148,6 @@ fn raft_error(error: RaftError<Config, ClientWriteError<Config>>) -> ProposeErro
     }
 }
 
-/// A replica that is being opened.
-pub type Opening = Pin<Box<dyn Future<Output = Result<Group, OpenError>> + Send>>;
-
 /// One replica of one group. Clones share it.
 #[derive(Clone)]
 pub struct Group {
@@ -183,12 +178,8 @@ impl Group {
     /// # Errors
     ///
     /// [`OpenError::Behind`] when the engine must first be rebuilt from a peer ([`crate::rebuild`]).
-    pub fn open(options: GroupOptions) -> Opening {
-        // Boxed here, so that openraft is compiled with this crate and not again with every caller.
-        Box::pin(Group::open_now(options))
-    }
-
-    async fn open_now(options: GroupOptions) -> Result<Group, OpenError> {
+    #[boxed]
+    pub async fn open(options: GroupOptions) -> Result<Group, OpenError> {
         let GroupOptions { node, group, log, network, machine, timing } = options;
         let found = log.recovered(group.to_u64());
         let node_log = log.clone();
@@ -273,6 +264,7 @@ impl Group {
 
     /// Gives a group that never had members its first voters; other members are caught up by the
     /// leader. A group that has members keeps them.
+    #[boxed]
     pub async fn initialize(&self, voters: &[NodeId]) -> Result<(), String> {
         let members: BTreeMap<u64, EmptyNode> =
             voters.iter().map(|id| (id.0, EmptyNode {})).collect();
@@ -349,6 +341,7 @@ impl Group {
     }
 
     /// Proposes bytes and waits for the state machine's answer.
+    #[boxed]
     pub async fn propose(&self, command: Bytes) -> Result<Proposed, ProposeError> {
         let _token = self.begin_proposal().await?;
         let done = self.raft.client_write(Payload(command)).await.map_err(raft_error)?;
@@ -356,6 +349,7 @@ impl Group {
     }
 
     /// Proposes bytes only while this replica leads in `term`; returns when they are queued.
+    #[boxed]
     pub async fn propose_in_term(
         &self,
         term: u64,
@@ -378,6 +372,7 @@ impl Group {
 
     /// Returns when this replica has applied everything that any leader had acknowledged before
     /// the call (one ReadIndex round).
+    #[boxed]
     pub async fn read_barrier(&self) -> Result<(), ProposeError> {
         self.refuse_if_resigned()?;
         if self.spans_regions() {
@@ -399,17 +394,20 @@ impl Group {
 
     /// As [`Group::read_barrier`], but shares its messages with other groups, which takes a few milliseconds longer.
     /// Returns false if the group is busy, or no quorum confirms.
+    #[boxed]
     pub async fn batched_read_barrier(&self) -> bool {
         self.participant.confirm_leadership().await
     }
 
     /// Adds a member that does not vote; does not wait for it to catch up.
+    #[boxed]
     pub async fn add_learner(&self, node: NodeId) -> Result<(), ProposeError> {
         let _token = self.begin_proposal().await?;
         self.raft.add_learner(node.0, EmptyNode {}, false).await.map(|_| ()).map_err(raft_error)
     }
 
     /// Makes these the voters, by a joint change.
+    #[boxed]
     pub async fn change_voters(
         &self,
         voters: &BTreeSet<NodeId>,
@@ -422,6 +420,7 @@ impl Group {
     }
 
     /// Takes away a member that does not vote.
+    #[boxed]
     pub async fn remove_learner(&self, node: NodeId) -> Result<(), ProposeError> {
         let _token = self.begin_proposal().await?;
         let change = ChangeMembers::RemoveNodes(BTreeSet::from([node.0]));
@@ -429,6 +428,7 @@ impl Group {
     }
 
     /// Asks another voter to take over. This replica steps down even if nobody does.
+    #[boxed]
     pub async fn hand_over(&self, to: NodeId) -> Result<(), String> {
         if let Some(term) = self.elected_term().filter(|_| to != self.node) {
             self.participant.note_transfer(term);
@@ -479,6 +479,7 @@ impl Group {
     /// # Errors
     ///
     /// The replica has stopped, or the engine was not durable within [`RELEASE_TIMEOUT`].
+    #[boxed]
     pub async fn release(&self, upto: LogIndex) -> Result<(), String> {
         let trigger = self.raft.trigger();
         let mut durable = self.durable.clone();
@@ -497,6 +498,7 @@ impl Group {
     }
 
     /// Has the engine made durable soon, as every some thousand entries.
+    #[boxed]
     pub async fn persist_soon(&self) {
         // A replica that has stopped does not.
         let _ = self.raft.trigger().snapshot().await;
@@ -512,6 +514,7 @@ impl Group {
     }
 
     /// Asks for an election at once.
+    #[boxed]
     pub async fn elect(&self) -> Result<(), String> {
         if !self.election_guard.allows_elections() {
             return Err("the replica is catching up with its group".to_owned());
@@ -530,6 +533,7 @@ impl Group {
     /// # Errors
     ///
     /// As [`Group::release`].
+    #[boxed]
     pub async fn settle(&self, applied: LogIndex) -> Result<(), String> {
         self.release(applied).await?;
         let is_purged =
@@ -543,12 +547,14 @@ impl Group {
     /// # Errors
     ///
     /// The log cannot be written any more; the process ends then.
+    #[boxed]
     pub async fn close_for_sleep(&self) -> Result<(), String> {
         self.shutdown().await;
         self.log.close_for_sleep().await
     }
 
     /// Stops the replica: nothing changes what it holds after this. Its log stays.
+    #[boxed]
     pub async fn shutdown(&self) {
         let _ = self.raft.shutdown().await;
         self.machine.close().await;

@@ -30,8 +30,7 @@ mod wide_area;
 
 pub use group::voter_change::VoterChange;
 pub use group::{
-    Group, GroupOptions, GroupStatus, GroupWatch, OpenError, Opening, Proposal, ProposeError,
-    Proposed,
+    Group, GroupOptions, GroupStatus, GroupWatch, OpenError, Proposal, ProposeError, Proposed,
 };
 pub use openraft;
 pub use timing::Timing;

@@ -14,7 +14,7 @@ use crate::log::NodeLog;
 use crate::machine::{Applied, MachineError, StateMachine};
 use crate::rt;
 use crate::snapshot::Chunks;
-use meridian_base::{GroupId, LogIndex};
+use meridian_base::{GroupId, LogIndex, boxed};
 
 /// Why a replica was not rebuilt.
 #[derive(Debug, thiserror::Error)]
@@ -45,6 +45,7 @@ pub fn missing_upto(log: &NodeLog, group: GroupId, machine: &dyn StateMachine) -
 
 /// Replaces what a closed replica's state machine holds by a peer's snapshot, which must cover
 /// `upto`, and makes it durable. Gives the machine back with the log index that it is at.
+#[boxed]
 pub async fn install(
     mut machine: Box<dyn StateMachine>,
     upto: LogIndex,

@@ -17,7 +17,7 @@ use crate::partitions::hosting::{HostedPartition, Hosting};
 use crate::partitions::pipeline::Order;
 use crate::sleep::closed_replicas::LivenessRound;
 use crate::tasks::task_board::TaskBoard;
-use meridian_base::{GroupId, NodeId, PartitionId, RegionId, TableId};
+use meridian_base::{GroupId, NodeId, PartitionId, RegionId, TableId, boxed};
 use meridian_control::feature_level::FeatureLevel;
 use meridian_control::region::{Catalog, Command, RegionState};
 use meridian_partition::Consumer;
@@ -93,6 +93,7 @@ impl NodeContext {
 
     /// The region's state with everything that was decided before this call, where this node's own may be
     /// older; none as long as it cannot be had.
+    #[boxed]
     pub async fn region_as_of_now(&self) -> Option<Arc<RegionState>> {
         let leader = self.hosting.group(GroupId::Region)?.leader()?;
         if leader == self.id() || self.peers.protocol(leader) != Some(1) {

@@ -12,7 +12,7 @@ use crate::messages::regions::{RegionsAnswer, RegionsRequest};
 use crate::partitions::hosting::HostedPartition;
 use crate::partitions::pipeline::Order;
 use crate::tasks::backoff::Backoff;
-use meridian_base::{PartitionId, Position};
+use meridian_base::{PartitionId, Position, boxed};
 use meridian_partition::{Consumer, Marks};
 use meridian_raft::rt;
 use std::time::Duration;
@@ -24,6 +24,7 @@ const LOCAL_ONLY: Duration = Duration::from_millis(500);
 
 impl NodeContext {
     /// Waits until a consumer may read a partition's change log, and returns its cursor.
+    #[boxed]
     pub async fn await_parent(
         &self,
         hosted: &HostedPartition,

@@ -10,7 +10,7 @@ use crate::batch::{BatchAck, SequencedBatch, decode_bundle, encode_bundle};
 use crate::context::Replication;
 use bytes::Bytes;
 use futures_util::future::join_all;
-use meridian_base::{Change, Hlc, NodeId};
+use meridian_base::{Change, Hlc, NodeId, boxed};
 use meridian_control::global::RegionStatus;
 use meridian_geo::{Ack, ReplicationBatch};
 use meridian_partition::Replicated;
@@ -32,6 +32,7 @@ struct Outcome {
 }
 
 /// Handles a batch from another region, or a bundle of them.
+#[boxed]
 pub async fn receive(node: &Replication, payload: &[u8]) -> Result<Bytes, String> {
     let Some(bundle) = decode_bundle(payload) else { return receive_batch(node, payload).await };
     let batches = bundle.map_err(|e| e.to_string())?.into_iter();

@@ -9,7 +9,7 @@ use crate::context::Replication;
 use crate::progress::ALL_TABLES;
 use futures_util::future::join_all;
 use meridian_base::codec::Reader as Decoder;
-use meridian_base::{GroupId, NodeId, PartitionId, Received, RegionId, TableId};
+use meridian_base::{GroupId, NodeId, PartitionId, Received, RegionId, TableId, boxed};
 use meridian_control::region::Stage;
 use meridian_partition::logs::findings;
 use meridian_partition::{Consumer, Marks, PartitionError, PartitionSpec};
@@ -118,6 +118,7 @@ impl Replication {
     }
 
     /// Answers a question about regions.
+    #[boxed]
     pub async fn answer_regions(&self, request: RegionsRequest) -> Result<RegionsAnswer, String> {
         match request {
             RegionsRequest::GlobalIndex => {
@@ -359,6 +360,7 @@ impl Replication {
 
     /// The same, if the leader of its region group confirms that the list of partitions is current. A node that has
     /// restarted or lost its disk lists too few, or none.
+    #[boxed]
     pub async fn confirmed_standing_of(&self, region: &str) -> Option<RegionReplicationStatus> {
         let global = self.control.global_state();
         let nodes: Vec<NodeId> =
@@ -377,6 +379,7 @@ impl Replication {
     }
 
     /// As [`Replication::standing_of`], of some tables at least.
+    #[boxed]
     pub async fn standing_in(
         &self,
         region: &str,
@@ -415,6 +418,7 @@ impl Replication {
     }
 
     /// All records of a partition of any region; `holders` are asked in turn.
+    #[boxed]
     pub async fn findings(
         &self,
         partition: PartitionId,

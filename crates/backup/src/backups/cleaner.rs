@@ -12,7 +12,7 @@
 use crate::archive::{Archive, backup_subject};
 use crate::objects::ObjectError;
 use meridian_archive::Subject;
-use meridian_base::GroupId;
+use meridian_base::{GroupId, boxed};
 use meridian_control::region::{BackupCommand, BackupRecord, Command};
 use meridian_raft::rt;
 use meridian_replica::tasks::task_board::Report;
@@ -23,6 +23,7 @@ use std::time::Duration;
 const INTERVAL: Duration = Duration::from_secs(2);
 
 /// Runs until the node stops.
+#[boxed]
 pub async fn run(node: Arc<Archive>, report: Arc<Report>) {
     while node.is_kept() {
         let leads = node.hosting.group(GroupId::Region).is_some_and(|g| g.leading().is_some());

@@ -16,7 +16,7 @@ use crate::archive::Archive;
 use exporter::Exporter;
 use importer::Importer;
 use meridian_api::backend::{BackendError, ChangeError};
-use meridian_base::{GroupId, TableId};
+use meridian_base::{GroupId, TableId, boxed};
 use meridian_control::region::{
     Command, Done, ExportCommand, ExportRecord, ExportRequest, Failure, ImportCommand,
     ImportRecord, ImportRequest, JobId, RegionState,
@@ -169,6 +169,7 @@ impl Archive {
     }
 
     /// Begins an export, or finds the one that its token began.
+    #[boxed]
     pub async fn begin_export(
         &self,
         table: TableId,
@@ -184,6 +185,7 @@ impl Archive {
     }
 
     /// Begins an import, or finds the one that its token began.
+    #[boxed]
     pub async fn begin_import(&self, request: ImportRequest) -> Result<ImportRecord, ChangeError> {
         let new = self.next_job();
         let begin = ImportCommand::Begin { id: new, request };

@@ -11,7 +11,7 @@
 use super::{ObjectError, Objects, as_put};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use meridian_archive::{ArchivedPartition, Lineage, ObjectName, Split, TableMeta};
-use meridian_base::PartitionId;
+use meridian_base::{PartitionId, boxed};
 use meridian_control::region::LocalSettings;
 use meridian_control::stored::Stored;
 use meridian_model::KeyRange;
@@ -22,6 +22,7 @@ const SPLITS_AT_ONCE: usize = 16;
 
 impl Objects {
     /// The table's description at a time, and the lineage of the partitions that overlap `range`.
+    #[boxed]
     pub async fn history(
         &self,
         at_ms: u64,

@@ -31,7 +31,7 @@ use meridian_archive::{
     ArchiveError, BaseBackupEnd, DataKey, MasterKey, NONCE_BYTES, ObjectName, Prefix, Subject,
     TableMeta, open, seal, unbroken,
 };
-use meridian_base::{Clock, PartitionId, Position};
+use meridian_base::{Clock, PartitionId, Position, boxed};
 use meridian_raft::rt;
 use object_store::path::Path;
 use object_store::{ObjectMeta, PutMode};
@@ -265,6 +265,7 @@ impl Objects {
 
     /// Wraps every data key that an older master key wrapped with the newest; gives how many there are,
     /// and how many of them were wrapped again.
+    #[boxed]
     pub async fn rewrap(&self) -> Result<(u64, u64), ObjectError> {
         let (mut all, mut again) = (0, 0);
         for name in self.list("keys").await? {
@@ -477,6 +478,7 @@ impl Objects {
     }
 
     /// What the table was at a time: the newest description of then or before, or else the first.
+    #[boxed]
     pub async fn meta(&self, at_ms: u64) -> Result<Option<TableMeta>, ObjectError> {
         let names = self.list("meta").await?;
         let before =

@@ -18,7 +18,7 @@ use meridian_archive::{
     ArchiveError, BaseBackupChunk, BaseBackupEnd, Coverage, Lineage, Listing, ObjectName, Part,
     RestorePlan, Watermark, has_gap, reach, serves, unbroken,
 };
-use meridian_base::{PartitionId, Position};
+use meridian_base::{PartitionId, Position, boxed};
 use meridian_raft::rt;
 use std::collections::BTreeMap;
 
@@ -113,6 +113,7 @@ pub async fn size_at(objects: &Objects, part: &Part, at_ms: u64) -> Result<Size,
 }
 
 /// A chunk of a base, and its object's name. After one that is damaged later plans are for the base before.
+#[boxed]
 pub async fn chunk(
     objects: &Objects,
     name: ObjectName,
@@ -155,6 +156,7 @@ impl Reached {
 
 /// Finds that out; none where there is no whole base. Segments before the base are included if they end after
 /// `cursor`: they have yet to be read back. `inherited` counts as the first base unless there is a gap marker.
+#[boxed]
 pub async fn stored(
     objects: &Objects,
     of: PartitionId,
@@ -185,6 +187,7 @@ pub async fn stored(
 }
 
 /// The times of which the archive has all keys of a lineage; none as long as it has none of some.
+#[boxed]
 pub async fn archived_times(
     objects: &Objects,
     lineage: &Lineage,

@@ -6,6 +6,7 @@ use crate::archive::Archive;
 use crate::objects::ObjectError;
 use crate::restore::reading::{PARTITIONS_AT_ONCE, size_at};
 use futures_util::{StreamExt, stream};
+use meridian_base::boxed;
 use meridian_control::feature_level::Feature;
 use meridian_control::partition_count::ranges_for_data;
 use meridian_control::region::RestoreSource;
@@ -29,6 +30,7 @@ impl Archive {
         ranges_for_data(&[(KeyRange::full(), bytes)], self.initial_partition_bytes(), minimum)
     }
 
+    #[boxed]
     pub async fn ranges_for_restore(
         &self,
         definition: &TableDefinition,

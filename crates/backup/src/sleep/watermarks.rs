@@ -16,7 +16,7 @@ use crate::idle_watermarks::Watermarks;
 use crate::objects::{ObjectError, Objects, as_put, extent, note_damaged};
 use futures_util::future::try_join_all;
 use meridian_archive::{ObjectName, SleepingWatermarks, Subject, TableMeta, Watermark};
-use meridian_base::{PartitionId, TableId};
+use meridian_base::{PartitionId, TableId, boxed};
 use meridian_control::region::TableRecord;
 use meridian_partition::Consumer;
 use meridian_raft::rt;
@@ -37,6 +37,7 @@ const KEPT_MS: u64 = 60_000;
 const BATCHING_DELAY: Duration = Duration::from_millis(100);
 
 /// Runs until it is dropped.
+#[boxed]
 pub async fn run(node: Arc<Archive>) {
     let (mut rounds, mut watermark_list, mut report) =
         (node.liveness_round.subscribe(), None, None);

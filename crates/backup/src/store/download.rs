@@ -6,6 +6,7 @@ use super::retry::{Attempts, Retry};
 use super::{Store, StoreError, admit, within};
 use bytes::Bytes;
 use futures_util::stream::{self, BoxStream, StreamExt, TryStreamExt};
+use meridian_base::boxed;
 use meridian_raft::rt;
 use object_store::path::Path;
 use object_store::{Error, GetOptions, GetRange, GetResult, GetResultPayload, ObjectMeta};
@@ -40,6 +41,7 @@ pub struct Download {
 
 impl Store {
     /// Returns none if the object does not exist.
+    #[boxed]
     pub async fn get(&self, path: &Path, wanted: Wanted) -> Result<Option<Download>, StoreError> {
         let mut attempts = Attempts::new(wanted.retry);
         let (mut download, mut furthest) = (None, 0);

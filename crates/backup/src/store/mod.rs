@@ -18,6 +18,7 @@ pub use download::{Download, Wanted};
 pub use retry::{Retry, is_denied, is_missing_bucket};
 
 use futures_util::stream::{self, BoxStream, StreamExt, TryStreamExt};
+use meridian_base::boxed;
 use meridian_raft::rt;
 use object_store::path::Path;
 use object_store::{ObjectMeta, ObjectStore, PutMode, PutOptions, PutPayload};
@@ -89,6 +90,7 @@ impl Store {
     }
 
     /// Uploads an object. With `PutMode::Create`, `AlreadyExists` may refer to an earlier attempt of this call.
+    #[boxed]
     pub async fn put(
         &self,
         path: &Path,
@@ -130,6 +132,7 @@ impl Store {
     }
 
     /// The names of the folders in a folder, in order; none if there is no such folder.
+    #[boxed]
     pub async fn folders(&self, at: &str) -> Result<Vec<String>, StoreError> {
         let at = Path::from(at);
         let request = || stream::once(self.inner.list_with_delimiter(Some(&at))).boxed();
@@ -141,6 +144,7 @@ impl Store {
     }
 
     /// Deletes objects, many in one request if the store supports that. A missing object is not an error.
+    #[boxed]
     pub async fn delete(&self, paths: Vec<Path>) -> Result<(), StoreError> {
         let Some(first) = paths.first() else { return Ok(()) };
         let request = || {

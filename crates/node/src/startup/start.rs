@@ -24,7 +24,7 @@ use crate::startup::stores::Stores;
 use crate::startup::{background_tasks, catch_up, conversion, stores};
 use crate::throughput::prefetch::TokensAhead;
 use meridian_backup::archive::Archive;
-use meridian_base::{Clock, GroupId, NodeId};
+use meridian_base::{Clock, GroupId, NodeId, boxed};
 use meridian_control::global::GlobalState;
 use meridian_control::region::RegionState;
 use meridian_raft::heartbeats::Heartbeats;
@@ -117,6 +117,7 @@ impl Node {
     }
 
     /// As [`Node::start`]. A node with a simulated listener also dials its peers through that network.
+    #[boxed]
     pub async fn start_on(
         options: NodeOptions,
         listener: Listener,
@@ -285,6 +286,7 @@ impl Node {
     }
 
     /// Belongs to a cluster from now on.
+    #[boxed]
     pub async fn found(
         &self,
         founding: &meridian_replica::identity::Bootstrap,
@@ -423,6 +425,7 @@ impl Node {
 
     /// Hands leaderships over, so that nobody has to find out that they are gone. Returns the groups that this node
     /// still leads after [`HAND_OVER_TIMEOUT`].
+    #[boxed]
     pub async fn hand_over(&self) -> Vec<GroupId> {
         let groups = self.hosting.groups();
         let leaving: Vec<_> = groups
@@ -439,6 +442,7 @@ impl Node {
         futures_util::future::join_all(leaving).await.into_iter().flatten().collect()
     }
 
+    #[boxed]
     pub async fn stop(&self) {
         self.stop.send_replace(true);
         self.hand_over().await;

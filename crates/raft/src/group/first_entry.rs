@@ -7,7 +7,7 @@
 
 use super::Group;
 use crate::types::{Entry, Membership, log_id};
-use meridian_base::NodeId;
+use meridian_base::{NodeId, boxed};
 use openraft::EntryPayload;
 
 impl Group {
@@ -18,6 +18,7 @@ impl Group {
 
     /// Closes the replica and stores the entry that [`Group::initialize`] creates, unless it has entries. It keeps its
     /// vote, and campaigns once it is opened again.
+    #[boxed]
     pub async fn close_with_first_entry(&self, voters: &[NodeId]) -> Result<(), String> {
         self.shutdown().await;
         if !self.has_entries() {

@@ -8,6 +8,7 @@ use crate::codec::{
 use crate::snapshot::{Chunks, GroupSnapshot, SnapshotData};
 use crate::types::Config;
 use bytes::Bytes;
+use meridian_base::boxed;
 use meridian_base::codec::DecodeError;
 use openraft::errors::RaftError;
 use openraft::raft::VoteResponse;
@@ -38,6 +39,7 @@ impl Group {
     /// # Errors
     ///
     /// Bytes that are no message, or a replica that has stopped.
+    #[boxed]
     pub async fn handle(&self, message: &[u8]) -> Result<Bytes, String> {
         let mut request = decode_request(message).map_err(|e: DecodeError| e.to_string())?;
         if let Request::Vote(rpc) | Request::PreVote(rpc) = &mut request {
@@ -89,6 +91,7 @@ impl Group {
     /// # Errors
     ///
     /// Nothing is applied yet, or the replica has stopped.
+    #[boxed]
     pub async fn snapshot(&self) -> Result<(Bytes, Chunks), String> {
         let snapshot = self.raft.get_snapshot().await.map_err(|e| e.to_string())?;
         let snapshot = snapshot.ok_or("nothing is applied yet")?;
@@ -99,6 +102,7 @@ impl Group {
     }
 
     /// Installs a snapshot that the leader sent.
+    #[boxed]
     pub async fn handle_snapshot(&self, head: &[u8], chunks: Chunks) -> Result<Bytes, String> {
         let (vote, meta) = decode_snapshot_head(head).map_err(|e| e.to_string())?;
         self.floor.check_leader(&vote)?;

@@ -4,7 +4,7 @@ use super::{Group, ProposeError};
 use crate::rt;
 use crate::types::Vote;
 use crate::wide_area::is_quorum;
-use meridian_base::{LogIndex, NodeId};
+use meridian_base::{LogIndex, NodeId, boxed};
 use openraft::async_runtime::WatchReceiver;
 
 impl Group {
@@ -20,6 +20,7 @@ impl Group {
     }
 
     /// Waits until this replica has applied an index. Returns false if it stops first.
+    #[boxed]
     pub async fn await_applied(&self, index: LogIndex) -> bool {
         let mut metrics = self.raft.metrics();
         while self.applied() < Some(index) {
@@ -31,6 +32,7 @@ impl Group {
     }
 
     /// As [`Group::read_barrier`], on any replica of a group that spans regions, in one round trip.
+    #[boxed]
     pub async fn replica_read_barrier(&self) -> Result<(), ProposeError> {
         self.apply_read_index().await.map(drop).ok_or(ProposeError::NotLeader { hint: None })
     }

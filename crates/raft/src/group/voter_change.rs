@@ -2,7 +2,7 @@
 
 use super::{Group, ProposeError, raft_error};
 use crate::types::{Config, LogId};
-use meridian_base::NodeId;
+use meridian_base::{NodeId, boxed};
 use openraft::ChangeMembers;
 use openraft::async_runtime::WatchReceiver;
 use openraft::raft::Precondition;
@@ -40,12 +40,14 @@ impl Group {
     }
 
     /// Proposes a prepared change. The voters that it drops leave the group.
+    #[boxed]
     pub async fn commit_voters(&self, change: VoterChange) -> Result<(), ProposeError> {
         let voters = change.after.iter().map(|node| node.0).collect();
         self.replace_voters_if(voters, change.membership).await
     }
 
     /// Completes a joint change that its leader did not finish.
+    #[boxed]
     pub async fn leave_joint_change(&self) -> Result<(), ProposeError> {
         let known = self.raft.server_metrics().borrow_watched().membership_config.clone();
         match known.get_joint_config().as_slice() {

@@ -10,7 +10,7 @@ use crate::messages::control::{ControlAnswer, ControlRequest, decode, encode};
 use crate::messages::regions::{RegionsAnswer, RegionsRequest};
 use crate::partitions::hosting::Hosting;
 use bytes::Bytes;
-use meridian_base::{GroupId, LogIndex, NodeId};
+use meridian_base::{GroupId, LogIndex, NodeId, boxed};
 use meridian_control::{Stored, global, region};
 use meridian_raft::{ProposeError, rt};
 use meridian_transport::{CallError, Kind, Peers};
@@ -90,6 +90,7 @@ impl ControlClient {
     }
 
     /// Proposes to the region group.
+    #[boxed]
     pub async fn region(
         &self,
         command: &region::Command,
@@ -102,6 +103,7 @@ impl ControlClient {
     }
 
     /// Proposes to the region group as its leader in a term; not applied when there is a later one.
+    #[boxed]
     pub async fn region_in_term(
         &self,
         term: u64,
@@ -151,6 +153,7 @@ impl ControlClient {
     }
 
     /// Waits until the catalog shows everything that was decided before this call.
+    #[boxed]
     pub async fn confirm_catalog(&self) -> bool {
         let Some(index) = self.region_index().await else { return false };
         let mut catalog = self.catalog.clone();
@@ -159,6 +162,7 @@ impl ControlClient {
     }
 
     /// Asks another node about regions.
+    #[boxed]
     pub async fn call_regions(
         &self,
         to: NodeId,
@@ -174,6 +178,7 @@ impl ControlClient {
     }
 
     /// Proposes to the global group.
+    #[boxed]
     pub async fn global(
         &self,
         command: &global::Command,

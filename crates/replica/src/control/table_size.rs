@@ -10,7 +10,7 @@ use crate::context::NodeContext;
 use crate::messages::regions::{Contents, RegionsAnswer, RegionsRequest};
 use futures_util::future::join_all;
 use meridian_api::backend::Size;
-use meridian_base::{NodeId, PartitionId};
+use meridian_base::{NodeId, PartitionId, boxed};
 use meridian_control::region::PartitionRecord;
 use meridian_partition::header::Marks;
 use meridian_partition::{Consumer, Header};
@@ -59,6 +59,7 @@ pub fn size(
 
 impl NodeContext {
     /// What partitions hold: as applied here, or else as another node says.
+    #[boxed]
     pub async fn contents(&self, partitions: Vec<PartitionId>) -> BTreeMap<PartitionId, Contents> {
         let catalog = self.catalog();
         let of_one = async |id: PartitionId| match self.hosting.contents(id) {

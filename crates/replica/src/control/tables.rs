@@ -5,7 +5,7 @@ use crate::control::table_size;
 use crate::errors::control_error;
 use crate::health::observe::{Scope, observe_region, planner_limits, silent_ms};
 use meridian_api::backend::{BackendError, ChangeError, Size, TableSize};
-use meridian_base::{CLOCK_APART_MS_MAX, TableId};
+use meridian_base::{CLOCK_APART_MS_MAX, TableId, boxed};
 use meridian_control::global::Command as GlobalCommand;
 use meridian_control::partition_count::for_throughput;
 use meridian_control::planner::{View, place_table};
@@ -40,6 +40,7 @@ impl NodeContext {
     }
 
     /// Places the partitions of a new table and proposes it.
+    #[boxed]
     pub async fn make_table(
         &self,
         name: &str,
@@ -86,6 +87,7 @@ impl NodeContext {
     }
 
     /// Where the partitions of a new table go; none while no node takes them.
+    #[boxed]
     pub async fn placement(&self, ranges: &[KeyRange]) -> Option<Vec<PartitionPlacement>> {
         let state = self.control.region_state();
         let seen = observe_region(self, &Scope::Some(Vec::new())).await;
@@ -117,6 +119,7 @@ impl NodeContext {
         Ok(())
     }
 
+    #[boxed]
     pub async fn table_size(&self, table: &TableRecord) -> TableSize {
         let catalog = self.catalog();
         let keepers = table.indexes.iter().filter_map(|index| catalog.table_by_id(index.id));

@@ -4,7 +4,7 @@ use crate::context::NodeContext;
 use crate::health::observe;
 use crate::messages::control::ControlAnswer;
 use futures_util::future::join_all;
-use meridian_base::NodeId;
+use meridian_base::{NodeId, boxed};
 use meridian_control::health::Verdict;
 use meridian_raft::Group;
 use std::collections::BTreeSet;
@@ -14,6 +14,7 @@ use std::time::Duration;
 const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Transfers every leadership for which there is an eligible voter.
+#[boxed]
 pub async fn hand_over(node: &NodeContext) {
     let led = node.hosting.groups().into_iter().filter(|group| group.leading().is_some());
     let led: Vec<Group> = led.collect();

@@ -8,7 +8,7 @@ use crate::messages::control::{
 use bytes::Bytes;
 use futures_util::future::join_all;
 use meridian_base::PartitionId;
-use meridian_base::{GroupId, LogIndex, NodeId, TableId};
+use meridian_base::{GroupId, LogIndex, NodeId, TableId, boxed};
 use meridian_control::planner::Span;
 use meridian_control::planner::{Limits, Observed, Progress};
 use meridian_raft::GroupStatus;
@@ -154,6 +154,7 @@ pub struct Seen {
 }
 
 /// What each node of the region says of itself; those that do not answer are left out.
+#[boxed]
 pub async fn ask_region(node: &NodeContext, scope: &Scope) -> Vec<(NodeId, ControlAnswer)> {
     let state = node.control.region_state();
     let members = state.nodes().iter().filter(|(_, known)| !known.state.is_removed());
@@ -162,6 +163,7 @@ pub async fn ask_region(node: &NodeContext, scope: &Scope) -> Vec<(NodeId, Contr
 }
 
 /// Asks every node of the region what it leads of some groups, or of all.
+#[boxed]
 pub async fn observe_region(node: &NodeContext, scope: &Scope) -> Seen {
     let mut seen = Seen::default();
     let (near, far) = futures_util::join!(ask_region(node, scope), ask_other_regions(node, scope));
@@ -270,6 +272,7 @@ fn restrict_to_region(node: &NodeContext, id: PartitionId, observed: &mut Observ
 }
 
 /// What a node says of itself; none when it does not say so in time.
+#[boxed]
 pub async fn ask(node: &NodeContext, other: NodeId, scope: &Scope) -> Option<ControlAnswer> {
     if other == node.id() {
         return Some(observed_here(node, scope));

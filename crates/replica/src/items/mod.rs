@@ -35,7 +35,7 @@ use bytes::Bytes;
 use meridian_api::fencing;
 use meridian_base::codec::DecodeError;
 use meridian_base::limits::is_long_work;
-use meridian_base::{GroupId, NodeId, PartitionId, Position, TableId};
+use meridian_base::{GroupId, NodeId, PartitionId, Position, TableId, boxed};
 use meridian_control::feature_level::Feature;
 use meridian_control::region::{Catalog, PartitionRecord};
 use meridian_partition::Get;
@@ -129,6 +129,7 @@ impl Items {
     }
 
     /// Sends a request about one key to the leader of its partition.
+    #[boxed]
     pub async fn at_key(
         &self,
         table: TableId,
@@ -148,6 +149,7 @@ impl Items {
     }
 
     /// Sends a request to the leader of a partition. [`ItemError::Moved`] tells the caller to route it again.
+    #[boxed]
     pub async fn at_partition(
         &self,
         table: TableId,
@@ -216,6 +218,7 @@ impl Items {
     }
 
     /// Reads from any replica, this node's first.
+    #[boxed]
     pub async fn read_anywhere(
         &self,
         table: TableId,

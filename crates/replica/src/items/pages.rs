@@ -3,7 +3,7 @@
 use crate::items::{Items, Rerouting};
 use crate::messages::items::{ItemAnswer, ItemRequest};
 use crate::refused::ItemError;
-use meridian_base::TableId;
+use meridian_base::{TableId, boxed};
 use meridian_control::region::PartitionRecord;
 use meridian_model::KeyRange;
 use meridian_partition::{Page, PageRequest};
@@ -41,6 +41,7 @@ pub(super) fn within(request: &PageRequest, range: &KeyRange) -> PageRequest {
 
 impl Items {
     /// Reads a page; it goes on in the next partition until a limit ends it.
+    #[boxed]
     pub async fn page(
         &self,
         table: TableId,

@@ -10,13 +10,14 @@ use crate::partitions::rpo_gate;
 use crate::refused::{ItemError, Refused};
 use bytes::Bytes;
 use meridian_api::fencing;
-use meridian_base::{PartitionId, Position};
+use meridian_base::{PartitionId, Position, boxed};
 use meridian_partition::PageRequest;
 use meridian_raft::rt;
 use std::sync::Arc;
 
 impl Items {
     /// Answers an item message of another node.
+    #[boxed]
     pub async fn serve(&self, message: &[u8]) -> Result<Bytes, String> {
         let (tokens, message) = split_tokens(message).map_err(|e| e.to_string())?;
         let (to, request) = decode_request(message).map_err(|e| e.to_string())?;

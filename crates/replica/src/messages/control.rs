@@ -7,7 +7,6 @@ use meridian_base::codec::DecodeError;
 use meridian_control::feature_level::FeatureLevel;
 use meridian_control::global::Claim;
 use meridian_control::health::{NodeReport, RegionHealth};
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -337,17 +336,39 @@ pub enum ControlAnswer {
     Steward(Option<StewardAnswer>),
 }
 
-pub fn encode<T: Serialize>(message: &T) -> Vec<u8> {
+/// A message in JSON. The methods are not generic, so that only this crate compiles the code that serde derives.
+pub trait Message: Sized {
+    fn write_json(&self, out: &mut Vec<u8>) -> serde_json::Result<()>;
+    fn from_json(json: &[u8]) -> serde_json::Result<Self>;
+}
+
+macro_rules! messages {
+    ($($name:ty),*) => {$(
+        impl Message for $name {
+            fn write_json(&self, out: &mut Vec<u8>) -> serde_json::Result<()> {
+                serde_json::to_writer(out, self)
+            }
+
+            fn from_json(json: &[u8]) -> serde_json::Result<Self> {
+                serde_json::from_slice(json)
+            }
+        }
+    )*};
+}
+
+messages!(ControlRequest, ControlAnswer);
+
+pub fn encode<T: Message>(message: &T) -> Vec<u8> {
     let mut out = vec![FORMAT];
-    serde_json::to_writer(&mut out, message).expect("control messages have text keys");
+    message.write_json(&mut out).expect("control messages have text keys");
     out
 }
 
 /// Reads the sent form.
-pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
+pub fn decode<T: Message>(bytes: &[u8]) -> Result<T, DecodeError> {
     match bytes.split_first() {
         Some((&FORMAT, json)) => {
-            serde_json::from_slice(json).map_err(|_| DecodeError::Unknown("control message"))
+            T::from_json(json).map_err(|_| DecodeError::Unknown("control message"))
         }
         Some(_) => Err(DecodeError::Unknown("control message format")),
         None => Err(DecodeError::Short),

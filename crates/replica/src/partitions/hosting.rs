@@ -20,7 +20,7 @@ use crate::refused::Refused;
 use crate::sleep::closed_replicas::SleepingPartition;
 use crate::sleep::sleep_state::SleepState;
 use crate::tasks::task_board::TaskBoard;
-use meridian_base::{GroupId, LogIndex, PartitionId, Position, TableId};
+use meridian_base::{GroupId, LogIndex, PartitionId, Position, TableId, boxed};
 use meridian_model::Key;
 use meridian_partition::read::Stamped;
 use meridian_partition::transact::{Abandoned, Transact, TransactAnswer};
@@ -184,6 +184,7 @@ impl HostedPartition {
 
     /// Takes a decision that no client asks for, if this replica leads; tells whether it changed
     /// anything. The steward of a strong partition sends its orders about consumers to the leader.
+    #[boxed]
     pub async fn order(&self, order: Order) -> Result<bool, Refused> {
         let order = self.replica.stored_order(order);
         match self.strong.as_ref().and_then(|_| StewardOrder::of(&order)) {
@@ -204,6 +205,7 @@ impl HostedPartition {
     }
 
     /// Reads the change log for a stream, if this replica leads.
+    #[boxed]
     pub async fn changes(&self, after: Position, limit: usize) -> Result<ChangesAnswer, Refused> {
         self.barrier.pass().await?;
         let (header, marks) = self.replica.state();
@@ -226,6 +228,7 @@ impl HostedPartition {
     }
 
     /// Makes sure that a reader reads the change log, if this replica leads; gives its cursor.
+    #[boxed]
     pub async fn ensure_consumer(&self, reader: Consumer) -> Result<Position, Refused> {
         if let Some(cursor) = self.cursor(reader) {
             return Ok(cursor);

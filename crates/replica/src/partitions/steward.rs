@@ -18,7 +18,7 @@ use crate::partitions::pipeline::{Order, Work};
 use crate::partitions::strong::TIMEOUT;
 use crate::refused::Refused;
 use bytes::Bytes;
-use meridian_base::{LogIndex, NodeId, Position};
+use meridian_base::{LogIndex, NodeId, Position, boxed};
 use meridian_partition::{ClosedCommitTime, Consumer};
 use meridian_transport::Kind;
 
@@ -73,6 +73,7 @@ impl HostedPartition {
     }
 
     /// Carries out the order of a region's steward, if this replica leads.
+    #[boxed]
     pub async fn serve_steward(
         &self,
         from: NodeId,

@@ -20,7 +20,7 @@ use crate::context::NodeContext;
 use crate::messages::regions::{RegionsAnswer, RegionsRequest, Sleeper};
 use crate::sleep::closed_replicas::{LivenessRound, SleepingPartition};
 use futures_util::future::join_all;
-use meridian_base::{Clock, NodeId, PartitionId, closable_ms};
+use meridian_base::{Clock, NodeId, PartitionId, boxed, closable_ms};
 use meridian_raft::rt;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -57,6 +57,7 @@ fn followed(node: &NodeContext) -> Vec<Arc<SleepingPartition>> {
 }
 
 /// Runs liveness rounds until it is dropped.
+#[boxed]
 pub async fn run(node: Arc<NodeContext>) {
     let mut caller = Caller::default();
     loop {
@@ -69,6 +70,7 @@ pub async fn run(node: Arc<NodeContext>) {
 }
 
 /// Runs one more round, for a caller that cannot wait for the next regular one. It is not published.
+#[boxed]
 pub async fn run_once(node: &NodeContext) -> LivenessRound {
     Caller::default().call(node).await
 }

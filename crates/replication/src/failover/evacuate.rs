@@ -13,7 +13,7 @@ use crate::paused::ReplicationPause;
 use crate::regions::record;
 use crate::replication_status::RegionReplicationStatus;
 use meridian_api::admin::AdminError;
-use meridian_base::{PartitionId, Position, TableId};
+use meridian_base::{PartitionId, Position, TableId, boxed};
 use meridian_control::global::{Command, GlobalState, GlobalTable, RegionStatus};
 use meridian_control::table::ReplicaStatus;
 use meridian_geo::{FrozenPartition, evacuated};
@@ -73,6 +73,7 @@ impl Replication {
     }
 
     /// Drains a region, or continues its drain.
+    #[boxed]
     pub async fn evacuate(
         &self,
         region: &str,
@@ -141,6 +142,7 @@ impl Replication {
         }))
     }
 
+    #[boxed]
     pub async fn abort_evacuation(&self, region: &str) -> Result<Value, AdminError> {
         self.confirm_global().await;
         let known = record(&self.control.global_state(), region)?.clone();

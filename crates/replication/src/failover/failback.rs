@@ -18,7 +18,7 @@ use crate::replication_status::RegionReplicationStatus;
 use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
 use meridian_api::admin::AdminError;
-use meridian_base::{Hlc, NodeId, PartitionId, Position, TableId, Version};
+use meridian_base::{Hlc, NodeId, PartitionId, Position, TableId, Version, boxed};
 use meridian_control::global::{GlobalState, RegionRecord, RegionStatus};
 use meridian_control::table::ReplicaStatus;
 use meridian_geo::{ReceivedTimestamps, ReturningPartition, StrandedSummary, returned};
@@ -51,6 +51,7 @@ const CLOCKS_APART_MS: u64 = 1_000;
 
 impl Replication {
     /// Brings a region back; returns when it is Active and caught up.
+    #[boxed]
     pub async fn fail_back(&self, region: &str, force: bool) -> Result<Value, AdminError> {
         self.confirm_global().await;
         let known = record(&self.control.global_state(), region)?.clone();

@@ -13,6 +13,7 @@ use crate::failover::handover_proof::Proof;
 use crate::regions::record;
 use futures_util::future::try_join_all;
 use meridian_api::admin::AdminError;
+use meridian_base::boxed;
 use meridian_control::feature_level::Feature;
 use meridian_control::global::{Command, Completion, Done, Refusal};
 use meridian_raft::rt;
@@ -90,6 +91,7 @@ impl Replication {
     }
 
     /// Hands traffic over to an Active region, for a router whose fencing token is `token`.
+    #[boxed]
     pub async fn hand_over_to_preferred(
         &self,
         region: &str,

@@ -14,7 +14,7 @@ use crate::context::Replication;
 use crate::replicator::copy::{copy, send_with_retries};
 use crate::replicator::{BACKOFF_MAX, BACKOFF_MIN, READ, Replicator, idempotency_tokens};
 use futures_util::future::join_all;
-use meridian_base::{Cause, Change, Position, TableId};
+use meridian_base::{Cause, Change, Position, TableId, boxed};
 use meridian_control::global::{GlobalState, RegionRecord, RegionStatus};
 use meridian_control::table::ReplicaStatus;
 use meridian_partition::{ChangeRecord, Consumer, read_changes};
@@ -119,6 +119,7 @@ pub fn absent_from_relay<'g>(global: &'g GlobalState, lost: &str) -> Option<&'g 
 
 impl Replication {
     /// Whether each region has what any of them received of a lost one, as far as their nodes say.
+    #[boxed]
     pub async fn survivors_are_equal(&self, global: &GlobalState, lost: &str) -> bool {
         let Some(number) = global.regions().get(lost).map(|region| region.id.number) else {
             return true;

@@ -9,7 +9,7 @@
 
 use crate::context::Replication;
 use crate::failover::evacuate::frozen_partition;
-use meridian_base::TableId;
+use meridian_base::{TableId, boxed};
 use meridian_control::global::{Command as GlobalCommand, GlobalState};
 use meridian_control::planner::{ReplicaStep, Ripe, replica_steps};
 use meridian_control::region::{Command, RegionState};
@@ -27,6 +27,7 @@ use std::time::Duration;
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Takes the next steps; true when there were any.
+#[boxed]
 pub async fn step(node: &Replication) -> bool {
     let (global, state) = (node.control.global_state(), node.control.region_state());
     if state.region().is_none() || global.cluster().is_none() {
@@ -185,6 +186,7 @@ fn staying_others(global: &GlobalState, own: &str, table: TableId) -> BTreeSet<u
 
 impl Replication {
     /// Waits until this node shows the global state as of now; false when that is not to be had.
+    #[boxed]
     pub async fn confirm_global(&self) -> bool {
         let Some(group) = self.hosting.global() else { return false };
         let Some(leader) = group.leader() else { return false };

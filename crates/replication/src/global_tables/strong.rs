@@ -6,7 +6,7 @@
 use crate::context::Replication;
 use futures_util::future::join_all;
 use meridian_api::backend::{ChangeError, ReplicaChange};
-use meridian_base::{NodeId, PartitionId, TableId};
+use meridian_base::{NodeId, PartitionId, TableId, boxed};
 use meridian_control::feature_level::Feature;
 use meridian_control::global::{Command, Refusal, StrongChange};
 use meridian_control::region::RegionState;
@@ -24,6 +24,7 @@ const SAMPLES: usize = 3;
 
 impl Replication {
     /// `replicas` and `witness` are the other regions.
+    #[boxed]
     pub async fn make_strong(
         &self,
         name: &str,
@@ -78,6 +79,7 @@ impl Replication {
     }
 
     /// Makes this region the only one that has a strong table.
+    #[boxed]
     pub async fn make_regional(&self, name: &str) -> Result<(), ChangeError> {
         let table = self.record(name)?;
         let Some((global, strong)) = table.global.as_ref().zip(table.strong()) else {

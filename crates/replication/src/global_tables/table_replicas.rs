@@ -13,7 +13,7 @@ use crate::replication_status::RegionReplicationStatus;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use meridian_api::backend::{BackendError, ChangeError, ReplicaChange};
-use meridian_base::TableId;
+use meridian_base::{TableId, boxed};
 use meridian_control::global;
 use meridian_control::global::{Command as GlobalCommand, GlobalTable};
 use meridian_control::region::{Command, Refusal};
@@ -47,6 +47,7 @@ fn staying_without<'t>(
 
 impl Replication {
     /// Has replicas come and go.
+    #[boxed]
     pub async fn change_replicas(
         &self,
         name: &str,
@@ -169,6 +170,7 @@ impl Replication {
 
     /// Begins to take this region's replica away: it is deleted when the others have what was written
     /// here.
+    #[boxed]
     pub async fn leave_replicas(&self, name: &str) -> Result<(), ChangeError> {
         self.check_not_paused(name, &self.options.region)?;
         self.check_heirs(name, &self.options.region)?;

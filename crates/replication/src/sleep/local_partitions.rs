@@ -14,7 +14,7 @@
 
 use crate::context::Replication;
 use crate::progress::Heard;
-use meridian_base::{Hlc, NodeId, PartitionId, TableId};
+use meridian_base::{Hlc, NodeId, PartitionId, TableId, boxed};
 use meridian_control::global::{GlobalState, RegionStatus};
 use meridian_control::table::ReplicaStatus;
 use meridian_geo::ReceivedTimestamps;
@@ -104,6 +104,7 @@ impl Replication {
 }
 
 /// Keeps one task for each node of another region, until it is dropped.
+#[boxed]
 pub async fn announce(node: Arc<Replication>) {
     let (mut states, mut tasks) = (node.control.watch_global(), BTreeMap::new());
     loop {

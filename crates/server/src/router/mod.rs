@@ -47,6 +47,7 @@ use crate::listener::{HttpServer, ListenLimits};
 use crate::metering::MetricsPage;
 use ejection::RegionPath;
 use http::HeaderValue;
+use meridian_base::boxed;
 use meridian_client::open_files::Budget;
 use meridian_transport::Switch;
 use node::Node;
@@ -273,6 +274,7 @@ impl Router {
     /// Binds the listeners of `config` and starts.
     ///
     /// Fails when an address cannot be bound, naming it.
+    #[boxed]
     pub async fn start(config: RouterConfig) -> std::io::Result<Self> {
         let clients = crate::process::bind(config.listen).await?;
         Self::start_on(clients, config).await
@@ -281,6 +283,7 @@ impl Router {
     /// The same, with a socket for the clients that the next process gets too.
     ///
     /// Fails also when it listens elsewhere than `config` says.
+    #[boxed]
     pub async fn start_handed_over(
         clients: TcpListener,
         config: RouterConfig,

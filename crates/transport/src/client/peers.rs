@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::Stream;
-use meridian_base::NodeId;
+use meridian_base::{NodeId, boxed};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
@@ -117,6 +117,7 @@ impl Peers {
     }
 
     /// Whether a process with this node's id, and not of another cluster, answers at an address.
+    #[boxed]
     pub async fn has_own_id(&self, addr: &str, timeout: Duration) -> bool {
         let config = &self.0.config;
         let address = PeerAddress { addr: addr.to_owned(), region: String::new() };

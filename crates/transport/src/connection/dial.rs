@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use hyper_util::rt::TokioIo;
-use meridian_base::NodeId;
+use meridian_base::{NodeId, boxed};
 use meridian_client::tls::{self, ClientConfig, MaybeTls, ServerName};
 use meridian_client::{name_cache, tcp};
 use meridian_raft::rt;
@@ -131,6 +131,7 @@ struct Opened {
 
 /// Dials an address. `to` is 0 when it is not known who answers there; what comes in is noted in
 /// `heard`.
+#[boxed]
 pub(crate) async fn dial(
     config: &PeerConfig,
     address: &PeerAddress,

@@ -156,8 +156,7 @@ async fn serve_grpc(
         .max_concurrent_streams(STREAMS_MAX)
         .http2_keepalive_interval(Some(H2_PING))
         .http2_keepalive_timeout(Some(H2_PING))
-        .add_service(service)
-        .serve_with_incoming_shutdown(incoming, stopped)
+        .serve_with_incoming_shutdown(service, incoming, stopped)
         .await;
     if let Err(error) = served {
         tracing::error!(%error, "peers are no longer served");

@@ -20,6 +20,7 @@ use meridian_archive::{
     ArchiveError, BaseBackupEnd, Fold, KeyHistory, LogSegment, ObjectName, Part, RestorePlan,
     RunMerge,
 };
+use meridian_base::boxed;
 use meridian_raft::rt;
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -67,6 +68,7 @@ impl<'a> PartitionReader<'a> {
     ///
     /// A damaged segment is avoided if others contain its changes: a merged segment and its parts coexist for
     /// a while.
+    #[boxed]
     pub async fn between(
         objects: &'a Objects,
         part: &Part,
@@ -122,6 +124,7 @@ impl<'a> PartitionReader<'a> {
 
     /// The next keys in ascending order; none at the end. After an error or a cancelled call the reader must
     /// be dropped.
+    #[boxed]
     pub async fn next_batch(&mut self) -> Result<Option<Vec<KeyHistory>>, ObjectError> {
         let (mut batch, mut bytes) = (Vec::new(), 0);
         while bytes < BATCH_BYTES {

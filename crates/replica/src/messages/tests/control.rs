@@ -3,14 +3,12 @@
 
 use super::read_samples;
 use crate::messages::control::{
-    Admission, ControlAnswer, ControlRequest, GroupChange, decode, encode,
+    Admission, ControlAnswer, ControlRequest, GroupChange, Message, decode, encode,
 };
 use crate::messages::regions::{Findings, RegionsAnswer, RegionsRequest};
-use serde::Serialize;
-use serde::de::DeserializeOwned;
 
 /// Decodes every sample of a file, and asserts that encoding it yields the same bytes.
-fn round_trip<T: Serialize + DeserializeOwned>(file: &str) -> Vec<T> {
+fn round_trip<T: Message>(file: &str) -> Vec<T> {
     let check = |json: &str| {
         let sent = format!("\x01{json}");
         let message: T = decode(sent.as_bytes()).unwrap_or_else(|error| panic!("{json}: {error}"));
