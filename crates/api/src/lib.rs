@@ -10,7 +10,6 @@
 //! `meridian-node`.
 
 mod access;
-pub mod admin;
 pub mod backend;
 pub mod backups;
 mod errors;

@@ -17,7 +17,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 /// The service that the signatures of admin calls name: none of DynamoDB's is one for an admin call.
 pub const SERVICE: &str = "meridian";
 /// What an admin call is signed for: the service, and whichever region answers.
-pub(crate) const ADMIN_CALLS: (&str, &str) = (SERVICE, "any");
+pub const ADMIN_CALLS: (&str, &str) = (SERVICE, "any");
 
 #[derive(Clone)]
 pub struct AccessKey {

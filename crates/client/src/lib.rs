@@ -8,13 +8,9 @@
 //! Tested beside the code, over sockets on free ports.
 
 mod access_key;
-pub mod admin;
 pub mod cluster_file;
-pub mod fault;
 pub mod http;
-pub mod members;
 pub mod name_cache;
-pub mod notice;
 pub mod open_files;
 pub mod operator_file;
 mod secret;
@@ -22,5 +18,5 @@ pub mod stderr;
 pub mod tcp;
 pub mod tls;
 
-pub use access_key::{AccessKey, SERVICE, region_of_environment};
+pub use access_key::{ADMIN_CALLS, AccessKey, SERVICE, region_of_environment};
 pub use secret::Secret;

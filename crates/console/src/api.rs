@@ -3,7 +3,7 @@
 use crate::access::credentials::Credentials;
 use crate::command_line;
 use meridian_drill::cluster::client::Outcome;
-use meridian_drill::health::{list, text};
+use meridian_drill::json::{list, text};
 use serde_json::{Value, json};
 use std::time::Duration;
 use tokio::time::timeout;

@@ -18,7 +18,7 @@ pub mod cli;
 pub mod cluster;
 mod faults;
 mod growth;
-pub mod health;
+pub mod json;
 pub mod measure;
 pub mod monitor;
 #[cfg(test)]

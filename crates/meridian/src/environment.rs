@@ -12,8 +12,9 @@
 use crate::cli::{Cli, Command};
 use crate::cluster_extras::ClusterExtras;
 use anyhow::{Context, anyhow, ensure};
+use meridian_admin::ErrorCode;
+use meridian_admin::client::CallError;
 use meridian_client::Secret;
-use meridian_client::admin::CallError;
 use meridian_client::cluster_file::Cluster;
 use meridian_drill::cluster::process::{CLUSTER_VARIABLE, SECRET_FILE_VARIABLE};
 use std::path::{Path, PathBuf};
@@ -47,7 +48,7 @@ pub fn complete(cli: &mut Cli) -> anyhow::Result<()> {
 pub fn explain_denial(error: anyhow::Error) -> anyhow::Error {
     let is_denied = matches!(
         error.downcast_ref(),
-        Some(CallError::Refused { status: 403, text }) if text.contains("cluster secret is missing")
+        Some(CallError::Refused { code: ErrorCode::SecretRequired, .. })
     );
     if !is_denied || variable(SECRET_FILE_VARIABLE).is_none() {
         return error;

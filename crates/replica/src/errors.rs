@@ -2,7 +2,7 @@
 
 use crate::control::control_client::ControlError;
 use crate::refused::ItemError;
-use meridian_api::admin::AdminError;
+use meridian_admin::backend::AdminError;
 use meridian_api::backend::{BackendError, ChangeError};
 
 /// Words an item request that failed.

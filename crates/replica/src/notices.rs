@@ -1,4 +1,4 @@
-//! The union of the [notices](meridian_client::notice) that routers have posted to this node.
+//! The union of the [notices](meridian_admin::notice) that routers have posted to this node.
 //!
 //! A write gets its version when it is evaluated. One that waits in a region that the routers have left could therefore
 //! overwrite a newer write that another region has acknowledged, and is refused after [`WRITE_AGE_MAX`].
@@ -10,8 +10,8 @@
 //!
 //! Tested below, and by `cluster_tests/regions/notices.rs` of `meridian-node`.
 
-use meridian_api::admin::AdminError;
-use meridian_client::notice::Notice;
+use meridian_admin::backend::AdminError;
+use meridian_admin::notice::Notice;
 use meridian_control::global::GlobalState;
 use meridian_raft::rt;
 use std::collections::BTreeMap;

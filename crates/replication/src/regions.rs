@@ -13,7 +13,7 @@ use crate::paused::Pauses;
 use crate::progress::{Heard, ReplicationProgress};
 use crate::sleep::remote_partitions::Rosters;
 use async_trait::async_trait;
-use meridian_api::admin::AdminError;
+use meridian_admin::backend::AdminError;
 use meridian_base::{NodeId, PartitionId, Received, RegionId, TableId};
 use meridian_control::global::{GlobalState, RegionRecord, RegionStatus, Replica};
 use meridian_control::table::ReplicaStatus;

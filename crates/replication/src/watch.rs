@@ -159,6 +159,7 @@ async fn fail_silent(node: &Replication, policy: &AutoPolicy) {
     for (region, expected_epoch) in node.control.global_state().regions_to_fail(policy, now_ms) {
         tracing::warn!(
             region,
+            event = "region_marked_lost",
             "a majority of the other regions cannot reach the region: marked Lost"
         );
         let to = RegionStatus::Lost;

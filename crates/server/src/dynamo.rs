@@ -4,7 +4,7 @@ use crate::http::{HttpAnswer, RequestHandler};
 use async_trait::async_trait;
 use bytes::Bytes;
 use http::HeaderValue;
-use meridian_api::admin::AdminBackend;
+use meridian_admin::backend::AdminBackend;
 use meridian_api::{Backend, RequestContext, Sender, replica_regions};
 use meridian_control::health::ProbeHealth;
 use meridian_wire::{ApiError, Operation};

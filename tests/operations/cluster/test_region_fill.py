@@ -10,8 +10,12 @@ import pytest
 
 from support.meridian import free_ports
 
-STALE = {"tables": [], "problem": "node 1 cannot reach a quorum"}
-FILLED = {"tables": [{"name": "music", "replica": "Active"}]}
+STALE = {"region": "new", "tables": [], "problem": "node 1 cannot reach a quorum"}
+FILLED = {"region": "new", "tables": [{"name": "music", "replica": "Active", "problem": None}]}
+OTHER_RESPONSES = {
+    "/admin/region/new/add": {"region": "new", "state": "Active", "nodes": [9]},
+    "/admin/regions": {"own": "east", "votes_settled": True, "regions": []},
+}
 
 
 @pytest.fixture
@@ -25,7 +29,7 @@ def node():
                 is_fill = self.path.endswith("/fill")
                 self.send_response(status if is_fill else 200)
                 self.end_headers()
-                self.wfile.write(json.dumps(fill if is_fill else {}).encode())
+                self.wfile.write(json.dumps(fill if is_fill else OTHER_RESPONSES[self.path]).encode())
 
             def do_GET(self):
                 self.do_POST()

@@ -8,7 +8,7 @@
 
 use crate::options::Owner;
 use anyhow::anyhow;
-use meridian_client::admin::AdminClient;
+use meridian_admin::client::AdminClient;
 use meridian_client::{AccessKey, Secret};
 use meridian_drill::cluster::client::Client;
 use std::collections::BTreeMap;

@@ -9,10 +9,12 @@ use anyhow::{bail, ensure};
 use futures_util::StreamExt as _;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
-use meridian_client::admin::CallError;
+use meridian_admin::ErrorCode;
+use meridian_admin::calls::{self, Call};
+use meridian_admin::client::CallError;
 use meridian_client::cluster_file::{Cluster, Node};
 use meridian_drill::cluster::client::{Outcome, is_refusal};
-use serde_json::json;
+use serde_json::{Value, json};
 use std::time::Duration;
 use tokio::time::timeout;
 
@@ -37,10 +39,10 @@ impl Permission {
     }
 
     /// A call that needs the permission and changes nothing. No table can have this name.
-    fn path(self) -> &'static str {
+    fn probe(self) -> Call<Value> {
         match self {
-            Permission::Read => "/admin/regions",
-            Permission::Operate => "/admin/conflicts/-",
+            Permission::Read => calls::regions().verbatim(),
+            Permission::Operate => calls::conflicts("-").verbatim(),
         }
     }
 }
@@ -78,9 +80,9 @@ async fn node_permits(
     node: &Node,
     permission: Permission,
 ) -> Option<bool> {
-    match credentials.admin(&node.admin).get(permission.path()).await {
+    match credentials.admin(&node.admin).send(&permission.probe()).await {
         Ok(_) => Some(true),
-        Err(CallError::Refused { status: 404, text }) if text.contains("no table") => Some(true),
+        Err(CallError::Refused { code: ErrorCode::TableNotFound, .. }) => Some(true),
         Err(CallError::Refused { status: 403, .. }) => Some(false),
         Err(_) => None,
     }

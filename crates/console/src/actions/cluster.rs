@@ -5,7 +5,6 @@ use super::plan::{Plan, Work};
 use crate::scenarios::REGION_LOSS;
 use crate::visit::{Refusal, Visit};
 use meridian_drill::cli::durations::rpo_limit;
-use meridian_drill::health::list;
 
 fn admin(words: &[&str]) -> Work {
     Work::Admin(words.iter().map(|word| (*word).to_owned()).collect())
@@ -32,8 +31,7 @@ pub fn fail_back(visit: &Visit) -> Result<Plan, Refusal> {
 
 fn node(visit: &Visit) -> Result<String, Refusal> {
     let views = visit.snapshot.regions.values().filter_map(|region| region.latest());
-    let members =
-        views.flat_map(|view| list(&view.status, "nodes")).filter_map(|node| node["id"].as_u64());
+    let members = views.flat_map(|view| &view.status.nodes).map(|node| node.id);
     let mut ids = visit.snapshot.nodes.keys().copied().chain(members).map(|id| id.to_string());
     ids.find(|id| id == visit.parameters.text("node"))
         .ok_or_else(|| Refusal::not_found("The cluster has no such node."))

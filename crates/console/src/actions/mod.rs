@@ -16,6 +16,8 @@ use crate::jobs::{Description, Job, Kind};
 use crate::parameters::link;
 use crate::visit::{Refusal, Visit};
 use crate::{command_line, reports};
+use meridian_admin::Body;
+use meridian_admin::types::Failback;
 use meridian_drill::cluster::process::{PARENT_VARIABLE, command_without_cluster};
 use plan::{Plan, Work};
 use serde_json::{Value, json};
@@ -189,7 +191,7 @@ fn spawn(visit: &Visit, plan: &Plan, kind: Kind, words: &[String]) -> Result<Arc
     tokio::spawn(async move {
         let (succeeded, output) = running.run(command, key.unwrap_or_default()).await;
         // No later command lists these writes again.
-        if output["stranded"].is_array()
+        if Failback::from_json(&output).is_ok()
             && let Err(error) = reports::save_failback(&root, &output)
         {
             running.log(format!(

@@ -7,11 +7,11 @@
 //! Tested below.
 
 use super::snapshot::{Poll, Snapshot};
-use meridian_client::admin::CallError;
-use meridian_drill::health::{
-    Evidence, Report, Runbook, degradation, merged, problems, replication, routers, text,
+use meridian_admin::client::CallError;
+use meridian_admin::health::{
+    Evidence, Report, Runbook, degradation, merged, problems, replication, routers,
 };
-use serde_json::Value;
+use meridian_admin::types::{ClusterStatus, Lag};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verdict {
@@ -45,16 +45,10 @@ pub fn judge(snapshot: &Snapshot) -> (Verdict, Report) {
             );
         }
     }
-    let mut status = merged(statuses).unwrap_or_default();
-    // One problem stands for all nodes of a silent region.
-    for node in status.get_mut("nodes").and_then(Value::as_array_mut).into_iter().flatten() {
-        if silent.contains(&text(node, "region")) && node.is_object() {
-            node["alive"] = Value::Null;
-        }
-    }
-    problems::find(&status, &evidence, &mut report);
+    let status = merged(statuses);
+    problems::find(&status, &evidence, &silent, &mut report);
     degradation::find(&status, &mut report);
-    let lags: Vec<Value> = views().flat_map(|view| view.long_lags.iter().cloned()).collect();
+    let lags: Vec<Lag> = views().flat_map(|view| view.long_lags.iter().cloned()).collect();
     replication::find(&status, &lags, &evidence, &mut report);
     find_in_nodes(snapshot, &status, &silent, &mut report);
     for view in views() {
@@ -88,10 +82,14 @@ pub fn judge(snapshot: &Snapshot) -> (Verdict, Report) {
 }
 
 /// The problems that the console sees at a node, unless the node's peers report it as dead anyway.
-fn find_in_nodes(snapshot: &Snapshot, status: &Value, silent: &[&str], report: &mut Report) {
-    let members = meridian_drill::health::list(status, "nodes");
+fn find_in_nodes(
+    snapshot: &Snapshot,
+    status: &ClusterStatus,
+    silent: &[&str],
+    report: &mut Report,
+) {
     for (region, node) in snapshot.cluster.nodes().filter(|(region, _)| !silent.contains(region)) {
-        let is_reported = members.iter().any(|one| one["id"] == node.id && one["alive"] == false);
+        let is_reported = status.nodes.iter().any(|one| one.id == node.id && !one.alive);
         let Some(observed) = snapshot.nodes.get(&node.id).filter(|_| !is_reported) else {
             continue;
         };
@@ -115,7 +113,7 @@ mod tests {
     use super::*;
     use crate::monitor::snapshot::{NodeView, RegionView};
     use crate::options::Source;
-    use serde_json::json;
+    use meridian_admin::types::NodeStatus;
 
     #[test]
     fn only_current_data_is_healthy() {
@@ -124,8 +122,9 @@ mod tests {
         let mut snapshot = Snapshot::of(source.read().unwrap().into());
         assert_eq!(judge(&snapshot).0, Verdict::Checking);
 
-        let status =
-            json!({"nodes": [{"id": 1, "region": "eu", "state": "Active", "alive": true}]});
+        let nodes =
+            vec![NodeStatus { id: 1, region: "eu".into(), alive: true, ..Default::default() }];
+        let status = ClusterStatus { nodes, ..Default::default() };
         snapshot
             .regions
             .get_mut("eu")

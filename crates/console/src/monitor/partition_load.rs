@@ -3,8 +3,8 @@
 use super::snapshot::Snapshot;
 use crate::access::credentials::Credentials;
 use futures_util::future::join_all;
-use meridian_drill::cluster::url::escaped;
-use meridian_drill::health::list;
+use meridian_admin::calls;
+use meridian_admin::types::ReplicaUsage;
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -39,18 +39,16 @@ impl PartitionLoads {
         region: &str,
         table: &str,
     ) -> TableLoad {
-        let (nodes, path) =
-            (snapshot.ready_nodes(region), format!("/admin/replicas/{}", escaped(table)));
+        let (nodes, call) = (snapshot.ready_nodes(region), calls::replicas(table));
         let clients: Vec<_> = nodes.iter().map(|node| credentials.admin(&node.admin)).collect();
-        let calls: Vec<_> =
-            clients.iter().map(|client| tokio::time::timeout(TIMEOUT, client.get(&path))).collect();
+        let calls: Vec<_> = clients
+            .iter()
+            .map(|client| tokio::time::timeout(TIMEOUT, client.send(&call)))
+            .collect();
         let mut load = TableLoad::new();
         for (node, response) in nodes.iter().zip(join_all(calls).await) {
             let Ok(Ok(response)) = response else { continue };
-            for replica in list(&response, "replicas") {
-                let [partition, items, bytes, requests] =
-                    ["partition", "items", "bytes", "requests"]
-                        .map(|name| replica[name].as_u64().unwrap_or(0));
+            for ReplicaUsage { partition, items, bytes, requests } in response.replicas {
                 load.insert(
                     (partition, node.id),
                     ReplicaLoad { items, bytes, requests, requests_per_s: None },

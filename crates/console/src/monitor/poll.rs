@@ -7,11 +7,12 @@ use super::snapshot::{NodeView, Observed, Partition, RegionView, RouterView};
 use crate::access::credentials::Credentials;
 use bytes::Bytes;
 use http::Method;
-use meridian_client::admin::{AdminClient, CallError};
-use meridian_client::fault::NodeFaults;
-use meridian_drill::cluster::metrics::series;
-use meridian_drill::health::{list, replicas, replication, routers, text};
-use serde_json::Value;
+use meridian_admin::Body;
+use meridian_admin::calls::{self, Call};
+use meridian_admin::client::{AdminClient, CallError};
+use meridian_admin::health::{replicas, replication, routers};
+use meridian_admin::metrics::series;
+use meridian_admin::types::{ClusterStatus, Consistency, Lags, PartitionState, Tables};
 use std::time::Duration;
 
 /// A node or router that takes longer is unreachable.
@@ -68,8 +69,8 @@ pub async fn node(
     let (page, (is_ready, reason), faults, tasks) = tokio::try_join!(
         metrics(client),
         open_route(client, "/health/ready"),
-        optional_route(client, "/admin/faults"),
-        optional_route(client, "/admin/tasks"),
+        optional_route(client, calls::faults()),
+        optional_route(client, calls::tasks()),
     )?;
     let gauge = |name| series(&page, name).next().map(|one| one.value);
     let counters = Requests::of_node(&page);
@@ -80,18 +81,19 @@ pub async fn node(
         conflicts: gauge("meridian_replication_conflicts_total").unwrap_or(0.0),
         rates: rates(&counters, previous, |view| &view.counters).filter(|_| is_ready),
         counters,
-        faults: serde_json::from_value(faults)
-            .map(|all: NodeFaults| all.faults)
-            .unwrap_or_default(),
+        faults: faults.map(|all| all.faults).unwrap_or_default(),
         tasks,
     })
 }
 
-/// Null from a node that is too old for the route, or that a fault keeps down.
-async fn optional_route(client: &AdminClient, path: &str) -> Result<Value, Failure> {
-    match client.get(path).await {
-        Err(CallError::Refused { status: 404 | 503, .. }) => Ok(Value::Null),
-        other => Ok(other?),
+/// None from a node that is too old for the route, or that a fault keeps down.
+async fn optional_route<R: Body>(
+    client: &AdminClient,
+    call: Call<R>,
+) -> Result<Option<R>, Failure> {
+    match client.send(&call).await {
+        Err(CallError::Refused { status: 404 | 503, .. }) => Ok(None),
+        other => Ok(Some(other?)),
     }
 }
 
@@ -110,9 +112,8 @@ pub async fn region(credentials: &Credentials, urls: &[String]) -> Result<Region
     let mut failure = Failure::from("no node is ready".to_owned());
     for url in urls {
         let client = credentials.admin(url);
-        let [status, tables, lag] =
-            ["/admin/status", "/admin/tables", "/admin/lag"].map(|path| client.get(path));
-        match tokio::try_join!(status, tables, lag) {
+        let (status, tables, lag) = (calls::status(), calls::tables(), calls::lag());
+        match tokio::try_join!(client.send(&status), client.send(&tables), client.send(&lag)) {
             Ok((status, tables, lag)) => {
                 // With thousands of tables this takes long enough to delay pages.
                 let digested = tokio::task::spawn_blocking(move || digest(status, &tables, &lag));
@@ -124,57 +125,52 @@ pub async fn region(credentials: &Credentials, urls: &[String]) -> Result<Region
     Err(failure)
 }
 
-fn digest(mut status: Value, tables: &Value, lag: &Value) -> RegionView {
+fn digest(mut status: ClusterStatus, tables: &Tables, lag: &Lags) -> RegionView {
     let mut view = RegionView::default();
-    replicas::annotate(&mut status);
     replicas::find(&status, &mut view.findings);
-    for listed in list(tables, "tables").iter().filter(|listed| listed["is_witness"] != true) {
-        let table = view.tables.entry(text(listed, "name").to_owned()).or_default();
-        table.status = text(listed, "status").to_owned();
-        table.is_strong = listed["consistency"] == "strong";
-        table.rpo_limit_ms = listed["rpo_limit_ms"].as_f64();
-        table.replicas =
-            list(listed, "replicas").iter().map(|one| text(one, "region").to_owned()).collect();
+    for listed in tables.tables.iter().filter(|listed| !listed.is_witness) {
+        let table = view.tables.entry(listed.name.clone()).or_default();
+        table.status = listed.status.to_string();
+        table.is_strong = listed.consistency == Consistency::Strong;
+        table.rpo_limit_ms = listed.rpo_limit_ms.map(|ms| ms as f64);
+        table.replicas = listed.replicas.iter().map(|one| one.region.clone()).collect();
     }
-    view.moves = replicas::moves(list(&status, "partitions"));
-    for listed in list(&status, "partitions") {
+    view.moves = replicas::moves(&status.partitions);
+    for listed in &status.partitions {
         let partition = Partition {
-            id: listed["partition"].as_u64().unwrap_or(0),
-            leader: listed["leader"].as_u64(),
-            replicas: list(listed, "replicas").iter().filter_map(Value::as_u64).collect(),
-            is_asleep: listed["asleep"] == true,
+            id: listed.info.partition,
+            leader: listed.info.leader,
+            replicas: listed.info.replicas.clone(),
+            is_asleep: listed.asleep,
             lacks_leader: replicas::lacks_leader(listed),
-            start: text(listed, "start").to_owned(),
-            is_splitting: listed["state"] == "Splitting",
-            is_moving: !list(listed, "learners").is_empty(),
+            start: listed.info.start.clone(),
+            is_splitting: listed.info.state == PartitionState::Splitting,
+            is_moving: !listed.info.learners.is_empty(),
         };
         for node in &partition.replicas {
             let placement = view.placement.entry(*node).or_default();
             placement.replicas += 1;
             placement.leaders += usize::from(partition.leader == Some(*node));
-            if let Some(bytes) = listed["bytes"].as_u64() {
+            if let Some(bytes) = listed.info.bytes {
                 *placement.bytes.get_or_insert(0) += bytes;
             }
         }
-        if let Some(table) = view.tables.get_mut(text(listed, "table")) {
+        if let Some(table) = view.tables.get_mut(listed.table_name()) {
             table.partitions.push(partition);
         }
     }
     for table in view.tables.values_mut() {
         table.partitions.sort_by(|one, other| one.start.cmp(&other.start));
     }
-    view.long_lags =
-        list(lag, "lag").iter().filter(|one| replication::is_long(one)).cloned().collect();
-    for listed in list(lag, "lag") {
-        let (origin, lag_ms) = (text(listed, "origin").to_owned(), listed["lag_ms"].as_f64());
-        if let Some(table) = view.tables.get_mut(text(listed, "table")) {
+    view.long_lags = lag.lag.iter().filter(|one| replication::is_long(one)).cloned().collect();
+    for listed in &lag.lag {
+        let (origin, lag_ms) = (listed.origin.clone(), listed.lag_ms.map(|ms| ms as f64));
+        if let Some(table) = view.tables.get_mut(listed.table.as_str()) {
             table.lag_ms.insert(origin.clone(), lag_ms);
         }
         let worst = view.lag_ms.entry(origin).or_insert(lag_ms);
         *worst = worst.zip(lag_ms).map(|(one, other)| one.max(other));
     }
-    if let Some(fields) = status.as_object_mut() {
-        fields.remove("partitions");
-    }
+    status.partitions = Vec::new();
     RegionView { status, ..view }
 }

@@ -1,6 +1,6 @@
 //! Request rates and latency, from two readings of a node's counters.
 
-use meridian_drill::cluster::metrics::series;
+use meridian_admin::metrics::series;
 use std::collections::BTreeMap;
 
 /// Either counters or their increase per second.

@@ -7,10 +7,11 @@
 //! Tested by `health.rs`.
 
 use super::rates::Requests;
+use meridian_admin::fault::ActiveFault;
+use meridian_admin::health::Report;
+use meridian_admin::health::replicas::ReplicaMove;
+use meridian_admin::types::{ClusterStatus, Lag, RouterStatus, Tasks};
 use meridian_client::cluster_file::{Cluster, Node};
-use meridian_client::fault::ActiveFault;
-use meridian_drill::health::{Report, list, text};
-use serde_json::Value;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -88,14 +89,14 @@ pub struct NodeView {
     pub counters: Requests,
     pub rates: Option<Requests>,
     pub faults: Vec<ActiveFault>,
-    /// The response of `/admin/tasks`.
-    pub tasks: Value,
+    /// None if the node does not list them.
+    pub tasks: Option<Tasks>,
 }
 
 #[derive(Default)]
 pub struct RegionView {
     /// The response of `/admin/status`, without its partitions.
-    pub status: Value,
+    pub status: ClusterStatus,
     /// The findings about its partitions.
     pub findings: Report,
     /// A global index is a table named TABLE/INDEX.
@@ -103,11 +104,11 @@ pub struct RegionView {
     /// By node.
     pub placement: BTreeMap<u64, Placement>,
     /// The replicas that are being copied, as `admin status` lists them.
-    pub moves: Vec<Value>,
+    pub moves: Vec<ReplicaMove>,
     /// The longest lag of any table behind each origin region; none if a table's lag is unknown.
     pub lag_ms: BTreeMap<String, Option<f64>>,
     /// The entries of `/admin/lag` that show stalled replication.
-    pub long_lags: Vec<Value>,
+    pub long_lags: Vec<Lag>,
 }
 
 /// What a node holds.
@@ -146,7 +147,7 @@ pub struct Partition {
 
 pub struct RouterView {
     /// None for a release whose metrics do not show it.
-    pub status: Option<Value>,
+    pub status: Option<RouterStatus>,
     pub counters: Requests,
     pub rates: Option<Requests>,
 }
@@ -219,26 +220,25 @@ impl Snapshot {
     /// The recorded state of a region, such as `Active`, with the highest epoch that any region has reported.
     pub fn region_state(&self, name: &str) -> Option<&str> {
         let views = self.regions.values().filter_map(Observed::latest);
-        let records = views.flat_map(|view| list(&view.status, "regions"));
-        let newest =
-            records.filter(|one| one["name"] == name).max_by_key(|one| one["epoch"].as_u64());
-        newest.map(|record| text(record, "state"))
+        let records = views.flat_map(|view| &view.status.regions);
+        let newest = records.filter(|one| one.name == name).max_by_key(|one| one.epoch);
+        newest.map(|record| record.state.as_str())
     }
 
     /// The current status of each router.
-    pub fn router_statuses(&self) -> impl Iterator<Item = (&Value, &RouterView)> {
+    pub fn router_statuses(&self) -> impl Iterator<Item = (&RouterStatus, &RouterView)> {
         let views = self.routers.values().filter_map(Observed::current);
         views.filter_map(|view| Some((view.status.as_ref()?, view)))
     }
 
     /// The region to which the first responsive router sends traffic.
     pub fn routed_region(&self) -> Option<&str> {
-        self.router_statuses().next().map(|(status, _)| text(status, "region"))
+        self.router_statuses().next().map(|(status, _)| status.region.as_str())
     }
 
     pub fn is_abandoned(&self, region: &str) -> bool {
-        let mut regions = self.router_statuses().flat_map(|(status, _)| list(status, "regions"));
-        regions.any(|one| one["name"] == region && one["abandoned"] == true)
+        let mut regions = self.router_statuses().flat_map(|(status, _)| &status.regions);
+        regions.any(|one| one.name == region && one.abandoned)
     }
 
     /// The request rates of the nodes that respond, in one region or in all.

@@ -4,7 +4,7 @@ use crate::pages::widgets::hidden;
 use crate::visit::Visit;
 use futures_util::future::join_all;
 use maud::{Markup, html};
-use meridian_drill::health::list;
+use meridian_drill::json::list;
 use serde_json::{Value, json};
 use std::time::Duration;
 

@@ -8,8 +8,8 @@ use super::widgets::{self, Tone, badge, review_button, staleness};
 use crate::monitor::snapshot::{NodeView, Observed, Poll, Snapshot};
 use crate::visit::{Refusal, Visit};
 use maud::{Markup, html};
-use meridian_drill::health::{list, members, text};
-use serde_json::Value;
+use meridian_admin::health::replicas::ReplicaMove;
+use meridian_admin::types::{FailingTask, NodeState, NodeStatus};
 use std::collections::BTreeSet;
 
 const HEADINGS: [&str; 12] = [
@@ -46,11 +46,9 @@ pub fn page(visit: &Visit) -> Result<Page, Refusal> {
 
 /// The region's members, including those that the console does not poll.
 fn ids(snapshot: &Snapshot, region: &str) -> BTreeSet<u64> {
-    let listed = snapshot
-        .latest_region(region)
-        .map(|view| members(&view.status, region))
-        .unwrap_or_default();
-    let listed = listed.into_iter().filter_map(|node| node["id"].as_u64());
+    let listed =
+        snapshot.latest_region(region).map(|view| view.status.members(region)).unwrap_or_default();
+    let listed = listed.into_iter().map(|node| node.id);
     snapshot.nodes_of(region).iter().map(|node| node.id).chain(listed).collect()
 }
 
@@ -61,8 +59,8 @@ fn row(snapshot: &Snapshot, region: &str, id: u64) -> Markup {
         .latest_region(region)
         .into_iter()
         .chain(others)
-        .flat_map(|view| list(&view.status, "nodes"));
-    let record = records.find(|node| node["id"] == id).unwrap_or(&Value::Null);
+        .flat_map(|view| &view.status.nodes);
+    let record = records.find(|node| node.id == id);
     let observed = snapshot.nodes.get(&id);
     let (view, current) =
         (observed.and_then(Observed::latest), observed.and_then(Observed::current));
@@ -72,10 +70,10 @@ fn row(snapshot: &Snapshot, region: &str, id: u64) -> Markup {
     let (fields, name) = (id.to_string(), format!("node {id}"));
     html! {
         tr.stale[current.is_none()] data-node=(id) {
-            th scope="row" title=(text(record, "admin")) { (id) }
+            th scope="row" title=[record.map(|node| &node.admin)] { (id) }
             td { (state(observed, record)) }
-            td { (record["zone"].as_str().unwrap_or(UNKNOWN)) }
-            td { (record["version"].as_str().unwrap_or(UNKNOWN)) }
+            td { (record.map_or(UNKNOWN, |node| &node.zone)) }
+            td { (record.and_then(|node| node.version.as_deref()).unwrap_or(UNKNOWN)) }
             td.number { (known(view.and_then(|view| view.disk_free_bytes), format::bytes)) }
             td.number { (known(view.and_then(|view| view.clock_ahead_ms), format::milliseconds)) }
             td.number { (known(placement, |held| count(held.replicas as f64))) }
@@ -84,14 +82,14 @@ fn row(snapshot: &Snapshot, region: &str, id: u64) -> Markup {
             td.number { (known(current.and_then(|view| view.rates.as_ref()), |rates| count(rates.all))) }
             td { (tasks(current)) }
             td.actions {
-                @if record["state"] == "Active" { (review_button("drain", &[("node", &fields)], "Drain", &name)) " " }
+                @if record.is_some_and(|node| node.state == NodeState::Active) { (review_button("drain", &[("node", &fields)], "Drain", &name)) " " }
                 (review_button("remove", &[("node", &fields)], "Remove", &name))
             }
         }
     }
 }
 
-fn state(observed: Option<&Observed<NodeView>>, record: &Value) -> Markup {
+fn state(observed: Option<&Observed<NodeView>>, record: Option<&NodeStatus>) -> Markup {
     let Some(observed) = observed else { return badge(Tone::Neutral, "Not in the cluster file") };
     let Some(view) = observed.current() else {
         let (tone, word) = if observed.poll == Poll::Pending {
@@ -101,41 +99,42 @@ fn state(observed: Option<&Observed<NodeView>>, record: &Value) -> Markup {
         };
         return html! { span title=[observed.error()] { (badge(tone, word)) } " " small { (staleness(observed.age())) } };
     };
-    match (&view.unready, record["state"].as_str().unwrap_or("Active")) {
+    match (&view.unready, record) {
         (Some(why), _) => html! { (badge(Tone::Bad, "Not ready")) small.reason { (why) } },
-        _ if record["short_of_disk"] == true => badge(Tone::Bad, "Low disk space"),
-        _ if record["wrong_clock"] == true => badge(Tone::Bad, "Wrong clock"),
-        _ if record["alive"] == false => badge(Tone::Bad, "Unreachable from its peers"),
-        (None, "Active") => badge(Tone::Good, "Ready"),
-        (None, state) => badge(Tone::Doubtful, state),
+        (None, Some(node)) if node.short_of_disk => badge(Tone::Bad, "Low disk space"),
+        (None, Some(node)) if node.wrong_clock => badge(Tone::Bad, "Wrong clock"),
+        (None, Some(node)) if !node.alive => badge(Tone::Bad, "Unreachable from its peers"),
+        (None, Some(node)) if node.state != NodeState::Active => {
+            badge(Tone::Doubtful, node.state.as_str())
+        }
+        (None, _) => badge(Tone::Good, "Ready"),
     }
 }
 
 fn tasks(view: Option<&NodeView>) -> Markup {
-    let Some(tasks) = view.map(|view| &view.tasks).filter(|tasks| !tasks.is_null()) else {
+    let Some(tasks) = view.and_then(|view| view.tasks.as_ref()) else {
         return html! { (UNKNOWN) };
     };
-    let total = |field: &str| {
-        list(tasks, "tasks").iter().filter_map(|task| task[field].as_f64()).sum::<f64>()
-    };
+    let working: u64 = tasks.tasks.iter().map(|task| task.working).sum();
+    let failing: u64 = tasks.tasks.iter().map(|task| task.failing).sum();
     html! {
-        (count(total("working"))) " running"
-        @if total("failing") > 0.0 { " " (badge(Tone::Bad, &format!("{} failing", count(total("failing"))))) }
+        (count(working as f64)) " running"
+        @if failing > 0 { " " (badge(Tone::Bad, &format!("{} failing", count(failing as f64)))) }
     }
 }
 
 fn moves(snapshot: &Snapshot) -> Markup {
     let views = snapshot.regions.values().filter_map(Observed::current);
-    let moves: Vec<&Value> = views.flat_map(|view| &view.moves).collect();
-    let node = |id: &Value| known(id.as_u64(), |id| format!("node {id}"));
+    let moves: Vec<&ReplicaMove> = views.flat_map(|view| &view.moves).collect();
+    let node = |id: u64| format!("node {id}");
     let rows = html! {
         @for one in &moves {
             tr {
-                td.value { (text(one, "table")) }
-                td { (one["partition"]) }
-                td { (node(&one["from"])) }
-                td { (node(&one["to"])) }
-                td.number { (known(one["bytes"].as_f64(), format::bytes)) }
+                td.value { (one.table.as_deref().unwrap_or_default()) }
+                td { (one.partition) }
+                td { (known(one.from, node)) }
+                td { (node(one.to)) }
+                td.number { (known(one.bytes, |bytes| format::bytes(bytes as f64))) }
             }
         }
     };
@@ -151,15 +150,16 @@ fn moves(snapshot: &Snapshot) -> Markup {
 
 fn failing_tasks(snapshot: &Snapshot) -> Markup {
     let views = snapshot.nodes.values().filter_map(Observed::current);
-    let failing: Vec<&Value> = views.flat_map(|view| list(&view.tasks, "failing")).collect();
+    let failing: Vec<&FailingTask> =
+        views.flat_map(|view| &view.tasks).flat_map(|tasks| &tasks.failing).collect();
     let rows = html! {
         @for task in &failing {
             tr {
-                td { (task["node"]) }
-                td { (text(task, "task")) " " (text(task, "about")) }
-                td { (task["table"].as_str().unwrap_or(UNKNOWN)) }
-                td.number { (known(task["since_s"].as_f64(), |seconds| format::milliseconds(seconds * 1e3))) }
-                td.value { (text(task, "error")) }
+                td { (task.node) }
+                td { (task.task) " " (task.about) }
+                td { (task.table.as_deref().unwrap_or(UNKNOWN)) }
+                td.number { (format::milliseconds(task.since_s as f64 * 1e3)) }
+                td.value { (task.error) }
             }
         }
     };

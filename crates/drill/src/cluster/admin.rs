@@ -4,7 +4,7 @@
 //!
 //! - This client never retries; callers decide what to repeat.
 //!
-//! Tested below: the parsing of answers; the calls by `rehearsal.rs`.
+//! Tested by `rehearsal.rs`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,17 +14,22 @@ use anyhow::Context as _;
 use bytes::Bytes;
 use futures_util::future::{join_all, select_ok};
 use http::Method;
+use meridian_admin::Body;
+use meridian_admin::calls::{self, Call, RawCall};
+use meridian_admin::client::{AdminClient, CallError, FaultClient, Responses};
+use meridian_admin::fault::{FaultKind, Location};
+use meridian_admin::health::routers::status_of_metrics;
+use meridian_admin::types::{
+    self, BlackholeRequest, ClusterStatus, FailurePolicy, NodeHealth, NodeState, NodeStatus,
+    Partition, PartitionStatus, Region, RegionSummary, ReplicaState, StrandedOutcome, Table,
+    UntimedFaults,
+};
 use meridian_client::Secret;
-use meridian_client::admin::AdminClient;
 use meridian_client::cluster_file::Cluster;
-use meridian_client::fault::{FaultClient, FaultKind, Location, Responses};
 use meridian_client::http::authority;
-use meridian_control::health::{NodeHealth, RegionHealth};
-use serde::Deserialize as _;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use crate::cluster::operator_key;
-use crate::health::routers::status_of_metrics;
 
 /// Longest wait for an answer that a node has at hand.
 const QUICK_TIMEOUT: Duration = Duration::from_secs(5);
@@ -46,19 +51,10 @@ pub struct PartitionView {
     pub is_available: bool,
 }
 
-/// A region and its state.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct RegionView {
-    pub name: String,
-    /// Its state, such as `Active`.
-    pub state: String,
-    pub epoch: u64,
-}
-
 /// The newest state of each region that any node knows.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RegionsView {
-    pub regions: Vec<RegionView>,
+    pub regions: Vec<RegionSummary>,
     /// The cluster may mark a silent region Lost by itself.
     pub auto_fail: bool,
 }
@@ -91,7 +87,7 @@ pub struct StatusView {
     /// The node that responded.
     pub node: Option<u64>,
     pub nodes: Vec<MemberView>,
-    pub regions: Vec<RegionView>,
+    pub regions: Vec<RegionSummary>,
     /// The partitions that it knows of.
     pub partitions: Vec<PartitionView>,
     /// The nodes with a recent health report. Releases before 0.4.0 have none.
@@ -105,8 +101,7 @@ pub struct StrandedWrite {
     pub table: String,
     /// The partition key, for the drill's own tables.
     pub key: String,
-    /// `merged` or `overwritten`.
-    pub outcome: String,
+    pub outcome: StrandedOutcome,
     /// The time of its version, in milliseconds since the Unix epoch.
     pub written_ms: Option<u64>,
     /// When it reached another region. Releases before 0.4.0 do not report this.
@@ -131,18 +126,32 @@ impl Admin {
         Admin::new(&cluster.node(node)?.admin, cluster.secret.as_ref())
     }
 
-    pub async fn get(&self, path: &str) -> anyhow::Result<Value> {
-        self.send(Method::GET, path, None, QUICK_TIMEOUT).await
+    /// Sends a call. One that changes something may take minutes.
+    pub async fn send<R: Body>(&self, call: &Call<R>) -> anyhow::Result<R> {
+        let is_read = call.request.method == Method::GET;
+        self.send_within(call, if is_read { QUICK_TIMEOUT } else { SLOW_TIMEOUT }).await
     }
 
-    pub async fn post(&self, path: &str, body: Value) -> anyhow::Result<Value> {
-        self.send(Method::POST, path, Some(body), SLOW_TIMEOUT).await
+    async fn send_within<R: Body>(&self, call: &Call<R>, timeout: Duration) -> anyhow::Result<R> {
+        self.0.send_within(call, timeout).await.map_err(|error| self.failure(&call.request, error))
+    }
+
+    fn failure(&self, call: &RawCall, error: CallError) -> anyhow::Error {
+        let asked = format!("{} {}{}", call.method, self.0.url(), call.path);
+        match error {
+            CallError::Refused { status, text, .. } => anyhow::anyhow!("{asked}: {status}: {text}"),
+            error => anyhow::Error::new(error).context(asked),
+        }
     }
 
     /// Gets a page of text.
     pub async fn text(&self, path: &str) -> anyhow::Result<String> {
-        let body = self.answer(Method::GET, path, None, QUICK_TIMEOUT).await?;
-        Ok(String::from_utf8_lossy(&body).into_owned())
+        let asked = format!("GET {}{path}", self.0.url());
+        let response = self.0.call(Method::GET, path, Bytes::new(), QUICK_TIMEOUT).await;
+        let response = response.with_context(|| asked.clone())?;
+        let (status, text) = (response.status(), String::from_utf8_lossy(response.body()));
+        anyhow::ensure!(status.is_success(), "{asked}: {status}: {}", text.trim());
+        Ok(text.into_owned())
     }
 
     /// True if the path answers with success.
@@ -152,25 +161,21 @@ impl Admin {
 
     /// The cluster as the node sees it.
     pub async fn status(&self) -> anyhow::Result<StatusView> {
-        parse_status(&self.get("/admin/status").await?)
-    }
-
-    /// Asks for `fail`, `restore` or `evacuate` of a region; answers when it is done.
-    pub async fn region(&self, region: &str, verb: &str, body: Value) -> anyhow::Result<Value> {
-        self.post(&format!("/admin/region/{region}/{verb}"), body).await
+        self.send(&calls::status()).await.map(status_view)
     }
 
     /// Starts or ends a fault through the routes that need no `allow_faults` and have no deadline.
     pub async fn untimed_fault(&self, kind: &FaultKind, on: bool) -> anyhow::Result<()> {
-        let (path, body) = match kind {
-            FaultKind::Blackhole => ("/admin/blackhole", json!({ "on": on })),
-            FaultKind::Clock { offset_ms } => {
-                ("/admin/fault", json!({ "clock_ahead_ms": if on { *offset_ms } else { 0 } }))
-            }
-            FaultKind::FullDisk => ("/admin/fault", json!({ "disk_full": on })),
+        let set = |clock_ahead_ms, disk_full| {
+            calls::set_untimed_faults(&UntimedFaults { clock_ahead_ms, disk_full }).verbatim()
+        };
+        let call = match kind {
+            FaultKind::Blackhole => calls::set_blackhole(&BlackholeRequest { on }).verbatim(),
+            FaultKind::Clock { offset_ms } => set(Some(if on { *offset_ms } else { 0 }), None),
+            FaultKind::FullDisk => set(None, Some(on)),
             _ => anyhow::bail!("the {kind} fault needs allow_faults = true"),
         };
-        self.send(Method::POST, path, Some(body), QUICK_TIMEOUT).await.map(drop)
+        self.send_within(&call, QUICK_TIMEOUT).await.map(drop)
     }
 
     /// Of a router: where it sends the traffic.
@@ -178,14 +183,14 @@ impl Admin {
         let status = match operator_key::get() {
             Some(_) => status_of_metrics(&self.text("/metrics").await?)
                 .context("its release does not report its state without the cluster secret")?,
-            None => self.get("/admin/router/status").await?,
+            None => self.send(&calls::router_status()).await?,
         };
-        let abandoned = list(&status, "regions").filter(|region| region["abandoned"] == true);
-        let ejected = list(&status, "nodes").filter(|node| node["ejected"] == true);
+        let abandoned = status.regions.into_iter().filter(|region| region.abandoned);
+        let ejected = status.nodes.into_iter().filter(|node| node.ejected);
         Ok(RouterView {
-            ejected: ejected.map(|node| text(node, "endpoint")).collect(),
-            region: text(&status, "region"),
-            abandoned: abandoned.map(|one| text(one, "name")).collect(),
+            ejected: ejected.map(|node| node.endpoint).collect(),
+            region: status.region,
+            abandoned: abandoned.map(|region| region.name).collect(),
         })
     }
 
@@ -198,43 +203,7 @@ impl Admin {
             anyhow::ensure!(has_returned, "the router has not returned to {region}");
             return Ok(());
         }
-        let body = json!({ "region": region });
-        self.send(Method::POST, "/admin/router/return", Some(body), QUICK_TIMEOUT).await.map(|_| ())
-    }
-
-    /// Recorded conflicts of a table.
-    pub async fn conflicts(&self, table: &str) -> anyhow::Result<Value> {
-        self.get(&format!("/admin/conflicts/{table}")).await
-    }
-
-    async fn send(
-        &self,
-        method: Method,
-        path: &str,
-        body: Option<Value>,
-        timeout: Duration,
-    ) -> anyhow::Result<Value> {
-        let body = self.answer(method, path, body, timeout).await?;
-        // Health endpoints may answer in plain text.
-        Ok(serde_json::from_slice(&body).unwrap_or(Value::Null))
-    }
-
-    async fn answer(
-        &self,
-        method: Method,
-        path: &str,
-        body: Option<Value>,
-        timeout: Duration,
-    ) -> anyhow::Result<Bytes> {
-        let text = body.map(|body| body.to_string()).unwrap_or_default();
-        let asked = format!("{method} {}{path}", self.0.url());
-        let answer = self.0.call(method, path, Bytes::from(text), timeout).await;
-        let answer = answer.with_context(|| asked.clone())?;
-        if !answer.status().is_success() {
-            let text = String::from_utf8_lossy(answer.body());
-            anyhow::bail!("{asked}: {}: {}", answer.status(), text.trim());
-        }
-        Ok(answer.into_body())
+        self.send_within(&calls::router_return(region), QUICK_TIMEOUT).await.map(drop)
     }
 }
 
@@ -283,15 +252,16 @@ pub async fn ready_node_outside(cluster: &Cluster, region: &str) -> anyhow::Resu
 
 /// Asks every node, because one that was cut off knows only old states.
 pub async fn regions(cluster: &Cluster) -> anyhow::Result<RegionsView> {
-    let ask = async |node| Admin::of_node(cluster, node)?.get("/admin/regions").await;
+    let ask = async |node| Admin::of_node(cluster, node)?.send(&calls::regions()).await;
     let responses = join_all(cluster.nodes().map(|(_, node)| ask(node.id))).await;
     let (mut newest, mut auto_fail, mut failure) =
-        (BTreeMap::<String, RegionView>::new(), false, None);
+        (BTreeMap::<String, RegionSummary>::new(), false, None);
     for response in responses {
         let Ok(response) = response.map_err(|error| failure = Some(error)) else { continue };
         // Earlier versions do not report their policy.
-        auto_fail |= response["region_failure_policy"] != "manual";
-        for region in list(&response, "regions").map(parse_region) {
+        auto_fail |= response.region_failure_policy != Some(FailurePolicy::Manual);
+        for Region { name, state, epoch, .. } in response.regions {
+            let region = RegionSummary { name, state, epoch };
             if newest.get(&region.name).is_none_or(|known| known.epoch < region.epoch) {
                 newest.insert(region.name.clone(), region);
             }
@@ -306,14 +276,16 @@ pub async fn regions(cluster: &Cluster) -> anyhow::Result<RegionsView> {
 /// The tables of a region, each with the other regions in which it has an active replica.
 pub async fn tables(cluster: &Cluster, region: &str) -> anyhow::Result<Vec<(String, Vec<String>)>> {
     let node = cluster.region(region)?.nodes.first().context("a region without nodes")?;
-    let response = Admin::of_node(cluster, node.id)?.get("/admin/tables").await?;
-    let table = |table: &Value| {
-        let active = list(table, "replicas")
-            .filter(|one| one["status"] == "Active" && one["region"] != region);
-        (text(table, "name"), active.map(|one| text(one, "region")).collect())
+    let response = Admin::of_node(cluster, node.id)?.send(&calls::tables()).await?;
+    let table = |table: Table| {
+        let active = table
+            .replicas
+            .into_iter()
+            .filter(|one| one.status == ReplicaState::Active && one.region != region);
+        (table.name, active.map(|one| one.region).collect())
     };
     // A global index is stored as a table named TABLE/INDEX.
-    let served = list(&response, "tables").filter(|table| table["is_witness"] != true);
+    let served = response.tables.into_iter().filter(|table| !table.is_witness);
     Ok(served.map(table).filter(|(name, _)| !name.contains('/')).collect())
 }
 
@@ -344,163 +316,58 @@ pub async fn partitions(
 }
 
 /// The stranded writes in an answer of `region failback`.
-pub fn stranded(answer: &Value) -> Vec<StrandedWrite> {
-    let entries = answer.get("stranded").and_then(Value::as_array);
-    entries
-        .into_iter()
-        .flatten()
-        .map(|entry| StrandedWrite {
-            table: text(entry, "table"),
-            key: entry.get("key").and_then(key_text).unwrap_or_default(),
-            outcome: text(entry, "outcome").to_lowercase(),
-            written_ms: text(entry, "version").split_once(':').and_then(|(ms, _)| ms.parse().ok()),
-            found_ms: entry["found_ms"].as_u64(),
-        })
-        .collect()
+pub fn stranded(listed: &[types::StrandedWrite]) -> Vec<StrandedWrite> {
+    let writes = listed.iter().map(|write| StrandedWrite {
+        table: write.table.clone(),
+        key: key_text(&write.key).unwrap_or_default(),
+        outcome: write.outcome.clone(),
+        written_ms: write.version.split_once(':').and_then(|(ms, _)| ms.parse().ok()),
+        found_ms: write.found_ms,
+    });
+    writes.collect()
 }
 
-/// The partition key's text in whatever shape a key is written: plain, `{"S": …}`, or an item.
+/// The partition key of an item of the drill's own tables, from its key in DynamoDB's JSON.
 pub fn key_text(key: &Value) -> Option<String> {
-    match key {
-        Value::String(text) => match serde_json::from_str::<Value>(text) {
-            Ok(inner @ Value::Object(_)) => key_text(&inner),
-            Ok(_) | Err(_) => Some(text.clone()),
-        },
-        Value::Object(fields) => match (fields.get("S"), fields.get("pk")) {
-            (Some(Value::String(text)), _) => Some(text.clone()),
-            (_, Some(inner)) => key_text(inner),
-            (_, None) => fields.values().find_map(key_text),
-        },
-        Value::Array(parts) => parts.first().and_then(key_text),
-        Value::Null | Value::Bool(_) | Value::Number(_) => None,
+    key["pk"]["S"].as_str().map(str::to_owned)
+}
+
+fn status_view(status: ClusterStatus) -> StatusView {
+    StatusView {
+        health: status.health.into_iter().flatten().flat_map(|region| region.nodes).collect(),
+        cluster_id: status.cluster_id,
+        node: Some(status.node),
+        nodes: status.nodes.into_iter().filter(NodeStatus::is_member).map(member_view).collect(),
+        regions: status.regions,
+        partitions: status.partitions.into_iter().map(partition_view).collect(),
     }
 }
 
-/// Every string anywhere in a document: which keys a conflict log speaks of, whatever its shape.
-pub fn strings(document: &Value, into: &mut Vec<String>) {
-    match document {
-        Value::String(text) => match serde_json::from_str::<Value>(text) {
-            Ok(inner @ Value::Object(_)) => strings(&inner, into),
-            Ok(_) | Err(_) => into.push(text.clone()),
-        },
-        Value::Array(parts) => parts.iter().for_each(|part| strings(part, into)),
-        Value::Object(fields) => fields.values().for_each(|field| strings(field, into)),
-        Value::Null | Value::Bool(_) | Value::Number(_) => {}
-    }
-}
-
-fn text(value: &Value, field: &str) -> String {
-    match value.get(field) {
-        Some(Value::String(text)) => text.clone(),
-        Some(other) => other.to_string(),
-        None => String::new(),
-    }
-}
-
-fn list<'a>(value: &'a Value, field: &str) -> impl Iterator<Item = &'a Value> + use<'a> {
-    value[field].as_array().into_iter().flatten()
-}
-
-fn parse_status(answer: &Value) -> anyhow::Result<StatusView> {
-    for field in ["regions", "partitions"] {
-        anyhow::ensure!(answer[field].is_array(), "the status names no {field}");
-    }
-    let members = list(answer, "nodes").filter(|node| node["state"] != "Removed");
-    let health = list(answer, "health").filter_map(|region| RegionHealth::deserialize(region).ok());
-    Ok(StatusView {
-        health: health.flat_map(|region| region.nodes).collect(),
-        cluster_id: answer["cluster_id"].as_str().map(str::to_owned),
-        node: answer["node"].as_u64(),
-        nodes: members.filter_map(parse_member).collect(),
-        regions: list(answer, "regions").map(parse_region).collect(),
-        partitions: list(answer, "partitions")
-            .map(parse_partition)
-            .collect::<anyhow::Result<_>>()?,
-    })
-}
-
-fn parse_region(value: &Value) -> RegionView {
-    RegionView {
-        name: text(value, "name"),
-        state: text(value, "state"),
-        epoch: value["epoch"].as_u64().unwrap_or(0),
-    }
-}
-
-fn parse_member(value: &Value) -> Option<MemberView> {
-    let (is_alive, wrong_clock, state) =
-        (value["alive"] == true, value["wrong_clock"] == true, text(value, "state"));
+fn member_view(node: NodeStatus) -> MemberView {
     let problems = [
-        (state != "Active", format!("is {state}")),
-        (!is_alive, "does not respond".to_owned()),
-        (wrong_clock, "has a wrong clock".to_owned()),
-        (value["short_of_disk"] == true, "is short of disk space".to_owned()),
+        (node.state != NodeState::Active, format!("is {}", node.state)),
+        (!node.alive, "does not respond".to_owned()),
+        (node.wrong_clock, "has a wrong clock".to_owned()),
+        (node.short_of_disk, "is short of disk space".to_owned()),
     ];
-    Some(MemberView {
-        location: Location {
-            node: value["id"].as_u64()?,
-            region: text(value, "region"),
-            zone: text(value, "zone"),
-        },
-        is_alive,
-        wrong_clock,
+    MemberView {
+        location: Location { node: node.id, region: node.region, zone: node.zone },
+        is_alive: node.alive,
+        wrong_clock: node.wrong_clock,
         problem: problems.into_iter().find(|(applies, _)| *applies).map(|(_, problem)| problem),
-    })
+    }
 }
 
-fn parse_partition(value: &Value) -> anyhow::Result<PartitionView> {
-    let replicas = value.get("replicas").and_then(Value::as_array);
-    Ok(PartitionView {
-        table: text(value, "table"),
-        partition: value
-            .get("partition")
-            .and_then(Value::as_u64)
-            .with_context(|| format!("a partition without number: {value}"))?,
-        region: text(value, "region"),
-        leader: value.get("leader").and_then(Value::as_u64),
-        replicas: replicas.into_iter().flatten().filter_map(Value::as_u64).collect(),
-        is_available: if value["asleep"] == true {
-            value["has_majority"] != false
-        } else {
-            !value["leader"].is_null()
-        },
-    })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_status_is_read() {
-        let answer = json!({"cluster_id":"c","regions":[{"name":"r","state":"Active","epoch":3}],
-            "nodes":[],"partitions":[{"table":"t","partition":2,"region":"r","leader":null,
-            "replicas":[1,2,3],"applied":7}]});
-        let status = parse_status(&answer).unwrap();
-        assert_eq!(status.regions[0].state, "Active");
-        assert_eq!(status.partitions[0].replicas, vec![1, 2, 3]);
-        assert_eq!(status.partitions[0].leader, None);
-        assert!(parse_status(&json!({})).is_err());
-    }
-
-    #[test]
-    fn stranded_writes_are_read_in_every_shape_of_key() {
-        let answer = json!({"stranded":[
-            {"table":"t","key":"a","version":"1","outcome":"merged"},
-            {"table":"t","key":{"pk":{"S":"b"}},"version":1,"outcome":"Overwritten"},
-            {"table":"t","key":"{\"pk\":{\"S\":\"c\"}}","version":1,"outcome":"merged"}]});
-        let listed = stranded(&answer);
-        let keys: Vec<&str> = listed.iter().map(|one| one.key.as_str()).collect();
-        assert_eq!(keys, vec!["a", "b", "c"]);
-        assert_eq!(listed[1].outcome, "overwritten");
-        assert!(stranded(&json!({"region":"r"})).is_empty());
-    }
-
-    #[test]
-    fn every_string_of_a_document_is_found() {
-        let mut found = Vec::new();
-        let document = json!({"a":["x",{"b":"y"}],"c":"{\"pk\":{\"S\":\"z\"}}","d":1});
-        strings(&document, &mut found);
-        assert_eq!(found, vec!["x", "y", "z"]);
+fn partition_view(status: PartitionStatus) -> PartitionView {
+    let Partition { partition, region, leader, replicas, .. } = status.info;
+    let is_available =
+        if status.asleep { status.has_majority != Some(false) } else { leader.is_some() };
+    PartitionView {
+        table: status.table.unwrap_or_default(),
+        partition,
+        region,
+        leader,
+        replicas,
+        is_available,
     }
 }

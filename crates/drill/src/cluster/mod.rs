@@ -2,7 +2,6 @@
 
 pub mod admin;
 pub mod client;
-pub mod metrics;
 pub(crate) mod operator_key;
 pub mod playground;
 pub mod process;

@@ -2,14 +2,6 @@
 
 use std::net::SocketAddr;
 
-/// Escapes what a path segment may not hold.
-pub fn escaped(text: &str) -> String {
-    let plain = |b: u8| b.is_ascii_alphanumeric() || b"-._~".contains(&b);
-    text.bytes()
-        .map(|b| if plain(b) { char::from(b).to_string() } else { format!("%{b:02X}") })
-        .collect()
-}
-
 /// Whether a request to this URL is encrypted or stays on this machine.
 pub fn is_confidential(url: &str) -> bool {
     let Some(address) = url.strip_prefix("http://") else { return url.starts_with("https://") };
@@ -22,11 +14,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_escaped() {
-        assert_eq!(escaped("a.b-c_d/é"), "a.b-c_d%2F%C3%A9");
-    }
 
-    #[test]
     fn only_tls_and_loopback_are_confidential() {
         for url in ["https://db1:1", "http://127.7.0.1:1", "http://[::1]:1", "http://localhost:1"] {
             assert!(is_confidential(url), "{url}");

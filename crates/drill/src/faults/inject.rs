@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use futures_util::future::try_join_all;
-use meridian_client::fault::{
+use meridian_admin::fault::{
     DISK_FAULT_MS_MAX, Fault, FaultKind, Location, StartFault, Target, Traffic,
 };
 

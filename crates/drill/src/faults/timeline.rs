@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use futures_util::future::try_join_all;
+use meridian_admin::types::RegionState;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::cluster::admin::{self, StrandedWrite};
@@ -298,7 +299,7 @@ impl<'a> Timeline<'a> {
         let Ok(cluster) = self.stage.cluster() else { return false };
         admin::regions(&cluster)
             .await
-            .is_ok_and(|all| all.regions.iter().all(|one| one.state == "Active"))
+            .is_ok_and(|all| all.regions.iter().all(|one| one.state == RegionState::Active))
     }
 
     fn failed_back(&self, region: &str, began: Nanos, stranded: Vec<StrandedWrite>) {

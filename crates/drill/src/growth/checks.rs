@@ -98,7 +98,7 @@ pub async fn contents(
         checked.add(&format!("index in {region}"), &entries.findings);
         checked.index_entries += entries.shown;
     }
-    let cluster = meridian_client::members::refreshed(site.cluster()?).await;
+    let cluster = meridian_admin::members::refreshed(site.cluster()?).await;
     checked.add("replicas", &verify::compare(&cluster, table).await?.differences);
     Ok(())
 }

@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use futures_util::future::join_all;
-use serde_json::json;
+use meridian_admin::calls;
+use meridian_admin::types::{NodeRequest, PartitionState, SplitRequest};
 use tokio::time::Instant;
 
 use super::layout::Layout;
@@ -120,9 +121,9 @@ async fn add_nodes(site: &Site<'_>, course: &mut Course) -> anyhow::Result<()> {
     let last = members.iter().map(|node| node.id).max().context("a region without nodes")?;
     let member = Admin::of_node(&cluster, last)?;
     for node in (last + 1..).take(site.args.add_nodes.into()) {
-        let body = json!({ "node": node });
-        control.post("/admin/node/start", body.clone()).await?;
-        retry(JOIN_TIMEOUT, async || member.post("/admin/node/add", body.clone()).await).await?;
+        let body = NodeRequest { node };
+        control.send(&calls::start_node(&body)).await?;
+        retry(JOIN_TIMEOUT, async || member.send(&calls::add_node(&body)).await).await?;
         course.mark(site, format!("node {node} added"));
     }
     Ok(())
@@ -136,14 +137,16 @@ async fn request_splits(site: &Site<'_>) -> anyhow::Result<()> {
         let tables = [site.table.clone(), format!("{}/{INDEX}", site.table)];
         let all = tables.iter().flat_map(|table| layout.partitions(table));
         let large = all.filter(|one| {
-            one["state"] == "Active" && one["bytes"].as_u64() >= Some(site.args.split_bytes)
+            one.info.state == PartitionState::Active
+                && one.info.bytes >= Some(site.args.split_bytes)
         });
         let requests =
-            large.take(SPLITS_PARALLEL).zip(admins.iter().cycle()).map(|(one, admin)| {
-                admin.post(
-                    "/admin/partition/split",
-                    json!({ "table": one["table"], "partition": one["partition"] }),
-                )
+            large.take(SPLITS_PARALLEL).zip(admins.iter().cycle()).map(async |(one, admin)| {
+                let request = SplitRequest {
+                    table: one.table_name().to_owned(),
+                    partition: one.info.partition,
+                };
+                admin.send(&calls::split_partition(&request)).await
             });
         // A split is refused while its partition moves, and is requested again in the next round.
         for error in join_all(requests).await.into_iter().filter_map(Result::err) {

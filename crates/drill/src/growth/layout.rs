@@ -4,15 +4,15 @@
 
 use std::collections::BTreeMap;
 
+use meridian_admin::calls;
+use meridian_admin::health::replicas::total;
+use meridian_admin::types::{ClusterStatus, NodeState, PartitionState, PartitionStatus};
 use meridian_client::cluster_file::Cluster;
-use serde_json::Value;
 
 use crate::cluster::admin;
-use crate::health::replicas::total;
-use crate::health::{list, members};
 
 pub struct Layout {
-    status: Value,
+    status: ClusterStatus,
     region: String,
 }
 
@@ -21,7 +21,7 @@ impl Layout {
     pub async fn of(cluster: &Cluster, region: &str) -> anyhow::Result<Layout> {
         let mut last = anyhow::anyhow!("region {region} has no node");
         for admin in admin::of_region(cluster, region)? {
-            match admin.get("/admin/status").await {
+            match admin.send(&calls::status()).await {
                 Ok(status) => return Ok(Layout { status, region: region.to_owned() }),
                 Err(error) => last = error,
             }
@@ -29,31 +29,35 @@ impl Layout {
         Err(last)
     }
 
-    fn all(&self) -> impl Iterator<Item = &Value> {
-        list(&self.status, "partitions").iter()
+    fn all(&self) -> impl Iterator<Item = &PartitionStatus> {
+        self.status.partitions.iter()
     }
 
     /// The partitions that serve a table, or an index named `TABLE/INDEX`.
-    pub fn partitions(&self, table: &str) -> Vec<&Value> {
-        self.all().filter(|one| one["table"] == table).collect()
+    pub fn partitions(&self, table: &str) -> Vec<&PartitionStatus> {
+        self.all().filter(|one| one.table_name() == table).collect()
     }
 
     /// No replica is being copied, and every partition has reported its size.
     pub fn is_settled(&self) -> bool {
-        let is_known = |one: &Value| one["bytes"].is_u64() || one["asleep"] == true;
+        let is_known = |one: &PartitionStatus| one.info.bytes.is_some() || one.asleep;
         self.all().all(|one| {
-            list(one, "learners").is_empty() && one["state"] != "Splitting" && is_known(one)
+            one.info.learners.is_empty()
+                && one.info.state != PartitionState::Splitting
+                && is_known(one)
         })
     }
 
     /// The size of the replicas on each active node.
     pub fn node_bytes(&self) -> BTreeMap<u64, u64> {
-        let active = members(&self.status, &self.region)
+        let active = self
+            .status
+            .members(&self.region)
             .into_iter()
-            .filter(|node| node["state"] == "Active");
-        let bytes = active.filter_map(|node| {
-            let held = self.all().filter(|one| list(one, "replicas").contains(&node["id"]));
-            Some((node["id"].as_u64()?, total(held, "bytes").unwrap_or(0)))
+            .filter(|node| node.state == NodeState::Active);
+        let bytes = active.map(|node| {
+            let held = self.all().filter(|one| one.info.replicas.contains(&node.id));
+            (node.id, total(held.map(|one| one.info.bytes)).unwrap_or(0))
         });
         bytes.collect()
     }
@@ -73,13 +77,15 @@ impl Layout {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use meridian_admin::types::{NodeStatus, Partition};
 
     #[test]
     fn an_empty_node_counts() {
-        let node = |id: u64| json!({"id": id, "region": "r", "state": "Active"});
-        let partitions = [json!({"table": "t", "replicas": [1, 2], "bytes": 30})];
-        let status = json!({"nodes": [node(1), node(2), node(3)], "partitions": partitions});
+        let nodes = (1..=3).map(|id| NodeStatus { id, region: "r".into(), ..Default::default() });
+        let info = Partition { replicas: vec![1, 2], bytes: Some(30), ..Default::default() };
+        let partitions =
+            vec![PartitionStatus { info, table: Some("t".into()), ..Default::default() }];
+        let status = ClusterStatus { nodes: nodes.collect(), partitions, ..Default::default() };
         let layout = Layout { status, region: "r".to_owned() };
         assert_eq!(layout.partitions("t").len(), 1);
         assert_eq!(layout.deviations(), BTreeMap::from([(1, 50.0), (2, 50.0), (3, -100.0)]));

@@ -19,6 +19,7 @@ mod stream;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use meridian_admin::metrics::Histogram;
 use meridian_client::cluster_file::Cluster;
 use serde_json::json;
 
@@ -27,7 +28,6 @@ pub use args::GrowthArgs;
 use crate::cli::args::Shell;
 use crate::cli::progress::Progress;
 use crate::cluster::admin::Admin;
-use crate::cluster::metrics::Histogram;
 use crate::cluster::playground::Shape;
 use crate::measure::rpo_rto::{SECOND, count, longest_gap, percentile};
 use crate::report::{Objectives, Report, Trial, TrialReport, buckets, ms};
@@ -247,7 +247,7 @@ async fn follow(reader: &mut Reader) -> anyhow::Error {
 /// The pauses of all splits since the nodes started.
 async fn pauses(site: &Site<'_>) -> anyhow::Result<Histogram> {
     let (cluster, mut pauses) =
-        (meridian_client::members::refreshed(site.cluster()?).await, Histogram::default());
+        (meridian_admin::members::refreshed(site.cluster()?).await, Histogram::default());
     for (_, node) in cluster.nodes() {
         pauses.add(&Admin::of_node(&cluster, node.id)?.text("/metrics").await?, PAUSE_METRIC, None);
     }

@@ -14,7 +14,7 @@ use anyhow::Context as _;
 use serde_json::{Value, json};
 
 use crate::cluster::client::Client;
-use crate::health::{list, text};
+use crate::json::{list, text};
 use crate::restore::ledger::{Event, Ledger};
 use crate::workload::items;
 use crate::workload::load::retry;

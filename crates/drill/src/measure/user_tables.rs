@@ -6,6 +6,8 @@
 
 use std::collections::BTreeMap;
 
+use meridian_admin::types::StrandedOutcome;
+
 use crate::cluster::admin::StrandedWrite;
 use crate::faults::timeline::{Course, Failback};
 use crate::report::TrialReport;
@@ -29,7 +31,7 @@ pub fn add_user_tables(course: &Course, own: &str, report: &mut TrialReport) {
         for write in &writes {
             let (stranded, conflicts) = tables.entry(write.table.clone()).or_insert((0, 0));
             *stranded += 1;
-            *conflicts += u64::from(write.outcome == "overwritten");
+            *conflicts += u64::from(write.outcome == StrandedOutcome::Overwritten);
         }
         let written = || writes.iter().filter_map(|write| write.written_ms);
         let span_ms =
@@ -53,12 +55,28 @@ mod tests {
     use super::*;
     use crate::cluster::admin::stranded;
     use crate::report::Trial;
-    use serde_json::json;
+    use meridian_admin::types::StrandedOutcome::{Merged, Overwritten};
+    use meridian_admin::types::{StrandedOutcome, StrandedWrite};
+
+    fn write(
+        table: &str,
+        ms: u64,
+        outcome: StrandedOutcome,
+        found_ms: Option<u64>,
+    ) -> StrandedWrite {
+        StrandedWrite {
+            table: table.to_owned(),
+            version: format!("{ms}:3@1.0"),
+            outcome,
+            found_ms,
+            ..Default::default()
+        }
+    }
 
     #[test]
     fn writes_that_keep_arriving_promptly_do_not_lengthen_the_rpo() {
-        let write = |ms: u64| json!({"table": "orders", "version": format!("{ms}:0@1.0"), "found_ms": ms + 700});
-        let stranded = stranded(&json!({"stranded": [write(100_000), write(120_000)]}));
+        let stranded =
+            stranded(&[100_000, 120_000].map(|ms| write("orders", ms, Merged, Some(ms + 700))));
         let failbacks = vec![Failback { region: "a".into(), left_ms: 100_000, stranded }];
         let mut report = TrialReport::default();
         add_user_tables(&Course { failbacks, ..Course::default() }, "drill", &mut report);
@@ -67,13 +85,12 @@ mod tests {
 
     #[test]
     fn the_rpo_is_the_larger_of_the_two_figures() {
-        let write = |table, ms: u64, outcome, found_ms: Option<u64>| json!({"table": table, "version": format!("{ms}:3@1.0"), "outcome": outcome, "found_ms": found_ms});
-        let listed = json!({"stranded": [
-            write("orders", 95_000, "merged", None),
-            write("orders", 99_000, "overwritten", Some(120_000)),
-            write("orders", 10_000, "merged", Some(12_000)),
-            write("drill", 50_000, "merged", None),
-        ]});
+        let listed = [
+            write("orders", 95_000, Merged, None),
+            write("orders", 99_000, Overwritten, Some(120_000)),
+            write("orders", 10_000, Merged, Some(12_000)),
+            write("drill", 50_000, Merged, None),
+        ];
         let failback =
             Failback { region: "a".into(), left_ms: 100_000, stranded: stranded(&listed) };
         let course = Course { failbacks: vec![failback], ..Course::default() };

@@ -92,7 +92,7 @@ fn window(text: &str) -> Result<Duration, String> {
 pub async fn run(args: MonitorArgs, shell: Shell) -> anyhow::Result<ExitCode> {
     let file = shell.cluster.context("monitor needs --cluster FILE or MERIDIAN_CLUSTER")?;
     let cluster = Cluster::read_whole(&file, args.cluster_secret_file.as_deref())?;
-    let cluster = meridian_client::members::refreshed(cluster).await;
+    let cluster = meridian_admin::members::refreshed(cluster).await;
     let regions: Vec<&str> = cluster.regions.iter().map(|region| region.name.as_str()).collect();
     args.consistency.check(&regions)?;
     std::fs::create_dir_all(&args.report)

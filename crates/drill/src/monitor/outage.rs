@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
+use meridian_admin::calls;
 use meridian_client::cluster_file::Cluster;
 
 use super::MonitorArgs;
@@ -192,18 +193,17 @@ impl Reports {
             let admin =
                 Admin::new(self.cluster.router_admin.as_ref()?, self.cluster.secret.as_ref())
                     .ok()?;
-            tokio::time::timeout(ROUTER_TIMEOUT, admin.get("/admin/router/status")).await.ok()?.ok()
+            tokio::time::timeout(ROUTER_TIMEOUT, admin.send(&calls::router_status()))
+                .await
+                .ok()?
+                .ok()
         };
         let status = status.await.unwrap_or_default();
         let now = seconds(canary.clock.now(), outage.t0);
-        if let Some(moves) = status["moves"].as_array() {
-            let moves = moves.iter().filter_map(|one| {
-                let label = format!(
-                    "router moved to {} ({})",
-                    one["to"].as_str()?,
-                    one["reason"].as_str()?
-                );
-                Some((now - one["age_ms"].as_f64()? / 1000.0, label))
+        if let Some(moves) = status.moves {
+            let moves = moves.iter().map(|one| {
+                let label = format!("router moved to {} ({})", one.to, one.reason);
+                (now - one.age_ms as f64 / 1000.0, label)
             });
             return moves.filter(|one| one.0 > -1.0).collect();
         }

@@ -15,6 +15,12 @@ use http_body_util::{BodyExt as _, Full};
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
+use meridian_admin::Body;
+use meridian_admin::types::{
+    self, ClusterStatus, Digest, Evacuation, Failback, ItemPage, NodeState, NodeStatus, Partition,
+    PartitionStatus, RegionState, RegionSummary, Regions, RouterStatus, StrandedOutcome,
+    StrandedWrite, Table, Tables, VersionedItem,
+};
 use meridian_client::http::REGION_HEADER;
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
@@ -270,11 +276,23 @@ impl World {
         let words: Vec<&str> = path.trim_matches('/').split('/').collect();
         match words.as_slice() {
             ["health", _] => json!({}),
-            ["admin", "status" | "regions"] => self.status(at),
-            ["admin", "tables"] if self.plant == Plant::OldVersion => {
-                json!({ "tables": [{ "name": "orders", "replicas": [] }] })
+            ["admin", "status"] => self.status(at).to_json(),
+            ["admin", "regions"] => {
+                let regions = self.status(at).regions.into_iter().map(
+                    |RegionSummary { name, state, epoch }| types::Region {
+                        name,
+                        state,
+                        epoch,
+                        ..Default::default()
+                    },
+                );
+                Regions { regions: regions.collect(), ..Default::default() }.to_json()
             }
-            ["admin", "tables"] => json!({ "tables": [] }),
+            ["admin", "tables"] if self.plant == Plant::OldVersion => {
+                let tables = vec![Table { name: "orders".into(), ..Default::default() }];
+                Tables { tables, ..Default::default() }.to_json()
+            }
+            ["admin", "tables"] => Tables::default().to_json(),
             ["admin", "faults", verb @ ..] => {
                 if !verb.is_empty() && body["dry_run"] != true && self.plant != Plant::IgnoresFaults
                 {
@@ -287,42 +305,58 @@ impl World {
                 self.regions[at].hole_since = body["on"].as_bool().unwrap().then(Instant::now);
                 json!({})
             }
-            ["admin", "region", name, "restore"] => self.restore(name),
-            ["admin", "region", name, "evacuate"] => self.evacuate(name),
+            ["admin", "region", name, "restore"] => self.restore(name).to_json(),
+            ["admin", "region", name, "evacuate"] => self.evacuate(name).to_json(),
             ["admin", "conflicts", _] => json!({ "conflicts": [] }),
-            ["admin", "digest", _] => {
-                json!({ "partition": 0, "node": at, "applied": 1, "hash": "x", "items": 1 })
-            }
-            ["admin", "dump", _] => self.dump(at),
+            ["admin", "digest", _] => vec![Digest::default()].to_json(),
+            ["admin", "dump", _] => self.dump(at).to_json(),
             other => panic!("{other:?}"),
         }
     }
 
-    fn status(&self, node: usize) -> Value {
-        let nodes = self.regions.iter().enumerate().map(|(at, one)| {
-            json!({ "id": at, "region": one.name, "zone": "a", "state": "Active", "alive": true })
+    fn status(&self, node: usize) -> ClusterStatus {
+        let nodes = self.regions.iter().enumerate().map(|(at, one)| NodeStatus {
+            id: at as u64,
+            region: one.name.into(),
+            zone: "a".into(),
+            state: NodeState::Active,
+            alive: true,
+            ..NodeStatus::default()
         });
-        let regions = self
-            .regions
-            .iter()
-            .map(|one| json!({ "name": one.name, "state": one.state, "epoch": one.epoch }));
+        let regions = self.regions.iter().map(|one| RegionSummary {
+            name: one.name.into(),
+            state: one.state.to_owned().into(),
+            epoch: one.epoch,
+        });
         let partitions = self.regions.iter().enumerate().map(|(at, one)| {
-            json!({ "table": self.table, "partition": 0, "region": one.name, "leader": at,
-                    "replicas": [at], "applied": 1 })
+            let info = Partition {
+                region: one.name.into(),
+                leader: Some(at as u64),
+                replicas: vec![at as u64],
+                ..Default::default()
+            };
+            PartitionStatus { info, table: Some(self.table.clone()), ..Default::default() }
         });
-        json!({ "cluster_id": "world", "node": node, "nodes": nodes.collect::<Vec<_>>(),
-                "regions": regions.collect::<Vec<_>>(),
-                "partitions": partitions.collect::<Vec<_>>() })
+        ClusterStatus {
+            cluster_id: Some("world".into()),
+            node: node as u64,
+            nodes: nodes.collect(),
+            regions: regions.collect(),
+            partitions: partitions.collect(),
+            ..ClusterStatus::default()
+        }
     }
 
-    fn dump(&self, at: usize) -> Value {
-        let entries = self.regions[at].items.iter().map(|(key, stored)| {
-            json!({ "key": { "pk": { "S": key } }, "item": stored.item, "version": stored.version })
+    fn dump(&self, at: usize) -> ItemPage {
+        let entries = self.regions[at].items.iter().map(|(key, stored)| VersionedItem {
+            key: json!({ "pk": { "S": key } }),
+            item: stored.item.clone(),
+            version: stored.version.to_string(),
         });
-        json!({ "items": entries.collect::<Vec<_>>(), "next": null })
+        ItemPage { items: entries.collect(), next: None, ..ItemPage::default() }
     }
 
-    fn restore(&mut self, name: &str) -> Value {
+    fn restore(&mut self, name: &str) -> Failback {
         let at = self.regions.iter().position(|region| region.name == name).unwrap();
         let mut listed = Vec::new();
         let table = self.table.clone();
@@ -333,10 +367,18 @@ impl World {
             }
             let key = json!({ "pk": { "S": change.key.clone() } });
             let version = change.stored.version;
-            let outcome = if self.deliver(1 - at, change) { "merged" } else { "overwritten" };
-            listed.push(
-                json!({ "table": table, "key": key, "version": version, "outcome": outcome }),
-            );
+            let outcome = if self.deliver(1 - at, change) {
+                StrandedOutcome::Merged
+            } else {
+                StrandedOutcome::Overwritten
+            };
+            listed.push(StrandedWrite {
+                table: table.clone(),
+                key,
+                version: version.to_string(),
+                outcome,
+                ..StrandedWrite::default()
+            });
         }
         for change in std::mem::take(&mut self.regions[1 - at].outgoing) {
             if self.plant == Plant::NoHandover && change.due > Instant::now() {
@@ -350,15 +392,27 @@ impl World {
         self.routed = 0;
         if !std::mem::take(&mut self.regions[at].evacuated) {
             let version = format!("{}:0@1", self.began_ms - APPLICATION_LAG_MS);
-            listed.push(json!({ "table": "orders", "key": "o1", "version": version, "outcome": "overwritten" }));
+            listed.push(StrandedWrite {
+                table: "orders".into(),
+                key: json!({"id": {"S": "o1"}}),
+                version,
+                outcome: StrandedOutcome::Overwritten,
+                ..StrandedWrite::default()
+            });
         }
         if self.plant == Plant::ListsNothing {
             listed.clear();
         }
-        json!({ "region": name, "state": "Active", "epoch": self.regions[at].epoch, "stranded": listed })
+        Failback {
+            region: name.into(),
+            state: RegionState::Active,
+            epoch: self.regions[at].epoch,
+            stranded: listed,
+            ..Failback::default()
+        }
     }
 
-    fn evacuate(&mut self, name: &str) -> Value {
+    fn evacuate(&mut self, name: &str) -> Evacuation {
         let at = self.regions.iter().position(|region| region.name == name).unwrap();
         for change in std::mem::take(&mut self.regions[at].outgoing) {
             self.deliver(1 - at, change);
@@ -367,7 +421,12 @@ impl World {
         self.regions[at].epoch += 2;
         self.regions[at].evacuated = true;
         self.routed = 1 - at;
-        json!({ "region": name, "state": "Evacuated" })
+        Evacuation {
+            region: name.into(),
+            state: RegionState::Evacuated,
+            epoch: self.regions[at].epoch,
+            ..Evacuation::default()
+        }
     }
 
     /// Applies a change if it is newer; true if it was.
@@ -469,7 +528,14 @@ async fn answer(
         Role::Admin(at) => (200, lock(&world).admin(at, &path, &body)),
         Role::RouterAdmin => {
             let world = lock(&world);
-            (200, json!({ "region": world.regions[world.routed].name }))
+            (
+                200,
+                RouterStatus {
+                    region: world.regions[world.routed].name.into(),
+                    ..RouterStatus::default()
+                }
+                .to_json(),
+            )
         }
         Role::Router if lock(&world).is_redundant() => lock(&world).operate(0, operation, &body),
         Role::Router => {

@@ -9,9 +9,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::SystemTime;
 
+use meridian_admin::calls;
+use meridian_admin::types::{ClusterStatus, NodeStatus, Regions};
 use meridian_client::cluster_file::Cluster;
 use serde::Serialize;
-use serde_json::Value;
 use tokio::task::JoinSet;
 
 use super::figures::{count_of, duration};
@@ -45,7 +46,7 @@ struct RoundTrip {
 }
 
 /// A node's responses to `/admin/regions` and `/admin/status`; `null` where it gave none.
-type Responses = (Value, Value);
+type Responses = (Regions, ClusterStatus);
 
 impl Default for Environment {
     /// The present date and this binary, without a cluster.
@@ -66,8 +67,8 @@ impl Environment {
         for (_, node) in cluster.nodes() {
             let (id, Ok(admin)) = (node.id, Admin::of_node(cluster, node.id)) else { continue };
             queries.spawn(async move {
-                let (regions, status) =
-                    tokio::join!(admin.get("/admin/regions"), admin.get("/admin/status"));
+                let (regions, status) = (calls::regions(), calls::status());
+                let (regions, status) = tokio::join!(admin.send(&regions), admin.send(&status));
                 (id, (regions.unwrap_or_default(), status.unwrap_or_default()))
             });
         }
@@ -75,22 +76,21 @@ impl Environment {
     }
 
     fn of(cluster: &Cluster, responses: &BTreeMap<u64, Responses>) -> Environment {
-        let list = |value: &Value| value.as_array().cloned().unwrap_or_default();
-        let known: Vec<Value> = responses.values().flat_map(|one| list(&one.1["nodes"])).collect();
+        let known: Vec<&NodeStatus> = responses.values().flat_map(|one| &one.1.nodes).collect();
         let mut environment = Environment::default();
         let mut measured: BTreeMap<[String; 2], Vec<f64>> = BTreeMap::new();
         for (region, node) in cluster.nodes() {
-            let regions = responses.get(&node.id).map_or(&Value::Null, |one| &one.0);
-            let zone = known.iter().find(|one| one["id"] == node.id).map(|one| &one["zone"]);
+            let regions = responses.get(&node.id).map(|one| &one.0);
+            let zone = known.iter().find(|one| one.id == node.id).map(|one| one.zone.clone());
             environment.nodes.push(Node {
                 id: node.id,
                 region: region.to_owned(),
-                zone: zone.and_then(Value::as_str).map(str::to_owned),
-                version: regions["version"].as_str().map(str::to_owned),
+                zone,
+                version: regions.and_then(|regions| regions.version.clone()),
             });
-            for peer in list(&regions["regions"]) {
-                let name = peer["name"].as_str().filter(|name| *name != region);
-                if let Some((name, ms)) = name.zip(peer["round_trip_ms"].as_f64()) {
+            for peer in regions.iter().flat_map(|regions| &regions.regions) {
+                let name = peer.name.as_str();
+                if let Some(ms) = peer.round_trip_ms.filter(|_| name != region) {
                     let between = [region.min(name), region.max(name)].map(str::to_owned);
                     measured.entry(between).or_default().push(ms);
                 }
@@ -167,6 +167,7 @@ impl Environment {
 
 #[cfg(test)]
 mod tests {
+    use meridian_admin::types::Region;
     use serde_json::json;
 
     use super::*;
@@ -181,11 +182,18 @@ mod tests {
 
     #[test]
     fn only_what_the_nodes_report_is_stated() {
-        let new = json!({"version": "9.9.9", "regions": [{"name": "us", "round_trip_ms": 0.2},
-            {"name": "eu", "round_trip_ms": 81.6}, {"name": "ap", "round_trip_ms": null}]});
-        let old = json!({"regions": [{"name": "us"}, {"name": "ap"}]});
-        let status = json!({"nodes": [{"id": 1, "zone": "a"}]});
-        let responses = BTreeMap::from([(1, (new, status)), (2, (old, Value::Null))]);
+        let peer = |name: &str, round_trip_ms| Region {
+            name: name.into(),
+            round_trip_ms,
+            ..Default::default()
+        };
+        let regions = vec![peer("us", Some(0.2)), peer("eu", Some(81.6)), peer("ap", None)];
+        let new = Regions { version: Some("9.9.9".into()), regions, ..Default::default() };
+        let old =
+            Regions { regions: vec![peer("us", None), peer("ap", None)], ..Default::default() };
+        let nodes = vec![NodeStatus { id: 1, zone: "a".into(), ..Default::default() }];
+        let status = ClusterStatus { nodes, ..Default::default() };
+        let responses = BTreeMap::from([(1, (new, status)), (2, (old, ClusterStatus::default()))]);
         let environment = Environment::of(&cluster(&["us", "eu", "ap"]), &responses);
         assert_eq!(environment.latency_ms(), Some(82));
         let lines: Vec<String> = environment.lines().into_iter().map(|line| line.1).collect();

@@ -19,8 +19,8 @@ use super::moment::wall;
 use super::site::Site;
 use crate::cluster::admin;
 use crate::cluster::client::Client;
-use crate::cluster::metrics::Histogram;
 use crate::workload::record::{Clock, Nanos};
+use meridian_admin::metrics::Histogram;
 
 /// Polling interval.
 const INTERVAL: Duration = Duration::from_millis(200);

@@ -15,7 +15,7 @@ use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
-use meridian_client::fault::FaultKind;
+use meridian_admin::fault::FaultKind;
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::process::Process;

@@ -15,8 +15,8 @@ use std::time::Duration;
 
 use anyhow::{anyhow, ensure};
 use futures_util::future::join_all;
+use meridian_admin::fault::StopFault;
 use meridian_client::cluster_file::Cluster;
-use meridian_client::fault::StopFault;
 use tokio::sync::RwLock;
 
 use super::journal::{Journal, Undo};

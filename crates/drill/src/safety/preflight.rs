@@ -11,9 +11,10 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use futures_util::future::{join_all, try_join_all};
-use meridian_client::admin::CallError;
+use meridian_admin::client::CallError;
+use meridian_admin::fault::Location;
+use meridian_admin::types::{RegionState, Verdict};
 use meridian_client::cluster_file::{Cluster, Node};
-use meridian_client::fault::Location;
 
 use crate::cli::progress::Progress;
 use crate::cluster::admin::{self, Admin, StatusView};
@@ -52,7 +53,7 @@ pub async fn await_no_slow_node(cluster: &Cluster, progress: &Progress) -> anyho
         let mut slow = Vec::new();
         for (_, node) in cluster.nodes() {
             let health = Admin::of_node(cluster, node.id)?.status().await?.health;
-            if health.iter().any(|one| one.node == node.id && !one.verdict.is_healthy()) {
+            if health.iter().any(|one| one.node == node.id && one.verdict != Verdict::Healthy) {
                 slow.push(format!("node {}", node.id));
             }
         }
@@ -129,7 +130,7 @@ async fn healthy_status(
     admin.text("/health/ready").await.with_context(|| format!("node {id} is not ready"))?;
     let status = admin.status().await?;
     ensure!(status.node == Some(id), "{} is not node {id}; correct the cluster file", node.admin);
-    if let Some(region) = status.regions.iter().find(|region| region.state != "Active") {
+    if let Some(region) = status.regions.iter().find(|region| region.state != RegionState::Active) {
         bail!("region {} is {}", region.name, region.state);
     }
     for member in status.nodes.iter().filter(|member| member.location.region == region) {

@@ -10,11 +10,14 @@ use std::fmt;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use serde_json::{Value, json};
+use meridian_admin::types::{
+    EvacuateRequest, FailRequest, Failback, FailbackRequest, RegionState, RegionSummary,
+};
+use meridian_admin::{Body, calls};
 
 use super::journal::RegionClaim;
 use super::operator::Operator;
-use crate::cluster::admin::{self, RegionView, StrandedWrite};
+use crate::cluster::admin::{self, StrandedWrite};
 use crate::scenario::Operation;
 use crate::workload::load::retry;
 
@@ -26,16 +29,16 @@ const FAILBACK_BACKOFF: Duration = Duration::from_millis(500);
 
 /// A region is in a state that the drill did not cause.
 #[derive(Debug)]
-pub(super) struct ChangedByOthers(RegionView);
+pub(super) struct ChangedByOthers(RegionSummary);
 
 impl fmt::Display for ChangedByOthers {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let RegionView { name, state, epoch } = &self.0;
+        let RegionSummary { name, state, epoch } = &self.0;
         write!(
             f,
             "{name} was changed by someone else during the drill and is left alone: it is {state} at epoch {epoch}"
         )?;
-        if state != "Active" {
+        if *state != RegionState::Active {
             write!(f, "; `meridian admin region failback {name}` returns it to service")?;
         }
         Ok(())
@@ -46,18 +49,18 @@ impl std::error::Error for ChangedByOthers {}
 
 impl RegionClaim {
     /// With `auto_fail`, the cluster itself marks a region Lost that the drill has disrupted.
-    fn explains(&self, region: &RegionView, auto_fail: bool) -> bool {
+    fn explains(&self, region: &RegionSummary, auto_fail: bool) -> bool {
         self.expected.iter().any(|(epoch, state)| {
             let auto_failed =
-                auto_fail && self.disrupted && state != "Lost" && region.state == "Lost";
-            (*epoch == region.epoch && *state == region.state)
+                auto_fail && self.disrupted && state != "Lost" && region.state == RegionState::Lost;
+            (*epoch == region.epoch && *state == region.state.as_str())
                 || (auto_failed && epoch + 1 == region.epoch)
         })
     }
 }
 
 /// The epochs and states through which an operation can take a region, beginning with the present one.
-fn outcomes(region: &RegionView, operation: Operation) -> Vec<(u64, String)> {
+fn outcomes(region: &RegionSummary, operation: Operation) -> Vec<(u64, String)> {
     let next: &[(u64, &str)] = match (operation, region.state.as_str()) {
         // From feature level 3 on, an abort advances the epoch of the Draining region first.
         (Operation::Evacuate, "Active") => {
@@ -95,7 +98,7 @@ impl Operator {
     }
 
     /// The region's present state, if the drill caused it.
-    async fn own_state(&self, name: &str) -> anyhow::Result<(RegionView, RegionClaim)> {
+    async fn own_state(&self, name: &str) -> anyhow::Result<(RegionSummary, RegionClaim)> {
         let regions = admin::regions(&self.access.cluster()?).await?;
         let region = regions.regions.into_iter().find(|region| region.name == name);
         let region = region.with_context(|| format!("the cluster has no region {name}"))?;
@@ -120,37 +123,50 @@ impl Operator {
             claim.expected = outcomes(&region, operation);
             claim.disrupted = true;
         })?;
-        let (verb, body) = match operation {
-            Operation::Evacuate => ("evacuate", json!({})),
-            Operation::Fail => ("fail", json!({ "force": true, "override_epoch": region.epoch })),
-            Operation::Failback if region.state == "Draining" => {
-                node.region(name, "evacuate", json!({ "abort": true })).await?;
-                return Ok(Vec::new());
+        match operation {
+            Operation::Evacuate => {
+                let done =
+                    node.send(&calls::evacuate_region(name, &EvacuateRequest::default())).await?;
+                self.confirm(name, done.epoch, &done.state)?;
             }
-            Operation::Failback => ("restore", json!({})),
-        };
-        let response = node.region(name, verb, body).await?;
-        self.confirm(name, &response)?;
-        if operation == Operation::Failback {
-            // First, so that a router that cannot be reached never causes a second failback.
-            self.edit_claim(name, |claim| claim.had_outage = false)?;
-            self.keep_failback(name, &response);
-            if let Some(router) = admin::router(&cluster)? {
-                retry(ROUTER_TIMEOUT, async || router.return_to(name).await).await?;
+            Operation::Fail => {
+                let request = FailRequest {
+                    force: true,
+                    override_epoch: Some(region.epoch),
+                    without_majority: false,
+                };
+                let done = node.send(&calls::fail_region(name, &request)).await?;
+                self.confirm(name, done.epoch, &done.state)?;
+            }
+            Operation::Failback if region.state == RegionState::Draining => {
+                let request = EvacuateRequest { abort: true, ..EvacuateRequest::default() };
+                node.send(&calls::evacuate_region(name, &request)).await?;
+            }
+            Operation::Failback => {
+                let done =
+                    node.send(&calls::fail_back_region(name, &FailbackRequest::default())).await?;
+                self.confirm(name, done.epoch, &done.state)?;
+                // First, so that a router that cannot be reached never causes a second failback.
+                self.edit_claim(name, |claim| claim.had_outage = false)?;
+                self.keep_failback(name, &done);
+                if let Some(router) = admin::router(&cluster)? {
+                    retry(ROUTER_TIMEOUT, async || router.return_to(name).await).await?;
+                }
+                return Ok(admin::stranded(&done.stranded));
             }
         }
-        Ok(admin::stranded(&response))
+        Ok(Vec::new())
     }
 
     /// Saves a failback's response if it concerns the user's tables: no later command lists these writes again.
-    fn keep_failback(&self, region: &str, response: &Value) {
+    fn keep_failback(&self, region: &str, response: &Failback) {
         let own = self.journal.changes().tables;
-        let has_stranded =
-            admin::stranded(response).iter().any(|write| !own.contains(&write.table));
-        if !has_stranded && response["made_meanwhile"].as_array().is_none_or(Vec::is_empty) {
+        let has_stranded = response.stranded.iter().any(|write| !own.contains(&write.table));
+        if !has_stranded && response.made_meanwhile.is_empty() {
             return;
         }
-        let file = self.output.join(format!("failback-{region}-{}.json", response["epoch"]));
+        let file = self.output.join(format!("failback-{region}-{}.json", response.epoch));
+        let response = response.to_json();
         let saved = std::fs::create_dir_all(&self.output)
             .and_then(|()| std::fs::write(&file, format!("{response:#}\n")));
         self.notices.borrow_mut().insert(match saved {
@@ -174,12 +190,8 @@ impl Operator {
     }
 
     /// Narrows the claim to the outcome that the response names.
-    fn confirm(&self, name: &str, response: &Value) -> anyhow::Result<()> {
-        let Some((epoch, state)) = response["epoch"].as_u64().zip(response["state"].as_str())
-        else {
-            return Ok(());
-        };
-        self.edit_claim(name, |claim| claim.expected = vec![(epoch, state.to_owned())])
+    fn confirm(&self, name: &str, epoch: u64, state: &RegionState) -> anyhow::Result<()> {
+        self.edit_claim(name, |claim| claim.expected = vec![(epoch, state.to_string())])
     }
 
     /// Whether the drill has taken a region out of service.
@@ -189,7 +201,7 @@ impl Operator {
             return Ok(false);
         }
         let (region, claim) = self.own_state(name).await?;
-        if region.state != "Active" || claim.had_outage {
+        if region.state != RegionState::Active || claim.had_outage {
             return Ok(true);
         }
         match admin::router(&cluster)? {
@@ -243,8 +255,8 @@ impl Operator {
 mod tests {
     use super::*;
 
-    fn view(state: &str, epoch: u64) -> RegionView {
-        RegionView { name: "r".into(), state: state.into(), epoch }
+    fn view(state: &str, epoch: u64) -> RegionSummary {
+        RegionSummary { name: "r".into(), state: state.to_owned().into(), epoch }
     }
 
     #[test]

@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::time::Duration;
 
-use meridian_client::fault::{FaultKind, Location, Traffic};
+use meridian_admin::fault::{FaultKind, Location, Traffic};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 

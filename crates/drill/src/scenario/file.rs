@@ -10,7 +10,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
-use meridian_client::fault::{DURATION_MS_MAX, FaultKind, Traffic};
+use meridian_admin::fault::{DURATION_MS_MAX, FaultKind, Traffic};
 use serde::Deserialize;
 
 use super::{Action, Disruption, Operation, Scenario, Scope, Step};

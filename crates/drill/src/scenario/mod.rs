@@ -14,7 +14,7 @@ use std::fmt;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use meridian_client::fault::{FaultKind, Location, Target, Traffic};
+use meridian_admin::fault::{FaultKind, Location, Target, Traffic};
 
 use crate::cli::args::LoadArgs;
 use crate::report::Objectives;

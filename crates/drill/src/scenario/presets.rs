@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use clap::ValueEnum;
-use meridian_client::fault::{CLOCK_OFFSET_MS_MAX, FaultKind};
+use meridian_admin::fault::{CLOCK_OFFSET_MS_MAX, FaultKind};
 
 use super::{Action, Disruption, Operation, Scenario, Scope, Step, Workload};
 use crate::cli::args::{NodeFault, RegionFault, TransactionFault};

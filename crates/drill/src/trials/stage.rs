@@ -10,8 +10,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
+use meridian_admin::calls;
+use meridian_admin::client::FaultClient;
 use meridian_client::cluster_file::Cluster;
-use meridian_client::fault::FaultClient;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
@@ -148,8 +149,9 @@ impl Stage {
         let mut texts = Vec::new();
         let cluster = self.cluster()?;
         for (_, node) in cluster.nodes() {
-            match Admin::of_node(&cluster, node.id)?.conflicts(&self.table).await {
-                Ok(conflicts) => admin::strings(&conflicts, &mut texts),
+            match Admin::of_node(&cluster, node.id)?.send(&calls::conflicts(&self.table)).await {
+                Ok(listed) => texts
+                    .extend(listed.conflicts.iter().filter_map(|one| admin::key_text(&one.key))),
                 Err(error) => tracing::debug!(node = node.id, %error, "no conflict log"),
             }
         }

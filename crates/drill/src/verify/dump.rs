@@ -4,8 +4,10 @@ use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
 use anyhow::Context as _;
+use meridian_admin::Body;
+use meridian_admin::calls::{self, Call};
+use meridian_admin::types::{EntryPage, IndexEntry, ItemPage, PageQuery, VersionedItem};
 use meridian_client::cluster_file::Cluster;
-use serde_json::Value;
 
 use crate::cluster::admin::{Admin, PartitionView};
 
@@ -39,26 +41,50 @@ pub async fn dump_region(
     let mut dump = RegionDump { region: region.to_owned(), items: BTreeMap::new() };
     for partition in partitions {
         let id = partition.partition;
-        let pages = pages(cluster, partition, &format!("/admin/dump/{table}"), "items").await;
+        let pages = pages(cluster, partition, |query| calls::dump(table, query)).await;
         let pages = pages.with_context(|| format!("cannot dump table {table} in {region}"))?;
         dump.items.extend(pages.iter().filter_map(|item| stored(item, id)));
     }
     Ok(dump)
 }
 
-/// All that a partition lists under a path, from its leader or else from a replica.
-pub(super) async fn pages(
+/// One response of a paginated call.
+pub(super) trait Page: Body {
+    type Entry;
+
+    /// The entries, and the position at which the next page starts.
+    fn into_parts(self) -> (Vec<Self::Entry>, Option<String>);
+}
+
+impl Page for ItemPage {
+    type Entry = VersionedItem;
+
+    fn into_parts(self) -> (Vec<VersionedItem>, Option<String>) {
+        (self.items, self.next)
+    }
+}
+
+impl Page for EntryPage {
+    type Entry = IndexEntry;
+
+    fn into_parts(self) -> (Vec<IndexEntry>, Option<String>) {
+        (self.entries, self.next)
+    }
+}
+
+/// All that a call lists of a partition, from its leader or else from a replica.
+pub(super) async fn pages<P: Page>(
     cluster: &Cluster,
     partition: &PartitionView,
-    path: &str,
-    member: &str,
-) -> anyhow::Result<Vec<Value>> {
+
+    call: impl Fn(&PageQuery) -> Call<P>,
+) -> anyhow::Result<Vec<P::Entry>> {
     let mut last = anyhow::anyhow!("partition {} has no replica", partition.partition);
     // The leader of a strong table may be in another region.
     let leader = partition.leader.iter().filter(|node| partition.replicas.contains(node));
     for node in leader.chain(&partition.replicas) {
         let admin = Admin::of_node(cluster, *node)?;
-        match pages_of(&admin, path, partition.partition, member).await {
+        match pages_of(&admin, partition.partition, &call).await {
             Ok(found) => return Ok(found),
             Err(error) => last = error,
         }
@@ -66,57 +92,31 @@ pub(super) async fn pages(
     Err(last)
 }
 
-pub(super) async fn pages_of(
+pub(super) async fn pages_of<P: Page>(
     admin: &Admin,
-    path: &str,
+
     partition: u64,
-    member: &str,
-) -> anyhow::Result<Vec<Value>> {
+    call: impl Fn(&PageQuery) -> Call<P>,
+) -> anyhow::Result<Vec<P::Entry>> {
     let mut found = Vec::new();
-    let mut after: Option<String> = None;
+    let mut query = PageQuery { partition, after: None };
     loop {
-        let mut path = format!("{path}?partition={partition}");
-        if let Some(after) = &after {
-            path.push_str("&after=");
-            path.push_str(&percent_encoded(after));
+        let (listed, next) = admin.send(&call(&query)).await?.into_parts();
+        found.extend(listed);
+        if next.is_none() || next == query.after {
+            return Ok(found);
         }
-        let page = admin.get(&path).await?;
-        let listed = page.get(member).and_then(Value::as_array);
-        let listed = listed.with_context(|| format!("{path} answers without {member}"))?;
-        found.extend(listed.iter().cloned());
-        match page.get("next") {
-            Some(Value::String(next)) if after.as_ref() != Some(next) => after = Some(next.clone()),
-            Some(_) | None => return Ok(found),
-        }
+        query.after = next;
     }
 }
 
 /// An entry of a dump; tombstones are no items.
-fn stored(entry: &Value, partition: u64) -> Option<(String, StoredItem)> {
-    let item =
-        entry.get("item").filter(|item| item.as_object().is_some_and(|one| !one.is_empty()))?;
-    let key = entry.get("key").unwrap_or(item).to_string();
-    let version = match entry.get("version") {
-        Some(Value::String(version)) => version.clone(),
-        Some(other) => other.to_string(),
-        None => String::new(),
-    };
+fn stored(entry: &VersionedItem, partition: u64) -> Option<(String, StoredItem)> {
+    entry.item.as_object().filter(|attributes| !attributes.is_empty())?;
     let mut hasher = DefaultHasher::new();
-    item.to_string().hash(&mut hasher);
-    Some((key, StoredItem { partition, version, content: hasher.finish() }))
-}
-
-fn percent_encoded(text: &str) -> String {
-    let mut encoded = String::new();
-    for byte in text.bytes() {
-        match byte {
-            b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'-' | b'_' | b'.' | b'~' => {
-                encoded.push(char::from(byte));
-            }
-            _ => encoded.push_str(&format!("%{byte:02X}")),
-        }
-    }
-    encoded
+    entry.item.to_string().hash(&mut hasher);
+    let item = StoredItem { partition, version: entry.version.clone(), content: hasher.finish() };
+    Some((entry.key.to_string(), item))
 }
 
 /// What differs between two regions, key by key.
@@ -153,23 +153,34 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    fn dump(region: &str, entries: &[Value]) -> RegionDump {
+    fn dump(region: &str, entries: &[VersionedItem]) -> RegionDump {
         let items = entries.iter().filter_map(|entry| stored(entry, 1)).collect();
         RegionDump { region: region.to_owned(), items }
     }
 
-    fn entry(key: &str, value: &str, version: &str) -> Value {
-        json!({"key": {"pk": {"S": key}}, "item": {"pk": {"S": key}, "v": {"S": value}}, "version": version})
+    fn entry(key: &str, value: &str, version: &str) -> VersionedItem {
+        VersionedItem {
+            key: json!({"pk": {"S": key}}),
+            item: json!({"pk": {"S": key}, "v": {"S": value}}),
+            version: version.to_owned(),
+        }
     }
 
     #[test]
     fn equal_regions_do_not_differ() {
         let entries = [entry("a", "1", "5@1"), entry("b", "2", "6@2")];
-        let tombstone = json!({"key": {"pk": {"S": "gone"}}, "item": null, "version": "7@1"});
+        let tombstone = VersionedItem {
+            key: json!({"pk": {"S": "gone"}}),
+            item: json!(null),
+            version: "7@1".to_owned(),
+        };
         let mut with_tombstone = entries.to_vec();
         with_tombstone.push(tombstone);
-        with_tombstone
-            .push(json!({"key": {"pk": {"S": "gone too"}}, "item": {}, "version": "8@1"}));
+        with_tombstone.push(VersionedItem {
+            key: json!({"pk": {"S": "gone too"}}),
+            item: json!({}),
+            version: "8@1".to_owned(),
+        });
         let found = differences(&dump("one", &entries), &dump("other", &with_tombstone));
         assert_eq!(found, Vec::<String>::new());
     }
@@ -185,10 +196,5 @@ mod tests {
         assert!(found[1].contains("same version 5 with different content"));
         assert!(found[2].contains("\"c\"") && found[2].contains("two has nothing"));
         assert!(found[3].contains("\"d\"") && found[3].contains("one has nothing"));
-    }
-
-    #[test]
-    fn positions_survive_the_query() {
-        assert_eq!(percent_encoded("a+/=&b"), "a%2B%2F%3D%26b");
     }
 }

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use meridian_admin::calls;
 use meridian_client::cluster_file::{Cluster, Region};
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::dump::pages;
 use super::{ask, replicas};
@@ -32,12 +33,11 @@ pub async fn compare(
 ) -> anyhow::Result<IndexComparison> {
     let mut comparison = IndexComparison::default();
     for index in names(region, table).await? {
-        let path = format!("/admin/entries/{table}/{index}");
         let own = admin::partitions(cluster, &region.name, table).await?;
-        let wanted = entries(cluster, &own, &path).await?;
+        let wanted = entries(cluster, &own, table, &index).await?;
         let partitions =
             admin::partitions(cluster, &region.name, &format!("{table}/{index}")).await?;
-        let held = entries(cluster, &partitions, &path).await?;
+        let held = entries(cluster, &partitions, table, &index).await?;
         for partition in &partitions {
             comparison.differences.extend(replicas::compare(cluster, partition).await?);
         }
@@ -63,13 +63,13 @@ async fn names(region: &Region, table: &str) -> anyhow::Result<Vec<String>> {
 async fn entries(
     cluster: &Cluster,
     partitions: &[PartitionView],
-    path: &str,
+    table: &str,
+    index: &str,
 ) -> anyhow::Result<Entries> {
     let mut all = Entries::new();
     for partition in partitions {
-        let found = pages(cluster, partition, path, "entries").await?;
-        let text = |entry: &Value, name: &str| entry[name].as_str().unwrap_or_default().to_owned();
-        all.extend(found.iter().map(|entry| (text(entry, "key"), text(entry, "hash"))));
+        let found = pages(cluster, partition, |query| calls::entries(table, index, query)).await?;
+        all.extend(found.into_iter().map(|entry| (entry.key, entry.hash)));
     }
     Ok(all)
 }

@@ -78,7 +78,7 @@ pub struct Comparison {
 pub async fn run(args: VerifyArgs, shell: Shell) -> anyhow::Result<ExitCode> {
     let file = shell.cluster.context("verify needs --cluster FILE or MERIDIAN_CLUSTER")?;
     let cluster = Cluster::read_whole(&file, args.cluster_secret_file.as_deref())?;
-    let cluster = meridian_client::members::refreshed(cluster).await;
+    let cluster = meridian_admin::members::refreshed(cluster).await;
     let (tables, scope) = match args.table.as_slice() {
         [] => (table_names(&cluster).await?, Scope::All),
         [table] => (vec![table.clone()], Scope::All),

@@ -6,8 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::Context as _;
+use meridian_admin::calls;
+use meridian_admin::types::{self, DigestQuery, IndexDifference};
 use meridian_client::cluster_file::Cluster;
-use serde_json::Value;
 
 use super::dump::pages_of;
 use crate::cluster::admin::{Admin, PartitionView};
@@ -56,9 +57,13 @@ async fn digests(cluster: &Cluster, partition: &PartitionView) -> anyhow::Result
     let mut digests = Digests::new();
     for node in &partition.replicas {
         let admin = Admin::of_node(cluster, *node)?;
-        let path = format!("/admin/digest/{}?partition={}", partition.table, partition.partition);
-        let digest = match admin.get(&path).await {
-            Ok(answer) => parse(&answer, partition.partition).map_err(|error| error.to_string()),
+        let query = DigestQuery { partition: Some(partition.partition) };
+        let call = match partition.table.split_once('/') {
+            Some((table, index)) => calls::index_digest(table, index, &query),
+            None => calls::digest(&partition.table, &query),
+        };
+        let digest = match admin.send(&call).await {
+            Ok(answer) => select(&answer, partition.partition).map_err(|error| error.to_string()),
             Err(error) => Err(format!("{error:#}")),
         };
         digests.insert(*node, digest);
@@ -89,12 +94,13 @@ async fn content(
 ) -> anyhow::Result<Content> {
     let admin = Admin::of_node(cluster, node)?;
     // The partitions of an index are those of a table of both names.
-    let (path, member, shown) = match partition.table.contains('/') {
-        true => (format!("/admin/entries/{}", partition.table), "entries", "hash"),
-        false => (format!("/admin/dump/{}", partition.table), "items", "version"),
-    };
-    let listed = pages_of(&admin, &path, partition.partition, member).await?;
-    Ok(listed.iter().map(|one| (one["key"].to_string(), one[shown].to_string())).collect())
+    let (name, id) = (&partition.table, partition.partition);
+    if let Some((table, index)) = name.split_once('/') {
+        let entries = pages_of(&admin, id, |query| calls::entries(table, index, query)).await?;
+        return Ok(entries.into_iter().map(|one| (one.key, one.hash)).collect());
+    }
+    let items = pages_of(&admin, id, |query| calls::dump(name, query)).await?;
+    Ok(items.into_iter().map(|one| (one.key.to_string(), one.version)).collect())
 }
 
 fn differences((first, theirs): (u64, &Content), (node, ours): (u64, &Content)) -> Vec<String> {
@@ -146,37 +152,25 @@ fn verdict(digests: &Digests) -> Verdict {
     Verdict::Equal
 }
 
-/// One digest, alone or in a list of the node's replicas.
-fn parse(answer: &Value, partition: u64) -> anyhow::Result<Digest> {
-    let mine = |one: &&Value| one.get("partition").and_then(Value::as_u64) == Some(partition);
-    let list = answer.as_array().or_else(|| answer.get("replicas").and_then(Value::as_array));
-    let one = match list {
-        Some(list) => list.iter().find(mine).context("the node holds no such replica")?,
-        None => answer,
-    };
+/// The digest of one partition among those of a node.
+fn select(digests: &[types::Digest], partition: u64) -> anyhow::Result<Digest> {
+    let one = digests.iter().find(|one| one.partition == partition);
+    let one = one.context("the node holds no such replica")?;
     Ok(Digest {
-        applied: one.get("applied").and_then(Value::as_u64).context("no applied index")?,
-        hash: one.get("hash").context("no hash")?.to_string(),
-        items: one.get("items").and_then(Value::as_u64).unwrap_or(0),
-        indexes: one
-            .get("index_differences")
-            .and_then(Value::as_array)
-            .map(|list| list.iter().map(index_difference).collect())
-            .unwrap_or_default(),
+        applied: one.applied,
+        hash: one.hash.clone(),
+        items: one.items,
+        indexes: one.index_differences.iter().map(index_difference).collect(),
     })
 }
 
-fn index_difference(one: &Value) -> String {
-    let number = |name: &str| one.get(name).and_then(Value::as_u64).unwrap_or(0);
-    let index = one.get("index").and_then(Value::as_str).unwrap_or_default();
-    let (missing, stale) = (number("missing"), number("stale"));
+fn index_difference(IndexDifference { index, missing, stale }: &IndexDifference) -> String {
     format!("index {index} lacks {missing} entries and has {stale} that no item has")
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
 
     fn digest(applied: u64, hash: &str) -> Result<Digest, String> {
         Ok(Digest { applied, hash: hash.to_owned(), items: 1, indexes: Vec::new() })
@@ -212,16 +206,14 @@ mod tests {
     }
 
     #[test]
-    fn digests_are_read_alone_and_in_a_list() {
-        let one = json!({"partition": 3, "node": 1, "applied": 9, "hash": "ab", "items": 4});
-        assert_eq!(parse(&one, 3).unwrap().items, 4);
-        assert_eq!(parse(&json!([{"partition": 1}, one]), 3).unwrap().applied, 9);
-        let odd = json!([{"index": "by-size", "missing": 2, "stale": 1}]);
-        let odd = json!({"partition": 3, "applied": 9, "hash": "ab", "index_differences": odd});
-        let digests = Digests::from([(1, Ok(parse(&odd, 3).unwrap()))]);
+    fn a_local_index_that_differs_from_its_items_is_reported() {
+        let index_differences =
+            vec![IndexDifference { index: "by-size".into(), missing: 2, stale: 1 }];
+        let odd = types::Digest { partition: 3, index_differences, ..Default::default() };
+        let digests =
+            Digests::from([(1, Ok(select(&[types::Digest::default(), odd], 3).unwrap()))]);
         let Verdict::Different(what) = verdict(&digests) else { panic!("an index differs") };
         assert!(what.contains("index by-size lacks 2 entries and has 1"), "{what}");
-        assert!(parse(&json!([]), 3).is_err());
-        assert!(parse(&json!({}), 3).is_err());
+        assert!(select(&[], 3).is_err());
     }
 }

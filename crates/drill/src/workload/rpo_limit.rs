@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use futures_util::future::join_all;
+use meridian_admin::calls;
+use meridian_admin::types::SetRpoRequest;
 use meridian_client::cluster_file::Cluster;
 use meridian_control::rpo_limit::RpoLimit;
-use serde_json::json;
 
 use crate::cluster::admin::Admin;
-use crate::health::list;
 use crate::workload::load::{eventually, retry};
 
 /// Longest wait for a node to accept a limit, and then for all nodes to apply it.
@@ -23,20 +23,20 @@ pub async fn set(cluster: &Cluster, table: &str, limit: Option<RpoLimit>) -> any
     let nodes = nodes.collect::<anyhow::Result<Vec<_>>>()?;
     let failed = || format!("cannot set the RPO limit of table {table}");
     ensure!(!nodes.is_empty(), "{}: the cluster file lists no admin URL of a node", failed());
-    let limit_ms = json!(limit.map(RpoLimit::ms));
+    let (limit_ms, list) = (limit.map(RpoLimit::ms), calls::tables());
     let is_applied = async || {
-        let lists = join_all(nodes.iter().map(|node| node.get("/admin/tables"))).await;
-        let rows = lists.iter().flatten().flat_map(|tables| list(tables, "tables"));
-        let mut rows = rows.filter(|row| row["name"] == table).peekable();
-        rows.peek().is_some() && rows.all(|row| row["rpo_limit_ms"] == limit_ms)
+        let lists = join_all(nodes.iter().map(|node| node.send(&list))).await;
+        let rows = lists.iter().flatten().flat_map(|tables| &tables.tables);
+        let mut rows = rows.filter(|row| row.name == table).peekable();
+        rows.peek().is_some() && rows.all(|row| row.rpo_limit_ms == limit_ms)
     };
     if is_applied().await {
         return Ok(());
     }
-    let (mut turn, body) = (0, json!({"table": table, "rpo_limit_ms": limit_ms}));
+    let (mut turn, body) = (0, SetRpoRequest { table: table.to_owned(), rpo_limit_ms: limit_ms });
     let propose = async || {
         turn += 1;
-        nodes[turn % nodes.len()].post("/admin/table/set-rpo", body.clone()).await
+        nodes[turn % nodes.len()].send(&calls::set_rpo_limit(&body)).await
     };
     retry(CHANGE_TIMEOUT, propose).await.with_context(failed)?;
     ensure!(

@@ -11,6 +11,8 @@
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use meridian_admin::calls;
+use meridian_admin::types::Lag;
 use meridian_client::cluster_file::{Cluster, Region};
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
@@ -137,10 +139,9 @@ impl Chain {
 
     async fn check_lag(&self, end: &End, origin: &str) {
         for admin in &end.admins {
-            let Ok(said) = admin.get("/admin/lag").await else { continue };
-            let lags = said["lag"].as_array().cloned().unwrap_or_default();
-            let of_table = |lag: &&Value| lag["table"] == *self.table && lag["origin"] == *origin;
-            let lag_ms = lags.iter().find(of_table).and_then(|lag| lag["lag_ms"].as_u64());
+            let Ok(said) = admin.send(&calls::lag()).await else { continue };
+            let of_table = |lag: &&Lag| lag.table == *self.table && lag.origin == origin;
+            let lag_ms = said.lag.iter().find(of_table).and_then(|lag| lag.lag_ms);
             if let Some(ms) = lag_ms.filter(|ms| *ms < LAG_MS_MIN) {
                 let missing = MISSING_LONG.as_secs();
                 let region = &end.region;

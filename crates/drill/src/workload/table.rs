@@ -16,7 +16,7 @@ use tokio::time::Instant;
 
 use crate::cli::consistency::ConsistencyArgs;
 use crate::cluster::client::{Client, Outcome, is_refusal};
-use crate::health::{list, text};
+use crate::json::{list, text};
 use crate::workload::load::eventually;
 use crate::workload::strong::{self, is_strong};
 

@@ -5,10 +5,14 @@ use super::args::AdminCommand;
 use crate::cli::Shell;
 use crate::cluster_extras::ClusterExtras;
 use anyhow::{Context, bail};
-use meridian_client::admin::{AdminClient, CallError};
-use meridian_client::{AccessKey, Secret, cluster_file, members};
+use meridian_admin::calls::{self, Call};
+use meridian_admin::client::{AdminClient, CallError};
+use meridian_admin::health::merged_regions;
+use meridian_admin::types::{Fill, NodeRequest, NodeStarted, Regions, RegionsQuery, RouterStatus};
+use meridian_admin::{Body, members};
+use meridian_client::{AccessKey, Secret, cluster_file};
 use meridian_drill::cluster::url::is_confidential;
-use serde_json::{Value, json};
+use serde_json::Value;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -131,13 +135,13 @@ impl Cluster {
     }
 
     /// Asks one node for what may take long.
-    pub(super) async fn slowly(&self, path: &str) -> anyhow::Result<Value> {
-        self.any(&self.nodes(), path, self.time).await
+    pub(super) async fn slowly<R: Body>(&self, call: &Call<R>) -> anyhow::Result<R> {
+        self.any(&self.nodes(), call, self.time).await
     }
 
     /// Asks the first node that answers for what all know.
-    pub(super) async fn first(&self, path: &str) -> anyhow::Result<Value> {
-        self.any(&self.nodes(), path, READ_TIMEOUT).await
+    pub(super) async fn first<R: Body>(&self, call: &Call<R>) -> anyhow::Result<R> {
+        self.any(&self.nodes(), call, READ_TIMEOUT).await
     }
 
     fn nodes(&self) -> Vec<String> {
@@ -169,10 +173,10 @@ impl Cluster {
     }
 
     /// The admin URL and the status of each known router.
-    pub(super) async fn router_statuses(&self) -> Vec<(String, Result<Value, CallError>)> {
+    pub(super) async fn router_statuses(&self) -> Vec<(String, Result<RouterStatus, CallError>)> {
         let mut statuses = Vec::new();
         for url in &self.routers {
-            let status = self.client(url, READ_TIMEOUT).get("/admin/router/status").await;
+            let status = self.client(url, READ_TIMEOUT).send(&calls::router_status()).await;
             statuses.push((url.clone(), status));
         }
         statuses
@@ -182,7 +186,7 @@ impl Cluster {
     pub(super) async fn unready_nodes(&self) -> Vec<(String, String)> {
         let asked = self.named_nodes().into_iter().map(|(id, url)| async move {
             match self.client(&url, MEMBERS_TIMEOUT).get("/health/ready").await {
-                Err(CallError::Refused { status: 503, text }) => {
+                Err(CallError::Refused { status: 503, text, .. }) => {
                     Some((id.map_or(url, |id| id.to_string()), text))
                 }
                 _ => None,
@@ -191,9 +195,9 @@ impl Cluster {
         futures_util::future::join_all(asked).await.into_iter().flatten().collect()
     }
 
-    /// Whether a node knows what a path names.
-    pub(super) async fn is_there(&self, path: &str) -> anyhow::Result<bool> {
-        match self.everywhere(path).await {
+    /// Whether a node knows what a call names.
+    pub(super) async fn is_there<R: Body>(&self, call: &Call<R>) -> anyhow::Result<bool> {
+        match self.everywhere(call).await {
             Ok(_) => Ok(true),
             Err(error) if is_not_found(&error) => Ok(false),
             Err(error) => Err(error),
@@ -201,10 +205,10 @@ impl Cluster {
     }
 
     /// What each node says by itself; those that do not answer say nothing.
-    pub(super) async fn each(&self, path: &str) -> Vec<(String, Option<Value>)> {
+    pub(super) async fn each<R: Body>(&self, call: &Call<R>) -> Vec<(String, Option<R>)> {
         let mut said = Vec::new();
         for node in self.regions.iter().flat_map(|(_, nodes)| nodes) {
-            let answer = self.client(node, READ_TIMEOUT).get(path).await;
+            let answer = self.client(node, READ_TIMEOUT).send(call).await;
             said.push((node.clone(), answer.ok()));
         }
         said
@@ -218,41 +222,55 @@ impl Cluster {
         }
     }
 
-    /// Asks one node of each region and joins the answers. Regions that do not answer are passed
+    /// Asks one node of each region. Regions that do not answer are passed
     /// over as long as one does.
-    pub(super) async fn everywhere(&self, path: &str) -> anyhow::Result<Value> {
+    pub(super) async fn everywhere<R: Body>(&self, call: &Call<R>) -> anyhow::Result<Vec<R>> {
         let (mut answers, mut failure) = (Vec::new(), None);
         for (_, nodes) in &self.regions {
-            match self.any(nodes, path, READ_TIMEOUT).await {
+            match self.any(nodes, call, READ_TIMEOUT).await {
                 Ok(answer) => answers.push(answer),
                 Err(error) => failure = Some(error),
             }
         }
         match failure {
             Some(error) if answers.is_empty() => Err(error),
-            _ => super::joined(answers),
+            _ => Ok(answers),
         }
+    }
+
+    /// The responses of all regions as one document, for printing.
+    pub(super) async fn listing<R>(&self, call: Call<R>) -> anyhow::Result<Value> {
+        super::show::joined(self.everywhere(&call.verbatim()).await?)
+    }
+
+    pub(super) async fn regions(&self, query: &RegionsQuery) -> anyhow::Result<Regions> {
+        Ok(merged_regions(self.everywhere(&calls::list_regions(query)).await?))
     }
 
     /// Asks one node of each region, concurrently. Without a cluster file the regions are unknown, so every endpoint
     /// is asked.
-    pub(super) async fn each_region(
+    pub(super) async fn each_region<R: Body>(
         &self,
-        path: &str,
-    ) -> Vec<(Option<String>, anyhow::Result<Value>)> {
+        call: &Call<R>,
+    ) -> Vec<(Option<String>, anyhow::Result<R>)> {
         let sources = self.regions.iter().flat_map(|(name, nodes)| match name.is_empty() {
             true => nodes.chunks(1).map(|node| (None, node)).collect(),
             false => vec![(Some(name.clone()), nodes.as_slice())],
         });
         let asked =
-            sources.map(async |(name, nodes)| (name, self.any(nodes, path, READ_TIMEOUT).await));
+            sources.map(async |(name, nodes)| (name, self.any(nodes, call, READ_TIMEOUT).await));
         futures_util::future::join_all(asked).await
     }
 
-    async fn any(&self, nodes: &[String], path: &str, time: Duration) -> anyhow::Result<Value> {
+    async fn any<R: Body>(
+        &self,
+        nodes: &[String],
+        call: &Call<R>,
+        time: Duration,
+    ) -> anyhow::Result<R> {
         let mut failure = None;
         for node in nodes {
-            match self.client(node, time).get(path).await {
+            match self.client(node, time).send(call).await {
                 Ok(answer) => return Ok(answer),
                 Err(error @ CallError::Refused { status: 400 | 403 | 404, .. }) => {
                     return Err(error.into());
@@ -264,17 +282,16 @@ impl Cluster {
     }
 
     /// Has something done by a node, outside `region` where there is a choice.
-    pub(super) async fn change(
+    pub(super) async fn change<R: Body>(
         &self,
-        path: &str,
-        body: &Value,
+        call: &Call<R>,
         region: Option<&str>,
-    ) -> anyhow::Result<Value> {
+    ) -> anyhow::Result<R> {
         let concerns = |name: &String| region == Some(name.as_str());
         let outside = self.regions.iter().filter(|(name, _)| !concerns(name));
         let inside = self.regions.iter().filter(|(name, _)| concerns(name));
         let nodes = outside.chain(inside).flat_map(|(_, nodes)| nodes);
-        self.change_by(nodes, path, body, |_| false).await
+        self.change_by(nodes, call, |_| false).await
     }
 
     /// How long a change may take.
@@ -282,25 +299,25 @@ impl Cluster {
         self.time
     }
 
-    /// Sends an idempotent change to every region except `but`, and returns one response per region: that of the first
-    /// node that reports no `problem`, if there is one. Also returns the unreachable regions, and fails if all are.
-    pub(super) async fn change_everywhere(
+    /// Sends a fill request, which is idempotent, to every region except `but`, and returns one response per region:
+    /// that of the first node that reports no `problem`, if there is one. Also returns the unreachable regions, and
+    /// fails if all are.
+    pub(super) async fn fill_everywhere(
         &self,
-        path: &str,
-        body: &Value,
+        call: &Call<Fill>,
         but: &str,
-    ) -> anyhow::Result<(Vec<Value>, Vec<&str>)> {
+    ) -> anyhow::Result<(Vec<Fill>, Vec<&str>)> {
         let (mut answers, mut unreachable, mut failure) = (Vec::new(), Vec::new(), None);
         for (region, nodes) in self.regions.iter().filter(|(name, _)| name != but) {
-            let mut best: Option<Value> = None;
+            let mut best: Option<Fill> = None;
             for node in nodes {
-                match self.client(node, self.time).post(path, body).await {
+                match self.client(node, self.time).send(call).await {
                     Ok(answer) => best = Some(answer),
                     Err(error @ CallError::Unreachable { .. }) => failure = Some(error),
                     Err(_) if best.is_some() => {}
                     Err(error) => return Err(error.into()),
                 }
-                if best.as_ref().is_some_and(|answer| answer["problem"].is_null()) {
+                if best.as_ref().is_some_and(|answer| answer.problem.is_none()) {
                     break;
                 }
             }
@@ -316,28 +333,23 @@ impl Cluster {
     }
 
     /// Has something done by the first node that knows what it is about.
-    pub(super) async fn change_where_known(
-        &self,
-        path: &str,
-        body: &Value,
-    ) -> anyhow::Result<Value> {
+    pub(super) async fn change_where_known<R: Body>(&self, call: &Call<R>) -> anyhow::Result<R> {
         let nodes = self.regions.iter().flat_map(|(_, nodes)| nodes);
         let is_unknown =
             |error: &CallError| matches!(error, CallError::Refused { status: 404, .. });
-        self.change_by(nodes, path, body, is_unknown).await
+        self.change_by(nodes, call, is_unknown).await
     }
 
     /// Asks one node after the other, as long as none got the request or what it answers lets another try.
-    async fn change_by(
+    async fn change_by<R: Body>(
         &self,
         nodes: impl Iterator<Item = &String>,
-        path: &str,
-        body: &Value,
+        call: &Call<R>,
         lets_others: impl Fn(&CallError) -> bool,
-    ) -> anyhow::Result<Value> {
+    ) -> anyhow::Result<R> {
         let mut failure = None;
         for node in nodes {
-            match self.client(node, self.time).post(path, body).await {
+            match self.client(node, self.time).send(call).await {
                 Ok(answer) => return Ok(answer),
                 Err(error) if lets_others(&error) => failure = Some(error),
                 // Nobody there: surely not received. What a node says tells more.
@@ -352,21 +364,20 @@ impl Cluster {
 
     /// Lets the known routers return to a region. One that fails does not keep the others from being asked.
     pub(super) async fn return_at_router(&self, region: &str) -> anyhow::Result<()> {
-        let (body, mut result) = (json!({ "region": region }), Ok(()));
+        let (call, mut result) = (calls::router_return(region), Ok(()));
         for router in &self.routers {
-            let told = self.client(router, READ_TIMEOUT).post("/admin/router/return", &body).await;
+            let told = self.client(router, READ_TIMEOUT).send(&call).await;
             result = result.and(told.map(drop));
         }
         Ok(result?)
     }
 
     /// Has a playground start a node again.
-    pub(super) async fn start_node(&self, node: u64) -> anyhow::Result<Value> {
+    pub(super) async fn start_node(&self, node: u64) -> anyhow::Result<NodeStarted> {
         let control = self.control.as_ref().context(
             "only a running playground starts nodes; give the --cluster FILE that it wrote",
         )?;
-        let body = json!({ "node": node });
-        Ok(self.client(control, self.time).post("/admin/node/start", &body).await?)
+        Ok(self.client(control, self.time).send(&calls::start_node(&NodeRequest { node })).await?)
     }
 }
 

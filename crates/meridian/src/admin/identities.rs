@@ -4,10 +4,14 @@ use super::ask::Cluster;
 use super::identity_args::{
     GroupCommand, HolderCommand, KeyCommand, Of, PolicyCommand, RoleCommand,
 };
-use super::{escaped, show};
+use super::show;
 use crate::cli::Shell;
 use crate::output;
 use anyhow::{Context, bail, ensure};
+use meridian_admin::calls;
+use meridian_admin::types::{
+    AddKeyRequest, HolderName, MemberRequest, PermissionsRequest, PutPolicyRequest, StoredPolicy,
+};
 use serde_json::{Value, json};
 use std::path::Path;
 use std::time::Duration;
@@ -17,29 +21,34 @@ pub(super) async fn holder(
     kind: &str,
     command: &HolderCommand,
 ) -> anyhow::Result<Value> {
-    let path = |name: &str, verb: &str| format!("/admin/{kind}/{}/{verb}", escaped(name));
-    let (path, body) = match command {
+    let permissions = |admin: &[String]| PermissionsRequest { admin: admin.to_vec() };
+    let call = match command {
         HolderCommand::List => return section(cluster, &format!("{kind}s")).await,
-        HolderCommand::Add { name, admin } => (path(name, "add"), json!({ "admin": admin })),
-        HolderCommand::Remove { name } => (path(name, "remove"), Value::Null),
-        HolderCommand::Rights { name, admin } => (path(name, "rights"), json!({ "admin": admin })),
+        HolderCommand::Add { name, admin } => calls::add_holder(kind, name, &permissions(admin)),
+        HolderCommand::Remove { name } => calls::remove_holder(kind, name),
+        HolderCommand::Rights { name, admin } => {
+            calls::set_holder_permissions(kind, name, &permissions(admin))
+        }
     };
-    cluster.change(&path, &body, None).await
+    cluster.change(&call.verbatim(), None).await
 }
 
 pub(super) async fn group(cluster: &Cluster, command: &GroupCommand) -> anyhow::Result<Value> {
-    let (group, user, verb) = match command {
+    let call = match command {
         GroupCommand::Holder(command) => return holder(cluster, "group", command).await,
-        GroupCommand::Join { group, user } => (group, user, "join"),
-        GroupCommand::Leave { group, user } => (group, user, "leave"),
+        GroupCommand::Join { group, user } => {
+            calls::join_group(group, &MemberRequest { user: user.clone() })
+        }
+        GroupCommand::Leave { group, user } => {
+            calls::leave_group(group, &MemberRequest { user: user.clone() })
+        }
     };
-    let path = format!("/admin/group/{}/{verb}", escaped(group));
-    cluster.change(&path, &json!({ "user": user }), None).await
+    cluster.change(&call.verbatim(), None).await
 }
 
 /// One list of what the cluster keeps.
 async fn section(cluster: &Cluster, name: &str) -> anyhow::Result<Value> {
-    let all = cluster.first("/admin/identities").await?;
+    let all = cluster.first(&calls::identities().verbatim()).await?;
     Ok(json!({ name: all[name] }))
 }
 
@@ -55,7 +64,9 @@ pub(super) async fn role(
             Ok(())
         }
         RoleCommand::Issue { role, span, session } => {
-            let body = json!({ "role": role, "session": session, "seconds": seconds(*span)? });
+            let owner = HolderName { role: Some(role.clone()), ..HolderName::default() };
+            let body =
+                AddKeyRequest { owner, session: session.clone(), seconds: Some(seconds(*span)?) };
             new_key(cluster, &body, shell).await
         }
     }
@@ -66,21 +77,21 @@ pub(super) async fn key(
     command: &KeyCommand,
     shell: &Shell,
 ) -> anyhow::Result<()> {
-    let (id, verb) = match command {
+    let call = match command {
         KeyCommand::Add { user, span } => {
             let seconds = span.map(seconds).transpose()?;
-            return new_key(cluster, &json!({ "user": user, "seconds": seconds }), shell).await;
+            let owner = HolderName { user: Some(user.clone()), ..HolderName::default() };
+            return new_key(cluster, &AddKeyRequest { owner, session: None, seconds }, shell).await;
         }
         KeyCommand::List => {
             output::result(shell.output, &section(cluster, "keys").await?, show::text);
             return Ok(());
         }
-        KeyCommand::Off { id } => (id, "off"),
-        KeyCommand::On { id } => (id, "on"),
-        KeyCommand::Remove { id } => (id, "remove"),
+        KeyCommand::Off { id } => calls::disable_key(id),
+        KeyCommand::On { id } => calls::enable_key(id),
+        KeyCommand::Remove { id } => calls::remove_key(id),
     };
-    let path = format!("/admin/key/{}/{verb}", escaped(id));
-    let answer = cluster.change(&path, &Value::Null, None).await?;
+    let answer = cluster.change(&call.verbatim(), None).await?;
     output::result(shell.output, &answer, show::text);
     Ok(())
 }
@@ -90,8 +101,8 @@ fn seconds(span: Duration) -> anyhow::Result<u64> {
     Ok(span.as_secs())
 }
 
-async fn new_key(cluster: &Cluster, body: &Value, shell: &Shell) -> anyhow::Result<()> {
-    let made = cluster.change("/admin/key/add", body, None).await;
+async fn new_key(cluster: &Cluster, body: &AddKeyRequest, shell: &Shell) -> anyhow::Result<()> {
+    let made = cluster.change(&calls::add_key(body).verbatim(), None).await;
     let made =
         made.context("no secret can be shown; `admin key list` tells whether there is a key")?;
     output::result(shell.output, &made, |made: &Value| {
@@ -101,8 +112,8 @@ async fn new_key(cluster: &Cluster, body: &Value, shell: &Shell) -> anyhow::Resu
 }
 
 /// Whose policy a command is about.
-fn body(of: &Of) -> Value {
-    json!({ "user": of.user, "group": of.group, "role": of.role })
+fn holder_name(of: &Of) -> HolderName {
+    HolderName { user: of.user.clone(), group: of.group.clone(), role: of.role.clone() }
 }
 
 pub(super) async fn policy(
@@ -110,34 +121,32 @@ pub(super) async fn policy(
     command: &PolicyCommand,
     shell: &Shell,
 ) -> anyhow::Result<()> {
-    let (name, verb, body) = match command {
+    let call = match command {
         PolicyCommand::List => {
             let mut answer = section(cluster, "policies").await?;
-            for policy in answer["policies"].as_array_mut().into_iter().flatten() {
+            for policy in show::rows(&mut answer, "policies") {
                 policy.as_object_mut().and_then(|fields| fields.remove("document"));
             }
             output::result(shell.output, &answer, show::text);
             return Ok(());
         }
         PolicyCommand::Show { name, of } => {
-            let answer = section(cluster, "policies").await?;
-            let document = document(&answer, name, of)?;
+            let policies = cluster.first(&calls::identities()).await?.policies;
+            let document = document(&policies, name, of)?;
             output::result(shell.output, &json!({ "policy": name, "document": document }), |_| {
                 document.to_owned()
             });
             return Ok(());
         }
-        PolicyCommand::Put { name, file, of } => {
-            let mut body = body(of);
-            body["document"] = json!(text(file)?);
-            (name, "put", body)
-        }
-        PolicyCommand::Attach { name, of } => (name, "attach", body(of)),
-        PolicyCommand::Detach { name, of } => (name, "detach", body(of)),
-        PolicyCommand::Remove { name, of } => (name, "remove", body(of)),
+        PolicyCommand::Put { name, file, of } => calls::put_policy(
+            name,
+            &PutPolicyRequest { holder: holder_name(of), document: text(file)? },
+        ),
+        PolicyCommand::Attach { name, of } => calls::attach_policy(name, &holder_name(of)),
+        PolicyCommand::Detach { name, of } => calls::detach_policy(name, &holder_name(of)),
+        PolicyCommand::Remove { name, of } => calls::remove_policy(name, &holder_name(of)),
     };
-    let path = format!("/admin/policy/{}/{verb}", escaped(name));
-    let answer = cluster.change(&path, &body, None).await?;
+    let answer = cluster.change(&call.verbatim(), None).await?;
     output::result(shell.output, &answer, show::text);
     Ok(())
 }
@@ -148,18 +157,17 @@ fn text(file: &Path) -> anyhow::Result<String> {
 }
 
 /// The document of a shared policy, or of an inline one of somebody.
-fn document<'a>(answer: &'a Value, name: &str, of: &Of) -> anyhow::Result<&'a str> {
+fn document<'a>(policies: &'a [StoredPolicy], name: &str, of: &Of) -> anyhow::Result<&'a str> {
     let named = [("user", &of.user), ("group", &of.group), ("role", &of.role)];
     let owner = named.iter().find_map(|(kind, name)| Some(format!("{kind} {}", name.as_ref()?)));
-    let is_it = |policy: &&Value| {
-        let is_owner = |owner: &String| policy["of"][0].as_str() == Some(owner);
-        policy["name"] == name
-            && policy["inline"] == owner.is_some()
+    let is_it = |policy: &&StoredPolicy| {
+        let is_owner = |owner: &String| policy.of.first() == Some(owner);
+        policy.name == name
+            && policy.inline == owner.is_some()
             && owner.as_ref().is_none_or(is_owner)
     };
-    let found = answer["policies"].as_array().into_iter().flatten().find(is_it);
-    match found.and_then(|policy| policy["document"].as_str()) {
-        Some(document) => Ok(document),
+    match policies.iter().find(is_it) {
+        Some(policy) => Ok(&policy.document),
         None => bail!(
             "there is no such policy {name}; `meridian admin policy list` shows what there is"
         ),
@@ -172,12 +180,17 @@ mod tests {
 
     #[test]
     fn a_document_is_found_by_its_name_and_owner() {
-        let policy = |of: Value, inline: bool, document: &str| json!({"name": "p", "of": of, "inline": inline, "document": document});
-        let answer = json!({"policies": [
-            policy(json!(["user a"]), false, "shared"),
-            policy(json!(["user a"]), true, "of a"),
-            policy(json!(["role a"]), true, "of role a"),
-        ]});
+        let policy = |of: &str, inline: bool, document: &str| StoredPolicy {
+            name: "p".into(),
+            of: vec![of.into()],
+            inline,
+            document: document.into(),
+        };
+        let answer = [
+            policy("user a", false, "shared"),
+            policy("user a", true, "of a"),
+            policy("role a", true, "of role a"),
+        ];
         let of = |user: Option<&str>, role: Option<&str>| Of {
             user: user.map(str::to_owned),
             group: None,

@@ -4,19 +4,17 @@
 
 use super::ask::Cluster;
 use anyhow::anyhow;
-use meridian_client::admin::CallError;
+use meridian_admin::client::CallError;
+use meridian_admin::types::InitRequest;
+use meridian_admin::{ErrorCode, calls};
 use serde_json::{Value, json};
 use std::io::Write;
 use std::time::Duration;
 
-const PATH: &str = "/admin/cluster/init";
 const RETRY_BACKOFF: Duration = Duration::from_secs(1);
-/// What precedes the cluster id when a node refuses a second bootstrap, in this release and in 0.2.0.
-const ALREADY_BOOTSTRAPPED: [&str; 2] =
-    ["the cluster was already bootstrapped, as ", "the cluster was founded already, as "];
 
 pub(super) async fn run(cluster: &Cluster, nodes: Option<u64>) -> anyhow::Result<Value> {
-    cluster.change(PATH, &json!({ "nodes": nodes }), None).await
+    cluster.change(&calls::init_cluster(&InitRequest { nodes }).verbatim(), None).await
 }
 
 /// Retries until the cluster is bootstrapped. That is safe, because an attempt completes an earlier one.
@@ -31,9 +29,10 @@ pub(super) async fn if_needed(cluster: &Cluster, nodes: Option<u64>) -> anyhow::
                 }
                 Err(error) => error,
             };
-            if let Some(CallError::Refused { status, text }) = error.downcast_ref() {
-                if let Some(id) = existing_cluster(text) {
-                    return Ok(json!({"cluster_id": id, "already_bootstrapped": true}));
+            if let Some(CallError::Refused { status, code, cluster_id, .. }) = error.downcast_ref()
+            {
+                if *code == ErrorCode::AlreadyBootstrapped {
+                    return Ok(json!({"cluster_id": cluster_id, "already_bootstrapped": true}));
                 }
                 if matches!(status, 400 | 403 | 404) {
                     return Err(error);
@@ -52,9 +51,4 @@ pub(super) async fn if_needed(cluster: &Cluster, nodes: Option<u64>) -> anyhow::
         let timeout = humantime::format_duration(cluster.time());
         Err(anyhow!("the bootstrap is not confirmed after {timeout}: {last_reason}"))
     })
-}
-
-fn existing_cluster(refusal: &str) -> Option<&str> {
-    let rest = ALREADY_BOOTSTRAPPED.iter().find_map(|words| refusal.strip_prefix(words))?;
-    rest.split(|c: char| !c.is_ascii_hexdigit()).next()
 }

@@ -35,8 +35,10 @@ use anyhow::bail;
 use archive_args::BackupCommand;
 use args::{AdminCommand, ClusterCommand, NodeCommand, UpgradeCommand};
 use ask::Cluster;
-use meridian_drill::cluster::url::escaped;
-use meridian_drill::health::joined;
+use meridian_admin::types::{
+    NodeRequest, Regions, RegionsQuery, RemoveNodeRequest, TaskCounts, Tasks,
+};
+use meridian_admin::{Body, calls};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
@@ -54,28 +56,26 @@ pub async fn run(args: &AdminArgs, shell: &Shell) -> anyhow::Result<()> {
         AdminCommand::DebugBundle { out } => {
             return debug_bundle::run(&cluster, out.as_deref(), shell).await;
         }
-        AdminCommand::Tables => cluster.everywhere("/admin/tables").await?,
-        AdminCommand::Lag => cluster.everywhere("/admin/lag").await?,
+        AdminCommand::Tables => cluster.listing(calls::tables()).await?,
+        AdminCommand::Lag => cluster.listing(calls::lag()).await?,
         AdminCommand::Tasks => tasks(&cluster).await?,
         AdminCommand::Regions => {
-            let answer = cluster.everywhere("/admin/regions?survivors=true").await?;
-            output::result(shell.output, &answer, |answer: &Value| show::text(&counted(answer)));
+            let answer = cluster.regions(&RegionsQuery { survivors: true }).await?;
+            output::result(shell.output, &answer.to_json(), |_| show::text(&counted(&answer)));
             return Ok(());
         }
         AdminCommand::ClusterFile => {
-            let answer = cluster.everywhere("/admin/regions").await?;
+            let answer = cluster.regions(&RegionsQuery::default()).await?;
             let known = shell.cluster.as_deref().map(meridian_client::cluster_file::Cluster::read);
             let like = args.endpoint.first().map(String::as_str).unwrap_or_default();
             let current =
-                meridian_client::members::current(known.transpose()?.as_ref(), &answer, like)?;
+                meridian_admin::members::current(known.transpose()?.as_ref(), &answer, like)?;
             let extras = shell.cluster.as_deref().map(ClusterExtras::read).transpose()?;
-            let file = joined(vec![json!(current), json!(extras.unwrap_or_default())])?;
+            let file = show::joined(vec![json!(current), json!(extras.unwrap_or_default())])?;
             output::line(&serde_json::to_string_pretty(&file)?);
             return Ok(());
         }
-        AdminCommand::Conflicts { table } => {
-            cluster.everywhere(&format!("/admin/conflicts/{}", escaped(table))).await?
-        }
+        AdminCommand::Conflicts { table } => cluster.listing(calls::conflicts(table)).await?,
         AdminCommand::Cluster(ClusterCommand::Init { nodes, if_needed: false }) => {
             init::run(&cluster, *nodes).await?
         }
@@ -104,11 +104,11 @@ pub async fn run(args: &AdminArgs, shell: &Shell) -> anyhow::Result<()> {
 }
 
 /// The regions with the number of their nodes instead of where these are reached.
-fn counted(answer: &Value) -> Value {
-    let mut answer = answer.clone();
-    for region in answer["regions"].as_array_mut().into_iter().flatten() {
-        let nodes = region["endpoints"].as_array().map(Vec::len);
-        if let Value::Object(fields) = region {
+fn counted(regions: &Regions) -> Value {
+    let mut answer = regions.to_json();
+    for (row, region) in show::rows(&mut answer, "regions").zip(&regions.regions) {
+        let nodes = region.endpoints.as_ref().map(Vec::len);
+        if let Value::Object(fields) = row {
             fields.remove("endpoints");
             fields.insert("nodes".to_owned(), json!(nodes));
         }
@@ -119,41 +119,40 @@ fn counted(answer: &Value) -> Value {
 /// What the nodes say of their tasks, together.
 async fn tasks(cluster: &Cluster) -> anyhow::Result<Value> {
     let (mut failing, mut silent) = (Vec::new(), Vec::new());
-    let mut totals: BTreeMap<String, Value> = BTreeMap::new();
-    let list = |said: &Value, name: &str| said[name].as_array().cloned().unwrap_or_default();
-    for (node, said) in cluster.each("/admin/tasks").await {
+    let mut totals: BTreeMap<String, TaskCounts> = BTreeMap::new();
+    for (node, said) in cluster.each(&calls::tasks()).await {
         let Some(said) = said else {
             silent.push(json!({ "node": node }));
             continue;
         };
-        failing.extend(list(&said, "failing"));
-        for task in list(&said, "tasks") {
-            let name = task["task"].as_str().unwrap_or_default();
-            add_task(totals.entry(name.to_owned()).or_insert_with(|| json!({"task": name})), &task);
+        failing.extend(said.failing);
+        for row in said.tasks {
+            add_task(totals.entry(row.task.clone()).or_default(), row);
         }
     }
-    let tasks: Vec<Value> = totals.into_values().collect();
+    let tasks: Vec<TaskCounts> = totals.into_values().collect();
     anyhow::ensure!(!tasks.is_empty() || silent.is_empty(), "no node answers");
-    Ok(json!({"failing": failing, "tasks": tasks, "silent": silent}))
+    let mut answer = Tasks { failing, tasks }.to_json();
+    answer["silent"] = silent.into();
+    Ok(answer)
 }
 
-/// Adds one node's row for a task to the row of the cluster. Nodes of older releases omit some fields.
-fn add_task(total: &mut Value, row: &Value) {
-    for field in ["working", "waiting", "failing", "finished", "panics"] {
-        let count = |row: &Value| row[field].as_u64().unwrap_or_default();
-        total[field] = json!(count(total) + count(row));
-    }
-    let age = |row: &Value| row["last_error_age_s"].as_u64().unwrap_or(u64::MAX);
-    if age(row) <= age(total) {
-        for field in ["last_error_age_s", "last_error"] {
-            total[field] = row[field].clone();
-        }
+/// Adds one node's row for a task to the row of the cluster.
+fn add_task(total: &mut TaskCounts, row: TaskCounts) {
+    total.task = row.task;
+    total.working += row.working;
+    total.waiting += row.waiting;
+    total.failing += row.failing;
+    total.finished += row.finished;
+    total.panics += row.panics;
+    if row.last_error_age_s.unwrap_or(u64::MAX) <= total.last_error_age_s.unwrap_or(u64::MAX) {
+        (total.last_error_age_s, total.last_error) = (row.last_error_age_s, row.last_error);
     }
 }
 
 async fn finalize_upgrade(cluster: &Cluster) -> anyhow::Result<Value> {
     // Older nodes lack the route. A newer node names all of them.
-    match cluster.change_where_known("/admin/upgrade/finalize", &json!({})).await {
+    match cluster.change_where_known(&calls::finalize_upgrade().verbatim()).await {
         Err(error) if ask::is_not_found(&error) => {
             bail!(
                 "nothing was changed: the nodes run a version without feature levels; upgrade every node first"
@@ -164,20 +163,15 @@ async fn finalize_upgrade(cluster: &Cluster) -> anyhow::Result<Value> {
 }
 
 async fn node(cluster: &Cluster, command: &NodeCommand) -> anyhow::Result<Value> {
-    let body = |node: &u64| json!({ "node": node });
-    match command {
-        NodeCommand::Start { node } => cluster.start_node(*node).await,
-        NodeCommand::Add { node } => {
-            cluster.change_where_known("/admin/node/add", &body(node)).await
-        }
-        NodeCommand::Drain { node } => {
-            cluster.change_where_known("/admin/node/drain", &body(node)).await
-        }
+    let call = match *command {
+        NodeCommand::Start { node } => return Ok(cluster.start_node(node).await?.to_json()),
+        NodeCommand::Add { node } => calls::add_node(&NodeRequest { node }).verbatim(),
+        NodeCommand::Drain { node } => calls::drain_node(&NodeRequest { node }).verbatim(),
         NodeCommand::Remove { node, force } => {
-            let body = json!({ "node": node, "force": force });
-            cluster.change_where_known("/admin/node/remove", &body).await
+            calls::remove_node(&RemoveNodeRequest { node, force }).verbatim()
         }
-    }
+    };
+    cluster.change_where_known(&call).await
 }
 
 #[cfg(test)]
@@ -186,18 +180,24 @@ mod tests {
 
     #[test]
     fn the_rows_of_a_task_are_summed_and_keep_the_newest_error() {
-        let mut total = json!({"task": "t"});
+        let row = |age: Option<u64>, error: &str| TaskCounts {
+            task: "t".to_owned(),
+            last_error_age_s: age,
+            last_error: age.map(|_| error.to_owned()),
+            ..TaskCounts::default()
+        };
+        let mut total = TaskCounts::default();
         for row in [
-            json!({"working": 1, "panics": 2, "last_error_age_s": 9, "last_error": "old"}),
-            json!({"failing": 1, "panics": 1, "last_error_age_s": 3, "last_error": "new"}),
-            json!({"working": 2, "waiting": 4, "failing": 0}),
+            TaskCounts { working: 1, panics: 2, ..row(Some(9), "old") },
+            TaskCounts { failing: 1, panics: 1, ..row(Some(3), "new") },
+            TaskCounts { working: 2, waiting: 4, ..row(None, "") },
         ] {
-            add_task(&mut total, &row);
+            add_task(&mut total, row);
         }
         let expected = json!({
             "task": "t", "working": 3, "waiting": 4, "failing": 1, "finished": 0, "panics": 3,
             "last_error_age_s": 3, "last_error": "new",
         });
-        assert_eq!(total, expected);
+        assert_eq!(json!(total), expected);
     }
 }

@@ -2,8 +2,12 @@
 
 use super::args::RegionCommand;
 use super::ask::{Cluster, is_denied};
-use super::escaped;
 use anyhow::{Context, bail};
+use meridian_admin::types::{
+    AddRegionRequest, EvacuateRequest, FailRequest, FailbackRequest, Fill, FillRequest,
+    RegionAdded, RegionsQuery, RemoveRegionRequest, ReplicaState, TableFill,
+};
+use meridian_admin::{Body, calls};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -13,25 +17,30 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Does what is asked of a region.
 pub(super) async fn run(cluster: &Cluster, command: &RegionCommand) -> anyhow::Result<Value> {
-    let path = |region: &str, verb: &str| format!("/admin/region/{}/{verb}", escaped(region));
     match command {
         RegionCommand::Fail { region, override_epoch, without_majority, force } => {
-            let body = json!({
-                "override_epoch": override_epoch,
-                "without_majority": without_majority,
-                "force": force,
-            });
-            let answer = cluster.change(&path(region, "fail"), &body, Some(region)).await?;
+            let body = FailRequest {
+                override_epoch: *override_epoch,
+                without_majority: *without_majority,
+                force: *force,
+            };
+            let answer =
+                cluster.change(&calls::fail_region(region, &body).verbatim(), Some(region)).await?;
             if *without_majority {
                 await_votes(cluster).await?;
             }
             Ok(answer)
         }
         RegionCommand::Evacuate { region, to, abort, keep_regional } => {
-            let body = json!({ "target": to, "abort": abort, "keep_regional": keep_regional });
-            let answer = cluster.change(&path(region, "evacuate"), &body, Some(region)).await?;
-            print_warnings(&answer);
-            Ok(answer)
+            let body = EvacuateRequest {
+                target: to.clone(),
+                abort: *abort,
+                keep_regional: *keep_regional,
+            };
+            let answer =
+                cluster.change(&calls::evacuate_region(region, &body), Some(region)).await?;
+            print_warnings(&answer.warnings);
+            Ok(answer.to_json())
         }
         RegionCommand::Add { region, tables } => {
             let answer = add(cluster, region, false).await?;
@@ -39,12 +48,11 @@ pub(super) async fn run(cluster: &Cluster, command: &RegionCommand) -> anyhow::R
                 Some(tables) => fill(cluster, region, wanted(tables)).await?,
                 None => json!([]),
             };
-            Ok(json!({"region": region, "nodes": answer["nodes"], "tables": tables}))
+            Ok(json!({"region": region, "nodes": answer.nodes, "tables": tables}))
         }
         RegionCommand::Rebuild { region, tables } => {
             let answer = add(cluster, region, true).await?;
-            let had: Option<Vec<String>> = serde_json::from_value(answer["tables"].clone())?;
-            let tables = match (tables, had) {
+            let tables = match (tables, answer.tables) {
                 (Some(tables), _) => wanted(tables),
                 (None, Some(had)) => {
                     if had.is_empty() {
@@ -64,16 +72,17 @@ pub(super) async fn run(cluster: &Cluster, command: &RegionCommand) -> anyhow::R
             cluster.return_at_router(region).await.with_context(|| {
                 format!("{region} is rebuilt, but the router was not told to return to it")
             })?;
-            Ok(json!({"region": region, "nodes": answer["nodes"], "tables": tables}))
+            Ok(json!({"region": region, "nodes": answer.nodes, "tables": tables}))
         }
         RegionCommand::Remove { region, force } => {
-            let body = json!({ "force": force });
-            cluster.change(&path(region, "remove"), &body, Some(region)).await
+            let body = RemoveRegionRequest { force: *force };
+            cluster.change(&calls::remove_region(region, &body).verbatim(), Some(region)).await
         }
         RegionCommand::Failback { region, force } => {
-            let body = json!({ "force": force });
-            let answer = cluster.change(&path(region, "restore"), &body, Some(region)).await?;
-            print_warnings(&answer);
+            let body = FailbackRequest { force: *force };
+            let answer =
+                cluster.change(&calls::fail_back_region(region, &body), Some(region)).await?;
+            print_warnings(&answer.warnings);
             match cluster.return_at_router(region).await {
                 Err(error) if cluster.uses_access_key() && is_denied(&error) => eprintln!(
                     "routers do not accept access keys, so they return to {region} when they see that it is Active"
@@ -82,8 +91,7 @@ pub(super) async fn run(cluster: &Cluster, command: &RegionCommand) -> anyhow::R
                     format!("{region} is restored, but the router was not told to return to it")
                 })?,
             }
-            let made = answer["made_meanwhile"].as_array().into_iter().flatten();
-            let made: Vec<&str> = made.filter_map(Value::as_str).collect();
+            let made = &answer.made_meanwhile;
             if !made.is_empty() {
                 eprintln!(
                     "tables were made while {region} was away. To have them there too: admin region add \
@@ -91,14 +99,13 @@ pub(super) async fn run(cluster: &Cluster, command: &RegionCommand) -> anyhow::R
                     made.join(",")
                 );
             }
-            Ok(answer)
+            Ok(answer.to_json())
         }
     }
 }
 
-fn print_warnings(answer: &Value) {
-    let warnings = answer["warnings"].as_array().into_iter().flatten();
-    warnings.filter_map(Value::as_str).for_each(|warning| eprintln!("warning: {warning}"));
+fn print_warnings(warnings: &[String]) {
+    warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));
 }
 
 /// Which tables `--tables` names; none for all.
@@ -107,12 +114,10 @@ fn wanted(tables: &str) -> Option<Vec<String>> {
     (tables != "all").then(|| names().filter(|name| !name.is_empty()).collect())
 }
 
-async fn add(cluster: &Cluster, region: &str, rebuild: bool) -> anyhow::Result<Value> {
-    let path = format!("/admin/region/{}/add", escaped(region));
-    let answer = cluster.change_where_known(&path, &json!({ "rebuild": rebuild })).await?;
-    for warning in answer["warnings"].as_array().into_iter().flatten().filter_map(Value::as_str) {
-        eprintln!("warning: {warning}");
-    }
+async fn add(cluster: &Cluster, region: &str, rebuild: bool) -> anyhow::Result<RegionAdded> {
+    let call = calls::add_region(region, &AddRegionRequest { rebuild });
+    let answer = cluster.change_where_known(&call).await?;
+    print_warnings(&answer.warnings);
     await_votes(cluster).await?;
     Ok(answer)
 }
@@ -122,14 +127,13 @@ async fn add(cluster: &Cluster, region: &str, rebuild: bool) -> anyhow::Result<V
 async fn await_votes(cluster: &Cluster) -> anyhow::Result<()> {
     let (began, mut told) = (Instant::now(), String::new());
     loop {
-        let answer = cluster.everywhere("/admin/regions").await?;
+        let answer = cluster.regions(&RegionsQuery::default()).await?;
         // Nodes of earlier releases do not say it.
-        if answer["votes_settled"] != false {
+        if answer.votes_settled != Some(false) {
             return Ok(());
         }
-        let regions = answer["regions"].as_array().into_iter().flatten();
-        let votes = regions
-            .map(|one| format!("{} {}", one["name"].as_str().unwrap_or_default(), one["votes"]));
+        let votes =
+            answer.regions.iter().map(|one| format!("{} {}", one.name, one.votes.unwrap_or(0)));
         let votes = votes.collect::<Vec<_>>().join(", ");
         if told != votes {
             eprintln!("votes of the global group are being spread: {votes}");
@@ -151,11 +155,10 @@ async fn fill(
     region: &str,
     wanted: Option<Vec<String>>,
 ) -> anyhow::Result<Value> {
-    let path = format!("/admin/region/{}/fill", escaped(region));
-    let body = json!({ "tables": wanted });
+    let call = calls::fill_region(region, &FillRequest { tables: wanted.clone() });
     let (began, mut told, mut warned) = (Instant::now(), None, BTreeSet::new());
     loop {
-        let (responses, unreachable) = cluster.change_everywhere(&path, &body, region).await?;
+        let (responses, unreachable) = cluster.fill_everywhere(&call, region).await?;
         for other in unreachable.into_iter().filter(|other| warned.insert(*other)) {
             eprintln!(
                 "warning: {other} is unreachable, so tables that exist only there are not copied"
@@ -163,7 +166,7 @@ async fn fill(
         }
         let progress = FillProgress::of(&responses, wanted.as_deref())?;
         if progress.is_complete() {
-            return Ok(progress.tables.into_values().cloned().collect());
+            return Ok(progress.tables.into_values().map(Body::to_json).collect());
         }
         let (finished, total) = (progress.finished(), progress.tables.len());
         if told.replace(finished) != Some(finished) {
@@ -176,7 +179,7 @@ async fn fill(
                      Check `admin status` and run the command again, or name only reachable tables with --tables"
                 );
             }
-            let problem = progress.tables.values().find_map(|table| table["problem"].as_str());
+            let problem = progress.tables.values().find_map(|table| table.problem.as_deref());
             bail!(
                 "{region} has {finished} of {total} tables so far{}: they go on being filled. The same command waits \
                  for them, with --tables {}",
@@ -191,23 +194,23 @@ async fn fill(
 /// The combined responses of all regions to a fill request.
 struct FillProgress<'a> {
     /// For each table, the first report that shows a replica.
-    tables: BTreeMap<&'a str, &'a Value>,
+    tables: BTreeMap<&'a str, &'a TableFill>,
     /// Why a requested table may be missing from `tables`.
     incomplete_list: Option<&'a str>,
 }
 
 impl<'a> FillProgress<'a> {
     /// Fails if a requested table exists in none of the regions.
-    fn of(responses: &'a [Value], wanted: Option<&[String]>) -> anyhow::Result<Self> {
-        let mut tables: BTreeMap<&str, &Value> = BTreeMap::new();
-        for table in responses.iter().filter_map(|it| it["tables"].as_array()).flatten() {
-            let name = table["name"].as_str().unwrap_or_default();
-            if tables.get(name).is_none_or(|known| known["replica"].is_null()) {
+    fn of(responses: &'a [Fill], wanted: Option<&[String]>) -> anyhow::Result<Self> {
+        let mut tables: BTreeMap<&str, &TableFill> = BTreeMap::new();
+        for table in responses.iter().flat_map(|it| &it.tables) {
+            let name = table.name.as_str();
+            if tables.get(name).is_none_or(|known| known.replica.is_none()) {
                 tables.insert(name, table);
             }
         }
         let missing = wanted.into_iter().flatten().find(|name| !tables.contains_key(name.as_str()));
-        let stale = responses.iter().find_map(|response| response["problem"].as_str());
+        let stale = responses.iter().find_map(|response| response.problem.as_deref());
         if let (Some(name), None) = (missing, stale) {
             bail!("no other region has a table {name}");
         }
@@ -216,8 +219,12 @@ impl<'a> FillProgress<'a> {
     }
 
     fn finished(&self) -> usize {
-        let states = self.tables.values().map(|table| table["replica"].as_str());
-        states.filter(|state| matches!(state, Some("Active" | "CreationFailed"))).count()
+        let states = self.tables.values().map(|table| &table.replica);
+        states
+            .filter(|state| {
+                matches!(state, Some(ReplicaState::Active | ReplicaState::CreationFailed))
+            })
+            .count()
     }
 
     fn is_complete(&self) -> bool {
@@ -231,9 +238,13 @@ mod tests {
 
     #[test]
     fn a_stale_catalog_proves_neither_completion_nor_absence() {
-        let current = json!({"tables": [{"name": "a", "replica": "Active"}]});
-        let responses = [current, json!({"tables": [], "problem": "no quorum"})];
-        let is_complete = |responses: &[Value], tables| {
+        let table =
+            TableFill { name: "a".into(), replica: Some(ReplicaState::Active), problem: None };
+        let responses = [
+            Fill { tables: vec![table], ..Fill::default() },
+            Fill { problem: Some("no quorum".into()), ..Fill::default() },
+        ];
+        let is_complete = |responses: &[Fill], tables| {
             FillProgress::of(responses, wanted(tables).as_deref()).ok().map(|it| it.is_complete())
         };
         assert_eq!(is_complete(&responses, "all"), Some(false));

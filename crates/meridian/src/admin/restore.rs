@@ -2,14 +2,16 @@
 
 use super::archive_args::{ArchiveCommand, RebuildArgs, RestoreArgs, SourceArgs};
 use super::ask::{self, Cluster};
-use super::escaped;
 use crate::cli::Shell;
 use crate::output;
-use anyhow::{Context, bail};
+use anyhow::bail;
 use indicatif::{ProgressBar, ProgressStyle};
-use meridian_api::admin::RestoreKind;
-use serde::Deserialize;
-use serde_json::{Map, Value, json};
+use meridian_admin::client::CallError;
+use meridian_admin::types::{
+    Archived, ArchivedKind, RestoreRequest, RestoreStarted, RewrapRequest, TableState,
+};
+use meridian_admin::{Body, ErrorCode, calls};
+use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -22,59 +24,42 @@ const MISSING_POLLS_MAX: u32 = 6;
 /// One that is less behind takes the others back with it.
 const BEHIND_MS: u64 = 10_000;
 
-/// What a request says of a restore's source.
-pub(super) fn source_json(from: &SourceArgs) -> Map<String, Value> {
-    let value = json!({
-        "source": from.source,
-        "backup": from.backup,
-        "cluster": from.from_cluster,
-        "region": from.from_region,
-        "at_ms": from.at,
-    });
-    match value {
-        Value::Object(fields) => fields,
-        _ => Map::new(),
+pub(super) fn request(from: &SourceArgs, to: &str) -> RestoreRequest {
+    RestoreRequest {
+        source: from.source.clone(),
+        backup: from.backup,
+        cluster: from.from_cluster.clone(),
+        region: from.from_region.clone(),
+        at_ms: from.at,
+        to: to.to_owned(),
+        ..RestoreRequest::default()
     }
-}
-
-/// A restore that has begun.
-#[derive(Debug, Deserialize)]
-pub(super) struct Begun {
-    pub(super) table: String,
-    pub(super) at: String,
-    pub(super) at_ms: u64,
-    /// The partitions of the source.
-    pub(super) partitions: Vec<u64>,
 }
 
 pub(super) async fn begin(
     cluster: &Cluster,
-    mut source: Map<String, Value>,
-    to: &str,
-    kind: RestoreKind,
-) -> anyhow::Result<Begun> {
-    source.insert("to".to_owned(), json!(to));
-    source.insert("all_settings".to_owned(), json!(kind == RestoreKind::AllSettings));
-    source.insert("scratch".to_owned(), json!(kind == RestoreKind::Scratch));
-    let begun = cluster.change("/admin/restore", &Value::Object(source), None).await;
-    let begun = begun.map_err(with_hint)?;
-    serde_json::from_value(begun).context("the node's answer")
+    request: &RestoreRequest,
+) -> anyhow::Result<RestoreStarted> {
+    cluster.change(&calls::restore(request), None).await.map_err(with_hint)
 }
 
 /// Adds a hint to the error if the archive lacks the source or the requested time.
 fn with_hint(error: anyhow::Error) -> anyhow::Error {
-    let text = format!("{error:#}");
-    if !ask::is_not_found(&error) && !text.starts_with("`at`: ") {
+    let lacks_time = matches!(
+        error.downcast_ref(),
+        Some(CallError::Refused { code: ErrorCode::TimeNotArchived, .. })
+    );
+    if !ask::is_not_found(&error) && !lacks_time {
         return error;
     }
     anyhow::anyhow!(
-        "{text}; see `admin archive list`: a `table swap` leaves each history under the other name"
+        "{error:#}; see `admin archive list`: a `table swap` leaves each history under the other name"
     )
 }
 
-/// Waits until a table serves; shows how far it is. Gives what the node said last. Error: it is gone, or the
+/// Waits until a table serves; shows how far it is. Error: it is gone, or the
 /// archive lacks what it needs, or has that damaged.
-pub(super) async fn wait(cluster: &Cluster, table: &str) -> anyhow::Result<Value> {
+pub(super) async fn wait(cluster: &Cluster, table: &str) -> anyhow::Result<()> {
     let bar = ProgressBar::new(0);
     let style = ProgressStyle::with_template(
         "{msg} [{elapsed_precise}] {bar:30} {bytes}/{total_bytes} {binary_bytes_per_sec}, {eta} left",
@@ -83,37 +68,35 @@ pub(super) async fn wait(cluster: &Cluster, table: &str) -> anyhow::Result<Value
         bar.set_style(style.progress_chars("=> "));
     }
     bar.set_message(table.to_owned());
-    let path = format!("/admin/restoring/{}", escaped(table));
+    let call = calls::restore_progress(table);
     let mut unknown = 0;
     loop {
-        let now = cluster.everywhere(&path).await;
+        let now = cluster.first(&call).await;
         let is_unknown = now.as_ref().is_err_and(ask::is_not_found);
         unknown = if is_unknown { unknown + 1 } else { 0 };
         if unknown >= MISSING_POLLS_MAX {
             bail!("table {table} was deleted meanwhile");
         }
         // While no node answers it may still go on.
-        if let Ok(Value::Object(now)) = now {
-            let number = |name: &str| now.get(name).and_then(Value::as_u64);
-            if let (Some(bytes), Some(total)) = (number("bytes"), number("bytes_total")) {
+        if let Ok(now) = now {
+            if let (Some(bytes), Some(total)) = (now.bytes, now.bytes_total) {
                 bar.set_length(total.max(bytes));
                 bar.set_position(bytes);
             }
-            match now.get("status").and_then(Value::as_str) {
-                Some("Creating") => {
-                    if let Some(why) = now.get("failure").and_then(Value::as_str) {
+            match now.status {
+                TableState::Creating => {
+                    if let Some(why) = now.failure {
                         bail!(
                             "table {table} cannot be restored now: {why}. It is tried again until \
                              the table is dropped (`admin table drop`)"
                         );
                     }
                 }
-                Some("Deleting") => bail!("table {table} was deleted meanwhile"),
-                Some(_) => {
+                TableState::Deleting => bail!("table {table} was deleted meanwhile"),
+                _ => {
                     bar.finish_and_clear();
-                    return Ok(Value::Object(now));
+                    return Ok(());
                 }
-                None => bail!("a node answered without a status"),
             }
         }
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -123,8 +106,9 @@ pub(super) async fn wait(cluster: &Cluster, table: &str) -> anyhow::Result<Value
 /// `admin restore`.
 pub(super) async fn restore(cluster: &Cluster, args: &RestoreArgs) -> anyhow::Result<Value> {
     let cluster = cluster.only()?;
-    let kind = if args.all_settings { RestoreKind::AllSettings } else { RestoreKind::Usual };
-    let begun = begin(cluster, source_json(&args.from), &args.to, kind).await?;
+    let request =
+        RestoreRequest { all_settings: args.all_settings, ..request(&args.from, &args.to) };
+    let begun = begin(cluster, &request).await?;
     wait(cluster, &begun.table).await?;
     Ok(json!({"table": begun.table, "at": begun.at, "status": "Active"}))
 }
@@ -137,18 +121,17 @@ pub(super) async fn archive(
 ) -> anyhow::Result<Value> {
     match command {
         ArchiveCommand::List => {
-            let mut listed = cluster.only()?.slowly("/admin/archive").await?;
-            let rows = listed.get_mut("archived").and_then(Value::as_array_mut);
-            for row in rows.into_iter().flatten().filter_map(Value::as_object_mut) {
+            let mut listed = cluster.only()?.slowly(&calls::archive().verbatim()).await?;
+            for row in super::show::rows(&mut listed, "archived").filter_map(Value::as_object_mut) {
                 row.remove("latest_ms");
             }
             Ok(listed)
         }
         ArchiveCommand::Rewrap { from_cluster, from_region } => {
             let cluster = cluster.only()?;
-            let body = json!({ "cluster": from_cluster, "region": from_region });
-            let answer = cluster.change("/admin/rewrap", &body, None).await?;
-            let failed = answer.get("failed").and_then(Value::as_array).map_or(0, Vec::len);
+            let body = RewrapRequest { cluster: from_cluster.clone(), region: from_region.clone() };
+            let answer = cluster.change(&calls::rewrap(&body), None).await?;
+            let (failed, answer) = (answer.failed.len(), answer.to_json());
             if failed > 0 {
                 output::result(shell.output, &answer, super::show::text);
                 bail!("the data keys of {failed} tables or backups were not wrapped again");
@@ -157,19 +140,6 @@ pub(super) async fn archive(
         }
         ArchiveCommand::Rebuild(args) => rebuild(cluster.only()?, args, shell).await,
     }
-}
-
-/// A line of `archive list`.
-#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
-struct Row {
-    cluster: String,
-    region: String,
-    kind: String,
-    number: u64,
-    name: Option<String>,
-    latest: Option<String>,
-    latest_ms: Option<u64>,
-    error: Option<String>,
 }
 
 /// A table that is made again.
@@ -192,12 +162,12 @@ struct Plan {
 
 /// Chooses the tables of a region that are made again: of each name the newest, if its archive goes on to
 /// about the end of the others' or it is asked for by name.
-fn plan(rows: &[Row], args: &RebuildArgs) -> Result<Plan, String> {
-    let of = |row: &&Row| row.cluster == args.from_cluster && row.region == args.from_region;
-    let (tables, backups): (Vec<&Row>, Vec<&Row>) =
-        rows.iter().filter(of).partition(|row| row.kind == "table");
+fn plan(rows: &[Archived], args: &RebuildArgs) -> Result<Plan, String> {
+    let of = |row: &&Archived| row.cluster == args.from_cluster && row.region == args.from_region;
+    let (tables, backups): (Vec<&Archived>, Vec<&Archived>) =
+        rows.iter().filter(of).partition(|row| row.kind == ArchivedKind::Table);
     let mut left = Vec::new();
-    let mut usable: Vec<(&Row, &str, u64)> = Vec::new();
+    let mut usable: Vec<(&Archived, &str, u64)> = Vec::new();
     for row in tables {
         let label = row.name.clone().unwrap_or_else(|| format!("number {}", row.number));
         match (&row.name, row.latest_ms, &row.error) {
@@ -220,7 +190,7 @@ fn plan(rows: &[Row], args: &RebuildArgs) -> Result<Plan, String> {
         left.extend(only_backups);
     }
     let newest_ms = usable.iter().map(|(_, _, latest_ms)| *latest_ms).max().unwrap_or_default();
-    let mut chosen: Vec<(&Row, &str, u64)> = Vec::new();
+    let mut chosen: Vec<(&Archived, &str, u64)> = Vec::new();
     // A name's newest table comes last; numbers do not tell, since regions give them out by themselves.
     usable.sort_unstable_by_key(|(row, name, latest_ms)| (*name, *latest_ms, row.number));
     for (row, name, latest_ms) in usable {
@@ -252,7 +222,7 @@ fn plan(rows: &[Row], args: &RebuildArgs) -> Result<Plan, String> {
             first_of(&left)
         ));
     };
-    let table = |(row, name, _): &(&Row, &str, u64)| Chosen {
+    let table = |(row, name, _): &(&Archived, &str, u64)| Chosen {
         number: row.number,
         name: (*name).to_owned(),
         until: row.latest.clone().unwrap_or_default(),
@@ -267,7 +237,7 @@ fn first_of(left: &[(String, String)]) -> String {
 }
 
 /// The newest backup of a table, if it is later than the table's own history: the end of a reason.
-fn later_backup(backups: &[&Row], name: &str, history_ms: u64) -> String {
+fn later_backup(backups: &[&Archived], name: &str, history_ms: u64) -> String {
     let of = backups.iter().filter(|row| row.name.as_deref() == Some(name));
     let newest = of.max_by_key(|row| row.latest_ms);
     newest.filter(|row| row.latest_ms > Some(history_ms)).map_or_else(String::new, |row| {
@@ -277,7 +247,7 @@ fn later_backup(backups: &[&Row], name: &str, history_ms: u64) -> String {
 
 /// The names of which there are only backups on demand, and how each comes back.
 fn only_backups(
-    backups: &[&Row],
+    backups: &[&Archived],
     is_usable: impl Fn(&str) -> bool,
     args: &RebuildArgs,
 ) -> Vec<(String, String)> {
@@ -306,20 +276,20 @@ fn only_backups(
 }
 
 async fn rebuild(cluster: &Cluster, args: &RebuildArgs, shell: &Shell) -> anyhow::Result<Value> {
-    let listed = cluster.slowly("/admin/archive").await?;
-    let rows = listed.get("archived").cloned().unwrap_or_default();
-    let rows: Vec<Row> = serde_json::from_value(rows).context("the node's answer")?;
+    let rows = cluster.slowly(&calls::archive()).await?.archived;
     let Plan { tables, at_ms, left } = plan(&rows, args).map_err(anyhow::Error::msg)?;
     let (mut begun, mut failed) = (Vec::new(), Vec::new());
     for Chosen { number, name, until } in &tables {
-        let source = json!({
-            "source": number.to_string(),
-            "cluster": args.from_cluster,
-            "region": args.from_region,
-            "at_ms": at_ms,
-        });
-        let source = source.as_object().cloned().unwrap_or_default();
-        match begin(cluster, source, name, RestoreKind::AllSettings).await {
+        let request = RestoreRequest {
+            source: number.to_string(),
+            cluster: Some(args.from_cluster.clone()),
+            region: Some(args.from_region.clone()),
+            at_ms: Some(at_ms),
+            to: name.clone(),
+            all_settings: true,
+            ..RestoreRequest::default()
+        };
+        match begin(cluster, &request).await {
             Ok(one) => begun.push((one, until)),
             Err(why) => failed.push(json!({"table": name, "why": format!("{why:#}")})),
         }
@@ -327,7 +297,7 @@ async fn rebuild(cluster: &Cluster, args: &RebuildArgs, shell: &Shell) -> anyhow
     let mut made = Vec::new();
     for (one, until) in &begun {
         match wait(cluster, &one.table).await {
-            Ok(_) => {
+            Ok(()) => {
                 made.push(json!({"table": one.table, "at": one.at, "archived_until": until}));
             }
             Err(why) => failed.push(json!({"table": one.table, "why": format!("{why:#}")})),
@@ -347,16 +317,16 @@ async fn rebuild(cluster: &Cluster, args: &RebuildArgs, shell: &Shell) -> anyhow
 mod tests {
     use super::*;
 
-    fn row(number: u64, name: &str, latest_ms: u64) -> Row {
-        Row {
+    fn row(number: u64, name: &str, latest_ms: u64) -> Archived {
+        Archived {
             cluster: "c".to_owned(),
             region: "r".to_owned(),
-            kind: "table".to_owned(),
+            kind: ArchivedKind::Table,
             number,
             name: Some(name.to_owned()),
             latest: Some(format!("{latest_ms} ms")),
             latest_ms: Some(latest_ms),
-            error: None,
+            ..Archived::default()
         }
     }
 
@@ -377,9 +347,9 @@ mod tests {
     #[test]
     fn a_region_is_made_again_as_of_one_moment() {
         let ended = row(3, "ended", 89_999);
-        let other = Row { region: "s".to_owned(), ..row(4, "other", 999_000) };
-        let damaged = Row { error: Some("broken".to_owned()), name: None, ..row(5, "", 0) };
-        let backup = Row { kind: "backup".to_owned(), ..row(6, "music", 999_000) };
+        let other = Archived { region: "s".to_owned(), ..row(4, "other", 999_000) };
+        let damaged = Archived { error: Some("broken".to_owned()), name: None, ..row(5, "", 0) };
+        let backup = Archived { kind: ArchivedKind::Backup, ..row(6, "music", 999_000) };
         let rows =
             [row(1, "music", 100_000), row(2, "films", 90_000), ended, other, damaged, backup];
         let found = plan(&rows, &args(&[], None)).unwrap();
@@ -405,7 +375,7 @@ mod tests {
     #[test]
     fn a_backup_that_is_later_than_the_table_is_named() {
         for (at_ms, is_named) in [(30_000, false), (50_000, true)] {
-            let backup = Row { kind: "backup".to_owned(), ..row(9, "films", at_ms) };
+            let backup = Archived { kind: ArchivedKind::Backup, ..row(9, "films", at_ms) };
             let rows = [row(1, "music", 100_000), row(2, "films", 40_000), backup];
             let found = plan(&rows, &args(&[], None)).unwrap();
             assert_eq!(found.left.len(), 1);
@@ -415,7 +385,7 @@ mod tests {
 
     #[test]
     fn an_error_explains_why_nothing_can_be_read() {
-        let unread = |number| Row {
+        let unread = |number| Archived {
             name: None,
             latest_ms: None,
             error: Some("needs the master key".to_owned()),
@@ -430,8 +400,10 @@ mod tests {
 
     #[test]
     fn a_table_that_only_backups_have_is_named() {
-        let backup =
-            |number, name, at_ms| Row { kind: "backup".to_owned(), ..row(number, name, at_ms) };
+        let backup = |number, name, at_ms| Archived {
+            kind: ArchivedKind::Backup,
+            ..row(number, name, at_ms)
+        };
         let rows = [
             row(1, "music", 100_000),
             backup(7, "music", 50_000),

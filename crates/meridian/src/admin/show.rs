@@ -4,6 +4,30 @@
 
 use serde_json::{Map, Value};
 
+/// Combines several objects. Lists are concatenated without duplicates, and other fields keep their first value.
+pub(super) fn joined(objects: Vec<Value>) -> anyhow::Result<Value> {
+    let mut whole = Map::new();
+    for object in objects {
+        let Value::Object(fields) = object else { anyhow::bail!("a node answered {object}") };
+        for (name, value) in fields {
+            match (whole.get_mut(&name), value) {
+                (None, value) => drop(whole.insert(name, value)),
+                (Some(Value::Array(list)), Value::Array(mut more)) => {
+                    more.retain(|entry| !list.contains(entry));
+                    list.extend(more);
+                }
+                (Some(_), _) => {}
+            }
+        }
+    }
+    Ok(Value::Object(whole))
+}
+
+/// The rows of one of an object's lists, for adding or removing columns.
+pub(super) fn rows<'v>(object: &'v mut Value, list: &str) -> impl Iterator<Item = &'v mut Value> {
+    object.get_mut(list).and_then(Value::as_array_mut).into_iter().flatten()
+}
+
 /// The whole answer as text.
 pub(super) fn text(value: &Value) -> String {
     let Value::Object(fields) = value else { return cell(value) };
@@ -69,6 +93,14 @@ fn cell(value: &Value) -> String {
 mod tests {
     use super::*;
     use serde_json::json;
+
+    #[test]
+    fn objects_are_joined() {
+        let objects =
+            vec![json!({"own": "a", "list": [1]}), json!({"own": "b", "list": [1, 2], "other": 3})];
+        assert_eq!(joined(objects).unwrap(), json!({"own": "a", "list": [1, 2], "other": 3}));
+        assert!(joined(vec![json!(1)]).is_err());
+    }
 
     #[test]
     fn lists_become_tables() {

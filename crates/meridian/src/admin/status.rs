@@ -10,9 +10,12 @@ use super::faults::{self, Survey};
 use super::show;
 use crate::cli::Shell;
 use crate::output;
-use meridian_drill::health::{
-    Evidence, Finding, Report, Runbook, degradation, list, problems, replicas, replication, routers,
+use meridian_admin::Body;
+use meridian_admin::health::routers::RouterRow;
+use meridian_admin::health::{
+    Evidence, Finding, Report, Runbook, degradation, problems, replicas, replication, routers,
 };
+use meridian_admin::types::ClusterStatus;
 use serde_json::{Map, Value, json};
 use views::Views;
 
@@ -24,8 +27,8 @@ pub(super) struct Check {
 
 impl Check {
     fn passes(self, status: &Status) -> bool {
-        let is_clear = |name| list(&status.summary, name).is_empty();
-        is_clear("problems") && (!self.is_strict || is_clear("concerns"))
+        let Report { problems, concerns, .. } = &status.summary.report;
+        problems.is_empty() && (!self.is_strict || concerns.is_empty())
     }
 
     fn failure(self) -> &'static str {
@@ -53,7 +56,7 @@ pub(super) async fn run(
 /// The state of the cluster at one moment.
 pub(super) struct Status {
     survey: Survey,
-    summary: Value,
+    summary: Summary,
 }
 
 impl Status {
@@ -80,7 +83,7 @@ impl Status {
                 };
                 problems::unchecked_regions(&answer, is_wanted, &mut report);
                 problems::unready_nodes(&answer, &unready, &mut report);
-                (answer, evidence)
+                (Some(answer), evidence)
             }
             // Crashed nodes report their faults and nothing else.
             Err(error) if !active.is_empty() => {
@@ -90,17 +93,20 @@ impl Status {
                     what,
                     "to end all faults: meridian admin fault stop",
                 );
-                (json!({}), Evidence::default())
+                (None, Evidence::default())
             }
             Err(error) => return Err(error),
         };
         let responses =
             routers.iter().filter_map(|(url, it)| Some((url.as_str(), it.as_ref().ok()?)));
         routers::find_splits(responses, &mut report);
-        let routers =
-            routers.iter().map(|(url, status)| routers::row(url, status, &answer, &mut report));
-        let routers = routers.collect();
-        Ok(Status { survey, summary: summarised(answer, &evidence, report, routers) })
+        let unknown = ClusterStatus::default();
+        let known = answer.as_ref().unwrap_or(&unknown);
+        let routers = routers
+            .iter()
+            .map(|(url, status)| routers::row(url, status, known, &mut report))
+            .collect();
+        Ok(Status { survey, summary: Summary::new(answer, &evidence, report, routers) })
     }
 
     pub(super) fn json(&self) -> Value {
@@ -110,7 +116,7 @@ impl Status {
             self.survey.faults().iter().map(faults::to_json).collect(),
         );
         whole.insert("faults_unknown".to_owned(), json!(self.survey.unreached_json()));
-        whole.extend(self.summary.as_object().cloned().unwrap_or_default());
+        whole.extend(self.summary.fields());
         Value::Object(whole)
     }
 
@@ -119,119 +125,163 @@ impl Status {
         let tables = [("faults", active), ("faults_unknown", self.survey.unreached_json())];
         let tables = tables.into_iter().filter(|(_, rows)| !rows.is_empty());
         let tables = tables.map(|(name, rows)| show::text(&json!({name: rows})) + "\n\n");
-        tables.chain([show::text(&shortened(self.summary.clone()))]).collect()
+        tables.chain([show::text(&self.summary.shortened())]).collect()
     }
 }
 
-/// Puts the findings before the merged status. `report` has those that the status alone does not show.
-fn summarised(
-    mut answer: Value,
-    evidence: &Evidence,
-    mut report: Report,
-    routers: Vec<Value>,
-) -> Value {
-    replicas::annotate(&mut answer);
-    problems::find(&answer, evidence, &mut report);
-    degradation::find(&answer, &mut report);
-    replicas::find(&answer, &mut report);
-    let lines = |findings: &[Finding]| findings.iter().map(Finding::to_string).collect();
-    let mut whole = Map::new();
-    whole.insert("healthy".to_owned(), json!(report.problems.is_empty()));
-    whole.insert("problems".to_owned(), lines(&report.problems));
-    whole.insert("concerns".to_owned(), lines(&report.concerns));
-    whole.insert("warnings".to_owned(), lines(&report.warnings));
-    whole.insert("routers".to_owned(), json!(routers));
-    let strong = replicas::strong_tables(list(&answer, "partitions"));
-    if let Value::Object(fields) = answer {
-        whole.extend(fields);
-    }
-    if !strong.is_empty() {
-        whole.insert("strong_tables".to_owned(), strong.into());
-    }
-    Value::Object(whole)
+/// The merged status, and what is wrong with it.
+struct Summary {
+    /// None if the nodes report only their faults.
+    status: Option<ClusterStatus>,
+    report: Report,
+    routers: Vec<RouterRow>,
 }
 
-/// The same for people: tables without their partitions, which may be thousands.
-fn shortened(mut answer: Value) -> Value {
-    let Value::Object(fields) = &mut answer else { return answer };
-    if fields.get("ready") == Some(&Value::Null) {
-        fields.insert("ready".to_owned(), json!("yes"));
-    }
-    for (name, column) in
-        [("problems", "problem"), ("concerns", "concern"), ("warnings", "warning")]
-    {
-        if let Some(Value::Array(lines)) = fields.get_mut(name) {
-            *lines = std::mem::take(lines).into_iter().map(|line| json!({column: line})).collect();
+impl Summary {
+    /// `report` has the findings that the status alone does not show.
+    fn new(
+        status: Option<ClusterStatus>,
+        evidence: &Evidence,
+        mut report: Report,
+        routers: Vec<RouterRow>,
+    ) -> Summary {
+        if let Some(status) = &status {
+            problems::find(status, evidence, &[], &mut report);
+            degradation::find(status, &mut report);
+            replicas::find(status, &mut report);
         }
+        Summary { status, report, routers }
     }
-    let partitions = match fields.remove("partitions") {
-        Some(Value::Array(partitions)) => partitions,
-        _ => Vec::new(),
-    };
-    fields.remove("unrouted_partitions");
-    if let Some(Value::Array(health)) = fields.remove("health") {
-        add_health(fields, &health);
-    }
-    if let Some(Value::Array(nodes)) = fields.get_mut("nodes") {
-        for node in nodes {
-            let id = node["id"].clone();
-            let held = || partitions.iter().filter(|one| list(one, "replicas").contains(&id));
-            let led = || held().filter(|one| one["leader"] == id);
-            (node["replicas"], node["leads"]) = (json!(held().count()), json!(led().count()));
-            node["bytes"] = json!(replicas::total(held(), "bytes"));
-            node["requests_per_s"] = json!(replicas::total(led(), "requests_per_s"));
+
+    /// The output for scripts. The findings come first.
+    fn fields(&self) -> Map<String, Value> {
+        let lines = |findings: &[Finding]| findings.iter().map(Finding::to_string).collect();
+        let mut whole = Map::new();
+        whole.insert("healthy".to_owned(), json!(self.report.problems.is_empty()));
+        whole.insert("problems".to_owned(), lines(&self.report.problems));
+        whole.insert("concerns".to_owned(), lines(&self.report.concerns));
+        whole.insert("warnings".to_owned(), lines(&self.report.warnings));
+        whole.insert("routers".to_owned(), json!(self.routers));
+        let Some(status) = &self.status else { return whole };
+        let mut json = status.to_json();
+        for (row, partition) in show::rows(&mut json, "partitions").zip(&status.partitions) {
+            row["live_replicas"] = replicas::live_replicas(partition, status).into();
+            row["shares_a_zone"] = replicas::shares_a_zone(partition, status).into();
         }
+        if let Value::Object(fields) = json {
+            whole.extend(fields);
+        }
+        let strong = replicas::strong_tables(&status.partitions);
+        if !strong.is_empty() {
+            whole.insert("strong_tables".to_owned(), json!(strong));
+        }
+        whole
     }
-    fields.insert("tables".to_owned(), replicas::tables(&partitions).into());
-    let moves = replicas::moves(&partitions);
-    if !moves.is_empty() {
-        fields.insert("moves".to_owned(), moves.into());
+
+    /// The same for people: tables without their partitions, which may be thousands.
+    fn shortened(&self) -> Value {
+        let mut fields = self.fields();
+        for name in ["partitions", "unrouted_partitions", "health"] {
+            fields.remove(name);
+        }
+        let mut output = Value::Object(fields);
+        for (name, column) in
+            [("problems", "problem"), ("concerns", "concern"), ("warnings", "warning")]
+        {
+            show::rows(&mut output, name).for_each(|line| *line = json!({column: line}));
+        }
+        output["tables"] = json!(self.status.as_ref().map(replicas::tables).unwrap_or_default());
+        let Some(status) = &self.status else { return output };
+        output["ready"] = status.ready.as_deref().unwrap_or("yes").into();
+        add_health(&mut output, status);
+        add_load(&mut output, status);
+        let moves = replicas::moves(&status.partitions);
+        if !moves.is_empty() {
+            output["moves"] = json!(moves);
+        }
+        output
     }
-    answer
 }
 
 /// Adds the column `condition` to the regions and `verdict` to the nodes.
-fn add_health(fields: &mut Map<String, Value>, health: &[Value]) {
-    for region in fields.get_mut("regions").and_then(Value::as_array_mut).into_iter().flatten() {
-        let found = health.iter().find(|one| one["region"] == region["name"]);
-        region["condition"] = json!(found.map(|one| &one["condition"]));
+fn add_health(output: &mut Value, status: &ClusterStatus) {
+    let Some(health) = &status.health else { return };
+    for (row, region) in show::rows(output, "regions").zip(&status.regions) {
+        let found = health.iter().find(|one| one.region == region.name);
+        row["condition"] = found.map(|one| one.condition.as_str()).into();
     }
-    for node in fields.get_mut("nodes").and_then(Value::as_array_mut).into_iter().flatten() {
-        let mut reports = health.iter().flat_map(|region| list(region, "nodes"));
-        let found = reports.find(|one| one["node"] == node["id"]);
-        node["verdict"] = json!(found.map(|one| &one["verdict"]));
+    for (row, node) in show::rows(output, "nodes").zip(&status.nodes) {
+        let found = health.iter().flat_map(|region| &region.nodes).find(|one| one.node == node.id);
+        row["verdict"] = found.map(|one| one.verdict.as_str()).into();
+    }
+}
+
+/// Adds the columns with what each node holds and leads.
+fn add_load(output: &mut Value, status: &ClusterStatus) {
+    let partitions = || status.partitions.iter().map(|one| &one.info);
+    for (row, node) in show::rows(output, "nodes").zip(&status.nodes) {
+        let held = || partitions().filter(|one| one.replicas.contains(&node.id));
+        let led = || held().filter(|one| one.leader == Some(node.id));
+        row["replicas"] = held().count().into();
+        row["leads"] = led().count().into();
+        row["bytes"] = replicas::total(held().map(|one| one.bytes)).into();
+        row["requests_per_s"] = replicas::total(led().map(|one| one.requests_per_s)).into();
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use meridian_admin::types::{
+        IdentitiesStatus, NodeState, NodeStatus, Partition, PartitionStatus,
+    };
+    use meridian_drill::json::list;
 
     #[test]
     fn what_is_wrong_comes_first() {
-        let answer = |alive: bool, leader: Value| {
-            json!({
-                "ready": null, "node": 1,
-                "groups": [{"group": "region", "region": "eu", "leader": 1}],
-                "regions": [{"name": "eu", "state": "Active"}],
-                "nodes": [
-                    {"id": 1, "region": "eu", "state": "Active", "alive": true},
-                    {"id": 2, "region": "eu", "state": "Active", "alive": alive},
-                    {"id": 3, "region": "eu", "state": "Removed", "alive": false},
+        let answer = |alive: bool, leader| {
+            let node = |id, state, alive| NodeStatus {
+                id,
+                region: "eu".into(),
+                state,
+                alive,
+                ..Default::default()
+            };
+            let info = Partition {
+                region: "eu".into(),
+                leader,
+                replicas: vec![1, 2],
+                bytes: Some(70),
+                ..Default::default()
+            };
+            Some(ClusterStatus {
+                nodes: vec![
+                    node(1, NodeState::Active, true),
+                    node(2, NodeState::Active, alive),
+                    node(3, NodeState::Removed, false),
                 ],
-                "partitions": [{"table": "t", "region": "eu", "leader": leader, "replicas": [1, 2], "bytes": 70}],
-                "identities": [{
-                    "region": "eu", "node": 1, "age_ms": if alive { 9_000 } else { 61_000 },
-                    "problem": if alive { Value::Null } else { json!("why") },
+                partitions: vec![PartitionStatus {
+                    info,
+                    table: Some("t".into()),
+                    ..Default::default()
                 }],
+                identities: vec![IdentitiesStatus {
+                    region: "eu".into(),
+                    node: 1,
+                    age_ms: Some(if alive { 9_000 } else { 61_000 }),
+                    problem: (!alive).then(|| "why".into()),
+                }],
+                ..Default::default()
             })
         };
         let evidence = Evidence::default();
-        let well = summarised(answer(true, json!(1)), &evidence, Report::default(), Vec::new());
+        let well =
+            Summary::new(answer(true, Some(1)), &evidence, Report::default(), Vec::new()).fields();
         assert_eq!((&well["healthy"], &well["problems"]), (&json!(true), &json!([])));
         let mut report = Report::default();
         problems::silent_region("us", &evidence, &mut report);
-        let ill = summarised(answer(false, Value::Null), &evidence, report, Vec::new());
+        let summary = Summary::new(answer(false, None), &evidence, report, Vec::new());
+        let ill = Value::Object(summary.fields());
         let expected = [
             "no node of region us answers",
             "node 2 of eu does not answer",
@@ -249,7 +299,7 @@ mod tests {
         );
         assert!(next[1].ends_with("meridian admin node remove 2"), "{next:?}");
         assert_eq!((&ill["healthy"], &problems[..]), (&json!(false), &expected[..]));
-        let short = shortened(ill);
+        let short = summary.shortened();
         assert_eq!(short["ready"], "yes");
         assert_eq!(
             (&short["nodes"][0]["replicas"], &short["nodes"][0]["leads"]),

@@ -2,8 +2,9 @@
 
 use super::archive_args::TableCommand;
 use super::ask::Cluster;
+use meridian_admin::types::{DropRequest, SetRpoRequest, SwapRequest, Tables};
+use meridian_admin::{Body, calls};
 use meridian_control::rpo_limit::RpoLimit;
-use meridian_drill::health::list;
 use serde_json::{Value, json};
 use std::time::Duration;
 
@@ -15,8 +16,8 @@ pub(super) async fn run(cluster: &Cluster, command: &TableCommand) -> anyhow::Re
     match command {
         TableCommand::Swap { first, second } => swap(cluster.only()?, first, second).await,
         TableCommand::Drop { table } => {
-            let cluster = cluster.only()?;
-            cluster.change("/admin/table/drop", &json!({ "table": table }), None).await
+            let call = calls::drop_table(&DropRequest { table: table.clone() });
+            cluster.only()?.change(&call.verbatim(), None).await
         }
         TableCommand::SetRpo { table, limit } => set_rpo(cluster, table, limit.0).await,
     }
@@ -24,15 +25,15 @@ pub(super) async fn run(cluster: &Cluster, command: &TableCommand) -> anyhow::Re
 
 /// Sets the limit, and waits until every node of the table's regions enforces it.
 async fn set_rpo(cluster: &Cluster, table: &str, limit: Option<RpoLimit>) -> anyhow::Result<Value> {
-    let limit_ms = json!(limit.map(RpoLimit::ms));
-    let body = json!({ "table": table, "rpo_limit_ms": limit_ms });
-    let mut answer = cluster.change_where_known("/admin/table/set-rpo", &body).await?;
-    let regions = list(&answer, "regions").to_vec();
-    let has_limit = |tables: &Value| {
-        let mut rows = list(tables, "tables").iter();
-        rows.any(|row| row["name"] == table && row["rpo_limit_ms"] == limit_ms)
+    let limit_ms = limit.map(RpoLimit::ms);
+    let body = SetRpoRequest { table: table.to_owned(), rpo_limit_ms: limit_ms };
+    let set = cluster.change_where_known(&calls::set_rpo_limit(&body)).await?;
+    let (mut answer, regions) = (set.to_json(), set.regions);
+    let has_limit = |tables: &Tables| {
+        let mut rows = tables.tables.iter();
+        rows.any(|row| row.name == table && row.rpo_limit_ms == limit_ms)
     };
-    let is_current = |tables: &Value| !regions.contains(&tables["region"]) || has_limit(tables);
+    let is_current = |tables: &Tables| !regions.contains(&tables.region) || has_limit(tables);
     let (responses, behind) = propagation(cluster, is_current).await;
     let unchecked = unchecked_regions(&regions, &responses, has_limit, |name| cluster.lists(name))?;
     answer["unchecked_regions"] = json!(unchecked);
@@ -43,14 +44,14 @@ async fn set_rpo(cluster: &Cluster, table: &str, limit: Option<RpoLimit>) -> any
 /// The regions of which no node was asked, because of `--endpoint` or `--in`. Fails if a region was asked and none of
 /// its nodes has the limit.
 fn unchecked_regions<'r>(
-    regions: &'r [Value],
-    responses: &[Value],
-    has_limit: impl Fn(&Value) -> bool,
+    regions: &'r [String],
+    responses: &[Tables],
+    has_limit: impl Fn(&Tables) -> bool,
     is_listed: impl Fn(&str) -> bool,
 ) -> anyhow::Result<Vec<&'r str>> {
     let (mut pending, mut unchecked) = (Vec::new(), Vec::new());
-    for region in regions.iter().filter_map(Value::as_str) {
-        let mut own = responses.iter().filter(|tables| tables["region"] == region).peekable();
+    for region in regions.iter().map(String::as_str) {
+        let mut own = responses.iter().filter(|tables| tables.region == region).peekable();
         if own.peek().is_none() && !is_listed(region) {
             unchecked.push(region);
         } else if !own.any(&has_limit) {
@@ -70,12 +71,12 @@ fn unchecked_regions<'r>(
 /// current one.
 async fn propagation(
     cluster: &Cluster,
-    is_current: impl Fn(&Value) -> bool,
-) -> (Vec<Value>, Vec<String>) {
+    is_current: impl Fn(&Tables) -> bool,
+) -> (Vec<Tables>, Vec<String>) {
     let deadline = tokio::time::Instant::now() + PROPAGATION_TIMEOUT;
     loop {
         let (mut responses, mut behind) = (Vec::new(), Vec::new());
-        for (node, tables) in cluster.each("/admin/tables").await {
+        for (node, tables) in cluster.each(&calls::tables()).await {
             if !tables.as_ref().is_some_and(&is_current) {
                 behind.push(node);
             }
@@ -90,24 +91,17 @@ async fn propagation(
 
 /// Swaps, and waits until every node serves the names as they are now.
 async fn swap(cluster: &Cluster, first: &str, second: &str) -> anyhow::Result<Value> {
-    let body = json!({ "first": first, "second": second });
-    let mut answer = cluster.change("/admin/table/swap", &body, None).await?;
-    let wanted = |tables: &Value, name: &str| {
-        let id = id_of(answer.get("tables"), "table", name);
-        id.is_some() && id_of(tables.get("tables"), "name", name) == id
+    let body = SwapRequest { first: first.to_owned(), second: second.to_owned() };
+    let swapped = cluster.change(&calls::swap_tables(&body), None).await?;
+    let is_current = |known: &Tables| {
+        swapped.tables.iter().all(|new| {
+            known.tables.iter().any(|table| table.name == new.table && Some(table.id) == new.id)
+        })
     };
-    let is_current = |tables: &Value| wanted(tables, first) && wanted(tables, second);
     let (_, behind) = propagation(cluster, is_current).await;
-    if let Value::Object(fields) = &mut answer {
-        fields.insert("nodes_that_have_not_heard".to_owned(), json!(behind));
-    }
+    let mut answer = swapped.to_json();
+    answer["nodes_that_have_not_heard"] = json!(behind);
     Ok(answer)
-}
-
-fn id_of(tables: Option<&Value>, field: &str, name: &str) -> Option<u64> {
-    let mut tables = tables?.as_array()?.iter();
-    let table = tables.find(|table| table.get(field).and_then(Value::as_str) == Some(name));
-    table?.get("id")?.as_u64()
 }
 
 #[cfg(test)]
@@ -116,12 +110,14 @@ mod tests {
 
     #[test]
     fn a_region_has_the_limit_lacks_it_or_is_reported_as_unchecked() {
-        let regions = [json!("a"), json!("b")];
+        let regions = ["a", "b"].map(str::to_owned);
         let check = |responses: &[(&str, bool)], listed: &[&str]| {
-            let responses =
-                responses.iter().map(|(region, has)| json!({"region": region, "has": has}));
+            let responses = responses.iter().map(|(region, has)| Tables {
+                region: (*region).to_owned(),
+                tables: Vec::from_iter(has.then(Default::default)),
+            });
             let (responses, has_limit) =
-                (Vec::from_iter(responses), |it: &Value| it["has"] == true);
+                (Vec::from_iter(responses), |it: &Tables| !it.tables.is_empty());
             unchecked_regions(&regions, &responses, has_limit, |name| listed.contains(&name)).ok()
         };
         assert_eq!(check(&[("a", true), ("b", false), ("b", true)], &["a", "b"]), Some(vec![]));

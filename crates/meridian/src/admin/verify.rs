@@ -7,14 +7,15 @@
 
 use super::archive_args::VerifyArgs;
 use super::ask::Cluster;
-use super::escaped;
-use super::restore::{Begun, begin, source_json, wait};
+use super::restore::{begin, request, wait};
 use crate::cli::Shell;
 use crate::output;
 use anyhow::{Context, bail};
-use meridian_api::admin::RestoreKind;
-use serde::Deserialize;
-use serde_json::{Map, Value, json};
+use meridian_admin::calls;
+use meridian_admin::types::{
+    CompareRequest, Comparison, DropRequest, RestoreRequest, RestoreStarted,
+};
+use serde_json::{Value, json};
 use std::time::Duration;
 
 /// Interval between checks for whether the scratch table has been deleted.
@@ -23,18 +24,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const SCRATCH_SUFFIX: &str = ".verify";
 /// Longest name of a table.
 const NAME_MAX: usize = 255;
-
-/// What the comparison of one partition found.
-#[derive(Debug, Default, Deserialize)]
-struct Part {
-    items: u64,
-    restored: u64,
-    /// None where there is no live table, or nothing says what was written to it since.
-    live: Option<u64>,
-    written_since: u64,
-    wrong: u64,
-    named: Vec<Value>,
-}
 
 /// The name of the scratch table.
 fn scratch(source: &str, is_backup: bool) -> String {
@@ -68,8 +57,8 @@ pub(super) async fn run(cluster: &Cluster, args: &VerifyArgs, shell: &Shell) -> 
 async fn once(cluster: &Cluster, args: &VerifyArgs) -> anyhow::Result<(Value, u64)> {
     let table = scratch(&args.from.source, args.from.backup);
     remove(cluster, &table).await?;
-    let source = source_json(&args.from);
-    let begun = begin(cluster, source.clone(), &table, RestoreKind::Scratch).await?;
+    let source = RestoreRequest { scratch: true, ..request(&args.from, &table) };
+    let begun = begin(cluster, &source).await?;
     let compared = compare(cluster, source, &begun).await;
     remove(cluster, &table).await.with_context(|| {
         format!("the scratch table is still there; `meridian admin table drop {table}` deletes it")
@@ -91,17 +80,24 @@ async fn once(cluster: &Cluster, args: &VerifyArgs) -> anyhow::Result<(Value, u6
 
 async fn compare(
     cluster: &Cluster,
-    mut source: Map<String, Value>,
-    begun: &Begun,
-) -> anyhow::Result<Part> {
+    restore: RestoreRequest,
+    begun: &RestoreStarted,
+) -> anyhow::Result<Comparison> {
     wait(cluster, &begun.table).await?;
-    source.insert("restored".to_owned(), json!(begun.table));
-    source.insert("at_ms".to_owned(), json!(begun.at_ms));
-    let mut whole = Part { live: Some(0), ..Part::default() };
+    let RestoreRequest { source, backup, region, .. } = restore;
+    let mut request = CompareRequest {
+        source,
+        backup,
+        cluster: restore.cluster,
+        region,
+        at_ms: begun.at_ms,
+        restored: begun.table.clone(),
+        partition: 0,
+    };
+    let mut whole = Comparison { live: Some(0), ..Comparison::default() };
     for partition in &begun.partitions {
-        source.insert("partition".to_owned(), json!(partition));
-        let part = cluster.change("/admin/compare", &Value::Object(source.clone()), None).await?;
-        let part: Part = serde_json::from_value(part).context("the node's answer")?;
+        request.partition = *partition;
+        let part = cluster.change(&calls::compare(&request), None).await?;
         whole.items += part.items;
         whole.restored += part.restored;
         whole.live = whole.live.zip(part.live).map(|(sum, more)| sum + more);
@@ -114,12 +110,12 @@ async fn compare(
 
 /// Deletes a scratch table, if there is one, and waits until it is gone.
 async fn remove(cluster: &Cluster, table: &str) -> anyhow::Result<()> {
-    let path = format!("/admin/restoring/{}", escaped(table));
+    let progress = calls::restore_progress(table);
     let mut is_first = true;
-    while cluster.is_there(&path).await? {
+    while cluster.is_there(&progress).await? {
         if is_first {
-            let body = json!({ "table": table });
-            cluster.change("/admin/table/drop", &body, None).await?;
+            let body = DropRequest { table: table.to_owned() };
+            cluster.change(&calls::drop_table(&body), None).await?;
             is_first = false;
         }
         tokio::time::sleep(POLL_INTERVAL).await;

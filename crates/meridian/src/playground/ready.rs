@@ -2,9 +2,10 @@
 
 use super::supervisor::Supervisor;
 use anyhow::{Context, bail};
-use meridian_client::admin::CallError;
+use meridian_admin::calls;
+use meridian_admin::client::CallError;
+use meridian_admin::types::{ClusterStatus, InitRequest};
 use meridian_server::router::Router;
-use serde_json::{Value, json};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -23,16 +24,12 @@ pub(super) async fn found(supervisor: &Supervisor) -> anyhow::Result<()> {
     let first = spots.first().context("a playground without nodes")?;
     let deadline = Instant::now() + READY_TIMEOUT;
     loop {
-        let status = supervisor.admin(first, POLL_TIMEOUT).get("/admin/status").await;
-        if status.as_ref().is_ok_and(|s| s.get("cluster_id").is_some_and(Value::is_string)) {
+        let status = supervisor.admin(first, POLL_TIMEOUT).send(&calls::status()).await;
+        if status.as_ref().is_ok_and(|s| s.cluster_id.is_some()) {
             return Ok(());
         }
-        let nodes = json!({ "nodes": spots.len() });
-        let failure = match supervisor
-            .admin(first, BOOTSTRAP_TIMEOUT)
-            .post("/admin/cluster/init", &nodes)
-            .await
-        {
+        let init = calls::init_cluster(&InitRequest { nodes: Some(spots.len() as u64) });
+        let failure = match supervisor.admin(first, BOOTSTRAP_TIMEOUT).send(&init).await {
             Ok(_) => return Ok(()),
             Err(error @ CallError::Refused { status: 400 | 403 | 404, .. }) => {
                 return Err(error).context("the cluster cannot be bootstrapped");
@@ -54,7 +51,7 @@ pub(super) async fn wait(supervisor: &Supervisor) -> anyhow::Result<()> {
         loop {
             let mut missing = "no node answers".to_owned();
             for spot in &spots {
-                match supervisor.admin(spot, POLL_TIMEOUT).get("/admin/status").await {
+                match supervisor.admin(spot, POLL_TIMEOUT).send(&calls::status()).await {
                     Ok(status) => match leaderless(&status) {
                         None => missing.clear(),
                         Some(group) => {
@@ -80,26 +77,15 @@ pub(super) async fn wait(supervisor: &Supervisor) -> anyhow::Result<()> {
 }
 
 /// A group without a leader in what a node says of its region.
-fn leaderless(status: &Value) -> Option<String> {
-    let list = |name: &str| status.get(name).and_then(Value::as_array);
-    let leads = |entry: &Value| entry.get("leader").is_some_and(Value::is_u64);
-    let Some(groups) = list("groups") else { return Some("every group".to_owned()) };
-    if let Some(waiting) = status.get("ready").and_then(Value::as_str) {
+fn leaderless(status: &ClusterStatus) -> Option<String> {
+    if let Some(waiting) = &status.ready {
         return Some(format!("a group ({waiting})"));
     }
-    let named =
-        |name: &str| groups.iter().find(|g| g.get("group").and_then(Value::as_str) == Some(name));
-    for name in ["global", "region"] {
-        if !named(name).is_some_and(leads) {
-            return Some(format!("the {name} group"));
-        }
+    if let Some(group) = status.groups.iter().find(|group| group.leader.is_none()) {
+        return Some(format!("the {} group", group.group));
     }
-    let partitions = list("partitions").into_iter().flatten();
-    let mut without = partitions.filter(|p| !leads(p));
-    without.next().map(|p| {
-        let field = |name: &str| p.get(name).cloned().unwrap_or_default();
-        format!("partition {} of table {}", field("partition"), field("table"))
-    })
+    let partition = status.partitions.iter().find(|one| one.info.leader.is_none())?;
+    Some(format!("partition {} of table {:?}", partition.info.partition, partition.table_name()))
 }
 
 /// Waits until the router passes requests on.
@@ -112,24 +98,27 @@ pub(super) async fn router(router: &Router) -> anyhow::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use meridian_admin::types::{GroupStatus, Partition, PartitionStatus};
 
     #[test]
     fn what_has_no_leader_is_named() {
-        let status = |global: Value, region: Value, partition: Value| {
-            json!({
-                "groups": [{"group": "global", "leader": global}, {"group": "region", "leader": region}],
-                "partitions": [{"table": "t", "partition": 17, "leader": partition}],
+        let named = |global, region, leader| {
+            let group =
+                |name: &str, leader| GroupStatus { group: name.into(), region: None, leader };
+            let info = Partition { partition: 17, leader, ..Default::default() };
+            leaderless(&ClusterStatus {
+                groups: vec![group("global", global), group("region", region)],
+                partitions: vec![PartitionStatus {
+                    info,
+                    table: Some("t".into()),
+                    ..Default::default()
+                }],
+                ..Default::default()
             })
         };
-        let (one, none) = (json!(1), Value::Null);
-        let named = |s: Value| leaderless(&s);
-        assert_eq!(named(status(one.clone(), one.clone(), one.clone())), None);
-        let missing = named(status(none.clone(), one.clone(), one.clone()));
-        assert_eq!(missing.as_deref(), Some("the global group"));
-        let missing = named(status(one.clone(), none.clone(), one.clone()));
-        assert_eq!(missing.as_deref(), Some("the region group"));
-        let missing = named(status(one.clone(), one, none));
-        assert_eq!(missing.as_deref(), Some("partition 17 of table \"t\""));
-        assert!(named(json!({})).is_some());
+        assert_eq!(named(Some(1), Some(1), Some(1)), None);
+        assert_eq!(named(None, Some(1), Some(1)).unwrap(), "the global group");
+        assert_eq!(named(Some(1), None, Some(1)).unwrap(), "the region group");
+        assert_eq!(named(Some(1), Some(1), None).unwrap(), "partition 17 of table \"t\"");
     }
 }

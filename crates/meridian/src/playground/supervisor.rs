@@ -11,8 +11,10 @@ use crate::cli::PlaygroundArgs;
 use crate::launch::REHEARSES;
 use anyhow::{Context, bail};
 use async_trait::async_trait;
-use meridian_api::admin::{AdminBackend, AdminCall, AdminError};
-use meridian_client::admin::AdminClient;
+use meridian_admin::Body;
+use meridian_admin::backend::{AdminBackend, AdminCall, AdminError};
+use meridian_admin::client::AdminClient;
+use meridian_admin::types::NodeStarted;
 use meridian_client::cluster_file::{Cluster, Node, Region};
 use meridian_client::tls::{Part, Tls, TlsMode};
 use meridian_server::config::TlsConfig;
@@ -275,7 +277,7 @@ impl Supervisor {
     }
 
     /// Starts a node that has ended or a new one, and returns when its process answers.
-    async fn restart(&self, id: u64) -> Result<Value, AdminError> {
+    async fn restart(&self, id: u64) -> Result<NodeStarted, AdminError> {
         let spot = self.shape.nodes().chain(self.shape.spares()).find(|spot| spot.id == id);
         let spot = spot.ok_or_else(|| AdminError::NotFound(format!("there is no node {id}")))?;
         let failed = |error: anyhow::Error| AdminError::Unavailable(format!("{error:#}"));
@@ -299,7 +301,7 @@ impl Supervisor {
         };
         tracing::info!(node = id, pid, "node started");
         self.live(&spot).await.map_err(failed)?;
-        Ok(json!({ "node": id, "pid": pid }))
+        Ok(NodeStarted { node: id, pid })
     }
 
     /// Whether a child that ended is missed: not when it was started again, or when all end.
@@ -373,7 +375,7 @@ impl AdminBackend for Supervisor {
     async fn call(&self, call: AdminCall) -> Result<Value, AdminError> {
         match call {
             AdminCall::Status => Ok(self.status().await),
-            AdminCall::NodeStart { node } => self.restart(node).await,
+            AdminCall::NodeStart { node } => Ok(self.restart(node).await?.to_json()),
             other => Err(AdminError::Invalid(format!("ask a node for {other:?}"))),
         }
     }

@@ -2,7 +2,7 @@
 
 use super::tests::{TIME, config};
 use super::*;
-use meridian_client::admin::{AdminClient, CallError};
+use meridian_admin::client::{AdminClient, CallError};
 use meridian_client::http::Endpoint;
 use meridian_client::{AccessKey, Secret};
 use serde_json::{Value, json};

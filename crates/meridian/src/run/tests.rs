@@ -4,7 +4,7 @@ use super::*;
 use crate::cli::{Cli, Command};
 use crate::dev;
 use clap::Parser;
-use meridian_client::admin::AdminClient;
+use meridian_admin::client::AdminClient;
 use meridian_client::http::Endpoint;
 use meridian_client::tls::Trust;
 use meridian_storage::{RealDisk, StorageError};

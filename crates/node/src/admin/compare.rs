@@ -12,7 +12,8 @@
 
 use crate::admin::restores::{Found, from_object, own_backup};
 use crate::node::Node;
-use meridian_api::admin::{AdminError, ArchivedSource};
+use meridian_admin::backend::{AdminError, ArchivedSource};
+use meridian_admin::types::{Comparison, WrongItem};
 use meridian_api::backend::Backend;
 use meridian_archive::{ArchiveError, ArchivedItem, KeyHistory, Part, Subject};
 use meridian_backup::objects::{ObjectError, Objects};
@@ -24,7 +25,6 @@ use meridian_model::{Item, KeyRange, KeySchema, decode_item};
 use meridian_partition::PageRequest;
 use meridian_raft::rt;
 use meridian_replica::errors::unavailable;
-use serde_json::{Value, json};
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Bound;
 use std::sync::Arc;
@@ -124,14 +124,14 @@ struct Report {
     restored: u64,
     live: u64,
     wrong: u64,
-    named: Vec<Value>,
+    named: Vec<WrongItem>,
 }
 
 impl Report {
     fn add_wrong(&mut self, key: &[u8], what: &str) {
         self.wrong += 1;
         if self.named.len() < NAMED_MAX {
-            self.named.push(json!({"key": hex::encode(key), "what": what}));
+            self.named.push(WrongItem { key: hex::encode(key), what: what.to_owned() });
         }
     }
 }
@@ -149,13 +149,13 @@ impl Node {
         self.catalog().table_by_id(id).cloned()
     }
 
-    pub(crate) async fn compare_json(
+    pub(crate) async fn compare_restored(
         &self,
         from: &ArchivedSource,
         restored: &str,
         partition: u64,
         at_ms: u64,
-    ) -> Result<Value, AdminError> {
+    ) -> Result<Comparison, AdminError> {
         let found = self.archived_source(from).await?;
         let history = found.objects.history(at_ms, &KeyRange::full()).await.map_err(from_object)?;
         let parts = history.map(|(_, lineage)| lineage.parts_at(at_ms)).unwrap_or_default();
@@ -164,8 +164,7 @@ impl Node {
                 AdminError::NotFound(format!("the archive has no partition {partition} of it"))
             })?;
         let table = Backend::table(self, restored);
-        let table =
-            table.ok_or_else(|| AdminError::NotFound(format!("there is no table {restored}")))?;
+        let table = table.ok_or_else(|| AdminError::no_table(restored))?;
         let live = self.live_table(&found).filter(|table| table.serves());
 
         let mut report = Report::default();
@@ -218,15 +217,15 @@ impl Node {
                 report.add_wrong(key, "the live item differs, and was not written since");
             }
         }
-        Ok(json!({
-            "partition": partition,
-            "items": report.archived,
-            "restored": report.restored,
-            "live": live.as_ref().filter(|_| since.is_some()).map(|_| report.live),
-            "written_since": differing_count,
-            "wrong": report.wrong,
-            "named": report.named,
-        }))
+        Ok(Comparison {
+            partition,
+            items: report.archived,
+            restored: report.restored,
+            live: live.as_ref().filter(|_| since.is_some()).map(|_| report.live),
+            written_since: differing_count,
+            wrong: report.wrong,
+            named: report.named,
+        })
     }
 
     /// The keys that were written after a time, up to now; none where that is not archived.

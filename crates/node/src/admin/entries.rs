@@ -3,13 +3,13 @@
 use crate::admin::inspect::broken;
 use crate::indexes::copy_page;
 use crate::node::Node;
-use meridian_api::admin::AdminError;
+use meridian_admin::backend::AdminError;
+use meridian_admin::types::{EntryPage, IndexEntry};
 use meridian_base::{PartitionId, hex};
 use meridian_model::GlobalIndex;
 use meridian_partition::read;
 use meridian_raft::rt;
 use meridian_replica::partitions::hosting::HostedPartition;
-use serde_json::{Value, json};
 
 /// Entries of one page.
 const PAGE: usize = 500;
@@ -17,15 +17,15 @@ const PAGE: usize = 500;
 impl Node {
     /// A page of entries: for a partition of the table those that its items are to have, for a
     /// partition of the index those that it holds. Each has the hash of what it shows.
-    pub(crate) async fn entries_json(
+    pub(crate) async fn index_entries(
         &self,
         (table, index): (&str, &str),
         partition: u64,
         after: Option<&str>,
-    ) -> Result<Value, AdminError> {
+    ) -> Result<EntryPage, AdminError> {
         let missing = |what: String| AdminError::NotFound(format!("there is no {what}"));
         let catalog = self.catalog();
-        let record = catalog.table(table).ok_or_else(|| missing(format!("table {table}")))?;
+        let record = catalog.table(table).ok_or_else(|| AdminError::no_table(table))?;
         let index = record.index(index).ok_or_else(|| missing(format!("index {index}")))?;
         let id = PartitionId(partition);
         let hosted = self.hosting.wake(id).await;
@@ -40,11 +40,12 @@ impl Node {
             return Err(missing(format!("partition {partition} of the table or the index")));
         };
         super::inspect::ensure_unsealed(&hosted)?;
-        let entries = entries.into_iter().map(|(key, hash)| {
-            json!({"key": hex::encode(&key), "hash": format!("{:016x}", hash.unwrap_or_default())})
+        let entries = entries.into_iter().map(|(key, hash)| IndexEntry {
+            key: hex::encode(&key),
+            hash: format!("{:016x}", hash.unwrap_or_default()),
         });
         let next = next.map(|key| hex::encode(&key));
-        Ok(json!({"partition": partition, "entries": entries.collect::<Vec<_>>(), "next": next}))
+        Ok(EntryPage { partition, entries: entries.collect(), next })
     }
 }
 

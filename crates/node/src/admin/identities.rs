@@ -10,8 +10,12 @@
 use crate::auth::known_keys::IdentityKey;
 use crate::node::Node;
 use meridian_access::{Policy, check_name};
-use meridian_api::admin::AdminError;
-use meridian_api::identities::IdentityCall;
+use meridian_admin::Body;
+use meridian_admin::backend::{AdminError, IdentityCall};
+use meridian_admin::types::{
+    self, HolderChanged, HolderName, KeyChanged, KeySummary, MembershipChanged, NewKey,
+    PolicyChanged, Principal, StoredPolicy,
+};
 use meridian_api::policies::policy_level;
 use meridian_base::{LogIndex, NodeId};
 use meridian_control::global::{Command, GlobalState, Refusal as GlobalRefusal};
@@ -23,7 +27,7 @@ use meridian_raft::rt;
 use meridian_replica::errors::refused;
 use meridian_transport::IDENTITIES;
 use meridian_wire::sigv4::Credential;
-use serde_json::{Map, Value, json};
+use serde_json::Value;
 use std::collections::BTreeSet;
 
 /// Maximum validity of a temporary key, in seconds: a week.
@@ -85,26 +89,35 @@ fn check(change: &Change) -> Result<(), String> {
     }
 }
 
-fn names(permissions: &BTreeSet<AdminPermission>) -> Vec<&'static str> {
-    permissions.iter().map(|permission| permission.name()).collect()
+fn names(permissions: &BTreeSet<AdminPermission>) -> Vec<String> {
+    permissions.iter().map(|permission| permission.name().to_owned()).collect()
+}
+
+fn holder_name(holder: &Holder) -> HolderName {
+    let name = |kind| (holder.kind == kind).then(|| holder.name.clone());
+    HolderName { user: name(Kind::User), group: name(Kind::Group), role: name(Kind::Role) }
 }
 
 /// What was changed.
 fn done(change: &Change) -> Value {
-    let of = |holder: &Holder, field: &str, value: Value| json!({holder.kind.name(): holder.name, field: value});
+    let of = |holder, state: Option<&str>, admin| {
+        HolderChanged { holder: holder_name(holder), state: state.map(str::to_owned), admin }
+            .to_json()
+    };
     let of_policy = |name: &str, holder: &Option<Holder>, state: &str| {
-        let mut answer = json!({"policy": name, "state": state});
-        if let Some(holder) = holder {
-            answer[holder.kind.name()] = json!(holder.name);
-        }
-        answer
+        let holder = holder.as_ref().map(holder_name).unwrap_or_default();
+        PolicyChanged { policy: name.to_owned(), state: state.to_owned(), holder }.to_json()
+    };
+    let of_key = |id: &str, state: &str| {
+        KeyChanged { access_key_id: id.to_owned(), state: state.to_owned() }.to_json()
     };
     match change {
-        Change::Add { holder, .. } => of(holder, "state", json!("added")),
-        Change::Remove { holder } => of(holder, "state", json!("removed")),
-        Change::SetAdmin { holder, admin } => of(holder, "admin", json!(names(admin))),
+        Change::Add { holder, .. } => of(holder, Some("added"), None),
+        Change::Remove { holder } => of(holder, Some("removed"), None),
+        Change::SetAdmin { holder, admin } => of(holder, None, Some(names(admin))),
         Change::Join { user, group, is_member } => {
-            json!({"user": user, "group": group, "member": is_member})
+            MembershipChanged { user: user.clone(), group: group.clone(), member: *is_member }
+                .to_json()
         }
         Change::PutPolicy { name, holder, .. } => of_policy(name, holder, "stored"),
         Change::RemovePolicy { name, holder } => of_policy(name, holder, "removed"),
@@ -112,77 +125,77 @@ fn done(change: &Change) -> Value {
             let state = if *is_attached { "attached" } else { "detached" };
             of_policy(policy, &Some(holder.clone()), state)
         }
-        Change::SwitchKey { id, is_on } => {
-            json!({"access_key_id": id, "state": if *is_on { "on" } else { "off" }})
-        }
-        Change::RemoveKey { id } => json!({"access_key_id": id, "state": "removed"}),
+        Change::SwitchKey { id, is_on } => of_key(id, if *is_on { "on" } else { "off" }),
+        Change::RemoveKey { id } => of_key(id, "removed"),
         Change::Begin { .. } | Change::Rewrap { .. } | Change::AddKey { .. } => Value::Null,
     }
 }
 
 /// Everything but secrets.
-fn list(state: &Identities, now_ms: u64) -> Value {
+fn list(state: &Identities, now_ms: u64) -> types::Identities {
     let common = |kind: Kind, name: &String, holding: &Holding| {
         let owner = Holder { kind, name: name.clone() };
-        let mut row = Map::new();
-        row.insert("name".into(), json!(name));
-        row.insert("policies".into(), json!(holding.attached));
-        row.insert("inline_policies".into(), json!(holding.inline.keys().collect::<Vec<_>>()));
-        row.insert("admin".into(), json!(names(&holding.admin)));
-        match kind {
-            Kind::User => row.insert("groups".into(), json!(holding.groups)),
-            Kind::Group => {
-                row.insert("users".into(), json!(state.members(name).collect::<Vec<_>>()))
-            }
-            Kind::Role => None,
-        };
-        if kind != Kind::Group {
-            let keys = state.keys().values().filter(|key| key.owner == owner).count();
-            row.insert("keys".into(), json!(keys));
+        let keys = state.keys().values().filter(|key| key.owner == owner);
+        Principal {
+            name: name.clone(),
+            policies: holding.attached.iter().cloned().collect(),
+            inline_policies: holding.inline.keys().cloned().collect(),
+            admin: names(&holding.admin),
+            groups: (kind == Kind::User).then(|| holding.groups.iter().cloned().collect()),
+            users: (kind == Kind::Group)
+                .then(|| state.members(name).map(ToOwned::to_owned).collect()),
+            keys: (kind != Kind::Group).then(|| keys.count()),
         }
-        Value::Object(row)
     };
     let all = |kind| {
         let rows = state.of(kind).iter().map(|(name, holding)| common(kind, name, holding));
-        rows.collect::<Vec<Value>>()
+        rows.collect()
     };
     let shared = state.policies().iter().map(|(name, document)| {
         let holders = state.with_policy(name).map(|holder| holder.to_string());
-        json!({"name": name, "of": holders.collect::<Vec<_>>(), "inline": false, "document": document})
+        StoredPolicy {
+            name: name.clone(),
+            of: holders.collect(),
+            inline: false,
+            document: document.clone(),
+        }
     });
     let inline = [Kind::User, Kind::Group, Kind::Role].into_iter().flat_map(|kind| {
         state.of(kind).iter().flat_map(move |(owner, holding)| {
             let of = [Holder { kind, name: owner.clone() }.to_string()];
-            holding.inline.iter().map(move |(name, document)| {
-                json!({"name": name, "of": of, "inline": true, "document": document})
+            holding.inline.iter().map(move |(name, document)| StoredPolicy {
+                name: name.clone(),
+                of: of.to_vec(),
+                inline: true,
+                document: document.clone(),
             })
         })
     });
     let keys = state.keys().iter().map(|(id, key)| key_row(id, key, now_ms));
-    json!({
-        "users": all(Kind::User),
-        "groups": all(Kind::Group),
-        "roles": all(Kind::Role),
-        "policies": shared.chain(inline).collect::<Vec<Value>>(),
-        "keys": keys.collect::<Vec<Value>>(),
-    })
+    types::Identities {
+        users: all(Kind::User),
+        groups: all(Kind::Group),
+        roles: all(Kind::Role),
+        policies: shared.chain(inline).collect(),
+        keys: keys.collect(),
+    }
 }
 
-fn key_row(id: &str, key: &AccessKey, now_ms: u64) -> Value {
+fn key_row(id: &str, key: &AccessKey, now_ms: u64) -> KeySummary {
     let time = |ms| format!("{}Z", iso_label(ms));
     let state = match key.until_ms {
         Some(end) if end <= now_ms => "ended",
         _ if key.is_on => "on",
         _ => "off",
     };
-    json!({
-        "access_key_id": id,
-        "owner": key.owner.to_string(),
-        "session": key.session,
-        "state": state,
-        "created": time(key.created_ms),
-        "ends": key.until_ms.map(time),
-    })
+    KeySummary {
+        access_key_id: id.to_owned(),
+        owner: key.owner.to_string(),
+        session: key.session.clone(),
+        state: state.to_owned(),
+        created: time(key.created_ms),
+        ends: key.until_ms.map(time),
+    }
 }
 
 impl Node {
@@ -190,7 +203,7 @@ impl Node {
         match call {
             IdentityCall::List => {
                 let state = self.control.global_state();
-                Ok(list(state.identities(), self.options.clock.now_ms()))
+                Ok(list(state.identities(), self.options.clock.now_ms()).to_json())
             }
             IdentityCall::Change(change) => {
                 check(&change).map_err(AdminError::Invalid)?;
@@ -202,7 +215,7 @@ impl Node {
                 Ok(answer)
             }
             IdentityCall::AddKey { owner, session, seconds } => {
-                self.add_key(owner, session, seconds).await
+                Ok(self.add_key(owner, session, seconds).await?.to_json())
             }
         }
     }
@@ -262,7 +275,7 @@ impl Node {
         owner: Holder,
         session: Option<String>,
         seconds: Option<u64>,
-    ) -> Result<Value, AdminError> {
+    ) -> Result<NewKey, AdminError> {
         let invalid = |text: &str| Err(AdminError::Invalid(text.to_owned()));
         match (owner.kind, seconds) {
             (Kind::Group, _) => return invalid("a group has no access keys: give its users some"),
@@ -294,15 +307,13 @@ impl Node {
         };
         let secret = identity_key.seal(&id, &credential);
         let key = AccessKey { owner, session, secret, is_on: true, created_ms, until_ms };
-        let mut answer = json!({
-            "access_key_id": id,
-            "secret_access_key": credential.secret,
-            key.owner.kind.name(): key.owner.name,
-        });
-        if let (Some(token), Some(end)) = (credential.token, until_ms) {
-            answer["session_token"] = json!(token);
-            answer["ends"] = json!(format!("{}Z", iso_label(end)));
-        }
+        let answer = NewKey {
+            access_key_id: id.clone(),
+            secret_access_key: credential.secret,
+            owner: holder_name(&key.owner),
+            session_token: credential.token,
+            ends: until_ms.map(|end| format!("{}Z", iso_label(end))),
+        };
         refused(self.control.global(&Command::ChangeIdentities(Change::AddKey { id, key })).await)?;
         Ok(answer)
     }

@@ -18,12 +18,12 @@ use crate::membership::feature_level::level_of_protocol;
 use crate::membership::seeds::Seeds;
 use crate::node::Node;
 use futures_util::future::join_all;
-use meridian_api::admin::AdminError;
+use meridian_admin::backend::AdminError;
+use meridian_admin::types::Bootstrapped;
 use meridian_raft::rt;
 use meridian_replica::errors::unavailable;
 use meridian_replica::identity::{Bootstrap, Members};
 use meridian_replica::messages::control::Contact;
-use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Weak;
 
@@ -37,7 +37,10 @@ struct Attempt {
 
 impl Node {
     /// Bootstraps the cluster from this node, its seeds and the nodes that have called any of them.
-    pub(crate) async fn cluster_init(&self, expected: Option<u64>) -> Result<Value, AdminError> {
+    pub(crate) async fn cluster_init(
+        &self,
+        expected: Option<u64>,
+    ) -> Result<Bootstrapped, AdminError> {
         let Attempt { founding, missing } = match self.identity_file.founding() {
             Some(founding) => self.resume(founding, self.identity_file.members()).await?,
             None => self.plan_attempt(expected).await?,
@@ -60,11 +63,11 @@ impl Node {
         *is_unfinished = false;
         let cluster = format!("{:016x}", founding.cluster);
         tracing::info!(cluster, nodes = founding.nodes.len(), "cluster bootstrapped");
-        Ok(json!({
-            "cluster_id": cluster,
-            "regions": founding.regions,
-            "nodes": founding.nodes.keys().collect::<Vec<_>>(),
-        }))
+        Ok(Bootstrapped {
+            cluster_id: cluster,
+            regions: founding.regions,
+            nodes: founding.nodes.into_keys().collect(),
+        })
     }
 
     /// The attempt of a node that has no bootstrap record.
@@ -238,8 +241,10 @@ fn check_directory(founding: &Bootstrap, id: u64, directory: Option<u64>) -> Res
 }
 
 fn already_founded(founding: &Bootstrap, notes: &[String]) -> AdminError {
-    let text = format!("the cluster was already bootstrapped, as {:016x}", founding.cluster);
-    AdminError::Refused(with_notes(text, notes))
+    let cluster_id = format!("{:016x}", founding.cluster);
+    let message =
+        with_notes(format!("the cluster was already bootstrapped, as {cluster_id}"), notes);
+    AdminError::AlreadyBootstrapped { cluster_id, message }
 }
 
 fn with_notes(text: String, notes: &[String]) -> String {

@@ -1,11 +1,14 @@
 //! Inspection calls for operators: status, tables, digests and dumps.
 
-use super::names;
-use super::partitions::by_routing;
-use super::rpo_limit::limits_json;
+use super::rpo_limit::enforced_limits;
 use crate::node::Node;
 use futures_util::future::join_all;
-use meridian_api::admin::AdminError;
+use meridian_admin::backend::AdminError;
+use meridian_admin::types::{
+    ClusterStatus, Consistency, Digest, GroupStatus, IdentitiesStatus, IndexDifference, ItemPage,
+    NodeState, NodeStatus, PartitionStatus, RegionState, RegionSummary, ReplicaState, ReplicaUsage,
+    Replicas, Table, TableReplica, TableState, Tables, TrimmedStream, VersionedItem,
+};
 use meridian_base::{GroupId, hex};
 use meridian_partition::indexes::index;
 use meridian_partition::{layout, record, replica};
@@ -15,7 +18,7 @@ use meridian_replica::health::observe::{Scope, Seen, observe_region};
 use meridian_replica::partitions::hosting::HostedPartition;
 use meridian_replica::partitions::partition_machine::Access;
 use meridian_storage::{Control, Range, View};
-use serde_json::{Value, json};
+use serde_json::Value;
 use std::ops::Bound;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -39,11 +42,11 @@ pub(super) fn ensure_unsealed(hosted: &HostedPartition) -> Result<(), AdminError
 
 impl Node {
     /// The cluster, this region's groups and nodes, as this node knows them.
-    pub(crate) async fn status_json(&self) -> Value {
+    pub(crate) async fn status(&self) -> ClusterStatus {
         let (global, state) = (self.control.global_state(), self.control.region_state());
         let (Seen { groups: observed, held_back, wrong_clocks, trimmed_streams, .. }, versions) =
             tokio::join!(observe_region(self, &Scope::All), self.versions(&global));
-        let nodes: Vec<Value> = global
+        let nodes = global
             .nodes()
             .iter()
             .map(|(id, known)| {
@@ -51,128 +54,147 @@ impl Node {
                 let heard = heard.map(|ago| u64::try_from(ago.as_millis()).unwrap_or(u64::MAX));
                 let silent = if *id == self.id() { Some(0) } else { heard };
                 let version = versions.get(id).and_then(Option::as_ref);
-                json!({
-                    "id": id.0,
-                    "region": known.region,
-                    "zone": known.zone,
-                    "state": names::node_state(known.state),
-                    "incarnation": known.incarnation(),
-                    "version": version.map(|known| &known.version),
-                    "feature_level_max": version.map(|known| known.feature_level_max),
-                    "alive": self.answers(*id) && silent.is_some_and(|ms| ms <= ALIVE_MS_MAX),
-                    "silent_ms": silent,
-                    "short_of_disk": held_back.contains(id) && !wrong_clocks.contains(id),
-                    "wrong_clock": wrong_clocks.contains(id),
-                    "client": known.addresses.client,
-                    "admin": known.addresses.admin,
-                })
+                NodeStatus {
+                    id: id.0,
+                    region: known.region.clone(),
+                    zone: known.zone.clone(),
+                    state: NodeState::from(known.state),
+                    incarnation: known.incarnation(),
+                    version: version.map(|known| known.version.clone()),
+                    feature_level_max: version.map(|known| known.feature_level_max.0),
+                    alive: self.answers(*id) && silent.is_some_and(|ms| ms <= ALIVE_MS_MAX),
+                    silent_ms: silent,
+                    short_of_disk: held_back.contains(id) && !wrong_clocks.contains(id),
+                    wrong_clock: wrong_clocks.contains(id),
+                    client: known.addresses.client.clone(),
+                    admin: known.addresses.admin.clone(),
+                }
             })
             .collect();
         let partitions = state.partitions().values().map(|record| {
             let table = state.table_by_id(record.table).map(|table| table.name.clone());
             let said = observed.get(&GroupId::Partition(record.id));
             let applied = self.hosting.applied(GroupId::Partition(record.id));
-            let mut row = self.partition_json(record, said.map(|(_, said)| said));
-            row["table"] = json!(table);
-            row["epoch"] = json!(record.epoch);
-            row["applied"] = json!(applied.map(|index| index.0));
-            row["asleep"] = json!(self.hosting.sleeping_partition(record.id).is_some());
-            row["has_majority"] = json!(self.has_majority(record, said.map(|(_, said)| said)));
-            row
+            let observed = said.map(|(_, said)| said);
+            PartitionStatus {
+                info: self.describe_partition(record, observed),
+                table,
+                epoch: record.epoch,
+                applied: applied.map(|index| index.0),
+                asleep: self.hosting.sleeping_partition(record.id).is_some(),
+                has_majority: Some(self.has_majority(record, observed)),
+            }
         });
-        let (partitions, unrouted) = by_routing(partitions);
+        let (partitions, unrouted) = partitions.partition(|one| one.info.is_routed());
         let leader = |group: Option<Group>| group.and_then(|g| g.leader()).map(|n| n.0);
         let own = self.hosting.group(GroupId::Region);
-        let regions: Vec<Value> = global
+        let regions = global
             .regions()
             .iter()
-            .map(|(name, region)| {
-                json!({"name": name, "state": region.status.name(), "epoch": region.epoch})
+            .map(|(name, region)| RegionSummary {
+                name: name.clone(),
+                state: RegionState::from(&region.status),
+                epoch: region.epoch,
             })
             .collect();
-        let mut status = json!({
-            "cluster_id": global.cluster().map(|cluster| cluster.id.clone()),
-            "feature_level": global.feature_level(),
-            "node": self.id().0,
-            "region": self.options.region,
-            "ready": self.ready().err(),
-            "groups": [
-                {"group": "global", "leader": leader(self.hosting.global())},
-                {"group": "region", "region": self.options.region, "leader": leader(own)},
-            ],
-            "regions": regions,
-            "nodes": nodes,
-            "health": self.performance.regions(),
-            "partitions": partitions,
-            "unrouted_partitions": unrouted,
+        let trimmed = trimmed_streams.iter().filter_map(|id| state.table_by_id(*id));
+        let trimmed = trimmed.map(|table| TrimmedStream {
+            region: self.options.region.clone(),
+            table: table.name.clone(),
         });
-        let rpo_limits = limits_json(&state);
-        if !rpo_limits.is_empty() {
-            status["rpo_limits"] = rpo_limits.into();
+        ClusterStatus {
+            cluster_id: global.cluster().map(|cluster| cluster.id.clone()),
+            feature_level: Some(global.feature_level().0),
+            node: self.id().0,
+            region: self.options.region.clone(),
+            ready: self.ready().err(),
+            groups: vec![
+                GroupStatus {
+                    group: "global".to_owned(),
+                    region: None,
+                    leader: leader(self.hosting.global()),
+                },
+                GroupStatus {
+                    group: "region".to_owned(),
+                    region: Some(self.options.region.clone()),
+                    leader: leader(own),
+                },
+            ],
+            regions,
+            nodes,
+            health: Some(self.performance.regions().into_iter().map(Into::into).collect()),
+            partitions,
+            unrouted_partitions: unrouted,
+            rpo_limits: enforced_limits(&state),
+            trimmed_streams: trimmed.collect(),
+            identities: Vec::from_iter(self.identities_status()),
         }
-        if !trimmed_streams.is_empty() {
-            let tables = trimmed_streams.iter().filter_map(|id| state.table_by_id(*id));
-            let entry = |name| json!({"region": self.options.region, "table": name});
-            status["trimmed_streams"] = tables.map(|table| entry(&table.name)).collect();
-        }
-        if !global.identities().is_unused() {
-            let age = self.identities.age().map(|age| age.as_millis());
-            status["identities"] = json!([{
-                "region": self.options.region,
-                "node": self.id().0,
-                "age_ms": age.map(|ms| u64::try_from(ms).unwrap_or(u64::MAX)),
-                "problem": self.identities.problem(),
-            }]);
-        }
-        status
+    }
+
+    fn identities_status(&self) -> Option<IdentitiesStatus> {
+        let is_used = !self.control.global_state().identities().is_unused();
+        is_used.then(|| IdentitiesStatus {
+            region: self.options.region.clone(),
+            node: self.id().0,
+            age_ms: self
+                .identities
+                .age()
+                .map(|age| u64::try_from(age.as_millis()).unwrap_or(u64::MAX)),
+            problem: self.identities.problem(),
+        })
     }
 
     /// The tables of this region.
-    pub(crate) async fn tables_json(&self) -> Value {
+    pub(crate) async fn list_tables(&self) -> Tables {
         let state = self.control.region_state();
-        let tables: Vec<Value> = state
+        let tables = state
             .tables()
             .values()
             .map(|table| {
                 let replicas = table.global.as_ref().map(|global| {
                     let named = global.replicas.iter();
                     named
-                        .map(|(r, s)| json!({"region": r, "status": names::replica_status(*s)}))
+                        .map(|(r, s)| TableReplica {
+                            region: r.clone(),
+                            status: ReplicaState::from(*s),
+                        })
                         .collect()
                 });
-                let replicas: Vec<Value> = replicas.unwrap_or_default();
+                let replicas = replicas.unwrap_or_default();
                 let witness = table.strong().and_then(|strong| strong.witness.as_ref());
-                let mut row = json!({
-                    "name": table.name,
-                    "id": table.id.0,
-                    "status": names::table_status(table.status),
-                    "partitions": table.partitions.iter().map(|p| p.0).collect::<Vec<_>>(),
-                    "replicas": replicas,
-                    "rpo_limit_ms": table.rpo_limit().map(|limit| limit.ms()),
-                    "consistency": if table.strong().is_some() { "strong" } else { "eventual" },
-                    "witness": witness.map(|witness| &witness.region),
-                });
-                if table.is_witness() {
-                    row["is_witness"] = true.into();
+                Table {
+                    name: table.name.clone(),
+                    id: table.id.0,
+                    status: TableState::from(table.status),
+                    partitions: table.partitions.iter().map(|p| p.0).collect(),
+                    replicas,
+                    rpo_limit_ms: table.rpo_limit().map(|limit| limit.ms()),
+                    consistency: if table.strong().is_some() {
+                        Consistency::Strong
+                    } else {
+                        Consistency::Eventual
+                    },
+                    witness: witness.map(|witness| witness.region.clone()),
+                    is_witness: table.is_witness(),
                 }
-                row
             })
             .collect();
-        json!({"region": self.options.region, "tables": tables})
+        Tables { region: self.options.region.clone(), tables }
     }
 
     /// The size of this node's replicas of a table, and the requests that each has had since it was opened. This wakes
     /// no partition.
-    pub(crate) fn replicas_json(&self, table: &str) -> Result<Value, AdminError> {
+    pub(crate) fn list_replicas(&self, table: &str) -> Result<Replicas, AdminError> {
         let catalog = self.catalog();
-        let unknown = || AdminError::NotFound(format!("there is no table {table}"));
-        let replicas = catalog.table(table).ok_or_else(unknown)?.partitions.iter().filter_map(|id| {
-            let (items, bytes) = *self.hosting.contents(*id)?.sizes.first()?;
-            let open = self.hosting.partition(*id);
-            let requests = open.map_or(0, |open| open.uses.load(Ordering::Relaxed));
-            Some(json!({"partition": id.0, "items": items, "bytes": bytes, "requests": requests}))
-        });
-        Ok(json!({"node": self.id().0, "replicas": replicas.collect::<Vec<_>>()}))
+        let unknown = || AdminError::no_table(table);
+        let replicas =
+            catalog.table(table).ok_or_else(unknown)?.partitions.iter().filter_map(|id| {
+                let (items, bytes) = *self.hosting.contents(*id)?.sizes.first()?;
+                let open = self.hosting.partition(*id);
+                let requests = open.map_or(0, |open| open.uses.load(Ordering::Relaxed));
+                Some(ReplicaUsage { partition: id.0, items, bytes, requests })
+            });
+        Ok(Replicas { node: self.id().0, replicas: replicas.collect() })
     }
 
     async fn hosted_of(
@@ -182,7 +204,7 @@ impl Node {
     ) -> Result<Vec<Arc<HostedPartition>>, AdminError> {
         let catalog = self.catalog();
         let Some(record) = catalog.table(table) else {
-            return Err(AdminError::NotFound(format!("there is no table {table}")));
+            return Err(AdminError::no_table(table));
         };
         let wanted = |id: &u64| partition.is_none_or(|only| only == *id);
         let ids = record.partitions.iter().filter(|id| wanted(&id.0));
@@ -191,20 +213,20 @@ impl Node {
     }
 
     /// One digest for each replica of the table that this node holds.
-    pub(crate) async fn digest_json(
+    pub(crate) async fn digests(
         &self,
         table: &str,
         partition: Option<u64>,
-    ) -> Result<Value, AdminError> {
+    ) -> Result<Vec<Digest>, AdminError> {
         let hosted = self.hosted_of(table, partition).await?;
         let mut digests = Vec::new();
         for hosted in &hosted {
             digests.push(rt::long_work::run(|| self.digest(hosted)).await?);
         }
-        Ok(Value::Array(digests))
+        Ok(digests)
     }
 
-    fn digest(&self, hosted: &HostedPartition) -> Result<Value, AdminError> {
+    fn digest(&self, hosted: &HostedPartition) -> Result<Digest, AdminError> {
         // The header that goes with the view is the one in the view.
         let view = hosted.engine.view().map_err(broken)?;
         ensure_unsealed(hosted)?;
@@ -214,26 +236,28 @@ impl Node {
         let header = header.transpose().map_err(broken)?.unwrap_or_default();
         let hash = replica::state_hash(view.as_ref(), &hosted.spec).map_err(broken)?;
         let indexes = index::differences(view.as_ref(), &hosted.spec).map_err(broken)?;
-        let indexes = indexes
-            .into_iter()
-            .map(|one| json!({"index": one.index, "missing": one.missing, "stale": one.stale}));
-        Ok(json!({
-            "partition": hosted.spec.partition.0,
-            "node": self.id().0,
-            "applied": header.applied.map_or(0, |at| at.index.0),
-            "hash": format!("{hash:016x}"),
-            "items": header.items,
-            "index_differences": indexes.collect::<Vec<_>>(),
-        }))
+        let indexes = indexes.into_iter().map(|one| IndexDifference {
+            index: one.index,
+            missing: one.missing,
+            stale: one.stale,
+        });
+        Ok(Digest {
+            partition: hosted.spec.partition.0,
+            node: self.id().0,
+            applied: header.applied.map_or(0, |at| at.index.0),
+            hash: format!("{hash:016x}"),
+            items: header.items,
+            index_differences: indexes.collect(),
+        })
     }
 
     /// A page of the items of a replica, with their versions.
-    pub(crate) async fn dump_json(
+    pub(crate) async fn dump(
         &self,
         table: &str,
         partition: u64,
         after: Option<&str>,
-    ) -> Result<Value, AdminError> {
+    ) -> Result<ItemPage, AdminError> {
         let hosted = self.hosted_of(table, Some(partition)).await?;
         let Some(hosted) = hosted.first() else {
             return Err(AdminError::NotFound(format!("no replica of partition {partition} here")));
@@ -244,7 +268,7 @@ impl Node {
         ensure_unsealed(hosted)?;
         let (items, next) =
             rt::long_work::run(move || dump_page(view.as_ref(), hosted, after)).await?;
-        Ok(json!({"partition": partition, "node": self.id().0, "items": items, "next": next}))
+        Ok(ItemPage { partition, node: self.id().0, items, next })
     }
 }
 
@@ -252,7 +276,7 @@ fn dump_page(
     view: &dyn View,
     hosted: &HostedPartition,
     after: Option<Vec<u8>>,
-) -> Result<(Vec<Value>, Option<String>), AdminError> {
+) -> Result<(Vec<VersionedItem>, Option<String>), AdminError> {
     let spec = &hosted.spec;
     let mut range: Range = layout::items(spec.table, &spec.range);
     if let Some(key) = after {
@@ -278,7 +302,7 @@ fn dump_page(
     damage.map_or(Ok((items, next)), Err)
 }
 
-fn entry(hosted: &HostedPartition, key: &[u8], value: &[u8]) -> Result<Value, AdminError> {
+fn entry(hosted: &HostedPartition, key: &[u8], value: &[u8]) -> Result<VersionedItem, AdminError> {
     let state = record::decode_item_record(value).map_err(broken)?;
     let item = record::item_of(&state.image.unwrap_or_default()).map_err(broken)?;
     let schema = &hosted.spec.schema;
@@ -288,5 +312,5 @@ fn entry(hosted: &HostedPartition, key: &[u8], value: &[u8]) -> Result<Value, Ad
         meridian_wire::write_item(&mut out, item);
         serde_json::from_slice::<Value>(&out).map_err(broken)
     };
-    Ok(json!({"key": text(&key)?, "item": text(&item)?, "version": state.version.to_string()}))
+    Ok(VersionedItem { key: text(&key)?, item: text(&item)?, version: state.version.to_string() })
 }

@@ -6,7 +6,6 @@ mod health;
 mod identities;
 mod init;
 mod inspect;
-mod names;
 mod nodes;
 mod partitions;
 mod refound;
@@ -18,9 +17,11 @@ mod tasks;
 
 use crate::node::Node;
 use async_trait::async_trait;
-use meridian_api::admin::{AdminBackend, AdminCall, AdminError};
+use meridian_admin::backend::{AdminBackend, AdminCall, AdminError};
+use meridian_admin::types::UntimedFaults;
+use meridian_admin::{Body, Empty};
 use meridian_control::health::ProbeHealth;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 impl Node {
     /// Authorizes `/admin/fault`; the fault registry then applies it.
@@ -28,13 +29,13 @@ impl Node {
         &self,
         clock_ahead_ms: Option<i64>,
         disk_full: Option<bool>,
-    ) -> Result<Value, AdminError> {
+    ) -> Result<UntimedFaults, AdminError> {
         if !self.options.rehearses {
             let text = "only a node of a playground has faults at will";
             return Err(AdminError::Refused(text.into()));
         }
         tracing::warn!(?clock_ahead_ms, ?disk_full, "a fault is rehearsed");
-        Ok(json!({"clock_ahead_ms": clock_ahead_ms, "disk_full": disk_full}))
+        Ok(UntimedFaults { clock_ahead_ms, disk_full })
     }
 }
 
@@ -53,69 +54,85 @@ impl AdminBackend for Node {
     }
 
     async fn call(&self, call: AdminCall) -> Result<Value, AdminError> {
-        match call {
-            AdminCall::Status => Ok(self.status_json().await),
-            AdminCall::Tables => Ok(self.tables_json().await),
-            AdminCall::Regions { survivors } => Ok(self.regions_json(survivors).await),
-            AdminCall::Notices(notices) => self.notices.add(notices).map(|()| json!({})),
-            AdminCall::Conflicts { table } => self.conflicts_json(&table).await,
-            AdminCall::Lag => Ok(self.lag_json().await),
-            AdminCall::Tasks => Ok(self.tasks_json()),
-            AdminCall::Replicas { table } => self.replicas_json(&table),
-            AdminCall::Partitions { table } => self.partitions_json(&table).await,
+        Ok(match call {
+            AdminCall::Status => self.status().await.to_json(),
+            AdminCall::Tables => self.list_tables().await.to_json(),
+            AdminCall::Regions { survivors } => self.list_regions(survivors).await.to_json(),
+            AdminCall::Notices(notices) => self.notices.add(notices).map(|()| Empty {})?.to_json(),
+            AdminCall::Conflicts { table } => self.list_conflicts(&table).await?.to_json(),
+            AdminCall::Lag => self.lags().await.to_json(),
+            AdminCall::Tasks => self.list_tasks().to_json(),
+            AdminCall::Replicas { table } => self.list_replicas(&table)?.to_json(),
+            AdminCall::Partitions { table } => self.list_partitions(&table).await?.to_json(),
             AdminCall::PartitionSplit { table, partition } => {
-                self.partition_split(&table, partition).await
+                self.partition_split(&table, partition).await?.to_json()
             }
-            AdminCall::Digest { table, partition } => self.digest_json(&table, partition).await,
+            AdminCall::Digest { table, partition } => {
+                self.digests(&table, partition).await?.to_json()
+            }
             AdminCall::Dump { table, partition, after } => {
-                self.dump_json(&table, partition, after.as_deref()).await
+                self.dump(&table, partition, after.as_deref()).await?.to_json()
             }
             AdminCall::Entries { table, index, partition, after } => {
-                self.entries_json((&table, &index), partition, after.as_deref()).await
+                self.index_entries((&table, &index), partition, after.as_deref()).await?.to_json()
             }
-            AdminCall::Archived => self.archived_json().await,
-            AdminCall::Rewrap { cluster, region } => self.rewrap(cluster, region).await,
+            AdminCall::Archived => self.list_archive().await?.to_json(),
+            AdminCall::Rewrap { cluster, region } => self.rewrap(cluster, region).await?.to_json(),
             AdminCall::Restore { from, to, at_ms, kind } => {
-                self.begin_restore(&from, &to, at_ms, kind).await
+                self.begin_restore(&from, &to, at_ms, kind).await?.to_json()
             }
-            AdminCall::Restoring { table } => self.restoring_json(&table),
+            AdminCall::Restoring { table } => self.restore_progress(&table)?.to_json(),
             AdminCall::Compare { from, restored, partition, at_ms } => {
-                self.compare_json(&from, &restored, partition, at_ms).await
+                self.compare_restored(&from, &restored, partition, at_ms).await?.to_json()
             }
-            AdminCall::TableSwap { first, second } => self.table_swap(&first, &second).await,
-            AdminCall::TableDrop { table } => self.table_drop(&table).await,
-            AdminCall::TableSetRpo { table, limit } => self.table_set_rpo(&table, limit).await,
-            AdminCall::ClusterInit { nodes } => self.cluster_init(nodes).await,
-            AdminCall::FinalizeUpgrade => self.finalize_upgrade().await,
+            AdminCall::TableSwap { first, second } => {
+                self.table_swap(&first, &second).await?.to_json()
+            }
+            AdminCall::TableDrop { table } => self.table_drop(&table).await?.to_json(),
+            AdminCall::TableSetRpo { table, limit } => {
+                self.table_set_rpo(&table, limit).await?.to_json()
+            }
+            AdminCall::ClusterInit { nodes } => self.cluster_init(nodes).await?.to_json(),
+            AdminCall::FinalizeUpgrade => self.finalize_upgrade().await?.to_json(),
             AdminCall::RegionFail { region, override_epoch, without_majority, force } => {
                 if without_majority {
                     self.refound(&region, force).await?;
                 }
-                self.region_fail(&region, override_epoch, force).await
+                self.region_fail(&region, override_epoch, force).await?.to_json()
             }
             AdminCall::RegionRestore { region, force } => {
-                self.replication.fail_back(&region, force).await
+                self.replication.fail_back(&region, force).await?.to_json()
             }
             AdminCall::RegionHandover { region, token } => {
-                self.replication.hand_over_to_preferred(&region, token).await
+                self.replication.hand_over_to_preferred(&region, token).await?.to_json()
             }
             AdminCall::RegionEvacuate { region, abort: true, .. } => {
-                self.replication.abort_evacuation(&region).await
+                self.replication.abort_evacuation(&region).await?.to_json()
             }
             AdminCall::RegionEvacuate { region, target, abort: false, keep_regional } => {
-                self.replication.evacuate(&region, target, keep_regional).await
+                self.replication.evacuate(&region, target, keep_regional).await?.to_json()
             }
-            AdminCall::RegionAdd { region, rebuild } => self.region_add(&region, rebuild).await,
-            AdminCall::RegionFill { region, tables } => self.region_fill(&region, tables).await,
-            AdminCall::RegionRemove { region, force } => self.region_remove(&region, force).await,
-            AdminCall::Fault { clock_ahead_ms, disk_full } => self.fault(clock_ahead_ms, disk_full),
-            AdminCall::NodeStart { .. } => Err(AdminError::Refused(
-                "only the playground, whose child a node is, can start it".into(),
-            )),
-            AdminCall::NodeAdd { node } => self.node_add(node).await,
-            AdminCall::NodeDrain { node } => self.node_drain(node).await,
-            AdminCall::NodeRemove { node, force } => self.node_remove(node, force).await,
-            AdminCall::Identities(call) => self.manage_identities(call).await,
-        }
+            AdminCall::RegionAdd { region, rebuild } => {
+                self.region_add(&region, rebuild).await?.to_json()
+            }
+            AdminCall::RegionFill { region, tables } => {
+                self.region_fill(&region, tables).await?.to_json()
+            }
+            AdminCall::RegionRemove { region, force } => {
+                self.region_remove(&region, force).await?.to_json()
+            }
+            AdminCall::Fault { clock_ahead_ms, disk_full } => {
+                self.fault(clock_ahead_ms, disk_full)?.to_json()
+            }
+            AdminCall::NodeStart { .. } => {
+                return Err(AdminError::Refused(
+                    "only the playground, whose child a node is, can start it".into(),
+                ));
+            }
+            AdminCall::NodeAdd { node } => self.node_add(node).await?.to_json(),
+            AdminCall::NodeDrain { node } => self.node_drain(node).await?.to_json(),
+            AdminCall::NodeRemove { node, force } => self.node_remove(node, force).await?.to_json(),
+            AdminCall::Identities(call) => self.manage_identities(call).await?,
+        })
     }
 }

@@ -4,7 +4,8 @@ use crate::membership::bootstrap::{self, Heard};
 use crate::membership::members;
 use crate::node::Node;
 use bytes::Bytes;
-use meridian_api::admin::AdminError;
+use meridian_admin::backend::AdminError;
+use meridian_admin::types::{self, NodeAdded, NodeChanged};
 use meridian_base::{GroupId, NodeId};
 use meridian_control::NodeState;
 use meridian_control::feature_level::Feature;
@@ -15,7 +16,6 @@ use meridian_replica::errors::{refused, unavailable};
 use meridian_replica::identity::{Bootstrap, BootstrapNode};
 use meridian_replica::messages::control::{ControlAnswer, ControlRequest, decode, encode};
 use meridian_transport::{IDENTITIES, Kind};
-use serde_json::{Value, json};
 use std::time::Duration;
 
 /// How long a new node may take to answer.
@@ -27,7 +27,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 impl Node {
     /// Takes a node that has called into the cluster.
-    pub(crate) async fn node_add(&self, id: u64) -> Result<Value, AdminError> {
+    pub(crate) async fn node_add(&self, id: u64) -> Result<NodeAdded, AdminError> {
         let called = self.callers.lock().expect("no holder panics").get(&id).cloned();
         // A node that joined by itself may never have called this one, or may have moved since.
         let record = self.control.global_state().nodes().get(&NodeId(id)).cloned();
@@ -48,7 +48,7 @@ impl Node {
             )));
         }
         self.add(NodeId(id), &founder, &founded).await?;
-        Ok(json!({"node": id, "region": founder.region, "added": true}))
+        Ok(NodeAdded { node: id, region: founder.region, added: true })
     }
 
     /// Adds a node of this region to both control groups, and invites it.
@@ -193,16 +193,20 @@ impl Node {
     }
 
     /// Moves every replica off a node.
-    pub(crate) async fn node_drain(&self, id: u64) -> Result<Value, AdminError> {
+    pub(crate) async fn node_drain(&self, id: u64) -> Result<NodeChanged, AdminError> {
         let node = NodeId(id);
         self.must_be_here(node)?;
         refused(self.control.region(&RegionCommand::DrainNode { node }).await)?;
         refused(self.control.global(&GlobalCommand::DrainNode { node, drain: true }).await)?;
-        Ok(json!({"node": id, "state": "Draining"}))
+        Ok(NodeChanged { node: id, state: types::NodeState::Draining })
     }
 
     /// Forgets a node for good; one that lives gives its replicas away first, unless it is forced out.
-    pub(crate) async fn node_remove(&self, id: u64, force: bool) -> Result<Value, AdminError> {
+    pub(crate) async fn node_remove(
+        &self,
+        id: u64,
+        force: bool,
+    ) -> Result<NodeChanged, AdminError> {
         let node = NodeId(id);
         self.must_be_here(node)?;
         if !force && self.answers(node) {
@@ -212,7 +216,7 @@ impl Node {
         refused(self.control.region(&command).await)?;
         let command = GlobalCommand::RemoveNode { node, replaced_by: None };
         refused(self.control.global(&command).await)?;
-        Ok(json!({"node": id, "state": "Removed"}))
+        Ok(NodeChanged { node: id, state: types::NodeState::Removed })
     }
 
     /// Drains a node and waits until it holds nothing; undoes that when it takes too long.

@@ -14,7 +14,7 @@ use crate::membership::global_group::Standing;
 use crate::node::Node;
 use bytes::Bytes;
 use futures_util::future::join_all;
-use meridian_api::admin::AdminError;
+use meridian_admin::backend::AdminError;
 use meridian_base::{Founding, GroupId, NodeId};
 use meridian_control::global::RegionStatus;
 use meridian_raft::rt;

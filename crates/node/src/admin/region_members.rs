@@ -13,7 +13,10 @@
 use crate::membership::bootstrap::{self, Heard};
 use crate::node::Node;
 use futures_util::future::join_all;
-use meridian_api::admin::AdminError;
+use meridian_admin::backend::AdminError;
+use meridian_admin::types::{
+    Fill, RegionAdded, RegionRemoved, RegionState, ReplicaState, TableFill,
+};
 use meridian_api::backend::ReplicaChange;
 use meridian_base::{LogIndex, NodeId};
 use meridian_control::global::{Command, GlobalTable, Refusal, RegionRecord, RegionStatus};
@@ -23,7 +26,6 @@ use meridian_replica::errors::{refused, unavailable};
 use meridian_replica::messages::regions::{RegionsAnswer, RegionsRequest};
 use meridian_replication::failover::relay::absent_from_relay;
 use meridian_replication::regions::record;
-use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -39,7 +41,7 @@ impl Node {
         &self,
         region: &str,
         rebuild: bool,
-    ) -> Result<Value, AdminError> {
+    ) -> Result<RegionAdded, AdminError> {
         let Some(founded) = self.identity_file.founding() else {
             return Err(AdminError::Refused("this node belongs to no cluster".into()));
         };
@@ -58,12 +60,16 @@ impl Node {
                     "no new node of {region} has called this node: start them with empty data directories, node ids \
                      that were never registered, and a peer address of each living region among their seeds"
                 )];
-                text.extend(callers.values().filter_map(used_id_warning));
-                return Err(AdminError::NotFound(text.join("; ")));
+                let nodes = waiting_ids(callers.values());
+                text.extend(nodes.iter().map(used_id_warning));
+                let message = text.join("; ");
+                return Err(match nodes.is_empty() {
+                    true => AdminError::NotFound(message),
+                    false => AdminError::NodeIdsUsed { nodes, message },
+                });
             }
         }
-        let given_up =
-            if gives_up { self.region_remove(region, false).await? } else { Value::Null };
+        let given_up = if gives_up { Some(self.region_remove(region, false).await?) } else { None };
         self.open_region(region).await?;
         let callers = self.callers_of(region).await;
         let global = self.control.global_state();
@@ -79,16 +85,17 @@ impl Node {
             self.invite(founder, &founded, is_first.then_some(*id)).await?;
         }
         self.await_region(region).await?;
+        let used_node_ids = waiting_ids(removed.iter().map(|(_, caller)| caller));
         let nodes: Vec<u64> =
             self.control.global_state().nodes_of(region).map(|(id, _)| id.0).collect();
-        Ok(json!({
-            "region": region,
-            "state": RegionStatus::Active.name(),
-            "nodes": nodes,
-            // Null when an earlier call gave it up: what it had is forgotten.
-            "tables": given_up.get("tables"),
-            "warnings": Vec::from_iter(removed.iter().filter_map(|(_, it)| used_id_warning(it))),
-        }))
+        Ok(RegionAdded {
+            region: region.to_owned(),
+            state: RegionState::Active,
+            nodes,
+            tables: given_up.map(|removed| removed.tables),
+            warnings: used_node_ids.iter().map(used_id_warning).collect(),
+            used_node_ids,
+        })
     }
 
     /// The nodes of a region that have called this one without a cluster and still respond.
@@ -196,7 +203,7 @@ impl Node {
         &self,
         region: &str,
         tables: Option<Vec<String>>,
-    ) -> Result<Value, AdminError> {
+    ) -> Result<Fill, AdminError> {
         // A stale state still shows the replicas that a region had before its rebuild, and a stale catalog lacks tables.
         let is_current =
             self.replication.confirm_global().await && self.region_as_of_now().await.is_some();
@@ -213,7 +220,7 @@ impl Node {
         let mut shown = Vec::new();
         for name in own.filter(is_wanted) {
             if let Some(problem) = &stale {
-                shown.push(json!({"name": name, "replica": null, "problem": problem}));
+                shown.push(TableFill { name, replica: None, problem: Some(problem.clone()) });
                 continue;
             }
             let replica = || {
@@ -226,15 +233,10 @@ impl Node {
                 let created = self.replication.change_replicas(&name, create).await;
                 problem = created.err().map(|error| error.to_string());
             }
-            let state = replica().map(|status| match status {
-                ReplicaStatus::Creating => "Creating",
-                ReplicaStatus::CreationFailed => "CreationFailed",
-                ReplicaStatus::Active => "Active",
-                ReplicaStatus::Deleting => "Deleting",
-            });
-            shown.push(json!({"name": name, "replica": state, "problem": problem}));
+            let state = replica().map(ReplicaState::from);
+            shown.push(TableFill { name, replica: state, problem });
         }
-        Ok(json!({"region": region, "tables": shown, "problem": stale}))
+        Ok(Fill { region: region.to_owned(), tables: shown, problem: stale })
     }
 
     /// Gives a lost region up: its replicas and its nodes are forgotten.
@@ -242,7 +244,7 @@ impl Node {
         &self,
         region: &str,
         force: bool,
-    ) -> Result<Value, AdminError> {
+    ) -> Result<RegionRemoved, AdminError> {
         let global = self.confirmed_global().await.map_err(unavailable)?;
         let known = record(&global, region)?;
         if !matches!(known.status, RegionStatus::Lost | RegionStatus::Recovering) {
@@ -309,25 +311,26 @@ impl Node {
             refused(self.control.global(&command).await)?;
         }
         tracing::info!(region, "a lost region is given up");
-        Ok(json!({
-            "region": region,
-            "state": "Removed",
-            "nodes": nodes,
-            "tables": tables,
-            "gone": gone,
-        }))
+        Ok(RegionRemoved {
+            region: region.to_owned(),
+            state: RegionState::Removed,
+            nodes,
+            tables,
+            gone,
+        })
     }
 }
 
-/// The advice for a caller whose id cannot be reused, if it is waiting to join.
-fn used_id_warning(caller: &Heard) -> Option<String> {
-    caller.founding.is_none().then(|| {
-        format!(
-            "node {} cannot join because its id was used before: restart it with a new node_id and an empty data \
-             directory, and repeat this command with --tables",
-            caller.node
-        )
-    })
+/// The callers that are waiting to join.
+fn waiting_ids<'h>(callers: impl Iterator<Item = &'h Heard>) -> Vec<u64> {
+    callers.filter(|caller| caller.founding.is_none()).map(|caller| caller.node).collect()
+}
+
+fn used_id_warning(node: &u64) -> String {
+    format!(
+        "node {node} cannot join because its id was used before: restart it with a new node_id and an empty data \
+         directory, and repeat this command with --tables"
+    )
 }
 
 /// The regions whose replicas are Creating and have no source but `lost`.

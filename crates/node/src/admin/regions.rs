@@ -2,7 +2,11 @@
 
 use crate::node::Node;
 use futures_util::future::join_all;
-use meridian_api::admin::AdminError;
+use meridian_admin::backend::AdminError;
+use meridian_admin::types::{
+    Conflict, ConflictingWrite, Conflicts, FailurePolicy, Lag, Lags, NodeEndpoints, Region,
+    RegionFailed, RegionState, Regions, TableState,
+};
 use meridian_base::{NodeId, TableId, Version};
 use meridian_control::feature_level::Feature;
 use meridian_control::global::{GlobalState, NodeRecord, RegionStatus};
@@ -13,7 +17,6 @@ use meridian_replica::errors::unavailable;
 use meridian_replica::messages::regions::Findings;
 use meridian_replication::regions::record;
 use meridian_replication::watch::{holders, lag_ms};
-use serde_json::{Value, json};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::Duration;
 
@@ -23,7 +26,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 impl Node {
     /// The regions of the cluster and their states.
-    pub(crate) async fn regions_json(&self, survivors: bool) -> Value {
+    pub(crate) async fn list_regions(&self, survivors: bool) -> Regions {
         let global = self.control.global_state();
         let (voters, is_settled) = self.global_voters();
         let has_handovers = global.feature_level().allows(Feature::Handovers);
@@ -43,50 +46,53 @@ impl Node {
             };
             let silent = global.silences().get(name).map(|by| by.keys().cloned().collect());
             let silent: Vec<String> = silent.unwrap_or_default();
-            json!({
-                "name": name,
-                "state": region.status.name(),
-                "epoch": region.epoch,
-                "since_ms": region.since_ms,
-                "restored_ms": region.restored_ms,
-                "incarnation": region.id.incarnation,
-                "handover": has_handovers.then_some(&region.handover),
-                "target": target,
-                "silent_to": silent,
-                "silent_ms": self.silent_ms(name),
-                "round_trip_ms": self.round_trip_ms(name),
-                "votes": global.nodes_of(name).filter(|(id, _)| voters.contains(id)).count(),
-                "rival": self.rivals.lock().expect("no holder panics").contains(name),
-                "endpoints": endpoints(&global, name),
-                "survivors_equal": survivors_equal,
-            })
+            Region {
+                name: name.clone(),
+                state: RegionState::from(&region.status),
+                epoch: region.epoch,
+                since_ms: region.since_ms,
+                restored_ms: region.restored_ms,
+                incarnation: region.id.incarnation.into(),
+                handover: has_handovers.then_some(&region.handover).map(Into::into),
+                target,
+                silent_to: silent,
+                silent_ms: self.silent_ms(name),
+                round_trip_ms: self.round_trip_ms(name),
+                votes: Some(global.nodes_of(name).filter(|(id, _)| voters.contains(id)).count()),
+                rival: self.rivals.lock().expect("no holder panics").contains(name),
+                endpoints: Some(endpoints(&global, name)),
+                survivors_equal,
+            }
         });
-        json!({
-            "own": self.options.region,
-            "version": env!("CARGO_PKG_VERSION"),
-            "applied": global.revision(),
-            "tables_digest": self.tables_digest(),
-            // Whether the votes are spread as they should be.
-            "votes_settled": is_settled,
-            "region_failure_policy": if self.options.auto_fail_ms.is_some() { "auto" } else { "manual" },
-            "regions": join_all(regions).await,
-            "notices": self.notices.list(),
-        })
+        Regions {
+            own: self.options.region.clone(),
+            version: Some(env!("CARGO_PKG_VERSION").to_owned()),
+            applied: Some(global.revision()),
+            tables_digest: Some(self.tables_digest()),
+            votes_settled: Some(is_settled),
+            region_failure_policy: Some(if self.options.auto_fail_ms.is_some() {
+                FailurePolicy::Auto
+            } else {
+                FailurePolicy::Manual
+            }),
+            regions: join_all(regions).await,
+            notices: self.notices.list(),
+        }
     }
 
     /// Changes with the names and states of this region's tables, so that routers list them only then.
     fn tables_digest(&self) -> String {
         let mut hasher = DefaultHasher::new();
         for table in self.control.region_state().tables().values() {
-            (&table.name, super::names::table_status(table.status)).hash(&mut hasher);
+            (&table.name, TableState::from(table.status).as_str()).hash(&mut hasher);
         }
         format!("{:016x}", hasher.finish())
     }
 
     /// The conflicts that this region found in a table.
-    pub(crate) async fn conflicts_json(&self, table: &str) -> Result<Value, AdminError> {
+    pub(crate) async fn list_conflicts(&self, table: &str) -> Result<Conflicts, AdminError> {
         let catalog = self.catalog();
-        let unknown = || AdminError::NotFound(format!("there is no table {table}"));
+        let unknown = || AdminError::no_table(table);
         let record = catalog.table(table).ok_or_else(unknown)?;
         let (id, listed) = (record.id, record.retired().chain(record.partitions.iter().copied()));
         let partitions =
@@ -103,31 +109,31 @@ impl Node {
         for records in join_all(partitions).await {
             for bytes in records.map_err(unavailable)? {
                 let record = ConflictRecord::decode(&bytes).map_err(unavailable)?;
-                conflicts.push(self.conflict_json(table, id, &record));
+                conflicts.push(self.describe_conflict(table, id, &record));
             }
         }
-        Ok(json!({"conflicts": conflicts}))
+        Ok(Conflicts { conflicts })
     }
 
-    fn conflict_json(&self, table: &str, id: TableId, record: &ConflictRecord) -> Value {
+    fn describe_conflict(&self, table: &str, id: TableId, record: &ConflictRecord) -> Conflict {
         let side = |version: Version, deleted: bool| {
             let region = self.region_name(version.region.number);
-            json!({"version": version.to_string(), "region": region, "deleted": deleted})
+            ConflictingWrite { version: version.to_string(), region, deleted }
         };
-        json!({
-            "table": table,
-            "found_in": self.options.region,
-            "found_ms": record.found_ms,
-            "key": self.key_json(id, &record.key),
-            "kept": side(record.kept, record.kept_deleted),
-            "lost": side(record.lost, record.lost_deleted),
-            "diverged": record.diverged,
-        })
+        Conflict {
+            table: table.to_owned(),
+            found_in: self.options.region.clone(),
+            found_ms: record.found_ms,
+            key: self.key_json(id, &record.key),
+            kept: side(record.kept, record.kept_deleted),
+            lost: side(record.lost, record.lost_deleted),
+            diverged: record.diverged,
+        }
     }
 
     /// How far this region is behind the others: the age of the newest closed version that holds
     /// over a whole table.
-    pub(crate) async fn lag_json(&self) -> Value {
+    pub(crate) async fn lags(&self) -> Lags {
         let replication_status = self.replication.standing_of(&self.options.region).await;
         let now_ms = self.options.clock.now_ms();
         let lags = replication_status.origins().into_iter().map(|(table, region)| {
@@ -136,14 +142,9 @@ impl Node {
             let closed = closed.filter(|closed| closed.0 > 0);
             let lag_ms = closed.and_then(|closed| lag_ms(closed, now_ms));
             let (table, origin) = self.names(table, region);
-            json!({
-                "table": table,
-                "origin": origin,
-                "target": self.options.region,
-                "lag_ms": lag_ms,
-            })
+            Lag { table, origin, target: self.options.region.clone(), lag_ms }
         });
-        json!({"lag": lags.collect::<Vec<_>>()})
+        Lags { lag: lags.collect() }
     }
 
     /// Marks a region Lost.
@@ -152,7 +153,7 @@ impl Node {
         region: &str,
         override_epoch: Option<u64>,
         force: bool,
-    ) -> Result<Value, AdminError> {
+    ) -> Result<RegionFailed, AdminError> {
         let deadline = rt::now() + QUORUM_TIMEOUT;
         let known = loop {
             let is_confirmed = self.replication.confirm_global().await;
@@ -162,7 +163,11 @@ impl Node {
             }
             // A stale state may predate the region's failback.
             if is_confirmed {
-                return Ok(json!({"region": region, "state": "Lost", "epoch": known.epoch}));
+                return Ok(RegionFailed {
+                    region: region.to_owned(),
+                    state: RegionState::Lost,
+                    epoch: known.epoch,
+                });
             }
             if rt::now() >= deadline {
                 return Err(unavailable(format!(
@@ -188,7 +193,7 @@ impl Node {
             Err(AdminError::Unavailable(why)) => return Err(no_majority(&why, override_epoch)),
             Err(error) => return Err(error),
         };
-        Ok(json!({"region": region, "state": "Lost", "epoch": epoch}))
+        Ok(RegionFailed { region: region.to_owned(), state: RegionState::Lost, epoch })
     }
 
     /// Makes a Recovering region Active if only `failed` takes traffic. Its failback cannot catch up with a region
@@ -230,10 +235,14 @@ impl Node {
 }
 
 /// Where the nodes of a region are reached.
-fn endpoints(global: &GlobalState, region: &str) -> Vec<Value> {
+fn endpoints(global: &GlobalState, region: &str) -> Vec<NodeEndpoints> {
     let endpoint = |(id, node): (NodeId, &NodeRecord)| {
         let addresses = &node.addresses;
-        json!({"node": id.0, "client": addresses.client, "admin": addresses.admin})
+        NodeEndpoints {
+            node: id.0,
+            client: addresses.client.clone(),
+            admin: addresses.admin.clone(),
+        }
     };
     global.nodes_of(region).map(endpoint).collect()
 }

@@ -1,8 +1,11 @@
 //! Admin calls that list the contents of an archive, restore tables from it, and rename tables.
 
-use super::names;
 use crate::node::Node;
-use meridian_api::admin::{AdminError, ArchivedSource, RestoreKind};
+use meridian_admin::backend::{AdminError, ArchivedSource, RestoreKind};
+use meridian_admin::types::{
+    Archive, Archived, ArchivedKind, Dropped, RestoreProgress, RestoreStarted, RewrapFailure,
+    Rewrapped, Swapped, TableName, TableState,
+};
 use meridian_api::backend::{Backend, ChangeError};
 use meridian_api::backups::point_in_time::Restorable;
 use meridian_api::backups::restores::restored_as_usual;
@@ -22,7 +25,6 @@ use meridian_model::KeyRange;
 use meridian_replica::control::tables::TableOrigin;
 use meridian_replica::errors::unavailable;
 use meridian_wire::arn::table_arn;
-use serde_json::{Value, json};
 use std::sync::Arc;
 
 /// A table or backup that was asked for and found.
@@ -81,7 +83,7 @@ impl Node {
     }
 
     /// Everything that the store holds, as operators see it.
-    pub(crate) async fn archived_json(&self) -> Result<Value, AdminError> {
+    pub(crate) async fn list_archive(&self) -> Result<Archive, AdminError> {
         if !self.archive.is_kept() {
             return Err(no_archive());
         }
@@ -90,11 +92,11 @@ impl Node {
             all.extend(self.archive.archived(&owner).await.map_err(from_object)?.iter().map(shown));
         }
         let own = self.archive.own_archive();
-        Ok(json!({
-            "cluster": own.as_ref().map(|own| own.cluster.clone()),
-            "region": own.map(|own| own.region),
-            "archived": all,
-        }))
+        Ok(Archive {
+            cluster: own.as_ref().map(|own| own.cluster.clone()),
+            region: own.map(|own| own.region),
+            archived: all,
+        })
     }
 
     /// Wraps the data keys of somebody's archive with the newest master key.
@@ -102,7 +104,7 @@ impl Node {
         &self,
         cluster: Option<String>,
         region: Option<String>,
-    ) -> Result<Value, AdminError> {
+    ) -> Result<Rewrapped, AdminError> {
         if !self.archive.is_kept() {
             return Err(no_archive());
         }
@@ -113,12 +115,15 @@ impl Node {
             match objects.rewrap().await {
                 Ok((all, wrapped)) => (keys, again) = (keys + all, again + wrapped),
                 Err(ObjectError::Archive(why)) => {
-                    failed.push(json!({"objects": objects.prefix(), "why": why.to_string()}));
+                    failed.push(RewrapFailure {
+                        objects: objects.prefix().to_owned(),
+                        why: why.to_string(),
+                    });
                 }
                 Err(why) => return Err(unavailable(why)),
             }
         }
-        Ok(json!({"data_keys": keys, "wrapped_again": again, "failed": failed}))
+        Ok(Rewrapped { data_keys: keys, wrapped_again: again, failed })
     }
 
     /// Finds the source of a restore. A live table is found by name without listing the others.
@@ -206,19 +211,19 @@ impl Node {
         to: &str,
         at_ms: Option<u64>,
         kind: RestoreKind,
-    ) -> Result<Value, AdminError> {
+    ) -> Result<RestoreStarted, AdminError> {
         check_name(to)?;
         if let Some(table) = Backend::table(self, to) {
             return Err(AdminError::Refused(format!(
                 "`to`: table {to} exists, {}",
-                names::table_status(table.status)
+                TableState::from(table.status)
             )));
         }
         let found = self.archived_source(from).await?;
         let times = self.times_of(&found).await?;
         let at_ms = at_ms.unwrap_or(times.latest_ms);
         if !(times.earliest_ms..=times.latest_ms).contains(&at_ms) {
-            return Err(AdminError::Invalid(format!(
+            return Err(AdminError::TimeNotArchived(format!(
                 "`at`: {}Z is not archived; what can be restored is {}Z to {}Z",
                 iso_label(at_ms),
                 iso_label(times.earliest_ms),
@@ -268,12 +273,12 @@ impl Node {
         made.map_err(not_made)?.map_err(|refusal| AdminError::Refused(refusal.to_string()))?;
         let partitions: Vec<u64> =
             lineage.parts_at(at_ms).iter().map(|part| part.partition.0).collect();
-        Ok(json!({
-            "table": to,
-            "at": format!("{}Z", iso_label(at_ms)),
-            "at_ms": at_ms,
-            "partitions": partitions,
-        }))
+        Ok(RestoreStarted {
+            table: to.to_owned(),
+            at: format!("{}Z", iso_label(at_ms)),
+            at_ms,
+            partitions,
+        })
     }
 
     /// Fits the resource policy of a table that is restored to this cluster's feature level.
@@ -293,23 +298,23 @@ impl Node {
     }
 
     /// How far a table is restored.
-    pub(crate) fn restoring_json(&self, table: &str) -> Result<Value, AdminError> {
+    pub(crate) fn restore_progress(&self, table: &str) -> Result<RestoreProgress, AdminError> {
         let record = self.restored_table(table)?;
         let restored = record.restore.as_ref().and_then(|restore| restore.restored());
         let pending = record.restore.as_ref().map_or(0, |restore| restore.pending.len());
         let failure = record.restore.as_ref().and_then(|restore| restore.failures.values().next());
         let since_ms = self.options.clock.now_ms().saturating_sub(record.created_ms);
-        Ok(json!({
-            "table": table,
-            "status": names::table_status(record.status),
-            "partitions": record.partitions.len(),
-            "partitions_pending": pending,
-            "items": restored.map(|restored| restored.items),
-            "bytes": restored.map(|restored| restored.bytes),
-            "bytes_total": restored.map(|restored| restored.bytes_total),
-            "seconds_left": restored.and_then(|restored| restored.seconds_left(since_ms)),
-            "failure": failure,
-        }))
+        Ok(RestoreProgress {
+            table: table.to_owned(),
+            status: TableState::from(record.status),
+            partitions: record.partitions.len(),
+            partitions_pending: pending,
+            items: restored.map(|restored| restored.items),
+            bytes: restored.map(|restored| restored.bytes),
+            bytes_total: restored.map(|restored| restored.bytes_total),
+            seconds_left: restored.and_then(|restored| restored.seconds_left(since_ms)),
+            failure: failure.cloned(),
+        })
     }
 
     fn restored_table(
@@ -317,8 +322,7 @@ impl Node {
         name: &str,
     ) -> Result<Arc<meridian_control::region::TableRecord>, AdminError> {
         let table = Backend::table(self, name);
-        let table =
-            table.ok_or_else(|| AdminError::NotFound(format!("there is no table {name}")))?;
+        let table = table.ok_or_else(|| AdminError::no_table(name))?;
         if table.restore.is_none() {
             return Err(AdminError::Refused(format!("table {name} was not restored")));
         }
@@ -326,7 +330,7 @@ impl Node {
     }
 
     /// Deletes a table that is being restored, which clients cannot, or one that was for a comparison only.
-    pub(crate) async fn table_drop(&self, name: &str) -> Result<Value, AdminError> {
+    pub(crate) async fn table_drop(&self, name: &str) -> Result<Dropped, AdminError> {
         let table = self.restored_table(name)?;
         let is_scratch = table.restore.as_ref().is_some_and(|restore| restore.source.is_scratch);
         let command = match table.status {
@@ -342,11 +346,15 @@ impl Node {
         };
         meridian_replica::errors::refused(self.control.region(&command).await)?;
         tracing::info!(table = name, "a table that was being restored is deleted");
-        Ok(json!({"table": name, "status": names::table_status(TableStatus::Deleting)}))
+        Ok(Dropped { table: name.to_owned(), status: TableState::Deleting })
     }
 
     /// Two tables change their names.
-    pub(crate) async fn table_swap(&self, first: &str, second: &str) -> Result<Value, AdminError> {
+    pub(crate) async fn table_swap(
+        &self,
+        first: &str,
+        second: &str,
+    ) -> Result<Swapped, AdminError> {
         let global = self.control.global_state();
         if global.tables().contains_key(first) || global.tables().contains_key(second) {
             return Err(replicated());
@@ -354,19 +362,20 @@ impl Node {
         let (one, other) = (first.to_owned(), second.to_owned());
         let done = self.control.region(&Command::SwapTables { first: one, second: other }).await;
         let why = |refusal: Refusal| match refusal {
-            Refusal::TableNotFound => {
-                AdminError::NotFound(format!("there is no table {first}, or no table {second}"))
-            }
+            Refusal::TableNotFound => AdminError::TableNotFound(format!(
+                "there is no table {first}, or no table {second}"
+            )),
             Refusal::Replicated => replicated(),
             refusal => AdminError::Refused(refusal.to_string()),
         };
         done.map_err(unavailable)?.map_err(why)?;
         let state = self.control.region_state();
         let id = |name: &str| state.tables().get(name).map(|table| table.id.0);
-        Ok(json!({"tables": [
-            {"table": first, "id": id(first)},
-            {"table": second, "id": id(second)},
-        ]}))
+        Ok(Swapped {
+            tables: [first, second]
+                .map(|name| TableName { table: name.to_owned(), id: id(name) })
+                .into(),
+        })
     }
 }
 
@@ -389,25 +398,25 @@ fn not_made(error: ChangeError) -> AdminError {
     }
 }
 
-fn shown(one: &InventoryEntry) -> Value {
+fn shown(one: &InventoryEntry) -> Archived {
     let time = |ms: u64| format!("{}Z", iso_label(ms));
     let (content, error) = match &one.content {
         Ok(content) => (Some(content), None),
         Err(why) => (None, Some(why)),
     };
     let times = content.and_then(|content| content.times);
-    json!({
-        "cluster": one.owner.cluster,
-        "region": one.owner.region,
-        "kind": if one.is_backup() { "backup" } else { "table" },
-        "number": one.number(),
-        "name": content.map(|content| content.meta.name.clone()),
-        "partitions": content.map(|content| content.meta.partitions.len()),
-        "earliest": times.map(|times| time(times.earliest_ms)),
-        "latest": times.map(|times| time(times.latest_ms)),
-        "latest_ms": times.map(|times| times.latest_ms),
-        "error": error,
-    })
+    Archived {
+        cluster: one.owner.cluster.clone(),
+        region: one.owner.region.clone(),
+        kind: if one.is_backup() { ArchivedKind::Backup } else { ArchivedKind::Table },
+        number: one.number(),
+        name: content.map(|content| content.meta.name.clone()),
+        partitions: content.map(|content| content.meta.partitions.len()),
+        earliest: times.map(|times| time(times.earliest_ms)),
+        latest: times.map(|times| time(times.latest_ms)),
+        latest_ms: times.map(|times| times.latest_ms),
+        error: error.cloned(),
+    }
 }
 
 /// The backup of that number, of this region.

@@ -1,14 +1,14 @@
 //! Sets and lists the RPO limits of global tables.
 
 use crate::node::Node;
-use meridian_api::admin::AdminError;
+use meridian_admin::backend::AdminError;
+use meridian_admin::types::{EnforcedRpoLimit, RpoLimitSet};
 use meridian_control::feature_level::Feature;
 use meridian_control::global::{Command, RegionStatus};
 use meridian_control::region::RegionState;
 use meridian_control::rpo_limit::RpoLimit;
 use meridian_control::table::ReplicaStatus;
 use meridian_replica::errors::{refused, unavailable};
-use serde_json::{Value, json};
 
 impl Node {
     /// Returns once the global group has the limit. Each region then copies it into its catalog; the response names the
@@ -17,7 +17,7 @@ impl Node {
         &self,
         name: &str,
         limit: Option<RpoLimit>,
-    ) -> Result<Value, AdminError> {
+    ) -> Result<RpoLimitSet, AdminError> {
         // A stale state would refuse a table that has just become global.
         if !self.replication.confirm_global().await {
             return Err(unavailable(
@@ -38,13 +38,13 @@ impl Node {
             replica.status == ReplicaStatus::Active
                 && record.is_some_and(|record| record.status != RegionStatus::Lost)
         });
-        let regions: Vec<&String> = regions.map(|(region, _)| region).collect();
-        Ok(json!({"table": name, "rpo_limit_ms": limit.map(RpoLimit::ms), "regions": regions}))
+        let regions = regions.map(|(region, _)| region.clone()).collect();
+        Ok(RpoLimitSet { table: name.to_owned(), rpo_limit_ms: limit.map(RpoLimit::ms), regions })
     }
 
     fn not_global(&self, name: &str) -> AdminError {
         if self.control.region_state().tables().get(name).is_none() {
-            return AdminError::NotFound(format!("there is no global table {name}"));
+            return AdminError::TableNotFound(format!("there is no global table {name}"));
         }
         AdminError::Refused(format!(
             "table {name} exists only in {}, and an RPO limit needs a replica in another region; add one with \
@@ -55,10 +55,14 @@ impl Node {
 }
 
 /// The limits that a region enforces, for its status.
-pub(super) fn limits_json(state: &RegionState) -> Vec<Value> {
+pub(super) fn enforced_limits(state: &RegionState) -> Vec<EnforcedRpoLimit> {
     let rows = state.tables().values().filter_map(|table| {
         let limit_ms = table.rpo_limit()?.ms();
-        Some(json!({"region": state.name(), "table": table.name, "rpo_limit_ms": limit_ms}))
+        Some(EnforcedRpoLimit {
+            region: state.name().to_owned(),
+            table: table.name.clone(),
+            rpo_limit_ms: limit_ms,
+        })
     });
     rows.collect()
 }

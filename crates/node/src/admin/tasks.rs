@@ -1,8 +1,8 @@
 //! The background tasks of this node and of its partition leaders, for `admin tasks`.
 
 use crate::node::Node;
+use meridian_admin::types::{FailingTask, TaskCounts, Tasks};
 use meridian_replica::tasks::task_board::TaskState;
-use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ struct Count {
 }
 
 impl Node {
-    pub(crate) fn tasks_json(&self) -> Value {
+    pub(crate) fn list_tasks(&self) -> Tasks {
         let mut counts: BTreeMap<&'static str, Count> = BTreeMap::new();
         let mut failing = Vec::new();
         let hosted = self.hosting.partitions();
@@ -54,31 +54,30 @@ impl Node {
         }
         failing.sort_by_key(|(since, ..)| std::cmp::Reverse(*since));
         let failing = failing.into_iter().take(FAILING_MAX);
-        let failing = failing.map(|(since, table, partition, task, about, times, error)| {
-            json!({
-                "node": self.id().0,
-                "task": task,
-                "about": about,
-                "table": table,
-                "partition": partition,
-                "failures": times,
-                "since_s": since.as_secs(),
-                "error": error,
-            })
-        });
+        let failing =
+            failing.map(|(since, table, partition, task, about, times, error)| FailingTask {
+                node: self.id().0,
+                task: task.to_owned(),
+                about,
+                table,
+                partition,
+                failures: times,
+                since_s: since.as_secs(),
+                error,
+            });
         let tasks = counts.into_iter().map(|(name, count)| {
             let (age, last_error) = count.last_error.unzip();
-            json!({
-                "task": name,
-                "working": count.working,
-                "waiting": count.waiting,
-                "failing": count.failing,
-                "finished": count.finished,
-                "panics": count.panics,
-                "last_error_age_s": age.map(|age| age.as_secs()),
-                "last_error": last_error,
-            })
+            TaskCounts {
+                task: name.to_owned(),
+                working: count.working,
+                waiting: count.waiting,
+                failing: count.failing,
+                finished: count.finished,
+                panics: count.panics,
+                last_error_age_s: age.map(|age| age.as_secs()),
+                last_error,
+            }
         });
-        json!({"failing": failing.collect::<Vec<_>>(), "tasks": tasks.collect::<Vec<_>>()})
+        Tasks { failing: failing.collect(), tasks: tasks.collect() }
     }
 }

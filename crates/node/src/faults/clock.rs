@@ -13,9 +13,9 @@
 use crate::monitors::clocks;
 use crate::node::Node;
 use futures_util::future::join_all;
-use meridian_api::admin::AdminError;
+use meridian_admin::backend::AdminError;
+use meridian_admin::fault::{Fault, FaultKind, Location, Target};
 use meridian_base::{CLOCK_APART_MS_MAX, NodeId};
-use meridian_client::fault::{Fault, FaultKind, Location, Target};
 use std::collections::BTreeSet;
 
 /// Fewest clocks, or regions, among which one is a minority.

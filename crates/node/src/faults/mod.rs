@@ -4,8 +4,8 @@ mod clock;
 mod network;
 
 use crate::node::Node;
-use meridian_api::admin::AdminError;
-use meridian_client::fault::{Fault, FaultKind, Location, Member};
+use meridian_admin::backend::AdminError;
+use meridian_admin::fault::{Fault, FaultKind, Location, Member};
 use meridian_raft::rt;
 use meridian_replica::options::DataDir;
 use std::sync::atomic::Ordering;

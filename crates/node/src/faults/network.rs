@@ -9,9 +9,9 @@
 //! Tested by `cluster_tests/faults/network_faults.rs` and `cluster_tests/faults/paused_replication.rs`.
 
 use crate::node::Node;
+use meridian_admin::fault::{Fault, FaultKind, Location, Target, Traffic};
 use meridian_base::codec::Reader;
 use meridian_base::{GroupId, NodeId};
-use meridian_client::fault::{Fault, FaultKind, Location, Target, Traffic};
 use meridian_replica::context::NodeContext;
 use meridian_replica::messages::control::{ControlRequest, GroupStep, decode};
 use meridian_replica::messages::regions::RegionsRequest;

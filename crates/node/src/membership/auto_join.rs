@@ -179,7 +179,11 @@ async fn rejoin(node: &Arc<Node>, invitation: &Bootstrap, claim: Claim) -> Resul
     node.identity_file.rejoin(invitation, claim)?;
     incarnations::load(&node.identity, &node.identity_file);
     let incarnation = claim.incarnation;
-    tracing::warn!(incarnation, "the data directory is empty: rejoining as a new incarnation");
+    tracing::warn!(
+        incarnation,
+        event = "new_incarnation",
+        "the data directory is empty: rejoining as a new incarnation"
+    );
     lost_log::start(node, claim.process);
     Ok(())
 }

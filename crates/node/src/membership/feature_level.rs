@@ -15,7 +15,8 @@
 use crate::node::Node;
 use bytes::Bytes;
 use futures_util::future::join_all;
-use meridian_api::admin::AdminError;
+use meridian_admin::backend::AdminError;
+use meridian_admin::types::UpgradeFinalized;
 use meridian_base::NodeId;
 use meridian_control::feature_level::FeatureLevel;
 use meridian_control::global::{Command, GlobalState};
@@ -25,7 +26,6 @@ use meridian_replica::messages::control::{
     ControlAnswer, ControlRequest, NodeVersion, decode, encode,
 };
 use meridian_transport::{FEATURE_LEVELS, HANDOVERS, Identity, Kind};
-use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -80,9 +80,10 @@ fn obstacles(versions: &BTreeMap<NodeId, Option<NodeVersion>>, level: FeatureLev
 
 impl Node {
     /// `admin upgrade finalize`.
-    pub(crate) async fn finalize_upgrade(&self) -> Result<Value, AdminError> {
+    pub(crate) async fn finalize_upgrade(&self) -> Result<UpgradeFinalized, AdminError> {
         let (state, level) = (self.control.global_state(), FeatureLevel::LATEST);
-        let result = json!({"feature_level": level, "raised": state.feature_level() < level});
+        let result =
+            UpgradeFinalized { feature_level: level.0, raised: state.feature_level() < level };
         if state.feature_level() >= level {
             return Ok(result);
         }

@@ -177,6 +177,7 @@ async fn compare(node: &NodeContext, hold: &ClockHold) -> bool {
         if wrong {
             tracing::warn!(
                 ahead_ms = apart.ahead_ms,
+                event = "wrong_clock",
                 "this node's wall clock is wrong: it leads nothing until the clock is corrected"
             );
         } else {

@@ -101,7 +101,8 @@ async fn from_peer(
         futures_util::join!(rebuild::install(machine, upto, &head, chunks), sent);
     match done {
         Ok(at) => {
-            tracing::info!(%group, peer = peer.0, at = at.0, "a replica was rebuilt from a peer");
+            tracing::info!(%group, peer = peer.0, at = at.0, event = "replica_rebuilt",
+                "a replica was rebuilt from a peer");
             Ok((machine, true))
         }
         Err(why @ rebuild::RebuildError::Install(_)) if is_whole.load(Ordering::Acquire) => {

@@ -15,6 +15,11 @@ use std::sync::atomic::Ordering;
 const REMOVED: &str = "this node was removed from its cluster; stop it";
 
 impl Node {
+    /// Whether the node has lost its log and cannot rejoin yet, which [`Node::ready`] then gives as its reason.
+    pub fn is_waiting_to_rejoin(&self) -> bool {
+        self.waits_for.lock().expect("no holder panics").is_some()
+    }
+
     /// `Ok` when the node serves clients; otherwise what it waits for. After its start that is also each
     /// of its partitions; later one that has no leader, as a new table's, holds up only its own requests.
     pub fn ready(&self) -> Result<(), String> {

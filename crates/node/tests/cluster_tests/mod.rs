@@ -15,7 +15,7 @@ mod tasks;
 
 use crate::node::Node;
 use harness::testing::{Cluster, eventually, options};
-use meridian_api::admin::{AdminBackend, AdminCall, AdminError};
+use meridian_admin::backend::{AdminBackend, AdminCall, AdminError};
 use meridian_api::backend::{Backend, ReplicaChange};
 use serde_json::Value;
 use std::time::Duration;
@@ -203,6 +203,6 @@ async fn nodes_that_have_one_seed_in_common_found_a_cluster() {
         eventually("a node is ready", async || node.ready().is_ok()).await;
     }
     let again = nodes[1].cluster_init(None).await;
-    assert!(matches!(again, Err(AdminError::Refused(_))), "{again:?}");
+    assert!(matches!(again, Err(AdminError::AlreadyBootstrapped { .. })), "{again:?}");
     futures_util::future::join_all(nodes.iter().map(|node| node.stop())).await;
 }

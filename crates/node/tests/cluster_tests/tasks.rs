@@ -3,7 +3,7 @@
 use crate::cluster_tests::harness::testing::{eventually, make_table, options, put};
 use crate::node::Node;
 use async_trait::async_trait;
-use meridian_api::admin::{AdminBackend, AdminCall};
+use meridian_admin::backend::{AdminBackend, AdminCall};
 use meridian_replica::options::DataDir;
 use meridian_replica::tasks::leader_tasks::{self, LeaderTask, Next};
 use serde_json::Value;

@@ -8,18 +8,18 @@
 //! - A drain that is undone ends with a handover. It ends even without a proof, because Draining can block writes.
 
 use crate::context::Replication;
-use crate::failover::handover::{Attempt, HandoverError, new_epoch, report_unproven, with_outcome};
+use crate::failover::handover::{Attempt, HandoverError, new_epoch, outcome_of, report_unproven};
 use crate::paused::ReplicationPause;
 use crate::regions::record;
 use crate::replication_status::RegionReplicationStatus;
-use meridian_api::admin::AdminError;
+use meridian_admin::backend::AdminError;
+use meridian_admin::types::{Evacuation, PartitionProof, RegionState};
 use meridian_base::{PartitionId, Position, TableId, boxed};
 use meridian_control::global::{Command, GlobalState, GlobalTable, RegionStatus};
 use meridian_control::table::ReplicaStatus;
 use meridian_geo::{FrozenPartition, evacuated};
 use meridian_raft::rt;
 use meridian_replica::errors::{refused, unavailable};
-use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -79,7 +79,7 @@ impl Replication {
         region: &str,
         target: Option<String>,
         keep_regional: bool,
-    ) -> Result<Value, AdminError> {
+    ) -> Result<Evacuation, AdminError> {
         self.confirm_global().await;
         let global = self.control.global_state();
         let known = record(&global, region)?.clone();
@@ -113,7 +113,7 @@ impl Replication {
             // Its writes wait meanwhile.
             Err(AdminError::Unavailable(why)) => {
                 let undone = self.undo_drain(region, epoch).await?;
-                let warning = undone["warnings"][0].as_str().map(|warning| format!("; {warning}"));
+                let warning = undone.warnings.first().map(|warning| format!("; {warning}"));
                 return Err(unavailable(format!(
                     "{why}; the drain is undone, and {region} serves{}",
                     warning.unwrap_or_default()
@@ -131,19 +131,20 @@ impl Replication {
                 kept.join(", ")
             )
         });
-        Ok(json!({
-            "region": region,
-            "state": RegionStatus::Evacuated.name(),
-            "epoch": epoch,
-            "took_ms": took_ms,
-            "proof": proof,
-            "kept_tables": kept,
-            "warnings": Vec::from_iter(warning),
-        }))
+        Ok(Evacuation {
+            region: region.to_owned(),
+            state: RegionState::Evacuated,
+            epoch,
+            took_ms: Some(took_ms),
+            proof: Some(proof),
+            kept_tables: Some(kept),
+            warnings: Vec::from_iter(warning),
+            handover: None,
+        })
     }
 
     #[boxed]
-    pub async fn abort_evacuation(&self, region: &str) -> Result<Value, AdminError> {
+    pub async fn abort_evacuation(&self, region: &str) -> Result<Evacuation, AdminError> {
         self.confirm_global().await;
         let known = record(&self.control.global_state(), region)?.clone();
         match known.status {
@@ -166,7 +167,7 @@ impl Replication {
     }
 
     /// Makes a Draining region Active, after stopping the requests that it forwards if that is possible.
-    async fn undo_drain(&self, region: &str, epoch: u64) -> Result<Value, AdminError> {
+    async fn undo_drain(&self, region: &str, epoch: u64) -> Result<Evacuation, AdminError> {
         let attempt =
             Attempt { region, epoch, is_failback: false, catch_up: UNDO_CATCH_UP_TIMEOUT };
         let handover = match self.without_handovers() {
@@ -181,9 +182,14 @@ impl Replication {
             }
             Err(HandoverError::Failed(error)) => return Err(error),
         };
-        let response =
-            json!({"region": region, "state": RegionStatus::Active.name(), "epoch": epoch});
-        Ok(with_outcome(response, warning))
+        Ok(Evacuation {
+            region: region.to_owned(),
+            state: RegionState::Active,
+            epoch,
+            handover: Some(outcome_of(warning.as_deref())),
+            warnings: Vec::from_iter(warning),
+            ..Evacuation::default()
+        })
     }
 
     fn evacuation_target(
@@ -263,7 +269,7 @@ impl Replication {
     async fn await_evacuated(
         &self,
         drain: &Drain<'_>,
-    ) -> Result<(Value, Vec<TableId>), AdminError> {
+    ) -> Result<(Vec<PartitionProof>, Vec<TableId>), AdminError> {
         let Drain { region, epoch, target, keep_regional } = *drain;
         let (began, mut partitions) = (rt::now(), 0);
         loop {
@@ -279,7 +285,7 @@ impl Replication {
             let missing = match proof(self, &replication_status, &global, drain, &kept) {
                 Ok(proof) => return Ok((proof, Vec::from_iter(kept))),
                 Err(_) if rt::is_planted(rt::Planted::EvacuationWithoutProof) => {
-                    return Ok((Value::Null, Vec::new()));
+                    return Ok((Vec::new(), Vec::new()));
                 }
                 Err(missing) => missing,
             };
@@ -358,7 +364,7 @@ fn proof(
     global: &GlobalState,
     &Drain { region, epoch, .. }: &Drain<'_>,
     kept: &BTreeSet<TableId>,
-) -> Result<Value, Unproved> {
+) -> Result<Vec<PartitionProof>, Unproved> {
     if replication_status.answered == 0 {
         return Err(Unproved::Reason("no quorum of the region responds".to_owned()));
     }
@@ -394,15 +400,15 @@ fn proof(
             .iter()
             .map(|(region, position)| (region.to_string(), position.0))
             .collect();
-        proof.push(json!({
-            "table": table.0,
-            "table_name": node.table_name(*table),
-            "partition": partition.0,
-            "frozen_at": frozen.frozen_at.map(|position| position.0),
-            "acknowledged": acked,
-        }));
+        proof.push(PartitionProof {
+            table: table.0,
+            table_name: Some(node.table_name(*table)),
+            partition: partition.0,
+            frozen_at: frozen.frozen_at.map(|position| position.0),
+            acknowledged: acked,
+        });
     }
-    Ok(Value::Array(proof))
+    Ok(proof)
 }
 
 pub fn frozen_partition(

@@ -12,12 +12,13 @@
 
 use crate::context::Replication;
 use crate::failover::evacuate::active_others;
-use crate::failover::handover::{Attempt, HandoverError, report_unproven, with_outcome};
+use crate::failover::handover::{Attempt, HandoverError, outcome_of, report_unproven};
 use crate::regions::record;
 use crate::replication_status::RegionReplicationStatus;
 use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
-use meridian_api::admin::AdminError;
+use meridian_admin::backend::AdminError;
+use meridian_admin::types::{self, Failback, RegionState, StrandedWrite};
 use meridian_base::{Hlc, NodeId, PartitionId, Position, TableId, Version, boxed};
 use meridian_control::global::{GlobalState, RegionRecord, RegionStatus};
 use meridian_control::table::ReplicaStatus;
@@ -26,7 +27,6 @@ use meridian_partition::{StrandedOutcome, StrandedRecord};
 use meridian_raft::rt;
 use meridian_replica::errors::unavailable;
 use meridian_replica::messages::regions::Findings;
-use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -52,7 +52,7 @@ const CLOCKS_APART_MS: u64 = 1_000;
 impl Replication {
     /// Brings a region back; returns when it is Active and caught up.
     #[boxed]
-    pub async fn fail_back(&self, region: &str, force: bool) -> Result<Value, AdminError> {
+    pub async fn fail_back(&self, region: &str, force: bool) -> Result<Failback, AdminError> {
         self.confirm_global().await;
         let known = record(&self.control.global_state(), region)?.clone();
         if let Some(pause) = self.pause_blocking(region) {
@@ -83,17 +83,18 @@ impl Replication {
             overwritten = summary.overwritten,
             "region failback complete"
         );
-        let response = json!({
-            "region": region,
-            "state": RegionStatus::Active.name(),
-            "epoch": epoch,
-            "took_ms": took_ms,
-            "merged": summary.merged,
-            "overwritten": summary.overwritten,
-            "stranded": stranded,
-            "made_meanwhile": self.made_meanwhile(region, &known),
-        });
-        Ok(with_outcome(response, warning))
+        Ok(Failback {
+            region: region.to_owned(),
+            state: RegionState::Active,
+            epoch,
+            took_ms,
+            merged: summary.merged,
+            overwritten: summary.overwritten,
+            stranded,
+            made_meanwhile: self.made_meanwhile(region, &known),
+            handover: Some(outcome_of(warning.as_deref())),
+            warnings: Vec::from_iter(warning),
+        })
     }
 
     /// Returns the region's new epoch, and a warning if the traffic returned without a proof.
@@ -259,7 +260,7 @@ impl Replication {
         region: &str,
         tables: &BTreeSet<TableId>,
         since_ms: u64,
-    ) -> Result<(Vec<Value>, StrandedSummary), AdminError> {
+    ) -> Result<(Vec<StrandedWrite>, StrandedSummary), AdminError> {
         let global = self.control.global_state();
         let origin = record(&global, region)?.id.number;
         let survivors = survivors(&global, region);
@@ -298,22 +299,22 @@ impl Replication {
             let outcome = match record.outcome {
                 StrandedOutcome::Overwritten => {
                     summary.overwritten += 1;
-                    "overwritten"
+                    types::StrandedOutcome::Overwritten
                 }
                 StrandedOutcome::Merged | StrandedOutcome::Present => {
                     summary.merged += 1;
-                    "merged"
+                    types::StrandedOutcome::Merged
                 }
             };
-            json!({
-                "table": self.table_name(table),
-                "key": self.key_json(table, &record.key),
-                "version": record.version.to_string(),
-                "deleted": record.deleted,
-                "outcome": outcome,
-                "kept": record.kept.to_string(),
-                "found_ms": record.found_ms,
-            })
+            StrandedWrite {
+                table: self.table_name(table),
+                key: self.key_json(table, &record.key),
+                version: record.version.to_string(),
+                deleted: record.deleted,
+                outcome,
+                kept: record.kept.to_string(),
+                found_ms: Some(record.found_ms),
+            }
         });
         let listed = listed.collect();
         Ok((listed, summary))

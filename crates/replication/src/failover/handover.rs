@@ -12,14 +12,14 @@ use crate::context::Replication;
 use crate::failover::handover_proof::Proof;
 use crate::regions::record;
 use futures_util::future::try_join_all;
-use meridian_api::admin::AdminError;
+use meridian_admin::backend::AdminError;
+use meridian_admin::types::{HandedOver, HandoverOutcome};
 use meridian_base::boxed;
 use meridian_control::feature_level::Feature;
 use meridian_control::global::{Command, Completion, Done, Refusal};
 use meridian_raft::rt;
 use meridian_replica::errors::{refused, unavailable};
 use meridian_replica::messages::regions::RegionsRequest;
-use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -77,11 +77,9 @@ pub(super) fn report_unproven(region: &str, reason: &str) -> String {
     )
 }
 
-/// Adds the outcome of a handover to a response.
-pub(super) fn with_outcome(mut response: Value, warning: Option<String>) -> Value {
-    response["handover"] = json!(if warning.is_some() { "unproven" } else { "proven" });
-    response["warnings"] = warning.into_iter().collect();
-    response
+/// A handover has a warning only if it is unproven.
+pub(super) fn outcome_of(warning: Option<&str>) -> HandoverOutcome {
+    if warning.is_some() { HandoverOutcome::Unproven } else { HandoverOutcome::Proven }
 }
 
 impl Replication {
@@ -96,7 +94,7 @@ impl Replication {
         &self,
         region: &str,
         token: u64,
-    ) -> Result<Value, AdminError> {
+    ) -> Result<HandedOver, AdminError> {
         self.confirm_global().await;
         if let Some(reason) = self.without_handovers() {
             return Err(AdminError::Refused(reason));
@@ -126,7 +124,7 @@ impl Replication {
                 Err(HandoverError::Failed(error)) => return Err(error),
             }
         }
-        Ok(json!({"region": region}))
+        Ok(HandedOver { region: region.to_owned() })
     }
 
     /// Makes the region Active and releases its traffic. Returns the new epoch of its record.

@@ -113,7 +113,7 @@ impl Replicator {
             let done = Order::DropConsumer(Consumer::Copy(self.target.number));
             self.hosted.order(done).await.map_err(|e| e.to_string())?;
             tracing::info!(partition = %self.hosted.spec.partition, region = self.target.name,
-                "a partition is copied to another region");
+                event = "backfill_finished", "a partition is copied to another region");
         }
         match Stream::new(self, cursor).run().await {
             Broken::Other(why) => Err(why),

@@ -2,11 +2,11 @@
 
 use crate::faults::Faults;
 use http::Method;
-use meridian_api::admin::{AdminCall, AdminError};
-use meridian_client::fault::{FaultKind, StartFault, StopFault};
+use meridian_admin::backend::{AdminCall, AdminError};
+use meridian_admin::fault::{FaultKind, StartFault, StopFault};
+use meridian_admin::{Body, InvalidBody};
 use meridian_control::identities::AdminPermission;
-use serde::Deserialize;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 /// A request below `/admin/faults`.
 #[derive(Debug, PartialEq, Eq)]
@@ -23,15 +23,12 @@ impl FaultCall {
         method: &Method,
         path: &[&str],
         body: &Value,
-    ) -> Option<serde_json::Result<FaultCall>> {
+    ) -> Option<Result<FaultCall, InvalidBody>> {
         Some(match (method, path) {
             (&Method::GET, []) => Ok(FaultCall::List),
             (&Method::GET, ["nodes"]) => Ok(FaultCall::Members),
-            (&Method::POST, ["start"]) => StartFault::deserialize(body).map(FaultCall::Start),
-            (&Method::POST, ["stop"]) if body.is_null() => {
-                Ok(FaultCall::Stop(StopFault { id: None }))
-            }
-            (&Method::POST, ["stop"]) => StopFault::deserialize(body).map(FaultCall::Stop),
+            (&Method::POST, ["start"]) => StartFault::from_json(body).map(FaultCall::Start),
+            (&Method::POST, ["stop"]) => StopFault::from_json(body).map(FaultCall::Stop),
             _ => return None,
         })
     }
@@ -46,11 +43,11 @@ impl FaultCall {
     pub(super) async fn run(&self, faults: &Faults) -> Result<Value, AdminError> {
         match self {
             FaultCall::List => {}
-            FaultCall::Members => return Ok(json!(faults.members())),
+            FaultCall::Members => return Ok(faults.members().to_json()),
             FaultCall::Start(request) => faults.start(request).await?,
             FaultCall::Stop(request) => faults.stop(request.id.as_deref()),
         }
-        Ok(json!(faults.list()))
+        Ok(faults.list().to_json())
     }
 }
 

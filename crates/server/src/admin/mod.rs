@@ -30,17 +30,19 @@ use bytes::Bytes;
 use http::request::Parts;
 use http::{HeaderMap, Method, Request, StatusCode, header};
 use hyper::body::Incoming;
-use meridian_api::admin::{AdminBackend, AdminCall, AdminError};
+use meridian_admin::backend::{AdminBackend, AdminCall, AdminError};
+use meridian_admin::client::SECRET_HEADER;
+use meridian_admin::fault::FaultKind;
+use meridian_admin::notice::NOTICES_PATH;
+use meridian_admin::types::Blackhole;
+use meridian_admin::{Body, ErrorCode, ErrorResponse};
 use meridian_api::identities::KnownKey;
 use meridian_client::Secret;
-use meridian_client::admin::SECRET_HEADER;
-use meridian_client::fault::FaultKind;
-use meridian_client::notice::NOTICES_PATH;
 use meridian_client::tls::Role;
 use meridian_transport::Switch;
 use meridian_wire::ApiError;
 pub use route::{Action, Unroutable, action};
-use serde_json::{Value, json};
+use serde_json::Value;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -54,6 +56,28 @@ const PARAMETERS_BYTES_MAX: usize = 4096;
 const PATH_CHARACTERS_MAX: usize = 256;
 /// A black hole takes effect so long after its answer was handed to the socket.
 const BLACKHOLE_DELAY: Duration = Duration::from_millis(20);
+
+/// Why the guard refuses a caller.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Denial {
+    NotLocal,
+    WrongSecret,
+}
+
+impl Denial {
+    pub(crate) fn response(self) -> HttpResponse {
+        let (code, text) = match self {
+            Denial::NotLocal => (
+                ErrorCode::Forbidden,
+                "without a cluster secret, admin calls are taken from this machine only",
+            ),
+            Denial::WrongSecret => {
+                (ErrorCode::SecretRequired, "the cluster secret is missing or wrong")
+            }
+        };
+        coded_error(StatusCode::FORBIDDEN, code, text)
+    }
+}
 
 /// Who may call.
 #[derive(Debug, Clone)]
@@ -71,7 +95,7 @@ impl Guard {
         request: &Request<B>,
         caller: Caller,
         standing: &Standing,
-    ) -> Result<&'static str, &'static str> {
+    ) -> Result<&'static str, Denial> {
         let admitted = self.check(request, caller.role, caller.address)?;
         standing.become_known();
         Ok(admitted)
@@ -82,7 +106,7 @@ impl Guard {
         request: &Request<B>,
         role: Option<Role>,
         remote: SocketAddr,
-    ) -> Result<&'static str, &'static str> {
+    ) -> Result<&'static str, Denial> {
         if role == Some(Role::Admin) {
             return Ok("certificate");
         }
@@ -90,7 +114,7 @@ impl Guard {
             return if remote.ip().to_canonical().is_loopback() {
                 Ok("this machine")
             } else {
-                Err("without a cluster secret, admin calls are taken from this machine only")
+                Err(Denial::NotLocal)
             };
         };
         let given = request.headers().get(SECRET_HEADER).map_or(&b""[..], |v| v.as_bytes());
@@ -98,7 +122,7 @@ impl Guard {
             return Ok("cluster secret");
         }
         tracing::warn!(%remote, "an admin call without the cluster secret was refused");
-        Err("the cluster secret is missing or wrong")
+        Err(Denial::WrongSecret)
     }
 }
 
@@ -112,9 +136,17 @@ pub fn same(given: &[u8], secret: &[u8]) -> bool {
     differing == 0
 }
 
-/// An error as admin answers show it.
+/// An error response with the general code of its status.
 pub(crate) fn error(status: StatusCode, text: &str) -> HttpResponse {
-    json(status, &json!({ "error": text }))
+    coded_error(status, ErrorCode::of_status(status.as_u16()), text)
+}
+
+fn coded_error(status: StatusCode, code: ErrorCode, text: &str) -> HttpResponse {
+    json(status, &ErrorResponse::new(code, text).to_json())
+}
+
+pub(crate) fn unknown_route() -> HttpResponse {
+    coded_error(StatusCode::NOT_FOUND, ErrorCode::UnknownRoute, "no such admin call")
 }
 
 /// Answers the admin requests of a node.
@@ -219,7 +251,7 @@ impl AdminEdge {
         let shown = id.to_str().unwrap_or_default();
         let mut call = self.audit.as_ref().map(|log| noted(log, shown, &head, caller, admitted));
         let mut response = match admitted {
-            Err(refusal) => error(StatusCode::FORBIDDEN, refusal),
+            Err(refusal) => refusal.response(),
             Ok(_) => {
                 self.hear(&head, body, signatures, standing, &mut call).await.unwrap_or_else(|e| e)
             }
@@ -290,13 +322,16 @@ impl AdminEdge {
             Ok(Action::Call(call)) => respond(self.call(call).await),
             Ok(Action::Faults(call)) => match &self.faults {
                 Some(faults) => respond(call.run(faults).await),
-                None => error(StatusCode::NOT_FOUND, "no such admin call"),
+                None => unknown_route(),
             },
+            Ok(Action::OpenApi) => {
+                answer(StatusCode::OK, "application/json", meridian_admin::OPENAPI)
+            }
             Ok(Action::Config) => match &self.config {
                 Some(config) => json(StatusCode::OK, config),
-                None => error(StatusCode::NOT_FOUND, "no such admin call"),
+                None => unknown_route(),
             },
-            Err(Unroutable::NotFound) => error(StatusCode::NOT_FOUND, "no such admin call"),
+            Err(Unroutable::NotFound) => unknown_route(),
             Err(Unroutable::Invalid(text)) => error(StatusCode::BAD_REQUEST, &text),
         }
     }
@@ -321,7 +356,7 @@ impl AdminEdge {
                 None => switch.set(on),
             }
         });
-        json(StatusCode::OK, &json!({ "blackhole": on }))
+        json(StatusCode::OK, &Blackhole { blackhole: on }.to_json())
     }
 }
 
@@ -346,7 +381,7 @@ fn noted(
     id: &str,
     head: &Parts,
     caller: Caller,
-    admitted: Result<Option<&str>, &str>,
+    admitted: Result<Option<&str>, Denial>,
 ) -> Call {
     let address = caller.address.ip().to_canonical();
     let mut entry = Entry::new(Source::Admin, id, address, caller.is_encrypted);
@@ -395,12 +430,14 @@ fn respond(result: Result<Value, AdminError>) -> HttpResponse {
 
 fn refused(refusal: &AdminError) -> HttpResponse {
     let status = match refusal {
-        AdminError::NotFound(_) => StatusCode::NOT_FOUND,
-        AdminError::Invalid(_) => StatusCode::BAD_REQUEST,
-        AdminError::Refused(_) => StatusCode::CONFLICT,
+        AdminError::NotFound(_) | AdminError::TableNotFound(_) | AdminError::NodeIdsUsed { .. } => {
+            StatusCode::NOT_FOUND
+        }
+        AdminError::Invalid(_) | AdminError::TimeNotArchived(_) => StatusCode::BAD_REQUEST,
+        AdminError::Refused(_) | AdminError::AlreadyBootstrapped { .. } => StatusCode::CONFLICT,
         AdminError::Unavailable(_) => StatusCode::SERVICE_UNAVAILABLE,
     };
-    error(status, &refusal.to_string())
+    json(status, &refusal.to_response().to_json())
 }
 
 impl Answer for AdminEdge {

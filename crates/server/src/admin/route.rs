@@ -4,12 +4,17 @@ mod identities;
 
 use super::faults::FaultCall;
 use http::{Method, Uri};
-use meridian_api::admin::{AdminCall, ArchivedSource, RestoreKind};
-use meridian_api::identities::IdentityCall;
-use meridian_client::notice::Notices;
+use meridian_admin::backend::{AdminCall, ArchivedSource, IdentityCall, RestoreKind};
+use meridian_admin::notice::Notices;
+use meridian_admin::types::{
+    AddRegionRequest, BlackholeRequest, CompareRequest, DropRequest, EvacuateRequest, FailRequest,
+    FailbackRequest, FillRequest, HandoverRequest, InitRequest, NodeRequest, RemoveNodeRequest,
+    RemoveRegionRequest, RestoreRequest, RewrapRequest, SetRpoRequest, SplitRequest, SwapRequest,
+    UntimedFaults,
+};
+use meridian_admin::{Body, InvalidBody};
 use meridian_control::identities::AdminPermission;
 use meridian_control::rpo_limit::RpoLimit;
-use serde::Deserialize;
 use serde_json::Value;
 
 /// What a request wants done.
@@ -19,6 +24,7 @@ pub enum Action {
     BlackHole(bool),
     Faults(FaultCall),
     Config,
+    OpenApi,
 }
 
 impl Action {
@@ -28,7 +34,7 @@ impl Action {
             Action::Call(call) => call.needs(),
             Action::BlackHole(_) => AdminPermission::Operate,
             Action::Faults(call) => call.needs(),
-            Action::Config => AdminPermission::Read,
+            Action::Config | Action::OpenApi => AdminPermission::Read,
         }
     }
 }
@@ -40,6 +46,12 @@ pub enum Unroutable {
     Invalid(String),
 }
 
+impl From<InvalidBody> for Unroutable {
+    fn from(error: InvalidBody) -> Self {
+        Unroutable::Invalid(error.to_string())
+    }
+}
+
 /// Finds out what a call of the admin listener wants done.
 pub fn action(method: &Method, uri: &Uri, body: &Value) -> Result<Action, Unroutable> {
     let path: Vec<String> = uri.path().split('/').skip(1).map(unescaped).collect();
@@ -47,16 +59,14 @@ pub fn action(method: &Method, uri: &Uri, body: &Value) -> Result<Action, Unrout
     let query = Query(uri.query().unwrap_or_default());
     if let ["admin", "faults", below @ ..] = &path[..] {
         let call = FaultCall::parse(method, below, body).ok_or(Unroutable::NotFound)?;
-        return call.map(Action::Faults).map_err(|e| invalid(&format!("invalid request: {e}")));
+        return Ok(Action::Faults(call?));
     }
     match *method {
         Method::GET if path == ["admin", "config"] => Ok(Action::Config),
+        Method::GET if path == ["admin", "openapi.json"] => Ok(Action::OpenApi),
         Method::GET => reading(&path, &query).map(Action::Call),
         Method::POST => match path[..] {
-            ["admin", "blackhole"] => {
-                let on = body.get("on").and_then(Value::as_bool);
-                on.map(Action::BlackHole).ok_or_else(|| invalid("`on` must be true or false"))
-            }
+            ["admin", "blackhole"] => Ok(Action::BlackHole(BlackholeRequest::from_json(body)?.on)),
             _ => doing(&path, body).map(Action::Call),
         },
         _ => Err(Unroutable::NotFound),
@@ -67,9 +77,7 @@ fn reading(path: &[&str], query: &Query<'_>) -> Result<AdminCall, Unroutable> {
     Ok(match *path {
         ["admin", "status"] => AdminCall::Status,
         ["admin", "tables"] => AdminCall::Tables,
-        ["admin", "regions"] => {
-            AdminCall::Regions { survivors: query.text("survivors").as_deref() == Some("true") }
-        }
+        ["admin", "regions"] => AdminCall::Regions { survivors: query.flag("survivors")? },
         ["admin", "lag"] => AdminCall::Lag,
         ["admin", "tasks"] => AdminCall::Tasks,
         ["admin", "replicas", table] => AdminCall::Replicas { table: table.to_owned() },
@@ -106,93 +114,49 @@ fn partition(query: &Query<'_>) -> Result<u64, Unroutable> {
 }
 
 fn doing(path: &[&str], body: &Value) -> Result<AdminCall, Unroutable> {
+    let node = || NodeRequest::from_json(body).map(|request| request.node);
     Ok(match *path {
-        ["admin", "cluster", "init"] => AdminCall::ClusterInit { nodes: number(body, "nodes")? },
-        ["admin", "notices"] => match Notices::deserialize(body) {
-            Ok(posted) => AdminCall::Notices(posted.notices),
-            Err(error) => return Err(invalid(&format!("invalid notice: {error}"))),
-        },
+        ["admin", "cluster", "init"] => {
+            let InitRequest { nodes } = Body::from_json(body)?;
+            AdminCall::ClusterInit { nodes }
+        }
+        ["admin", "notices"] => AdminCall::Notices(Notices::from_json(body)?.notices),
         ["admin", "upgrade", "finalize"] => AdminCall::FinalizeUpgrade,
-        ["admin", "region", region, "fail"] => AdminCall::RegionFail {
-            region: region.to_owned(),
-            override_epoch: number(body, "override_epoch")?,
-            without_majority: flag(body, "without_majority")?,
-            force: flag(body, "force")?,
-        },
-        ["admin", "region", region, "restore"] => {
-            AdminCall::RegionRestore { region: region.to_owned(), force: flag(body, "force")? }
-        }
-        ["admin", "region", region, "handover"] => AdminCall::RegionHandover {
-            region: region.to_owned(),
-            token: needed_number(body, "token")?,
-        },
-        ["admin", "region", region, "evacuate"] => AdminCall::RegionEvacuate {
-            region: region.to_owned(),
-            target: text(body, "target")?,
-            abort: flag(body, "abort")?,
-            keep_regional: flag(body, "keep_regional")?,
-        },
-        ["admin", "region", region, "add"] => {
-            AdminCall::RegionAdd { region: region.to_owned(), rebuild: flag(body, "rebuild")? }
-        }
-        ["admin", "region", region, "fill"] => {
-            AdminCall::RegionFill { region: region.to_owned(), tables: names(body, "tables")? }
-        }
-        ["admin", "region", region, "remove"] => {
-            AdminCall::RegionRemove { region: region.to_owned(), force: flag(body, "force")? }
-        }
+        ["admin", "region", region, verb] => of_region(region.to_owned(), verb, body)?,
         ["admin", "rewrap"] => {
-            AdminCall::Rewrap { cluster: text(body, "cluster")?, region: text(body, "region")? }
+            let RewrapRequest { cluster, region } = Body::from_json(body)?;
+            AdminCall::Rewrap { cluster, region }
         }
-        ["admin", "restore"] => AdminCall::Restore {
-            from: archived_source(body)?,
-            to: needed_text(body, "to")?,
-            at_ms: number(body, "at_ms")?,
-            kind: match (flag(body, "all_settings")?, flag(body, "scratch")?) {
-                (true, true) => {
-                    return Err(invalid("only one of `all_settings` and `scratch` may be true"));
-                }
-                (true, false) => RestoreKind::AllSettings,
-                (false, true) => RestoreKind::Scratch,
-                (false, false) => RestoreKind::Usual,
-            },
-        },
-        ["admin", "compare"] => AdminCall::Compare {
-            from: archived_source(body)?,
-            restored: needed_text(body, "restored")?,
-            partition: needed_number(body, "partition")?,
-            at_ms: needed_number(body, "at_ms")?,
-        },
-        ["admin", "table", "swap"] => AdminCall::TableSwap {
-            first: needed_text(body, "first")?,
-            second: needed_text(body, "second")?,
-        },
-        ["admin", "table", "drop"] => AdminCall::TableDrop { table: needed_text(body, "table")? },
-        ["admin", "table", "set-rpo"] => {
-            AdminCall::TableSetRpo { table: needed_text(body, "table")?, limit: rpo_limit(body)? }
+        ["admin", "restore"] => restore(Body::from_json(body)?)?,
+        ["admin", "compare"] => {
+            let CompareRequest { source, backup, cluster, region, at_ms, restored, partition } =
+                Body::from_json(body)?;
+            let from = ArchivedSource { source, is_backup: backup, cluster, region };
+            AdminCall::Compare { from, restored, partition, at_ms }
         }
-        ["admin", "partition", "split"] => AdminCall::PartitionSplit {
-            table: needed_text(body, "table")?,
-            partition: needed_number(body, "partition")?,
-        },
-        ["admin", "fault"] => AdminCall::Fault {
-            clock_ahead_ms: match body.get("clock_ahead_ms") {
-                None | Some(Value::Null) => None,
-                Some(ms) => {
-                    let ms = ms.as_i64();
-                    Some(ms.ok_or_else(|| invalid("`clock_ahead_ms` must be a whole number"))?)
-                }
-            },
-            disk_full: match body.get("disk_full") {
-                None | Some(Value::Null) => None,
-                Some(_) => Some(flag(body, "disk_full")?),
-            },
-        },
-        ["admin", "node", "start"] => AdminCall::NodeStart { node: node(body)? },
-        ["admin", "node", "add"] => AdminCall::NodeAdd { node: node(body)? },
-        ["admin", "node", "drain"] => AdminCall::NodeDrain { node: node(body)? },
+        ["admin", "table", "swap"] => {
+            let SwapRequest { first, second } = Body::from_json(body)?;
+            AdminCall::TableSwap { first, second }
+        }
+        ["admin", "table", "drop"] => {
+            let DropRequest { table } = Body::from_json(body)?;
+            AdminCall::TableDrop { table }
+        }
+        ["admin", "table", "set-rpo"] => set_rpo(body)?,
+        ["admin", "partition", "split"] => {
+            let SplitRequest { table, partition } = Body::from_json(body)?;
+            AdminCall::PartitionSplit { table, partition }
+        }
+        ["admin", "fault"] => {
+            let UntimedFaults { clock_ahead_ms, disk_full } = Body::from_json(body)?;
+            AdminCall::Fault { clock_ahead_ms, disk_full }
+        }
+        ["admin", "node", "start"] => AdminCall::NodeStart { node: node()? },
+        ["admin", "node", "add"] => AdminCall::NodeAdd { node: node()? },
+        ["admin", "node", "drain"] => AdminCall::NodeDrain { node: node()? },
         ["admin", "node", "remove"] => {
-            AdminCall::NodeRemove { node: node(body)?, force: flag(body, "force")? }
+            let RemoveNodeRequest { node, force } = Body::from_json(body)?;
+            AdminCall::NodeRemove { node, force }
         }
         ["admin", ref path @ ..] => AdminCall::Identities(identities::call(path, body)?),
         _ => return Err(Unroutable::NotFound),
@@ -203,71 +167,56 @@ fn invalid(text: &str) -> Unroutable {
     Unroutable::Invalid(text.to_owned())
 }
 
-fn archived_source(body: &Value) -> Result<ArchivedSource, Unroutable> {
-    Ok(ArchivedSource {
-        source: needed_text(body, "source")?,
-        is_backup: flag(body, "backup")?,
-        cluster: text(body, "cluster")?,
-        region: text(body, "region")?,
+fn of_region(region: String, verb: &str, body: &Value) -> Result<AdminCall, Unroutable> {
+    Ok(match verb {
+        "fail" => {
+            let FailRequest { override_epoch, without_majority, force } = Body::from_json(body)?;
+            AdminCall::RegionFail { region, override_epoch, without_majority, force }
+        }
+        "restore" => {
+            AdminCall::RegionRestore { region, force: FailbackRequest::from_json(body)?.force }
+        }
+        "handover" => {
+            AdminCall::RegionHandover { region, token: HandoverRequest::from_json(body)?.token }
+        }
+        "evacuate" => {
+            let EvacuateRequest { target, abort, keep_regional } = Body::from_json(body)?;
+            AdminCall::RegionEvacuate { region, target, abort, keep_regional }
+        }
+        "add" => {
+            AdminCall::RegionAdd { region, rebuild: AddRegionRequest::from_json(body)?.rebuild }
+        }
+        "fill" => AdminCall::RegionFill { region, tables: FillRequest::from_json(body)?.tables },
+        "remove" => {
+            AdminCall::RegionRemove { region, force: RemoveRegionRequest::from_json(body)?.force }
+        }
+        _ => return Err(Unroutable::NotFound),
     })
 }
 
-/// The member must be present, so that a misspelled name does not remove the limit.
-fn rpo_limit(body: &Value) -> Result<Option<RpoLimit>, Unroutable> {
+fn restore(request: RestoreRequest) -> Result<AdminCall, Unroutable> {
+    let RestoreRequest { source, backup, cluster, region, at_ms, to, all_settings, scratch } =
+        request;
+    let kind = match (all_settings, scratch) {
+        (true, true) => {
+            return Err(invalid("only one of `all_settings` and `scratch` may be true"));
+        }
+        (true, false) => RestoreKind::AllSettings,
+        (false, true) => RestoreKind::Scratch,
+        (false, false) => RestoreKind::Usual,
+    };
+    let from = ArchivedSource { source, is_backup: backup, cluster, region };
+    Ok(AdminCall::Restore { from, to, at_ms, kind })
+}
+
+fn set_rpo(body: &Value) -> Result<AdminCall, Unroutable> {
+    let SetRpoRequest { table, rpo_limit_ms } = Body::from_json(body)?;
+    // The field must be present, so that a misspelled name does not remove the limit.
     if body.get("rpo_limit_ms").is_none() {
         return Err(invalid("`rpo_limit_ms` is needed; null removes the limit"));
     }
-    let limit = number(body, "rpo_limit_ms")?.map(RpoLimit::from_ms);
-    limit.transpose().map_err(|error| invalid(&error.to_string()))
-}
-
-fn node(body: &Value) -> Result<u64, Unroutable> {
-    needed_number(body, "node")
-}
-
-fn needed_number(body: &Value, name: &str) -> Result<u64, Unroutable> {
-    number(body, name)?.ok_or_else(|| invalid(&format!("`{name}` is needed")))
-}
-
-fn needed_text(body: &Value, name: &str) -> Result<String, Unroutable> {
-    text(body, name)?.ok_or_else(|| invalid(&format!("`{name}` is needed")))
-}
-
-fn text(body: &Value, name: &str) -> Result<Option<String>, Unroutable> {
-    match body.get(name) {
-        None | Some(Value::Null) => Ok(None),
-        Some(Value::String(text)) => Ok(Some(text.clone())),
-        Some(_) => Err(invalid(&format!("`{name}` must be a text"))),
-    }
-}
-
-/// Some names; none where the member is absent.
-fn names(body: &Value, name: &str) -> Result<Option<Vec<String>>, Unroutable> {
-    let wrong = || invalid(&format!("`{name}` must be a list of names"));
-    let list = match body.get(name) {
-        None | Some(Value::Null) => return Ok(None),
-        Some(list) => list.as_array().ok_or_else(wrong)?,
-    };
-    let name = |value: &Value| value.as_str().map(str::to_owned).ok_or_else(wrong);
-    list.iter().map(name).collect::<Result<_, _>>().map(Some)
-}
-
-fn flag(body: &Value, name: &str) -> Result<bool, Unroutable> {
-    match body.get(name) {
-        None | Some(Value::Null) => Ok(false),
-        Some(Value::Bool(flag)) => Ok(*flag),
-        Some(_) => Err(invalid(&format!("`{name}` must be true or false"))),
-    }
-}
-
-fn number(body: &Value, name: &str) -> Result<Option<u64>, Unroutable> {
-    match body.get(name) {
-        None | Some(Value::Null) => Ok(None),
-        Some(value) => match value.as_u64() {
-            Some(number) => Ok(Some(number)),
-            None => Err(Unroutable::Invalid(format!("`{name}` must be a whole number"))),
-        },
-    }
+    let limit = rpo_limit_ms.map(RpoLimit::from_ms).transpose();
+    Ok(AdminCall::TableSetRpo { table, limit: limit.map_err(|error| invalid(&error.to_string()))? })
 }
 
 struct Query<'a>(&'a str);
@@ -276,6 +225,11 @@ impl Query<'_> {
     fn text(&self, name: &str) -> Option<String> {
         let pairs = self.0.split('&').filter_map(|pair| pair.split_once('='));
         pairs.filter(|(key, _)| *key == name).map(|(_, value)| unescaped(value)).next()
+    }
+
+    fn flag(&self, name: &str) -> Result<bool, Unroutable> {
+        let flag = self.text(name).map_or(Ok(false), |text| text.parse());
+        flag.map_err(|_| invalid(&format!("`{name}` must be true or false")))
     }
 
     fn number(&self, name: &str) -> Result<Option<u64>, Unroutable> {
@@ -287,21 +241,5 @@ impl Query<'_> {
 
 /// Undoes percent-encoding; what is not an escape stays as it is.
 fn unescaped(text: &str) -> String {
-    let bytes = text.as_bytes();
-    let mut out = Vec::with_capacity(bytes.len());
-    let mut at = 0;
-    while let Some(&byte) = bytes.get(at) {
-        let escape = bytes.get(at + 1..at + 3).and_then(|hex| std::str::from_utf8(hex).ok());
-        match escape.and_then(|hex| u8::from_str_radix(hex, 16).ok()) {
-            Some(value) if byte == b'%' => {
-                out.push(value);
-                at += 3;
-            }
-            _ => {
-                out.push(byte);
-                at += 1;
-            }
-        }
-    }
-    String::from_utf8_lossy(&out).into_owned()
+    percent_encoding::percent_decode_str(text).decode_utf8_lossy().into_owned()
 }

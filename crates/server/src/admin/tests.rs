@@ -6,14 +6,14 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use http_body_util::Full;
 use meridian_access::{Identity, User};
-use meridian_api::admin::{AdminCall, ArchivedSource, RestoreKind};
-use meridian_api::identities::IdentityCall;
+use meridian_admin::backend::{AdminCall, ArchivedSource, IdentityCall, RestoreKind};
+use meridian_admin::client::{AdminClient, CallError};
 use meridian_client::AccessKey;
-use meridian_client::admin::{AdminClient, CallError};
 use meridian_client::http::Endpoint;
 use meridian_control::identities::{AdminPermission, Change, Holder, Kind};
 use meridian_control::rpo_limit::RpoLimit;
 use meridian_wire::sigv4::Credential;
+use serde_json::json;
 use tokio::net::TcpListener;
 
 /// Answers with the call as it understood it.
@@ -28,7 +28,7 @@ impl AdminBackend for Scripted {
     async fn call(&self, call: AdminCall) -> Result<Value, AdminError> {
         match call {
             AdminCall::Conflicts { table } if table == "none" => {
-                Err(AdminError::NotFound("no table none".to_owned()))
+                Err(AdminError::TableNotFound("no table none".to_owned()))
             }
             AdminCall::NodeRemove { node: 9, .. } => {
                 Err(AdminError::Refused("not drained".to_owned()))
@@ -105,7 +105,7 @@ fn the_role_admin_does_for_the_secret_and_no_other_does() {
 
 fn refusal(result: Result<Value, CallError>) -> (u16, String) {
     match result {
-        Err(CallError::Refused { status, text }) => (status, text),
+        Err(CallError::Refused { status, text, .. }) => (status, text),
         other => panic!("not refused: {other:?}"),
     }
 }
@@ -232,7 +232,10 @@ async fn an_rpo_limit_is_validated_and_needs_the_operate_permission() {
             json!({"table": "t", "limit_ms": 5000}),
             "`rpo_limit_ms` is needed; null removes the limit",
         ),
-        (json!({"table": "t", "rpo_limit_ms": "5s"}), "`rpo_limit_ms` must be a whole number"),
+        (
+            json!({"table": "t", "rpo_limit_ms": "5s"}),
+            r#"`rpo_limit_ms`: invalid type: string "5s", expected u64"#,
+        ),
         (
             json!({"table": "t", "rpo_limit_ms": 4999}),
             "an RPO limit must be at least 5s and at most 24h",
@@ -293,16 +296,22 @@ async fn refusals_carry_a_status_and_a_text() {
     let removed = client.post("/admin/node/remove", &json!({"node": 9})).await;
     assert_eq!(refusal(removed), (409, "not drained".to_owned()));
     let wrong = client.post("/admin/node/add", &json!({"node": "x"})).await;
-    assert_eq!(refusal(wrong), (400, "`node` must be a whole number".to_owned()));
+    assert_eq!(
+        refusal(wrong),
+        (400, r#"`node`: invalid type: string "x", expected u64"#.to_owned())
+    );
     for (body, why) in [
-        (json!({"to": "u"}), "`source` is needed"),
-        (json!({"source": "t"}), "`to` is needed"),
-        (json!({"source": 1, "to": "u"}), "`source` must be a text"),
+        (json!({"to": "u"}), "missing field `source`"),
+        (json!({"source": "t"}), "missing field `to`"),
+        (json!({"source": 1, "to": "u"}), "`source`: invalid type: integer `1`, expected a string"),
         (
             json!({"source": "t", "to": "u", "all_settings": 1}),
-            "`all_settings` must be true or false",
+            "`all_settings`: invalid type: integer `1`, expected a boolean",
         ),
-        (json!({"source": "t", "to": "u", "at_ms": "x"}), "`at_ms` must be a whole number"),
+        (
+            json!({"source": "t", "to": "u", "at_ms": "x"}),
+            r#"`at_ms`: invalid type: string "x", expected u64"#,
+        ),
     ] {
         let wrong = client.post("/admin/restore", &body).await;
         assert_eq!(refusal(wrong), (400, why.to_owned()));
@@ -361,7 +370,7 @@ async fn notices_are_validated_and_need_the_cluster_secret() {
     let (router, none) = (running.client(Some(SECRET)), json!({"notices": []}));
     assert_eq!(router.post(NOTICES_PATH, &none).await.unwrap(), "Notices([])");
     let (status, text) = refusal(router.post(NOTICES_PATH, &json!({"notices": [{}]})).await);
-    assert_eq!((status, text.as_str()), (400, "invalid notice: missing field `group`"));
+    assert_eq!((status, text.as_str()), (400, "`notices[0]`: missing field `group`"));
     assert_eq!(refusal(running.client(None).post(NOTICES_PATH, &none).await).0, 403);
     let key = AccessKey { id: "operate".to_owned(), secret: "hush".to_owned(), token: None };
     let operator = running.client(None).signing(key);
@@ -445,4 +454,63 @@ async fn a_black_hole_is_answered_first_and_shows_as_not_ready() {
     }
     let wrong = client.post("/admin/blackhole", &json!({})).await;
     assert_eq!(refusal(wrong).0, 400);
+}
+
+#[tokio::test]
+async fn errors_carry_a_code() {
+    let running = start(None).await;
+    for (path, code) in [
+        ("/admin/conflicts/none", "table_not_found"),
+        ("/admin/lag", "unavailable"),
+        ("/admin/nothing", "unknown_route"),
+        ("/admin/regions?survivors=yes", "invalid_request"),
+    ] {
+        let response: Value = serde_json::from_str(&running.page(path).await.1).unwrap();
+        assert_eq!(response["code"], code, "{path}");
+    }
+    let protected = start(Some(Secret::new("the-right-secret-it-is"))).await;
+    assert!(protected.page("/admin/status").await.1.contains(r#""code":"secret_required""#));
+}
+
+#[tokio::test]
+async fn a_wrongly_typed_request_is_not_guessed_at() {
+    let running = start(None).await;
+    let client = running.client(None);
+    let (evacuate, fault) = ("/admin/region/eu/evacuate", "/admin/faults/start");
+    let in_zone = json!({"id": "f", "kind": "crash", "target": {"region": "eu", "zone": 1}, "duration_ms": 1});
+    for (path, body, start) in [
+        (evacuate, json!({"abort": "true"}), "`abort`: "),
+        (evacuate, json!("abort"), "the body must be a JSON object"),
+        (fault, in_zone, "`target.zone`: "),
+    ] {
+        let (status, text) = refusal(client.post(path, &body).await);
+        assert!(status == 400 && text.starts_with(start), "{text}");
+    }
+    let lenient = client.post(evacuate, &json!({"abort": null, "added_later": 1})).await;
+    assert_eq!(lenient.unwrap(), client.post(evacuate, &Value::Null).await.unwrap());
+}
+
+#[tokio::test]
+async fn every_described_route_exists_and_names_each_wrongly_typed_field() {
+    let running = start(None).await;
+    let description = running.client(None).send(&meridian_admin::calls::openapi()).await.unwrap();
+    let mut checked = 0;
+    for (path, operations) in description["paths"].as_object().unwrap() {
+        let (method, operation) = operations.as_object().unwrap().iter().next().unwrap();
+        let method: Method = method.to_uppercase().parse().unwrap();
+        let uri = path.replace(['{', '}'], "").parse().unwrap();
+        assert_ne!(action(&method, &uri, &Value::Null), Err(Unroutable::NotFound), "{path}");
+        let request = &operation["requestBody"]["content"]["application/json"]["schema"];
+        let Some(reference) = request["$ref"].as_str() else { continue };
+        let schema = description.pointer(&reference[1..]).unwrap();
+        let parts = schema["oneOf"].as_array().into_iter().flatten().chain([schema]);
+        for field in parts.flat_map(|part| part["properties"].as_object().unwrap().keys()) {
+            // No field of a request takes a fraction.
+            let result = action(&method, &uri, &json!({"user": "alice", field: 0.5}));
+            let is_named = matches!(&result, Err(Unroutable::Invalid(text)) if text.starts_with(&format!("`{field}`: ")));
+            assert!(is_named, "{path} {field}: {result:?}");
+            checked += 1;
+        }
+    }
+    assert!(checked > 50, "{checked}");
 }

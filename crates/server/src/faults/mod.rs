@@ -20,8 +20,8 @@ mod validate;
 
 use crate::audit::{AuditLog, Call, Entry, Source};
 use async_trait::async_trait;
-use meridian_api::admin::AdminError;
-use meridian_client::fault::{
+use meridian_admin::backend::AdminError;
+use meridian_admin::fault::{
     ActiveFault, Fault, FaultKind, Location, Member, NodeFaults, StartFault, Target,
 };
 use meridian_transport::Switch;

@@ -2,7 +2,7 @@
 
 use super::FaultHost;
 use super::store::Timed;
-use meridian_client::fault::{ActiveFault, Fault, FaultKind, Member};
+use meridian_admin::fault::{ActiveFault, Fault, FaultKind, Member};
 use meridian_storage::fault::Slowdown;
 use std::sync::Arc;
 use std::time::Duration;

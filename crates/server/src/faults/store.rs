@@ -8,7 +8,7 @@
 //!
 //! Tested below and by `tests.rs`.
 
-use meridian_client::fault::{DURATION_MS_MAX, Fault, Member};
+use meridian_admin::fault::{DURATION_MS_MAX, Fault, Member};
 use serde::{Deserialize, Serialize};
 use std::io;
 use std::path::Path;

@@ -1,7 +1,7 @@
 //! The fault registry on paused time, with a host that records what it is told.
 
 use super::*;
-use meridian_client::fault::DURATION_MS_MAX;
+use meridian_admin::fault::DURATION_MS_MAX;
 use std::path::Path;
 
 #[derive(Default)]

@@ -3,8 +3,8 @@
 //! Tested by `tests.rs`.
 
 use super::FaultOptions;
-use meridian_api::admin::AdminError;
-use meridian_client::fault::{
+use meridian_admin::backend::AdminError;
+use meridian_admin::fault::{
     CLOCK_OFFSET_MS_MAX, DELAY_MS_MAX, DISK_FAULT_MS_MAX, DURATION_MS_MAX, Fault, FaultKind,
     StartFault, Target,
 };

@@ -78,12 +78,12 @@ pub trait RequestHandler: Send + Sync + 'static {
     /// `Ok` when clients are served; otherwise what is being waited for.
     async fn ready(&self) -> Result<(), String>;
 
-    /// See [`meridian_api::admin::AdminBackend::health`].
+    /// See [`meridian_admin::backend::AdminBackend::health`].
     fn health(&self) -> Option<ProbeHealth> {
         None
     }
 
-    /// See [`meridian_api::admin::AdminBackend::region_ready`].
+    /// See [`meridian_admin::backend::AdminBackend::region_ready`].
     async fn region_ready(&self) -> Result<(), String> {
         self.ready().await
     }

@@ -1,7 +1,7 @@
 //! The router's admin API.
 
 use super::{Shared, slow_nodes};
-use crate::admin::{Guard, error, read_json};
+use crate::admin::{Guard, error, read_json, unknown_route};
 use crate::answers::{answer, json, text};
 use crate::listener::{Answer, Caller, HttpResponse, Standing};
 use crate::metering::MetricsPage;
@@ -109,7 +109,7 @@ impl Answer for RouterAdmin {
             }
             (method, path) => {
                 if let Err(refusal) = self.guard.admit(&request, caller, standing) {
-                    return error(StatusCode::FORBIDDEN, refusal);
+                    return refusal.response();
                 }
                 match (method, path) {
                     (&Method::GET, "/admin/router/status") => json(StatusCode::OK, &self.status()),
@@ -117,7 +117,7 @@ impl Answer for RouterAdmin {
                         json(StatusCode::OK, &self.shared.config.redacted())
                     }
                     (&Method::POST, "/admin/router/return") => self.readmit(request).await,
-                    _ => error(StatusCode::NOT_FOUND, "no such admin call"),
+                    _ => unknown_route(),
                 }
             }
         }

@@ -1,7 +1,7 @@
 //! The admin listener of a node, as a router calls it.
 
 use crate::config::{Address, RouterConfig};
-use meridian_client::admin::{AdminClient, CallError};
+use meridian_admin::client::{AdminClient, CallError};
 use meridian_client::tls::Trust;
 use serde_json::Value;
 use std::time::Duration;

@@ -3,7 +3,7 @@
 use super::Shared;
 use super::node_admin::NodeAdmin;
 use crate::config::Address;
-use meridian_client::notice::{NOTICES_PATH, Notices};
+use meridian_admin::notice::{NOTICES_PATH, Notices};
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::sync::Arc;

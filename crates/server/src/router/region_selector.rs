@@ -24,7 +24,7 @@ mod tests;
 pub use handover::Waiting;
 pub use notices::Abandoned;
 
-use meridian_client::notice::Notice;
+use meridian_admin::notice::Notice;
 use meridian_control::health::ProbeHealth;
 use std::collections::VecDeque;
 use std::time::Duration;

@@ -4,7 +4,7 @@
 //! The members `tables`, `notices` and `waiting` are optional, and releases that do not know them ignore them.
 
 use super::region_selector::{Abandoned, Waiting};
-use meridian_client::notice::Notice;
+use meridian_admin::notice::Notice;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;

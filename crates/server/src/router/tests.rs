@@ -17,7 +17,7 @@ use bytes::Bytes;
 use http::{Request, StatusCode};
 use http_body_util::Full;
 use hyper::body::Incoming;
-use meridian_client::admin::AdminClient;
+use meridian_admin::client::AdminClient;
 use meridian_client::http::{Endpoint, REGION_HEADER};
 use serde_json::{Value, json};
 use std::sync::atomic::AtomicU64;
@@ -56,7 +56,7 @@ impl Answer for Script {
                 self.checks.fetch_add(1, Ordering::SeqCst);
                 return json(StatusCode::OK, &self.records.lock().unwrap());
             }
-            meridian_client::notice::NOTICES_PATH => {
+            meridian_admin::notice::NOTICES_PATH => {
                 let body = crate::admin::read_json(request.into_body()).await.unwrap();
                 self.records.lock().unwrap()["notices"] = body["notices"].clone();
                 return json(StatusCode::OK, &json!({}));

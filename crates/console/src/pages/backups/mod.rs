@@ -13,7 +13,7 @@ use crate::parameters::link;
 use crate::visit::{Refusal, Visit};
 use futures_util::future::join_all;
 use maud::{Markup, html};
-use meridian_drill::health::{list, text};
+use meridian_drill::json::{list, text};
 use serde_json::{Value, json};
 use std::time::SystemTime;
 

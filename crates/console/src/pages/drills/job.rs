@@ -11,7 +11,7 @@ use crate::parameters::link;
 use crate::visit::{Refusal, Visit};
 use maud::{Markup, html};
 use meridian_drill::cli::progress::EVENT_PREFIX;
-use meridian_drill::health::{list, text};
+use meridian_drill::json::{list, text};
 use meridian_drill::report::chart::TimeChart;
 use serde_json::Value;
 use std::time::Instant;

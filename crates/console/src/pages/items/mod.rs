@@ -14,7 +14,7 @@ use crate::api::{indexes, key_type, parse_object};
 use crate::parameters::{Parameters, link};
 use crate::visit::{Refusal, Visit};
 use maud::{Markup, html};
-use meridian_drill::health::{list, text};
+use meridian_drill::json::{list, text};
 use serde_json::{Value, json};
 
 const COMPARISONS: [&str; 6] = ["=", "<", "<=", ">", ">=", "begins_with"];

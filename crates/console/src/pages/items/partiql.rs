@@ -5,7 +5,7 @@ use crate::pages::layout::{Page, Section};
 use crate::pages::widgets::{Tone, action_form, command, notice, region_tabs};
 use crate::visit::{Refusal, Visit};
 use maud::{Markup, html};
-use meridian_drill::health::list;
+use meridian_drill::json::list;
 use meridian_expression::partiql::Statement;
 use serde_json::json;
 

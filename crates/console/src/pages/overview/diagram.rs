@@ -65,7 +65,7 @@ fn router(snapshot: &Snapshot, x: f64) -> Markup {
 
 fn route(snapshot: &Snapshot, name: &str, from: f64, to: f64, top: f64) -> Markup {
     let routers: Vec<_> =
-        snapshot.router_statuses().filter(|(status, _)| status["region"] == name).collect();
+        snapshot.router_statuses().filter(|(status, _)| status.region == name).collect();
     let rate: f64 =
         routers.iter().filter_map(|(_, view)| view.rates.as_ref()).map(|rates| rates.all).sum();
     let (class, text) = match (routers.is_empty(), snapshot.is_abandoned(name)) {

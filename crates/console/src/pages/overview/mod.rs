@@ -15,7 +15,7 @@ use crate::parameters::link;
 use crate::scenarios::REGION_LOSS;
 use crate::visit::{Refusal, Visit};
 use maud::{Markup, html};
-use meridian_drill::health::{Finding, problems};
+use meridian_admin::health::{Finding, problems};
 use std::time::Duration;
 
 /// How long the result of a drill stays on the overview.

@@ -7,10 +7,9 @@ use crate::parameters::link;
 use crate::visit::Visit;
 use futures_util::future::join_all;
 use maud::{Markup, html};
-use meridian_client::admin::CallError;
-use meridian_drill::cluster::url::escaped;
-use meridian_drill::health::{list, text};
-use serde_json::Value;
+use meridian_admin::calls;
+use meridian_admin::client::CallError;
+use meridian_admin::types::{Conflict, ConflictingWrite};
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -39,17 +38,22 @@ pub async fn section(visit: &Visit<'_>) -> Markup {
     for result in join_all(reads.collect::<Vec<_>>()).await {
         match result {
             Ok(response) => {
-                has_response |= !response.is_null();
-                conflicts.extend(list(&response, "conflicts").iter().cloned());
+                has_response |= response.is_some();
+                conflicts.extend(response.into_iter().flatten());
             }
             Err(message) => drop(errors.insert(message)),
         }
     }
-    conflicts.sort_by_key(|conflict| Reverse(conflict["found_ms"].as_u64()));
+    conflicts.sort_by_key(|conflict| Reverse(conflict.found_ms));
     // Several regions record the same conflict.
     let mut seen = BTreeSet::new();
     conflicts.retain(|one| {
-        seen.insert(["table", "key", "kept", "lost"].map(|field| one[field].to_string()))
+        seen.insert([
+            one.table.clone(),
+            one.key.to_string(),
+            one.kept.version.clone(),
+            one.lost.version.clone(),
+        ])
     });
     let recorded: f64 = visit
         .snapshot
@@ -80,38 +84,35 @@ async fn read(
     region: &str,
     table: &str,
     timeout: Duration,
-) -> Result<Value, String> {
+) -> Result<Option<Vec<Conflict>>, String> {
     let failed =
         |why: &str| format!("The conflicts that {region} has recorded are not included. {why}");
     let nodes = visit.nodes_in(region).await.map_err(|why| failed(&why))?;
-    let (client, path) = (
-        visit.credentials().admin(&nodes[0].admin),
-        format!("/admin/conflicts/{}", escaped(table)),
-    );
-    match tokio::time::timeout(timeout, client.get(&path)).await {
-        Ok(Ok(response)) => Ok(response),
-        Ok(Err(CallError::Refused { status: 404, .. })) => Ok(Value::Null),
+    let client = visit.credentials().admin(&nodes[0].admin);
+    match tokio::time::timeout(timeout, client.send(&calls::conflicts(table))).await {
+        Ok(Ok(response)) => Ok(Some(response.conflicts)),
+        Ok(Err(CallError::Refused { status: 404, .. })) => Ok(None),
         Ok(Err(error)) => Err(failed(&format!("The node reports: {error}."))),
         Err(_) => Err(failed("It did not respond in time.")),
     }
 }
 
-fn rows(conflicts: &[Value]) -> Markup {
-    let side = |side: &Value| {
+fn rows(conflicts: &[Conflict]) -> Markup {
+    let side = |side: &ConflictingWrite| {
         // A version begins with its time in milliseconds.
-        let ms = text(side, "version").split(':').next().and_then(|ms| ms.parse::<u64>().ok());
+        let ms = side.version.split(':').next().and_then(|ms| ms.parse::<u64>().ok());
         html! {
-            (if side["deleted"] == true { "Delete" } else { "Write" }) " in " (text(side, "region"))
+            (if side.deleted { "Delete" } else { "Write" }) " in " (side.region)
             small.reason { (known(ms, |ms| format::time_of_seconds(ms as f64 / 1e3).replace(" UTC", &format!(".{:03} UTC", ms % 1000)))) }
         }
     };
     let rows = html! {
         @for conflict in conflicts.iter().take(ROWS_MAX) {
             tr {
-                td.value { (text(conflict, "table")) }
-                td.value { a href=(link("/item", &[("table", text(conflict, "table")), ("key", &conflict["key"].to_string())])) { (format::key(&conflict["key"])) } }
-                td data-side="winner" { (side(&conflict["kept"])) }
-                td data-side="loser" { (side(&conflict["lost"])) }
+                td.value { (conflict.table) }
+                td.value { a href=(link("/item", &[("table", conflict.table.as_str()), ("key", &conflict.key.to_string())])) { (format::key(&conflict.key)) } }
+                td data-side="winner" { (side(&conflict.kept)) }
+                td data-side="loser" { (side(&conflict.lost)) }
             }
         }
     };

@@ -6,7 +6,8 @@ use crate::parameters::link;
 use crate::reports::{self, Saved};
 use crate::visit::Visit;
 use maud::{Markup, html};
-use meridian_drill::health::{list, text};
+use meridian_admin::Body;
+use meridian_admin::types::{Failback, StrandedOutcome};
 
 const ROWS_MAX: usize = 100;
 
@@ -28,19 +29,21 @@ pub async fn section(visit: &Visit<'_>) -> Markup {
 }
 
 fn failback(visit: &Visit, saved: &Saved) -> Markup {
-    let writes = list(&saved.content, "stranded");
+    let Ok(Failback { region, stranded: writes, .. }) = Failback::from_json(&saved.content) else {
+        return html! { summary { "The failback saved at " (format::time(saved.written)) " cannot be read." } };
+    };
     let rows = html! {
         @for write in writes.iter().take(ROWS_MAX) {
             tr {
-                td.value { (text(write, "table")) }
-                td.value { a href=(link("/item", &[("table", text(write, "table")), ("key", &write["key"].to_string())])) { (format::key(&write["key"])) } }
-                td { (if write["deleted"] == true { "Delete" } else { "Write" }) }
-                td { @if write["outcome"] == "merged" { (badge(Tone::Good, "Merged")) } @else { (badge(Tone::Doubtful, "Overwritten")) } }
+                td.value { (write.table) }
+                td.value { a href=(link("/item", &[("table", write.table.as_str()), ("key", &write.key.to_string())])) { (format::key(&write.key)) } }
+                td { (if write.deleted { "Delete" } else { "Write" }) }
+                td { @if write.outcome == StrandedOutcome::Merged { (badge(Tone::Good, "Merged")) } @else { (badge(Tone::Doubtful, "Overwritten")) } }
             }
         }
     };
     html! {
-        summary { "Failback of " (text(&saved.content, "region")) " at " (format::time(saved.written)) ": " (plural(writes.len(), "stranded write")) }
+        summary { "Failback of " (region) " at " (format::time(saved.written)) ": " (plural(writes.len(), "stranded write")) }
         @if !writes.is_empty() { (widgets::table("Stranded writes", &["Table", "Key", "Change", "Outcome"], rows)) }
         @if writes.len() > ROWS_MAX { p.dim { "The whole list is in " code { (visit.app.options.reports.join(&saved.directory).display()) } "." } }
     }

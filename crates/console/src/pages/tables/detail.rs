@@ -11,7 +11,7 @@ use crate::pages::widgets::{self, Tone, action_form, badge, region_tabs, status_
 use crate::parameters::link;
 use crate::visit::{Refusal, Visit};
 use maud::{Markup, html};
-use meridian_drill::health::{list, text};
+use meridian_drill::json::{list, text};
 use meridian_drill::workload::strong::is_strong;
 use serde_json::{Value, json};
 

@@ -14,7 +14,7 @@ use crate::api::key_names;
 use crate::parameters::link;
 use crate::visit::{Refusal, Visit};
 use maud::{Markup, html};
-use meridian_drill::health::{list, text};
+use meridian_drill::json::{list, text};
 use serde_json::Value;
 
 pub async fn page(visit: &Visit<'_>) -> Result<Page, Refusal> {

@@ -12,8 +12,8 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use futures_util::future::{join, join_all, try_join_all};
+use meridian_admin::fault::{FaultKind, Traffic};
 use meridian_client::cluster_file::Cluster;
-use meridian_client::fault::{FaultKind, Traffic};
 use serde_json::json;
 use tokio::time::Instant;
 

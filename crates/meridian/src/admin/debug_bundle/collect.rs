@@ -11,7 +11,9 @@
 use super::Entry;
 use crate::admin::ask::Cluster;
 use futures_util::future::join_all;
-use meridian_client::admin::{AdminClient, CallError};
+use meridian_admin::Body;
+use meridian_admin::client::{AdminClient, CallError};
+use meridian_admin::types::ClusterStatus;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -61,6 +63,10 @@ impl Server {
     fn file(&self, route: Route) -> &Value {
         let found = self.files.iter().find(|(asked, _)| *asked == route);
         found.and_then(|(_, content)| content.as_ref().ok()).unwrap_or(&Value::Null)
+    }
+
+    fn status(&self) -> Option<ClusterStatus> {
+        ClusterStatus::from_json(self.file(STATUS)).ok()
     }
 
     /// Whether it returned more than the metrics, which need no credentials.
@@ -121,7 +127,7 @@ async fn nodes(cluster: &Cluster) -> Vec<Server> {
     let mut nodes: Vec<Server> = Vec::new();
     for (number, ((listed, _), server)) in (1..).zip(named.into_iter().zip(asked)) {
         let by_address = others.iter().find(|(_, url)| **url == server.admin).map(|(id, _)| *id);
-        let id = server.file(STATUS)["node"].as_u64().or(listed).or(by_address);
+        let id = server.status().map(|status| status.node).or(listed).or(by_address);
         others.retain(|other, _| Some(*other) != id);
         let name = id.map(|id| format!("node-{id}"));
         let name = name.filter(|name| nodes.iter().all(|node| node.name != *name));
@@ -145,12 +151,9 @@ fn members(cluster: &Cluster, nodes: &[Server]) -> BTreeMap<u64, String> {
     let mut members = BTreeMap::new();
     for node in nodes {
         let scheme = if node.admin.starts_with("https://") { "https" } else { "http" };
-        for member in node.file(STATUS)["nodes"].as_array().into_iter().flatten() {
-            if let (Some(id), Some(admin)) = (member["id"].as_u64(), member["admin"].as_str())
-                && member["state"] != "Removed"
-                && cluster.includes(member["region"].as_str().unwrap_or_default())
-            {
-                members.insert(id, format!("{scheme}://{admin}"));
+        for member in node.status().unwrap_or_default().nodes {
+            if member.is_member() && cluster.includes(&member.region) {
+                members.insert(member.id, format!("{scheme}://{}", member.admin));
             }
         }
     }

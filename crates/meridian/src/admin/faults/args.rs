@@ -5,7 +5,7 @@
 use crate::cli::span;
 use anyhow::{Context, bail, ensure};
 use clap::{ArgGroup, Args, Subcommand, ValueEnum};
-use meridian_client::fault::{FaultKind, Target, Traffic};
+use meridian_admin::fault::{FaultKind, Target, Traffic};
 use std::time::Duration;
 
 /// Injected faults.

@@ -18,10 +18,11 @@ use crate::cli::Shell;
 use crate::output;
 use anyhow::{bail, ensure};
 use args::StartArgs;
-use meridian_client::fault::{
-    ActiveFault, Fault, FaultClient, FaultKind, Location, Responses, StartFault, StopFault,
-};
-use meridian_drill::health::problems::remaining;
+use meridian_admin::calls;
+use meridian_admin::client::{FaultClient, Responses};
+use meridian_admin::fault::{ActiveFault, Fault, FaultKind, Location, StartFault, StopFault};
+use meridian_admin::health::problems::remaining;
+use meridian_admin::types::BlackholeRequest;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -170,7 +171,9 @@ async fn end_old_black_holes(cluster: &Cluster, survey: &Survey) -> Vec<String> 
     let mut errors = Vec::new();
     for old in survey.unreached.iter().filter(|one| one.is_too_old) {
         let client = cluster.client(&old.admin, survey::TIMEOUT);
-        if let Err(error) = client.post("/admin/blackhole", &json!({"on": false})).await {
+        if let Err(error) =
+            client.send(&calls::set_blackhole(&BlackholeRequest { on: false })).await
+        {
             errors.push(format!("{}: {error}", old.admin));
         }
     }

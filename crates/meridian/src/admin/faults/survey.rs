@@ -8,8 +8,9 @@
 
 use super::REOPEN_BACKOFF;
 use crate::admin::ask::Cluster;
-use meridian_client::admin::{AdminClient, CallError};
-use meridian_client::fault::{ActiveFault, FaultClient, Member, NodeFaults};
+use meridian_admin::calls;
+use meridian_admin::client::{AdminClient, CallError, FaultClient};
+use meridian_admin::fault::{ActiveFault, Member, NodeFaults};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -193,8 +194,7 @@ impl Survey {
     /// The members according to the first node that knows them, and the URL scheme of that node.
     async fn read_members(&self) -> Option<(Vec<Member>, &'static str)> {
         for (_, client) in &self.clients {
-            let listed = client.get("/admin/faults/nodes").await.unwrap_or_default();
-            let members: Vec<Member> = serde_json::from_value(listed).unwrap_or_default();
+            let members = client.send(&calls::fault_members()).await.unwrap_or_default();
             if !members.is_empty() {
                 let scheme = if client.url().starts_with("https://") { "https" } else { "http" };
                 return Some((members, scheme));

@@ -6,8 +6,9 @@
 
 use crate::admin::ask::{self, Cluster};
 use futures_util::future::join_all;
-use meridian_drill::health::{Evidence, list, merged, text};
-use serde_json::Value;
+use meridian_admin::calls;
+use meridian_admin::health::{Evidence, merged};
+use meridian_admin::types::{ClusterStatus, Lag};
 use std::time::Duration;
 
 /// How long the remaining nodes may take. One that hangs delays the command by this much.
@@ -15,29 +16,30 @@ const EVIDENCE_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(super) struct Views {
     /// The merged status of the regions that responded.
-    pub status: Value,
+    pub status: ClusterStatus,
     /// The regions of the cluster file of which no node responded.
     pub silent: Vec<String>,
     /// The regions that reported their status but not their lag.
     pub without_lag: Vec<String>,
     /// The entries of `/admin/lag`.
-    pub lags: Vec<Value>,
+    pub lags: Vec<Lag>,
     pub evidence: Evidence,
 }
 
 impl Views {
     /// Fails if no node responds.
     pub(super) async fn collect(cluster: &Cluster) -> anyhow::Result<Views> {
+        let (status, lag) = (calls::status(), calls::lag());
         let (statuses, lags) =
-            tokio::join!(cluster.each_region("/admin/status"), cluster.each_region("/admin/lag"));
+            tokio::join!(cluster.each_region(&status), cluster.each_region(&lag));
         let (mut views, mut silent, mut failure) = (Vec::new(), Vec::new(), None);
         let (mut all_lags, mut without_lag) = (Vec::new(), Vec::new());
         for ((region, status), (_, lag)) in statuses.into_iter().zip(lags) {
             match (status, lag) {
                 (Ok(status), lag) => {
                     match lag {
-                        Ok(lag) => all_lags.extend_from_slice(list(&lag, "lag")),
-                        Err(_) => without_lag.push(text(&status, "region").to_owned()),
+                        Ok(lag) => all_lags.extend(lag.lag),
+                        Err(_) => without_lag.push(status.region.clone()),
                     }
                     views.push(status);
                 }
@@ -54,19 +56,21 @@ impl Views {
         if evidence.is_doubtful() {
             ask_remaining_nodes(cluster, &views, &mut evidence).await;
         }
-        Ok(Views { status: merged(views)?, silent, without_lag, lags: all_lags, evidence })
+        Ok(Views { status: merged(views), silent, without_lag, lags: all_lags, evidence })
     }
 }
 
-async fn ask_remaining_nodes(cluster: &Cluster, views: &[Value], evidence: &mut Evidence) {
+async fn ask_remaining_nodes(cluster: &Cluster, views: &[ClusterStatus], evidence: &mut Evidence) {
     let asked = cluster.named_nodes().into_iter().map(async |(id, url)| {
         let client = cluster.client(&url, EVIDENCE_TIMEOUT);
-        let is_known = id.is_none_or(|id| views.iter().any(|view| view["node"] == id));
-        let status = async { if is_known { None } else { client.get("/admin/status").await.ok() } };
-        tokio::join!(status, client.get("/admin/regions"))
+        let is_known = id.is_none_or(|id| views.iter().any(|view| view.node == id));
+        let status =
+            async { if is_known { None } else { client.send(&calls::status()).await.ok() } };
+        let regions = calls::regions();
+        tokio::join!(status, client.send(&regions))
     });
     let (statuses, regions): (Vec<_>, Vec<_>) = join_all(asked).await.into_iter().unzip();
     statuses.iter().flatten().for_each(|status| evidence.add(status));
-    let newest = regions.into_iter().flatten().max_by_key(|one| one["applied"].as_u64());
-    evidence.set_regions(newest.unwrap_or_default());
+    let newest = regions.into_iter().flatten().max_by_key(|one| one.applied);
+    evidence.set_regions(newest.unwrap_or_default().regions);
 }

@@ -2,9 +2,10 @@
 
 use crate::api_tests::{REGIONS, Served, ask, make_table, recover, told};
 use crate::cluster_tests::harness::testing::{Cluster, eventually};
+use meridian_admin::backend::{
+    AdminBackend, AdminCall, AdminError, ArchivedSource, IdentityCall, RestoreKind,
+};
 use meridian_api::Backend;
-use meridian_api::admin::{AdminBackend, AdminCall, AdminError, ArchivedSource, RestoreKind};
-use meridian_api::identities::IdentityCall;
 use meridian_archive::MasterKey;
 use meridian_backup::archive::{ArchiveOptions, CHECK_INTERVAL};
 use meridian_backup::workspace::MEMORY_BYTES_DEFAULT;

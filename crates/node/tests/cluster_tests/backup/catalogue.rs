@@ -6,7 +6,7 @@ use crate::cluster_tests::harness::testing::{
     answered, change, delete, eventually, make_table, put, set_recovery, write_with_retries,
 };
 use crate::node::Node;
-use meridian_api::admin::{AdminBackend, AdminCall, AdminError, ArchivedSource, RestoreKind};
+use meridian_admin::backend::{AdminBackend, AdminCall, AdminError, ArchivedSource, RestoreKind};
 use meridian_api::backend::Backend;
 use meridian_archive::MasterKey;
 use meridian_backup::archive::ArchiveOptions;
@@ -119,7 +119,9 @@ async fn a_cluster_that_is_gone_comes_back_from_its_archive() {
         at_ms: Some(u64::MAX / 2),
         kind: RestoreKind::AllSettings,
     };
-    let Err(AdminError::Invalid(why)) = node.call(late).await else { panic!("it was restored") };
+    let Err(AdminError::TimeNotArchived(why)) = node.call(late).await else {
+        panic!("it was restored")
+    };
     assert!(why.starts_with("`at`: "), "{why}");
     other.stop().await;
 }

@@ -11,7 +11,7 @@ use crate::cluster_tests::harness::testing::{
 };
 use crate::cluster_tests::splits::split;
 use crate::node::Node;
-use meridian_api::admin::{ArchivedSource, RestoreKind};
+use meridian_admin::backend::{ArchivedSource, RestoreKind};
 use meridian_api::backend::Backend;
 use meridian_archive::{ObjectName, TableMeta};
 use meridian_backup::archiving::maintenance::expire_parents;

@@ -10,7 +10,7 @@ use crate::cluster_tests::harness::faulty_store::{Fault, FaultyStore};
 use crate::cluster_tests::harness::region::Region;
 use crate::cluster_tests::harness::testing::{change, definition, eventually, put, set_recovery};
 use crate::node::Node;
-use meridian_api::admin::{AdminBackend, AdminCall, AdminError};
+use meridian_admin::backend::{AdminBackend, AdminCall, AdminError};
 use meridian_api::backend::{Backend, Consistency};
 use meridian_archive::{ArchiveError, Part, Subject};
 use meridian_backup::archiving::base_backup::BaseBackupView;

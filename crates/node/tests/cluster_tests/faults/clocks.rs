@@ -2,8 +2,8 @@
 
 use crate::cluster_tests::harness::region::Region;
 use crate::cluster_tests::harness::testing::{eventually, get, put};
+use meridian_admin::fault::{Fault, FaultKind, Target};
 use meridian_base::Clock;
-use meridian_client::fault::{Fault, FaultKind, Target};
 use meridian_storage::EngineKind;
 use std::sync::atomic::Ordering;
 

@@ -2,9 +2,9 @@
 
 use crate::cluster_tests::harness::testing::{Cluster, eventually, region_fault};
 use crate::cluster_tests::list;
-use meridian_api::admin::{AdminBackend, AdminCall};
+use meridian_admin::backend::{AdminBackend, AdminCall};
+use meridian_admin::fault::{Fault, FaultKind, Target, Traffic};
 use meridian_base::NodeId;
-use meridian_client::fault::{Fault, FaultKind, Target, Traffic};
 use meridian_replica::messages::regions::RegionsRequest;
 use std::time::Duration;
 

@@ -4,12 +4,13 @@ use crate::cluster_tests::harness::testing::{
     Cluster, eventually, pause_replication, region_fault,
 };
 use crate::cluster_tests::list;
-use meridian_api::admin::{AdminBackend, AdminCall};
+use meridian_admin::Body;
+use meridian_admin::backend::{AdminBackend, AdminCall};
+use meridian_admin::fault::FaultKind;
 use meridian_api::backend::{Backend, ReplicaChange};
-use meridian_client::fault::FaultKind;
 
 async fn lag_ms(cluster: &Cluster, region: usize) -> Option<u64> {
-    list(&cluster.node(region).lag_json().await, "lag").first()?["lag_ms"].as_u64()
+    list(&cluster.node(region).lags().await.to_json(), "lag").first()?["lag_ms"].as_u64()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -4,7 +4,8 @@ use crate::cluster_tests::harness::region::{FREE_MIN, Region};
 use crate::cluster_tests::harness::testing::{Cluster, TIMEOUT, eventually, put, strong_get};
 use crate::cluster_tests::sleep::idle::fall_asleep;
 use crate::node::Node;
-use meridian_client::notice::Notice;
+use meridian_admin::Body;
+use meridian_admin::notice::Notice;
 use meridian_control::health::{Cause, Condition, RegionHealth, Verdict};
 use meridian_replica::options::DataDir;
 use meridian_storage::EngineKind;
@@ -35,7 +36,7 @@ fn leads(node: &Node) -> usize {
 
 /// What the node's status reports of a region.
 async fn reported(node: &Node, region: &str) -> RegionHealth {
-    let health = node.status_json().await["health"].take();
+    let health = node.status().await.to_json()["health"].take();
     let regions: Vec<RegionHealth> = serde_json::from_value(health).unwrap();
     regions.into_iter().find(|it| it.region == region).unwrap_or_default()
 }

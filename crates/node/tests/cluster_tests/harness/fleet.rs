@@ -6,7 +6,7 @@ use crate::node::Node;
 use crate::startup::options::NodeOptions;
 use crate::startup::start_error::StartError;
 use futures_util::future::join_all;
-use meridian_api::admin::{AdminBackend, AdminCall};
+use meridian_admin::backend::{AdminBackend, AdminCall};
 use meridian_base::GroupId;
 use meridian_replica::options::DataDir;
 use meridian_storage::EngineKind;

@@ -3,10 +3,10 @@
 use crate::membership::bootstrap;
 use crate::node::Node;
 use crate::startup::options::NodeOptions;
+use meridian_admin::fault::{Fault, FaultKind, Target};
 use meridian_api::backend::{Backend, BackendError, Consistency, ReplicaChange};
 use meridian_backup::buckets::Buckets;
 use meridian_base::NodeId;
-use meridian_client::fault::{Fault, FaultKind, Target};
 use meridian_control::NodeAddresses;
 use meridian_control::feature_level::FeatureLevel;
 use meridian_control::region::{LocalChange, TableRecord};

@@ -4,7 +4,7 @@ use crate::cluster_tests::harness::fleet::{FAR, Fleet};
 use crate::cluster_tests::harness::testing::{Cluster, answered, eventually};
 use crate::membership::bootstrap;
 use crate::startup::options::NodeOptions;
-use meridian_api::admin::{AdminBackend, AdminCall};
+use meridian_admin::backend::{AdminBackend, AdminCall};
 use meridian_base::NodeId;
 use meridian_control::feature_level::FeatureLevel;
 use meridian_control::global::RegionStatus;
@@ -27,7 +27,7 @@ async fn nodes_wait_for_init_and_later_ones_join_together() {
     answered(async || fleet.node(1).node_add(5).await).await;
     fleet.is_ready().await;
     fleet.node(2).callers.lock().unwrap().clear();
-    assert_eq!(answered(async || fleet.node(2).node_add(3).await).await["added"], true);
+    assert!(answered(async || fleet.node(2).node_add(3).await).await.added);
     assert!(fleet.nodes.values().all(|node| node.identity.incarnation() == 0));
     fleet.stop().await;
 }

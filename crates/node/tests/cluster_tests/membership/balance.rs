@@ -2,7 +2,8 @@
 
 use crate::cluster_tests::harness::region::{FREE_MIN, Region};
 use crate::cluster_tests::harness::testing::{eventually, put};
-use meridian_api::admin::{AdminBackend, AdminCall};
+use meridian_admin::Body;
+use meridian_admin::backend::{AdminBackend, AdminCall};
 use meridian_base::NodeId;
 use meridian_raft::rt;
 use meridian_storage::EngineKind;
@@ -31,7 +32,7 @@ async fn a_new_node_fills_at_the_snapshot_rate_and_sheds_when_its_disk_fills() {
     }
     let mut sizes = Vec::new();
     eventually("the leaders report their sizes", async || {
-        let status = node.status_json().await;
+        let status = node.status().await.to_json();
         let partitions = status["partitions"].as_array().unwrap().iter();
         sizes = partitions.filter_map(|one| one["bytes"].as_u64()).collect();
         sizes.iter().sum::<u64>() >= 4_000_000

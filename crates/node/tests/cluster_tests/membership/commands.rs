@@ -5,7 +5,7 @@ use crate::cluster_tests::harness::region::Region;
 use crate::cluster_tests::harness::testing::{Cluster, eventually, get, put};
 use crate::cluster_tests::sleep::idle::fall_asleep;
 use crate::node::Node;
-use meridian_api::admin::{AdminBackend, AdminCall, AdminError};
+use meridian_admin::backend::{AdminBackend, AdminCall, AdminError};
 use meridian_api::backend::Backend;
 use meridian_control::global::RegionStatus;
 use meridian_storage::EngineKind;

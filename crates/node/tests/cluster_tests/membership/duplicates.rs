@@ -5,7 +5,7 @@ use crate::cluster_tests::harness::testing::{TIMEOUT, eventually};
 use crate::cluster_tests::recovery::damage::{copy, quarantined_at};
 use crate::startup::options::NodeOptions;
 use crate::startup::start_error::StartError;
-use meridian_api::admin::{AdminBackend, AdminCall, AdminError};
+use meridian_admin::backend::{AdminBackend, AdminCall, AdminError};
 use meridian_api::backend::Backend;
 use meridian_base::NodeId;
 use meridian_control::NodeState;

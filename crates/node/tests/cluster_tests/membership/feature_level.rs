@@ -3,7 +3,7 @@
 use crate::cluster_tests::harness::testing::{Cluster, eventually};
 use crate::node::Node;
 use bytes::Bytes;
-use meridian_api::admin::{AdminBackend, AdminCall, AdminError};
+use meridian_admin::backend::{AdminBackend, AdminCall, AdminError};
 use meridian_base::{GroupId, NodeId};
 use meridian_control::feature_level::FeatureLevel;
 use meridian_replica::messages::control::{ControlRequest, encode};

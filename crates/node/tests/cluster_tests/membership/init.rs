@@ -9,7 +9,7 @@ use crate::startup::options::NodeOptions;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::future::join_all;
-use meridian_api::admin::AdminError;
+use meridian_admin::backend::AdminError;
 use meridian_base::NodeId;
 use meridian_control::feature_level::FeatureLevel;
 use meridian_replica::identity::Bootstrap;
@@ -103,12 +103,15 @@ async fn repeat(step: Step, at: u64) {
     fleet.node(1).callers.lock().unwrap().extend(others);
 
     let result = answered(async || fleet.node(at).cluster_init(Some(3)).await).await;
-    assert_eq!(result["nodes"], serde_json::json!([1, 2, 3]));
+    assert_eq!(result.nodes, [1, 2, 3]);
     let all = records(&fleet);
     assert_eq!(all, vec![first.unwrap_or(all[0].clone()); 3], "{step:?} at {at}");
     fleet.is_ready().await;
     let again = fleet.node(at).cluster_init(Some(3)).await;
-    assert!(matches!(again, Err(AdminError::Refused(_))), "{step:?} at {at}: {again:?}");
+    assert!(
+        matches!(again, Err(AdminError::AlreadyBootstrapped { .. })),
+        "{step:?} at {at}: {again:?}"
+    );
     fleet.stop().await;
 }
 
@@ -146,7 +149,8 @@ async fn init_does_not_make_a_founder_that_lost_its_directory_a_voter_again() {
     for at in [1, 3] {
         eventually("it is refused", async || {
             let refusal = fleet.node(at).cluster_init(Some(3)).await.unwrap_err();
-            matches!(refusal, AdminError::Refused(why) if why.contains("node remove 3"))
+            matches!(refusal, AdminError::Refused(_) | AdminError::AlreadyBootstrapped { .. })
+                && refusal.to_string().contains("node remove 3")
         })
         .await;
     }

@@ -8,7 +8,7 @@ use crate::cluster_tests::recovery::damage::quarantined_at;
 use crate::placement::planner::carry_out;
 use crate::startup::options::NodeOptions;
 use crate::startup::start_error::StartError;
-use meridian_api::admin::AdminError;
+use meridian_admin::backend::AdminError;
 use meridian_api::backend::{Backend, Consistency};
 use meridian_base::{GroupId, NodeId};
 use meridian_control::global::Command as GlobalCommand;
@@ -253,7 +253,10 @@ async fn a_majority_of_empty_disks_neither_rejoins_nor_bootstraps() {
     fleet.waits_for(3, "the global group has no quorum").await;
     for id in [2, 3] {
         eventually("init is refused", async || {
-            matches!(fleet.node(id).cluster_init(None).await.unwrap_err(), AdminError::Refused(_))
+            matches!(
+                fleet.node(id).cluster_init(None).await.unwrap_err(),
+                AdminError::Refused(_) | AdminError::AlreadyBootstrapped { .. }
+            )
         })
         .await;
         assert_eq!(fleet.node(id).identity_file.founding(), None);

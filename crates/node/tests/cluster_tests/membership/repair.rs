@@ -4,7 +4,7 @@ use crate::cluster_tests::harness::region::Region;
 use crate::cluster_tests::harness::testing::{answered, eventually, put};
 use crate::placement::planner::carry_out;
 use crate::sleep::{Idle, sleep_idle_partitions};
-use meridian_api::admin::{AdminBackend, AdminCall};
+use meridian_admin::backend::{AdminBackend, AdminCall};
 use meridian_api::backend::Backend;
 use meridian_base::{GroupId, NodeId};
 use meridian_control::planner::Step;

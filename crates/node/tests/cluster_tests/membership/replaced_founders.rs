@@ -4,7 +4,7 @@ use crate::cluster_tests::harness::fleet::{FAR, Fleet};
 use crate::cluster_tests::harness::testing::{answered, eventually, make_table, put, strong_get};
 use crate::cluster_tests::recovery::damage::{copy, quarantined_at};
 use crate::startup::start_error::StartError;
-use meridian_api::admin::{AdminBackend, AdminCall};
+use meridian_admin::backend::{AdminBackend, AdminCall};
 use meridian_base::{GroupId, NodeId};
 use std::fs;
 

@@ -3,6 +3,7 @@
 use crate::cluster_tests::harness::region::{FREE_MIN, Region};
 use crate::cluster_tests::harness::testing::{TIMEOUT, answered, eventually, get, put};
 use crate::node::Node;
+use meridian_admin::Body;
 use meridian_api::backend::{Backend, BackendError};
 use meridian_model::{AttributeValue, Item, Key};
 use meridian_partition::{Action, Returns, Write, WriteOutcome};
@@ -47,7 +48,7 @@ async fn a_node_short_of_disk_leads_nothing_and_the_region_goes_on() {
     eventually("it leads nothing still", async || leads(region.node(2)) == 0).await;
     region.is_whole().await;
     eventually("it is shown", async || {
-        let status = region.node(1).status_json().await;
+        let status = region.node(1).status().await.to_json();
         let nodes = status["nodes"].as_array().unwrap().iter();
         let short: Vec<bool> = nodes.map(|node| node["short_of_disk"].as_bool().unwrap()).collect();
         short == [false, true, false]

@@ -8,11 +8,11 @@ use crate::cluster_tests::harness::testing::{
 };
 use crate::cluster_tests::sleep::idle::fall_asleep;
 use futures_util::future::join_all;
-use meridian_api::admin::{AdminBackend, AdminCall, AdminError};
+use meridian_admin::backend::{AdminBackend, AdminCall, AdminError};
+use meridian_admin::fault::FaultKind;
 use meridian_api::backend::{Backend, ReplicaChange};
 use meridian_api::fencing::{self, Hold, Tokens};
 use meridian_base::{Cause, Change, Hlc, Incarnation, Origin, Position, Version, VersionVector};
-use meridian_client::fault::FaultKind;
 use meridian_control::feature_level::FeatureLevel;
 use meridian_control::global::{RegionRecord, RegionStatus};
 use meridian_model::{AttributeValue, Key};

@@ -7,10 +7,10 @@ use crate::cluster_tests::harness::accounts::{
 use crate::cluster_tests::harness::testing::{
     Cluster, answered, eventually, pause_replication, region_fault,
 };
-use meridian_api::admin::{AdminBackend, AdminCall};
+use meridian_admin::backend::{AdminBackend, AdminCall};
+use meridian_admin::fault::FaultKind;
 use meridian_api::backend::Backend;
 use meridian_base::{Hlc, Position, RegionId, Version};
-use meridian_client::fault::FaultKind;
 use meridian_control::feature_level::FeatureLevel;
 use meridian_model::{AttributeValue, Key};
 use meridian_partition::transact::{KEPT_MS, Token, TokenRecord, Transact};

@@ -4,9 +4,9 @@ use crate::cluster_tests::harness::accounts::{
     Request, TABLES, add, balance, deposit, send, start, succeeds,
 };
 use crate::cluster_tests::harness::testing::{Cluster, answered, change, definition, eventually};
-use meridian_api::admin::{AdminBackend, AdminCall};
+use meridian_admin::backend::{AdminBackend, AdminCall};
+use meridian_admin::notice::Notice;
 use meridian_api::backend::Backend;
-use meridian_client::notice::Notice;
 use meridian_control::feature_level::FeatureLevel;
 use meridian_raft::rt;
 use meridian_replica::notices::WRITE_AGE_MAX;

@@ -5,7 +5,7 @@ use crate::cluster_tests::harness::testing::{
 };
 use crate::membership::bootstrap;
 use crate::node::Node;
-use meridian_api::admin::{AdminBackend, AdminCall, AdminError};
+use meridian_admin::backend::{AdminBackend, AdminCall, AdminError};
 use meridian_api::backend::Backend;
 use meridian_control::global::{Command, RegionStatus};
 use meridian_replica::messages::regions::{RegionsAnswer, RegionsRequest};
@@ -162,9 +162,10 @@ async fn regions_are_not_rebuilt_or_removed_on_an_unconfirmed_global_state() {
     let cluster = Cluster::start(3).await;
     futures_util::future::join(cluster.node(2).stop(), cluster.node(3).stop()).await;
     let node = cluster.node(1);
-    for done in
-        [node.region_add("region-2", true).await, node.region_remove("region-2", false).await]
-    {
+    for done in [
+        node.region_add("region-2", true).await.map(drop),
+        node.region_remove("region-2", false).await.map(drop),
+    ] {
         assert!(done.unwrap_err().to_string().contains("the global group has no quorum"));
     }
     node.stop().await;
@@ -256,10 +257,10 @@ async fn a_region_is_not_reported_as_filled_on_an_unconfirmed_state() {
     node.options.switch.set(true);
     eventually("it cannot be confirmed", async || !node.replication.confirm_global().await).await;
     let response = node.region_fill("region-1", None).await.unwrap();
-    let table = &response["tables"][0];
-    assert!(table["replica"].is_null() && table["problem"].is_string(), "{response}");
+    let table = &response.tables[0];
+    assert!(table.replica.is_none() && table.problem.is_some(), "{response:?}");
     let response = node.region_fill("new-region", Some(vec!["newer".into()])).await.unwrap();
-    assert!(response["problem"].is_string(), "the list may be incomplete: {response}");
+    assert!(response.problem.is_some(), "the list may be incomplete: {response:?}");
     node.options.switch.set(false);
     filled(node, "region-1").await;
     cluster.stop().await;
@@ -276,7 +277,7 @@ async fn a_region_is_not_reported_as_lost_on_an_unconfirmed_state() {
     let response = fail().await;
     assert!(matches!(response, Err(AdminError::Unavailable(_))), "{response:?}");
     node.options.switch.set(false);
-    assert_eq!(answered(fail).await["state"], "Lost");
+    assert_eq!(answered(fail).await.state.as_str(), "Lost");
     cluster.stop().await;
 }
 
@@ -294,7 +295,8 @@ async fn a_rebuild_names_a_waiting_node_whose_id_was_used() {
 
     let advice = "node 11 cannot join because its id was used before";
     eventually("the refusal names the node", async || {
-        node.region_add(region, true).await.unwrap_err().to_string().contains(advice)
+        let refusal = node.region_add(region, true).await.unwrap_err().to_response();
+        refusal.used_node_ids == [11] && refusal.error.contains(advice)
     })
     .await;
     // A rebuild removes the node by itself only while it does not respond.

@@ -7,10 +7,10 @@ use crate::cluster_tests::harness::testing::{
     Cluster, answered, change, definition, eventually, pause_replication, region_fault,
 };
 use crate::cluster_tests::sleep::idle::fall_asleep;
-use meridian_api::admin::{AdminBackend, AdminCall, AdminError};
+use meridian_admin::backend::{AdminBackend, AdminCall, AdminError};
+use meridian_admin::fault::{FaultKind, Traffic};
 use meridian_api::backend::{Backend, ReplicaChange};
 use meridian_api::replica_regions;
-use meridian_client::fault::{FaultKind, Traffic};
 use meridian_control::feature_level::FeatureLevel;
 use meridian_control::region::Command;
 use meridian_control::rpo_limit::RpoLimit;
@@ -89,7 +89,7 @@ async fn a_limit_needs_a_global_table_and_the_feature_level() {
     let node = cluster.node(1);
     let refusal = async |table| {
         answered(async || match node.call(set_rpo(table, Some(RpoLimit::MIN))).await {
-            Err(AdminError::Refused(why) | AdminError::NotFound(why)) => Ok(why),
+            Err(AdminError::Refused(why) | AdminError::TableNotFound(why)) => Ok(why),
             other => Err(other),
         })
         .await

@@ -4,10 +4,10 @@ use crate::cluster_tests::harness::testing::{
     Cluster, answered, change, delete, eventually, pause_replication, region_fault,
 };
 use crate::cluster_tests::list;
-use meridian_api::admin::{AdminBackend, AdminCall};
+use meridian_admin::backend::{AdminBackend, AdminCall};
+use meridian_admin::fault::{FaultKind, Traffic};
 use meridian_api::backend::{Backend, ChangeError, ReplicaChange};
 use meridian_base::{Hlc, TableId};
-use meridian_client::fault::{FaultKind, Traffic};
 use meridian_control::global::RegionStatus;
 use meridian_geo::ReceivedTimestamps;
 use meridian_partition::logs::findings;

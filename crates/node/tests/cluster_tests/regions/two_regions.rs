@@ -8,7 +8,7 @@ use crate::cluster_tests::harness::testing::{
 use crate::cluster_tests::list;
 use crate::membership::bootstrap;
 use crate::node::Node;
-use meridian_api::admin::{AdminBackend, AdminCall, AdminError};
+use meridian_admin::backend::{AdminBackend, AdminCall, AdminError};
 use meridian_api::backend::{Backend, ReplicaChange};
 use meridian_base::{Founding, GroupId, NodeId};
 use meridian_control::global::{Command, RegionStatus};

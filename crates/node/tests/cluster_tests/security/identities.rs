@@ -2,8 +2,7 @@
 
 use crate::cluster_tests::harness::testing::{Cluster, answered, eventually};
 use crate::node::Node;
-use meridian_api::admin::{AdminBackend, AdminCall, AdminError};
-use meridian_api::identities::IdentityCall;
+use meridian_admin::backend::{AdminBackend, AdminCall, AdminError, IdentityCall};
 use meridian_control::identities::{Change, Holder, Kind};
 use serde_json::Value;
 use std::collections::BTreeSet;

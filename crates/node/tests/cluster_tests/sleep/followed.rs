@@ -10,7 +10,7 @@ use crate::cluster_tests::sleep::idle::fall_asleep;
 use crate::cluster_tests::tables::indexes;
 use crate::node::Node;
 use crate::sleep::{Idle, sleep_idle_partitions};
-use meridian_api::admin::{AdminBackend, AdminCall};
+use meridian_admin::backend::{AdminBackend, AdminCall};
 use meridian_api::backend::{Backend, ReplicaChange};
 use meridian_archive::{ObjectName, Subject};
 use meridian_backup::inventory::content;

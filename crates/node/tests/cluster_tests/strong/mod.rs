@@ -8,9 +8,9 @@ use crate::cluster_tests::harness::testing::{Cluster, answered, change, eventual
 use crate::node::Node;
 use crate::startup::options::NodeOptions;
 use crate::strong::members::by_region;
-use meridian_api::admin::{AdminBackend, AdminCall};
+use meridian_admin::backend::{AdminBackend, AdminCall};
+use meridian_admin::fault::{FaultKind, Traffic};
 use meridian_api::backend::Backend;
-use meridian_client::fault::{FaultKind, Traffic};
 use meridian_raft::GroupStatus;
 use serde_json::Value;
 use std::collections::BTreeMap;

@@ -4,6 +4,7 @@ use crate::cluster_tests::harness::region::{FREE_MIN, Region};
 use crate::cluster_tests::harness::testing::{Cluster, answered, change, eventually, put};
 use crate::cluster_tests::sleep::idle::fall_asleep;
 use crate::node::Node;
+use meridian_admin::Body;
 use meridian_api::backend::Backend;
 use meridian_api::streams::{StreamChange, StreamRead};
 use meridian_base::{PartitionId, Position};
@@ -226,7 +227,7 @@ async fn a_stream_is_trimmed_early_only_while_a_disk_is_short_and_that_is_report
     tick();
     rt::sleep(Duration::from_millis(300)).await;
     assert_eq!((written, retained().await), (12, 12));
-    assert!(node.status_json().await.get("trimmed_streams").is_none());
+    assert!(node.status().await.to_json().get("trimmed_streams").is_none());
 
     let engine = &region.node(3).engine;
     engine.persist().unwrap();
@@ -234,7 +235,8 @@ async fn a_stream_is_trimmed_early_only_while_a_disk_is_short_and_that_is_report
     region.set_free(3, FREE_MIN - 1);
     eventually("the oldest records are trimmed, and the status shows it", async || {
         tick();
-        retained().await < written && node.status_json().await["trimmed_streams"][0]["table"] == "t"
+        retained().await < written
+            && node.status().await.to_json()["trimmed_streams"][0]["table"] == "t"
     })
     .await;
     assert!(retained().await > 0);

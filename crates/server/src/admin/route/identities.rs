@@ -1,7 +1,11 @@
 //! The admin routes for managing identities.
 
-use super::{Unroutable, invalid, names, needed_text, number, text};
-use meridian_api::identities::IdentityCall;
+use super::{Unroutable, invalid};
+use meridian_admin::Body;
+use meridian_admin::backend::IdentityCall;
+use meridian_admin::types::{
+    AddKeyRequest, HolderName, MemberRequest, PermissionsRequest, PutPolicyRequest,
+};
 use meridian_control::identities::{AdminPermission, Change, Holder, Kind};
 use serde_json::Value;
 use std::collections::BTreeSet;
@@ -10,16 +14,14 @@ use std::collections::BTreeSet;
 pub(super) fn call(path: &[&str], body: &Value) -> Result<IdentityCall, Unroutable> {
     let change = match *path {
         ["key", "add"] => {
-            return Ok(IdentityCall::AddKey {
-                owner: needed_holder(body)?,
-                session: text(body, "session")?,
-                seconds: number(body, "seconds")?,
-            });
+            let owner = needed_holder(body)?;
+            let AddKeyRequest { session, seconds, .. } = Body::from_json(body)?;
+            return Ok(IdentityCall::AddKey { owner, session, seconds });
         }
         ["key", id, verb] => of_key(id.to_owned(), verb)?,
         ["policy", name, verb] => of_policy(name.to_owned(), verb, body)?,
         ["group", group, verb @ ("join" | "leave")] => Change::Join {
-            user: needed_text(body, "user")?,
+            user: MemberRequest::from_json(body)?.user,
             group: group.to_owned(),
             is_member: verb == "join",
         },
@@ -50,8 +52,8 @@ fn of_policy(name: String, verb: &str, body: &Value) -> Result<Change, Unroutabl
     Ok(match verb {
         "put" => Change::PutPolicy {
             name,
-            document: needed_text(body, "document")?,
             holder: holder(body)?,
+            document: PutPolicyRequest::from_json(body)?.document,
         },
         "remove" => Change::RemovePolicy { name, holder: holder(body)? },
         "attach" | "detach" => Change::Attach {
@@ -63,11 +65,13 @@ fn of_policy(name: String, verb: &str, body: &Value) -> Result<Change, Unroutabl
     })
 }
 
-/// The user, group or role that a body names, if it names one.
+/// The user, group or role that a body names, if it names one. It is decoded before the rest of a request, because
+/// serde cannot name a wrongly typed field of a flattened struct.
 fn holder(body: &Value) -> Result<Option<Holder>, Unroutable> {
+    let HolderName { user, group, role } = Body::from_json(body)?;
     let mut named = None;
-    for kind in [Kind::User, Kind::Group, Kind::Role] {
-        if let Some(name) = text(body, kind.name())?
+    for (kind, name) in [(Kind::User, user), (Kind::Group, group), (Kind::Role, role)] {
+        if let Some(name) = name
             && named.replace(Holder { kind, name }).is_some()
         {
             return Err(invalid("only one of `user`, `group` and `role` may be there"));
@@ -81,7 +85,7 @@ fn needed_holder(body: &Value) -> Result<Holder, Unroutable> {
 }
 
 fn permissions(body: &Value) -> Result<BTreeSet<AdminPermission>, Unroutable> {
-    let given = names(body, "admin")?.unwrap_or_default();
+    let given = PermissionsRequest::from_json(body)?.admin;
     let read = |name: &String| {
         AdminPermission::from_name(name).ok_or_else(|| {
             invalid(&format!("`admin` has {name}; it may have read, operate and identities"))

@@ -9,7 +9,7 @@
 //! Tested by `region_selector/tests/notices.rs`.
 
 use super::{Reason, Record, Region, RegionSelector, Status};
-use meridian_client::notice::Notice;
+use meridian_admin::notice::Notice;
 use serde::{Deserialize, Serialize};
 
 const DEGRADED: &str = "degraded";

@@ -1,11 +1,10 @@
 //! Returns regions to service.
 
-use crate::cluster::operator::session::Session;
+use crate::cluster::operator::session::{Failure, Session};
 use crate::cluster::plan::REGIONS;
 use crate::cluster::record::event::Event;
-use meridian_api::admin::AdminCall;
+use meridian_admin::backend::AdminCall;
 use meridian_control::global::RegionStatus;
-use serde_json::Value;
 use std::sync::Arc;
 
 /// Brings back every region that is not Active, or that the router has abandoned. They take turns, because a failback
@@ -18,7 +17,7 @@ pub async fn return_all(operator: &mut Session) {
             let result = match world.status(region) {
                 Some(RegionStatus::Active) if !world.routers.has_abandoned(region) => continue,
                 Some(RegionStatus::Draining { .. }) => abort(operator, region).await,
-                _ => operator.fail_back(region).await,
+                _ => operator.fail_back(region).await.map(drop),
             };
             is_done = false;
             if let Err(why) = result {
@@ -28,16 +27,16 @@ pub async fn return_all(operator: &mut Session) {
     }
 }
 
-pub async fn abort(operator: &mut Session, region: usize) -> Result<Value, String> {
+pub async fn abort(operator: &mut Session, region: usize) -> Result<(), Failure> {
     let call = AdminCall::RegionEvacuate {
         region: REGIONS[region].to_owned(),
         target: None,
         abort: true,
         keep_regional: false,
     };
-    let aborted = operator.call(|_| true, call).await?;
+    operator.call(|_| true, call).await?;
     operator.world.journal.count(Event::EvacuationAborted);
-    Ok(aborted)
+    Ok(())
 }
 
 /// Fails back the other regions that the policy `auto` has marked Lost, because they block the rebuild.

@@ -9,7 +9,7 @@ use crate::cluster::operator::session::Session;
 use crate::cluster::record::event::Event;
 use crate::cluster::world::World;
 use crate::environment::disk::erase;
-use meridian_api::admin::AdminCall;
+use meridian_admin::backend::AdminCall;
 use meridian_raft::rt;
 use meridian_storage::{Control, Range};
 use std::sync::Arc;

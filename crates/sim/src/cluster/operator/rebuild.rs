@@ -8,13 +8,14 @@
 use crate::cluster::hosts::host::Host;
 use crate::cluster::operator::failback::{return_all, return_others};
 use crate::cluster::operator::nodes::{ROLLBACK_MIN, lose_log};
-use crate::cluster::operator::session::Session;
+use crate::cluster::operator::session::{Session, decode};
 use crate::cluster::plan::{REGIONS, Site};
 use crate::cluster::properties::health;
 use crate::cluster::record::event::Event;
 use crate::cluster::workload::client::{Client, Route};
 use crate::cluster::workload::tables::{COLD, ITEMS};
-use meridian_api::admin::AdminCall;
+use meridian_admin::backend::{AdminCall, AdminError};
+use meridian_admin::types::{Fill, RegionAdded, ReplicaState};
 use meridian_base::NodeId;
 use meridian_control::global::RegionStatus;
 use meridian_raft::rt;
@@ -57,16 +58,18 @@ pub async fn destroy_and_rebuild(operator: &mut Session, region: usize) {
         return_others(operator, region).await;
         return_if_lost(operator, region, &new).await;
         let add = AdminCall::RegionAdd { region: name.clone(), rebuild: true };
-        let output = match operator.call(survives, add).await {
+        let added = operator.call(survives, add).await.map(|added| decode::<RegionAdded>(&added));
+        let (output, used_ids) = match added {
             // A node that was down at the time is left out.
-            Ok(added) if added["nodes"].as_array().is_some_and(|all| all.len() == new.len()) => {
-                break;
-            }
-            Ok(added) => added.to_string(),
-            Err(why) => why,
+            Ok(added) if added.nodes.len() == new.len() => break,
+            Ok(added) => (format!("{added:?}"), added.used_node_ids),
+            Err(failure) => match &failure.error {
+                Some(AdminError::NodeIdsUsed { nodes, .. }) => (failure.to_string(), nodes.clone()),
+                _ => (failure.to_string(), Vec::new()),
+            },
         };
         for host in world.hosts_of(region) {
-            if output.contains(&format!("node {} cannot join because its id was used", host.id)) {
+            if used_ids.contains(&host.id.0) {
                 world.retire(&host);
                 new.retain(|id| *id != host.id);
                 new.push(world.add_host(site, seeds.clone()).id);
@@ -79,8 +82,8 @@ pub async fn destroy_and_rebuild(operator: &mut Session, region: usize) {
         return_if_lost(operator, region, &new).await;
         let fill = AdminCall::RegionFill { region: name.clone(), tables: tables.clone() };
         let filled = operator.insist(survives, fill).await;
-        let tables = filled["tables"].as_array().into_iter().flatten();
-        if tables.filter(|table| table["replica"] == "Active").count() == 2 {
+        let tables = decode::<Fill>(&filled).tables.into_iter();
+        if tables.filter(|table| table.replica == Some(ReplicaState::Active)).count() == 2 {
             break;
         }
         operator.wait(filled).await;
@@ -155,7 +158,7 @@ async fn lose_majority(operator: &mut Session, hosts: &[Arc<Host>]) {
     }
     for node in hosts.iter().filter_map(|host| host.node()) {
         let readiness = node.ready();
-        if !readiness.as_ref().is_err_and(|why| why.contains("log was lost")) {
+        if readiness.is_ok() || !node.is_waiting_to_rejoin() {
             let detail = format!("node {} lost its log, but reports {readiness:?}", node.id());
             world.journal.violation("loss-reported", detail);
         }

@@ -14,11 +14,11 @@ use crate::cluster::record::changes::Change;
 use crate::cluster::record::event::Event;
 use crate::cluster::workload::tables::{COLD, ITEMS};
 use crate::cluster::world::World;
-use meridian_api::admin::AdminCall;
+use meridian_admin::backend::AdminCall;
+use meridian_admin::types::{Failback, StrandedWrite};
 use meridian_base::TableId;
 use meridian_control::global::RegionStatus;
 use meridian_raft::rt;
-use serde_json::Value;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -153,16 +153,16 @@ fn check_listed(
     world: &World,
     items: TableId,
     stranded: impl Iterator<Item = Change>,
-    returned: &Value,
+    returned: &Failback,
 ) {
-    let (changes, listed) = (world.changes.of(items), returned["stranded"].as_array());
+    let changes = world.changes.of(items);
     for write in stranded
         .filter(|write| changes.iter().any(|other| !other.is_local && is_same(other, write)))
     {
-        let is_entry = |entry: &Value| {
-            entry["table"] == ITEMS && entry["version"] == write.version.to_string()
+        let is_entry = |entry: &StrandedWrite| {
+            entry.table == ITEMS && entry.version == write.version.to_string()
         };
-        if !listed.is_some_and(|listed| listed.iter().any(is_entry)) {
+        if !returned.stranded.iter().any(is_entry) {
             return world
                 .journal
                 .violation("stranded-writes", format!("the failback omits {write:?}"));

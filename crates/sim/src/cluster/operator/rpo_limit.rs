@@ -14,7 +14,7 @@ use crate::cluster::workload::global::{Told, put_new, wake};
 use crate::cluster::workload::tables::COLD;
 use crate::cluster::world::World;
 use futures_util::future::join_all;
-use meridian_api::admin::AdminCall;
+use meridian_admin::backend::AdminCall;
 use meridian_control::global::RegionStatus;
 use meridian_control::rpo_limit::RpoLimit;
 use meridian_raft::rt;

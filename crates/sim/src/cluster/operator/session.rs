@@ -6,17 +6,36 @@ use crate::cluster::properties::health;
 use crate::cluster::record::event::Event;
 use crate::cluster::world::World;
 use crate::random::Dice;
-use meridian_api::admin::{AdminBackend, AdminCall};
+use meridian_admin::Body;
+use meridian_admin::backend::{AdminBackend, AdminCall, AdminError};
+use meridian_admin::types::Failback;
 use meridian_raft::rt;
 use serde_json::Value;
 use std::collections::BTreeSet;
-use std::fmt::Display;
+use std::fmt::{self, Display};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 /// Interval between two attempts of a command, or two checks of a condition.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+
+/// A call that did not succeed.
+pub struct Failure {
+    description: String,
+    /// None if no node responded.
+    pub error: Option<AdminError>,
+}
+
+impl Display for Failure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.description)
+    }
+}
+
+pub fn decode<R: Body>(response: &Value) -> R {
+    R::from_json(response).expect("a node responds with the type of the call")
+}
 
 pub struct Session {
     pub world: Arc<World>,
@@ -61,29 +80,36 @@ impl Session {
         &mut self,
         is_eligible: impl Fn(&Host) -> bool,
         call: AdminCall,
-    ) -> Result<Value, String> {
+    ) -> Result<Value, Failure> {
         let hosts = self.world.hosts_where(|host| is_eligible(host) && host.node().is_some());
-        let host = self.dice.pick(&hosts).ok_or_else(|| format!("no node can take {call:?}"))?;
+        let unanswered = |description| Failure { description, error: None };
+        let host = self
+            .dice
+            .pick(&hosts)
+            .ok_or_else(|| unanswered(format!("no node can take {call:?}")))?;
         let (journal, what) = (&self.world.journal, format!("{call:?} on node {}", host.id));
         journal.set_waiting(self.name, Some(what.clone()));
         let response = host.call(|node| async move { node.call(call).await });
         let result = match response.expect("the node runs").await {
-            Ok(result) => result.map_err(|error| format!("{what}: {error}")),
-            Err(_) => Err(format!("{what}: the process ended")),
+            Ok(result) => result.map_err(|error| Failure {
+                description: format!("{what}: {error}"),
+                error: Some(error),
+            }),
+            Err(_) => Err(unanswered(format!("{what}: the process ended"))),
         };
         match &result {
             Ok(_) => {
                 self.failures.clear();
                 journal.note(format_args!("{what}: done"));
             }
-            Err(why) if self.failures.insert(why.clone()) => journal.note(why),
+            Err(why) if self.failures.insert(why.to_string()) => journal.note(why),
             Err(_) => {}
         }
         result
     }
 
     /// Marks a region Lost.
-    pub async fn fail_region(&mut self, region: usize) -> Result<(), String> {
+    pub async fn fail_region(&mut self, region: usize) -> Result<(), Failure> {
         let call = AdminCall::RegionFail {
             region: REGIONS[region].to_owned(),
             override_epoch: None,
@@ -95,12 +121,12 @@ impl Session {
         Ok(())
     }
 
-    pub async fn fail_back(&mut self, region: usize) -> Result<Value, String> {
+    pub async fn fail_back(&mut self, region: usize) -> Result<Failback, Failure> {
         let call = AdminCall::RegionRestore { region: REGIONS[region].to_owned(), force: false };
         let returned = self.call(|host| host.site.region != region, call).await?;
         self.world.journal.count(Event::Failback);
         self.world.routers.readmit(region);
-        Ok(returned)
+        Ok(decode(&returned))
     }
 
     /// Repeats a call until it succeeds.

@@ -9,7 +9,7 @@ use crate::cluster::workload::client::{Client, Route};
 use crate::cluster::workload::fixed;
 use crate::cluster::workload::tables::{self, ACCOUNTS, COLD, ITEMS, REGISTERS};
 use crate::cluster::world::World;
-use meridian_api::admin::AdminCall;
+use meridian_admin::backend::AdminCall;
 use meridian_raft::rt;
 use meridian_wire::Operation;
 use std::sync::Arc;

@@ -2,14 +2,15 @@
 //! changes that were committed up to its time.
 
 use crate::cluster::operator::requests::ensure;
-use crate::cluster::operator::session::Session;
+use crate::cluster::operator::session::{Session, decode};
 use crate::cluster::plan::REGIONS;
 use crate::cluster::properties::contents::{Contents, compare};
 use crate::cluster::record::event::Event;
 use crate::cluster::workload::client::{Client, Route, values};
 use crate::cluster::workload::tables::{self, INDEX, SCRATCH};
 use crate::cluster::world::World;
-use meridian_api::admin::{AdminCall, ArchivedSource, RestoreKind};
+use meridian_admin::backend::{AdminCall, ArchivedSource, RestoreKind};
+use meridian_admin::types::RestoreStarted;
 use meridian_base::{Clock, TableId};
 use meridian_wire::Operation;
 use serde_json::json;
@@ -83,7 +84,7 @@ pub async fn restore(world: Arc<World>, source: &'static str, region: usize) {
         let Ok(begun) = operator.call(|host| host.site.region == region, call).await else {
             continue;
         };
-        let at_ms = begun["at_ms"].as_u64().unwrap_or_default();
+        let at_ms = decode::<RestoreStarted>(&begun).at_ms;
         let restored = loop {
             let is_filled = world.table(region, &name).is_some_and(|table| table.serves());
             match if is_filled { client.scan(&name, None).await.ok() } else { None } {

@@ -5,15 +5,15 @@
 //! - `indexes`: every global index matches its table.
 //! - `replicas-agree`: replicas at the same log index have the same state.
 
-use crate::cluster::operator::session::Session;
+use crate::cluster::operator::session::{Session, decode};
 use crate::cluster::plan::{REGIONS, Site};
 use crate::cluster::workload::client::{Client, Route, values};
 use crate::cluster::workload::tables::{COLD, INDEX, ITEMS, SCRATCH, STRONG};
 use crate::cluster::world::World;
 use crate::violation::Violation;
-use meridian_api::admin::{AdminBackend, AdminCall};
+use meridian_admin::backend::{AdminBackend, AdminCall};
+use meridian_admin::types::Digest;
 use meridian_base::{PartitionId, TableId};
-use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -101,18 +101,17 @@ pub async fn check_replicas(world: &Arc<World>) {
     let (mut first, mut compared) = (BTreeMap::new(), BTreeSet::new());
     loop {
         for (site, digest) in digests(world).await {
-            let [partition, applied, node] =
-                ["partition", "applied", "node"].map(|name| digest[name].as_u64());
-            let is_shared = partition.is_some_and(|id| PartitionId(id).is_cluster_wide());
+            let Digest { partition, applied, node, .. } = digest;
+            let is_shared = PartitionId(partition).is_cluster_wide();
             let other = first
                 .entry(((!is_shared).then_some(site), partition, applied))
                 .or_insert_with(|| digest.clone());
-            if other["hash"] != digest["hash"] {
-                let detail = format!("in {site}: {other} and {digest}");
+            if other.hash != digest.hash {
+                let detail = format!("in {site}: {other:?} and {digest:?}");
                 return world.journal.violation("replicas-agree", detail);
             }
-            if other["node"] != digest["node"] {
-                compared.extend([(node, partition), (other["node"].as_u64(), partition)]);
+            if other.node != digest.node {
+                compared.extend([(node, partition), (other.node, partition)]);
             }
         }
         let missing = world.hosts().into_iter().find_map(|host| {
@@ -122,7 +121,7 @@ pub async fn check_replicas(world: &Arc<World>) {
                 record.stage.is_active()
                     && (voters.len() > 1 || state.is_strong(record.id))
                     && voters.contains(&host.id)
-                    && !compared.contains(&(Some(host.id.0), Some(record.id.0)))
+                    && !compared.contains(&(host.id.0, record.id.0))
             });
             missing.map(|record| format!("partition {} of node {}", record.id, host.id))
         });
@@ -132,7 +131,7 @@ pub async fn check_replicas(world: &Arc<World>) {
 }
 
 /// The digests of all replicas, taken at about the same time.
-async fn digests(world: &World) -> Vec<(Site, Value)> {
+async fn digests(world: &World) -> Vec<(Site, Digest)> {
     let mut responses = Vec::new();
     for host in world.hosts() {
         let response = host.call(|node| async move {
@@ -149,8 +148,8 @@ async fn digests(world: &World) -> Vec<(Site, Value)> {
     let mut all = Vec::new();
     for (site, response) in responses {
         let lists = response.await.unwrap_or_default();
-        let digests = lists.iter().filter_map(|list| list.as_array()).flatten();
-        all.extend(digests.map(|digest| (site, digest.clone())));
+        let digests = lists.iter().flat_map(decode::<Vec<Digest>>);
+        all.extend(digests.map(|digest| (site, digest)));
     }
     all
 }

@@ -6,7 +6,9 @@ use crate::cluster::plan::REGIONS;
 use crate::cluster::properties::strong;
 use crate::cluster::world::World;
 use futures_util::FutureExt;
-use meridian_api::admin::{AdminBackend, AdminCall};
+use meridian_admin::Body;
+use meridian_admin::backend::{AdminBackend, AdminCall};
+use meridian_admin::types::Regions;
 use meridian_base::{GroupId, NodeId};
 use meridian_control::NodeState;
 use meridian_control::table::{IndexStatus, ReplicaStatus, TableStatus};
@@ -62,7 +64,8 @@ pub fn redundancy(world: &World) -> Result<(), String> {
             require(is_open, || format!("partition {} is not open", record.id))?;
         }
         let regions = node.call(AdminCall::Regions { survivors: false }).now_or_never();
-        let is_settled = matches!(regions, Some(Ok(regions)) if regions["votes_settled"] == true);
+        let regions = regions.and_then(|response| Regions::from_json(&response.ok()?).ok());
+        let is_settled = regions.is_some_and(|regions| regions.votes_settled == Some(true));
         let group = node.hosting.global().ok_or("no global group")?.status();
         let is_settled =
             is_settled && group.leader.is_some() && group.voters.iter().all(|id| all.contains(id));

@@ -133,17 +133,17 @@ events! {
     }
 }
 
-/// The states that are recognized by a part of a node's log line.
+/// The states that are recognized by a field of a node's log line.
 pub const LOGGED: [(&str, Event); 11] = [
     ("event=\"handover_overridden\"", Event::HandoverOverridden),
     ("cause=\"size\"", Event::SplitBySize),
     ("cause=\"load\"", Event::SplitByLoad),
-    ("a transaction that was left behind is finished", Event::TransactionRecovered),
-    ("a majority of the other regions cannot reach the region", Event::RegionLostAutomatically),
-    ("a replica was rebuilt from a peer", Event::ReplicaRebuilt),
-    ("the data directory is empty: rejoining as a new incarnation", Event::NewIncarnation),
-    ("this node's wall clock is wrong", Event::WrongClockDetected),
+    ("event=\"transaction_recovered\"", Event::TransactionRecovered),
+    ("event=\"region_marked_lost\"", Event::RegionLostAutomatically),
+    ("event=\"replica_rebuilt\"", Event::ReplicaRebuilt),
+    ("event=\"new_incarnation\"", Event::NewIncarnation),
+    ("event=\"wrong_clock\"", Event::WrongClockDetected),
     ("event=\"leadership_evicted\"", Event::LeadershipEvicted),
     ("event=\"region_degraded\"", Event::RegionDegraded),
-    ("a partition is copied to another region", Event::Backfill),
+    ("event=\"backfill_finished\"", Event::Backfill),
 ];

@@ -37,7 +37,7 @@ impl<S: Subscriber> Layer<S> for Capture {
         });
         let (journal, process, level) = (&self.0, rt::current_process(), *event.metadata().level());
         let line = format!("node {} {level} {message}{fields}", node_of(process));
-        if let Some((_, state)) = LOGGED.iter().find(|(part, _)| line.contains(part)) {
+        if let Some((_, state)) = LOGGED.iter().find(|(part, _)| fields.contains(part)) {
             journal.count(*state);
         }
         journal.log(&line, level <= Level::WARN);

@@ -5,7 +5,7 @@ use crate::cluster::hosts::host::Host;
 use crate::cluster::plan::REGIONS;
 use crate::cluster::record::event::Event;
 use crate::cluster::record::journal::Journal;
-use meridian_api::admin::{AdminBackend, AdminCall};
+use meridian_admin::backend::{AdminBackend, AdminCall};
 use meridian_control::feature_level::Feature;
 use meridian_control::global::{RegionRecord, RegionStatus};
 use meridian_raft::rt;

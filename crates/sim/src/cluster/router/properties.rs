@@ -3,7 +3,7 @@
 
 use crate::cluster::plan::REGIONS;
 use crate::cluster::record::journal::Journal;
-use meridian_client::notice::Notice;
+use meridian_admin::notice::Notice;
 use meridian_server::router::region_selector::{Move, Reason, RegionSelector};
 use std::time::Duration;
 

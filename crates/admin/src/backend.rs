@@ -4,14 +4,14 @@
 //!
 //! - No HTTP here: a listener turns requests into [`AdminCall`]s and [`AdminError`]s into status
 //!   codes.
-//! - Responses are JSON values, because only scripts and the CLI's table formatter read them.
+//! - A response is the JSON of the type that `calls` declares for its route.
 //!
 //! Tested by the admin listener's tests in `server`, which put a scripted backend behind it.
 
-use crate::identities::IdentityCall;
+use crate::error::{ErrorCode, ErrorResponse};
+use crate::notice::Notice;
 use async_trait::async_trait;
-use meridian_client::notice::Notice;
-use meridian_control::identities::AdminPermission;
+use meridian_control::identities::{AdminPermission, Change, Holder};
 use meridian_control::rpo_limit::RpoLimit;
 use serde_json::Value;
 
@@ -252,6 +252,24 @@ pub enum AdminCall {
     Identities(IdentityCall),
 }
 
+/// A request about identities.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum IdentityCall {
+    /// All there are, without secrets.
+    List,
+    /// One of the changes that need no secret; its names and documents are not checked yet.
+    Change(Change),
+    /// Makes an access key, and shows its secret this once.
+    AddKey {
+        /// A user, or the role of a temporary key.
+        owner: Holder,
+        /// The name of a role's session; the id of the key when absent.
+        session: Option<String>,
+        /// For how long it holds; for ever when absent.
+        seconds: Option<u64>,
+    },
+}
+
 impl AdminCall {
     /// The permission that the caller needs. The read permission gives no access to items or item
     /// keys.
@@ -303,6 +321,16 @@ pub enum AdminError {
     /// The thing named does not exist.
     #[error("{0}")]
     NotFound(String),
+    #[error("{0}")]
+    TableNotFound(String),
+    /// The only nodes that could form a new region have ids that were used before.
+    #[error("{message}")]
+    NodeIdsUsed { nodes: Vec<u64>, message: String },
+    /// The archive does not cover the requested time.
+    #[error("{0}")]
+    TimeNotArchived(String),
+    #[error("{message}")]
+    AlreadyBootstrapped { cluster_id: String, message: String },
     /// The request makes no sense.
     #[error("{0}")]
     Invalid(String),
@@ -312,6 +340,31 @@ pub enum AdminError {
     /// It could not be done now (no leader, no majority, a timeout); it may have taken effect.
     #[error("{0}")]
     Unavailable(String),
+}
+
+impl AdminError {
+    pub fn no_table(name: &str) -> Self {
+        AdminError::TableNotFound(format!("there is no table {name}"))
+    }
+
+    pub fn to_response(&self) -> ErrorResponse {
+        let coded = |code| ErrorResponse::new(code, &self.to_string());
+        match self {
+            AdminError::NotFound(_) => coded(ErrorCode::NotFound),
+            AdminError::TableNotFound(_) => coded(ErrorCode::TableNotFound),
+            AdminError::TimeNotArchived(_) => coded(ErrorCode::TimeNotArchived),
+            AdminError::Invalid(_) => coded(ErrorCode::InvalidRequest),
+            AdminError::Refused(_) => coded(ErrorCode::Refused),
+            AdminError::Unavailable(_) => coded(ErrorCode::Unavailable),
+            AdminError::NodeIdsUsed { nodes, .. } => {
+                ErrorResponse { used_node_ids: nodes.clone(), ..coded(ErrorCode::NodeIdsUsed) }
+            }
+            AdminError::AlreadyBootstrapped { cluster_id, .. } => ErrorResponse {
+                cluster_id: Some(cluster_id.clone()),
+                ..coded(ErrorCode::AlreadyBootstrapped)
+            },
+        }
+    }
 }
 
 /// A node as its operators see it.

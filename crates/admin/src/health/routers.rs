@@ -1,46 +1,50 @@
 //! Where each router sends traffic.
 
-use super::report::{Report, Runbook, list, text};
-use crate::cluster::metrics::series;
-use meridian_client::admin::CallError;
-use serde_json::{Value, json};
+use super::report::{Report, Runbook};
+use crate::client::CallError;
+use crate::metrics::series;
+use crate::types::{ClusterStatus, RegionState, RoutedRegion, RouterStatus};
+use serde::Serialize;
 use std::collections::BTreeMap;
 
 /// The part of `/admin/router/status` that a router's metrics show. Unlike that route, they need no credentials.
 /// None for a release that lacks these metrics.
-pub fn status_of_metrics(page: &str) -> Option<Value> {
+pub fn status_of_metrics(page: &str) -> Option<RouterStatus> {
     let is_set = |metric: &str, name: &str| {
         series(page, metric).any(|one| one.label("region") == Some(name) && one.value > 0.0)
     };
     let current = series(page, "meridian_router_region_current");
     let regions = current.filter_map(|one| {
         let name = one.label("region")?;
-        Some(json!({
-            "name": name,
-            "current": one.value > 0.0,
-            "healthy": is_set("meridian_router_region_healthy", name),
-            "abandoned": is_set("meridian_router_region_abandoned", name),
-            "slow_path": is_set("meridian_router_region_slow_path", name),
-        }))
+        Some(RoutedRegion {
+            name: name.to_owned(),
+            current: one.value > 0.0,
+            healthy: is_set("meridian_router_region_healthy", name),
+            abandoned: is_set("meridian_router_region_abandoned", name),
+            slow_path: is_set("meridian_router_region_slow_path", name),
+        })
     });
-    let regions: Vec<Value> = regions.collect();
-    let current = regions.iter().find(|region| region["current"] == true)?["name"].clone();
+    let regions: Vec<RoutedRegion> = regions.collect();
+    let current = regions.iter().find(|region| region.current)?.name.clone();
     let mut order: Vec<_> = series(page, "meridian_router_region_position").collect();
     order.sort_by(|one, other| one.value.total_cmp(&other.value));
-    let group: Vec<&str> = order.iter().filter_map(|one| one.label("region")).collect();
-    Some(json!({"region": current, "group": group, "regions": regions}))
+    let group = order.iter().filter_map(|one| one.label("region")).map(str::to_owned).collect();
+    Some(RouterStatus { region: current, group: Some(group), regions, ..RouterStatus::default() })
 }
 
 /// Reports routers that have the same region order but send traffic to different regions.
-pub fn find_splits<'r>(routers: impl Iterator<Item = (&'r str, &'r Value)>, report: &mut Report) {
+pub fn find_splits<'r>(
+    routers: impl Iterator<Item = (&'r str, &'r RouterStatus)>,
+    report: &mut Report,
+) {
     let mut groups: BTreeMap<Vec<&str>, Vec<(&str, &str)>> = BTreeMap::new();
     for (url, router) in routers {
-        let order = match router["group"].as_array() {
-            Some(group) => group.iter().filter_map(Value::as_str).collect(),
+        let order = match &router.group {
+            Some(group) => group.iter().map(String::as_str).collect(),
             // Releases before 0.4.0 list their regions in order.
-            None => list(router, "regions").iter().map(|region| text(region, "name")).collect(),
+            None => router.regions.iter().map(|region| region.name.as_str()).collect(),
         };
-        groups.entry(order).or_default().push((url, text(router, "region")));
+        groups.entry(order).or_default().push((url, router.region.as_str()));
     }
     for (order, routers) in groups {
         let mut used = order.iter().filter(|name| routers.iter().any(|(_, it)| it == *name));
@@ -57,12 +61,11 @@ pub fn find_splits<'r>(routers: impl Iterator<Item = (&'r str, &'r Value)>, repo
 }
 
 /// Reports the paths on which a router's probes are slow.
-fn find_slow_paths(url: &str, router: &Value, report: &mut Report) {
-    let is_slow = |one: &&Value| one["slow_path"] == true;
-    let regions = list(router, "regions").iter().filter(is_slow);
-    let regions = regions.map(|region| format!("region {}", text(region, "name")));
-    let nodes = list(router, "nodes").iter().filter(is_slow);
-    let nodes = nodes.map(|node| format!("the node at {}", text(node, "endpoint")));
+fn find_slow_paths(url: &str, router: &RouterStatus, report: &mut Report) {
+    let regions = router.regions.iter().filter(|one| one.slow_path);
+    let regions = regions.map(|region| format!("region {}", region.name.as_str()));
+    let nodes = router.nodes.iter().filter(|one| one.slow_path);
+    let nodes = nodes.map(|node| format!("the node at {}", node.endpoint.as_str()));
     for target in regions.chain(nodes) {
         report.concern(
             Runbook::Routers,
@@ -72,13 +75,21 @@ fn find_slow_paths(url: &str, router: &Value, report: &mut Report) {
     }
 }
 
+/// A router in the output of `admin status`.
+#[derive(Debug, PartialEq, Eq, Serialize)]
+pub struct RouterRow {
+    pub admin: String,
+    pub traffic_to: Option<String>,
+    pub last_move: Option<String>,
+}
+
 /// The row of the router at `url`. `status` is the cluster's.
 pub fn row(
     url: &str,
-    response: &Result<Value, CallError>,
-    status: &Value,
+    response: &Result<RouterStatus, CallError>,
+    status: &ClusterStatus,
     report: &mut Report,
-) -> Value {
+) -> RouterRow {
     let router = match response {
         Ok(router) => router,
         Err(error) => {
@@ -97,21 +108,19 @@ pub fn row(
                     "correct its URL, or on its host: systemctl start meridian-router",
                 ),
             }
-            return json!({"admin": url, "traffic_to": null, "last_move": null});
+            return RouterRow { admin: url.to_owned(), traffic_to: None, last_move: None };
         }
     };
-    let is_active = |name: &str| {
-        list(status, "regions").iter().any(|one| one["name"] == name && one["state"] == "Active")
-    };
-    for region in list(router, "regions") {
-        let name = text(region, "name");
-        if region["abandoned"] == true && is_active(name) {
+    let is_active = |name| status.region_state(name) == Some(&RegionState::Active);
+    for region in &router.regions {
+        let name = region.name.as_str();
+        if region.abandoned && is_active(name) {
             report.problem(
                 Runbook::Failback,
                 format!("the router has abandoned region {name}, which is Active"),
                 format!("to return to it: meridian admin region failback {name} --router {url}"),
             );
-        } else if region["current"] == true && region["healthy"] == false {
+        } else if region.current && !region.healthy {
             report.problem(Runbook::LostRegion,
                 format!("the router at {url} sends traffic to region {name}, where it reaches no healthy node"),
                 "check the router's network and configuration, and the regions: meridian admin regions",
@@ -119,17 +128,32 @@ pub fn row(
         }
     }
     find_slow_paths(url, router, report);
-    let last =
-        list(router, "moves").iter().min_by_key(|step| step["age_ms"].as_u64()).map(|step| {
-            let seconds = step["age_ms"].as_u64().unwrap_or(0) / 1000;
-            format!("from {} {seconds} s ago ({})", text(step, "from"), text(step, "reason"))
-        });
-    json!({"admin": url, "traffic_to": router["region"], "last_move": last})
+    let last = router.moves.iter().flatten().min_by_key(|step| step.age_ms).map(|step| {
+        let seconds = step.age_ms / 1000;
+        format!("from {} {seconds} s ago ({})", step.from.as_str(), step.reason.as_str())
+    });
+    RouterRow { admin: url.to_owned(), traffic_to: Some(router.region.clone()), last_move: last }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::body::Body;
+    use crate::health::fixtures::with_regions;
+    use crate::types::TrafficMove;
+    use serde_json::json;
+
+    fn router(region: &str, group: [&str; 2]) -> RouterStatus {
+        RouterStatus {
+            region: region.to_owned(),
+            group: Some(group.map(str::to_owned).to_vec()),
+            ..Default::default()
+        }
+    }
+
+    fn region(name: &str, abandoned: bool) -> RoutedRegion {
+        RoutedRegion { name: name.to_owned(), abandoned, ..Default::default() }
+    }
 
     #[test]
     fn the_metrics_show_where_traffic_goes() {
@@ -139,26 +163,26 @@ mod tests {
                     meridian_router_region_abandoned{region=\"us\"} 1\n\
                     meridian_router_region_position{region=\"eu\"} 1\n\
                     meridian_router_region_position{region=\"us\"} 0\n";
-        let expected = json!({"region": "eu", "group": ["us", "eu"], "regions": [
+        let expected = json!({"region": "eu", "group": ["us", "eu"], "nodes": [], "regions": [
             {"name": "us", "current": false, "healthy": false, "abandoned": true, "slow_path": false},
             {"name": "eu", "current": true, "healthy": true, "abandoned": false, "slow_path": false},
         ]});
-        assert_eq!(status_of_metrics(page), Some(expected));
+        assert_eq!(status_of_metrics(page), Some(RouterStatus::from_json(&expected).unwrap()));
         assert_eq!(status_of_metrics("meridian_router_moves_total 0\n"), None);
     }
 
     #[test]
     fn only_routers_with_the_same_order_can_be_split() {
-        let splits = |other: Value| {
-            let (first, mut report) =
-                (json!({"region": "eu", "group": ["us", "eu"]}), Report::default());
+        let splits = |other: RouterStatus| {
+            let (first, mut report) = (router("eu", ["us", "eu"]), Report::default());
             find_splits([("http://a", &first), ("http://b", &other)].into_iter(), &mut report);
             assert!(report.problems.is_empty());
             report.concerns
         };
-        assert_eq!(splits(json!({"region": "eu", "group": ["us", "eu"]})), []);
-        assert_eq!(splits(json!({"region": "us", "group": ["eu", "us"]})), []);
-        let old = splits(json!({"region": "us", "regions": [{"name": "us"}, {"name": "eu"}]}));
+        assert_eq!(splits(router("eu", ["us", "eu"])), []);
+        assert_eq!(splits(router("us", ["eu", "us"])), []);
+        let regions = vec![region("us", false), region("eu", false)];
+        let old = splits(RouterStatus { region: "us".into(), regions, ..Default::default() });
         assert!(old[0].what.ends_with("they send http://a to eu, http://b to us"), "{old:?}");
         assert!(
             old[0].next.ends_with("failback us --router http://a --router http://b"),
@@ -168,20 +192,27 @@ mod tests {
 
     #[test]
     fn an_active_region_that_the_router_has_abandoned_is_a_problem() {
-        let status = json!({"regions": [
-            {"name": "us", "state": "Active"}, {"name": "eu", "state": "Active"}, {"name": "ap", "state": "Lost"},
-        ]});
-        let router = json!({
-            "region": "eu",
-            "moves": [{"from": "us", "to": "eu", "reason": "silent", "age_ms": 12_300}],
-            "regions": [
-                {"name": "us", "abandoned": true}, {"name": "eu", "abandoned": false}, {"name": "ap", "abandoned": true},
-            ],
-        });
+        let status = with_regions(&[
+            ("us", RegionState::Active),
+            ("eu", RegionState::Active),
+            ("ap", RegionState::Lost),
+        ]);
+        let moved = TrafficMove {
+            from: "us".into(),
+            to: "eu".into(),
+            reason: "silent".into(),
+            age_ms: 12_300,
+        };
+        let router = RouterStatus {
+            region: "eu".into(),
+            moves: Some(vec![moved]),
+            regions: vec![region("us", true), region("eu", false), region("ap", true)],
+            ..Default::default()
+        };
         let mut report = Report::default();
         let row = row("http://r", &Ok(router), &status, &mut report);
         assert_eq!(
-            row,
+            json!(row),
             json!({"admin": "http://r", "traffic_to": "eu", "last_move": "from us 12 s ago (silent)"})
         );
         let [problem] = &report.problems[..] else { panic!("{report:?}") };

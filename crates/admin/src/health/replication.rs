@@ -3,8 +3,8 @@
 //! Tested below, and by `tests/operations/cluster/test_status_findings.py`.
 
 use super::evidence::Evidence;
-use super::report::{Report, Runbook, list, named_tables, text};
-use serde_json::Value;
+use super::report::{Report, Runbook, named_tables};
+use crate::types::{ClusterStatus, Lag, NodeStatus, RegionState};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A greater lag is a problem. Elections and restarts cause a few seconds.
@@ -13,15 +13,15 @@ const LAG_MS_MAX: u64 = 20_000;
 const SILENT_MS_MAX: u64 = 10_000;
 
 /// `lags` are the entries of `/admin/lag` of all regions. A region that is Lost or down has its own finding.
-pub fn find(status: &Value, lags: &[Value], evidence: &Evidence, report: &mut Report) {
-    let regions = list(status, "regions").iter().filter(|region| region["state"] != "Lost");
-    let is_running = |name: &&str| evidence.witness(|node| node["region"] == *name).is_some();
-    let running: Vec<&str> = regions.map(|one| text(one, "name")).filter(is_running).collect();
+pub fn find(status: &ClusterStatus, lags: &[Lag], evidence: &Evidence, report: &mut Report) {
+    let regions = status.regions.iter().filter(|region| region.state != RegionState::Lost);
+    let is_running = |name: &&str| evidence.witness(|node| node.region == *name).is_some();
+    let running: Vec<&str> = regions.map(|one| one.name.as_str()).filter(is_running).collect();
     let mut stalled: BTreeMap<(&str, &str), (u64, BTreeSet<&str>)> = BTreeMap::new();
     for lag in lags.iter().filter(|lag| is_long(lag)) {
-        let (ms, tables) = stalled.entry((text(lag, "origin"), text(lag, "target"))).or_default();
-        *ms = lag["lag_ms"].as_u64().unwrap_or(0).max(*ms);
-        tables.insert(text(lag, "table"));
+        let (ms, tables) = stalled.entry((lag.origin.as_str(), lag.target.as_str())).or_default();
+        *ms = lag.lag_ms.unwrap_or(0).max(*ms);
+        tables.insert(lag.table.as_str());
     }
     for (origin, target) in running.iter().flat_map(|a| running.iter().map(move |b| (*a, *b))) {
         let lag = stalled.get(&(origin, target));
@@ -49,8 +49,8 @@ pub fn find(status: &Value, lags: &[Value], evidence: &Evidence, report: &mut Re
 }
 
 /// Whether an entry of `/admin/lag` shows stalled replication.
-pub fn is_long(lag: &Value) -> bool {
-    lag["lag_ms"].as_u64() > Some(LAG_MS_MAX)
+pub fn is_long(lag: &Lag) -> bool {
+    lag.lag_ms > Some(LAG_MS_MAX)
 }
 
 pub fn unchecked(region: &str, report: &mut Report) {
@@ -60,33 +60,36 @@ pub fn unchecked(region: &str, report: &mut Report) {
 }
 
 fn is_cut_off(evidence: &Evidence, origin: &str, target: &str) -> bool {
-    let is_silent = |node: &&Value| {
-        node["alive"] == false && node["silent_ms"].as_u64().is_none_or(|ms| ms > SILENT_MS_MAX)
-    };
-    let nodes = evidence.views_of(target).flat_map(|view| list(view, "nodes"));
-    let nodes: Vec<&Value> = nodes.filter(|node| node["region"] == origin).collect();
+    let is_silent =
+        |node: &&NodeStatus| !node.alive && node.silent_ms.is_none_or(|ms| ms > SILENT_MS_MAX);
+    let nodes = evidence.views_of(target).flat_map(|view| &view.nodes);
+    let nodes: Vec<&NodeStatus> = nodes.filter(|node| node.region == origin).collect();
     !nodes.is_empty() && nodes.iter().all(is_silent)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use crate::health::fixtures::{node, view, with_regions};
 
     /// `eu` last heard `us` so long ago, and `us` responds if `is_up`.
     fn problems(
-        state: &str,
+        state: RegionState,
         is_up: bool,
         silent_ms: Option<u64>,
         lag_ms: Option<u64>,
     ) -> Vec<String> {
-        let node = |id: u64, region: &str, ms: Option<u64>| json!({"id": id, "region": region, "alive": ms == Some(0), "silent_ms": ms});
-        let view = |id: u64, region: &str, ms| json!({"node": id, "region": region, "nodes": [node(1, "eu", Some(0)), node(2, "us", ms)]});
+        let node = |id, region, silent_ms| NodeStatus {
+            silent_ms,
+            ..node(id, region, silent_ms == Some(0))
+        };
+        let view =
+            |id, region, ms| view(id, region, vec![node(1, "eu", Some(0)), node(2, "us", ms)]);
         let views = [view(1, "eu", silent_ms), view(2, "us", Some(0))];
         let evidence = Evidence::of(&views[..=usize::from(is_up)]);
-        let status =
-            json!({"regions": [{"name": "eu", "state": "Active"}, {"name": "us", "state": state}]});
-        let lags = [json!({"table": "orders", "origin": "us", "target": "eu", "lag_ms": lag_ms})];
+        let status = with_regions(&[("eu", RegionState::Active), ("us", state)]);
+        let lags =
+            [Lag { table: "orders".into(), origin: "us".into(), target: "eu".into(), lag_ms }];
         let mut report = Report::default();
         find(&status, &lags, &evidence, &mut report);
         report.problems.into_iter().map(|problem| problem.what).collect()
@@ -96,20 +99,23 @@ mod tests {
     fn a_long_lag_or_a_cut_link_is_a_problem() {
         let stalled = |symptom| [format!("replication from us to eu is stalled: {symptom}")];
         assert_eq!(
-            problems("Active", true, Some(0), Some(41_000)),
+            problems(RegionState::Active, true, Some(0), Some(41_000)),
             stalled("41 s behind in table orders")
         );
-        assert_eq!(problems("Active", true, None, None), stalled("eu hears no node of us"));
         assert_eq!(
-            problems("Active", true, Some(11_000), Some(11_000)),
+            problems(RegionState::Active, true, None, None),
             stalled("eu hears no node of us")
         );
-        assert!(problems("Active", true, Some(4_000), Some(4_000)).is_empty());
+        assert_eq!(
+            problems(RegionState::Active, true, Some(11_000), Some(11_000)),
+            stalled("eu hears no node of us")
+        );
+        assert!(problems(RegionState::Active, true, Some(4_000), Some(4_000)).is_empty());
     }
 
     #[test]
     fn a_region_that_is_lost_or_down_is_not_reported_twice() {
-        assert!(problems("Lost", true, None, Some(41_000)).is_empty());
-        assert!(problems("Active", false, None, Some(41_000)).is_empty());
+        assert!(problems(RegionState::Lost, true, None, Some(41_000)).is_empty());
+        assert!(problems(RegionState::Active, false, None, Some(41_000)).is_empty());
     }
 }

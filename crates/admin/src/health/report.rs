@@ -1,6 +1,5 @@
-//! The findings about a cluster's health, and access to the nodes' JSON responses.
+//! The findings about a cluster's health.
 
-use serde_json::Value;
 use std::collections::BTreeSet;
 use std::fmt;
 
@@ -76,20 +75,6 @@ impl Report {
     pub fn warning(&mut self, runbook: Runbook, what: impl Into<String>, next: impl Into<String>) {
         self.warnings.push(Finding { what: what.into(), next: next.into(), runbook });
     }
-}
-
-pub fn list<'v>(value: &'v Value, name: &str) -> &'v [Value] {
-    value[name].as_array().map(Vec::as_slice).unwrap_or_default()
-}
-
-pub fn text<'v>(value: &'v Value, name: &str) -> &'v str {
-    value[name].as_str().unwrap_or_default()
-}
-
-/// The nodes of a region that have not been removed.
-pub fn members<'v>(status: &'v Value, region: &str) -> Vec<&'v Value> {
-    let nodes = list(status, "nodes").iter();
-    nodes.filter(|node| node["region"] == region && node["state"] != "Removed").collect()
 }
 
 pub(super) fn named_tables(tables: &BTreeSet<&str>) -> String {

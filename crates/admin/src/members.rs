@@ -7,11 +7,11 @@
 //!
 //! Tested below and by `tests/operations/cluster/test_status.py`.
 
-use crate::admin::AdminClient;
-use crate::cluster_file::{Cluster, Node, Region};
-use anyhow::Context as _;
+use crate::calls;
+use crate::client::AdminClient;
+use crate::types::{self, NodeEndpoints, RegionState, Regions};
 use futures_util::future::join_all;
-use serde_json::Value;
+use meridian_client::cluster_file::{Cluster, Node, Region};
 use std::time::Duration;
 
 /// Longest wait of [`refreshed`] for a node.
@@ -28,20 +28,21 @@ pub async fn refreshed(known: Cluster) -> Cluster {
 /// may reach them at other addresses than they advertise.
 pub async fn refreshed_by(known: Cluster, client: impl Fn(&str) -> AdminClient) -> Cluster {
     let clients: Vec<AdminClient> = known.nodes().map(|(_, node)| client(&node.admin)).collect();
-    let responses = join_all(clients.iter().map(|client| client.get("/admin/regions"))).await;
-    match responses.into_iter().flatten().max_by_key(|response| response["applied"].as_u64()) {
+    let call = calls::regions();
+    let responses = join_all(clients.iter().map(|client| client.send(&call))).await;
+    match responses.into_iter().flatten().max_by_key(|response| response.applied) {
         Some(newest) => merged(known, &newest),
         None => known,
     }
 }
 
-fn merged(known: Cluster, response: &Value) -> Cluster {
+fn merged(known: Cluster, response: &Regions) -> Cluster {
     let mut cluster = known.clone();
-    for listed in response["regions"].as_array().into_iter().flatten() {
+    for listed in &response.regions {
         let current = region(Some(&known), listed, "");
         let at = cluster.regions.iter().position(|region| region.name == current.name);
-        let is_removed =
-            listed["state"] == "Lost" && listed["endpoints"] == Value::Array(Vec::new());
+        let is_removed = listed.state == RegionState::Lost
+            && listed.endpoints.as_ref().is_some_and(Vec::is_empty);
         match at {
             Some(at) if is_removed => drop(cluster.regions.remove(at)),
             // Its nodes have not registered yet, or their version does not list them.
@@ -68,13 +69,13 @@ fn update(region: &mut Region, members: Vec<Node>) {
 
 /// The cluster that `/admin/regions` describes; `known` is the one of the given file. Nodes that it does not name have
 /// URLs like that of a node that was asked, `like`.
-pub fn current(known: Option<&Cluster>, answer: &Value, like: &str) -> anyhow::Result<Cluster> {
-    let listed = answer["regions"].as_array().context("no node says which regions there are")?;
+pub fn current(known: Option<&Cluster>, answer: &Regions, like: &str) -> anyhow::Result<Cluster> {
     let place = |region: &Region| {
         let regions = known.map(|known| known.regions.as_slice()).unwrap_or_default();
         regions.iter().position(|one| one.name == region.name).unwrap_or(usize::MAX)
     };
-    let mut regions: Vec<Region> = listed.iter().map(|one| region(known, one, like)).collect();
+    let mut regions: Vec<Region> =
+        answer.regions.iter().map(|one| region(known, one, like)).collect();
     regions.retain(|region| !region.nodes.is_empty());
     anyhow::ensure!(
         !regions.is_empty(),
@@ -91,28 +92,27 @@ pub fn current(known: Option<&Cluster>, answer: &Value, like: &str) -> anyhow::R
     })
 }
 
-fn region(known: Option<&Cluster>, listed: &Value, like: &str) -> Region {
-    let name = listed["name"].as_str().unwrap_or_default().to_owned();
-    let nodes = listed["endpoints"].as_array().into_iter().flatten();
+fn region(known: Option<&Cluster>, listed: &types::Region, like: &str) -> Region {
+    let name = listed.name.clone();
+    let nodes = listed.endpoints.iter().flatten();
     let nodes: Vec<Node> = nodes.filter_map(|one| node(known, one, like)).collect();
     Region { name, endpoints: nodes.iter().map(|node| node.endpoint.clone()).collect(), nodes }
 }
 
-fn node(known: Option<&Cluster>, listed: &Value, like: &str) -> Option<Node> {
-    let id = listed["node"].as_u64()?;
+fn node(known: Option<&Cluster>, listed: &NodeEndpoints, like: &str) -> Option<Node> {
+    let id = listed.node;
     let nodes = known.into_iter().flat_map(|known| &known.regions).flat_map(|region| &region.nodes);
     let before = nodes.into_iter().find(|node| node.id == id);
     let any = known.and_then(|known| known.nodes().next()).map(|(_, node)| node);
-    let url = |name: &str, like: &str| {
-        let address = listed[name].as_str().filter(|address| !address.is_empty())?;
+    let url = |address: &str, like: &str| {
         let scheme = if like.starts_with("https://") { "https" } else { "http" };
-        Some(format!("{scheme}://{address}"))
+        (!address.is_empty()).then(|| format!("{scheme}://{address}"))
     };
     Some(Node {
         id,
         pid: before.and_then(|node| node.pid),
-        endpoint: url("client", any.map_or(like, |any| &any.endpoint))?,
-        admin: url("admin", any.map_or(like, |any| &any.admin))?,
+        endpoint: url(&listed.client, any.map_or(like, |any| &any.endpoint))?,
+        admin: url(&listed.admin, any.map_or(like, |any| &any.admin))?,
         data_dir: before.map(|node| node.data_dir.clone()).unwrap_or_default(),
     })
 }
@@ -120,22 +120,35 @@ fn node(known: Option<&Cluster>, listed: &Value, like: &str) -> Option<Node> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+
+    fn regions(list: &[(&str, Vec<NodeEndpoints>)]) -> Regions {
+        let regions = list.iter().map(|(name, nodes)| types::Region {
+            name: (*name).to_owned(),
+            endpoints: Some(nodes.clone()),
+            ..types::Region::default()
+        });
+        Regions { regions: regions.collect(), ..Regions::default() }
+    }
 
     #[test]
     fn a_file_gains_and_loses_members_and_keeps_its_urls() {
-        let node = |id: u64, host: &str| json!({"node": id, "client": format!("{host}:{id}"), "admin": format!("{host}:10{id}")});
-        let file = json!({"regions": [
-            {"name": "a", "endpoints": [node(1, "outside"), node(2, "outside")]},
-            {"name": "removed", "endpoints": [node(3, "outside")]},
-            {"name": "starting", "endpoints": [node(4, "outside")]},
-        ]});
-        let response = json!({"regions": [
-            {"name": "a", "state": "Active", "endpoints": [node(2, "inside"), node(5, "inside")]},
-            {"name": "new", "state": "Active", "endpoints": [node(6, "inside")]},
-            {"name": "removed", "state": "Lost", "endpoints": []},
-            {"name": "starting", "state": "Active", "endpoints": []},
-        ]});
+        let node = |id: u64, host: &str| NodeEndpoints {
+            node: id,
+            client: format!("{host}:{id}"),
+            admin: format!("{host}:10{id}"),
+        };
+        let file = regions(&[
+            ("a", vec![node(1, "outside"), node(2, "outside")]),
+            ("removed", vec![node(3, "outside")]),
+            ("starting", vec![node(4, "outside")]),
+        ]);
+        let mut response = regions(&[
+            ("a", vec![node(2, "inside"), node(5, "inside")]),
+            ("new", vec![node(6, "inside")]),
+            ("removed", vec![]),
+            ("starting", vec![]),
+        ]);
+        response.regions[2].state = RegionState::Lost;
         let cluster = merged(current(None, &file, "https://").unwrap(), &response);
         let nodes: Vec<_> = cluster.nodes().map(|(region, node)| (region, &*node.admin)).collect();
         let expected = [
@@ -150,14 +163,13 @@ mod tests {
 
     #[test]
     fn nodes_are_those_of_the_cluster_and_the_rest_is_kept() {
-        let node = |id: u64, port: u64| json!({"node": id, "client": format!("h:{port}"), "admin": format!("h:{}", port + 100)});
-        let regions = |list: &[(&str, Vec<Value>)]| {
-            let regions =
-                list.iter().map(|(name, nodes)| json!({"name": name, "endpoints": nodes}));
-            json!({"regions": regions.collect::<Vec<_>>()})
+        let node = |id: u64, port: u64| NodeEndpoints {
+            node: id,
+            client: format!("h:{port}"),
+            admin: format!("h:{}", port + 100),
         };
-        let before_json = regions(&[("b", vec![node(1, 1)]), ("a", vec![node(2, 2)])]);
-        let mut before = current(None, &before_json, "").unwrap();
+        let earlier = regions(&[("b", vec![node(1, 1)]), ("a", vec![node(2, 2)])]);
+        let mut before = current(None, &earlier, "").unwrap();
         before.router = "http://router".to_owned();
         before.regions[0].nodes[0].data_dir = "data".to_owned();
         let now =
@@ -172,14 +184,19 @@ mod tests {
         assert_eq!(now.regions[0].nodes[0].data_dir, "data");
         assert_eq!(now.regions[0].nodes[1].admin, "http://h:103");
         assert!(
-            current(None, &json!({"regions": [{"name": "a"}]}), "").is_err(),
+            current(
+                None,
+                &Regions { regions: vec![types::Region::default()], ..Regions::default() },
+                ""
+            )
+            .is_err(),
             "an older release"
         );
         let encrypted = regions(&[("b", vec![node(1, 1)])]);
         let encrypted = current(None, &encrypted, "https://h:101").unwrap();
         assert_eq!(encrypted.regions[0].nodes[0].admin, "https://h:101");
         assert_eq!(
-            current(Some(&encrypted), &before_json, "").unwrap().regions[0].endpoints,
+            current(Some(&encrypted), &earlier, "").unwrap().regions[0].endpoints,
             ["https://h:1"]
         );
     }

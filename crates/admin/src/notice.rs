@@ -11,19 +11,24 @@
 //!
 //! Tested below.
 
+use crate::body::requests;
 use serde::{Deserialize, Serialize};
 
 /// The admin route of a node to which routers post a [`Notices`].
 pub const NOTICES_PATH: &str = "/admin/notices";
 
-/// The body of a request to [`NOTICES_PATH`]. The response of `/admin/regions` has the same member.
+requests!(Notices);
+
+/// What a router posts. The response of `/admin/regions` has the same member.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Notices {
     pub notices: Vec<Notice>,
 }
 
 /// States that a group of routers has left a region, or has returned to it without a failback.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Notice {
     /// The region order of the routers that follow this notice.
     pub group: Vec<String>,

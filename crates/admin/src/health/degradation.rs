@@ -2,33 +2,43 @@
 //!
 //! Tested below, and by `tests/operations/cluster/test_status_findings.py`.
 
-use super::report::{Report, Runbook, list};
-use meridian_control::health::{Condition, NodeHealth, RegionHealth, Verdict};
-use serde::Deserialize;
-use serde_json::Value;
+use super::report::{Report, Runbook};
+use crate::types::{Cause, ClusterStatus, Condition, NodeHealth, RegionHealth, Verdict};
+use meridian_control::health as control;
 
-pub fn find(status: &Value, report: &mut Report) {
-    for region in list(status, "health") {
-        match RegionHealth::deserialize(region) {
-            Ok(health) => {
-                of_region(&health, report);
-                health.nodes.iter().for_each(|node| of_node(&health.region, node, report));
-            }
-            Err(error) => report.warning(
-                Runbook::Degraded,
-                format!("the health of region {} was not checked ({error})", region["region"]),
-                "use the release that the nodes run: meridian admin status",
-            ),
-        }
+pub fn find(status: &ClusterStatus, report: &mut Report) {
+    for health in status.health.iter().flatten() {
+        of_region(health, report);
+        health.nodes.iter().for_each(|node| of_node(&health.region, node, report));
+    }
+}
+
+fn unchecked(subject: &str, value: &str, report: &mut Report) {
+    report.warning(
+        Runbook::Degraded,
+        format!("the health of {subject} was not checked (unknown value `{value}`)"),
+        "use the release that the nodes run: meridian admin status",
+    );
+}
+
+fn in_words(cause: &Cause) -> String {
+    match cause {
+        Cause::SlowDisks => control::Cause::SlowDisks.to_string(),
+        Cause::SlowNetwork => control::Cause::SlowNetwork.to_string(),
+        Cause::FullDisks => control::Cause::FullDisks.to_string(),
+        Cause::SilentNodes => control::Cause::SilentNodes.to_string(),
+        Cause::Other(name) => name.clone(),
     }
 }
 
 fn of_region(health: &RegionHealth, report: &mut Report) {
     let RegionHealth { region, partitions, partitions_impaired, .. } = health;
-    let cause = health.cause.as_ref().map(|cause| format!(" by {cause}")).unwrap_or_default();
+    let cause =
+        health.cause.as_ref().map(|cause| format!(" by {}", in_words(cause))).unwrap_or_default();
     let extent = format!("{partitions_impaired} of {partitions} partitions are impaired{cause}");
-    match health.condition {
+    match &health.condition {
         Condition::Healthy => {}
+        Condition::Other(value) => unchecked(&format!("region {region}"), value, report),
         Condition::Degraded => report.problem(
             Runbook::Degraded,
             format!("region {region} is degraded: {extent}"),
@@ -51,8 +61,9 @@ fn of_region(health: &RegionHealth, report: &mut Report) {
 
 fn of_node(region: &str, health: &NodeHealth, report: &mut Report) {
     let NodeHealth { node, sync_ms, round_trip_ms, .. } = health;
-    let symptom = match health.verdict {
+    let symptom = match &health.verdict {
         Verdict::Healthy => return,
+        Verdict::Other(value) => return unchecked(&format!("node {node}"), value, report),
         Verdict::Stalled => format!("its disk has stalled (last sync {sync_ms} ms)"),
         Verdict::SlowDisk => format!("its disk is slow (last sync {sync_ms} ms)"),
         Verdict::SlowNetwork => format!("its network is slow (round trip {round_trip_ms} ms)"),
@@ -82,7 +93,8 @@ mod tests {
             "partitions_impaired": 6, "is_target": false, "is_withdrawn": false, "lag_ms": {}, "nodes": [node],
         });
         let mut report = Report::default();
-        find(&json!({"health": [health]}), &mut report);
+        let health = Some(vec![serde_json::from_value(health).unwrap()]);
+        find(&ClusterStatus { health, ..ClusterStatus::default() }, &mut report);
         report
     }
 

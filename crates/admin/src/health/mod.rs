@@ -2,6 +2,8 @@
 
 pub mod degradation;
 mod evidence;
+#[cfg(test)]
+mod fixtures;
 mod join;
 pub mod problems;
 pub mod replicas;
@@ -10,5 +12,5 @@ mod report;
 pub mod routers;
 
 pub use evidence::Evidence;
-pub use join::{joined, merged};
-pub use report::{Finding, Report, Runbook, list, members, text};
+pub use join::{merged, merged_regions};
+pub use report::{Finding, Report, Runbook};

@@ -6,18 +6,25 @@
 //!
 //! Tested by `crates/server/src/admin/tests.rs` against the listener itself.
 
+mod faults;
+
 use std::io;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use http::{Method, Request, Response, header};
 use http_body_util::Full;
+use meridian_client::http::{Endpoint, NoAnswer};
+use meridian_client::tls::Trust;
+use meridian_client::{ADMIN_CALLS, AccessKey, Secret};
 use serde_json::Value;
 
-use crate::access_key::ADMIN_CALLS;
-use crate::http::{Endpoint, NoAnswer};
-use crate::tls::Trust;
-use crate::{AccessKey, Secret};
+use crate::body::{Body, InvalidBody};
+use crate::calls::{Call, RawCall};
+use crate::error::{ErrorCode, ErrorResponse};
+
+pub use faults::{FaultClient, Responses};
 
 /// The header of admin calls that holds the cluster secret.
 pub const SECRET_HEADER: &str = "x-meridian-secret";
@@ -44,7 +51,16 @@ pub enum CallError {
     },
     /// It answered that it did not do it.
     #[error("{text}")]
-    Refused { status: u16, text: String },
+    Refused {
+        status: u16,
+        code: ErrorCode,
+        text: String,
+        /// Set with [`ErrorCode::AlreadyBootstrapped`].
+        cluster_id: Option<String>,
+    },
+    /// The call succeeded, but its response does not have the expected type.
+    #[error("cannot decode the response of {address}: {reason}")]
+    Undecodable { address: String, reason: InvalidBody },
 }
 
 /// Talks to one admin listener.
@@ -81,13 +97,38 @@ impl AdminClient {
         self.endpoint.url()
     }
 
-    /// Asks for a JSON value.
+    pub async fn send<R: Body>(&self, call: &Call<R>) -> Result<R, CallError> {
+        self.send_within(call, self.time).await
+    }
+
+    /// Sends a call with a timeout of its own.
+    pub async fn send_within<R: Body>(
+        &self,
+        call: &Call<R>,
+        time: Duration,
+    ) -> Result<R, CallError> {
+        let json = self.send_raw(&call.request, time).await?;
+        R::from_json(&json)
+            .map_err(|reason| CallError::Undecodable { address: self.address().to_owned(), reason })
+    }
+
+    /// The future is boxed so that it is compiled here, and not in every calling crate.
+    fn send_raw<'a>(
+        &'a self,
+        call: &'a RawCall,
+        time: Duration,
+    ) -> BoxFuture<'a, Result<Value, CallError>> {
+        let body = call.body.as_ref().map(Value::to_string).unwrap_or_default();
+        Box::pin(self.value(call.method.clone(), &call.path, body.into(), time))
+    }
+
+    /// Requests any path, and leaves the response as JSON.
     pub async fn get(&self, path: &str) -> Result<Value, CallError> {
-        self.value(Method::GET, path, Bytes::new()).await
+        self.value(Method::GET, path, Bytes::new(), self.time).await
     }
 
     pub async fn post(&self, path: &str, body: &Value) -> Result<Value, CallError> {
-        self.value(Method::POST, path, Bytes::from(body.to_string())).await
+        self.value(Method::POST, path, Bytes::from(body.to_string()), self.time).await
     }
 
     /// Whether `path` answers with success, whatever it says.
@@ -124,25 +165,31 @@ impl AdminClient {
         self.endpoint.call(request, time).await
     }
 
-    async fn value(&self, method: Method, path: &str, body: Bytes) -> Result<Value, CallError> {
-        let answer = self.call(method, path, body, self.time).await;
-        let answer = answer.map_err(|error| self.failed(error))?;
-        let (status, body) = (answer.status(), answer.body());
-        let value: Option<Value> = serde_json::from_slice(body).ok();
-        if status.is_success() {
-            return value.ok_or_else(|| CallError::Broken { address: self.address().to_owned() });
+    async fn value(
+        &self,
+        method: Method,
+        path: &str,
+        body: Bytes,
+        time: Duration,
+    ) -> Result<Value, CallError> {
+        let answer = self.call(method, path, body, time).await;
+        let answer = answer.map_err(|error| self.failed(error, time))?;
+        if answer.status().is_success() {
+            return serde_json::from_slice(answer.body())
+                .map_err(|_| CallError::Broken { address: self.address().to_owned() });
         }
-        let said = value.as_ref().and_then(|v| v.get("error")).and_then(Value::as_str);
-        let text = said.map_or_else(|| String::from_utf8_lossy(body).into_owned(), str::to_owned);
-        Err(CallError::Refused { status: status.as_u16(), text })
+        let status = answer.status().as_u16();
+        let ErrorResponse { error, code, cluster_id, .. } =
+            ErrorResponse::read(status, answer.body());
+        Err(CallError::Refused { status, code: code.unwrap_or_default(), text: error, cluster_id })
     }
 
-    fn failed(&self, error: NoAnswer) -> CallError {
+    fn failed(&self, error: NoAnswer, time: Duration) -> CallError {
         let address = self.address().to_owned();
         match error {
             NoAnswer::NotSent(source) => CallError::Unreachable { address, source },
             NoAnswer::Unknown(why) if why.kind() == io::ErrorKind::TimedOut => {
-                CallError::TimedOut { address, time: self.time }
+                CallError::TimedOut { address, time }
             }
             NoAnswer::Unknown(_) => CallError::Broken { address },
         }

@@ -3,9 +3,12 @@
 //! Tested below, and by the tests of `admin status`.
 
 use super::evidence::Evidence;
-use super::report::{Report, Runbook, list, members, text};
-use meridian_client::fault::{ActiveFault, Fault};
-use serde_json::Value;
+use super::report::{Report, Runbook};
+use crate::fault::{ActiveFault, Fault};
+use crate::types::{
+    ClusterStatus, GroupStatus, IdentitiesStatus, NodeState, NodeStatus, RegionState,
+    RegionSummary, TrimmedStream,
+};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -13,28 +16,29 @@ use std::time::Duration;
 const AGE_MS_MAX: u64 = 20_000;
 const IF_UNREADY: &str = "if that lasts, see its log and: meridian admin tasks";
 
-pub fn find(status: &Value, evidence: &Evidence, report: &mut Report) {
-    if let Some(why) = status["ready"].as_str() {
-        let what = format!("node {} is not ready: {why}", status["node"]);
-        match status.get("cluster_id") {
-            Some(Value::Null) => report.problem(Runbook::FirstCluster,
+/// The nodes of the `silent` regions are not reported one by one for not responding.
+pub fn find(status: &ClusterStatus, evidence: &Evidence, silent: &[&str], report: &mut Report) {
+    if let Some(why) = status.ready.as_deref() {
+        let what = format!("node {} is not ready: {why}", status.node);
+        match status.cluster_id {
+            None => report.problem(Runbook::FirstCluster,
                 what,
                 "for a new cluster: meridian admin cluster init, or at a member: meridian admin node add ID",
             ),
-            _ => report.problem(Runbook::LostNode, what, IF_UNREADY),
+            Some(_) => report.problem(Runbook::LostNode, what, IF_UNREADY),
         }
     }
-    list(status, "groups").iter().for_each(|group| of_group(status, group, evidence, report));
-    list(status, "regions").iter().for_each(|region| of_region(status, region, report));
-    let nodes = list(status, "nodes").iter().filter(|node| node["state"] != "Removed");
-    nodes.for_each(|node| of_node(status, node, evidence, report));
-    list(status, "identities").iter().for_each(|known| of_identities(known, report));
-    list(status, "trimmed_streams").iter().for_each(|stream| of_trimmed_stream(stream, report));
+    status.groups.iter().for_each(|group| of_group(status, group, evidence, report));
+    status.regions.iter().for_each(|region| of_region(status, region, report));
+    let nodes = status.nodes.iter().filter(|node| node.is_member());
+    nodes.for_each(|node| of_node(status, node, evidence, silent, report));
+    status.identities.iter().for_each(|known| of_identities(known, report));
+    status.trimmed_streams.iter().for_each(|stream| of_trimmed_stream(stream, report));
 }
 
 /// Reports the nodes that are not ready, except for the reason that [`find`] takes from `status` itself.
-pub fn unready_nodes(status: &Value, unready: &[(String, String)], report: &mut Report) {
-    for (node, why) in unready.iter().filter(|(_, why)| status["ready"] != *why) {
+pub fn unready_nodes(status: &ClusterStatus, unready: &[(String, String)], report: &mut Report) {
+    for (node, why) in unready.iter().filter(|(_, why)| status.ready.as_ref() != Some(why)) {
         report.problem(Runbook::LostNode, format!("node {node} is not ready: {why}"), IF_UNREADY);
     }
 }
@@ -56,7 +60,7 @@ pub fn remaining(active: &ActiveFault) -> Option<String> {
 }
 
 pub fn silent_region(region: &str, evidence: &Evidence, report: &mut Report) {
-    let next = match evidence.witness(|node| node["region"] == region) {
+    let next = match evidence.witness(|node| node.region == region) {
         Some(witness) => format!(
             "node {witness} still hears it, so check the route to its admin addresses: meridian admin regions"
         ),
@@ -66,12 +70,16 @@ pub fn silent_region(region: &str, evidence: &Evidence, report: &mut Report) {
 }
 
 /// Only a region's own nodes report its partitions.
-pub fn unchecked_regions(status: &Value, is_wanted: impl Fn(&str) -> bool, report: &mut Report) {
+pub fn unchecked_regions(
+    status: &ClusterStatus,
+    is_wanted: impl Fn(&str) -> bool,
+    report: &mut Report,
+) {
     let is_checked =
-        |name: &str| list(status, "groups").iter().any(|group| group["region"] == name);
-    let names = list(status, "regions").iter().map(|region| text(region, "name"));
+        |name: &str| status.groups.iter().any(|group| group.region.as_deref() == Some(name));
+    let names = status.regions.iter().map(|region| region.name.as_str());
     let names = names.filter(|name| is_wanted(name) && !is_checked(name));
-    let names: Vec<&str> = names.filter(|name| !members(status, name).is_empty()).collect();
+    let names: Vec<&str> = names.filter(|name| !status.members(name).is_empty()).collect();
     if !names.is_empty() {
         report.warning(
             Runbook::FirstCluster,
@@ -87,11 +95,11 @@ fn start_or_fail(region: &str) -> String {
     )
 }
 
-fn of_group(status: &Value, group: &Value, evidence: &Evidence, report: &mut Report) {
-    if !group["leader"].is_null() {
+fn of_group(status: &ClusterStatus, group: &GroupStatus, evidence: &Evidence, report: &mut Report) {
+    if group.leader.is_some() {
         return;
     }
-    let region = group["region"].as_str();
+    let region = group.region.as_deref();
     let name = region.map_or("the global group".to_owned(), |it| format!("the region group {it}"));
     let (leaders, unaware) = evidence.leaders_of(group);
     let ids = |ids: BTreeSet<u64>| ids.iter().map(u64::to_string).collect::<Vec<_>>().join(", ");
@@ -118,31 +126,40 @@ fn of_group(status: &Value, group: &Value, evidence: &Evidence, report: &mut Rep
     report.problem(Runbook::LostRegion, format!("{name} has no leader"), next);
 }
 
-fn of_region(status: &Value, region: &Value, report: &mut Report) {
-    let (name, state) = (text(region, "name"), text(region, "state"));
+fn of_region(status: &ClusterStatus, region: &RegionSummary, report: &mut Report) {
+    let (name, state) = (region.name.as_str(), &region.state);
     let next = match state {
-        "Active" => return,
+        RegionState::Active => return,
         // `region remove` keeps the record.
-        "Lost" if members(status, name).is_empty() => return,
-        "Draining" => format!(
+        RegionState::Lost if status.members(name).is_empty() => return,
+        RegionState::Draining => format!(
             "wait for the evacuation, or undo it: meridian admin region evacuate {name} --abort"
         ),
-        "Recovering" => format!("to complete its return: meridian admin region failback {name}"),
+        RegionState::Recovering => {
+            format!("to complete its return: meridian admin region failback {name}")
+        }
         _ => format!("when its nodes run, bring it back: meridian admin region failback {name}"),
     };
-    let runbook = if state == "Draining" { Runbook::Evacuation } else { Runbook::Failback };
+    let runbook =
+        if *state == RegionState::Draining { Runbook::Evacuation } else { Runbook::Failback };
     report.problem(runbook, format!("region {name} is {state}"), next);
 }
 
-fn of_node(status: &Value, node: &Value, evidence: &Evidence, report: &mut Report) {
-    let (id, region) = (&node["id"], text(node, "region"));
+fn of_node(
+    status: &ClusterStatus,
+    node: &NodeStatus,
+    evidence: &Evidence,
+    silent: &[&str],
+    report: &mut Report,
+) {
+    let (id, region) = (&node.id, node.region.as_str());
     let mut problem = |runbook, what: &str, next: String| {
         report.problem(runbook, format!("node {id} of {region} {what}"), next)
     };
     let remove = format!("meridian admin node remove {id}");
-    match text(node, "state") {
-        "Active" => {}
-        "Draining" => problem(
+    match &node.state {
+        NodeState::Active => {}
+        NodeState::Draining => problem(
             Runbook::LostNode,
             "is Draining",
             format!("when it holds no replicas: {remove}"),
@@ -153,7 +170,8 @@ fn of_node(status: &Value, node: &Value, evidence: &Evidence, report: &mut Repor
             format!("it rejoins by itself while it runs; otherwise: {remove}"),
         ),
     }
-    if node["alive"] == false && evidence.witness(|other| other["id"] == *id).is_some() {
+    let is_missing = !node.alive && !silent.contains(&region);
+    if is_missing && evidence.witness(|other| other.id == *id).is_some() {
         let next =
             "repair the network between their peer addresses, and check: meridian admin status";
         problem(
@@ -161,12 +179,10 @@ fn of_node(status: &Value, node: &Value, evidence: &Evidence, report: &mut Repor
             "is running, but does not answer some other nodes",
             next.to_owned(),
         );
-    } else if node["alive"] == false {
+    } else if is_missing {
         // Only its own region can remove a node.
-        let has_live_peer = members(status, region).iter().any(|other| other["alive"] == true);
-        let is_lost = list(status, "regions")
-            .iter()
-            .any(|one| one["name"] == region && one["state"] == "Lost");
+        let has_live_peer = status.members(region).iter().any(|other| other.alive);
+        let is_lost = status.region_state(region) == Some(&RegionState::Lost);
         let next = match (has_live_peer, is_lost) {
             (true, _) => format!("start it, or if it is gone for good: {remove}"),
             (false, false) => start_or_fail(region),
@@ -181,16 +197,16 @@ fn of_node(status: &Value, node: &Value, evidence: &Evidence, report: &mut Repor
         );
     }
     let drain = format!("or move its replicas away: meridian admin node drain {id}");
-    if node["short_of_disk"] == true {
+    if node.short_of_disk {
         problem(Runbook::DiskFull, "is short of disk space", format!("free or add space, {drain}"));
     }
-    if node["wrong_clock"] == true {
+    if node.wrong_clock {
         problem(Runbook::LostNode, "has a wrong clock", format!("synchronize it by NTP, {drain}"));
     }
 }
 
-fn of_trimmed_stream(stream: &Value, report: &mut Report) {
-    let (table, region) = (text(stream, "table"), text(stream, "region"));
+fn of_trimmed_stream(stream: &TrimmedStream, report: &mut Report) {
+    let (table, region) = (stream.table.as_str(), stream.region.as_str());
     report.warning(
         Runbook::DiskFull,
         format!("the stream of table {table} in {region} keeps less than 24 hours because a disk was short of space"),
@@ -198,19 +214,19 @@ fn of_trimmed_stream(stream: &Value, report: &mut Report) {
     );
 }
 
-fn of_identities(known: &Value, report: &mut Report) {
-    if let Some(why) = known["problem"].as_str() {
+fn of_identities(known: &IdentitiesStatus, report: &mut Report) {
+    if let Some(why) = known.problem.as_deref() {
         report.problem(Runbook::RefusedAccessKeys,
-            format!("node {} cannot use the access keys of the cluster: {why}", known["node"]),
+            format!("node {} cannot use the access keys of the cluster: {why}", known.node),
             "add the former cluster secret as the second line of its cluster_secret_file, then on its host: systemctl restart meridian",
         );
     }
-    if let Some(ms) = known["age_ms"].as_u64().filter(|ms| *ms > AGE_MS_MAX) {
+    if let Some(ms) = known.age_ms.filter(|ms| *ms > AGE_MS_MAX) {
         report.problem(
             Runbook::RefusedAccessKeys,
             format!(
                 "region {} decides by identities of {} s ago",
-                text(known, "region"),
+                known.region.as_str(),
                 ms / 1000
             ),
             "check its links to the other regions: meridian admin regions",
@@ -221,35 +237,40 @@ fn of_identities(known: &Value, report: &mut Report) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use crate::health::fixtures::{self, node, with_regions};
+    use crate::types::Region;
 
     #[test]
     fn a_stream_that_was_trimmed_early_is_a_warning() {
         let mut report = Report::default();
+        let trimmed_streams = vec![TrimmedStream { region: "a".into(), table: "orders".into() }];
         find(
-            &json!({"trimmed_streams": [{"region": "a", "table": "orders"}]}),
+            &ClusterStatus { trimmed_streams, ..Default::default() },
             &Evidence::default(),
+            &[],
             &mut report,
         );
         assert!(report.warnings[0].what.starts_with("the stream of table orders in a keeps less"));
     }
 
     /// The view of one of the nodes 1 to 3, each of which is a region with one vote.
-    fn view(own: u64, hears: &[u64], leader: Option<u64>) -> Value {
-        let node = |id: u64| json!({"id": id, "region": format!("r{id}"), "state": "Active", "alive": hears.contains(&id)});
-        json!({
-            "node": own, "region": format!("r{own}"), "nodes": [node(1), node(2), node(3)],
-            "groups": [{"group": "global", "leader": leader}],
-        })
+    fn view(own: u64, hears: &[u64], leader: Option<u64>) -> ClusterStatus {
+        let nodes = (1..=3).map(|id| node(id, &format!("r{id}"), hears.contains(&id)));
+        let groups = vec![GroupStatus { group: "global".into(), region: None, leader }];
+        ClusterStatus { groups, ..fixtures::view(own, &format!("r{own}"), nodes.collect()) }
     }
 
     /// The problems of the first view, given all of them.
-    fn problems(views: &[Value]) -> Vec<String> {
+    fn problems(views: &[ClusterStatus]) -> Vec<String> {
         let (mut evidence, mut report) = (Evidence::of(views), Report::default());
-        let votes = ["r1", "r2", "r3"].map(|name| json!({"name": name, "votes": 1}));
-        evidence.set_regions(json!({"regions": votes}));
+        let votes = ["r1", "r2", "r3"].map(|name| Region {
+            name: name.into(),
+            votes: Some(1),
+            ..Region::default()
+        });
+        evidence.set_regions(votes.to_vec());
         assert!(evidence.is_doubtful());
-        find(&views[0], &evidence, &mut report);
+        find(&views[0], &evidence, &[], &mut report);
         report.problems.iter().map(ToString::to_string).collect()
     }
 
@@ -286,17 +307,22 @@ mod tests {
 
     #[test]
     fn the_command_fits_the_state_of_the_region() {
-        let node = |id: u64, region: &str, state: &str| json!({"id": id, "region": region, "state": state, "alive": false});
-        let status = json!({
-            "groups": [{"group": "region", "region": "down", "leader": 1}],
-            "regions": [
-                {"name": "down", "state": "Active"}, {"name": "lost", "state": "Lost"},
-                {"name": "removed", "state": "Lost"},
-            ],
-            "nodes": [node(1, "down", "Active"), node(2, "lost", "Active"), node(3, "removed", "Removed")],
-        });
+        let removed = NodeStatus { state: NodeState::Removed, ..node(3, "removed", false) };
+        let status = ClusterStatus {
+            groups: vec![GroupStatus {
+                group: "region".into(),
+                region: Some("down".into()),
+                leader: Some(1),
+            }],
+            nodes: vec![node(1, "down", false), node(2, "lost", false), removed],
+            ..with_regions(&[
+                ("down", RegionState::Active),
+                ("lost", RegionState::Lost),
+                ("removed", RegionState::Lost),
+            ])
+        };
         let mut report = Report::default();
-        find(&status, &Evidence::default(), &mut report);
+        find(&status, &Evidence::default(), &[], &mut report);
         let commands =
             report.problems.iter().map(|one| one.next.rsplit("meridian admin ").next().unwrap());
         let expected = ["region failback lost", "region fail down", "region rebuild lost"];

@@ -6,13 +6,15 @@
 //!
 //! Tested below.
 
-mod fleet;
-
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-pub use fleet::{FaultClient, Responses};
+use crate::body::{InvalidBody, decode_request, impl_body, requests, responses};
+
+impl_body!(StartFault, decode_start);
+requests!(StopFault);
+responses!(NodeFaults, Vec<Member>);
 
 /// Longest duration of a fault, ms.
 pub const DURATION_MS_MAX: u64 = 12 * 60 * 60 * 1000;
@@ -25,6 +27,7 @@ pub const DELAY_MS_MAX: u64 = 10_000;
 
 /// What a fault does to its target.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(tag = "kind", rename_all = "kebab-case")]
 pub enum FaultKind {
     /// The process re-executes itself without cleanup, and opens only its admin port until the fault ends.
@@ -102,6 +105,7 @@ impl fmt::Display for FaultKind {
 
 /// Which peer traffic an isolation drops.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum Traffic {
     /// Everything, in both directions.
@@ -117,6 +121,7 @@ pub enum Traffic {
 
 /// The nodes that a fault is aimed at.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(untagged)]
 pub enum Target {
     Node { node: u64 },
@@ -126,6 +131,7 @@ pub enum Target {
 
 /// Where a node is.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Location {
     pub node: u64,
     pub region: String,
@@ -154,6 +160,7 @@ impl fmt::Display for Target {
 
 /// A fault, identical on every node that it involves.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Fault {
     /// Chosen by the caller: up to 64 letters, digits and dashes.
     pub id: String,
@@ -171,6 +178,7 @@ impl Fault {
 
 /// The body of `POST /admin/faults/start`. Repeating an id changes nothing, so the request can be retried.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct StartFault {
     #[serde(flatten)]
     pub fault: Fault,
@@ -180,8 +188,36 @@ pub struct StartFault {
     pub dry_run: bool,
 }
 
+/// Serde cannot name a wrongly typed field of a flattened struct, so those fields are checked on their own first.
+fn decode_start(json: &serde_json::Value) -> Result<StartFault, InvalidBody> {
+    #[derive(Deserialize)]
+    #[expect(dead_code, reason = "only the types of the fields are checked")]
+    struct Flattened {
+        id: Option<String>,
+        kind: Option<String>,
+        target: Option<TargetFields>,
+        traffic: Option<Traffic>,
+        delay_ms: Option<u64>,
+        tables: Option<Vec<String>>,
+        offset_ms: Option<i64>,
+        hang: Option<bool>,
+    }
+
+    // The untagged `Target` would read a wrongly typed zone as the whole region.
+    #[derive(Deserialize)]
+    #[expect(dead_code, reason = "only the types of the fields are checked")]
+    struct TargetFields {
+        node: Option<u64>,
+        region: Option<String>,
+        zone: Option<String>,
+    }
+    decode_request::<Flattened>(json)?;
+    decode_request(json)
+}
+
 /// The body of `POST /admin/faults/stop`. Stopping a fault that has ended is not an error.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct StopFault {
     /// Every fault of the node if absent.
     #[serde(default)]
@@ -190,6 +226,7 @@ pub struct StopFault {
 
 /// A fault that is in effect on a node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct ActiveFault {
     #[serde(flatten)]
     pub fault: Fault,
@@ -199,6 +236,7 @@ pub struct ActiveFault {
 
 /// A node and its faults.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct NodeFaults {
     #[serde(flatten)]
     pub location: Location,
@@ -210,6 +248,7 @@ pub struct NodeFaults {
 
 /// A node of the cluster. `GET /admin/faults/nodes` responds with a list of these, also while the node is crashed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Member {
     #[serde(flatten)]
     pub location: Location,

@@ -5,10 +5,10 @@
 use std::sync::Arc;
 
 use futures_util::future::join_all;
-use serde_json::{Value, json};
 
-use super::{NodeFaults, StartFault, StopFault};
-use crate::admin::{AdminClient, CallError};
+use super::{AdminClient, CallError};
+use crate::calls::{self, Call};
+use crate::fault::{NodeFaults, StartFault, StopFault};
 
 /// The response of each node, by node id.
 pub type Responses = Vec<(u64, Result<NodeFaults, CallError>)>;
@@ -29,42 +29,34 @@ impl FaultClient {
     pub async fn list(&self) -> Responses {
         let mut calls = Vec::new();
         for (node, client) in &self.nodes {
-            calls.push(async move { (*node, decode(client, client.get("/admin/faults").await)) });
+            calls.push(async move { (*node, client.send(&calls::faults()).await) });
         }
         join_all(calls).await
     }
 
     /// Responses are in the order of `nodes`.
     pub async fn send_start(&self, nodes: &[u64], request: &StartFault) -> Responses {
-        self.post(nodes, "/admin/faults/start", &json!(request)).await
+        self.post(nodes, &calls::start_fault(request)).await
     }
 
     /// Responses are in the order of `nodes`.
     pub async fn send_stop(&self, nodes: &[u64], request: &StopFault) -> Responses {
-        self.post(nodes, "/admin/faults/stop", &json!(request)).await
+        self.post(nodes, &calls::stop_fault(request)).await
     }
 
-    async fn post(&self, nodes: &[u64], path: &str, body: &Value) -> Responses {
+    async fn post(&self, nodes: &[u64], call: &Call<NodeFaults>) -> Responses {
         let mut calls = Vec::new();
         for &node in nodes {
-            calls.push(async move { (node, self.post_to(node, path, body).await) });
+            calls.push(async move { (node, self.post_to(node, call).await) });
         }
         join_all(calls).await
     }
 
-    async fn post_to(&self, node: u64, path: &str, body: &Value) -> Result<NodeFaults, CallError> {
+    async fn post_to(&self, node: u64, call: &Call<NodeFaults>) -> Result<NodeFaults, CallError> {
         let Some((_, client)) = self.nodes.iter().find(|(id, _)| *id == node) else {
             let source = std::io::Error::other("its admin address is not known");
             return Err(CallError::Unreachable { address: format!("node {node}"), source });
         };
-        decode(client, client.post(path, body).await)
+        client.send(call).await
     }
-}
-
-fn decode(
-    client: &AdminClient,
-    response: Result<Value, CallError>,
-) -> Result<NodeFaults, CallError> {
-    serde_json::from_value(response?)
-        .map_err(|_| CallError::Broken { address: client.address().to_owned() })
 }

@@ -1,0 +1,246 @@
+//! The routes of the admin API, each with the types of its request and its response.
+//!
+//! One table defines both the functions that build calls and the operations of the OpenAPI description.
+//!
+//! Tested below. The tests of `server::admin` check that nodes serve every route.
+
+use crate::body::{Body, Empty};
+use crate::fault::{Member, NodeFaults, StartFault, StopFault};
+use crate::notice::Notices;
+use crate::types::*;
+use http::Method;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use serde_json::Value;
+use std::marker::PhantomData;
+
+/// Everything but the unreserved characters of RFC 3986.
+const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+
+/// A request whose response has the type `R`.
+pub struct Call<R> {
+    pub request: RawCall,
+    response: PhantomData<fn() -> R>,
+}
+
+impl<R> Call<R> {
+    fn new(request: RawCall) -> Self {
+        Call { request, response: PhantomData }
+    }
+
+    /// Leaves the response as JSON, so that printing it keeps the fields of later releases.
+    pub fn verbatim(self) -> Call<Value> {
+        Call::new(self.request)
+    }
+}
+
+/// A request as it is sent.
+pub struct RawCall {
+    pub method: Method,
+    /// Includes the query.
+    pub path: String,
+    pub body: Option<Value>,
+}
+
+impl RawCall {
+    fn new(method: Method, template: &str, segments: &[(&str, &str)]) -> Self {
+        let path = segments.iter().fold(template.to_owned(), |path, (name, value)| {
+            path.replace(&format!("{{{name}}}"), &escaped(value))
+        });
+        RawCall { method, path, body: None }
+    }
+
+    /// The parameters of a GET are its query.
+    fn with(mut self, parameters: Value) -> Self {
+        if self.method != Method::GET {
+            return RawCall { body: Some(parameters), ..self };
+        }
+        let present =
+            parameters.as_object().into_iter().flatten().filter(|(_, value)| !value.is_null());
+        for (at, (name, value)) in present.enumerate() {
+            let value = value.as_str().map_or_else(|| value.to_string(), escaped);
+            self.path += &format!("{}{name}={value}", if at == 0 { '?' } else { '&' });
+        }
+        self
+    }
+}
+
+fn escaped(text: &str) -> String {
+    utf8_percent_encode(text, ESCAPED).to_string()
+}
+
+macro_rules! routes {
+    ($(
+        #[doc = $summary:literal]
+        $name:ident($($segment:ident),*): $method:ident $path:literal $(, $request:ty)? => $response:ty;
+    )+) => {
+        $(
+            #[doc = $summary]
+            pub fn $name($($segment: &str,)* $(request: &$request)?) -> Call<$response> {
+                let call = RawCall::new(Method::$method, $path, &[$((stringify!($segment), $segment)),*]);
+                Call::new(call$(.with(<$request>::to_json(request)))?)
+            }
+        )+
+
+        #[cfg(test)]
+        pub(crate) fn all() -> Vec<crate::openapi::Route> {
+            use crate::openapi::{BodyType, Route};
+            vec![$(Route {
+                name: stringify!($name),
+                summary: $summary.trim(),
+                method: Method::$method,
+                path: $path,
+                request: [$(BodyType::of::<$request>())?].into_iter().next(),
+                response: BodyType::of::<$response>(),
+            }),+]
+        }
+    };
+}
+
+routes! {
+    /// The cluster, and the partitions of the node's region.
+    status(): GET "/admin/status" => ClusterStatus;
+    /// The tables of the node's region.
+    tables(): GET "/admin/tables" => Tables;
+    /// The regions and their states.
+    list_regions(): GET "/admin/regions", RegionsQuery => Regions;
+    /// The lag of replication into the node's region.
+    lag(): GET "/admin/lag" => Lags;
+    /// The node's background tasks.
+    tasks(): GET "/admin/tasks" => Tasks;
+    /// The node's configuration, without secrets.
+    config(): GET "/admin/config" => Value;
+    /// The OpenAPI description of the node's release.
+    openapi(): GET "/admin/openapi.json" => Value;
+    /// The partitions of a table in the node's region.
+    partitions(table): GET "/admin/partitions/{table}" => Partitions;
+    /// The size and the request count of the node's replicas of a table.
+    replicas(table): GET "/admin/replicas/{table}" => Replicas;
+    /// The conflicts that the node's region has recorded for a table.
+    conflicts(table): GET "/admin/conflicts/{table}" => Conflicts;
+    /// The digests of the node's replicas of a table.
+    digest(table): GET "/admin/digest/{table}", DigestQuery => Vec<Digest>;
+    /// The digests of the node's replicas of a global index.
+    index_digest(table, index): GET "/admin/digest/{table}/{index}", DigestQuery => Vec<Digest>;
+    /// A page of the items in one of the node's replicas.
+    dump(table): GET "/admin/dump/{table}", PageQuery => ItemPage;
+    /// A page of index entries: derived from a partition of the table, or stored in one of the index.
+    entries(table, index): GET "/admin/entries/{table}/{index}", PageQuery => EntryPage;
+    /// Bootstraps the cluster from the nodes that have discovered each other.
+    init_cluster(): POST "/admin/cluster/init", InitRequest => Bootstrapped;
+    /// Raises the cluster to the highest feature level.
+    finalize_upgrade(): POST "/admin/upgrade/finalize" => UpgradeFinalized;
+    /// Adds a node that has contacted this one to their region.
+    add_node(): POST "/admin/node/add", NodeRequest => NodeAdded;
+    /// Starts moving every replica off a node.
+    drain_node(): POST "/admin/node/drain", NodeRequest => NodeChanged;
+    /// Removes a node permanently.
+    remove_node(): POST "/admin/node/remove", RemoveNodeRequest => NodeChanged;
+    /// Starts a node. Only the control listener of a playground accepts this.
+    start_node(): POST "/admin/node/start", NodeRequest => NodeStarted;
+    /// Moves a region's traffic away without losing a write, or aborts that.
+    evacuate_region(region): POST "/admin/region/{region}/evacuate", EvacuateRequest => Evacuation;
+    /// Marks a region Lost.
+    fail_region(region): POST "/admin/region/{region}/fail", FailRequest => RegionFailed;
+    /// Returns a region to service, and lists its stranded writes.
+    fail_back_region(region): POST "/admin/region/{region}/restore", FailbackRequest => Failback;
+    /// Hands traffic over to an Active region, for a router that prefers it.
+    hand_over(region): POST "/admin/region/{region}/handover", HandoverRequest => HandedOver;
+    /// Adds or rebuilds a region from the nodes that have contacted this one.
+    add_region(region): POST "/admin/region/{region}/add", AddRegionRequest => RegionAdded;
+    /// Creates replicas of the node's tables in a region. Repeat it to follow the progress.
+    fill_region(region): POST "/admin/region/{region}/fill", FillRequest => Fill;
+    /// Removes a Lost region permanently.
+    remove_region(region): POST "/admin/region/{region}/remove", RemoveRegionRequest => RegionRemoved;
+    /// Stores a router's notices. Access keys cannot call this.
+    post_notices(): POST "/admin/notices", Notices => Empty;
+    /// Splits a partition, and returns when its children serve requests.
+    split_partition(): POST "/admin/partition/split", SplitRequest => Split;
+    /// Sets or removes the RPO limit of a global table.
+    set_rpo_limit(): POST "/admin/table/set-rpo", SetRpoRequest => RpoLimitSet;
+    /// Exchanges the names of two tables.
+    swap_tables(): POST "/admin/table/swap", SwapRequest => Swapped;
+    /// Deletes a scratch table, or a table that is being restored.
+    drop_table(): POST "/admin/table/drop", DropRequest => Dropped;
+    /// The tables and backups in the object store, of all clusters and regions.
+    archive(): GET "/admin/archive" => Archive;
+    /// Wraps the data keys of an archive with the newest master key.
+    rewrap(): POST "/admin/rewrap", RewrapRequest => Rewrapped;
+    /// Creates a table and starts filling it from an archive.
+    restore(): POST "/admin/restore", RestoreRequest => RestoreStarted;
+    /// The progress of a restore.
+    restore_progress(table): GET "/admin/restoring/{table}" => RestoreProgress;
+    /// Compares an archived partition with a restored table and with the live table.
+    compare(): POST "/admin/compare", CompareRequest => Comparison;
+    /// All identities, without secrets.
+    identities(): GET "/admin/identities" => Identities;
+    /// Creates a user, group or role.
+    add_holder(kind, name): POST "/admin/{kind}/{name}/add", PermissionsRequest => HolderChanged;
+    /// Deletes a user, group or role.
+    remove_holder(kind, name): POST "/admin/{kind}/{name}/remove" => HolderChanged;
+    /// Replaces the admin permissions of a user, group or role.
+    set_holder_permissions(kind, name): POST "/admin/{kind}/{name}/rights", PermissionsRequest => HolderChanged;
+    /// Adds a user to a group.
+    join_group(name): POST "/admin/group/{name}/join", MemberRequest => MembershipChanged;
+    /// Removes a user from a group.
+    leave_group(name): POST "/admin/group/{name}/leave", MemberRequest => MembershipChanged;
+    /// Creates or replaces a policy.
+    put_policy(name): POST "/admin/policy/{name}/put", PutPolicyRequest => PolicyChanged;
+    /// Deletes a shared policy, or the inline policy of a holder.
+    remove_policy(name): POST "/admin/policy/{name}/remove", HolderName => PolicyChanged;
+    /// Attaches a shared policy.
+    attach_policy(name): POST "/admin/policy/{name}/attach", HolderName => PolicyChanged;
+    /// Detaches a shared policy.
+    detach_policy(name): POST "/admin/policy/{name}/detach", HolderName => PolicyChanged;
+    /// Creates an access key for a user or a role.
+    add_key(): POST "/admin/key/add", AddKeyRequest => NewKey;
+    /// Enables an access key.
+    enable_key(id): POST "/admin/key/{id}/on" => KeyChanged;
+    /// Disables an access key.
+    disable_key(id): POST "/admin/key/{id}/off" => KeyChanged;
+    /// Deletes an access key.
+    remove_key(id): POST "/admin/key/{id}/remove" => KeyChanged;
+    /// The node's injected faults.
+    faults(): GET "/admin/faults" => NodeFaults;
+    /// The members of the cluster, also while the node is crashed.
+    fault_members(): GET "/admin/faults/nodes" => Vec<Member>;
+    /// Injects a fault into the node.
+    start_fault(): POST "/admin/faults/start", StartFault => NodeFaults;
+    /// Ends one or all of the node's faults.
+    stop_fault(): POST "/admin/faults/stop", StopFault => NodeFaults;
+    /// Stalls the node's client and peer connections, or ends that.
+    set_blackhole(): POST "/admin/blackhole", BlackholeRequest => Blackhole;
+    /// Sets the clock offset or the full disk of a playground's node.
+    set_untimed_faults(): POST "/admin/fault", UntimedFaults => UntimedFaults;
+}
+
+/// [`list_regions`] with only what the node knows without asking others.
+pub fn regions() -> Call<Regions> {
+    list_regions(&RegionsQuery::default())
+}
+
+/// A route of routers: where the router sends traffic.
+pub fn router_status() -> Call<RouterStatus> {
+    Call::new(RawCall::new(Method::GET, "/admin/router/status", &[]))
+}
+
+/// A route of routers: lets the router return to a region that it has left.
+pub fn router_return(region: &str) -> Call<RouterStatus> {
+    let request = ReturnRequest { region: region.to_owned() };
+    Call::new(RawCall::new(Method::POST, "/admin/router/return", &[]).with(request.to_json()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn segments_and_queries_are_escaped() {
+        let query = PageQuery { partition: 7, after: Some("a+/=&b".to_owned()) };
+        assert_eq!(
+            entries("{index}", "a.b-c_d/é", &query).request.path,
+            "/admin/entries/%7Bindex%7D/a.b-c_d%2F%C3%A9?partition=7&after=a%2B%2F%3D%26b"
+        );
+        assert_eq!(digest("t", &DigestQuery::default()).request.path, "/admin/digest/t");
+        assert_eq!(regions().request.path, "/admin/regions");
+    }
+}

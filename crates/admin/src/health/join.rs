@@ -1,0 +1,141 @@
+//! Combines the responses of several regions.
+//!
+//! Tested below.
+
+use crate::types::{ClusterStatus, NodeStatus, Region, Regions};
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+
+/// Merges statuses, using the first of each region. Of two records of the same thing, the one with the higher epoch or
+/// the more recent contact is kept. A region's own account of its health replaces what it reported to the others.
+pub fn merged(mut statuses: Vec<ClusterStatus>) -> ClusterStatus {
+    // A node that has not joined the cluster does not speak for its region.
+    if statuses.iter().any(|status| status.cluster_id.is_some()) {
+        statuses.retain(|status| status.cluster_id.is_some());
+    }
+    let mut regions = BTreeSet::new();
+    statuses.retain(|status| regions.insert(status.region.clone()));
+    statuses.into_iter().reduce(add_status).unwrap_or_default()
+}
+
+fn add_status(mut whole: ClusterStatus, other: ClusterStatus) -> ClusterStatus {
+    whole.feature_level = whole.feature_level.or(other.feature_level);
+    merge(&mut whole.groups, other.groups, PartialEq::eq, |_, _| false);
+    merge(
+        &mut whole.regions,
+        other.regions,
+        |a, b| a.name == b.name,
+        |new, old| new.epoch > old.epoch,
+    );
+    other.nodes.into_iter().for_each(|node| add_node(&mut whole.nodes, node));
+    if let Some(health) = other.health {
+        let known = whole.health.get_or_insert_default();
+        merge(known, health, |a, b| a.region == b.region, |new, _| new.region == other.region);
+    }
+    whole.partitions.extend(other.partitions);
+    whole.unrouted_partitions.extend(other.unrouted_partitions);
+    whole.rpo_limits.extend(other.rpo_limits);
+    whole.trimmed_streams.extend(other.trimmed_streams);
+    whole.identities.extend(other.identities);
+    whole
+}
+
+fn add_node(nodes: &mut Vec<NodeStatus>, mut node: NodeStatus) {
+    let Some(known) = nodes.iter_mut().find(|known| known.id == node.id) else {
+        return nodes.push(node);
+    };
+    if node.silent_ms.map(Reverse) > known.silent_ms.map(Reverse) {
+        std::mem::swap(known, &mut node);
+    }
+    // Only a node's own region knows of these.
+    known.short_of_disk |= node.short_of_disk;
+    known.wrong_clock |= node.wrong_clock;
+}
+
+/// Keeps the newest record of each region, all notices, and the first value of every other field.
+pub fn merged_regions(responses: Vec<Regions>) -> Regions {
+    let newness = |region: &Region| (region.epoch, region.silent_ms.map(Reverse));
+    let add = |mut whole: Regions, other: Regions| {
+        whole.version = whole.version.or(other.version);
+        whole.applied = whole.applied.or(other.applied);
+        whole.tables_digest = whole.tables_digest.or(other.tables_digest);
+        whole.votes_settled = whole.votes_settled.or(other.votes_settled);
+        whole.region_failure_policy = whole.region_failure_policy.or(other.region_failure_policy);
+        merge(
+            &mut whole.regions,
+            other.regions,
+            |a, b| a.name == b.name,
+            |new, old| newness(new) > newness(old),
+        );
+        merge(&mut whole.notices, other.notices, PartialEq::eq, |_, _| false);
+        whole
+    };
+    responses.into_iter().reduce(add).unwrap_or_default()
+}
+
+fn merge<T>(
+    list: &mut Vec<T>,
+    more: Vec<T>,
+    is_same: fn(&T, &T) -> bool,
+    replaces: impl Fn(&T, &T) -> bool,
+) {
+    for new in more {
+        match list.iter_mut().find(|old| is_same(&new, old)) {
+            Some(old) if replaces(&new, old) => *old = new,
+            Some(_) => {}
+            None => list.push(new),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::health::fixtures::{node, view};
+    use crate::types::Condition::{Damaged, Degraded, Healthy};
+    use crate::types::{PartitionStatus, RegionHealth, RegionSummary};
+
+    #[test]
+    fn each_region_speaks_once_and_for_its_own_health() {
+        let health = |region: &str, condition| RegionHealth {
+            region: region.to_owned(),
+            condition,
+            ..Default::default()
+        };
+        let status = |region, epoch, health| ClusterStatus {
+            cluster_id: Some("c".to_owned()),
+            partitions: vec![PartitionStatus { epoch, ..Default::default() }],
+            health: Some(health),
+            ..view(1, region, vec![])
+        };
+        let whole = merged(vec![
+            view(1, "eu", vec![]),
+            status("eu", 1, vec![health("us", Healthy), health("ap", Damaged)]),
+            status("eu", 2, vec![]),
+            status("us", 3, vec![health("us", Degraded), health("ap", Healthy)]),
+        ]);
+        assert_eq!(Vec::from_iter(whole.partitions.iter().map(|one| one.epoch)), [1, 3]);
+        assert_eq!(whole.health.unwrap(), [health("us", Degraded), health("ap", Damaged)]);
+    }
+
+    #[test]
+    fn the_newest_record_is_kept_with_the_faults_of_all() {
+        let heard = |ms, short_of_disk| NodeStatus {
+            silent_ms: Some(ms),
+            short_of_disk,
+            ..node(1, "a", true)
+        };
+        let at = |epoch| vec![RegionSummary { epoch, ..Default::default() }];
+        let statuses = [("a", 1, 30), ("b", 2, 0), ("c", 1, 200)].map(|(region, epoch, ms)| {
+            ClusterStatus { regions: at(epoch), ..view(1, region, vec![heard(ms, region == "a")]) }
+        });
+        let whole = merged(statuses.to_vec());
+        assert_eq!((whole.regions, whole.nodes), (at(2), vec![heard(0, true)]));
+
+        let responses = [(1, 0), (2, 9), (2, 5), (1, 0)].map(|(epoch, ms)| Regions {
+            regions: vec![Region { epoch, silent_ms: Some(ms), ..Default::default() }],
+            ..Default::default()
+        });
+        assert_eq!(merged_regions(responses.to_vec()), responses[2]);
+    }
+}

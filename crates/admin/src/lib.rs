@@ -1,0 +1,50 @@
+//! The admin API: its types, routes and error codes, its client, and the rules that judge a cluster's health.
+//!
+//! # Invariants
+//!
+//! - Nodes and tools share these types, and the tools read the responses of every earlier release.
+//! - `openapi.json` is generated from the types. A test fails if it is out of date.
+//!
+//! Tested beside the code, and by `samples.rs` against the recorded responses of a release.
+
+pub mod backend;
+mod body;
+pub mod calls;
+pub mod client;
+mod error;
+pub mod fault;
+pub mod health;
+pub mod members;
+pub mod metrics;
+pub mod notice;
+mod open_enum;
+#[cfg(test)]
+mod openapi;
+#[cfg(test)]
+mod samples;
+pub mod types;
+
+pub use body::{Body, Empty, InvalidBody};
+pub use error::{ErrorCode, ErrorResponse};
+
+/// The OpenAPI description that nodes serve at `/admin/openapi.json`.
+pub static OPENAPI: &str = include_str!("../openapi.json");
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_openapi_description_is_current() {
+        let generated =
+            format!("{:#}\n", openapi::description(&calls::all(), client::SECRET_HEADER));
+        if std::env::var_os("MERIDIAN_REWRITE").is_some() {
+            return std::fs::write(concat!(env!("CARGO_MANIFEST_DIR"), "/openapi.json"), generated)
+                .unwrap();
+        }
+        assert!(
+            generated == OPENAPI,
+            "openapi.json is out of date: run this test with MERIDIAN_REWRITE=1"
+        );
+    }
+}

@@ -1,0 +1,145 @@
+//! The archive, and restoring tables from it.
+//!
+//! Tested by `samples.rs`.
+
+use super::{ArchivedKind, TableState};
+use crate::body::{requests, responses};
+use serde::{Deserialize, Serialize};
+
+requests!(RewrapRequest, RestoreRequest, CompareRequest);
+responses!(Archive, Rewrapped, RestoreStarted, RestoreProgress, Comparison);
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct Archive {
+    pub cluster: Option<String>,
+    pub region: Option<String>,
+    pub archived: Vec<Archived>,
+}
+
+/// The history of a table, or a backup.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct Archived {
+    pub cluster: String,
+    pub region: String,
+    pub kind: ArchivedKind,
+    pub number: u64,
+    pub name: Option<String>,
+    pub partitions: Option<usize>,
+    /// The earliest time that can be restored, in RFC 3339.
+    pub earliest: Option<String>,
+    pub latest: Option<String>,
+    pub latest_ms: Option<u64>,
+    /// Why it cannot be read.
+    pub error: Option<String>,
+}
+
+/// Selects an archive. The default is that of the responding node.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct RewrapRequest {
+    pub cluster: Option<String>,
+    pub region: Option<String>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct Rewrapped {
+    pub data_keys: u64,
+    pub wrapped_again: u64,
+    pub failed: Vec<RewrapFailure>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct RewrapFailure {
+    pub objects: String,
+    pub why: String,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct RestoreRequest {
+    /// The name or number of a table, or the number of a backup.
+    pub source: String,
+    #[serde(default)]
+    pub backup: bool,
+    /// The cluster that wrote the archive; this one if absent.
+    pub cluster: Option<String>,
+    /// The region that wrote the archive; this one if absent.
+    pub region: Option<String>,
+    /// The time to restore, since the Unix epoch; the latest if absent.
+    pub at_ms: Option<u64>,
+    /// The name of the new table.
+    pub to: String,
+    /// Restore every setting that the source had.
+    #[serde(default)]
+    pub all_settings: bool,
+    /// The table is only for a comparison. Excludes `all_settings`.
+    #[serde(default)]
+    pub scratch: bool,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct RestoreStarted {
+    pub table: String,
+    pub at: String,
+    pub at_ms: u64,
+    /// The partitions of the source.
+    pub partitions: Vec<u64>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct RestoreProgress {
+    pub table: String,
+    pub status: TableState,
+    pub partitions: usize,
+    pub partitions_pending: usize,
+    pub items: Option<u64>,
+    pub bytes: Option<u64>,
+    pub bytes_total: Option<u64>,
+    pub seconds_left: Option<u64>,
+    pub failure: Option<String>,
+}
+
+/// The source and the time are those of the restore.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct CompareRequest {
+    pub source: String,
+    #[serde(default)]
+    pub backup: bool,
+    pub cluster: Option<String>,
+    pub region: Option<String>,
+    pub at_ms: u64,
+    /// The name of the restored table.
+    pub restored: String,
+    /// A partition of the source.
+    pub partition: u64,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct Comparison {
+    pub partition: u64,
+    /// The number of archived items.
+    pub items: u64,
+    pub restored: u64,
+    /// Null if there is no live table, or its later writes are not archived.
+    pub live: Option<u64>,
+    pub written_since: usize,
+    pub wrong: u64,
+    /// The first of the wrong items.
+    pub named: Vec<WrongItem>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct WrongItem {
+    /// The encoded key, in hexadecimal.
+    pub key: String,
+    pub what: String,
+}

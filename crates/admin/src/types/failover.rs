@@ -1,0 +1,140 @@
+//! Taking a region out of service and returning it.
+//!
+//! Tested by `samples.rs`.
+
+use super::{HandoverOutcome, RegionState, StrandedOutcome};
+use crate::body::{requests, responses};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use std::collections::BTreeMap;
+
+requests!(FailRequest, EvacuateRequest, FailbackRequest, HandoverRequest);
+responses!(RegionFailed, Evacuation, Failback, HandedOver);
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct FailRequest {
+    /// Refuse unless the region is at this epoch.
+    pub override_epoch: Option<u64>,
+    /// Recreate the global group if it has lost its majority.
+    #[serde(default)]
+    pub without_majority: bool,
+    /// Proceed even if the region responds.
+    #[serde(default)]
+    pub force: bool,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct RegionFailed {
+    pub region: String,
+    pub state: RegionState,
+    pub epoch: u64,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct EvacuateRequest {
+    /// Where the traffic goes. The node chooses if it is absent.
+    pub target: Option<String>,
+    /// Undo a drain that is in progress.
+    #[serde(default)]
+    pub abort: bool,
+    /// Leave the tables that the target lacks in service, instead of refusing.
+    #[serde(default)]
+    pub keep_regional: bool,
+}
+
+/// A completed or an aborted evacuation.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct Evacuation {
+    pub region: String,
+    pub state: RegionState,
+    pub epoch: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub took_ms: Option<u64>,
+    /// Absent after an abort.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub proof: Option<Vec<PartitionProof>>,
+    /// The tables that the region still serves.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub kept_tables: Option<Vec<String>>,
+    /// How the traffic returned after an abort.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub handover: Option<HandoverOutcome>,
+    #[serde(default)]
+    pub warnings: Vec<String>,
+}
+
+/// Shows that the other regions have all changes of a partition.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct PartitionProof {
+    pub table: u64,
+    pub table_name: Option<String>,
+    pub partition: u64,
+    /// The last position of its change log.
+    pub frozen_at: Option<u64>,
+    /// The position that each other region has acknowledged.
+    pub acknowledged: BTreeMap<String, u64>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct FailbackRequest {
+    /// Return the traffic even if the handover cannot be proven.
+    #[serde(default)]
+    pub force: bool,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct Failback {
+    pub region: String,
+    pub state: RegionState,
+    pub epoch: u64,
+    pub took_ms: u64,
+    pub merged: u64,
+    pub overwritten: u64,
+    /// No later call lists these writes again.
+    pub stranded: Vec<StrandedWrite>,
+    /// The tables that were created while the region was away.
+    #[serde(default)]
+    pub made_meanwhile: Vec<String>,
+    /// Absent before 0.4.0.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub handover: Option<HandoverOutcome>,
+    #[serde(default)]
+    pub warnings: Vec<String>,
+}
+
+/// A write that a region had acknowledged but not replicated when it failed.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct StrandedWrite {
+    pub table: String,
+    /// In DynamoDB's JSON.
+    pub key: Value,
+    pub version: String,
+    pub deleted: bool,
+    pub outcome: StrandedOutcome,
+    /// The version that the item had after the merge.
+    pub kept: String,
+    /// When it reached another region. Absent before 0.4.0.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub found_ms: Option<u64>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct HandoverRequest {
+    /// The router's fencing token.
+    pub token: u64,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct HandedOver {
+    pub region: String,
+}

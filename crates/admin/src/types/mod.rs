@@ -1,0 +1,36 @@
+//! The bodies of requests and responses. Their comments become the OpenAPI description.
+//!
+//! # Invariants
+//!
+//! - A field that a release has sent is never removed or renamed, and keeps its type.
+//! - A field that some release does not send is an `Option` or has a default. Any other field is required, so that its
+//!   absence is an error and does not read as healthy.
+//! - Fields are declared in the order in which the command line prints them.
+
+mod archive;
+mod contents;
+mod failover;
+mod identities;
+mod membership;
+mod names;
+mod performance;
+mod regions;
+mod router;
+mod status;
+mod tables;
+mod tasks;
+mod untimed_faults;
+
+pub use archive::*;
+pub use contents::*;
+pub use failover::*;
+pub use identities::*;
+pub use membership::*;
+pub use names::*;
+pub use performance::*;
+pub use regions::*;
+pub use router::*;
+pub use status::*;
+pub use tables::*;
+pub use tasks::*;
+pub use untimed_faults::*;

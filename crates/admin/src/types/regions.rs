@@ -1,0 +1,160 @@
+//! The regions of a cluster, and the replication between them.
+//!
+//! Tested by `samples.rs`.
+
+use super::{FailurePolicy, RegionState};
+use crate::body::{requests, responses};
+use crate::notice::Notice;
+use meridian_control::global;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+requests!(RegionsQuery);
+responses!(Regions, Lags, Conflicts);
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct RegionsQuery {
+    /// Also report `survivors_equal`, which takes a request to each node.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub survivors: bool,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct Regions {
+    /// The region of the responding node.
+    pub own: String,
+    /// The release of the responding node. Absent before 0.3.0.
+    pub version: Option<String>,
+    /// The node's log index in the global group. The response with the greatest one is the newest.
+    pub applied: Option<u64>,
+    /// Changes with the names and states of the region's tables.
+    pub tables_digest: Option<String>,
+    /// Whether the votes of the global group are spread over the regions as planned.
+    pub votes_settled: Option<bool>,
+    pub region_failure_policy: Option<FailurePolicy>,
+    pub regions: Vec<Region>,
+    #[serde(default)]
+    pub notices: Vec<Notice>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct Region {
+    pub name: String,
+    pub state: RegionState,
+    pub epoch: u64,
+    /// When it entered its state, since the Unix epoch.
+    pub since_ms: u64,
+    /// When it was last failed back, since the Unix epoch.
+    pub restored_ms: Option<u64>,
+    /// Increases with every rebuild.
+    #[serde(default)]
+    pub incarnation: u64,
+    /// Null below feature level 3.
+    pub handover: Option<Handover>,
+    /// Where a Draining region sends its traffic.
+    pub target: Option<String>,
+    /// The regions that report that they cannot reach it.
+    pub silent_to: Vec<String>,
+    pub silent_ms: Option<u64>,
+    pub round_trip_ms: Option<f64>,
+    /// Its votes in the global group.
+    pub votes: Option<usize>,
+    /// It runs a global group of its own.
+    #[serde(default)]
+    pub rival: bool,
+    /// Absent before 0.2.0.
+    pub endpoints: Option<Vec<NodeEndpoints>>,
+    /// For a Lost region: whether all other regions have the same writes from it.
+    pub survivors_equal: Option<bool>,
+}
+
+/// The `host:port` of a node's listeners.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct NodeEndpoints {
+    pub node: u64,
+    pub client: String,
+    pub admin: String,
+}
+
+/// The record of the handovers that return traffic to a region.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct Handover {
+    /// The current fencing token.
+    pub epoch: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub completed: Option<CompletedHandover>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub missed_evacuations: Vec<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub evacuated_to: Option<String>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct CompletedHandover {
+    pub epoch: u64,
+    pub is_proven: bool,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct Lags {
+    pub lag: Vec<Lag>,
+}
+
+/// How far a table in the target region is behind the origin region.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct Lag {
+    pub table: String,
+    pub origin: String,
+    pub target: String,
+    /// Null if it is unknown.
+    pub lag_ms: Option<u64>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct Conflicts {
+    pub conflicts: Vec<Conflict>,
+}
+
+/// Two writes to an item, neither of which had seen the other.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct Conflict {
+    pub table: String,
+    pub found_in: String,
+    pub found_ms: u64,
+    /// In DynamoDB's JSON.
+    pub key: Value,
+    pub kept: ConflictingWrite,
+    pub lost: ConflictingWrite,
+    pub diverged: bool,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct ConflictingWrite {
+    pub version: String,
+    pub region: String,
+    pub deleted: bool,
+}
+
+impl From<&global::Handover> for Handover {
+    fn from(record: &global::Handover) -> Self {
+        Handover {
+            epoch: record.epoch,
+            completed: record
+                .completed
+                .map(|it| CompletedHandover { epoch: it.epoch, is_proven: it.is_proven }),
+            missed_evacuations: record.missed_evacuations.iter().cloned().collect(),
+            evacuated_to: record.evacuated_to.clone(),
+        }
+    }
+}
