@@ -129,10 +129,14 @@ impl AdminPort {
         Ok(())
     }
 
-    /// Routes admin requests and faults to a node that has started.
+    /// Routes admin requests and faults to a node that has started, and lets it expire metric series.
     pub fn attach(&self, node: &Arc<Node>) {
         self.faults.attach(Arc::new(Host(Arc::clone(node))));
         self.backend.node.get_or_init(|| Arc::clone(node));
+        let node = Arc::downgrade(node);
+        self.metrics.retain(move |series| {
+            node.upgrade().is_none_or(|node| node.has_metric_subject(series))
+        });
     }
 
     /// Waits until no fault keeps the node down.

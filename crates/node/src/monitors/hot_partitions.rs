@@ -42,6 +42,7 @@ pub async fn watch(node: Arc<NodeContext>) {
         let named = hot.into_iter().map(|(table, rate)| (node.table_name(table), rate));
         let named: BTreeMap<String, f64> = named.collect();
         shown.extend(named.keys().cloned());
+        shown.retain(|table| node.catalog().table(table).is_some());
         for table in &shown {
             let rate = named.get(table).copied().unwrap_or(0.0);
             let labels = [("table", table.clone())];

@@ -6,4 +6,5 @@ pub(crate) mod eviction;
 pub(crate) mod health_watch;
 pub(crate) mod hot_partitions;
 pub(crate) mod log_limit;
+mod metric_subjects;
 pub(crate) mod performance;

@@ -1,0 +1,30 @@
+//! Decides by the labels of a metric series whether its subject still exists.
+//!
+//! Tested by `tests/operations/cluster/test_metrics.py`.
+
+use crate::node::Node;
+use meridian_base::NodeId;
+
+impl Node {
+    /// False if a label names a table, index, replica, region or node that was deleted or removed.
+    pub fn has_metric_subject(&self, series: &metrics::Key) -> bool {
+        let (region, global) = (self.control.region_state(), self.control.global_state());
+        let table_label = series.labels().find(|label| label.key() == "table");
+        let table = table_label.and_then(|label| region.tables().get(label.value()));
+        series.labels().all(|label| match (label.key(), label.value()) {
+            ("table", _) => table.is_some(),
+            ("index", name) => table.is_some_and(|table| table.index(name).is_some()),
+            ("origin", name) => {
+                table.and_then(|table| global.tables().get(&table.name)?.status_in(name)).is_some()
+            }
+            // A removed region keeps its record, as Lost, so that it can be rebuilt.
+            ("region", name) => global.nodes_of(name).next().is_some(),
+            // A peer has no record before it has joined.
+            ("peer", id) => {
+                let record = id.parse().ok().and_then(|id| global.nodes().get(&NodeId(id)));
+                record.is_none_or(|record| !record.state.is_removed())
+            }
+            _ => true,
+        })
+    }
+}
