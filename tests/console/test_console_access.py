@@ -64,6 +64,31 @@ def test_foreign_requests_are_refused(program, folder):
 
 
 @pytest.mark.ci
+def test_sign_in_behind_a_proxy_that_terminates_tls(program, folder):
+    with playground(program, folder, "--require-access-keys", regions=1) as cluster:
+        key = add_key(cluster, folder, "reader", READS)
+        form = {"key_id": key["access_key_id"], "secret": key["secret_access_key"]}
+        flags = ["--cluster", cluster.data / "cluster.json", "--host", "console.example"]
+        with started(program, folder, "console", *flags) as console:
+            visitor = Visitor(console.url.replace("console.example", "127.0.0.1"))
+            browser = {"Host": "console.example", "Origin": "https://console.example"}
+            proxied = browser | {"X-Forwarded-Proto": "https"}
+            for headers in browser, proxied:
+                visitor.get("/sign-in", headers)
+                response = visitor.post("/sign-in", headers, **form)
+                assert response.status == 303, response.text
+                assert response.headers["Set-Cookie"].endswith("; Secure")
+                assert visitor.get("/tables/new", {"Host": "console.example"}).status == 200
+            for foreign in (
+                {"Origin": "http://console.example"},
+                {"Origin": "https://console.example:8443"},
+                {"Origin": "https://other.example"},
+                {"Origin": "https://localhost", "Host": "localhost"},
+            ):
+                assert "other origins" in visitor.post("/sign-in", proxied | foreign, **form).text, foreign
+
+
+@pytest.mark.ci
 def test_a_key_can_do_only_what_it_may(program, folder, monkeypatch):
     with playground(program, folder, "--require-access-keys", regions=2) as cluster:
         reader = add_key(cluster, folder, "reader", READS, "--admin", "read")

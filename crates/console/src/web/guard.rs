@@ -14,10 +14,7 @@ pub const REPORT_POLICY: &str =
 
 /// Whether `Host` names this console, which defeats DNS rebinding. Any port is accepted, because a tunnel changes it.
 pub fn is_own_host(headers: &HeaderMap, address: IpAddr, names: &[String]) -> bool {
-    let given = text(headers, header::HOST.as_str()).filter(|host| !host.contains('@'));
-    let Some(authority) = given.and_then(|host| host.parse::<Authority>().ok()) else {
-        return false;
-    };
+    let Some(authority) = authority(headers) else { return false };
     let host = authority.host();
     let is_own = match host.trim_start_matches('[').trim_end_matches(']').parse::<IpAddr>() {
         Ok(ip) => {
@@ -26,6 +23,19 @@ pub fn is_own_host(headers: &HeaderMap, address: IpAddr, names: &[String]) -> bo
         Err(_) => address.is_loopback() && host.eq_ignore_ascii_case("localhost"),
     };
     is_own || names.iter().any(|name| name.eq_ignore_ascii_case(host))
+}
+
+/// Whether the browser used HTTPS to reach a proxy that serves the console under one of `names`.
+pub fn is_behind_tls_proxy(headers: &HeaderMap, names: &[String]) -> bool {
+    let is_named =
+        |given: Authority| names.iter().any(|name| name.eq_ignore_ascii_case(given.host()));
+    authority(headers).is_some_and(is_named)
+        && (text(headers, "x-forwarded-proto") == Some("https")
+            || text(headers, "origin").is_some_and(|origin| origin.starts_with("https://")))
+}
+
+fn authority(headers: &HeaderMap) -> Option<Authority> {
+    text(headers, header::HOST.as_str()).filter(|host| !host.contains('@'))?.parse().ok()
 }
 
 /// False if the browser says that another origin sent the request. Clients that say nothing still need the CSRF token.

@@ -63,7 +63,7 @@ impl Site {
         }
         let is_post = head.method == Method::POST;
         if guard::is_embedded(&head.headers)
-            || (is_post && !guard::is_same_origin(&head.headers, app.scheme()))
+            || (is_post && !guard::is_same_origin(&head.headers, self.scheme(&head)))
         {
             return text(StatusCode::FORBIDDEN, "Requests from other origins are refused.");
         }
@@ -85,7 +85,7 @@ impl Site {
         let query = Parameters::parse(head.uri.query().unwrap_or_default().as_bytes());
         if let Some(token) = query.get("token") {
             return match (self.0.sessions.redeem_token(token), session) {
-                (Some(owner), _) => self.enter(&owner.id),
+                (Some(owner), _) => self.enter(head, &owner.id),
                 (None, Some(_)) => redirect("/"),
                 (None, None) => {
                     self.sign_in_page(Some("This token is wrong or has already been used."))
@@ -130,16 +130,16 @@ impl Site {
             );
         }
         match session {
-            None => self.sign_in(&form).await,
+            None => self.sign_in(head, &form).await,
             Some(session) if path == "/sign-out" => {
                 self.0.sessions.close(&session);
-                self.enter("")
+                self.enter(head, "")
             }
             Some(session) => routes::post(&Visit::begin(&self.0, session, path, form).await).await,
         }
     }
 
-    async fn sign_in(&self, form: &Parameters) -> HttpResponse {
+    async fn sign_in(&self, head: &Parts, form: &Parameters) -> HttpResponse {
         let field = |name| form.text(name).trim().to_owned();
         let token = Some(field("session_token")).filter(|token| !token.is_empty());
         let key = AccessKey { id: field("key_id"), secret: field("secret"), token };
@@ -156,7 +156,7 @@ impl Site {
             false => Some(false),
         };
         match is_authentic {
-            Some(true) => self.enter(&self.0.sessions.open(Arc::new(credentials)).id),
+            Some(true) => self.enter(head, &self.0.sessions.open(Arc::new(credentials)).id),
             Some(false) => self.sign_in_page(Some("The cluster does not accept this access key.")),
             None => {
                 self.sign_in_page(Some("No node responds, so the access key cannot be checked."))
@@ -173,6 +173,12 @@ impl Site {
         html(StatusCode::FORBIDDEN, page.into_string())
     }
 
+    /// The scheme that the browser uses.
+    fn scheme(&self, head: &Parts) -> &'static str {
+        let is_proxied = guard::is_behind_tls_proxy(&head.headers, &self.0.options.hosts);
+        if is_proxied { "https" } else { self.0.scheme() }
+    }
+
     /// Browsers share the cookies of a host among its ports.
     fn cookie_name(&self) -> String {
         let prefix = if self.0.options.tls.is_some() { "__Host-" } else { "" };
@@ -180,8 +186,8 @@ impl Site {
     }
 
     /// Sets the session cookie and goes to the overview.
-    fn enter(&self, session_id: &str) -> HttpResponse {
-        let secure = if self.0.options.tls.is_some() { "; Secure" } else { "" };
+    fn enter(&self, head: &Parts, session_id: &str) -> HttpResponse {
+        let secure = if self.scheme(head) == "https" { "; Secure" } else { "" };
         let cookie = format!(
             "{}={session_id}; Path=/; HttpOnly; SameSite=Strict{secure}",
             self.cookie_name()
