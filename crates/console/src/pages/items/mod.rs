@@ -6,6 +6,7 @@ pub mod editor;
 pub mod item;
 pub mod partiql;
 mod results;
+mod select;
 
 use super::layout::{Page, Section};
 use super::listing;

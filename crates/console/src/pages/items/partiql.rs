@@ -1,6 +1,7 @@
 //! Runs a PartiQL statement. One that updates or deletes needs the name of its table typed.
 
 use super::results::{self, ITEMS_PER_PAGE};
+use super::select;
 use crate::pages::layout::{Page, Section};
 use crate::pages::widgets::{Tone, action_form, command, notice, region_tabs};
 use crate::visit::{Refusal, Visit};
@@ -35,15 +36,17 @@ pub async fn run(visit: &Visit<'_>) -> Result<Page, Refusal> {
 
 async fn execute(visit: &Visit<'_>, text: &str, statement: &Statement) -> Result<Markup, Refusal> {
     let (region, mut request) = (visit.region("region")?, json!({"Statement": text}));
-    if statement.reads() {
-        request["Limit"] = json!(ITEMS_PER_PAGE);
-    }
     if let Some(token) = visit.parameters.get("next") {
         request["NextToken"] = json!(token);
     }
     let api = visit.api(region).await?;
-    let (response, description) =
-        tokio::join!(api.call("ExecuteStatement", &request), api.describe(statement.table()));
+    let call = async {
+        match statement.reads() {
+            true => select::page(&api, request.clone()).await,
+            false => api.call("ExecuteStatement", &request).await,
+        }
+    };
+    let (response, description) = tokio::join!(call, api.describe(statement.table()));
     let response = response?;
     let items = list(&response, "Items");
     Ok(html! {
@@ -51,6 +54,7 @@ async fn execute(visit: &Visit<'_>, text: &str, statement: &Statement) -> Result
             @if !statement.reads() { (notice(Tone::Good, html! { p { "The statement was executed." } })) }
             @if statement.reads() || !items.is_empty() { (results::table(region, &description.unwrap_or_default(), items)) }
             @if let Some(token) = response["NextToken"].as_str() {
+                @if items.len() < ITEMS_PER_PAGE { p { "Only a part of the table has been searched. The next page continues the search." } }
                 (action_form(visit, "statement", &[("region", region), ("statement", text), ("next", token)], html! { button { "Next page" } }))
             }
             (command(&api.command("ExecuteStatement", &request)))
