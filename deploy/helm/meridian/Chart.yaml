@@ -4,5 +4,5 @@ description: One region of Meridian, a DynamoDB-compatible multi-region database
 type: application
 version: 0.4.0
 appVersion: 0.4.0
-# Node ids are the ordinals of a StatefulSet, whose `ordinals.start` is stable from this release on.
-kubeVersion: ">=1.31.0-0"
+# Earlier versions ignore minReadySeconds when they update a StatefulSet whose pods start in parallel.
+kubeVersion: ">=1.34.0-0"

@@ -48,6 +48,12 @@ def test_bad_values_are_refused():
     assert "choose another release name" in template({}, name="x" * 32, check=False).stderr
 
 
+def test_a_kubernetes_that_does_not_pause_between_restarts_is_refused():
+    """`test_a_region_survives_upgrades_and_reinstallation` measures the pause."""
+    assert "kubeVersion" in template({}, "--kube-version=1.33.4", check=False).stderr
+    assert "minReadySeconds: 30\n" in template({}, "--kube-version=1.34.0-eks-1").stdout
+
+
 def test_the_package_has_this_version_and_the_files_of_prometheus(folder):
     version = re.search(r'^version = "(.*)"', (ROOT / "Cargo.toml").read_text(), re.MULTILINE)[1]
     run("helm", "package", CHART, "--destination", folder)
