@@ -30,7 +30,7 @@ enum Task {
     Ci(ci::Arguments),
     /// The rules of the house: layers, sizes, names, documents.
     Tidy,
-    /// What finds something only in long runs, until its time is over.
+    /// Runs the long tests and new simulation seeds.
     Soak(soak::Arguments),
     /// The golden transcripts, in process or against a URL.
     #[command(disable_help_flag = true)]
