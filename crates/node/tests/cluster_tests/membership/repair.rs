@@ -9,6 +9,7 @@ use meridian_api::backend::Backend;
 use meridian_base::{GroupId, NodeId};
 use meridian_control::planner::Step;
 use meridian_control::region::{Command, Learner, Replicas};
+use meridian_replica::messages::control::{ControlAnswer, GroupChange, GroupStep};
 use meridian_storage::EngineKind;
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
@@ -174,5 +175,29 @@ async fn a_withdrawn_learner_cannot_be_promoted() {
     run(1, Step::ChangeVoters { group, voters: all, retain: false }).await;
     assert!(started.elapsed().as_millis() >= 200, "a failed promotion has no backoff");
     assert_eq!(BTreeSet::from_iter(status().await.voters), voters);
+    region.stop().await;
+}
+
+// On one thread, the step follows the removal before the leader's next tick, at which it steps down.
+#[tokio::test]
+async fn a_leader_that_has_removed_itself_accepts_no_change_of_members() {
+    let region = Region::start(EngineKind::Memory).await;
+    region.is_whole().await;
+    region.nodes.values().for_each(|node| node.planner_suspended.store(true, Ordering::Relaxed));
+    let id = GroupId::Partition(region.node(1).table("t").unwrap().partitions[0]);
+    let (node, removed) = (region.node(1), NodeId(1));
+    let group = node.hosting.wake_group(id).await.unwrap();
+    eventually("node 1 has removed itself", async || {
+        if let Some(leader) = group.leader().filter(|leader| *leader != removed) {
+            let _ = region.node(leader.0).hosting.group(id).unwrap().hand_over(removed).await;
+        }
+        let _ = group.change_voters(&[NodeId(2), NodeId(3)].into(), false).await;
+        !group.status().voters.contains(&removed)
+    })
+    .await;
+    let step = GroupStep { group: id.to_u64(), change: GroupChange::AddLearner(removed.0) };
+    let response = node.step_here(removed, step).await;
+    assert!(matches!(response, Ok(ControlAnswer::NotLeader { .. })), "{response:?}");
+    drop(group);
     region.stop().await;
 }

@@ -309,3 +309,29 @@ async fn a_rebuild_names_a_waiting_node_whose_id_was_used() {
     cluster.nodes.extend([first, second]);
     cluster.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_interrupted_rebuild_of_a_region_that_is_lost_again_continues_after_a_failback() {
+    let mut cluster = Cluster::global_table(3).await;
+    let (survivor, region) = (Arc::clone(cluster.node(2)), "region-1");
+    cluster.nodes.remove(0).stop().await;
+    remove_first_region(&survivor).await;
+    cluster.nodes.push(empty_node(11, region, &survivor).await);
+    let rebuild = async || survivor.region_add(region, true).await;
+    // The command is interrupted after this call, before it fills the region.
+    answered(rebuild).await;
+    answered(async || survivor.region_fail(region, None, true).await).await;
+
+    eventually("the new node responds", async || survivor.replication.region_answers(region)).await;
+    let refusal = answered(async || match rebuild().await {
+        Err(AdminError::Unavailable(reason)) => Err(reason),
+        result => Ok(result.unwrap_err()),
+    });
+    let refusal = refusal.await.to_string();
+    assert!(refusal.contains("`region failback region-1`"), "{refusal}");
+    let failback = AdminCall::RegionRestore { region: region.to_owned(), force: false };
+    call_with_retries(&survivor, failback).await;
+    answered(rebuild).await;
+    filled(&survivor, region).await;
+    cluster.stop().await;
+}

@@ -12,7 +12,7 @@ use meridian_control::global::Refusal;
 use meridian_replica::messages::control::{GroupChange, GroupStep};
 use std::sync::atomic::{AtomicBool, Ordering};
 
-async fn undo(node: &Node) {
+pub(super) async fn undo(node: &Node) {
     let is_ending =
         || node.table("t").unwrap().strong().is_none_or(|it| it.phase.keeper().is_some());
     change(async || node.make_regional("t").await, is_ending).await;

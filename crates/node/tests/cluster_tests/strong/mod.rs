@@ -3,6 +3,7 @@
 mod consumers;
 mod conversion;
 mod failures;
+mod lagging_catalog;
 
 use crate::cluster_tests::harness::testing::{Cluster, answered, change, eventually, region_fault};
 use crate::node::Node;

@@ -1,0 +1,62 @@
+//! Requests through a node whose catalog does not show a conversion yet.
+
+use super::conversion::undo;
+use super::{await_voters, convert, is_led_from, isolate, three_replicas};
+use crate::cluster_tests::harness::testing::{answered, eventually};
+use crate::node::Node;
+use meridian_base::Position;
+use meridian_control::region::Catalog;
+use meridian_replica::control::control_client::ControlClient;
+use meridian_replica::items::Items;
+use meridian_replica::messages::items::ItemRequest;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use tokio::sync::watch;
+
+/// The node's request routing, with a catalog that never changes.
+fn routing_by(node: &Node, catalog: Arc<Catalog>) -> Items {
+    let (global, region) = (node.control.watch_global(), node.control.watch_region());
+    let (hosting, peers) = (node.hosting.clone(), node.peers.clone());
+    let catalog = watch::channel(catalog).1;
+    let control =
+        ControlClient::new(node.id(), hosting.clone(), peers.clone(), global, region, catalog);
+    let gate = node.replication.regions.clone();
+    Items::new(&node.options, hosting, peers, control, gate, Arc::default(), Arc::default())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_stream_is_read_in_its_own_region_while_the_catalog_lags_behind_a_conversion() {
+    const READS: u64 = 20;
+    // A reversal leaves a regional table whose partitions keep their ids in the next conversion.
+    let cluster = three_replicas().await;
+    let node = cluster.node(1);
+    undo(node).await;
+    eventually("the table is regional", async || {
+        node.catalog().table("t").unwrap().global.is_none()
+            && cluster.nodes.iter().all(|it| it.control.global_state().tables().get("t").is_none())
+    })
+    .await;
+    let lagging = routing_by(node, node.catalog());
+    let table = Arc::clone(lagging.catalog().table("t").unwrap());
+    convert(&cluster, node, &[2], Some(3)).await;
+    await_voters(&cluster.nodes, [1, 1, 1]).await;
+    isolate(&cluster, Some(1));
+    eventually("another region leads", async || is_led_from(&cluster.nodes[1..], &[2])).await;
+    isolate(&cluster, None);
+    let partition = table.partitions[0];
+    let replica = node.hosting.partition(partition).unwrap();
+    let follows = || replica.group.leader().is_some_and(|leader| leader != node.id());
+    eventually("the replica knows its leader", async || follows()).await;
+
+    let (before, read) =
+        (replica.uses.load(Ordering::Relaxed), ItemRequest::Changes(Position(0), 0));
+    for _ in 0..READS {
+        answered(async || lagging.at_partition(table.id, partition, &read).await).await;
+    }
+    assert!(
+        replica.uses.load(Ordering::Relaxed) >= before + READS,
+        "another region served the stream"
+    );
+    drop((replica, lagging));
+    cluster.stop().await;
+}
