@@ -131,7 +131,7 @@ pub(super) async fn forward(
                 .await;
             }
             Attempt::Answer(answer) if handover::holds(shared, &answer) => {
-                let until = deadline.min(Instant::now() + handover::RESEND_INTERVAL);
+                let until = deadline.min(Instant::now() + handover::resend_interval(shared));
                 if timeout_at(until, course.changed()).await.is_err() && until == deadline {
                     return Ok((region, answer));
                 }

@@ -19,8 +19,10 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How often a held request is resent while nothing changes.
-pub(super) const RESEND_INTERVAL: Duration = Duration::from_millis(500);
+/// The longest interval at which a held request is resent while nothing changes.
+const RESEND_INTERVAL: Duration = Duration::from_millis(500);
+/// The shortest such interval.
+const RESEND_INTERVAL_MIN: Duration = Duration::from_millis(10);
 /// Interval between polls of a region's records while requests are held.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Timeout of such a poll, beyond the delay.
@@ -57,6 +59,14 @@ pub(super) fn holds(shared: &Shared, response: &Response<Bytes>) -> bool {
         );
     }
     true
+}
+
+/// When a held request is resent. Just after a move, the target's nodes may not have applied the record that this
+/// router has read. No further change would release the request then, so the interval grows with the move's age.
+pub(super) fn resend_interval(shared: &Shared) -> Duration {
+    let moved_at = shared.choice().last_move_at();
+    let age = moved_at.map_or(Duration::MAX, |at| shared.since_begin().saturating_sub(at));
+    (age / 2).clamp(RESEND_INTERVAL_MIN, RESEND_INTERVAL)
 }
 
 /// Polls one region's records quickly while requests are held, because the regular poll would lengthen the pause.

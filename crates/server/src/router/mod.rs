@@ -91,6 +91,8 @@ struct Shared {
     /// One for each region.
     paths: Mutex<Vec<RegionPath>>,
     notices_changed: Notify,
+    /// Prompts a decision without waiting for the next regular one.
+    records_read: Notify,
     tables: Mutex<Inventory>,
     /// Held while the state file is written, so that the newest state is written last.
     saving: Mutex<()>,
@@ -133,6 +135,7 @@ impl Shared {
             choice: Mutex::new(choice),
             paths: Mutex::new(vec![RegionPath::default(); config.regions.len()]),
             notices_changed: Notify::new(),
+            records_read: Notify::new(),
             tables: Mutex::new(tables),
             saving: Mutex::default(),
             course: watch::channel(Course { region, gone: None, held_for: None, tokens }).0,

@@ -126,7 +126,7 @@ pub(super) async fn decide(shared: Arc<Shared>) {
     let period = (shared.config.probe_interval / 4).max(Duration::from_millis(5));
     let mut last = Instant::now();
     loop {
-        tokio::time::sleep(period).await;
+        let _ = tokio::time::timeout(period, shared.records_read.notified()).await;
         let pause = last.elapsed().saturating_sub(period);
         last = Instant::now();
         let regions = 0..shared.config.regions.len();
@@ -194,6 +194,7 @@ pub(super) fn absorb(shared: &Shared, response: &Value) {
         notices.into_iter().for_each(|notice| choice.noticed(notice));
         (choice.abandoned(), choice.notices()) != before
     };
+    shared.records_read.notify_one();
     if is_changed {
         shared.announce();
     }

@@ -209,6 +209,10 @@ impl RegionSelector {
         self.current
     }
 
+    pub fn last_move_at(&self) -> Option<Duration> {
+        self.moves.back().map(|(_, at)| *at)
+    }
+
     fn position(&self, name: &str) -> Option<usize> {
         self.regions.iter().position(|region| region.name == name)
     }

@@ -53,3 +53,20 @@ async fn a_fence_without_an_outcome_causes_no_outage() {
     assert!(status == 200 && node.starts_with('b'), "{status} from {node}");
     world.until(|status| status["fencing_tokens"] == "").await;
 }
+
+#[tokio::test]
+async fn a_held_request_is_resent_sooner_just_after_a_move() {
+    let shared = Shared::new(World::start(|_| ()).await.config);
+    let interval = || crate::router::handover::resend_interval(&shared);
+    assert_eq!(interval(), Duration::from_millis(500));
+    tokio::time::pause();
+    // Only `b` responds, so the traffic moves there.
+    while shared.choice().decide(shared.since_begin()).is_none() {
+        shared.choice().answered(1, shared.since_begin());
+        tokio::time::advance(Duration::from_millis(10)).await;
+    }
+    for (elapsed_ms, expected_ms) in [(0, 10), (100, 50), (5_000, 500)] {
+        tokio::time::advance(Duration::from_millis(elapsed_ms)).await;
+        assert_eq!(interval(), Duration::from_millis(expected_ms));
+    }
+}
