@@ -13,7 +13,7 @@ use std::process::{Child, Command, Stdio};
 const THREADS: &str = "8";
 
 /// Seeds of the cluster simulation that have found a bug, two of them with nine nodes: about two minutes on two cores.
-/// The soak runs the others; `docs/internals/simulation.md` lists them all.
+/// The soak runs the others.
 const CLUSTER_SEEDS: [&str; 3] = ["--cluster", "--list", "1,11,13,62,1046,2027,31221"];
 
 /// The options of `ci`.

@@ -29,7 +29,7 @@ impl Node {
         })
     }
 
-    /// What other regions are told. A node that hears too few of its peers cannot speak for them.
+    /// The health that is reported to other regions. A node that hears too few of its peers cannot speak for them.
     pub(crate) fn region_health(&self) -> Option<RegionHealth> {
         let state = self.control.region_state();
         let members = state.nodes().iter().filter(|(_, known)| !known.state.is_removed());
