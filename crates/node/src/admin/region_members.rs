@@ -60,6 +60,12 @@ impl Node {
                     "no new node of {region} has called this node: start them with empty data directories, node ids \
                      that were never registered, and a peer address of each living region among their seeds"
                 )];
+                if gives_up && self.replication.region_answers(region) {
+                    text.push(format!(
+                        "its registered nodes respond: to keep them, or to continue an interrupted rebuild, first run \
+                         `region failback {region}`"
+                    ));
+                }
                 let nodes = waiting_ids(callers.values());
                 text.extend(nodes.iter().map(used_id_warning));
                 let message = text.join("; ");
