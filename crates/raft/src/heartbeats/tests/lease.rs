@@ -22,6 +22,8 @@ impl Cluster {
         for (node, log) in NODES.into_iter().zip(logs) {
             self.open(node, groups[0].id(), log).await;
         }
+        // Even a lease of zero length expires only once the simulated clock has advanced.
+        pass(1).await;
     }
 }
 
