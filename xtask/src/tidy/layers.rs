@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 /// Most crates under `crates/`.
-const CRATES_MAX: usize = 27;
+const CRATES_MAX: usize = 26;
 /// The highest layer without clocks, threads and sockets.
 const PURE_LAYER_MAX: u64 = 3;
 
