@@ -210,6 +210,10 @@ async fn answer_of(told: oneshot::Receiver<Result<Bytes, SendError>>) -> Result<
     }
 }
 
+/// When [`Bug::AckBeforeQuorum`] acknowledges entries that got no response. Without a delay, the next message would
+/// overtake them, and an assertion of openraft would stop the group before its first write.
+const FALSE_ACK_AFTER: Duration = Duration::from_millis(100);
+
 /// True for a message that carries entries.
 fn carries_entries(message: &[u8]) -> bool {
     matches!(decode_request(message), Ok(Request::Append(append)) if !append.entries.is_empty())
@@ -226,8 +230,9 @@ impl Network for NodeNetwork {
         let early = self.net.bug == Some(Bug::AckBeforeQuorum) && carries_entries(&message);
         let told = self.send(to, Delivery::Message(message));
         if early {
-            let answer = encode_response(&Response::Append(AppendResponse::Success));
-            return Box::pin(async move { Ok(Bytes::from(answer)) });
+            let success = encode_response(&Response::Append(AppendResponse::Success));
+            let response = rt::timeout(FALSE_ACK_AFTER, answer_of(told));
+            return Box::pin(async move { response.await.unwrap_or(Ok(Bytes::from(success))) });
         }
         Box::pin(answer_of(told))
     }
