@@ -116,7 +116,10 @@ impl Items {
             return Box::pin(self.serve_strong(hosted, strong, request)).await;
         }
         hosted.load.note(request);
-        if !request.reads() && self.disk_space.refuses() && hosted.group.leading().is_some() {
+        if self.disk_space.refuses()
+            && request.needs_disk_space()
+            && hosted.group.leading().is_some()
+        {
             return Err(Refused::ShortOfDisk);
         }
         // Of what is kept in memory only the leader's counts.

@@ -100,6 +100,18 @@ impl ItemRequest {
     pub fn is_client_write(&self) -> bool {
         self.is_fenceable() && !self.reads()
     }
+
+    /// Whether a leader that is short of disk refuses it. A prepared transaction completes: its intents would block
+    /// their items, and later overwrite what another region has written meanwhile.
+    pub fn needs_disk_space(&self) -> bool {
+        use Transact::{Abort, Commit, Finish, Resolve};
+        match self {
+            ItemRequest::Transact(step) => {
+                !matches!(**step, Commit(..) | Abort(_) | Resolve(..) | Finish(_))
+            }
+            _ => !self.reads(),
+        }
+    }
 }
 
 /// Where a request goes.

@@ -2,7 +2,7 @@
 //! simulation checks them under load and faults.
 
 use crate::cluster_tests::backup::archive::{latest_ms, restore};
-use crate::cluster_tests::harness::region::Region;
+use crate::cluster_tests::harness::region::{FREE_MIN, Region};
 use crate::cluster_tests::harness::testing::{answered, eventually, set_recovery};
 use crate::node::Node;
 use meridian_api::backend::Backend;
@@ -206,7 +206,7 @@ async fn any_moment_amid_transfers_comes_back_whole() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_a_coordinator_leaves_behind_is_finished() {
+async fn what_a_coordinator_leaves_behind_is_finished_even_on_full_disks() {
     let region = Region::start(EngineKind::Memory).await;
     let node = region.node(1);
     fill(node).await;
@@ -225,6 +225,11 @@ async fn what_a_coordinator_leaves_behind_is_finished() {
             other => panic!("{other:?}"),
         }
     };
+    let set_short_of_disk = async |is_short: bool| {
+        (1..=3).for_each(|id| region.set_free(id, if is_short { 0 } else { 100 * FREE_MIN }));
+        let all = async || region.nodes.values().all(|node| node.disk_space.refuses() == is_short);
+        eventually("every node has checked its disk", all).await;
+    };
     for (id, commits) in [(1u128, true), (2, false)] {
         let began_ms = node.options.clock.now_ms();
         let head = TransactRef { id: TransactId(id), home, began_ms };
@@ -240,6 +245,7 @@ async fn what_a_coordinator_leaves_behind_is_finished() {
             let committed = send(home, Transact::Commit(head, None, places, began_ms)).await;
             assert!(matches!(committed, TransactAnswer::Committed(_)), "{committed:?}");
         }
+        set_short_of_disk(true).await;
         // Nobody resolves it; the coordinator is gone.
         let wanted = if commits { [5, 5] } else { [6, 6] };
         eventually("it is finished", async || {
@@ -247,6 +253,7 @@ async fn what_a_coordinator_leaves_behind_is_finished() {
             now.is_some_and(|now| [now[0], now[usize::try_from(elsewhere).unwrap()]] == wanted)
         })
         .await;
+        set_short_of_disk(false).await;
         for n in [0, elsewhere] {
             let done = node.transact_write(vec![set(node, n, 6)], None).await;
             assert!(matches!(done, Ok(TransactWriteOutcome::Done(_))), "{done:?}");
