@@ -26,5 +26,6 @@ pub mod panics;
 pub mod process;
 pub mod router;
 pub mod shutdown_notice;
+mod write_expiry;
 
 pub use dynamo::ApiHandler;

@@ -1,6 +1,7 @@
 """Two routers in front of two regions: stream routing, a degraded region, and the last resort."""
 
 import contextlib
+import signal
 import time
 import urllib.request
 
@@ -68,6 +69,30 @@ def test_a_stream_consumer_survives_an_evacuation(nodes):
         assert_unavailable(nodes.endpoint(2), position)
         nodes.lose(1)
         assert_unavailable(router, position)
+
+
+@pytest.mark.ci
+def test_a_write_that_waited_in_a_paused_region_overwrites_nothing(nodes):
+    def size(node):
+        request = {"TableName": "orders", "Key": {"id": {"S": "order"}}, "ConsistentRead": True}
+        return len(insist(nodes.endpoint(node), "GetItem", request)["Item"]["v"]["S"])
+
+    with contextlib.ExitStack() as stack:
+        router = nodes.start_router(stack, LEAVE_AFTER_MS)
+        put(router, "orders", "order", size=1, ask=insist)
+        nodes.processes[1].send_signal(signal.SIGSTOP)
+        with contextlib.suppress(Failed, OSError):
+            put(router, "orders", "order", size=2)
+        await_region([router], WEST)
+        put(router, "orders", "order", size=3, ask=insist)
+        # The failover can precede the expiry by a probe interval.
+        time.sleep(1)
+        nodes.processes[1].send_signal(signal.SIGCONT)
+
+        put(nodes.endpoint(1), "orders", "resumed", ask=insist)
+        until("the region replicates again", lambda: has(nodes.endpoint(2), "orders", "resumed"))
+        until("the regions converge", lambda: size(1) == size(2))
+        assert size(2) == 3
 
 
 @pytest.mark.soak(minutes=1)

@@ -27,6 +27,7 @@ use crate::listener::{Answer, Caller, HttpResponse, HttpServer, ListenLimits, St
 use crate::load_shedding::{REQUEST_MEMORY_BYTES_MIN, RequestMemory};
 use crate::origin::Origin;
 use crate::shutdown_notice::ShutdownNotice;
+use crate::write_expiry::{EXPIRED, NodeClock};
 use async_trait::async_trait;
 use bytes::Bytes;
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
@@ -114,6 +115,7 @@ pub struct DynamoEdge {
     signatures: Option<Signatures>,
     audit: Option<AuditLog>,
     notice: ShutdownNotice,
+    clock: NodeClock,
     ids: RequestIds,
     meters: Meters,
 }
@@ -139,10 +141,21 @@ impl DynamoEdge {
     pub fn new(region: &str, handler: Arc<dyn RequestHandler>, limits: EdgeLimits) -> Self {
         // The trailing space is AWS's.
         let healthy = Bytes::from(format!("healthy: dynamodb.{region}.amazonaws.com "));
-        let (ids, meters) = (RequestIds::new(), Meters::new());
+        let (clock, ids, meters) = (NodeClock::start(), RequestIds::new(), Meters::new());
         let memory = RequestMemory::new(limits.memory_bytes_max);
         let (signatures, audit, notice) = (None, None, ShutdownNotice::default());
-        DynamoEdge { handler, healthy, limits, memory, signatures, audit, notice, ids, meters }
+        DynamoEdge {
+            handler,
+            healthy,
+            limits,
+            memory,
+            signatures,
+            audit,
+            notice,
+            clock,
+            ids,
+            meters,
+        }
     }
 
     /// Announces a graceful shutdown to the routers that probe this endpoint.
@@ -273,6 +286,7 @@ impl DynamoEdge {
             "/health/ready" => {
                 let mut response = readiness(self.handler.ready().await);
                 self.notice.respond(&head.headers, response.headers_mut());
+                self.clock.report(response.headers_mut());
                 if let Some(health) =
                     self.handler.health().and_then(|it| it.to_string().parse().ok())
                 {
@@ -302,6 +316,7 @@ impl Answer for DynamoEdge {
         let (head, body) = request.into_parts();
         let is_api_call = head.method == Method::POST || sts::is_request(&head);
         let mut response = match head.method {
+            Method::POST if self.clock.has_expired(&head.headers) => expired(body).await,
             _ if is_api_call => self.operation(&head, body, origin, standing, &id).await,
             Method::GET | Method::HEAD => self.get(&head).await,
             Method::OPTIONS => preflight(&head.headers),
@@ -325,6 +340,15 @@ impl Answer for DynamoEdge {
         self.mark(&mut response, self.ids.next());
         response
     }
+}
+
+/// Refuses a [delayed write](crate::write_expiry). A router that still waits for it sends it again.
+async fn expired(body: Incoming) -> HttpResponse {
+    metrics::counter!("meridian_expired_writes_total").increment(1);
+    let message = "The request expired before it reached the node. Send it again.";
+    let mut response = api_error(&ApiError::ServiceUnavailable(message.to_owned()), JSON_1_0);
+    response.headers_mut().insert(EXPIRED.clone(), HeaderValue::from_static("true"));
+    if forget_body(body).await { response } else { closing(response) }
 }
 
 /// Why a request was not handed on.

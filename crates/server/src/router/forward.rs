@@ -16,6 +16,7 @@ use super::regional::{self, Route};
 use super::tables::{self, Elsewhere, TableUnavailable};
 use super::{Course, Shared, handover};
 use crate::http::{FENCING, Protocol, RESEND_TO, target};
+use crate::write_expiry::EXPIRED;
 use bytes::Bytes;
 use http::request::Parts;
 use http::{Method, Response, StatusCode};
@@ -29,6 +30,9 @@ use tokio::time::{Instant, timeout_at};
 
 /// How long a read waits for one node before it is tried at another, beyond the delay.
 const READ_ATTEMPT_TIMEOUT: Duration = Duration::from_millis(1500);
+
+/// A write may take at least this long to reach its node, which includes the handshakes of a new connection.
+const WRITE_DELAY_MIN: Duration = Duration::from_secs(1);
 
 /// Backoff before unresponsive nodes are retried.
 const ROUND_BACKOFF: Duration = Duration::from_millis(20);
@@ -177,10 +181,14 @@ async fn attempt(
     let attempt_deadline = Instant::now() + READ_ATTEMPT_TIMEOUT + shared.config.latency;
     let until = if read { deadline.min(attempt_deadline) } else { deadline };
     let is_out = AtomicBool::new(false);
-    let sending = timeout_at(until, node.send(head, body, &is_out));
+    // A write that is delayed for longer may arrive after a failover.
+    let expires = (!read && route == Route::Current)
+        .then(|| shared.since_begin() + shared.config.leave_after.max(WRITE_DELAY_MIN));
+    let sending = timeout_at(until, node.send(head, body, expires, &is_out));
     let ended = tokio::select! {
         biased;
         sent = sending => match sent {
+            Ok(Ok(answer)) if answer.headers().contains_key(&EXPIRED) => Attempt::NotSent,
             Ok(Ok(answer)) => Attempt::Answer(answer),
             Ok(Err(SendError::NotSent(error))) => {
                 // It may be well and have too many requests waiting for a connection, or handshakes: probes tell.

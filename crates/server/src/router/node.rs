@@ -5,6 +5,7 @@
 use super::ejection::NodePath;
 use super::liveness::Liveness;
 use crate::config::{Address, RouterConfig};
+use crate::write_expiry::{EXPIRES, ProbedClock};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use http::request::Parts;
@@ -38,6 +39,7 @@ pub(super) struct Node {
     /// While it shuts down: until when, since the router started, a request surely finds its port open. Otherwise zero.
     usable_until: Mutex<Duration>,
     liveness: Mutex<Liveness>,
+    clock: Mutex<Option<ProbedClock>>,
     /// Estimated from the probes; zero before the first response.
     round_trip: Mutex<Duration>,
     endpoint: Endpoint,
@@ -70,6 +72,7 @@ impl Node {
             path: Mutex::default(),
             usable_until: Mutex::default(),
             liveness: Mutex::default(),
+            clock: Mutex::default(),
             round_trip: Mutex::default(),
             endpoint,
             probed,
@@ -147,6 +150,10 @@ impl Node {
         self.liveness.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    pub(super) fn clock(&self) -> MutexGuard<'_, Option<ProbedClock>> {
+        self.clock.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     pub(super) fn round_trip(&self) -> Duration {
         *self.round_trip.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -168,17 +175,24 @@ impl Node {
         opened.into_iter().flatten().for_each(|new| self.endpoint.add_connection(new));
     }
 
-    /// Sends a request and reads the whole answer. `is_out` is true while the node may have it.
+    /// Sends a request and reads the whole response. `is_out` is true while the node may have it. The node refuses it
+    /// after `expires`, a time since the router started.
     pub(super) async fn send(
         self: &Arc<Self>,
         head: &Parts,
         body: Bytes,
+        expires: Option<Duration>,
         is_out: &AtomicBool,
     ) -> Result<Response<Bytes>, NoAnswer> {
         let mut request = Request::new(Full::new(body));
         request.method_mut().clone_from(&head.method);
         request.uri_mut().clone_from(&head.uri);
         request.headers_mut().clone_from(&head.headers);
+        let clock = *self.clock();
+        match clock.zip(expires) {
+            Some((clock, at)) => request.headers_mut().insert(EXPIRES.clone(), clock.expiry(at)),
+            None => request.headers_mut().remove(&EXPIRES),
+        };
         self.endpoint.call_over(Arc::clone(self).connect(), request, is_out).await
     }
 

@@ -8,6 +8,7 @@ use super::region_selector::{Record, Status};
 use super::{Course, Shared, handover};
 use crate::config::RouterConfig;
 use crate::shutdown_notice;
+use crate::write_expiry::ProbedClock;
 use bytes::Bytes;
 use http::{Request, Response, StatusCode, header};
 use http_body_util::Full;
@@ -93,6 +94,7 @@ fn request(config: &RouterConfig, node: &Node) -> Request<Full<Bytes>> {
 pub(super) fn responded(shared: &Shared, node: &Node, sent: Duration, response: &Response<Bytes>) {
     let round_trip = shared.since_begin().saturating_sub(sent);
     node.record_round_trip(round_trip);
+    *node.clock() = ProbedClock::of(response.headers(), sent);
     let health = response.headers().get(HEALTH_HEADER).and_then(|text| text.to_str().ok());
     let health: Option<ProbeHealth> = health.and_then(|text| text.parse().ok());
     node.path().responded(round_trip, health.as_ref().map(|health| health.verdict));

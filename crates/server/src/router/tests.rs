@@ -36,6 +36,8 @@ struct Script {
     /// Responds with this kind of hold to requests whose fencing tokens are `a=7`.
     hold: Mutex<Option<&'static str>>,
     handover_requests: AtomicU64,
+    /// Refuses its next request as expired.
+    expires: std::sync::atomic::AtomicBool,
     records: Mutex<Value>,
     tables: Mutex<Value>,
     /// Serves every operation, as a node that has all tables.
@@ -79,6 +81,11 @@ impl Answer for Script {
                 return response;
             }
             _ => {}
+        }
+        if self.expires.swap(false, Ordering::SeqCst) {
+            let mut response = text(StatusCode::SERVICE_UNAVAILABLE, self.name.clone());
+            response.headers_mut().insert(&crate::write_expiry::EXPIRED, 1.into());
+            return response;
         }
         let read = target.as_deref() == Some("D.GetItem");
         if read { &self.reads } else { &self.writes }.fetch_add(1, Ordering::SeqCst);

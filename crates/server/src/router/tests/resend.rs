@@ -59,3 +59,11 @@ async fn a_resent_write_without_a_response_has_an_unknown_outcome() {
     b.iter().for_each(|node| node.script.mute.store(true, Ordering::SeqCst));
     assert_eq!((world.ask("PutItem").await.0, writes(a), writes(b)), (500, 1, 1));
 }
+
+#[tokio::test]
+async fn an_expired_write_is_sent_again() {
+    let world = World::start(|config| config.leave_after = Duration::from_secs(2)).await;
+    world.nodes.iter().for_each(|node| node.script.expires.store(true, Ordering::SeqCst));
+    assert_eq!(world.ask("PutItem").await.0, 200);
+    assert_eq!(world.nodes.iter().map(FakeNode::writes).sum::<u64>(), 1);
+}
