@@ -11,6 +11,33 @@ use tokio::time::timeout;
 /// Bounds the wait for a node that has failed since its last poll.
 const READ_TIMEOUT: Duration = Duration::from_secs(4);
 
+/// Why a request has no result.
+#[derive(Debug)]
+pub struct RequestError {
+    /// The name of the API's error, if a node returned one.
+    code: Option<String>,
+    /// For the user. It includes the code.
+    pub message: String,
+}
+
+impl RequestError {
+    pub fn has_code(&self, code: &str) -> bool {
+        self.code.as_deref() == Some(code)
+    }
+}
+
+impl From<String> for RequestError {
+    fn from(message: String) -> RequestError {
+        RequestError { code: None, message }
+    }
+}
+
+impl From<RequestError> for String {
+    fn from(error: RequestError) -> String {
+        error.message
+    }
+}
+
 pub struct Api<'a> {
     pub credentials: &'a Credentials,
     pub region: &'a str,
@@ -19,8 +46,8 @@ pub struct Api<'a> {
 }
 
 impl Api<'_> {
-    /// Another node is tried only if the request was certainly not sent. An error is a message for the user.
-    pub async fn call(&self, operation: &str, request: &Value) -> Result<Value, String> {
+    /// Another node is tried only if the request was certainly not sent.
+    pub async fn call(&self, operation: &str, request: &Value) -> Result<Value, RequestError> {
         for url in &self.endpoints {
             let client =
                 self.credentials.api(url, self.region).map_err(|error| error.to_string())?;
@@ -36,29 +63,31 @@ impl Api<'_> {
                 Outcome::Failed { code, .. } if code == "NotSent" => continue,
                 Outcome::Failed { code, body } => {
                     let message = body.get("message").or(body.get("Message")).unwrap_or(&body);
-                    Err(format!("{code}: {}", message.as_str().unwrap_or_default()))
+                    let message = format!("{code}: {}", message.as_str().unwrap_or_default());
+                    Err(RequestError { code: Some(code), message })
                 }
                 Outcome::Unknown(why) => Err(format!(
                     "The outcome of {operation} is unknown ({why}). Check its effect before you repeat it."
-                )),
+                )
+                .into()),
             };
         }
-        Err(format!("No node of {} accepts connections.", self.region))
+        Err(format!("No node of {} accepts connections.", self.region).into())
     }
 
-    pub async fn describe(&self, table: &str) -> Result<Value, String> {
+    pub async fn describe(&self, table: &str) -> Result<Value, RequestError> {
         let mut response = self.call("DescribeTable", &json!({"TableName": table})).await?;
         Ok(response.get_mut("Table").map(Value::take).unwrap_or_default())
     }
 
     /// The state of point-in-time recovery.
-    pub async fn recovery(&self, table: &str) -> Result<Value, String> {
+    pub async fn recovery(&self, table: &str) -> Result<Value, RequestError> {
         let response = self.call("DescribeContinuousBackups", &json!({"TableName": table})).await?;
         Ok(response["ContinuousBackupsDescription"]["PointInTimeRecoveryDescription"].clone())
     }
 
     /// A strongly consistent read.
-    pub async fn item(&self, table: &str, key: &Value) -> Result<Option<Value>, String> {
+    pub async fn item(&self, table: &str, key: &Value) -> Result<Option<Value>, RequestError> {
         let mut response = self.call("GetItem", &get_item(table, key)).await?;
         Ok(response.get_mut("Item").map(Value::take))
     }

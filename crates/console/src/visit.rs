@@ -9,7 +9,7 @@
 use crate::access::credentials::Credentials;
 use crate::access::probes::{self, Permission};
 use crate::access::sessions::Session;
-use crate::api::Api;
+use crate::api::{Api, RequestError};
 use crate::app::App;
 use crate::jobs::{Job, Kind};
 use crate::monitor::snapshot::Snapshot;
@@ -53,14 +53,18 @@ impl Refusal {
     }
 }
 
-/// An error of the API, or invalid input.
+/// Invalid input.
 impl From<String> for Refusal {
     fn from(message: String) -> Refusal {
-        let is_denied = message.starts_with("AccessDeniedException");
-        Refusal::new(
-            if is_denied { StatusCode::FORBIDDEN } else { StatusCode::BAD_REQUEST },
-            message,
-        )
+        Refusal::new(StatusCode::BAD_REQUEST, message)
+    }
+}
+
+impl From<RequestError> for Refusal {
+    fn from(error: RequestError) -> Refusal {
+        let is_denied = error.has_code("AccessDeniedException");
+        let status = if is_denied { StatusCode::FORBIDDEN } else { StatusCode::BAD_REQUEST };
+        Refusal::new(status, error.message)
     }
 }
 

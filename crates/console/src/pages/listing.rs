@@ -56,7 +56,8 @@ pub async fn ask_each(
     let calls = tables.iter().map(|table| async move {
         let (api, request) = (api.as_ref()?, json!({"TableName": table}));
         let response = tokio::time::timeout(DETAIL_TIMEOUT, api.call(operation, &request)).await;
-        response.unwrap_or_else(|_| Err(format!("{operation} did not respond in time.")))
+        let response = response.map_err(|_| format!("{operation} did not respond in time."))?;
+        response.map_err(String::from)
     });
     join_all(calls.collect::<Vec<_>>()).await
 }

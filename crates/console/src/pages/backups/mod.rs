@@ -62,7 +62,7 @@ async fn list_backups(visit: &Visit<'_>, region: &str) -> Result<Value, String> 
     if let Some(start) = visit.parameters.get("start") {
         request["ExclusiveStartBackupArn"] = json!(start);
     }
-    visit.api(region).await?.call("ListBackups", &request).await
+    visit.api(region).await?.call("ListBackups", &request).await.map_err(String::from)
 }
 
 async fn restores(visit: &Visit<'_>, region: &str) -> Markup {

@@ -1,6 +1,6 @@
 //! One item, side by side in every region.
 
-use crate::api::{get_item, parse_object};
+use crate::api::{RequestError, get_item, parse_object};
 use crate::pages::format;
 use crate::pages::layout::{Page, Section};
 use crate::pages::widgets::{self, Tone, badge, command, review_button};
@@ -10,7 +10,7 @@ use futures_util::future::join_all;
 use maud::{Markup, html};
 use serde_json::Value;
 
-type Read = Result<Option<Value>, String>;
+type Read = Result<Option<Value>, RequestError>;
 
 pub async fn page(visit: &Visit<'_>) -> Result<Page, Refusal> {
     let (own, table) = (visit.chosen_region()?, visit.parameters.text("table"));
@@ -20,9 +20,8 @@ pub async fn page(visit: &Visit<'_>) -> Result<Page, Refusal> {
         join_all(names.iter().map(|region| read(visit, region, table, &key)).collect::<Vec<_>>())
             .await;
     let mut reads: Vec<(&str, Read)> = names.into_iter().zip(reads).collect();
-    let lacks_table = |read: &Read| {
-        read.as_ref().is_err_and(|message| message.starts_with("ResourceNotFoundException"))
-    };
+    let lacks_table =
+        |read: &Read| read.as_ref().is_err_and(|error| error.has_code("ResourceNotFoundException"));
     reads.retain(|(region, read)| *region == own || !lacks_table(read));
     let found: Vec<&Option<Value>> =
         reads.iter().filter_map(|(_, read)| read.as_ref().ok()).collect();
@@ -60,7 +59,7 @@ fn panel(region: &str, table: &str, key: &Value, read: &Read) -> Markup {
             @match read {
                 Ok(Some(item)) => pre.json tabindex="0" { (format::item(item)) },
                 Ok(None) => (widgets::empty("The item does not exist in this region.")),
-                Err(message) => (widgets::error(message)),
+                Err(error) => (widgets::error(&error.message)),
             }
         }
     }

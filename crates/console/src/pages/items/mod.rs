@@ -77,7 +77,7 @@ async fn browse(visit: &Visit<'_>, region: &str, name: &str) -> Result<Markup, S
             a.button href=(link("/items", &[("region", region), ("table", name), ("index", form.text("index"))])) { "Scan" }
         }
         @match &response {
-            Err(message) => (widgets::error(message)),
+            Err(error) => (widgets::error(&error.message)),
             Ok(response) => {
                 (results::table(region, &table, list(response, "Items")))
                 nav.row aria-label="Pages" {

@@ -6,7 +6,7 @@
 //! Tested by `tests/console/test_console_items.py`.
 
 use super::results::ITEMS_PER_PAGE;
-use crate::api::Api;
+use crate::api::{Api, RequestError};
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 
@@ -17,7 +17,7 @@ const SEARCH_TIMEOUT: Duration = Duration::from_secs(10);
 const ITEMS_PER_CALL_MAX: usize = 100_000;
 
 /// Returns the combined response. It has a `NextToken` without a full page only if the search reached its limits.
-pub async fn page(api: &Api<'_>, mut request: Value) -> Result<Value, String> {
+pub async fn page(api: &Api<'_>, mut request: Value) -> Result<Value, RequestError> {
     let (started, mut items, mut limit) = (Instant::now(), Vec::new(), ITEMS_PER_PAGE);
     for _ in 0..CALLS_MAX {
         request["Limit"] = json!(limit);
