@@ -49,6 +49,7 @@ enum Entry {
         why: String,
         times: u32,
         since: rt::Instant,
+        is_panic: bool,
     },
 }
 
@@ -102,7 +103,7 @@ impl TaskBoard {
                 Entry::Waits | Entry::Works { .. } if row.is_finished => TaskState::Finished,
                 Entry::Waits => TaskState::Waits,
                 Entry::Works { .. } => TaskState::Works,
-                Entry::Fails { why, times, since } => {
+                Entry::Fails { why, times, since, .. } => {
                     let (why, times) = (why.clone(), *times);
                     TaskState::Fails { why, times, since: since.elapsed() }
                 }
@@ -146,14 +147,17 @@ impl Report {
 
     /// An attempt failed.
     pub fn fails(&self, why: impl ToString) {
-        let why = why.to_string();
+        self.record_failure(why.to_string(), false);
+    }
+
+    fn record_failure(&self, why: String, is_panic: bool) {
         self.note(|row| {
             let (times, since) = match row.entry {
                 Entry::Fails { times, since, .. } => (times, since),
                 Entry::Waits | Entry::Works { .. } => (0, rt::now()),
             };
             row.last_error = Some((rt::now(), why.clone()));
-            row.entry = Entry::Fails { why, times: times.saturating_add(1), since };
+            row.entry = Entry::Fails { why, times: times.saturating_add(1), since, is_panic };
         });
     }
 
@@ -168,13 +172,13 @@ impl Report {
     /// Records a panic as a failed attempt.
     pub(crate) fn panicked(&self) {
         self.note(|row| row.panics += 1);
-        self.fails(PANICKED);
+        self.record_failure(PANICKED.to_owned(), true);
     }
 
     /// Clears the failure of a panic, unless the task has reported its own state since.
     pub(crate) fn recovers(&self) {
         self.note(|row| {
-            if matches!(&row.entry, Entry::Fails { why, .. } if why == PANICKED) {
+            if matches!(row.entry, Entry::Fails { is_panic: true, .. }) {
                 row.entry = Entry::Works { allows_sleep: false };
             }
         });
