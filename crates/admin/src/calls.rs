@@ -2,7 +2,7 @@
 //!
 //! One table defines both the functions that build calls and the operations of the OpenAPI description.
 //!
-//! Tested below. The tests of `server::admin` check that nodes serve every route.
+//! Tested below. The tests of `server::admin` check that nodes serve their routes.
 
 use crate::body::{Body, Empty};
 use crate::fault::{Member, NodeFaults, StartFault, StopFault};
@@ -107,7 +107,7 @@ routes! {
     lag(): GET "/admin/lag" => Lags;
     /// The node's background tasks.
     tasks(): GET "/admin/tasks" => Tasks;
-    /// The node's configuration, without secrets.
+    /// The configuration of the node or router, without secrets.
     config(): GET "/admin/config" => Value;
     /// The OpenAPI description of the node's release.
     openapi(): GET "/admin/openapi.json" => Value;
@@ -211,22 +211,15 @@ routes! {
     set_blackhole(): POST "/admin/blackhole", BlackholeRequest => Blackhole;
     /// Sets the clock offset or the full disk of a playground's node.
     set_untimed_faults(): POST "/admin/fault", UntimedFaults => UntimedFaults;
+    /// Where a router sends traffic.
+    router_status(): GET "/admin/router/status" => RouterStatus;
+    /// Lets a router return to a region that it has left.
+    router_return(): POST "/admin/router/return", ReturnRequest => RouterStatus;
 }
 
 /// [`list_regions`] with only what the node knows without asking others.
 pub fn regions() -> Call<Regions> {
     list_regions(&RegionsQuery::default())
-}
-
-/// A route of routers: where the router sends traffic.
-pub fn router_status() -> Call<RouterStatus> {
-    Call::new(RawCall::new(Method::GET, "/admin/router/status", &[]))
-}
-
-/// A route of routers: lets the router return to a region that it has left.
-pub fn router_return(region: &str) -> Call<RouterStatus> {
-    let request = ReturnRequest { region: region.to_owned() };
-    Call::new(RawCall::new(Method::POST, "/admin/router/return", &[]).with(request.to_json()))
 }
 
 #[cfg(test)]

@@ -68,7 +68,7 @@ pub fn description(routes: &[Route], secret_header: &str) -> Value {
         "info": {
             "title": "Meridian admin API",
             "version": env!("CARGO_PKG_VERSION"),
-            "description": "The admin API of a node. Later releases may add fields, states and error codes.",
+            "description": "The admin API of nodes and routers. Later releases may add fields, states and error codes.",
         },
         "security": [{"clusterSecret": []}, {}],
         "paths": paths,
@@ -92,6 +92,10 @@ fn repeat_shared_fields(schema: &mut Value) {
 
 fn operation(route: &Route, name: &str, path: &str, generator: &mut SchemaGenerator) -> Value {
     let mut operation = json!({"operationId": name, "summary": route.summary});
+    if path.starts_with("/admin/router/") {
+        operation["tags"] = json!(["router"]);
+        operation["description"] = json!("Served by routers, not by nodes.");
+    }
     let segments = path.split('/').filter_map(|part| part.strip_prefix('{')?.strip_suffix('}'));
     let segment =
         |name| json!({"name": name, "in": "path", "required": true, "schema": {"type": "string"}});

@@ -7,14 +7,13 @@ use crate::body::Body;
 use crate::calls;
 use crate::error::{ErrorCode, ErrorResponse};
 use crate::openapi::Route;
-use crate::types::{ClusterStatus, NodeState, RouterStatus};
+use crate::types::{ClusterStatus, NodeState};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
 #[derive(Deserialize)]
 struct Sample {
-    path: String,
     request: Value,
     status: u16,
     response: Value,
@@ -48,10 +47,6 @@ fn assert_keeps(old: &Value, new: &Value, place: &str) {
 #[test]
 fn recorded_requests_and_responses_keep_their_fields() {
     for (name, sample) in samples().into_iter().filter(|(_, sample)| sample.status == 200) {
-        if sample.path.starts_with("/admin/router/") {
-            RouterStatus::from_json(&sample.response).expect(&name);
-            continue;
-        }
         let route = route(&name).expect(&name);
         assert_keeps(
             &sample.response,

@@ -56,7 +56,7 @@ def test_responses_keep_their_released_fields_and_match_the_description(program,
         assert_keeps_fields(old["response"], new["response"], name)
         if route == "error":
             assert new["response"]["code"] == case
-        elif not route.startswith("router_"):
+        else:
             content = operations[route.replace("holder", "user")]["responses"]["200"]["content"]
             schema = content["application/json"]["schema"] | {"components": description["components"]}
             jsonschema.validate(new["response"], schema)

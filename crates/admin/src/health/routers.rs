@@ -22,6 +22,7 @@ pub fn status_of_metrics(page: &str) -> Option<RouterStatus> {
             healthy: is_set("meridian_router_region_healthy", name),
             abandoned: is_set("meridian_router_region_abandoned", name),
             slow_path: is_set("meridian_router_region_slow_path", name),
+            ..RoutedRegion::default()
         })
     });
     let regions: Vec<RoutedRegion> = regions.collect();
@@ -201,6 +202,7 @@ mod tests {
             from: "us".into(),
             to: "eu".into(),
             reason: "silent".into(),
+            last_resort: false,
             age_ms: 12_300,
         };
         let router = RouterStatus {

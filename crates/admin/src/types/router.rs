@@ -1,26 +1,45 @@
-//! The part of a router's admin API that the tools use.
+//! The admin API of a router.
 //!
 //! Tested by `samples.rs`.
 
+use super::{RegionState, Verdict};
 use crate::body::{requests, responses};
+use crate::notice::Notice;
 use serde::{Deserialize, Serialize};
 
 requests!(ReturnRequest);
 responses!(RouterStatus);
 
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct RouterStatus {
     /// The region that takes the traffic.
     pub region: String,
     /// The router's region order. Before 0.4.0 it is the order of `regions`.
     pub group: Option<Vec<String>>,
+    #[serde(default)]
+    pub follow_routers: bool,
+    #[serde(default)]
+    pub leave_degraded: bool,
+    /// Whether requests are waiting for a handover.
+    #[serde(default)]
+    pub holding: bool,
+    #[serde(default)]
+    pub fencing_tokens: String,
+    #[serde(default)]
+    pub declined_returns: u64,
+    #[serde(default)]
+    pub notices: Vec<Notice>,
     /// Absent before 0.3.0.
     pub moves: Option<Vec<TrafficMove>>,
     pub regions: Vec<RoutedRegion>,
+    pub leave_after_ms: Option<u64>,
+    pub leave_refused_after_ms: Option<u64>,
     pub nodes: Vec<RoutedNode>,
 }
 
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct RoutedRegion {
     pub name: String,
     pub current: bool,
@@ -28,27 +47,47 @@ pub struct RoutedRegion {
     /// It takes no traffic until its failback.
     pub abandoned: bool,
     #[serde(default)]
+    pub degraded: bool,
+    /// A router of the group has announced that it left the region.
+    #[serde(default)]
+    pub notice: bool,
+    /// Null until the router has read the region's record.
+    pub state: Option<RegionState>,
+    pub epoch: Option<u64>,
+    /// The time since the last successful probe; null if there was none.
+    pub silent_ms: Option<u64>,
+    #[serde(default)]
     pub slow_path: bool,
+    pub round_trip_ms: Option<f64>,
 }
 
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct RoutedNode {
     pub endpoint: String,
+    pub region: String,
+    pub healthy: bool,
     #[serde(default)]
     pub ejected: bool,
+    pub verdict: Option<Verdict>,
     #[serde(default)]
     pub slow_path: bool,
+    pub round_trip_ms: Option<f64>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct TrafficMove {
     pub from: String,
     pub to: String,
     pub reason: String,
+    #[serde(default)]
+    pub last_resort: bool,
     pub age_ms: u64,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct ReturnRequest {
     pub region: String,
 }

@@ -21,8 +21,8 @@ use meridian_admin::fault::{FaultKind, Location};
 use meridian_admin::health::routers::status_of_metrics;
 use meridian_admin::types::{
     self, BlackholeRequest, ClusterStatus, FailurePolicy, NodeHealth, NodeState, NodeStatus,
-    Partition, PartitionStatus, Region, RegionSummary, ReplicaState, StrandedOutcome, Table,
-    UntimedFaults,
+    Partition, PartitionStatus, Region, RegionSummary, ReplicaState, ReturnRequest,
+    StrandedOutcome, Table, UntimedFaults,
 };
 use meridian_client::Secret;
 use meridian_client::cluster_file::Cluster;
@@ -203,7 +203,8 @@ impl Admin {
             anyhow::ensure!(has_returned, "the router has not returned to {region}");
             return Ok(());
         }
-        self.send_within(&calls::router_return(region), QUICK_TIMEOUT).await.map(drop)
+        let request = ReturnRequest { region: region.to_owned() };
+        self.send_within(&calls::router_return(&request), QUICK_TIMEOUT).await.map(drop)
     }
 }
 

@@ -8,7 +8,9 @@ use anyhow::{Context, bail};
 use meridian_admin::calls::{self, Call};
 use meridian_admin::client::{AdminClient, CallError};
 use meridian_admin::health::merged_regions;
-use meridian_admin::types::{Fill, NodeRequest, NodeStarted, Regions, RegionsQuery, RouterStatus};
+use meridian_admin::types::{
+    Fill, NodeRequest, NodeStarted, Regions, RegionsQuery, ReturnRequest, RouterStatus,
+};
 use meridian_admin::{Body, members};
 use meridian_client::{AccessKey, Secret, cluster_file};
 use meridian_drill::cluster::url::is_confidential;
@@ -364,7 +366,8 @@ impl Cluster {
 
     /// Lets the known routers return to a region. One that fails does not keep the others from being asked.
     pub(super) async fn return_at_router(&self, region: &str) -> anyhow::Result<()> {
-        let (call, mut result) = (calls::router_return(region), Ok(()));
+        let request = ReturnRequest { region: region.to_owned() };
+        let (call, mut result) = (calls::router_return(&request), Ok(()));
         for router in &self.routers {
             let told = self.client(router, READ_TIMEOUT).send(&call).await;
             result = result.and(told.map(drop));

@@ -1,15 +1,18 @@
 //! The router's admin API.
 
-use super::{Shared, slow_nodes};
+use super::Shared;
+use super::node::Node;
 use crate::admin::{Guard, error, read_json, unknown_route};
 use crate::answers::{answer, json, text};
 use crate::listener::{Answer, Caller, HttpResponse, Standing};
 use crate::metering::MetricsPage;
 use http::{Method, Request, StatusCode};
 use hyper::body::Incoming;
+use meridian_admin::Body;
+use meridian_admin::types::{ReturnRequest, RoutedNode, RouterStatus, Verdict};
 use meridian_client::tls::TlsMode;
-use serde_json::{Value, json};
-use std::sync::Arc;
+use std::sync::{Arc, PoisonError};
+use std::time::Duration;
 
 /// The admin answers of a router.
 pub(super) struct RouterAdmin {
@@ -31,45 +34,50 @@ impl RouterAdmin {
         }
     }
 
-    fn status(&self) -> Value {
+    fn status(&self) -> RouterStatus {
         let mut status = self.shared.choice().status(self.shared.since_begin());
-        let known = self.shared.nodes();
+        status.leave_after_ms = Some(self.shared.config.leave_after.as_millis() as u64);
+        status.leave_refused_after_ms = Some(self.shared.config.leave_refused_after_ms());
+        status.nodes = self.shared.nodes().iter().map(|node| self.node_status(node)).collect();
+        let paths = self.shared.paths.lock().unwrap_or_else(PoisonError::into_inner);
+        for (region, path) in status.regions.iter_mut().zip(paths.iter()) {
+            region.slow_path = path.is_slow();
+            region.round_trip_ms = path.round_trip.map(milliseconds);
+        }
+        status
+    }
+
+    fn node_status(&self, node: &Node) -> RoutedNode {
         let required = self.shared.config.tls.nodes == TlsMode::Required;
         let scheme = if required { "https" } else { "http" };
-        let nodes = known.iter().map(|node| {
-            let region = self.shared.config.regions.get(node.region).map(|r| r.name.as_str());
-            let mut entry = json!({
-                "endpoint": format!("{scheme}://{}", node.address),
-                "region": region,
-                "healthy": node.is_healthy(),
-            });
-            slow_nodes::describe_node(node, &mut entry);
-            entry
-        });
-        slow_nodes::describe_regions(&self.shared, &mut status["regions"]);
-        status["leave_after_ms"] = json!(self.shared.config.leave_after.as_millis() as u64);
-        status["leave_refused_after_ms"] = json!(self.shared.config.leave_refused_after_ms());
-        status["nodes"] = nodes.collect();
-        status
+        let path = node.path();
+        RoutedNode {
+            endpoint: format!("{scheme}://{}", node.address),
+            region: self.shared.name(node.region).to_owned(),
+            healthy: node.is_healthy(),
+            ejected: node.is_ejected(),
+            verdict: path.verdict.map(Verdict::from),
+            slow_path: path.is_slow(),
+            round_trip_ms: path.round_trip().map(milliseconds),
+        }
     }
 
     /// The metrics, with the state of each region as of now.
     fn metrics(&self) -> String {
         let status = self.status();
-        let list = |member: &str| status[member].as_array().into_iter().flatten();
-        for (position, region) in list("regions").enumerate() {
-            let labels = [("region", region["name"].as_str().unwrap_or_default().to_owned())];
-            for (metric, field) in [
-                ("meridian_router_region_current", "current"),
-                ("meridian_router_region_healthy", "healthy"),
-                ("meridian_router_region_abandoned", "abandoned"),
-                ("meridian_router_region_degraded", "degraded"),
-                ("meridian_router_region_slow_path", "slow_path"),
+        for (position, region) in status.regions.iter().enumerate() {
+            let labels = [("region", region.name.clone())];
+            for (metric, is_set) in [
+                ("meridian_router_region_current", region.current),
+                ("meridian_router_region_healthy", region.healthy),
+                ("meridian_router_region_abandoned", region.abandoned),
+                ("meridian_router_region_degraded", region.degraded),
+                ("meridian_router_region_slow_path", region.slow_path),
             ] {
-                metrics::gauge!(metric, &labels).set(f64::from(region[field] == true));
+                metrics::gauge!(metric, &labels).set(f64::from(is_set));
             }
-            let nodes = list("nodes").filter(|node| node["region"] == region["name"]);
-            let ejected = nodes.filter(|node| node["ejected"] == true).count();
+            let nodes = status.nodes.iter().filter(|node| node.region == region.name);
+            let ejected = nodes.filter(|node| node.ejected).count();
             metrics::gauge!("meridian_router_nodes_ejected", &labels).set(ejected as f64);
             metrics::gauge!("meridian_router_region_position", &labels).set(position as f64);
         }
@@ -81,16 +89,21 @@ impl RouterAdmin {
             Ok(body) => body,
             Err(refusal) => return refusal,
         };
-        let Some(region) = body.get("region").and_then(Value::as_str) else {
-            return error(StatusCode::BAD_REQUEST, "`region` is needed");
+        let region = match ReturnRequest::from_json(&body) {
+            Ok(request) => request.region,
+            Err(invalid) => return error(StatusCode::BAD_REQUEST, &invalid.to_string()),
         };
-        if !self.shared.choice().readmit(region) {
+        if !self.shared.choice().readmit(&region) {
             return error(StatusCode::NOT_FOUND, &format!("no region {region}"));
         }
-        tracing::info!(region, "region may take traffic again");
+        tracing::info!(region = region.as_str(), "region may take traffic again");
         self.shared.announce();
-        json(StatusCode::OK, &self.status())
+        json(StatusCode::OK, &self.status().to_json())
     }
+}
+
+fn milliseconds(time: Duration) -> f64 {
+    time.as_micros() as f64 / 1000.0
 }
 
 impl Answer for RouterAdmin {
@@ -112,7 +125,9 @@ impl Answer for RouterAdmin {
                     return refusal.response();
                 }
                 match (method, path) {
-                    (&Method::GET, "/admin/router/status") => json(StatusCode::OK, &self.status()),
+                    (&Method::GET, "/admin/router/status") => {
+                        json(StatusCode::OK, &self.status().to_json())
+                    }
                     (&Method::GET, "/admin/config") => {
                         json(StatusCode::OK, &self.shared.config.redacted())
                     }

@@ -1,9 +1,8 @@
-//! Applies the decisions of `ejection` to the nodes, and reports them.
+//! Applies the decisions of `ejection` to the nodes.
 
 use super::Shared;
 use super::ejection::NodePath;
 use super::node::Node;
-use serde_json::{Value, json};
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
@@ -28,26 +27,4 @@ fn judge(shared: &Shared, region: usize) {
     };
     healthy.iter().enumerate().for_each(|(at, node)| node.set_ejected(ejected.contains(&at)));
     down.iter().for_each(|node| node.set_ejected(false));
-}
-
-/// Adds to a node's entry in the router's status.
-pub(super) fn describe_node(node: &Node, entry: &mut Value) {
-    let path = node.path();
-    entry["ejected"] = json!(node.is_ejected());
-    entry["verdict"] = json!(path.verdict.map(|verdict| verdict.name()));
-    entry["slow_path"] = json!(path.is_slow());
-    entry["round_trip_ms"] = milliseconds(path.round_trip());
-}
-
-/// Adds to the regions' entries in the router's status.
-pub(super) fn describe_regions(shared: &Shared, entries: &mut Value) {
-    let paths = shared.paths.lock().unwrap_or_else(PoisonError::into_inner);
-    for (entry, path) in entries.as_array_mut().into_iter().flatten().zip(paths.iter()) {
-        entry["slow_path"] = json!(path.is_slow());
-        entry["round_trip_ms"] = milliseconds(path.round_trip);
-    }
-}
-
-fn milliseconds(time: Option<Duration>) -> Value {
-    json!(time.map(|time| time.as_micros() as f64 / 1000.0))
 }

@@ -263,6 +263,8 @@ async fn a_black_holed_region_is_left_and_entered_again_only_when_returned() {
     world.until(|s| s["region"] == "b" && s["regions"][0]["abandoned"] == true).await;
     let refused = world.admin().post("/admin/router/return", &json!({"region": "c"})).await;
     assert!(refused.is_err());
+    let mistyped = world.admin().post("/admin/router/return", &json!({"region": 1})).await;
+    assert!(mistyped.unwrap_err().to_string().contains("`region`: invalid type"));
     world.admin().post("/admin/router/return", &json!({"region": "a"})).await.unwrap();
     world.until(|s| s["region"] == "a").await;
     assert!(world.ask("PutItem").await.1.starts_with('a'));

@@ -273,7 +273,7 @@ fn a_crashed_region_is_abandoned_at_once_but_not_for_another_crashed_one() {
     assert_eq!(s.abandoned(), "a");
     let moves =
         json!([{"from": "a", "to": "c", "reason": "refused", "last_resort": false, "age_ms": 400}]);
-    assert_eq!(s.choice.status(ms(5_500))["moves"], moves);
+    assert_eq!(json!(s.choice.status(ms(5_500)).moves), moves);
 }
 
 #[test]
@@ -284,7 +284,7 @@ fn the_status_lists_only_the_latest_moves() {
         s.record("a", Status::Evacuated, 2 * round).run(2_000 + 200 * round - 100, "abc");
         s.record("a", Status::Active, 2 * round + 1).run(2_000 + 200 * round, "abc");
     }
-    let status = s.choice.status(ms(s.now));
+    let status = json!(s.choice.status(ms(s.now)));
     let moves = status["moves"].as_array().unwrap();
     assert_eq!(moves.len(), MOVES_MAX);
     assert_eq!(moves[0]["reason"], "evacuated");

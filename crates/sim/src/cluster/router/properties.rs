@@ -42,7 +42,7 @@ impl Checks {
             copy.noticed(notice.clone());
             if (copy.abandoned(), copy.notices()) != (selector.abandoned(), selector.notices()) {
                 let status = selector.status(now);
-                journal.violation(PROPERTY, format!("the stale {notice:?} changes {status}"));
+                journal.violation(PROPERTY, format!("the stale {notice:?} changes {status:?}"));
             }
         }
     }

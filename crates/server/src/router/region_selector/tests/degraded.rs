@@ -20,7 +20,7 @@ fn a_degraded_region_is_abandoned_with_a_notice_and_a_hold() {
 fn without_the_setting_it_is_only_reported() {
     let mut s = Script::settled(false);
     assert_eq!(degrade(&mut s, 0).run(20_000, "abc").moved(), []);
-    assert_eq!(s.choice.status(ms(s.now))["regions"][0]["degraded"], true);
+    assert!(s.choice.status(ms(s.now)).regions[0].degraded);
 }
 
 #[test]

@@ -14,7 +14,7 @@ fn an_abandoned_region_takes_over_and_keeps_the_traffic() {
     let mut s = after_a_blip(false);
     assert_eq!(s.run(12_000, "a").run(20_000, "abc").moved(), [(11_000, "a")]);
     assert_eq!((s.abandoned(), s.choice.notices()), ("b".to_owned(), vec![]));
-    assert_eq!(s.choice.status(ms(s.now))["moves"][1]["last_resort"], true);
+    assert!(s.choice.status(ms(s.now)).moves.unwrap()[1].last_resort);
 }
 
 #[test]

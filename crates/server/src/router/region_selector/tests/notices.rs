@@ -34,7 +34,7 @@ fn the_hold_ends_when_the_follower_observes_the_outage() {
 fn only_followers_of_the_same_group_follow_or_publish() {
     let mut s = Script::settled(false);
     assert_eq!(s.hear(&publisher()).run(9_000, "abc").moved(), []);
-    assert_eq!(s.choice.status(ms(s.now))["regions"][0]["notice"], true);
+    assert!(s.choice.status(ms(s.now)).regions[0].notice);
     assert_eq!(s.run(11_000, "bc").choice.notices(), []);
 
     let (mut s, mut notice) = (Script::settled(true), publisher().choice.notices().remove(0));
