@@ -96,7 +96,7 @@ pub fn row(
         Err(error) => {
             let what = format!("the router at {url} does not report its status: {error}");
             match error {
-                CallError::Refused { .. } => {
+                CallError::Refused { status: 401 | 403, .. } => {
                     report.warning(
                         Runbook::FirstCluster,
                         what,
@@ -140,6 +140,7 @@ pub fn row(
 mod tests {
     use super::*;
     use crate::body::Body;
+    use crate::error::ErrorCode;
     use crate::health::fixtures::with_regions;
     use crate::types::TrafficMove;
     use serde_json::json;
@@ -222,5 +223,16 @@ mod tests {
             problem.next.ends_with("meridian admin region failback us --router http://r"),
             "{problem}"
         );
+    }
+
+    #[test]
+    fn an_error_response_is_a_problem_unless_it_concerns_the_credentials() {
+        let counts = [403, 404, 503].map(|status| {
+            let (code, mut report) = (ErrorCode::of_status(status), Report::default());
+            let error = CallError::Refused { status, code, text: String::new(), cluster_id: None };
+            row("http://r", &Err(error), &ClusterStatus::default(), &mut report);
+            (report.problems.len(), report.warnings.len())
+        });
+        assert_eq!(counts, [(0, 1), (1, 0), (1, 0)]);
     }
 }
