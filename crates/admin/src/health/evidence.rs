@@ -2,7 +2,7 @@
 //!
 //! # Invariants
 //!
-//! - One node's view never suffices for a remedy that can lose writes or split the cluster.
+//! - A remedy that can lose writes or split the cluster needs the view of every reachable node.
 //!
 //! Tested by `problems.rs`.
 

@@ -139,7 +139,7 @@ impl Items {
         else {
             return (Err(Refused::Retry), Position(0));
         };
-        if self.disk_space.refuses() {
+        if self.disk_space.refuses() && request.needs_disk_space() {
             return (Err(Refused::ShortOfDisk), Position(0));
         }
         hosted.load.note(request);

@@ -202,6 +202,7 @@ impl DynamoEdge {
         let (answer, is_read) = match done {
             Ok(answer) => (answer, true),
             Err(Unheard::Body(error)) => return protocol.refused(error, id),
+            Err(Unheard::Expired) => return expired(),
             Err(Unheard::Signature(Refused { error, access_key }, is_read)) => {
                 tracing::debug!(?origin, error = error.row().name, "a signature was refused");
                 if let Some(call) = &mut call {
@@ -244,6 +245,9 @@ impl DynamoEdge {
         let signed = if is_long { Box::pin(long_work::run(prove)).await } else { prove() };
         let signed = signed.map_err(|refused| Unheard::Signature(refused, true))?;
         standing.become_known();
+        if self.clock.has_expired(&head.headers) {
+            return Err(Unheard::Expired);
+        }
         share.carry_out().map_err(|exhausted| Unheard::Body(exhausted.into()))?;
         if protocol == Protocol::Sts {
             let caller = signed.as_ref().map(|signed| &signed.key.identity.user);
@@ -316,7 +320,6 @@ impl Answer for DynamoEdge {
         let (head, body) = request.into_parts();
         let is_api_call = head.method == Method::POST || sts::is_request(&head);
         let mut response = match head.method {
-            Method::POST if self.clock.has_expired(&head.headers) => expired(body).await,
             _ if is_api_call => self.operation(&head, body, origin, standing, &id).await,
             Method::GET | Method::HEAD => self.get(&head).await,
             Method::OPTIONS => preflight(&head.headers),
@@ -343,17 +346,18 @@ impl Answer for DynamoEdge {
 }
 
 /// Refuses a [delayed write](crate::write_expiry). A router that still waits for it sends it again.
-async fn expired(body: Incoming) -> HttpResponse {
+fn expired() -> HttpResponse {
     metrics::counter!("meridian_expired_writes_total").increment(1);
     let message = "The request expired before it reached the node. Send it again.";
     let mut response = api_error(&ApiError::ServiceUnavailable(message.to_owned()), JSON_1_0);
     response.headers_mut().insert(EXPIRED.clone(), HeaderValue::from_static("true"));
-    if forget_body(body).await { response } else { closing(response) }
+    response
 }
 
 /// Why a request was not handed on.
 enum Unheard {
     Body(BodyError),
+    Expired,
     /// With whether its body was read, to be forgotten.
     Signature(Refused, bool),
 }
