@@ -2,7 +2,6 @@
 
 use super::Shared;
 use super::ejection::NodePath;
-use super::node::Node;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
