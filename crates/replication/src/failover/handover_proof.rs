@@ -151,13 +151,15 @@ impl Proof<'_> {
         }
     }
 
-    /// The tables of a region that can have writes for the target.
+    /// The tables of a region that can have writes for the target. In the target itself, a table that no other region
+    /// receives is regional, although it may have a global record, and its leaders report nothing.
     fn shared_tables(&self, region: &str) -> BTreeMap<TableId, &GlobalTable> {
         let tables = self.global.tables_of(self.target).map(|(_, table, _)| table);
         let shared = tables.filter(|table| {
             let status = table.status_in(region);
             has_replica(table, self.target)
                 && status.is_some_and(|status| status != ReplicaStatus::CreationFailed)
+                && table.replicas.keys().any(|other| other != region && has_replica(table, other))
         });
         shared.map(|table| (table.table, table)).collect()
     }

@@ -14,7 +14,7 @@ use meridian_api::backend::{Backend, ReplicaChange};
 use meridian_api::fencing::{self, Hold, Tokens};
 use meridian_base::{Cause, Change, Hlc, Incarnation, Origin, Position, Version, VersionVector};
 use meridian_control::feature_level::FeatureLevel;
-use meridian_control::global::{RegionRecord, RegionStatus};
+use meridian_control::global::{Command, RegionRecord, RegionStatus};
 use meridian_model::{AttributeValue, Key};
 use meridian_partition::transact::{Place, Transact, TransactId, TransactRef};
 use meridian_partition::{Action, Returns, Write};
@@ -289,6 +289,28 @@ async fn an_evacuation_can_keep_regional_tables_and_asks_routers_to_hold_transac
     assert_eq!(strong_get(cluster.node(1), "t", "k").await.as_deref(), Some("served at home"));
     let transaction = deposit("moved", &KEYS);
     assert_eq!(held(&cluster, 1, &Tokens::default(), &transaction).await, Some(Hold::Drain));
+    assert_eq!(admin(&cluster, fail_back(false)).await["handover"], "proven");
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_interrupted_request_for_a_first_replica_does_not_block_a_failback() {
+    let cluster = two_regions().await;
+    cluster.make_table().await;
+    let control = &cluster.node(1).control;
+    let table = control.region_state().tables()["t"].clone();
+    let first_step = Command::CreateGlobalTable {
+        name: "t".to_owned(),
+        table: table.id,
+        definition: table.definition.clone(),
+        region: TARGET.to_owned(),
+        at_ms: 1,
+    };
+    eventually("the table has a global record", async || {
+        let _ = control.global(&first_step).await;
+        cluster.node(2).control.global_state().tables().contains_key("t")
+    })
+    .await;
     assert_eq!(admin(&cluster, fail_back(false)).await["handover"], "proven");
     cluster.stop().await;
 }
