@@ -183,6 +183,8 @@ fn sleep_point(node: &Node, hosted: &HostedPartition) -> Option<(SleepPoint, Vec
         && status.members_settled
         && status.configs.len() == 1
         && status.learners.is_empty()
+        // The log cannot be purged beyond a recent snapshot.
+        && status.receiving_snapshot.is_empty()
         && status.voters.iter().all(has_all);
     let point =
         SleepPoint { group: hosted.group.id().to_u64(), term: status.leading?, last: last.0 };

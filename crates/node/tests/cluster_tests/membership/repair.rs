@@ -46,6 +46,17 @@ async fn an_idle_partition_keeps_its_log_for_a_member_that_is_away() {
     drop(hosted);
     region.start_node(3).await;
     region.is_whole().await;
+
+    // The log is retained behind the member's snapshot for 30 s, and no attempt to sleep waits for that.
+    for key in keys {
+        put(region.node(1), key, "afterwards").await;
+    }
+    region.is_whole().await;
+    for node in region.nodes.values() {
+        let mut idle = Idle::default();
+        let attempt = sleep_idle_partitions(node, &mut idle, Duration::ZERO);
+        tokio::time::timeout(Duration::from_secs(29), attempt).await.unwrap();
+    }
     region.stop().await;
 }
 
