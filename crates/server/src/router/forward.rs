@@ -192,7 +192,13 @@ async fn attempt(
         biased;
         sent = sending => match sent {
             Ok(Ok(answer)) if answer.headers().contains_key(&EXPIRED) => Attempt::NotSent,
-            Ok(Ok(answer)) => Attempt::Answer(answer),
+            Ok(Ok(answer)) => {
+                // An overloaded node can miss its probes while it still serves requests.
+                if answer.status().is_success() && !node.is_healthy() {
+                    shared.choice().answered(node.region, shared.since_begin());
+                }
+                Attempt::Answer(answer)
+            }
             Ok(Err(SendError::NotSent(error))) => {
                 // It may be well and have too many requests waiting for a connection, or handshakes: probes tell.
                 if !matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) {

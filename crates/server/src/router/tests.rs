@@ -36,6 +36,9 @@ struct Script {
     /// Responds with this kind of hold to requests whose fencing tokens are `a=7`.
     hold: Mutex<Option<&'static str>>,
     handover_requests: AtomicU64,
+    /// Probes and requests wait while a test holds these.
+    probe_gate: tokio::sync::Mutex<()>,
+    request_gate: tokio::sync::Mutex<()>,
     /// Refuses its next request as expired.
     expires: std::sync::atomic::AtomicBool,
     records: Mutex<Value>,
@@ -72,6 +75,7 @@ impl Answer for Script {
                 return json(StatusCode::OK, &self.tables.lock().unwrap());
             }
             "/health/ready" => {
+                drop(self.probe_gate.lock().await);
                 let mut response = text(StatusCode::OK, "ready");
                 self.notice.respond(request.headers(), response.headers_mut());
                 if let Some(health) = *self.health.lock().unwrap() {
@@ -89,6 +93,7 @@ impl Answer for Script {
         }
         let read = target.as_deref() == Some("D.GetItem");
         if read { &self.reads } else { &self.writes }.fetch_add(1, Ordering::SeqCst);
+        drop(self.request_gate.lock().await);
         if self.mute.load(Ordering::SeqCst) {
             std::future::pending::<()>().await;
         }

@@ -79,3 +79,28 @@ async fn a_slow_node_gets_requests_only_as_the_last_resort() {
     *slow.script.health.lock().unwrap() = Some("verdict=healthy");
     world.until(|status| status["nodes"][2]["ejected"] == false).await;
 }
+
+#[tokio::test]
+async fn a_region_that_misses_its_probes_but_serves_requests_is_not_silent() {
+    let world = World::start(|config| config.leave_after = Duration::from_secs(2)).await;
+    let (mut probes, mut requests) = (Vec::new(), Vec::new());
+    // Without another region, the request stays in flight however long the test takes.
+    for (own, other) in world.nodes[..2].iter().zip(&world.nodes[2..]) {
+        requests.push(own.script.request_gate.lock().await);
+        probes.push(other.script.probe_gate.lock().await);
+    }
+    world.until(|status| status["regions"][1]["healthy"] == false).await;
+    let overload = async {
+        world.until(|_| world.nodes.iter().any(|node| node.writes() > 0)).await;
+        for node in &world.nodes[..2] {
+            probes.push(node.script.probe_gate.lock().await);
+        }
+        world.until(|status| (0..2).all(|at| status["nodes"][at]["healthy"] == false)).await;
+        world.until(|status| status["regions"][0]["healthy"] == false).await;
+        requests.clear();
+        world.router.shared.since_begin()
+    };
+    let ((status, _), released) = tokio::join!(world.ask("PutItem"), overload);
+    assert_eq!(status, 200);
+    assert!(world.router.shared.choice().is_healthy(0, released));
+}
