@@ -7,12 +7,15 @@ use crate::node::Node;
 use meridian_base::{GroupId, NodeId};
 use meridian_control::region::Stage;
 use meridian_control::table::TableStatus;
-use meridian_raft::Group;
+use meridian_raft::{Group, rt};
 use meridian_replica::health::observe::planner_limits;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 /// What a removed node tells its clients and its operators.
 const REMOVED: &str = "this node was removed from its cluster; stop it";
+/// For this long, an election in the region group does not affect a node that has been ready.
+const ELECTION_GRACE: Duration = Duration::from_secs(5);
 
 impl Node {
     /// Whether the node has lost its log and cannot rejoin yet, which [`Node::ready`] then gives as its reason.
@@ -33,7 +36,7 @@ impl Node {
             return Err(self.not_joined().unwrap_or_default());
         };
         let region = self.hosting.group(GroupId::Region).ok_or("the region group is not open")?;
-        if region.leader().is_none() {
+        if !self.has_recent_leader(&region) {
             return Err("the region group has no leader".into());
         }
         self.reaches_majority(&region)?;
@@ -102,6 +105,17 @@ impl Node {
         }
         self.served.store(true, Ordering::Relaxed);
         Ok(())
+    }
+
+    /// Item requests need no leader of the region group. An election concerns all nodes at once, so routers would
+    /// take it for an outage of the region.
+    fn has_recent_leader(&self, region: &Group) -> bool {
+        let mut seen = self.region_leader_seen.lock().expect("no holder panics");
+        if region.leader().is_some() {
+            *seen = Some(rt::now());
+            return true;
+        }
+        self.served.load(Ordering::Relaxed) && seen.is_some_and(|at| at.elapsed() < ELECTION_GRACE)
     }
 
     /// Why this process is no longer part of its cluster.

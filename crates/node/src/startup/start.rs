@@ -243,6 +243,7 @@ impl Node {
             is_init_unfinished: tokio::sync::Mutex::default(),
             this: OnceLock::new(),
             served: AtomicBool::new(false),
+            region_leader_seen: Mutex::default(),
             behind: Mutex::default(),
             global_shown: global.shown(),
             entering: tokio::sync::Mutex::default(),

@@ -3,6 +3,7 @@
 use crate::cluster_tests::harness::region::Region;
 use crate::cluster_tests::harness::testing::{definition, eventually};
 use meridian_api::backend::Backend;
+use meridian_base::GroupId;
 use meridian_raft::rt;
 use meridian_storage::EngineKind;
 use std::time::Duration;
@@ -34,6 +35,35 @@ async fn a_new_table_takes_no_node_out_of_service() {
     tokio::select! {
         () = make_tables => {}
         why = out_of_service => panic!("{why}"),
+    }
+    region.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_election_in_the_region_group_takes_no_node_out_of_service() {
+    let region = Region::start(EngineKind::Lsm).await;
+    region.is_ready().await;
+    let group = |id| region.node(id).hosting.group(GroupId::Region).unwrap();
+    let transfers = async {
+        loop {
+            for id in 1..=3 {
+                group(id).step_down(Duration::from_secs(5)).await;
+                rt::sleep(Duration::from_millis(50)).await;
+            }
+        }
+    };
+    let is_ready_without_leader = |id| {
+        let is_electing = group(id).leader().is_none();
+        region.node(id).ready().is_ok() && is_electing && group(id).leader().is_none()
+    };
+    let observed = rt::timeout(Duration::from_secs(60), async {
+        while !(1..=3).any(is_ready_without_leader) {
+            rt::sleep(Duration::from_millis(1)).await;
+        }
+    });
+    tokio::select! {
+        () = transfers => {}
+        observed = observed => assert!(observed.is_ok(), "no node is ready during an election"),
     }
     region.stop().await;
 }
