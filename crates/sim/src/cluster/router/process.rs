@@ -102,6 +102,8 @@ impl Router {
             self.checks.pass_notice(&mut self.selector, notice);
         }
         self.checks.replay_notices(&self.selector, now, journal);
+        // A failback and the next move can fall into the same step.
+        self.checks.review(&self.selector);
         let declined = self.selector.declined_returns();
         if let Some(step) = self.selector.decide(now) {
             let left = newest.as_ref().and_then(|state| state.regions().get(REGIONS[step.from]));
