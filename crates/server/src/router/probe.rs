@@ -19,9 +19,10 @@ use meridian_control::health::{HEALTH_HEADER, ProbeHealth};
 use serde::Deserialize;
 use serde_json::Value;
 use std::io::ErrorKind;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{Instant, MissedTickBehavior};
+use tokio::time::{Instant, MissedTickBehavior, timeout};
 
 /// How often the cluster's records of its regions are asked for.
 const LEARN_INTERVAL: Duration = Duration::from_millis(250);
@@ -39,9 +40,11 @@ const LEASE_MARGIN: Duration = Duration::from_millis(300);
 /// Probes a node for ever, by the path that its clients use.
 pub(super) async fn probe(shared: Arc<Shared>, node: Arc<Node>) {
     let config = &shared.config;
+    let mut last_round_trip = Duration::ZERO;
     loop {
         let begin = Instant::now();
-        let has_responded = probe_once(&shared, &node).await;
+        let has_responded = probe_once(&shared, &node, last_round_trip).await;
+        last_round_trip = if has_responded { begin.elapsed() } else { Duration::ZERO };
         let last = node.liveness().last_response();
         let is_recent = last.is_some_and(|last| shared.since_begin() < last + config.leave_after);
         let interval = if !has_responded && is_recent {
@@ -58,11 +61,23 @@ pub(super) async fn probe(shared: Arc<Shared>, node: Arc<Node>) {
 }
 
 /// Returns whether the node responded, ready or not.
-async fn probe_once(shared: &Shared, node: &Arc<Node>) -> bool {
+///
+/// A node that is suddenly late gets no requests, but its probe continues. Abandoning the probe would close the
+/// connection, and an overloaded node would have to complete a TLS handshake before it could respond again.
+async fn probe_once(shared: &Shared, node: &Arc<Node>, last_round_trip: Duration) -> bool {
     let config = &shared.config;
-    let timeout = (config.leave_after / 2).max(PROBE_TIMEOUT_MIN) + config.latency;
+    let allow = |time: Duration| time.max(PROBE_TIMEOUT_MIN) + config.latency;
+    let limit = allow(config.leave_after);
+    let expected = (last_round_trip * 2).clamp(allow(config.leave_after / 2), limit);
     let sent = shared.since_begin();
-    match tokio::time::timeout(timeout, node.probe(request(config, node))).await {
+    let mut response = pin!(node.probe(request(config, node)));
+    let mut outcome = timeout(expected, &mut response).await;
+    if outcome.is_err() {
+        node.liveness().inconclusive();
+        node.fail("probe timed out");
+        outcome = timeout(limit - expected, response).await;
+    }
+    match outcome {
         Ok(Ok(response)) => {
             responded(shared, node, sent, &response);
             return true;
@@ -103,7 +118,9 @@ pub(super) fn responded(shared: &Shared, node: &Node, sent: Duration, response: 
     if response.status() != StatusCode::OK {
         return node.fail("not ready");
     }
-    shared.choice().answered(node.region, sent);
+    // Silence must not count from the start of a slow probe, because the next one begins only now.
+    let excess = round_trip.saturating_sub(shared.config.probe_interval);
+    shared.choice().answered(node.region, sent + excess);
     if let Some(health) = health {
         shared.choice().reported(node.region, sent, health);
     }
@@ -128,7 +145,7 @@ pub(super) async fn decide(shared: Arc<Shared>) {
     let period = (shared.config.probe_interval / 4).max(Duration::from_millis(5));
     let mut last = Instant::now();
     loop {
-        let _ = tokio::time::timeout(period, shared.records_read.notified()).await;
+        let _ = timeout(period, shared.records_read.notified()).await;
         let pause = last.elapsed().saturating_sub(period);
         last = Instant::now();
         let regions = 0..shared.config.regions.len();

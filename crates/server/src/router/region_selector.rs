@@ -217,7 +217,7 @@ impl RegionSelector {
         self.regions.iter().position(|region| region.name == name)
     }
 
-    /// A node of `region` responded to a probe that was sent at `sent`, or served a request then.
+    /// A node of `region` was ready, or served a request, at about the time `sent`.
     pub fn answered(&mut self, region: usize, sent: Duration) {
         let leave_after = self.policy.leave_after;
         let Some(region) = self.regions.get_mut(region) else { return };

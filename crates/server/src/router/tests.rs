@@ -39,6 +39,7 @@ struct Script {
     /// Probes and requests wait while a test holds these.
     probe_gate: tokio::sync::Mutex<()>,
     request_gate: tokio::sync::Mutex<()>,
+    probe_delay_ms: AtomicU64,
     /// Refuses its next request as expired.
     expires: std::sync::atomic::AtomicBool,
     records: Mutex<Value>,
@@ -76,6 +77,8 @@ impl Answer for Script {
             }
             "/health/ready" => {
                 drop(self.probe_gate.lock().await);
+                let delay = Duration::from_millis(self.probe_delay_ms.load(Ordering::SeqCst));
+                tokio::time::sleep(delay).await;
                 let mut response = text(StatusCode::OK, "ready");
                 self.notice.respond(request.headers(), response.headers_mut());
                 if let Some(health) = *self.health.lock().unwrap() {

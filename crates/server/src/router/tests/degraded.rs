@@ -104,3 +104,16 @@ async fn a_region_that_misses_its_probes_but_serves_requests_is_not_silent() {
     assert_eq!(status, 200);
     assert!(world.router.shared.choice().is_healthy(0, released));
 }
+
+#[tokio::test]
+async fn a_late_response_to_a_probe_counts() {
+    let world = World::start(|config| config.leave_after = Duration::from_secs(2)).await;
+    world.nodes.iter().for_each(|node| node.script.probe_delay_ms.store(1_200, Ordering::SeqCst));
+    let is_slow_but_alive = |status: &Value| {
+        let (node, silent_ms) = (&status["nodes"][0], status["regions"][0]["silent_ms"].as_u64());
+        node["healthy"] == true
+            && node["round_trip_ms"].as_f64() >= Some(1_200.0)
+            && silent_ms < Some(1_000)
+    };
+    world.until(is_slow_but_alive).await;
+}
