@@ -18,10 +18,12 @@ use tokio::time::Instant;
 
 /// In the response to a probe: the node's [`Reading`].
 static CLOCK: HeaderName = HeaderName::from_static("x-meridian-clock");
-/// In a request: the [`Reading`] by which it must have reached the node.
+/// In a request: the [`Reading`] by which its headers must have reached the node.
 pub(crate) static EXPIRES: HeaderName = HeaderName::from_static("x-meridian-expires");
 /// Marks the response to a request that had expired, and had no effect.
 pub(crate) static EXPIRED: HeaderName = HeaderName::from_static("x-meridian-expired");
+/// The additional time for a body, at 1 Mbit/s.
+const TIME_PER_BYTE: Duration = Duration::from_micros(8);
 
 /// A time on the clock of one process. The text form is `PROCESS.MILLISECONDS`.
 #[derive(Debug, Clone, Copy)]
@@ -60,9 +62,13 @@ impl NodeClock {
         response.insert(CLOCK.clone(), now.header());
     }
 
-    pub(crate) fn has_expired(&self, request: &HeaderMap) -> bool {
+    /// Whether it is too late for a request of which `body_bytes` have arrived.
+    pub(crate) fn has_expired(&self, request: &HeaderMap, body_bytes: usize) -> bool {
+        let allowance = TIME_PER_BYTE * u32::try_from(body_bytes).unwrap_or(u32::MAX);
         let expiry = request.get(&EXPIRES).and_then(Reading::parse);
-        expiry.is_some_and(|at| at.process == self.process && at.time < self.started.elapsed())
+        expiry.is_some_and(|at| {
+            at.process == self.process && at.time + allowance < self.started.elapsed()
+        })
     }
 }
 
@@ -102,10 +108,11 @@ mod tests {
         let request = write(probed.expiry(Duration::from_secs(6)));
 
         advance(Duration::from_millis(1_000)).await;
-        assert!(!node.has_expired(&request));
+        assert!(!node.has_expired(&request, 0));
         advance(Duration::from_millis(1)).await;
-        assert!(node.has_expired(&request) && !other.has_expired(&request));
-        assert!(!node.has_expired(&write(HeaderValue::from_static("soon"))));
-        assert!(!node.has_expired(&HeaderMap::new()));
+        assert!(node.has_expired(&request, 0) && !other.has_expired(&request, 0));
+        assert!(node.has_expired(&request, 124) && !node.has_expired(&request, 125));
+        assert!(!node.has_expired(&write(HeaderValue::from_static("soon")), 0));
+        assert!(!node.has_expired(&HeaderMap::new(), 0));
     }
 }

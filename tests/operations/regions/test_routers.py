@@ -82,7 +82,7 @@ def test_a_write_that_waited_in_a_paused_region_overwrites_nothing(nodes):
         put(router, "orders", "order", size=1, ask=insist)
         nodes.processes[1].send_signal(signal.SIGSTOP)
         with contextlib.suppress(Failed, OSError):
-            put(router, "orders", "order", size=2)
+            put(router, "orders", "order", size=300_000)
         await_region([router], WEST)
         put(router, "orders", "order", size=3, ask=insist)
         # The failover can precede the expiry by a probe interval.

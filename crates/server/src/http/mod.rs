@@ -231,6 +231,7 @@ impl DynamoEdge {
         standing: &Standing,
         call: &mut Option<Call>,
     ) -> Result<HttpAnswer, Unheard> {
+        let arrived_late = self.clock.has_expired(&head.headers, 0);
         let claim = self.signatures.as_ref().map(|known| known.claim(head, protocol.service()));
         let claim = match claim.transpose() {
             Ok(claim) => claim,
@@ -245,7 +246,7 @@ impl DynamoEdge {
         let signed = if is_long { Box::pin(long_work::run(prove)).await } else { prove() };
         let signed = signed.map_err(|refused| Unheard::Signature(refused, true))?;
         standing.become_known();
-        if self.clock.has_expired(&head.headers) {
+        if arrived_late || self.clock.has_expired(&head.headers, body.len()) {
             return Err(Unheard::Expired);
         }
         share.carry_out().map_err(|exhausted| Unheard::Body(exhausted.into()))?;

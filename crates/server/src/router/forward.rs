@@ -33,8 +33,6 @@ const READ_ATTEMPT_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// A write may take at least this long to reach its node, which includes the handshakes of a new connection.
 const WRITE_DELAY_MIN: Duration = Duration::from_secs(1);
-/// The additional time for its body, at 1 Mbit/s.
-const WRITE_DELAY_PER_BYTE: Duration = Duration::from_micros(8);
 
 /// Backoff before unresponsive nodes are retried.
 const ROUND_BACKOFF: Duration = Duration::from_millis(20);
@@ -184,8 +182,7 @@ async fn attempt(
     let until = if read { deadline.min(attempt_deadline) } else { deadline };
     let is_out = AtomicBool::new(false);
     // A write that is delayed for longer may arrive after a failover.
-    let delay_max = shared.config.leave_after.max(WRITE_DELAY_MIN)
-        + WRITE_DELAY_PER_BYTE * u32::try_from(body.len()).unwrap_or(u32::MAX);
+    let delay_max = shared.config.leave_after.max(WRITE_DELAY_MIN);
     let expires = (!read).then(|| shared.since_begin() + delay_max);
     let sending = timeout_at(until, node.send(head, body, expires, &is_out));
     let ended = tokio::select! {
