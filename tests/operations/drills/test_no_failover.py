@@ -38,7 +38,12 @@ def restart(cluster: Cluster, node: dict[str, Any]) -> None:
     subprocess.run([cluster.program, "serve", "--config", config, "--check-config"], check=True)
     cluster.shell(cluster.start_node, node["id"])
     cluster.wait_until_ready(node)
-    until("the cluster is healthy", lambda: cluster.admin("status")["healthy"])
+
+    def is_healthy() -> bool:
+        check_no_moves(cluster, f"the restart of node {node['id']}")
+        return cluster.admin("status")["healthy"]
+
+    until("the cluster is healthy", is_healthy)
 
 
 def pause_router(cluster: Cluster, seconds: float) -> None:
@@ -133,7 +138,7 @@ def test_heavy_workloads(program, folder, minutes=10, nodes_per_region=3, scanne
                     check_no_failover(cluster, load, f"heavy load and the restart of node {node['id']}")
                 rounds += 1
                 print(f"round {rounds}: no failover after {time.monotonic() - started:.0f} s", flush=True)
-            until("every workload has succeeded", lambda: len(heavy.succeeded) == 3, 300)
+            heavy.await_successes()
         check_no_moves(cluster, "heavy load")
         print(f"succeeded: {dict(heavy.succeeded)}; failed: {dict(heavy.failed)}")
 

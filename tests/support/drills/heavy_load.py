@@ -27,6 +27,7 @@ class HeavyLoad:
         self.succeeded: collections.Counter[str] = collections.Counter()
         self.failed: collections.Counter[str] = collections.Counter()
         self.stopped, self.numbers = threading.Event(), itertools.count()
+        self.only_imports = False
         (buckets / "lake").mkdir(parents=True)
         lines = (json.dumps({"Item": {"id": {"S": str(n)}, "kind": {"S": "click"}}}) for n in range(items))
         (buckets / "lake/items.json").write_text("\n".join(lines) + "\n")
@@ -44,8 +45,14 @@ class HeavyLoad:
         for thread in self.threads:
             thread.join()
 
+    def await_successes(self) -> None:
+        """An import has a low priority and restarts with its node, so it may need the other load to end."""
+        until("a scan and an update succeed", lambda: {"scan", "update_hot_key"} <= self.succeeded.keys())
+        self.only_imports = True
+        until("an import succeeds", lambda: self.succeeded["import_and_delete"], 300)
+
     def repeat(self, step: Callable[[], None]) -> None:
-        while not self.stopped.is_set():
+        while not self.stopped.is_set() and (not self.only_imports or step == self.import_and_delete):
             try:
                 step()
                 self.succeeded[step.__name__] += 1
