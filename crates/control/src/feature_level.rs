@@ -71,6 +71,8 @@ pub enum Feature {
     ResendLimits,
     /// Handovers of traffic to a region: their commands, their epochs in the global state, and fences in catalogs.
     Handovers,
+    /// Versions that transactions reserve at the prepare, in intents, item mutations and change records.
+    ReservedVersions,
 }
 
 impl Feature {
@@ -87,6 +89,7 @@ impl Feature {
             Feature::StrongTables => FeatureLevel(2),
             Feature::ResendLimits => FeatureLevel(2),
             Feature::Handovers => FeatureLevel(3),
+            Feature::ReservedVersions => FeatureLevel(3),
         }
     }
 
@@ -104,6 +107,7 @@ impl Feature {
             Feature::StrongTables => "multi-region strong consistency",
             Feature::ResendLimits => "storing the resend limits of a partition",
             Feature::Handovers => "returning traffic to a region without losing updates",
+            Feature::ReservedVersions => "reserving the versions of a transaction",
         }
     }
 }

@@ -349,6 +349,7 @@ async fn serve(
     let acknowledged = slept.as_ref().map(|slept| slept.acknowledged()).unwrap_or_default();
     let rpo_gate = Arc::new(RpoGate::resuming(acknowledged));
     settings.clone().apply_to(&mut evaluator, &rpo_gate);
+    let global = node.control.watch_global();
     let queue = pipeline::start(PipelineOptions {
         group: group.clone(),
         evaluator,
@@ -357,6 +358,7 @@ async fn serve(
         region: spec.region,
         barrier: barrier.clone(),
         rpo_gate: Arc::clone(&rpo_gate),
+        feature_level: Box::new(move || global.borrow().feature_level()),
         answers_at_once: false,
     });
     let settings = SettingsSender::new(settings);

@@ -57,9 +57,10 @@ const DROP_TOKEN_RECORD: u8 = 22;
 const SEAL: u8 = 23;
 const RESEND_LIMIT: u8 = 24;
 
-/// What is said of an item before its cause. It was not always said that there is no tombstone.
+/// The flags of an item mutation. Old commands never set `NO_TOMBSTONE`.
 const HAS_ORIGIN: u8 = 1;
 const NO_TOMBSTONE: u8 = 2;
+const OVERTAKES: u8 = 4;
 
 /// In place of the format of an intent.
 const NO_INTENT: u8 = 0;
@@ -367,15 +368,19 @@ impl ItemMutation {
         put_var(out, self.old_bytes.map_or(0, |bytes| bytes.saturating_add(1)));
         put_version(out, self.version);
         put_vector(out, &self.base);
-        let said = if self.may_have_tombstone { 0 } else { NO_TOMBSTONE };
+        let tombstone = if self.may_have_tombstone { 0 } else { NO_TOMBSTONE };
+        let flags = tombstone | self.overtakes.map_or(0, |_| OVERTAKES);
         match self.origin {
-            None => out.push(said),
+            None => out.push(flags),
             Some(origin) => {
-                out.push(said | HAS_ORIGIN);
+                out.push(flags | HAS_ORIGIN);
                 put_origin(out, origin);
             }
         }
         out.push(self.cause.to_u8());
+        if let Some(reserved) = self.overtakes {
+            put_var(out, reserved.0);
+        }
     }
 
     fn decode(reader: &mut Reader<'_>, transacted_ms: Option<u64>) -> Result<Self, DecodeError> {
@@ -385,14 +390,15 @@ impl ItemMutation {
         let old = read_image(reader)?;
         let old_bytes = reader.var()?.checked_sub(1);
         let (version, base) = (reader.version()?, reader.vector()?);
-        let said = reader.u8()?;
-        if said & !(HAS_ORIGIN | NO_TOMBSTONE) != 0 {
+        let flags = reader.u8()?;
+        if flags & !(HAS_ORIGIN | NO_TOMBSTONE | OVERTAKES) != 0 {
             return Err(DecodeError::Unknown("flag"));
         }
-        let has_origin = said & HAS_ORIGIN != 0;
+        let has_origin = flags & HAS_ORIGIN != 0;
         let origin = has_origin.then(|| read_origin(reader)).transpose()?;
         let cause = Cause::from_u8(reader.u8()?)?;
-        let may_have_tombstone = said & NO_TOMBSTONE == 0;
+        let may_have_tombstone = flags & NO_TOMBSTONE == 0;
+        let overtakes = (flags & OVERTAKES != 0).then(|| reader.var().map(Hlc)).transpose()?;
         Ok(ItemMutation {
             key,
             image,
@@ -405,6 +411,7 @@ impl ItemMutation {
             origin,
             cause,
             transacted_ms,
+            overtakes,
         })
     }
 }

@@ -191,4 +191,6 @@ pub struct ItemMutation {
     /// The commit time of a transaction over several partitions, ms since the epoch; none where the
     /// batch's counts.
     pub transacted_ms: Option<u64>,
+    /// See [`crate::ChangeRecord::overtakes`]. The evaluator sets it when it adds the mutation to a batch.
+    pub overtakes: Option<Hlc>,
 }

@@ -56,6 +56,7 @@ pub(crate) fn every_mutation(n: u64) -> Vec<Mutation> {
             origin: (n % 2 == 1).then_some(origin),
             cause: Cause::Replicated,
             transacted_ms: None,
+            overtakes: (n > u64::MAX / 2).then_some(Hlc(n)),
         }),
         Mutation::Rebase { key: key.clone(), state },
         Mutation::Conflict(ConflictRecord {
@@ -110,6 +111,7 @@ fn intent(n: u64, intended: Intended) -> Intent {
         head: TransactRef { id: TransactId(n.into()), home, began_ms: n },
         intended,
         held_ms: n + 1,
+        version: (n > u64::MAX / 2).then_some(Hlc(n)),
         token: decision(n).token.filter(|_| n % 2 == 1),
     }
 }

@@ -183,6 +183,7 @@ impl Evaluator {
                     origin: None,
                     cause: Cause::Ttl,
                     transacted_ms: None,
+                    overtakes: None,
                 }));
             }
         }

@@ -6,7 +6,8 @@
 //! # Invariants
 //!
 //! - Versions assigned here increase strictly, and exceed the clock, the item's stored version,
-//!   every version applied here, the `Begin` floor and every closed version announced.
+//!   every version applied here, the `Begin` floor and every closed version announced. A version that is
+//!   reserved at a prepare can enter the change log after greater ones, and is not closed before.
 //! - A response names the last decision that it depends on, and may be sent only once that decision
 //!   is applied. If the request writes nothing, leadership must also have been confirmed after it
 //!   arrived.
@@ -24,6 +25,7 @@ mod expiry;
 mod notes;
 mod overlay;
 mod replicated;
+mod reservations;
 mod split;
 mod stored;
 #[cfg(test)]
@@ -115,6 +117,7 @@ pub struct Evaluator {
     /// The attribute that says when an item expires, where time to live is on.
     ttl: Option<String>,
     version_limit: Option<Hlc>,
+    reserves_versions: bool,
     incarnation: Incarnation,
     /// The sequence of the open drain.
     sequence: Sequence,
@@ -166,6 +169,7 @@ impl Evaluator {
             global: Vec::new(),
             ttl: None,
             version_limit: None,
+            reserves_versions: false,
             spec,
             incarnation: Incarnation(0),
             sequence: Sequence(1),
@@ -208,6 +212,11 @@ impl Evaluator {
     /// Refuses writes whose versions would not be below `limit`, which enforces an RPO limit.
     pub fn set_version_limit(&mut self, limit: Option<Hlc>) {
         self.version_limit = limit;
+    }
+
+    /// Lets transactions on a global table reserve their versions at the prepare, which needs feature level 3.
+    pub fn set_reserves_versions(&mut self, reserves: bool) {
+        self.reserves_versions = reserves;
     }
 
     fn is_over_limit(&self, now_ms: u64) -> bool {
@@ -346,6 +355,9 @@ impl Evaluator {
             // Later versions belong to the children.
             safe = safe.min(seal.last);
         }
+        if let Some(reserved) = self.transactions.reservations.oldest_unapplied() {
+            safe = safe.min(Hlc(reserved.0.saturating_sub(1)));
+        }
         match first {
             Some((version, position)) => ClosedTimestamp {
                 version: Hlc(version.0.saturating_sub(1)).min(safe),
@@ -381,11 +393,13 @@ impl Evaluator {
     }
 
     /// Adds an item mutation to the open drain and to the overlay.
-    pub(crate) fn decide(&mut self, item: ItemMutation) -> Sequence {
+    pub(crate) fn decide(&mut self, mut item: ItemMutation) -> Sequence {
         self.position = self.position.next();
         self.last = self.last.max(item.version.hlc);
         self.record_for_split(&item);
         if item.origin.is_none() {
+            let reserved = self.transactions.reservations.oldest();
+            item.overtakes = reserved.filter(|reserved| *reserved < item.version.hlc);
             self.own_position = self.position;
             self.open_first.get_or_insert((item.version.hlc, self.position));
         }

@@ -228,6 +228,7 @@ impl Evaluator {
             origin: Some(change.origin),
             cause: Cause::Replicated,
             transacted_ms: None,
+            overtakes: None,
         }
     }
 }

@@ -7,6 +7,7 @@
 //!
 //! Tested by `transact/tests.rs`.
 
+use super::reservations::Reservations;
 use super::write::Evaluation;
 use super::{Evaluated, Evaluator};
 use crate::PartitionError;
@@ -18,7 +19,7 @@ use crate::transact::{
     Abandoned, Blame, COMMIT_MS_MAX, Decision, Intended, Intent, Place, Token, Transact,
     TransactAnswer, TransactId, TransactRef, Unfinished,
 };
-use meridian_base::{Cause, Sequence};
+use meridian_base::{Cause, Hlc, Sequence, Version};
 use meridian_storage::Control;
 use std::collections::{BTreeMap, VecDeque};
 
@@ -29,6 +30,7 @@ type KeyedEvaluation = (Vec<u8>, Evaluation);
 #[derive(Default)]
 pub(super) struct Transactions {
     intents: BTreeMap<Vec<u8>, Intent>,
+    pub(super) reservations: Reservations,
     /// Decisions that are not applied yet; none where one was forgotten.
     recent: BTreeMap<TransactId, (Sequence, Option<Decision>)>,
     order: VecDeque<(Sequence, TransactId)>,
@@ -39,6 +41,13 @@ pub(super) struct Transactions {
 }
 
 impl Transactions {
+    fn hold(&mut self, key: Vec<u8>, intent: Intent) {
+        if let Some(version) = intent.version {
+            self.reservations.reserve(version);
+        }
+        self.intents.insert(key, intent);
+    }
+
     pub(super) fn holds(&self, key: &[u8]) -> bool {
         self.intents.contains_key(key)
     }
@@ -53,6 +62,7 @@ impl Transactions {
     }
 
     pub(super) fn applied(&mut self, upto: Sequence) {
+        self.reservations.applied(upto);
         while self.order.front().is_some_and(|(sequence, _)| *sequence <= upto)
             && let Some((_, id)) = self.order.pop_front()
         {
@@ -70,7 +80,7 @@ impl Evaluator {
         self.engine.scan(layout::intents(self.spec.partition), &mut |key, value| {
             match Intent::decode(value) {
                 Ok(intent) => {
-                    transactions.intents.insert(layout::encoded_of(key).to_vec(), intent);
+                    transactions.hold(layout::encoded_of(key).to_vec(), intent);
                     Control::Continue(())
                 }
                 Err(source) => {
@@ -335,8 +345,12 @@ impl Evaluator {
             Err(blamed) => return Ok(self.answered(blamed)),
         };
         let held_ms = self.commit_now(now_ms);
+        let is_reserving = self.reserves_versions && self.marks.is_global();
         let (mut done, mut sequence) = (Vec::with_capacity(evaluated.len()), self.sequence);
         for ((key, evaluation), write) in evaluated.into_iter().zip(writes) {
+            let reserves = is_reserving && !matches!(write.action, Action::Check);
+            let version = reserves.then(|| self.stamp(evaluation.stored(), now_ms).hlc);
+            self.last = version.unwrap_or(self.last);
             let intended = match write.action {
                 Action::Check => Intended::Same,
                 _ => Intended::Becomes(evaluation.becomes()),
@@ -345,8 +359,8 @@ impl Evaluator {
                 Intended::Becomes(Some((image, _))) => image.len(),
                 Intended::Becomes(None) | Intended::Same => 0,
             };
-            let intent = Intent { head, intended, held_ms, token: token.cloned() };
-            self.transactions.intents.insert(key.clone(), intent.clone());
+            let intent = Intent { head, intended, held_ms, version, token: token.cloned() };
+            self.transactions.hold(key.clone(), intent.clone());
             sequence = self.push(Mutation::Intent { key, intent: Some(intent) }, bytes);
             done.push(evaluation.done);
         }
@@ -418,12 +432,22 @@ impl Evaluator {
         }
         for (key, intent) in held {
             self.transactions.intents.remove(&key);
+            if let Some(version) = intent.version {
+                self.transactions.reservations.release(version, self.sequence);
+            }
             if let Intended::Becomes(becomes) = intent.intended
                 && let Some(committed_ms) = committed_ms
             {
                 self.commit_now(committed_ms);
                 let token = intent.token.filter(|_| self.marks.is_global());
-                self.become_intended(&key, becomes, token.as_ref(), committed_ms, now_ms)?;
+                self.become_intended(
+                    &key,
+                    becomes,
+                    intent.version,
+                    token.as_ref(),
+                    committed_ms,
+                    now_ms,
+                )?;
             }
             self.push(Mutation::Intent { key, intent: None }, 0);
         }
@@ -436,6 +460,7 @@ impl Evaluator {
         &mut self,
         key: &[u8],
         becomes: Option<(Image, u64)>,
+        reserved: Option<Hlc>,
         token: Option<&Token>,
         committed_ms: u64,
         now_ms: u64,
@@ -456,7 +481,10 @@ impl Evaluator {
             let expiry = self.expiry_move(before.as_ref(), after.as_ref());
             self.move_expiry(key, expiry);
         }
-        let version = self.stamp(state.as_ref(), now_ms);
+        let version = match reserved {
+            Some(hlc) => Version { hlc, region: self.spec.region },
+            None => self.stamp(state.as_ref(), now_ms),
+        };
         self.decide(ItemMutation {
             key: key.to_vec(),
             image,
@@ -469,6 +497,7 @@ impl Evaluator {
             origin: None,
             cause: Cause::Write,
             transacted_ms: Some(committed_ms),
+            overtakes: None,
         });
         if let Some(token) = token {
             self.record_token(token, key.to_vec(), now_ms);

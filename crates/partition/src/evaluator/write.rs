@@ -54,6 +54,11 @@ impl Evaluation {
         Evaluation { nothing: false, ..self }
     }
 
+    /// The item or tombstone before the write.
+    pub(super) fn stored(&self) -> Option<&ItemState> {
+        self.state.as_ref()
+    }
+
     /// The item after it: its image and its size; none when there is none.
     pub(super) fn becomes(&self) -> Option<(Image, u64)> {
         self.after.as_ref().map(|(image, bytes)| (image.clone(), *bytes as u64))
@@ -256,6 +261,7 @@ impl Evaluator {
             origin: None,
             cause: Cause::Write,
             transacted_ms: None,
+            overtakes: None,
         });
         (done, Some(sequence))
     }

@@ -197,6 +197,7 @@ impl Evaluator {
                 origin: None,
                 cause: Cause::Write,
                 transacted_ms: None,
+                overtakes: None,
             }));
         }
         if !feed.copy && fed.is_none_or(|fed| fed < feed.upto) {

@@ -9,11 +9,13 @@
 use super::{Image, checked, read_flag, unchecked, unfinished};
 use meridian_base::change::{put_image, put_origin, read_image, read_origin};
 use meridian_base::codec::{DecodeError, put_bytes, put_var, put_vector, put_version};
-use meridian_base::{Cause, Change, Origin, Position, Version, VersionVector};
+use meridian_base::{Cause, Change, Hlc, Origin, Position, Version, VersionVector};
 
 const CHANGE_FORMAT: u8 = 1;
 /// With the time of a transaction.
 const TRANSACTED_FORMAT: u8 = 2;
+/// With a reserved version, and optionally the time of a transaction.
+const OVERTAKING_FORMAT: u8 = 3;
 const PARKED_FORMAT: u8 = 1;
 
 /// One entry of the change log.
@@ -38,6 +40,8 @@ pub struct ChangeRecord {
     /// The commit time of the transaction over several partitions that it belongs to, ms since the
     /// epoch.
     pub transacted_ms: Option<u64>,
+    /// The oldest version below that of this local write that a prepared transaction had reserved. A later record may have it.
+    pub overtakes: Option<Hlc>,
 }
 
 impl ChangeRecord {
@@ -45,6 +49,12 @@ impl ChangeRecord {
     /// Never falls from a change of an item to the next, though it may from position to position.
     pub fn counts_from_ms(&self) -> u64 {
         self.transacted_ms.unwrap_or(self.commit_ms)
+    }
+
+    /// The timestamp that a local write closes: no later local write in the log has a version at or below it.
+    pub fn closes(&self) -> Option<Hlc> {
+        let below_reserved = self.overtakes.map(|reserved| Hlc(reserved.0.saturating_sub(1)));
+        (self.cause != Cause::Replicated).then(|| below_reserved.unwrap_or(self.version.hlc))
     }
 
     pub fn encode(&self) -> Vec<u8> {
@@ -60,19 +70,24 @@ impl ChangeRecord {
         put_origin(&mut body, self.origin);
         body.push(self.cause.to_u8());
         put_var(&mut body, self.commit_ms);
-        match self.transacted_ms {
-            None => checked(CHANGE_FORMAT, body),
-            Some(ms) => {
-                put_var(&mut body, ms);
-                checked(TRANSACTED_FORMAT, body)
-            }
+        let mut format = self.transacted_ms.map_or(CHANGE_FORMAT, |_| TRANSACTED_FORMAT);
+        if let Some(reserved) = self.overtakes {
+            format = OVERTAKING_FORMAT;
+            put_var(&mut body, reserved.0);
+            body.push(u8::from(self.transacted_ms.is_some()));
         }
+        if let Some(ms) = self.transacted_ms {
+            put_var(&mut body, ms);
+        }
+        checked(format, body)
     }
 
     /// Reads the stored form.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
-        let transacted = bytes.first() == Some(&TRANSACTED_FORMAT);
-        let format = if transacted { TRANSACTED_FORMAT } else { CHANGE_FORMAT };
+        let format = match bytes.first() {
+            Some(&format @ (TRANSACTED_FORMAT | OVERTAKING_FORMAT)) => format,
+            _ => CHANGE_FORMAT,
+        };
         let mut reader = unchecked(format, bytes)?;
         let record = ChangeRecord {
             position: Position(reader.var()?),
@@ -84,7 +99,12 @@ impl ChangeRecord {
             origin: read_origin(&mut reader)?,
             cause: Cause::from_u8(reader.u8()?)?,
             commit_ms: reader.var()?,
-            transacted_ms: if transacted { Some(reader.var()?) } else { None },
+            overtakes: (format == OVERTAKING_FORMAT).then(|| reader.var().map(Hlc)).transpose()?,
+            transacted_ms: match format {
+                TRANSACTED_FORMAT => Some(reader.var()?),
+                OVERTAKING_FORMAT => read_flag(&mut reader)?.then(|| reader.var()).transpose()?,
+                _ => None,
+            },
         };
         reader.end()?;
         Ok(record)

@@ -39,6 +39,7 @@ fn change() -> ChangeRecord {
         cause: Cause::Write,
         commit_ms: 77,
         transacted_ms: None,
+        overtakes: None,
     }
 }
 
@@ -155,11 +156,23 @@ fn token() -> Token {
 }
 
 #[test]
-fn an_intent_has_the_new_format_only_with_a_token() {
+fn a_change_has_the_oldest_format_that_can_hold_it() {
+    for (format, overtakes) in [(2, None), (3, Some(Hlc(8)))] {
+        let record = ChangeRecord { transacted_ms: Some(70), overtakes, ..change() };
+        let path = format!("{}/samples/change.v{format}.bin", env!("CARGO_MANIFEST_DIR"));
+        let sample = std::fs::read(path).unwrap();
+        assert_eq!(record.encode(), sample);
+        assert_eq!(ChangeRecord::decode(&sample), Ok(record));
+    }
+}
+
+#[test]
+fn an_intent_has_the_oldest_format_that_can_hold_it() {
     let home = Place { table: TableId(7), partition: PartitionId(16) };
     let head = TransactRef { id: TransactId(1), home, began_ms: 5 };
-    for (format, token) in [(2, None), (3, Some(token()))] {
-        let intent = Intent { head, intended: Intended::Becomes(None), held_ms: 6, token };
+    let formats = [(2, None, None), (3, None, Some(token())), (4, Some(Hlc(8)), Some(token()))];
+    for (format, version, token) in formats {
+        let intent = Intent { head, intended: Intended::Becomes(None), held_ms: 6, version, token };
         let path = format!("{}/samples/intent.v{format}.bin", env!("CARGO_MANIFEST_DIR"));
         let sample = std::fs::read(path).unwrap();
         assert_eq!(intent.encode(), sample);

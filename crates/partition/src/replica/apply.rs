@@ -190,7 +190,11 @@ impl Staged {
                 Mutation::Intent { key, intent } => {
                     let at = layout::intent_key(spec.partition, &key);
                     match intent {
-                        Some(intent) => self.batch.put(at, intent.encode()),
+                        Some(intent) => {
+                            self.header.last =
+                                self.header.last.max(intent.version.unwrap_or_default());
+                            self.batch.put(at, intent.encode());
+                        }
                         None => self.batch.delete(at),
                     }
                 }
@@ -387,6 +391,7 @@ impl Staged {
             cause: item.cause,
             commit_ms,
             transacted_ms: item.transacted_ms,
+            overtakes: item.overtakes,
         };
         self.batch.put(layout::change_key(spec.partition, position), record.encode());
     }

@@ -13,9 +13,10 @@ use super::{
 use crate::record::{checked, read_flag, unchecked, unfinished};
 use crate::request::{Done, Write, WriteOutcome};
 use meridian_base::codec::{DecodeError, Reader, put_bytes, put_var, put_version};
-use meridian_base::{PartitionId, Position, TableId};
+use meridian_base::{Hlc, PartitionId, Position, TableId};
 
 const FORMAT: u8 = 2;
+const INTENT_FORMAT_WITH_VERSION: u8 = 4;
 const INTENT_FORMAT_WITH_TOKEN: u8 = 3;
 const INTENT_FORMAT: u8 = 2;
 const INTENT_FORMAT_WITHOUT_TIME: u8 = 1;
@@ -376,7 +377,11 @@ impl Intent {
 
     /// The oldest format that can hold it, in the engine and in commands. Never 0.
     pub(crate) fn format(&self) -> u8 {
-        if self.token.is_some() { INTENT_FORMAT_WITH_TOKEN } else { INTENT_FORMAT }
+        match (self.version, &self.token) {
+            (Some(_), _) => INTENT_FORMAT_WITH_VERSION,
+            (None, Some(_)) => INTENT_FORMAT_WITH_TOKEN,
+            (None, None) => INTENT_FORMAT,
+        }
     }
 
     pub(crate) fn put(&self, out: &mut Vec<u8>) {
@@ -391,6 +396,10 @@ impl Intent {
             }
         }
         put_var(out, self.held_ms);
+        if let Some(version) = self.version {
+            put_var(out, version.0);
+            out.push(u8::from(self.token.is_some()));
+        }
         if let Some(token) = &self.token {
             token.put(out);
         }
@@ -405,13 +414,17 @@ impl Intent {
             2 => Intended::Becomes(Some((reader.shared_bytes()?, reader.var()?))),
             _ => return Err(DecodeError::Unknown("intent")),
         };
-        let (held_ms, token) = match format {
-            INTENT_FORMAT_WITHOUT_TIME => (head.began_ms, None),
-            INTENT_FORMAT => (reader.var()?, None),
-            INTENT_FORMAT_WITH_TOKEN => (reader.var()?, Some(Token::read(reader)?)),
+        let (held_ms, version, has_token) = match format {
+            INTENT_FORMAT_WITHOUT_TIME => (head.began_ms, None, false),
+            INTENT_FORMAT => (reader.var()?, None, false),
+            INTENT_FORMAT_WITH_TOKEN => (reader.var()?, None, true),
+            INTENT_FORMAT_WITH_VERSION => {
+                (reader.var()?, Some(Hlc(reader.var()?)), read_flag(reader)?)
+            }
             _ => return Err(DecodeError::Unknown("format")),
         };
-        Ok(Intent { head, intended, held_ms, token })
+        let token = has_token.then(|| Token::read(reader)).transpose()?;
+        Ok(Intent { head, intended, held_ms, version, token })
     }
 }
 

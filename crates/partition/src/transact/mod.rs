@@ -24,7 +24,7 @@ mod tests;
 
 use crate::record::Image;
 use crate::request::{Done, Refusal, Write};
-use meridian_base::{PartitionId, Position, TableId, Version};
+use meridian_base::{Hlc, PartitionId, Position, TableId, Version};
 use meridian_model::Item;
 
 /// How long after its beginning a transaction can be committed, ms. Longer than any request lives.
@@ -168,6 +168,8 @@ pub struct Intent {
     /// Since when, ms since the epoch. The transaction is committed then or later, and until that is
     /// known, no time from then on is closed here.
     pub held_ms: u64,
+    /// The version reserved for the write. Without one, the write gets its version when it is resolved.
+    pub version: Option<Hlc>,
     /// The token to record with the write.
     pub token: Option<Token>,
 }

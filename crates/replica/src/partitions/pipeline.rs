@@ -29,6 +29,7 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesOrdered;
 use meridian_base::{CLOCK_APART_MS_MAX, Clock, Hlc, Incarnation, Sequence, closable_ms};
+use meridian_control::feature_level::{Feature, FeatureLevel};
 use meridian_partition::{ApplyOutcome, Command, Evaluated, Evaluator, Header, PartitionError};
 use meridian_raft::{Group, Proposal, ProposeError, Proposed, rt};
 use settle::{Answers, Settled, settle_later};
@@ -71,6 +72,8 @@ pub struct PipelineOptions {
     /// The group's read rounds.
     pub barrier: Barrier,
     pub rpo_gate: Arc<RpoGate>,
+    /// Returns the cluster's current feature level.
+    pub feature_level: Box<dyn Fn() -> FeatureLevel + Send + Sync>,
     /// Answers refused conditions at once: a planted bug that the simulation must find.
     pub answers_at_once: bool,
 }
@@ -406,6 +409,8 @@ impl Pipeline {
                 self.settle(evaluated, reply);
             }
             Work::Transact(step, reply) => {
+                let reserves = (self.options.feature_level)().allows(Feature::ReservedVersions);
+                self.options.evaluator.set_reserves_versions(reserves);
                 let evaluated = self.options.evaluator.transact(*step, now_ms);
                 self.settle(evaluated, reply);
             }

@@ -19,7 +19,9 @@ use futures_util::{FutureExt, StreamExt};
 use meridian_base::{Change, Hlc, NodeId, Position};
 use meridian_geo::{ReplicationBatch, Sender, SenderLimits};
 use meridian_partition::transact::TokenRecord;
-use meridian_partition::{ClosedTimestamp, Consumer, ReadLimits, outgoing, read_changes};
+use meridian_partition::{
+    ChangeRecord, ClosedTimestamp, Consumer, ReadLimits, outgoing, read_changes,
+};
 use meridian_raft::rt;
 use meridian_replica::partitions::hosting::HostedPartition;
 use meridian_replica::partitions::pipeline::Order;
@@ -384,11 +386,11 @@ impl<'f> Stream<'f> {
                 return Err(Broken::Gap(first.position));
             }
             let (upto, is_behind) = (page.upto, page.records.len() >= READ.records);
+            let closed = page.records.iter().filter_map(ChangeRecord::closes).max();
             let changes = outgoing(page.records, is_behind);
             let tokens = idempotency_tokens::for_batch(self.feed, after, upto).await?;
-            // Versions grow in the order of the log: nothing at or below the last one follows.
-            if let Some(newest) = changes.last() {
-                self.sender.close(newest.version.hlc, upto);
+            if let Some(closed) = closed {
+                self.sender.close(closed, upto);
             } else if tokens.is_empty() {
                 self.sender.skipped(upto);
                 continue;

@@ -17,6 +17,7 @@ use crate::partition::recorder::Recorder;
 use crate::partition::workload::requests;
 use crate::random::Dice;
 use meridian_base::{Clock, GroupId, NodeId, PartitionId, RegionId, TableId};
+use meridian_control::feature_level::FeatureLevel;
 use meridian_model::{KeyKind, KeyRange, KeySchema};
 use meridian_partition::{Evaluator, PartitionReplica, PartitionSpec};
 use meridian_raft::log::{LogOptions, NodeLog};
@@ -226,6 +227,7 @@ impl Site {
             region: spec().region,
             barrier: barrier.clone(),
             rpo_gate: Arc::default(),
+            feature_level: Box::new(|| FeatureLevel::LATEST),
             answers_at_once: self.bug == Some(Bug::AnswersAtOnce),
         });
         let hosted = HostedPartition {

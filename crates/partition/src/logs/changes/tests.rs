@@ -91,6 +91,7 @@ fn record(position: u64, item: u8, base: &[Version], cause: Cause) -> ChangeReco
         cause,
         commit_ms: 0,
         transacted_ms: None,
+        overtakes: None,
     }
 }
 

@@ -6,10 +6,10 @@ use crate::{SnapshotReader, layout, outgoing, read_token_log};
 use TransactAnswer::{Noted, OtherParameters, Recorded};
 use meridian_base::{Change, Hlc, Received};
 
-const ALL: ReadLimits = ReadLimits { records: 10_000, bytes: 1 << 24 };
+pub(super) const ALL: ReadLimits = ReadLimits { records: 10_000, bytes: 1 << 24 };
 
 /// The leader of a partition of a global table.
-fn global(region: u16) -> Leader {
+pub(super) fn global(region: u16) -> Leader {
     let mut leader = Leader::new(region);
     leader.evaluator.start_consumer(Consumer::Region(9)).unwrap();
     leader.flush();
@@ -29,7 +29,7 @@ fn token_log(leader: &Leader) -> Vec<(Position, TokenRecord)> {
     read_token_log(leader.replica.engine().as_ref(), range, ALL).unwrap().entries
 }
 
-fn changes(leader: &Leader) -> Vec<Change> {
+pub(super) fn changes(leader: &Leader) -> Vec<Change> {
     let (engine, partition) = (leader.replica.engine().as_ref(), leader.replica.spec().partition);
     outgoing(read_changes(engine, partition, Position(0), ALL).unwrap().records, false)
 }
@@ -39,7 +39,7 @@ fn send_records(from: &Leader, to: &mut Leader) {
     assert_eq!(step(to, Transact::StoreTokenRecords(records)), Noted);
 }
 
-fn send_change(change: Change, to: &mut Leader) {
+pub(super) fn send_change(change: Change, to: &mut Leader) {
     to.evaluator.replicated(change, false, to.now_ms).unwrap();
     to.flush();
 }

@@ -338,6 +338,7 @@ fn responses() -> Vec<ItemAnswer> {
         cause,
         commit_ms,
         transacted_ms,
+        overtakes: None,
     };
     let changes = ChangesAnswer { kept_after: Position(4), end: position, records: vec![record] };
     let mut responses = vec![

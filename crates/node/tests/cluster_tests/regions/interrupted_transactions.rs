@@ -1,0 +1,39 @@
+//! A transaction that is resolved after another region has written its item.
+
+use crate::cluster_tests::harness::testing::{Cluster, answered};
+use meridian_api::backend::Backend;
+use meridian_model::{AttributeValue, Item, Key};
+use meridian_partition::transact::{Place, Transact, TransactAnswer, TransactId, TransactRef};
+use meridian_partition::{Action, Returns, Write};
+use meridian_raft::rt;
+use std::time::Duration;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_interrupted_transaction_does_not_overwrite_a_later_write() {
+    let cluster = Cluster::global_table(2).await;
+    cluster.put(1, "k", "first").await;
+    cluster.shows(2, "k", "first").await;
+    let (node, text) = (cluster.node(1), |text: &str| AttributeValue::S(text.to_owned()));
+    let (table, key) = (node.table("t").unwrap().id, Key { partition: text("k"), sort: None });
+    let partition = node.catalog().partition_at(table, key.encode().as_bytes()).unwrap().id;
+    let hosted = node.hosting.partition(partition).unwrap();
+    let send = async |step: Transact| answered(async || hosted.transact(step.clone()).await).await;
+    let item = Item::from([("pk".to_owned(), text("k")), ("v".to_owned(), text("interrupted"))]);
+    let write =
+        Write { key, action: Action::Put(item), condition: None, returns: Returns::default() };
+    // Recovery leaves a transaction alone until its start time is in the past.
+    let began_ms = node.now_ms() + 3_600_000;
+    let head = TransactRef { id: TransactId(1), home: Place { table, partition }, began_ms };
+    let prepared = send(Transact::Prepare(head, vec![write])).await;
+    let TransactAnswer::Held(_, held_ms) = prepared else { panic!("{prepared:?}") };
+
+    // The versions of a new leader are ahead of its clock.
+    rt::sleep(Duration::from_secs(1)).await;
+    cluster.put(2, "k", "later").await;
+    rt::sleep(Duration::from_secs(1)).await;
+    send(Transact::Resolve(head.id, Some(held_ms))).await;
+    for region in [1, 2] {
+        cluster.shows(region, "k", "later").await;
+    }
+    cluster.stop().await;
+}
