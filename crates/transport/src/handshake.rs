@@ -34,6 +34,8 @@ use crate::{PeerConfig, Secret, secret};
 
 const DIALLER: &[u8] = b"meridian peer dialler";
 const ACCEPTOR: &[u8] = b"meridian peer acceptor";
+/// Older releases neither send nor read `Refusal::same_id` and rely on this text, so it must not change.
+const SAME_ID_SUFFIX: &str = "is this node; another one uses its id";
 
 /// Who is at the other end.
 pub(crate) struct Peer {
@@ -51,9 +53,18 @@ pub(crate) enum HandshakeError {
     /// One side refused the other, and says why.
     #[error("{0}")]
     Refused(String),
+    /// The peer refused this node because both have the same id.
+    #[error("{0}")]
+    SameId(String),
     /// The connection ended or made no sense.
     #[error("the connection ended during the handshake: {0}")]
     Broken(String),
+}
+
+impl From<String> for Refusal {
+    fn from(reason: String) -> Self {
+        Refusal { reason, same_id: Some(false) }
+    }
 }
 
 /// Performs the dialling side of the handshake.
@@ -78,7 +89,7 @@ pub(crate) async fn introduce(
         Ok(protocol) => protocol,
         Err(reason) => {
             // The acceptor logs the reason, which helps an operator of the other node.
-            let _ = send(sender, Step::Refusal(Refusal { reason: reason.clone() })).await;
+            let _ = send(sender, Step::Refusal(reason.clone().into())).await;
             return Err(HandshakeError::Refused(reason));
         }
     };
@@ -117,11 +128,12 @@ pub(crate) async fn admit(
     // Before any response, so that a peer which is cut off gets none.
     path.identify(Party::Peer(NodeId(hello.from), hello.region.clone()));
     let who = config.identity.who();
-    let protocol = check_hello(config, &who, remote, &hello)
-        .and_then(|agreed| check(config, shown, NodeId(hello.from)).map(|()| agreed));
+    let protocol = check_hello(config, &who, remote, &hello).and_then(|agreed| {
+        check(config, shown, NodeId(hello.from)).map(|()| agreed).map_err(Refusal::from)
+    });
     let protocol = match protocol {
         Ok(protocol) => protocol,
-        Err(reason) => return refuse(sender, reason).await,
+        Err(refusal) => return refuse(sender, refusal).await,
     };
     let challenge = challenge(config, who, &hello);
     send(sender, Step::Challenge(challenge.clone())).await?;
@@ -132,13 +144,13 @@ pub(crate) async fn admit(
     if let Some(secret) = &config.secret
         && secret::proved(secret, &transcript(DIALLER, &hello, &challenge), &proof).is_none()
     {
-        return refuse(sender, "the cluster secret is wrong or missing".to_owned()).await;
+        return refuse(sender, "the cluster secret is wrong or missing".to_owned().into()).await;
     }
     let mut fence = Fence::new(&config.identity, (hello.from, hello.cluster), &hello, &challenge);
     let checked = fence.check(announced);
     let step = match checked.clone() {
         Ok(()) => Step::Welcome(Welcome {}),
-        Err(reason) => Step::Refusal(Refusal { reason }),
+        Err(reason) => Step::Refusal(reason.into()),
     };
     send_with(sender, step, config.identity.announcement()).await?;
     checked.map_err(HandshakeError::Refused)?;
@@ -176,28 +188,25 @@ fn check_hello(
     who: &NodeInfo,
     remote: IpAddr,
     hello: &Hello,
-) -> Result<u32, String> {
+) -> Result<u32, Refusal> {
     let theirs = Protocols::said(hello.protocol, &hello.nonce);
     let protocol = agree(who, NodeId(hello.from), theirs)?;
     check_cluster(who, hello.cluster)?;
     if hello.nonce.len() != NONCE_BYTES {
-        return Err(format!("a nonce has {NONCE_BYTES} bytes, not {}", hello.nonce.len()));
+        return Err(format!("a nonce has {NONCE_BYTES} bytes, not {}", hello.nonce.len()).into());
     }
     if hello.to != 0 && who.node != NodeId(0) && hello.to != who.node.0 {
-        return Err(format!("node {} answers here, not node {}", who.node, hello.to));
+        return Err(format!("node {} answers here, not node {}", who.node, hello.to).into());
     }
     if hello.from != 0 && hello.from == who.node.0 {
-        return Err(same_id(who.node));
+        let reason = format!("node {} {SAME_ID_SUFFIX}", who.node);
+        return Err(Refusal { reason, same_id: Some(true) });
     }
     if config.secret.is_none() && !is_loopback(remote) {
-        return Err("this node has no cluster secret, so it accepts only loopback peers".to_owned());
+        let reason = "this node has no cluster secret, so it accepts only loopback peers";
+        return Err(reason.to_owned().into());
     }
     Ok(protocol)
-}
-
-/// The reason to refuse a peer with the node's own id. Peers recognise it by its text, which all versions share.
-pub(crate) fn same_id(node: NodeId) -> String {
-    format!("node {node} is this node; another one uses its id")
 }
 
 /// Gives the version to speak, or the reason to refuse.
@@ -303,9 +312,9 @@ async fn send_with(
     sender.send(frame).await.map_err(|_| HandshakeError::Broken("nobody sends".to_owned()))
 }
 
-async fn refuse<T>(sender: &mpsc::Sender<Frame>, reason: String) -> Result<T, HandshakeError> {
-    send(sender, Step::Refusal(Refusal { reason: reason.clone() })).await?;
-    Err(HandshakeError::Refused(reason))
+async fn refuse<T>(sender: &mpsc::Sender<Frame>, refusal: Refusal) -> Result<T, HandshakeError> {
+    send(sender, Step::Refusal(refusal.clone())).await?;
+    Err(HandshakeError::Refused(refusal.reason))
 }
 
 async fn receive(inbound: &mut Inbound) -> Result<Step, HandshakeError> {
@@ -325,7 +334,12 @@ async fn receive_with(
 fn unexpected(step: Step) -> HandshakeError {
     match step {
         Step::Refusal(refusal) => {
-            HandshakeError::Refused(format!("the peer says: {}", refusal.reason))
+            let reason = format!("the peer says: {}", refusal.reason);
+            if refusal.same_id.unwrap_or_else(|| refusal.reason.ends_with(SAME_ID_SUFFIX)) {
+                HandshakeError::SameId(reason)
+            } else {
+                HandshakeError::Refused(reason)
+            }
         }
         Step::Hello(_) | Step::Challenge(_) | Step::Proof(_) | Step::Welcome(_) => {
             HandshakeError::Broken("a handshake step arrived out of order".to_owned())
@@ -355,7 +369,7 @@ mod tests {
         one: &PeerConfig,
         two: &PeerConfig,
         change: impl Fn(&mut Hello),
-    ) -> (Result<u32, String>, Result<u32, String>) {
+    ) -> (Result<u32, Refusal>, Result<u32, String>) {
         let (dialler, acceptor) = (one.identity.who(), two.identity.who());
         let said = hello(&dialler, NodeId(2));
         let mut heard = said.clone();
@@ -401,6 +415,19 @@ mod tests {
     }
 
     #[test]
+    fn the_text_of_a_refusal_counts_only_without_the_flag() {
+        let is_same_id = |reason: &str, same_id| {
+            let refusal = Refusal { reason: reason.to_owned(), same_id };
+            matches!(unexpected(Step::Refusal(refusal)), HandshakeError::SameId(_))
+        };
+        let released = "node 3 is this node; another one uses its id";
+        assert!(is_same_id(released, None));
+        assert!(!is_same_id(released, Some(false)));
+        assert!(is_same_id("other text", Some(true)));
+        assert!(!is_same_id("other text", None));
+    }
+
+    #[test]
     fn a_proof_covers_the_direction_and_the_whole_handshake() {
         let hello = Hello { protocol: 1, from: 1, to: 2, nonce: nonce(), ..Hello::default() };
         let challenge = Challenge { protocol: 1, node: 2, nonce: nonce(), ..Challenge::default() };
@@ -442,7 +469,10 @@ mod tests {
         let who = config.identity.who();
         let hello = Hello { protocol: 1, from: 1, nonce: nonce(), ..Hello::default() };
         let check = |config: &PeerConfig, remote: &str, hello: &Hello| {
-            check_hello(config, &who, remote.parse().unwrap(), hello).err().unwrap_or_default()
+            check_hello(config, &who, remote.parse().unwrap(), hello)
+                .err()
+                .unwrap_or_default()
+                .reason
         };
         assert_eq!(check(&config, "127.0.0.1", &hello), "");
         let reason = check(&config, "10.0.0.1", &hello);

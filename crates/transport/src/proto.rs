@@ -133,6 +133,9 @@ pub struct Welcome {}
 pub struct Refusal {
     #[prost(string, tag = "1")]
     pub reason: ::prost::alloc::string::String,
+    /// Whether the reason is that both nodes have the same id. Older releases omit it.
+    #[prost(bool, optional, tag = "2")]
+    pub same_id: ::core::option::Option<bool>,
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
@@ -591,4 +594,4 @@ pub mod peer_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
-// fingerprint d0372bd923215173
+// fingerprint c6381852f60c422b

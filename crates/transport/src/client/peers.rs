@@ -23,7 +23,7 @@ use crate::client::session::{self, Reader};
 use crate::connection::dial::{DialError, Purpose, dial};
 use crate::connection::frame_reader::Heard;
 use crate::meter::Meter;
-use crate::{CallError, Kind, LinkState, Payload, PeerAddress, PeerConfig, handshake, transfer};
+use crate::{CallError, Kind, LinkState, Payload, PeerAddress, PeerConfig, transfer};
 
 /// The peers of a node. Clones are the same; the last one to go closes every connection.
 #[derive(Clone)]
@@ -122,12 +122,8 @@ impl Peers {
         let config = &self.0.config;
         let address = PeerAddress { addr: addr.to_owned(), region: String::new() };
         let dialling = dial(config, &address, NodeId(0), Purpose::Session, Heard::new());
-        match tokio::time::timeout(timeout, dialling).await {
-            Ok(Err(DialError::Refused { reason, .. })) => {
-                reason.ends_with(&handshake::same_id(config.identity.node()))
-            }
-            _ => false,
-        }
+        let dialled = tokio::time::timeout(timeout, dialling).await;
+        matches!(dialled, Ok(Err(DialError::Refused { is_same_id: true, .. })))
     }
 
     /// Sends a stream of chunks to a peer, on a connection of its own and as fast as the peer

@@ -105,7 +105,7 @@ pub(crate) enum DialError {
     Unreachable { address: String, reason: String },
     /// Somebody answers, and one side refused the other, or they do not agree on TLS.
     #[error("cannot speak with {address}: {reason}")]
-    Refused { address: String, reason: String },
+    Refused { address: String, reason: String, is_same_id: bool },
 }
 
 /// How one attempt connects.
@@ -190,7 +190,10 @@ async fn attempt(
     {
         Ok(Ok(dialled)) => Ok(dialled),
         Ok(Err(HandshakeError::Refused(reason))) => {
-            Err(DialError::Refused { address: address.addr.clone(), reason })
+            Err(DialError::Refused { address: address.addr.clone(), reason, is_same_id: false })
+        }
+        Ok(Err(HandshakeError::SameId(reason))) => {
+            Err(DialError::Refused { address: address.addr.clone(), reason, is_same_id: true })
         }
         Ok(Err(broken @ HandshakeError::Broken(_))) => Err(unreachable(broken.to_string())),
         Err(_) => Err(unreachable("it does not complete the handshake".to_owned())),
@@ -211,7 +214,11 @@ async fn connect(config: &PeerConfig, address: &str) -> Result<Socket, DialError
         found.retain(|candidate| handshake::is_loopback(candidate.ip()));
         if found.is_empty() {
             let reason = "without a cluster secret only loopback peers are spoken to".to_owned();
-            return Err(DialError::Refused { address: address.to_owned(), reason });
+            return Err(DialError::Refused {
+                address: address.to_owned(),
+                reason,
+                is_same_id: false,
+            });
         }
     }
     let socket = tcp::connect_any(found).await.map_err(|error| unreachable(error.to_string()))?;

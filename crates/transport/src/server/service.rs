@@ -155,7 +155,9 @@ impl Shared {
             handshake::admit(&self.config, (remote, shown), &from.path, &sender.handshake, inbound);
         match timeout(max, admitted).await {
             Ok(Ok(peer)) => return Some(peer),
-            Ok(Err(HandshakeError::Refused(reason))) => self.refusals.log(remote, &reason),
+            Ok(Err(HandshakeError::Refused(reason) | HandshakeError::SameId(reason))) => {
+                self.refusals.log(remote, &reason);
+            }
             Ok(Err(HandshakeError::Broken(reason))) => {
                 tracing::debug!(%remote, reason, "a peer did not finish the handshake");
             }

@@ -33,7 +33,7 @@ fn handshake_steps() -> Vec<Step> {
         }),
         Step::Proof(Proof { proof }),
         Step::Welcome(Welcome {}),
-        Step::Refusal(Refusal { reason: "reason".to_owned() }),
+        Step::Refusal(Refusal { reason: "reason".to_owned(), same_id: None }),
     ]
 }
 
@@ -61,6 +61,8 @@ fn frames() -> Vec<Frame> {
     let latest = vec![Incarnation { node: 65, number: 66 }];
     let incarnations = Some(Incarnations { cluster: 77, own: 1, latest });
     frames.push(Frame { incarnations, ..Frame::default() });
+    let step = Some(Step::Refusal(Refusal { reason: "reason".to_owned(), same_id: Some(true) }));
+    frames.push(Frame { greeting: Some(Greeting { step }), ..Frame::default() });
     frames
 }
 
