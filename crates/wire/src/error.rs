@@ -18,6 +18,8 @@ use crate::value::write_item;
 pub enum ApiError {
     /// The request has the correct types but invalid content.
     Validation(String),
+    /// [`ApiError::Validation`] for a read of an index that does not exist or is still backfilling.
+    IndexNotReadable(String),
     /// The body is not JSON (no text), or has a wrong JSON type (with text).
     Serialization(Option<String>),
     /// The target names no operation.
@@ -208,7 +210,7 @@ impl ApiError {
     /// Returns the row of the error table.
     pub fn row(&self) -> Row {
         match self {
-            Self::Validation(_) => {
+            Self::Validation(_) | Self::IndexNotReadable(_) => {
                 row(VALIDATE, "ValidationException", Fault::Client, Retry::Never)
             }
             Self::Serialization(_) => capital(framework("SerializationException")),
@@ -297,6 +299,7 @@ impl ApiError {
                 ))
             }
             Self::Validation(text)
+            | Self::IndexNotReadable(text)
             | Self::AccessDenied(text)
             | Self::IncompleteSignature(text)
             | Self::InvalidSignature(text)

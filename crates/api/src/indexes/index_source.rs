@@ -22,11 +22,6 @@ use crate::items::reads::Select;
 const UNKNOWN_INDEX: &str = "The table does not have the specified index";
 const BACKFILLING_INDEX: &str = "Cannot read from backfilling global secondary index";
 
-/// Whether the text of a validation error says that an index does not exist, or not yet.
-pub fn is_about_missing_index(text: &str) -> bool {
-    text.starts_with(UNKNOWN_INDEX) || text.starts_with(BACKFILLING_INDEX)
-}
-
 #[derive(Debug, Clone, Copy)]
 enum Read<'a> {
     Table,
@@ -63,13 +58,15 @@ impl<'a> Source<'a> {
         if let Some((number, index)) = local {
             return Ok(Source { definition, read: Read::Local(number, index) });
         }
-        let unknown = || invalid(format!("{UNKNOWN_INDEX}: {name}"));
+        let unknown = || ApiError::IndexNotReadable(format!("{UNKNOWN_INDEX}: {name}"));
         let index = table.index(name).ok_or_else(unknown)?;
         match index.status {
             _ if consistency == Consistency::Strong => {
                 Err(invalid("Consistent reads are not supported on global secondary indexes"))
             }
-            IndexStatus::Creating => Err(invalid(format!("{BACKFILLING_INDEX}: {name}"))),
+            IndexStatus::Creating => {
+                Err(ApiError::IndexNotReadable(format!("{BACKFILLING_INDEX}: {name}")))
+            }
             IndexStatus::Deleting => Err(unknown()),
             IndexStatus::Active | IndexStatus::Updating => {
                 Ok(Source { definition, read: Read::Global(&index.definition.index) })

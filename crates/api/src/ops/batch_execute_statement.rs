@@ -132,7 +132,7 @@ fn write_error(out: &mut Vec<u8>, error: &ApiError) {
 /// The code of an error within a batch (AWS API reference, `BatchStatementError`).
 fn code(error: &ApiError) -> &'static str {
     match error {
-        ApiError::Validation(_) => "ValidationError",
+        ApiError::Validation(_) | ApiError::IndexNotReadable(_) => "ValidationError",
         ApiError::ConditionalCheckFailed(_) => "ConditionalCheckFailed",
         ApiError::DuplicateItem(_) => "DuplicateItem",
         ApiError::ResourceNotFound(_) => "ResourceNotFound",

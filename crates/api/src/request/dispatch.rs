@@ -13,7 +13,6 @@ use meridian_wire::{ApiError, Operation, read_request};
 
 use crate::access::Sender;
 use crate::backend::Backend;
-use crate::indexes::index_source;
 use crate::request::context::RequestContext;
 use crate::request::{long_work, subjects};
 use crate::tables::table_lookup;
@@ -42,17 +41,17 @@ pub async fn handle(
 
 /// Whether an error denies a resource that another node may already have reported as ready. SDKs retry none of these.
 fn may_be_stale(error: &ApiError) -> bool {
-    match error {
+    matches!(
+        error,
         ApiError::ResourceNotFound(_)
-        | ApiError::TableNotFound(_)
-        | ApiError::IndexNotFound(_)
-        | ApiError::BackupNotFound(_)
-        | ApiError::ExportNotFound(_)
-        | ApiError::ImportNotFound(_)
-        | ApiError::PolicyNotFound(_) => true,
-        ApiError::Validation(text) => index_source::is_about_missing_index(text),
-        _ => false,
-    }
+            | ApiError::TableNotFound(_)
+            | ApiError::IndexNotFound(_)
+            | ApiError::IndexNotReadable(_)
+            | ApiError::BackupNotFound(_)
+            | ApiError::ExportNotFound(_)
+            | ApiError::ImportNotFound(_)
+            | ApiError::PolicyNotFound(_)
+    )
 }
 
 async fn attempt(
