@@ -1,6 +1,6 @@
 """A table whose archive was started by an older release splits after the upgrade, and is restored to times
-before and after that. The older release then refuses the archive. The binary of `--released` must be a
-version without splits.
+before and after that. The older release then restores the table from that archive if it supports splits,
+and otherwise refuses the archive.
 """
 
 import contextlib
@@ -15,6 +15,7 @@ from support.meridian import create_table, insist, until
 from support.servers import NODES, REGIONS, TABLE, all_items, servers_of
 
 SPLIT_BYTES = 1 << 16
+SPLITS_FEATURE_LEVEL = 2
 
 
 def admin(program, folder, *words):
@@ -70,6 +71,13 @@ def write(endpoint, name):
     return second, all_items(endpoint)
 
 
+def items_of(endpoint, table):
+    def scan(endpoint, operation, request):
+        return insist(endpoint, operation, {**request, "TableName": table})
+
+    return all_items(endpoint, scan)
+
+
 @pytest.mark.soak(minutes=2)
 def test_archive_of_an_older_release_survives_splits(released, program, folder):
     archive = folder / "archive"
@@ -83,6 +91,8 @@ def test_archive_of_an_older_release_survives_splits(released, program, folder):
         recovery = {"PointInTimeRecoverySpecification": {"PointInTimeRecoveryEnabled": True}}
         insist(endpoint, "UpdateContinuousBackups", {"TableName": TABLE, **recovery})
         window_start(endpoint)
+        # Releases before 0.3.0 do not report their level.
+        released_level = answer(released, home, "status").get("feature_level", 1)
         moments, earliest = [write(endpoint, "old")], window_start(endpoint)
 
         configure(nodes, f"split_bytes = {SPLIT_BYTES}\n")
@@ -97,16 +107,16 @@ def test_archive_of_an_older_release_survives_splits(released, program, folder):
         for second, expected in moments:
             name = f"restored-{second}"
             answer(program, home, "restore", TABLE, name, "--at", str(second))
-
-            def scan(endpoint, operation, request, name=name):
-                return insist(endpoint, operation, {**request, "TableName": name})
-
-            assert all_items(endpoint, scan) == expected, name
+            assert items_of(endpoint, name) == expected, name
         cluster = answer(program, home, "status")["cluster_id"]
 
     with contextlib.ExitStack() as held:
-        start(released, folder / "old", held, archive)
+        _, endpoint = start(released, folder / "old", held, archive)
         number = next(archive.glob("*/*/tables/*/splits")).parent.name
         source = ["--from-cluster", cluster, "--from-region", REGIONS[0]]
-        refused = admin(released, folder / "old", "restore", number, "again", *source)
-        assert refused.returncode != 0 and "its format is unknown" in refused.stderr, refused
+        done = admin(released, folder / "old", "restore", number, "again", *source)
+        if released_level < SPLITS_FEATURE_LEVEL:
+            assert done.returncode != 0 and "its format is unknown" in done.stderr, done
+        else:
+            assert done.returncode == 0, done
+            assert until("the table is readable", lambda: items_of(endpoint, "again")) == moments[-1][1]
