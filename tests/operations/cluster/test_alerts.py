@@ -243,8 +243,12 @@ def test_alerts(program, folder):
                 "two of three nodes are killed",
                 ["MeridianNodeDown", "MeridianNodeUnreachable", "MeridianPartitionsWithoutLeader"],
                 lambda: kill(first["nodes"][:2]),
-                lambda: restart(admin, first["nodes"][:2]),
+                lambda: bring_back(first["nodes"][:2]),
             )
+            # The next fault moves traffic only if the router uses the region again.
+            status = f"{known['router_admin']}/admin/router/status"
+            until("the router is back", lambda: json.loads(get(status))["region"] == first["name"])
+            until("its moves no longer alert", lambda: "MeridianTrafficMoved" not in prometheus.firing())
             # Those that were started again are other processes.
             now = json.loads(Path(folder, "play/cluster.json").read_text())["regions"][0]["nodes"]
             drilled |= prometheus.drill(
@@ -260,11 +264,6 @@ def test_alerts(program, folder):
     if missing:
         raise AssertionError(f"no fault for {sorted(missing)}")
     print(f"{len(drilled)} alerts fired and ended")
-
-
-def restart(admin, nodes):
-    for node in nodes:
-        until("a node starts", lambda name=str(node["id"]): admin("node", "start", name))
 
 
 def is_active(router):
