@@ -138,7 +138,7 @@ def library(folder):
     return library
 
 
-@pytest.mark.soak(minutes=2)
+@pytest.mark.soak(minutes=7)
 @pytest.mark.parametrize("scenario", SCENARIOS)
 def test_every_error(program, folder, library, scenario, quick=False):
     """With `quick`, each operation fails with one of the errors instead of all four."""
