@@ -1,12 +1,17 @@
-"""An upgrade under load from release 0.2.0, which knows neither the new settings nor `status --check`."""
+"""An upgrade under load from release 0.2.0 or 0.3.0, each of which rejects some newer settings."""
 
 import pytest
 
 from deploy.ansible.support.administration import REGIONS, ROUTER, operating
 from deploy.ansible.support.application import Application
 from deploy.ansible.support.hosts import PROGRAMS
+from deploy.packages.support.packages import version_of
 
 pytestmark = [pytest.mark.root(namespaces=True), pytest.mark.requires(*PROGRAMS)]
+
+FEATURE_LEVEL = 3
+SETTINGS_SINCE_0_3_0 = ("auto_join", "listen_regional")
+SETTINGS_SINCE_0_4_0 = ("follow_routers", "leave_degraded")
 
 
 def running_versions(operator):
@@ -15,8 +20,8 @@ def running_versions(operator):
     return {operator.hosts[address].run(script.format(unit)) for address, unit in units}
 
 
-def hosts_with_new_settings(operator):
-    script = "grep -E '^(auto_join|listen_regional)' /etc/meridian/*.toml || true"
+def hosts_with(operator, settings):
+    script = f"grep -E '^({'|'.join(settings)})' /etc/meridian/*.toml || true"
     return {address for address in (ROUTER, *operator.nodes) if operator.hosts[address].run(script)}
 
 
@@ -29,10 +34,15 @@ def start_times(operator):
 
 @pytest.mark.soak(minutes=20)
 def test_upgrade_from_the_released_package(
-    program, ansible_bin, deb, released_deb, folder, regions=3, nodes=3, rollback=True
+    program, ansible_bin, deb, released, released_deb, folder, regions=3, nodes=3, rollback=True
 ):
+    # Release 0.2.0 reports its version as 0.1.0.
+    is_0_2_0 = version_of(released) == "0.1.0"
+    old_level = 1 if is_0_2_0 else 2
+    rejected_settings = SETTINGS_SINCE_0_4_0 + (SETTINGS_SINCE_0_3_0 if is_0_2_0 else ())
     with operating(program, ansible_bin, folder, regions, nodes) as operator:
-        operator.render()
+        # The release that creates the directory decides the routers' settings. Release 0.2.0 cannot render.
+        operator.render(program=program if is_0_2_0 else released)
         operator.play("site.yaml", meridian_package=released_deb)
         old = running_versions(operator)
         operator.prepare_application()
@@ -50,7 +60,11 @@ def test_upgrade_from_the_released_package(
         operator.hosts[operator.nodes[-1]].run("systemctl stop meridian")
         operator.refused("upgrade.yaml", "does not answer", meridian_package=deb, meridian_timeout_s=4)
         operator.hosts[operator.nodes[-1]].run("systemctl start meridian")
-        operator.refused("finalize.yaml", "upgrade every node first")
+        if is_0_2_0:
+            operator.refused("finalize.yaml", "upgrade every node first")
+        else:
+            # The nodes are already at the highest level that they know.
+            operator.expect_no_change("finalize.yaml")
 
         with application.running("upgrading"):
             operator.play("upgrade.yaml", meridian_package=deb)
@@ -60,8 +74,8 @@ def test_upgrade_from_the_released_package(
             assert max(nodes_started) < router_started
             operator.expect_no_change("upgrade.yaml", meridian_package=deb)
             operator.expect_no_change("site.yaml", meridian_package=deb)
-            assert hosts_with_new_settings(operator) == set()
-            assert operator.cluster.admin("status")["feature_level"] == 1
+            assert hosts_with(operator, rejected_settings) == set()
+            assert operator.cluster.admin("status")["feature_level"] == old_level
 
         if rollback:
             with application.running("rolling back and upgrading again"):
@@ -70,10 +84,19 @@ def test_upgrade_from_the_released_package(
                 operator.play("upgrade.yaml", meridian_package=deb)
 
         with application.running("finalizing"):
+            nodes_started, router_started = start_times(operator)
+            if not is_0_2_0:
+                operator.router_settings = dict.fromkeys(SETTINGS_SINCE_0_4_0, True)
+                operator.render()
             operator.play("finalize.yaml")
-            assert operator.cluster.admin("status")["feature_level"] > 1
-            assert hosts_with_new_settings(operator) == {ROUTER, *operator.nodes}
-            assert min(start_times(operator)[0]) > router_started
+            assert operator.cluster.admin("status")["feature_level"] == FEATURE_LEVEL
+            assert hosts_with(operator, SETTINGS_SINCE_0_3_0) == {ROUTER, *operator.nodes}
+            assert hosts_with(operator, SETTINGS_SINCE_0_4_0) == {ROUTER}
+            assert start_times(operator)[1] > router_started
+            if is_0_2_0:
+                assert min(start_times(operator)[0]) > router_started
+            else:
+                assert start_times(operator)[0] == nodes_started, "no setting of a node has changed"
             operator.expect_no_change("finalize.yaml")
             operator.refused("upgrade.yaml", "this release does not support", meridian_package=released_deb)
 

@@ -32,7 +32,7 @@ class Run:
 
 
 class Operator:
-    """Tests edit `regions`, `routers` and `settings`, and then call `render`."""
+    """Tests edit `regions`, `routers`, `settings` and `router_settings`, and then call `render`."""
 
     def __init__(self, program: str, ansible_bin: pathlib.Path, hosts: Hosts) -> None:
         self.program, self.ansible_bin, self.hosts, self.folder = program, ansible_bin, hosts, hosts.folder
@@ -40,6 +40,7 @@ class Operator:
         self.regions: dict[str, list[dict[str, Any]]] = {}
         self.routers: list[dict[str, Any]] = []
         self.settings: dict[str, Any] = {"allow_faults": True, "partitions": 2}
+        self.router_settings: dict[str, Any] = {}
         self.credentials: tuple[str, ...] = ()
         self.runs = 0
         # The hosts share this machine's clock, which need not be synchronized.
@@ -49,7 +50,7 @@ class Operator:
     def nodes(self) -> list[str]:
         return [node["address"] for nodes in self.regions.values() for node in nodes]
 
-    def render(self, *options: str) -> None:
+    def render(self, *options: str, program: str | None = None) -> None:
         def inline(hosts: list[dict[str, Any]]) -> str:
             tables = (
                 ", ".join(f"{name} = {json.dumps(value)}" for name, value in one.items()) for one in hosts
@@ -57,15 +58,13 @@ class Operator:
             return "[\n" + "".join(f"  {{ {table} }},\n" for table in tables) + "]"
 
         lines = ['name = "prod"', 'archive = "/mnt/shared/archive"', f"routers = {inline(self.routers)}"]
-        lines += [
-            "[node_settings]",
-            *(f"{name} = {json.dumps(value)}" for name, value in self.settings.items()),
-        ]
+        for header, settings in ("node_settings", self.settings), ("router_settings", self.router_settings):
+            lines += [f"[{header}]", *(f"{name} = {json.dumps(value)}" for name, value in settings.items())]
         for name, nodes in self.regions.items():
             lines += ["[[regions]]", f'name = "{name}"', f"nodes = {inline(nodes)}"]
         topology = self.folder / "topology.toml"
         topology.write_text("\n".join(lines) + "\n")
-        command = [self.program, "deploy", "render", topology, "--out", self.rendered, *options]
+        command = [program or self.program, "deploy", "render", topology, "--out", self.rendered, *options]
         subprocess.run(command, check=True, stdout=subprocess.DEVNULL)
 
     def ansible(self, tool: str, *words: object) -> tuple[int, str]:
