@@ -51,6 +51,14 @@ impl StoreKinds for Stores {
             }
         }
     }
+
+    fn unreadable_file(&self, store: &UrlStore) -> Option<PathBuf> {
+        let (kind, _, _) = Kind::of(&store.url).ok()?;
+        let values = store.options.iter().filter(|(option, _)| file_of(kind, option).is_some());
+        let credentials = store.options.iter().filter(|(option, _)| kind.reads_file(option));
+        let mut files = values.chain(credentials).map(|(_, file)| PathBuf::from(file));
+        files.find(|file| meridian_client::operator_file::read(file).is_err())
+    }
 }
 
 /// Opens a store; a folder is made where there is none.
@@ -104,6 +112,13 @@ impl Kind {
             Kind::Gcs => GoogleConfigKey::from_str(option).is_ok(),
             Kind::Azure => AzureConfigKey::from_str(option).is_ok(),
         }
+    }
+
+    /// Whether an option names a file that the store's builder reads.
+    fn reads_file(self, option: &str) -> bool {
+        use GoogleConfigKey::{ApplicationCredentials, ServiceAccount};
+        let key = GoogleConfigKey::from_str(option);
+        self == Kind::Gcs && matches!(key, Ok(ServiceAccount | ApplicationCredentials))
     }
 }
 
@@ -231,6 +246,18 @@ mod tests {
         assert!(wrong("s3://bucket", &[("aws_allow_http", "perhaps")]).contains("perhaps"));
         let missing = wrong("s3://bucket", &[("aws_secret_access_key_file", "/none/such")]);
         assert!(missing.contains("aws_secret_access_key_file: /none/such cannot be read"));
+    }
+
+    #[test]
+    fn only_a_file_that_is_needed_to_open_a_store_is_unreadable() {
+        for (url, option, is_needed) in [
+            ("s3://b", "aws_secret_access_key_file", true),
+            ("gs://b", "google_service_account", true),
+            ("s3://b", "aws_web_identity_token_file", false),
+        ] {
+            let file = Stores.unreadable_file(&store(url, &[(option, "/none/such")]));
+            assert_eq!(file, is_needed.then(|| PathBuf::from("/none/such")), "{option}");
+        }
     }
 
     #[test]

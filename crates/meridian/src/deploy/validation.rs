@@ -36,7 +36,7 @@ pub fn validate(
             needed: BTreeSet::new(),
             unavailable: Vec::new(),
         };
-        for Problem { field, text } in paths.problems(process) {
+        for Problem { field, text, .. } in paths.problems(process) {
             let hosts = affected.entry((process.role(), format!("{field}: {text}"))).or_default();
             hosts.push(process.host.address.to_string());
         }
@@ -113,12 +113,18 @@ impl Paths<'_, '_> {
         };
         let mut problems = errors.unwrap_or_default().0;
         problems.retain(|problem| !self.is_about_unavailable_file(problem));
+        // A mistake that quotes a value must show the path that the operator wrote.
+        for problem in &mut problems {
+            for (substitute, path) in &self.unavailable {
+                problem.text = problem.text.replace(substitute, path);
+            }
+        }
         problems
     }
 
     fn is_about_unavailable_file(&mut self, problem: &Problem) -> bool {
-        let found =
-            self.unavailable.iter().find(|(substitute, _)| problem.text.contains(substitute));
+        let Some(file) = problem.file.as_deref().map(text) else { return false };
+        let found = self.unavailable.iter().find(|(substitute, _)| *substitute == file);
         let Some((_, path)) = found else { return false };
         self.report.warn(format!(
             "{}: {path} was not checked and must exist on the hosts. To distribute a file, put it \

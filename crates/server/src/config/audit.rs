@@ -70,7 +70,11 @@ pub(super) fn audit(r: &mut Reading, section: Field<RawAudit>) -> Option<AuditCo
     }
     let file = file?;
     if let Err(text) = audit::check(&file) {
-        r.problem(FILE.name, format!("{text}; it must be a file that this user can write"));
+        r.file_problem(
+            FILE.name,
+            &file,
+            format!("{text}; it must be a file that this user can write"),
+        );
     }
     Some(AuditConfig { file, file_bytes_max, files_max, tables })
 }

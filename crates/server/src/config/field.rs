@@ -4,6 +4,7 @@
 
 use serde::de::{Deserialize, DeserializeOwned, Deserializer};
 use std::fmt;
+use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use toml::Value;
 
@@ -62,6 +63,8 @@ pub struct Problem {
     pub field: String,
     /// What is wrong with it and what is allowed.
     pub text: String,
+    /// The file that cannot be used, if that is the mistake. Not set for the files under `[tls]`.
+    pub file: Option<PathBuf>,
 }
 
 /// Every mistake of a configuration.
@@ -91,7 +94,12 @@ impl Reading {
 
     /// Notes a mistake.
     pub fn problem(&mut self, field: &str, text: impl Into<String>) {
-        self.problems.push(Problem { field: field.to_owned(), text: text.into() });
+        self.problems.push(Problem { field: field.to_owned(), text: text.into(), file: None });
+    }
+
+    /// Notes that a file which a setting names cannot be used.
+    pub fn file_problem(&mut self, field: &str, file: &Path, text: String) {
+        self.problems.push(Problem { field: field.to_owned(), text, file: Some(file.to_owned()) });
     }
 
     /// Reads settings whose mistakes are noted as `section.setting`.

@@ -96,7 +96,7 @@ pub(super) fn keys(r: &mut Reading, settings: KeySettings, raw: RawKeys) -> Opti
     let old_files = r.maybe(old_name, raw.old_files).unwrap_or_default();
     for file in &old_files {
         if let Err(why) = read_key(file) {
-            r.problem(old_name, why);
+            r.file_problem(old_name, file, why);
         }
     }
     let current = match (file, command) {
@@ -107,7 +107,7 @@ pub(super) fn keys(r: &mut Reading, settings: KeySettings, raw: RawKeys) -> Opti
         }
         (Some(file), None) => {
             if let Err(why) = read_key(&file) {
-                r.problem(file_name, why);
+                r.file_problem(file_name, &file, why);
             }
             KeySource::File(file)
         }

@@ -81,7 +81,11 @@ fn read_table(path: &Path, overrides: &Overrides) -> Result<toml::Table, ConfigE
 /// this succeeds for every table.
 fn raw<T: serde::de::DeserializeOwned>(table: toml::Table) -> Result<T, ConfigErrors> {
     table.try_into().map_err(|e: toml::de::Error| {
-        ConfigErrors(vec![Problem { field: "file".into(), text: e.message().to_owned() }])
+        ConfigErrors(vec![Problem {
+            field: "file".into(),
+            text: e.message().to_owned(),
+            file: None,
+        }])
     })
 }
 
@@ -111,7 +115,7 @@ fn secret(
     };
     let secret = Secret::read(path);
     if let Err(text) = &secret {
-        r.problem(NAME, format!("{} {text}", path.display()));
+        r.file_problem(NAME, path, format!("{} {text}", path.display()));
     }
     (file, secret.ok())
 }

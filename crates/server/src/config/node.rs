@@ -514,7 +514,7 @@ fn credentials(r: &mut Reading, field: Field<PathBuf>) -> (Option<PathBuf>, Opti
     let file = r.maybe(NAME, field);
     let known = file.as_deref().map(|path| {
         Credentials::read(path)
-            .map_err(|text| r.problem(NAME, format!("{} {text}", path.display())))
+            .map_err(|text| r.file_problem(NAME, path, format!("{} {text}", path.display())))
     });
     (file, known.and_then(Result::ok))
 }

@@ -49,6 +49,10 @@ pub trait StoreKinds {
     fn takes(&self, url: &str, option: &str) -> bool;
     /// Says why a store cannot be opened; nothing is asked of it.
     fn check(&self, store: &UrlStore) -> Result<(), String>;
+    /// The first file that is needed to open a store and cannot be read.
+    fn unreadable_file(&self, _store: &UrlStore) -> Option<PathBuf> {
+        None
+    }
 }
 
 /// Where the point-in-time archive is.
@@ -169,7 +173,10 @@ fn url_store(
     options.retain(|option, _| kinds.takes(&url, option));
     let store = UrlStore { url, options };
     if let Err(why) = kinds.check(&store) {
-        r.problem(field, why);
+        match kinds.unreadable_file(&store) {
+            Some(file) => r.file_problem(field, &file, why),
+            None => r.problem(field, why),
+        }
     }
     StoreConfig::Url(store)
 }
