@@ -5,6 +5,8 @@
 //! - Only the leader scans, and only while the table has a TTL attribute.
 //! - In a global table, the region that last wrote an item deletes it. The other regions delete it
 //!   if that has not happened within [`FOREIGN_GRACE_S`].
+//! - An item is deleted only once the writes that other regions made before its expiry have arrived. The delete gets a
+//!   new version, so it would win against a renewal that is still in a backlog.
 //!
 //! Tested by `cluster_tests/tables/expiry.rs`; the decisions by `meridian_partition`.
 
@@ -32,6 +34,8 @@ const SWEEP_INTERVAL: Duration = Duration::from_millis(50);
 const SOON_S: u64 = 600;
 /// How long the region that wrote an item last has before any other takes it away.
 const FOREIGN_GRACE_S: u64 = 60;
+/// Nothing is deleted at a greater replication lag, because an item may also have been rewritten after its expiry.
+const LAG_S_MAX: u64 = 30;
 
 /// Takes away the expired items of a partition.
 pub struct Expiry {
@@ -112,8 +116,14 @@ impl Expiry {
     }
 
     fn due(&self) -> Result<Vec<Due>, String> {
+        let received = self.node.received_upto(&self.hosted.spec, &self.hosted.replica.marks());
+        let now_s = self.now_s();
+        let upto_s = received.map_or(0, |upto| now_s.min(upto.ms() / 1000));
+        if now_s - upto_s > LAG_S_MAX {
+            return Ok(Vec::new());
+        }
         let view = self.hosted.engine.view().map_err(|e| e.to_string())?;
-        due_items(view.as_ref(), self.hosted.spec.partition, self.now_s(), DUE_MAX)
+        due_items(view.as_ref(), self.hosted.spec.partition, upto_s, DUE_MAX)
             .map_err(|e| e.to_string())
     }
 

@@ -212,6 +212,20 @@ impl Cleaner {
 }
 
 impl Replication {
+    /// The timestamp up to which a partition has the writes of all [writers](crate::regions::Regions::writers), if it is known.
+    pub fn received_upto(&self, spec: &PartitionSpec, marks: &Marks) -> Option<Hlc> {
+        if self.regions.members(spec.table).is_empty() && marks.is_global() {
+            // The global state is not loaded yet, or the consumers are still to be dropped.
+            return None;
+        }
+        let heard = self.regions.received_of(spec.table);
+        let received = ReceivedTimestamps::new(marks.received.values().chain(&heard));
+        let (start, end) = (spec.range.start.as_slice(), spec.range.end.as_deref());
+        self.regions.writers(spec.table).into_iter().try_fold(Hlc(u64::MAX), |upto, writer| {
+            Some(upto.min(received.closed(writer, start, end)?))
+        })
+    }
+
     /// The version up to which every replica region has everything of a partition that sends from
     /// here, and below which none is sent anything again.
     pub fn stable(&self, spec: &PartitionSpec) -> Hlc {

@@ -175,6 +175,27 @@ impl Regions {
         others.filter_map(|name| Some(global.regions().get(name)?.id.number)).collect()
     }
 
+    /// The members that may hold writes which this region can expect to receive. A Lost region may never return, and an
+    /// Evacuated one has delivered its writes to every Active region, unless it kept the table.
+    pub fn writers(&self, table: TableId) -> Vec<u16> {
+        let global = self.global.borrow();
+        let Some(known) = global.table_by_id(table) else { return Vec::new() };
+        let is_active = global.regions().get(&self.own).is_some_and(|own| own.status.is_active());
+        let may_write = |region: &&RegionRecord| match region.status {
+            RegionStatus::Lost => false,
+            RegionStatus::Evacuated => {
+                let target = region.handover.evacuated_to.as_ref();
+                !is_active || target.is_some_and(|target| !known.replicas.contains_key(target))
+            }
+            RegionStatus::Active | RegionStatus::Draining { .. } | RegionStatus::Recovering => true,
+        };
+        let others = known.replicas.iter().filter(|(name, replica)| {
+            **name != self.own && replica.status != ReplicaStatus::CreationFailed
+        });
+        let regions = others.filter_map(|(name, _)| global.regions().get(name));
+        regions.filter(may_write).map(|region| region.id.number).collect()
+    }
+
     /// The numbers of the other regions that are lost and have a replica of a table.
     pub fn lost(&self, table: TableId) -> Vec<u16> {
         // Before the borrow: a second one inside it deadlocks with a writer that waits between the two.

@@ -164,7 +164,8 @@ impl Evaluator {
             let item = item.map_err(PartitionError::corrupt("item"))?;
             let (says, _) = self.expiry_move(item.as_ref(), None);
             let past = now_s.saturating_sub(PAST_MAX_S);
-            let is_expired = says.is_some_and(|due| due <= now_s && due >= past);
+            // The caller has checked only up to `kept` that no renewal from another region is outstanding.
+            let is_expired = says.is_some_and(|due| due <= now_s.min(kept) && due >= past);
             let to = says.filter(|due| !is_expired && *due != kept && *due >= past);
             sequence = Some(
                 self.push(Mutation::Expiry { key: key.clone(), from: Some(kept), to }, key.len()),

@@ -1,19 +1,30 @@
 //! Time to live on whole regions: who takes an item away, and how the others see it.
 
-use crate::cluster_tests::harness::testing::{Cluster, change, eventually, write_with_retries};
+use crate::cluster_tests::harness::testing::{
+    Cluster, answered, change, eventually, pause_replication, write_with_retries,
+};
 use crate::cluster_tests::tables::streams;
 use crate::node::Node;
+use meridian_admin::backend::{AdminBackend, AdminCall};
 use meridian_api::backend::Backend;
 use meridian_base::{Cause, Position};
 use meridian_control::region::{Setting, TableSettings};
 use meridian_model::{AttributeValue, Item, Number};
 use meridian_partition::{Action, ReadLimits, read_changes};
+use meridian_raft::rt;
+use std::time::Duration;
 
 async fn put_until(node: &Node, key: &str, due_s: u64) {
     let text = |text: &str| AttributeValue::S(text.to_owned());
     let due = AttributeValue::N(Number::from(due_s));
     let item = [("pk".to_owned(), text(key)), ("v".to_owned(), text("x")), ("at".to_owned(), due)];
     write_with_retries(node, "t", key, &Action::Put(Item::from(item))).await;
+}
+
+async fn enable(node: &Node) {
+    let settings = TableSettings { ttl: Setting::Set("at".to_owned()), ..TableSettings::default() };
+    let is_set = || node.table("t").unwrap().definition.ttl.is_some();
+    change(async || node.update_table("t", settings.clone()).await, is_set).await;
 }
 
 /// Items that are written while time to live is being turned on.
@@ -42,10 +53,7 @@ async fn an_expired_item_goes_where_it_was_written_and_so_everywhere() {
     put_until(cluster.node(1), "early", now_s - 1).await;
     put_until(cluster.node(1), "stays", now_s + 1000).await;
     cluster.shows(2, "stays", "x").await;
-    let settings = TableSettings { ttl: Setting::Set("at".to_owned()), ..TableSettings::default() };
-    let node = cluster.node(1);
-    let is_set = || node.table("t").unwrap().definition.ttl.is_some();
-    change(async || node.update_table("t", settings.clone()).await, is_set).await;
+    enable(cluster.node(1)).await;
     // While the setting spreads: none may be passed over.
     let soon: Vec<String> = (0..SOON).map(|number| format!("soon-{number}")).collect();
     for key in &soon {
@@ -76,4 +84,54 @@ async fn an_expired_item_goes_where_it_was_written_and_so_everywhere() {
     })
     .await;
     cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn expiry_waits_for_the_renewals_of_other_regions() {
+    let cluster = Cluster::global_table(2).await;
+    let node = cluster.node(1);
+    enable(node).await;
+    node.set_network_faults(&[pause_replication(2)]);
+    let due_s = node.now_ms() / 1000 + 2;
+    for key in ["renewed", "expired"] {
+        put_until(node, key, due_s).await;
+    }
+    // The versions of a new leader are ahead of its clock.
+    rt::sleep(Duration::from_secs(1)).await;
+    put_until(cluster.node(2), "renewed", due_s + 1000).await;
+    rt::sleep(Duration::from_secs(4)).await;
+    node.set_network_faults(&[]);
+    for region in [1, 2] {
+        eventually("an item expires", async || cluster.get(region, "expired").await.is_none())
+            .await;
+        cluster.shows(region, "renewed", "x").await;
+    }
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn expiry_does_not_wait_for_a_lost_or_evacuated_region() {
+    let region = || "region-2".to_owned();
+    let fail = AdminCall::RegionFail {
+        region: region(),
+        override_epoch: None,
+        force: true,
+        without_majority: false,
+    };
+    let evacuate = AdminCall::RegionEvacuate {
+        region: region(),
+        target: None,
+        abort: false,
+        keep_regional: false,
+    };
+    for call in [fail, evacuate] {
+        let cluster = Cluster::global_table(2).await;
+        let node = cluster.node(1);
+        enable(node).await;
+        answered(async || node.call(call.clone()).await).await;
+        node.set_network_faults(&[pause_replication(2)]);
+        put_until(node, "k", node.now_ms() / 1000 + 2).await;
+        eventually("the item expires", async || cluster.get(1, "k").await.is_none()).await;
+        cluster.stop().await;
+    }
 }

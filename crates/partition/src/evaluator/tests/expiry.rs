@@ -71,6 +71,19 @@ fn only_what_says_so_then_is_taken_away() {
 }
 
 #[test]
+fn a_renewal_after_the_scan_needs_another_scan_even_if_it_has_expired() {
+    let mut leader = leader();
+    leader.done(&at(1, NOW_S - 10));
+    let scanned = kept(&leader);
+    leader.done(&at(1, NOW_S - 5));
+    expire(&mut leader, scanned);
+    assert!(leader.get(1).is_some());
+    let scanned = kept(&leader);
+    expire(&mut leader, scanned);
+    assert!(leader.get(1).is_none());
+}
+
+#[test]
 fn a_write_between_the_scan_and_the_decision_keeps_the_item() {
     let mut leader = leader();
     leader.done(&at(1, NOW_S - 1));
