@@ -23,7 +23,7 @@ use meridian_partition::{
 use meridian_raft::log::NodeLog;
 use meridian_raft::machine::Applied;
 use meridian_raft::{GroupStatus, closed};
-use meridian_storage::{Control, Engine};
+use meridian_storage::{Control, Engine, Range};
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
 
@@ -131,7 +131,11 @@ impl SleepingPartition {
         let contents = Contents::of(replica.header(), replica.marks());
         let (position, engine) = (replica.header().position, Arc::clone(replica.engine()));
         let due = Due::of(replica, now_ms).map_err(std::io::Error::other)?;
-        let caught_up = replica.marks().cursors.iter().filter(|(_, cursor)| **cursor == position);
+        // A prepare can commit while the group closes. Nothing may then be closed beyond its version or commit time.
+        let is_resolved =
+            is_empty(replica, [layout::intents(spec.partition)]).map_err(std::io::Error::other)?;
+        let cursors = replica.marks().cursors.iter();
+        let caught_up = cursors.filter(|(_, cursor)| is_resolved && **cursor == position);
         Ok(SleepingPartition {
             spec,
             status,
@@ -262,8 +266,15 @@ pub fn can_sleep(
     let left = [layout::decisions, layout::token_records, layout::intents, layout::parked];
     let left = left.map(|of| of(*partition));
     let tombstones = marks.is_global().then(|| layout::tombstones(*table, range));
+    is_empty(replica, left.into_iter().chain(tombstones))
+}
+
+fn is_empty(
+    replica: &PartitionReplica,
+    ranges: impl IntoIterator<Item = Range>,
+) -> Result<bool, PartitionError> {
     let mut is_empty = true;
-    for range in left.into_iter().chain(tombstones) {
+    for range in ranges {
         replica.engine().scan(range, &mut |_, _| {
             is_empty = false;
             Control::Break(())

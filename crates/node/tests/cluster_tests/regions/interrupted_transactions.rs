@@ -1,11 +1,13 @@
 //! A transaction that is resolved after another region has written its item.
 
-use crate::cluster_tests::harness::testing::{Cluster, answered};
+use crate::cluster_tests::harness::testing::{Cluster, answered, eventually};
 use meridian_api::backend::Backend;
 use meridian_model::{AttributeValue, Item, Key};
 use meridian_partition::transact::{Place, Transact, TransactAnswer, TransactId, TransactRef};
 use meridian_partition::{Action, Returns, Write};
 use meridian_raft::rt;
+use meridian_replica::partitions::pipeline::TableSettings;
+use meridian_replica::sleep::closed_replicas::SleepingPartition;
 use std::time::Duration;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -24,8 +26,14 @@ async fn an_interrupted_transaction_does_not_overwrite_a_later_write() {
     // Recovery leaves a transaction alone until its start time is in the past.
     let began_ms = node.now_ms() + 3_600_000;
     let head = TransactRef { id: TransactId(1), home: Place { table, partition }, began_ms };
+    let is_closed_asleep = || {
+        let (replica, settings) = (hosted.replica.lock(), TableSettings::default());
+        SleepingPartition::of(&node.log, node.id(), &replica, settings, 0).unwrap().is_followed()
+    };
+    eventually("the cursor is stored", async || is_closed_asleep()).await;
     let prepared = send(Transact::Prepare(head, vec![write])).await;
     let TransactAnswer::Held(_, held_ms) = prepared else { panic!("{prepared:?}") };
+    assert!(!is_closed_asleep(), "liveness rounds would close the reserved version");
 
     // The versions of a new leader are ahead of its clock.
     rt::sleep(Duration::from_secs(1)).await;
