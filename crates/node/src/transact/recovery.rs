@@ -13,6 +13,8 @@
 use super::token_expiry::{Remaining, TokenExpiry};
 use crate::node::Node;
 use async_trait::async_trait;
+use futures_util::FutureExt;
+use futures_util::future::join_all;
 use meridian_partition::layout;
 use meridian_partition::transact::{Decision, Transact, TransactAnswer, TransactRef, Unfinished};
 use meridian_raft::rt;
@@ -84,13 +86,16 @@ impl Recovery {
         let left = self.hosted.abandoned(u64::MAX).await.map_err(|e| e.to_string())?;
         let is_left = !left.unfinished.is_empty() || !left.held.is_empty();
         let before = now_ms.saturating_sub(COMMITTED_TIMEOUT_MS);
-        for unfinished in left.unfinished.into_iter().filter(|one| one.at_ms < before) {
-            self.finish(&unfinished).await?;
+        let mut attempts = Vec::new();
+        for unfinished in left.unfinished.iter().filter(|one| one.at_ms < before) {
+            attempts.push(self.finish(unfinished).boxed());
         }
         let before = now_ms.saturating_sub(COORDINATOR_TIMEOUT_MS);
-        for head in left.held.into_iter().filter(|head| head.began_ms < before) {
-            self.settle(head).await?;
+        for head in left.held.iter().filter(|head| head.began_ms < before) {
+            attempts.push(self.settle(*head).boxed());
         }
+        // An intent holds back the closed timestamp, so an unreachable partition must not delay other transactions.
+        join_all(attempts).await.into_iter().collect::<Result<(), String>>()?;
         if self.has_expiring() && rt::now() >= self.forget_at {
             self.forget_at = rt::now() + FORGET_INTERVAL;
             let has_backlog = self.forget(now_ms).await?;
