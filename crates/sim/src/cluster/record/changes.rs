@@ -215,7 +215,8 @@ impl Changes {
         self.announced(spec.region, spec.partition, closed);
         let seen = self.seen();
         let written = seen.written.get(&(spec.region, spec.partition));
-        let next = written.and_then(|written| written.range(end.next()..).next());
+        let next = written
+            .and_then(|written| written.range(end.next()..).min_by_key(|(_, version)| **version));
         if let Some((position, version)) = next.filter(|(_, version)| **version <= closed) {
             let detail = format!(
                 "partition {} of region {} is announced as asleep at position {end} until {closed}, \

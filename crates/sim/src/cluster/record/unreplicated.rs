@@ -5,7 +5,7 @@ use crate::cluster::plan::Site;
 use meridian_base::{PartitionId, TableId, Version};
 use std::collections::BTreeMap;
 
-/// A write whose partition already held an older unreplicated one.
+/// The oldest and the newest unreplicated write of a partition, at one of its writes.
 #[derive(Debug)]
 pub struct Exposure {
     pub site: Site,
@@ -24,7 +24,7 @@ impl Exposure {
 pub struct Unreplicated {
     /// The newest version of each key that each site has held. A parked change does not name its table.
     held: BTreeMap<(Option<TableId>, String), BTreeMap<Site, Version>>,
-    /// The writes of each partition that no other site held at its last write, oldest first.
+    /// The writes of each partition that no other site held at its last write.
     writes: BTreeMap<(Site, PartitionId), Vec<(String, Version)>>,
     exposures: Vec<Exposure>,
 }
@@ -49,14 +49,26 @@ impl Unreplicated {
             let held = [Some(table), None].map(|table| self.held.get(&(table, key.clone())));
             held.into_iter().flatten().flatten().any(|(at, held)| *at != site && held >= version)
         };
-        let mut oldest = None;
+        let (mut oldest, mut newest) = (write.clone(), write.clone());
         for partition in lineage {
             let writes = self.writes.entry((site, *partition)).or_default();
             writes.retain(|write| !is_elsewhere(write));
-            oldest = writes.first().cloned().or(oldest);
+            // The reserved version of a transaction can follow greater ones.
+            for other in writes.iter() {
+                if other.1 < oldest.1 {
+                    oldest = other.clone();
+                } else if other.1 > newest.1 {
+                    newest = other.clone();
+                }
+            }
         }
-        self.writes.entry((site, lineage[0])).or_default().push(write.clone());
-        self.exposures.extend(oldest.map(|oldest| Exposure { site, table, oldest, newest: write }));
+        self.writes.entry((site, lineage[0])).or_default().push(write);
+        self.exposures.extend((oldest != newest).then_some(Exposure {
+            site,
+            table,
+            oldest,
+            newest,
+        }));
     }
 
     pub fn take_exposures(&mut self) -> Vec<Exposure> {

@@ -31,6 +31,11 @@ pub async fn write_items(mut client: Client, table: &str) -> Vec<Told> {
     while client.think(pause_ms_max).await {
         let first = client.world.journal.elapsed_ms() / WINDOW_STEP_MS;
         let key = format!("{prefix}{}", first + client.dice.below(WINDOW_KEYS));
+        if table == ITEMS && client.dice.chance(100) {
+            let other = format!("{prefix}{}", first + WINDOW_KEYS);
+            told.extend(put_together(&mut client, [key, other]).await);
+            continue;
+        }
         if client.dice.chance(700) {
             told.extend(put(&mut client, table, &key).await);
             continue;
@@ -78,18 +83,40 @@ pub async fn write_scratch(mut client: Client) {
 async fn put(client: &mut Client, table: &str, key: &str) -> Option<Told> {
     let value = client.world.next_number();
     let body = json!({"TableName": table, "Item": tables::item(key, value)});
-    let result: Result<Value, Failure> = client.send(Operation::PutItem, &body).await;
-    // A region lacks the table while it is being rebuilt, or while the strong table is regional.
-    if !matches!(result, Err(Failure::Rejected(ApiError::ResourceNotFound(_)))) {
-        client.expect_no_rejection("PutItem", &result);
+    send_puts(client, Operation::PutItem, &body).await.map(|told| told(value))
+}
+
+/// Puts items into [`ITEMS`] in one transaction.
+async fn put_together(client: &mut Client, keys: [String; 2]) -> Vec<Told> {
+    let items = keys.map(|key| (key, client.world.next_number()));
+    let puts = items.each_ref().map(
+        |(key, value)| json!({"Put": {"TableName": ITEMS, "Item": tables::item(key, *value)}}),
+    );
+    let told =
+        send_puts(client, Operation::TransactWriteItems, &json!({"TransactItems": puts})).await;
+    items.into_iter().filter_map(|(_, value)| Some(told?(value))).collect()
+}
+
+/// Returns what the client was told about each value, unless the outcome is unknown.
+async fn send_puts(
+    client: &mut Client,
+    operation: Operation,
+    body: &Value,
+) -> Option<fn(u64) -> Told> {
+    let result = client.send(operation, body).await;
+    match &result {
+        // A region lacks the table while it is being rebuilt, or while the strong table is regional.
+        Err(Failure::Rejected(ApiError::ResourceNotFound(_))) => {}
+        Err(Failure::Rejected(ApiError::TransactionCanceled(_))) => {}
+        _ => client.expect_no_rejection(&operation.target(), &result),
     }
     match result {
         Ok(_) => {
             client.world.journal.count(Event::WriteAcknowledged);
-            Some(Told::Put(value))
+            Some(Told::Put)
         }
         Err(Failure::Unknown) => None,
-        Err(Failure::NotApplied | Failure::Rejected(_)) => Some(Told::NotPut(value)),
+        Err(Failure::NotApplied | Failure::Rejected(_)) => Some(Told::NotPut),
     }
 }
 
