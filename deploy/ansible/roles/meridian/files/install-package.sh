@@ -28,7 +28,12 @@ program=$(find "$unpacked" -type f -name meridian -perm -u+x | head -n 1)
 [ -n "$program" ] || refuse "it contains no binary named meridian."
 version=$("$program" -V) || refuse "its binary does not run on this host."
 # Release 0.2.0 reports its version as 0.1.0.
-if [ "$feature_level" -gt 1 ] && [ "$version" = "meridian 0.1.0" ]; then
+case $version in
+"meridian 0.1.0") supported=1 ;;
+"meridian 0.3."*) supported=2 ;;
+*) supported=$feature_level ;;
+esac
+if [ "$feature_level" -gt "$supported" ]; then
   refuse "the cluster is at feature level $feature_level, which this release does not support."
 fi
 for service in serve:node router:router; do
