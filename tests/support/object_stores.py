@@ -63,6 +63,7 @@ class Azure:
 
         self.words = ["azurite-blob", "--blobHost", HOST, "--blobPort", str(port)]
         self.words += ["--location", f"{folder}/azurite", "--silent", "--skipApiVersionCheck"]
+        self.words += ["--disableTelemetry"]
         url = f"http://{HOST}:{port}/{self.account}"
         self.client = BlobServiceClient(url, credential=self.secret)
 
