@@ -186,6 +186,10 @@ cluster_secret_file = "{self.secret}"
     def is_ready(self, node):
         return get(f"{self.admin(node)}/health/ready")
 
+    def is_connected(self, node, region):
+        metrics = get(f"{self.admin(node)}/metrics")
+        return any(f'meridian_transport_connected{{peer="{peer}"}} 1' in metrics for peer in self.of(region))
+
     def stop(self):
         for node in self.processes:
             self.lose(node)
@@ -235,6 +239,8 @@ cluster_secret_file = "{self.secret}"
         """Gives a table of the first node's region replicas in others."""
         first = self.endpoint(1)
         for region in regions:
+            # A node is ready before its handshakes with distant regions have finished.
+            until(f"node 1 is connected to {region}", lambda region=region: self.is_connected(1, region))
             change = {"TableName": table, "ReplicaUpdates": [{"Create": {"RegionName": region}}]}
             insist(first, "UpdateTable", change)
 
