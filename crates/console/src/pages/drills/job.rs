@@ -10,6 +10,7 @@ use crate::pages::widgets::{Tone, action_form, badge, command};
 use crate::parameters::link;
 use crate::visit::{Refusal, Visit};
 use maud::{Markup, html};
+use meridian_admin::types::Split;
 use meridian_drill::cli::progress::EVENT_PREFIX;
 use meridian_drill::json::{list, text};
 use meridian_drill::report::chart::TimeChart;
@@ -134,6 +135,7 @@ fn result(job: &Job) -> Markup {
     let Some(Value::Object(fields)) = progress.end.as_ref().map(|end| &end.output) else {
         return html! {};
     };
+    let splits = fields.get("splits").cloned().map(serde_json::from_value::<Vec<Split>>);
     html! {
         section.card {
             h2 { "Result" }
@@ -141,6 +143,10 @@ fn result(job: &Job) -> Markup {
                 @for (name, value) in fields.iter().filter(|(_, value)| value.is_string() || value.is_number()) {
                     dt { (format::words(name)) }
                     dd.value { @if let Some(text) = value.as_str() { (text) } @else { (value) } }
+                }
+                @for split in splits.into_iter().flatten().flatten() {
+                    dt { "Partition " (split.partition) }
+                    dd.value { "children " (split.children.iter().map(u64::to_string).collect::<Vec<_>>().join(" and ")) }
                 }
             }
             p { @if fields.contains_key("stranded") { a href="/replication#stranded" { "See the stranded writes" } } @else { a href="/" { "Back to the overview" } } }
