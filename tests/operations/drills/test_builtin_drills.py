@@ -17,7 +17,7 @@ def drill(name, minutes, words):
     "words",
     [
         pytest.param(
-            "region-loss --trials 1 --rate 50 --window 3s --recovery-timeout 180s",
+            "region-loss --trials 1 --rate 15 --update-rate 5 --window 3s --recovery-timeout 180s",
             id="region-loss-short",
             marks=pytest.mark.ci,
         ),
