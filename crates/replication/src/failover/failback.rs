@@ -26,7 +26,7 @@ use meridian_geo::{ReceivedTimestamps, ReturningPartition, StrandedSummary, retu
 use meridian_partition::{StrandedOutcome, StrandedRecord};
 use meridian_raft::rt;
 use meridian_replica::errors::unavailable;
-use meridian_replica::messages::regions::Findings;
+use meridian_replica::messages::regions::{Findings, RegionsRequest};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -34,6 +34,8 @@ use std::time::Duration;
 const TIMEOUT: Duration = Duration::from_secs(150);
 /// How long the relays and evacuated regions may take to deliver the rest, before the handover.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long one attempt of a forced failback waits for the region to acknowledge the change logs of the others.
+const POSITIONS_TIMEOUT: Duration = Duration::from_secs(2);
 /// Attempts of the handover, each of which can hold the returning traffic for 2 s.
 const HANDOVER_ATTEMPTS_MAX: u32 = 3;
 /// Time between attempts, in which held requests are served.
@@ -72,7 +74,7 @@ impl Replication {
         }
         let began = rt::now();
         let epoch = self.begin_recovery(region, &known).await?;
-        let tables = self.await_returned(region, epoch).await?;
+        let tables = self.await_returned(region, epoch, force).await?;
         let (stranded, summary) = self.stranded_of(region, &tables, since_ms).await?;
         let (epoch, warning) = self.return_traffic(region, epoch, force).await?;
         let took_ms = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
@@ -173,8 +175,9 @@ impl Replication {
         &self,
         region: &str,
         epoch: u64,
+        force: bool,
     ) -> Result<BTreeSet<TableId>, AdminError> {
-        let since = Hlc::from_ms(self.options.clock.now_ms());
+        let mut since = Hlc::from_ms(self.options.clock.now_ms());
         let deadline = rt::now() + TIMEOUT;
         // The ends of the change logs as first seen: what may be stranded lies before.
         let mut ends: BTreeMap<PartitionId, Position> = BTreeMap::new();
@@ -208,6 +211,17 @@ impl Replication {
             };
             if rt::now() >= deadline {
                 return Err(unavailable(format!("{region} is still recovering: {missing}")));
+            }
+            // An unfinished transaction holds back a closed timestamp. A forced failback does not wait for it, so
+            // acknowledged log positions replace that evidence.
+            if force
+                && since > Hlc(0)
+                && self
+                    .prove(region, &RegionsRequest::ReplicationStatus, POSITIONS_TIMEOUT)
+                    .await
+                    .is_ok()
+            {
+                since = Hlc(0);
             }
             rt::sleep(POLL_INTERVAL + replication_status.extra_delay()).await;
         }

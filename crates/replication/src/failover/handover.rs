@@ -168,7 +168,7 @@ impl Replication {
     }
 
     /// Returns the regions that the proof covers, or what is missing.
-    async fn prove(
+    pub(super) async fn prove(
         &self,
         target: &str,
         request: &RegionsRequest,

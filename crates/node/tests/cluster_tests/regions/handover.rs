@@ -197,14 +197,17 @@ async fn an_unproven_failback_leaves_the_traffic_unless_it_is_forced() {
     let cluster = two_regions().await;
     let node = cluster.node(2);
     let table = node.table(TABLES[0]).unwrap().id;
-    let key = Key { partition: AttributeValue::S("held".into()), sort: None };
-    let partition = node.catalog().partition_at(table, &key.encode().into_bytes()).unwrap().id;
-    // Recovery leaves it alone, because it began in the future.
-    let began_ms = node.now_ms() + 3_600_000;
-    let head = TransactRef { id: TransactId(7), home: Place { table, partition }, began_ms };
-    let write = Write { key, action: Action::Delete, condition: None, returns: Returns::default() };
-    let prepare = ItemRequest::Transact(Box::new(Transact::Prepare(head, vec![write])));
-    answered(async || node.items.at_partition(table, partition, &prepare).await).await;
+    let hold = async |name: &str, action| {
+        let key = Key { partition: AttributeValue::S(name.into()), sort: None };
+        let partition = node.catalog().partition_at(table, &key.encode().into_bytes()).unwrap().id;
+        // Recovery leaves it alone, because it began in the future.
+        let began_ms = node.now_ms() + 3_600_000;
+        let head = TransactRef { id: TransactId(7), home: Place { table, partition }, began_ms };
+        let write = Write { key, action, condition: None, returns: Returns::default() };
+        let prepare = ItemRequest::Transact(Box::new(Transact::Prepare(head, vec![write])));
+        answered(async || node.items.at_partition(table, partition, &prepare).await).await;
+    };
+    hold("checked", Action::Check).await;
 
     let error = node.call(fail_back(false)).await.unwrap_err();
     assert!(matches!(&error, AdminError::Unavailable(why) if why.contains("--force")), "{error}");
@@ -216,6 +219,9 @@ async fn an_unproven_failback_leaves_the_traffic_unless_it_is_forced() {
     assert_eq!((unchanged.status, unchanged.restored_ms), (RegionStatus::Active, None));
     assert_eq!(unchanged.handover.completed, None);
 
+    // Unlike a check, a write also holds back the closed timestamp, which is in the past after this delay.
+    hold("written", Action::Delete).await;
+    meridian_raft::rt::sleep(std::time::Duration::from_secs(1)).await;
     assert_eq!(admin(&cluster, fail_back(true)).await["handover"], "unproven");
     assert!(record(&cluster).handover.completed.is_some_and(|it| !it.is_proven));
     cluster.stop().await;
