@@ -128,11 +128,25 @@ impl Client {
         operation: &str,
         body: &Value,
     ) -> (Outcome, Option<String>) {
+        self.call_within(operation, body, self.timeout).await
+    }
+
+    pub fn timeout(&self) -> Duration {
+        self.timeout
+    }
+
+    /// Like [`Client::call_with_region`], with another timeout.
+    pub async fn call_within(
+        &self,
+        operation: &str,
+        body: &Value,
+        timeout: Duration,
+    ) -> (Outcome, Option<String>) {
         let request = match self.request(operation, body.to_string()) {
             Ok(request) => request,
             Err(error) => return (failed("InvalidRequest", json!(error.to_string())), None),
         };
-        match self.endpoint.call(request, self.timeout).await {
+        match self.endpoint.call(request, timeout).await {
             Ok(answer) => {
                 let region =
                     answer.headers().get(REGION_HEADER).and_then(|name| name.to_str().ok());

@@ -21,6 +21,8 @@ use crate::workload::record::{Asked, Fate, Key, Seen, Write};
 const BATCH_KEYS_MAX: usize = 100;
 /// Attempts at one batch, a tenth of a second apart, before reading is given up.
 const BATCH_ATTEMPTS: u32 = 100;
+/// Reading is also given up once the timeout of a batch has been doubled beyond this.
+const BATCH_TIMEOUT_MAX: Duration = Duration::from_secs(64);
 /// Batches under way at once.
 const BATCHES_PARALLEL: usize = 8;
 
@@ -160,8 +162,20 @@ async fn read_batch(client: std::sync::Arc<Client>, table: String, keys: Vec<Key
     let mut request = json!({ table.as_str(): { "Keys": texts, "ConsistentRead": true } });
     let mut found = Vec::new();
     let mut last = Outcome::Unknown("not asked yet".into());
+    let mut timeout = client.timeout();
     for _ in 0..BATCH_ATTEMPTS {
-        last = client.call("BatchGetItem", &json!({ "RequestItems": request })).await;
+        let began = tokio::time::Instant::now();
+        last = client
+            .call_within("BatchGetItem", &json!({ "RequestItems": request }), timeout)
+            .await
+            .0;
+        if matches!(last, Outcome::Unknown(_)) && began.elapsed() >= timeout {
+            // With a fixed timeout, abandoned batches would keep an overloaded cluster too slow to complete any.
+            timeout *= 2;
+            if timeout > BATCH_TIMEOUT_MAX {
+                break;
+            }
+        }
         if let Outcome::Ok(answer) = &last {
             let items = answer.get("Responses").and_then(|tables| tables.get(&table));
             let items = items.and_then(Value::as_array).into_iter().flatten();
@@ -208,4 +222,28 @@ pub async fn scan_page(client: &Client, body: &Value) -> anyhow::Result<Value> {
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
     Err(last.context("no attempt at a page")?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tokio::io::AsyncWriteExt as _;
+
+    #[tokio::test]
+    async fn keys_are_read_from_an_endpoint_that_is_slower_than_the_timeout() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        tokio::spawn(async move {
+            while let Ok((mut stream, _)) = listener.accept().await {
+                tokio::spawn(async move {
+                    tokio::time::sleep(Duration::from_millis(300)).await;
+                    stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\n{}").await?;
+                    tokio::io::copy(&mut stream, &mut tokio::io::sink()).await
+                });
+            }
+        });
+        let client = Client::with_timeout(&url, Duration::from_millis(50)).unwrap();
+        let contents = read(&client.into(), "t", &[Key::Pool(1)].into()).await.unwrap();
+        assert_eq!(contents, Contents::from([(Key::Pool(1), None)]));
+    }
 }
