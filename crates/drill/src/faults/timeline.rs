@@ -19,7 +19,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use crate::cluster::admin::{self, StrandedWrite};
 use crate::cluster::client::CALL_TIMEOUT;
 use crate::faults::inject::Injection;
-use crate::measure::rpo_rto::{MS, Rule, SECOND, worst_recovery};
+use crate::measure::rpo_rto::{MS, Rule, SECOND, first_disturbance, worst_recovery};
 use crate::scenario::{Action, Operation, Step};
 use crate::trials::stage::Stage;
 use crate::workload::counters::Periods;
@@ -98,7 +98,14 @@ impl Course {
 
     /// The worst RTO of the steps, from the calls that were due before `until`.
     pub fn rto(&self, records: &[Record], until: Nanos, rule: &Rule) -> Option<Nanos> {
-        let events: Vec<Nanos> = self.events.iter().map(|event| event.began).collect();
+        // Clients are served elsewhere while a region catches up, however long that takes.
+        let t0 = |event: &Event| {
+            let done = event.done.filter(|_| event.operation == Some(Operation::Failback));
+            done.and_then(|done| first_disturbance(records, (event.began, done), rule))
+                .unwrap_or(event.began)
+        };
+        let mut events: Vec<Nanos> = self.events.iter().map(t0).collect();
+        events.sort_unstable();
         worst_recovery(records, &events, until, rule)
     }
 

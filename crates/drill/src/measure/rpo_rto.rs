@@ -41,6 +41,22 @@ pub struct Rule {
     pub calls: usize,
 }
 
+impl Rule {
+    fn is_met_by(&self, call: &Record) -> bool {
+        call.served() && call.latency() <= self.latency_max
+    }
+}
+
+/// When the first call between `from` and `until` was due that failed or was too slow.
+pub fn first_disturbance(
+    records: &[Record],
+    (from, until): (Nanos, Nanos),
+    rule: &Rule,
+) -> Option<Nanos> {
+    let bad = records.iter().filter(|call| !rule.is_met_by(call)).map(|call| call.intended);
+    bad.filter(|due| (from..=until).contains(due)).min()
+}
+
 /// The RTO of a fault at `began` (T0): the time until the first call completes of the first window in which at
 /// least 99 % of the calls at the intended rate are served within the limit. It is never shorter than the longest
 /// time between T0 and `until` in which no call was served. `None` if there is no such window before `until`.
@@ -83,7 +99,7 @@ pub fn worst_recovery(
 fn recovered_at(records: &[Record], began: Nanos, until: Nanos, rule: &Rule) -> Option<Nanos> {
     let mut calls: Vec<&Record> = records.iter().filter(|one| one.intended >= began).collect();
     calls.sort_unstable_by_key(|one| one.intended);
-    let good = |one: &Record| one.served() && one.latency() <= rule.latency_max;
+    let good = |one: &Record| rule.is_met_by(one);
     // bad_before[i]: calls among the first i that were not served, or too late.
     let mut bad_before = vec![0usize];
     for call in &calls {
