@@ -64,6 +64,13 @@ impl Progress {
         });
     }
 
+    /// Prints the current status as a line if there is no terminal to show it on.
+    pub fn log_status(&self) {
+        if self.bar.is_hidden() {
+            self.say(&self.bar.message());
+        }
+    }
+
     /// Puts steps that were not taken behind.
     pub fn reach(&self, step: u64) {
         self.bar.set_position(step);

@@ -7,39 +7,31 @@ use meridian_client::cluster_file::{Cluster, Region};
 use serde_json::json;
 
 use super::dump::pages;
-use super::{ask, replicas};
+use super::{Comparison, Work, ask, replicas};
 use crate::cluster::admin::{self, PartitionView};
 use crate::cluster::client::Outcome;
 
 /// Entries by key, each with the hash of what it shows.
 type Entries = BTreeMap<String, String>;
 
-/// What was compared, and what differs.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct IndexComparison {
-    /// Partitions of indexes whose replicas were compared.
-    pub partitions: usize,
-    /// Entries that were compared.
-    pub entries: usize,
-    /// What differs, for people.
-    pub differences: Vec<String>,
-}
-
 /// Compares every global index of a table in one region with the items there.
 pub async fn compare(
     cluster: &Cluster,
     region: &Region,
     table: &str,
-) -> anyhow::Result<IndexComparison> {
-    let mut comparison = IndexComparison::default();
+    work: &Work,
+) -> anyhow::Result<Comparison> {
+    let mut comparison = Comparison::default();
     for index in names(region, table).await? {
         let own = admin::partitions(cluster, &region.name, table).await?;
         let wanted = entries(cluster, &own, table, &index).await?;
         let partitions =
             admin::partitions(cluster, &region.name, &format!("{table}/{index}")).await?;
+        work.add(partitions.len());
         let held = entries(cluster, &partitions, table, &index).await?;
         for partition in &partitions {
             comparison.differences.extend(replicas::compare(cluster, partition).await?);
+            work.complete_one();
         }
         comparison.partitions += partitions.len();
         comparison.entries += held.len();

@@ -17,6 +17,7 @@
 mod dump;
 mod indexes;
 mod replicas;
+mod work;
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -25,13 +26,16 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use clap::Args;
-use meridian_client::cluster_file::Cluster;
+use futures_util::future::{join_all, try_join, try_join_all};
+use meridian_client::cluster_file::{Cluster, Region};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
 pub use dump::{RegionDump, StoredItem, dump_region};
+use work::Work;
 
 use crate::cli::args::{Output, Shell};
+use crate::cli::progress::Progress;
 use crate::cluster::admin;
 use crate::cluster::client::{Client, Outcome};
 
@@ -85,10 +89,18 @@ pub async fn run(args: VerifyArgs, shell: Shell) -> anyhow::Result<ExitCode> {
         [what, table] if what == "indexes" => (vec![table.clone()], Scope::Indexes),
         _ => anyhow::bail!("verify takes a table, or `indexes` and a table"),
     };
+    let mut progress = Progress::new(u64::try_from(tables.len())?);
     let mut comparisons = Vec::new();
-    for table in &tables {
-        comparisons.push(compare_until_converged(&cluster, table, scope).await?);
+    for (done, table) in (0..).zip(&tables) {
+        progress.reach(done);
+        let name = format!("{table} (table {} of {})", done + 1, tables.len());
+        progress.part(name);
+        let work = Work::default();
+        let compared =
+            work.show_during(repeat(|| compare_once(&cluster, table, scope, &work)), &progress);
+        comparisons.push(compared.await.inspect_err(|_| progress.end())?);
     }
+    progress.end();
     let equal = comparisons.iter().all(|one| one.differences.is_empty());
     match shell.output {
         Output::Json => {
@@ -135,7 +147,8 @@ fn print(one: &Comparison) {
 
 /// Compares a table's replicas and regions until they are equal or the timeout expires.
 pub async fn compare(cluster: &Cluster, table: &str) -> anyhow::Result<Comparison> {
-    compare_until_converged(cluster, table, Scope::All).await
+    let work = Work::default();
+    repeat(|| compare_once(cluster, table, Scope::All, &work)).await
 }
 
 /// What is compared.
@@ -143,14 +156,6 @@ pub async fn compare(cluster: &Cluster, table: &str) -> anyhow::Result<Compariso
 enum Scope {
     All,
     Indexes,
-}
-
-async fn compare_until_converged(
-    cluster: &Cluster,
-    table: &str,
-    scope: Scope,
-) -> anyhow::Result<Comparison> {
-    repeat(|| compare_once(cluster, table, scope)).await
 }
 
 async fn repeat<F: Future<Output = anyhow::Result<Comparison>>>(
@@ -191,27 +196,24 @@ fn persisting(before: &[String], now: Vec<String>) -> Vec<String> {
     now.into_iter().filter(|difference| before.contains(difference)).collect()
 }
 
-async fn compare_once(cluster: &Cluster, table: &str, scope: Scope) -> anyhow::Result<Comparison> {
+async fn compare_once(
+    cluster: &Cluster,
+    table: &str,
+    scope: Scope,
+    work: &Work,
+) -> anyhow::Result<Comparison> {
+    work.begin_pass();
+    let regions = regions_of(cluster, table).await?;
+    let parts = regions.iter().map(|region| compare_region(cluster, region, table, scope, work));
+    let parts = try_join_all(parts).await?;
     let mut comparison = Comparison { table: table.to_owned(), ..Comparison::default() };
     let mut dumps: Vec<RegionDump> = Vec::new();
-    for region in regions_of(cluster, table).await? {
-        if let Some(known) = cluster.regions.iter().find(|known| known.name == region) {
-            let indexes = indexes::compare(cluster, known, table).await?;
-            comparison.partitions += indexes.partitions;
-            comparison.entries += indexes.entries;
-            comparison.differences.extend(indexes.differences);
-        }
-        if scope == Scope::Indexes {
-            comparison.regions.push(region);
-            continue;
-        }
-        let partitions = admin::partitions(cluster, &region, table).await?;
-        comparison.partitions += partitions.len();
-        for partition in &partitions {
-            comparison.differences.extend(replicas::compare(cluster, partition).await?);
-        }
-        dumps.push(dump_region(cluster, &region, table, &partitions).await?);
-        comparison.regions.push(region);
+    for (region, (part, dump)) in regions.iter().zip(parts) {
+        comparison.regions.push(region.name.clone());
+        comparison.partitions += part.partitions;
+        comparison.entries += part.entries;
+        comparison.differences.extend(part.differences);
+        dumps.extend(dump);
     }
     comparison.items = dumps.first().map_or(0, |dump| dump.items.len());
     for other in dumps.iter().skip(1) {
@@ -220,18 +222,46 @@ async fn compare_once(cluster: &Cluster, table: &str, scope: Scope) -> anyhow::R
     Ok(comparison)
 }
 
+/// Compares what one region holds of a table, and returns its items unless only the indexes are compared.
+async fn compare_region(
+    cluster: &Cluster,
+    region: &Region,
+    table: &str,
+    scope: Scope,
+    work: &Work,
+) -> anyhow::Result<(Comparison, Option<RegionDump>)> {
+    let mut comparison = indexes::compare(cluster, region, table, work).await?;
+    if scope == Scope::Indexes {
+        return Ok((comparison, None));
+    }
+    let partitions = admin::partitions(cluster, &region.name, table).await?;
+    comparison.partitions += partitions.len();
+    work.add(partitions.len());
+    let mut dump = RegionDump { region: region.name.clone(), items: Default::default() };
+    for partition in &partitions {
+        let items = dump_region(cluster, &region.name, table, std::slice::from_ref(partition));
+        let (differences, items) = try_join(replicas::compare(cluster, partition), items).await?;
+        comparison.differences.extend(differences);
+        dump.items.extend(items.items);
+        work.complete_one();
+    }
+    Ok((comparison, Some(dump)))
+}
+
 /// The regions that hold a table. If several do, they must be replicas of each other.
-async fn regions_of(cluster: &Cluster, table: &str) -> anyhow::Result<Vec<String>> {
+async fn regions_of<'c>(cluster: &'c Cluster, table: &str) -> anyhow::Result<Vec<&'c Region>> {
     let mut holding = Vec::new();
     let mut replicas = BTreeSet::new();
-    for region in &cluster.regions {
-        let body = json!({ "TableName": table });
-        match ask(&region.endpoints, "DescribeTable", &body).await? {
+    let body = json!({ "TableName": table });
+    let requests =
+        cluster.regions.iter().map(|region| ask(&region.endpoints, "DescribeTable", &body));
+    for (region, outcome) in cluster.regions.iter().zip(join_all(requests).await) {
+        match outcome? {
             Outcome::Ok(answer) => {
                 let listed = answer["Table"]["Replicas"].as_array();
                 let names = listed.into_iter().flatten().map(|one| one["RegionName"].clone());
                 replicas.extend(names.filter_map(|name| name.as_str().map(str::to_owned)));
-                holding.push(region.name.clone());
+                holding.push(region);
             }
             Outcome::Failed { code, .. } if code == "ResourceNotFoundException" => {}
             Outcome::Failed { code, body } => anyhow::bail!("DescribeTable: {code}: {body}"),
@@ -242,7 +272,7 @@ async fn regions_of(cluster: &Cluster, table: &str) -> anyhow::Result<Vec<String
     anyhow::ensure!(
         holding.len() == 1 || !replicas.is_empty(),
         "table {table} stands in {} but is not replicated: nothing to compare between regions",
-        holding.join(", ")
+        Vec::from_iter(holding.iter().map(|region| region.name.as_str())).join(", ")
     );
     Ok(holding)
 }

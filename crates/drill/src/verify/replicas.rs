@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::Context as _;
+use futures_util::future::try_join_all;
 use meridian_admin::calls;
 use meridian_admin::types::{self, DigestQuery, IndexDifference};
 use meridian_client::cluster_file::Cluster;
@@ -53,9 +54,9 @@ pub(super) async fn compare(
 
 type Digests = BTreeMap<u64, Result<Digest, String>>;
 
+/// Requests all digests at once, which makes it likely that the replicas are at the same log index.
 async fn digests(cluster: &Cluster, partition: &PartitionView) -> anyhow::Result<Digests> {
-    let mut digests = Digests::new();
-    for node in &partition.replicas {
+    let requests = partition.replicas.iter().map(|node| async move {
         let admin = Admin::of_node(cluster, *node)?;
         let query = DigestQuery { partition: Some(partition.partition) };
         let call = match partition.table.split_once('/') {
@@ -66,9 +67,9 @@ async fn digests(cluster: &Cluster, partition: &PartitionView) -> anyhow::Result
             Ok(answer) => select(&answer, partition.partition).map_err(|error| error.to_string()),
             Err(error) => Err(format!("{error:#}")),
         };
-        digests.insert(*node, digest);
-    }
-    Ok(digests)
+        anyhow::Ok((*node, digest))
+    });
+    Ok(try_join_all(requests).await?.into_iter().collect())
 }
 
 /// What replicas hold, key by key. A change that is under way is a difference here too.
