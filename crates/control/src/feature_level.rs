@@ -73,6 +73,8 @@ pub enum Feature {
     Handovers,
     /// Versions that transactions reserve at the prepare, in intents, item mutations and change records.
     ReservedVersions,
+    /// The command that removes a Lost region atomically.
+    RegionRetirement,
 }
 
 impl Feature {
@@ -90,6 +92,7 @@ impl Feature {
             Feature::ResendLimits => FeatureLevel(2),
             Feature::Handovers => FeatureLevel(3),
             Feature::ReservedVersions => FeatureLevel(3),
+            Feature::RegionRetirement => FeatureLevel(3),
         }
     }
 
@@ -108,6 +111,7 @@ impl Feature {
             Feature::ResendLimits => "storing the resend limits of a partition",
             Feature::Handovers => "returning traffic to a region without losing updates",
             Feature::ReservedVersions => "reserving the versions of a transaction",
+            Feature::RegionRetirement => "removing a region atomically",
         }
     }
 }

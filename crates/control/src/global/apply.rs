@@ -36,6 +36,9 @@ impl GlobalState {
             Command::RebuildRegion { region, expected_epoch } => {
                 self.rebuild_region(region, *expected_epoch)
             }
+            Command::RetireRegion { region, expected_epoch, at_ms } => {
+                self.retire_region(region, *expected_epoch, *at_ms)
+            }
             Command::SetRegionState { region, to, expected_epoch, at_ms } => {
                 self.set_region_state(region, to, *expected_epoch, *at_ms)
             }
@@ -288,7 +291,7 @@ impl GlobalState {
         Ok(Done::Changed)
     }
 
-    fn remove_node(&mut self, id: NodeId, replaced_by: Option<NodeId>) -> CommandResult {
+    pub(super) fn remove_node(&mut self, id: NodeId, replaced_by: Option<NodeId>) -> CommandResult {
         let known = |id: NodeId| self.nodes.get(&id).is_some_and(|node| !node.state.is_removed());
         if replaced_by.is_some_and(|heir| heir == id || !known(heir)) {
             return Err(Refusal::NodeNotFound);

@@ -57,6 +57,7 @@ impl GlobalState {
             | Command::Refound { .. }
             | Command::AddRegion { .. }
             | Command::RebuildRegion { .. }
+            | Command::RetireRegion { .. }
             | Command::SetRegionState { .. }
             | Command::ReportSilence { .. }
             | Command::UpsertNode { .. }

@@ -175,6 +175,8 @@ pub enum Command {
     /// Advances the epoch of a Draining region, so that its evacuation cannot complete during the handover of an
     /// abort. Requires `Feature::Handovers`.
     InterruptDrain { region: String, expected_epoch: u64 },
+    /// Removes the replicas and nodes of a Lost region, and advances its epoch. Requires `Feature::RegionRetirement`.
+    RetireRegion { region: String, expected_epoch: u64, at_ms: u64 },
 }
 
 stored::stored!(Command);

@@ -18,6 +18,7 @@ mod claims;
 mod command;
 mod handover;
 mod refound;
+mod retirement;
 mod silence;
 mod status;
 mod strong;

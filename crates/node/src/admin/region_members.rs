@@ -19,8 +19,8 @@ use meridian_admin::types::{
 };
 use meridian_api::backend::ReplicaChange;
 use meridian_base::{LogIndex, NodeId};
-use meridian_control::global::{Command, GlobalTable, Refusal, RegionRecord, RegionStatus};
-use meridian_control::table::ReplicaStatus;
+use meridian_control::feature_level::Feature;
+use meridian_control::global::{Command, GlobalState, Refusal, RegionRecord, RegionStatus};
 use meridian_raft::rt;
 use meridian_replica::errors::{refused, unavailable};
 use meridian_replica::messages::regions::{RegionsAnswer, RegionsRequest};
@@ -273,9 +273,10 @@ impl Node {
                  are equal, and run `region remove {other} --force`"
             )));
         }
+        let mut epoch = known.epoch;
         if known.status == RegionStatus::Recovering {
-            // Its disks were lost while it came back. The others give each other what they had of a lost one.
-            self.replication.move_region(region, RegionStatus::Lost, known.epoch).await?;
+            // Its disks were lost during a failback. The survivors relay only the changes of a Lost region.
+            epoch = self.replication.move_region(region, RegionStatus::Lost, epoch).await?;
         }
         if !force && !self.replication.survivors_are_equal(&global, region).await {
             return Err(AdminError::Unavailable(format!(
@@ -286,45 +287,85 @@ impl Node {
         }
         let had: Vec<&str> = global.tables_of(region).map(|(name, _, _)| name.as_str()).collect();
         tracing::info!(region, tables = had.join(","), "a lost region is being given up");
-        let (mut tables, mut gone) = (Vec::new(), Vec::new());
-        for (name, table, _) in global.tables_of(region) {
-            let at_ms = self.options.clock.now_ms();
-            // They hold all that is left of the table, and would be discarded once the rebuilt region reports it missing.
-            for region in backfilling_only_from(table, region) {
-                let keep = Command::ReplicaActive { name: name.clone(), region, at_ms };
-                refused(self.control.global(&keep).await)?;
-            }
-            let (name, region) = (name.clone(), region.to_owned());
-            let leave =
-                Command::RemoveReplica { name: name.clone(), region: region.clone(), at_ms };
-            match self.control.global(&leave).await {
-                Ok(Err(Refusal::LastReplica)) => {
-                    gone.push(name);
-                    continue;
-                }
-                // Deleted meanwhile.
-                Ok(Err(Refusal::TableNotFound | Refusal::ReplicaNotFound)) => continue,
-                done => refused(done)?,
-            };
-            // The command identifies the replica by the time of its status, which has just changed.
-            let removal = self.control.global_state().removal_of(&name, &region);
-            refused(self.control.global(&removal).await)?;
-            tables.push(name);
-        }
-        let nodes: Vec<u64> = global.nodes_of(region).map(|(id, _)| id.0).collect();
-        for node in &nodes {
-            let command = Command::RemoveNode { node: NodeId(*node), replaced_by: None };
-            refused(self.control.global(&command).await)?;
-        }
+        self.retire(&global, region, epoch).await?;
         tracing::info!(region, "a lost region is given up");
+        let names = |are_lost: bool| {
+            let all = global.tables_of(region);
+            let chosen = all.filter(|(_, table, _)| table.is_lost_with(region) == are_lost);
+            chosen.map(|(name, _, _)| name.clone()).collect()
+        };
         Ok(RegionRemoved {
             region: region.to_owned(),
             state: RegionState::Removed,
-            nodes,
-            tables,
-            gone,
+            nodes: global.nodes_of(region).map(|(id, _)| id.0).collect(),
+            tables: names(false),
+            gone: names(true),
         })
     }
+
+    /// Removes the replicas and nodes of a region that is Lost at `epoch`.
+    pub(crate) async fn retire(
+        &self,
+        global: &GlobalState,
+        region: &str,
+        epoch: u64,
+    ) -> Result<(), AdminError> {
+        let at_ms = self.options.clock.now_ms();
+        if global.feature_level().allows(Feature::RegionRetirement) {
+            let command =
+                Command::RetireRegion { region: region.to_owned(), expected_epoch: epoch, at_ms };
+            return match self.control.global(&command).await {
+                Ok(Err(Refusal::StaleEpoch { .. })) => {
+                    Err(removal_stopped(region, "nothing was removed"))
+                }
+                result => refused(result).map(drop),
+            };
+        }
+        for (name, _, _) in global.tables_of(region) {
+            let next_steps = || self.control.global_state().retirement_steps(name, region, at_ms);
+            while let steps @ [_, ..] = next_steps().as_slice() {
+                for step in steps {
+                    self.propose_while_lost(region, epoch, step).await?;
+                }
+            }
+        }
+        for (node, _) in global.nodes_of(region) {
+            let command = Command::RemoveNode { node, replaced_by: None };
+            self.propose_while_lost(region, epoch, &command).await?;
+        }
+        Ok(())
+    }
+
+    /// Proposes one step of a removal below feature level 3. This is no fence: the step can take effect just after a
+    /// failback has begun.
+    async fn propose_while_lost(
+        &self,
+        region: &str,
+        epoch: u64,
+        command: &Command,
+    ) -> Result<(), AdminError> {
+        let global = self.confirmed_global().await.map_err(unavailable)?;
+        if record(&global, region)?.epoch != epoch {
+            return Err(removal_stopped(
+                region,
+                "some of its replicas and nodes may have been removed",
+            ));
+        }
+        match self.control.global(command).await {
+            // The table changed concurrently, and its steps are planned again.
+            Ok(Err(Refusal::TableNotFound | Refusal::ReplicaNotFound | Refusal::LastReplica)) => {
+                Ok(())
+            }
+            result => refused(result).map(drop),
+        }
+    }
+}
+
+fn removal_stopped(region: &str, effect: &str) -> AdminError {
+    AdminError::Refused(format!(
+        "the state of {region} changed during its removal, for example by a failback, and {effect}: check \
+         `admin regions`, and repeat the command if the region is still to be removed"
+    ))
 }
 
 /// The callers that are waiting to join.
@@ -337,15 +378,4 @@ fn used_id_warning(node: &u64) -> String {
         "node {node} cannot join because its id was used before: restart it with a new node_id and an empty data \
          directory, and repeat this command with --tables"
     )
-}
-
-/// The regions whose replicas are Creating and have no source but `lost`.
-fn backfilling_only_from(table: &GlobalTable, lost: &str) -> Vec<String> {
-    let others = |status: ReplicaStatus| {
-        table.replicas.iter().filter(move |(name, it)| *name != lost && it.status == status)
-    };
-    if others(ReplicaStatus::Active).next().is_some() {
-        return Vec::new();
-    }
-    others(ReplicaStatus::Creating).map(|(name, _)| name.clone()).collect()
 }
