@@ -339,7 +339,7 @@ impl Backend for Node {
             return Err(Refusal::InUse { status: TableStatus::Updating }.into());
         } else {
             self.replication.forget_failed_replicas(name, table.id).await?;
-            self.delete_here(name, false).await?;
+            self.delete_regional(&table).await?;
         }
         let mut going = TableRecord { status: TableStatus::Deleting, ..TableRecord::clone(&table) };
         going.indexes.iter_mut().for_each(|index| index.status = IndexStatus::Deleting);

@@ -15,6 +15,7 @@ use crate::replicator::Replicator;
 use async_trait::async_trait;
 use meridian_base::{Clock, Hlc};
 use meridian_control::global::RegionStatus;
+use meridian_control::table::ReplicaStatus;
 use meridian_partition::{ClosedTimestamp, Consumer};
 use meridian_raft::rt;
 use meridian_replica::partitions::hosting::HostedPartition;
@@ -36,7 +37,7 @@ const CLOSE_ALIGNMENT_MS: u64 = 100;
 const IDLE_AFTER: Duration = Duration::from_secs(5);
 /// Before an order that failed is given again.
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
-/// Interval between attempts to confirm the global state for a waiver of the RPO limit.
+/// Interval between attempts to confirm the global state.
 const CONFIRM_INTERVAL: Duration = Duration::from_millis(500);
 /// Polling interval while idle. Readers that are to be dropped wait for the next poll.
 const IDLE_INTERVAL: Duration = Duration::from_secs(5);
@@ -166,7 +167,7 @@ impl Source {
         let frozen = self.hosted.replica.marks().freeze;
         if let Some(target) = self.node.regions.successor(self.hosted.spec.table) {
             let freeze = Order::Freeze { epoch: own.epoch, target };
-            return frozen.is_some()
+            return frozen.is_some_and(|frozen| frozen.epoch >= own.epoch)
                 || self.hosted.order(freeze).await.is_ok_and(|changed| changed);
         }
         let order = match (&own.status, frozen) {
@@ -178,6 +179,9 @@ impl Source {
                 let is_new = frozen.is_none_or(|freeze| freeze.epoch < own.epoch);
                 (moves && is_new).then_some(Order::Freeze { epoch: own.epoch, target: target.id })
             }
+            (RegionStatus::Active, Some(freeze)) if freeze.epoch == own.epoch => {
+                return self.thaw_if_removal_ended(freeze.epoch).await;
+            }
             (RegionStatus::Active, Some(_)) => Some(Order::Thaw { epoch: own.epoch }),
             (RegionStatus::Active, None)
             | (RegionStatus::Evacuated | RegionStatus::Lost | RegionStatus::Recovering, _) => None,
@@ -185,6 +189,21 @@ impl Source {
         let Some(order) = order else { return true };
         // A freeze that waits for transactions changes nothing yet.
         self.hosted.order(order).await.is_ok_and(|changed| changed)
+    }
+
+    /// Only the removal of a replica freezes a partition in an epoch in which its region is Active. If this node does not
+    /// know of that removal, either its state lags, or the other replicas were deleted and the table is regional again.
+    async fn thaw_if_removal_ended(&self, frozen_epoch: u64) -> bool {
+        if !self.node.confirm_global().await {
+            rt::sleep(CONFIRM_INTERVAL).await;
+            return false;
+        }
+        let (global, own) = (self.node.control.global_state(), self.node.regions.own());
+        let status = global.table_by_id(self.hosted.spec.table).and_then(|it| it.status_in(own));
+        let has_ended = status != Some(ReplicaStatus::Deleting)
+            && global.regions().get(own).is_some_and(|region| region.epoch == frozen_epoch);
+        let thaw = Order::Thaw { epoch: frozen_epoch + 1 };
+        !has_ended || self.hosted.order(thaw).await.is_ok_and(|changed| changed)
     }
 }
 

@@ -63,9 +63,9 @@ async fn keep_replicas(node: Arc<Replication>) {
         if leads(node.hosting.group(GroupId::Region)) {
             evacuate::end_abandoned(&node).await;
         }
-        let is_busy = leads(node.hosting.group(GroupId::Region)) && {
-            let any = replicas::step(&node).await;
-            any || is_pending(&node)
+        let is_busy = match node.hosting.group(GroupId::Region).and_then(|group| group.leading()) {
+            Some(term) => replicas::step(&node, term).await || is_pending(&node),
+            None => false,
         };
         let interval = if is_busy { BUSY_INTERVAL } else { IDLE_INTERVAL };
         tokio::select! {

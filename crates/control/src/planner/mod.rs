@@ -44,7 +44,7 @@ mod usage;
 pub use members::{Members, global_members, member_step, region_members};
 pub use place::{PlaceError, place_table};
 pub use repair::leaderless;
-pub use replicas::{ReplicaStep, Ripe, replica_steps};
+pub use replicas::{Proofs, ReplicaStep, Ripe, replica_steps};
 pub use stalls::{Progress, Stalls};
 pub use usage::{PartitionUsage, Usage, UsageHistory};
 

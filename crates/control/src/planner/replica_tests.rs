@@ -77,6 +77,10 @@ impl Pair {
         table.replicas.get(HERE).map(|replica| replica.status)
     }
 
+    fn proof(&self) -> Proofs {
+        [(ORDERS, self.global.state.tables()["orders"].version)].into()
+    }
+
     fn activate(&mut self) {
         self.region.done(region::Command::TableActive { table: ORDERS });
     }
@@ -89,12 +93,12 @@ fn a_replica_is_made_filled_followed_and_removed() {
     pair.add();
     assert_eq!(pair.run(), 1);
     assert_eq!(pair.region.state.tables()["orders"].id, ORDERS);
-    pair.ripe.filled.insert(ORDERS);
+    pair.ripe.filled = pair.proof();
     assert_eq!((pair.run(), pair.status()), (0, Some(ReplicaStatus::Creating)), "not active");
     pair.ripe.filled.clear();
     pair.activate();
     assert_eq!((pair.run(), pair.status()), (0, Some(ReplicaStatus::Creating)), "not filled");
-    pair.ripe.filled.insert(ORDERS);
+    pair.ripe.filled = pair.proof();
     pair.run();
     assert_eq!(pair.status(), Some(ReplicaStatus::Active));
     let snapshot = pair.global.state.tables()["orders"].snapshot();
@@ -111,11 +115,28 @@ fn a_replica_is_made_filled_followed_and_removed() {
     pair.remove();
     assert_eq!(pair.run(), 1, "shown as leaving, and then waits for the other regions");
     assert_ne!(pair.region.state.tables()["orders"].status, TableStatus::Deleting);
-    pair.ripe.drained.insert(ORDERS);
+    pair.ripe.drained = pair.proof();
     assert_eq!(pair.run(), 1, "deleted, and then waits for the nodes");
     pair.region.done(region::Command::TableGone { table: ORDERS });
     assert_eq!((pair.run(), pair.status()), (1, None));
     assert!(pair.region.state.tables().is_empty());
+}
+
+#[test]
+fn a_proof_does_not_cover_a_replica_that_was_added_after_it() {
+    let mut pair = Pair::new();
+    pair.add();
+    pair.run();
+    pair.activate();
+    pair.remove();
+    pair.ripe.drained = pair.proof();
+    let (name, region) = ("orders".to_owned(), REGIONS[2].to_owned());
+    pair.global.done(global::Command::AddReplica { name, region, at_ms: 4 });
+    pair.run();
+    assert_eq!(pair.region.state.tables()["orders"].status, TableStatus::Active);
+    pair.ripe.drained = pair.proof();
+    pair.run();
+    assert_eq!(pair.region.state.tables()["orders"].status, TableStatus::Deleting);
 }
 
 #[test]
@@ -136,7 +157,7 @@ fn the_last_replica_becomes_a_table_of_its_own() {
     pair.add();
     pair.run();
     pair.activate();
-    pair.ripe.filled.insert(ORDERS);
+    pair.ripe.filled = pair.proof();
     pair.run();
     let (name, region) = ("orders".to_owned(), REGIONS[0].to_owned());
     pair.global.done(global::Command::RemoveReplica {

@@ -18,7 +18,7 @@ use crate::global::{self, GlobalState, GlobalTable, Replica};
 use crate::region::{self, RegionState, TableRecord, TableSettings};
 use crate::table::{GlobalSnapshot, ReplicaStatus, TableDefinition, TableStatus};
 use meridian_base::TableId;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// One thing that a region does about a global table.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -38,13 +38,17 @@ pub enum ReplicaStep {
     Global(global::Command),
 }
 
-/// The replicas here, by table, that have come as far as their next step needs.
+/// Tables, each with the version of its global record from which a proof was computed. Another version may have other
+/// replicas, which the proof does not cover.
+pub type Proofs = BTreeMap<TableId, u64>;
+
+/// The replicas here that meet the precondition of their next step.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Ripe {
     /// Those whose partitions hold a copy of all that the other regions held when they were added.
-    pub filled: BTreeSet<TableId>,
+    pub filled: Proofs,
     /// Those that take no more writes, and of which the other regions have every write.
-    pub drained: BTreeSet<TableId>,
+    pub drained: Proofs,
     /// Strong tables that this region keeps, all of whose groups have confirmed that they have no other members.
     pub regional: BTreeSet<TableId>,
 }
@@ -127,11 +131,13 @@ struct Here<'s> {
 impl Here<'_> {
     fn step(&self, replica: Replica, ripe: &Ripe) -> Option<ReplicaStep> {
         let own = self.local.filter(|local| local.id == self.table.table);
+        let is_proved =
+            |proofs: &Proofs| proofs.get(&self.table.table) == Some(&self.table.version);
         match (replica.status, own, self.local) {
             (ReplicaStatus::Creating, None, None) => Some(self.create()),
             (ReplicaStatus::Creating, None, Some(_)) => Some(self.failed()),
             (ReplicaStatus::Creating, Some(local), _) => {
-                let is_filled = ripe.filled.contains(&local.id);
+                let is_filled = is_proved(&ripe.filled);
                 let ready = local.status == TableStatus::Active && is_filled;
                 self.follow(local).or_else(|| ready.then(|| self.active()))
             }
@@ -140,7 +146,7 @@ impl Here<'_> {
             (ReplicaStatus::Deleting, None, _) => Some(self.removed()),
             (ReplicaStatus::Deleting, Some(local), _) => {
                 // If no replica stays, there is no region to hand over to.
-                let is_drained = ripe.drained.contains(&local.id) || self.table.is_deleting();
+                let is_drained = is_proved(&ripe.drained) || self.table.is_deleting();
                 self.show(local).or_else(|| is_drained.then(|| self.delete(local)).flatten())
             }
         }

@@ -71,9 +71,9 @@ impl Evaluator {
         self.transactions.refused_until_ms = until_ms;
     }
 
-    /// Takes writes again; none when it is not frozen, or by a later epoch.
+    /// Accepts writes again. Returns `None` unless the partition was frozen in an earlier epoch.
     pub fn thaw(&mut self, epoch: u64) -> Option<Sequence> {
-        let ours = self.marks.freeze.is_some_and(|freeze| freeze.epoch <= epoch);
+        let ours = self.marks.freeze.is_some_and(|freeze| freeze.epoch < epoch);
         ours.then(|| self.note(Note::Thaw { epoch }))
     }
 

@@ -253,11 +253,12 @@ fn a_freeze_holds_every_later_write() {
     let applied = leader.replica.marks().freeze.unwrap();
     assert_eq!((applied.epoch, applied.position), (5, Position(1)));
     assert_eq!(leader.evaluator.freeze_for(5, RegionId::new(3)), None);
-    // A new leader knows of it, and an older epoch does not undo it.
+    // A new leader knows of it, and only a later epoch undoes it.
     leader.begin();
     assert_eq!(held(&mut leader).position, Position(1));
     assert_eq!(leader.evaluator.thaw(4), None);
-    leader.evaluator.thaw(5).unwrap();
+    assert_eq!(leader.evaluator.thaw(5), None);
+    leader.evaluator.thaw(6).unwrap();
     assert!(matches!(leader.done(&put(1, "after")), WriteOutcome::Done(_)));
     assert_eq!(leader.replica.marks().freeze, None);
 }

@@ -139,12 +139,28 @@ impl NodeContext {
         TableSize { table: table_size::size(&known, &table.partitions, 0), indexes, at_ms }
     }
 
-    /// Deletes this region's table; what other regions have of it stays.
-    pub async fn delete_here(&self, name: &str, force: bool) -> Result<(), ChangeError> {
-        let table = self.record(name)?;
-        let Size { items, bytes } = self.table_size(&table).await.table;
+    /// Deletes a table that has no replicas in other regions.
+    pub async fn delete_regional(&self, table: &TableRecord) -> Result<(), ChangeError> {
+        self.change(&self.deletion_of(table, false).await?).await.map(drop)
+    }
+
+    /// Deletes this region's replica of a global table, whatever its status and protection, provided that this node still
+    /// leads the region in `term`. A later leader may have completed the deletion and released the name.
+    pub async fn delete_replica(&self, table: &TableRecord, term: u64) -> Result<(), ChangeError> {
+        let command = self.deletion_of(table, true).await?;
+        self.control.region_in_term(term, &command).await.map_err(control_error)??;
+        Ok(())
+    }
+
+    /// The command identifies a table only by its name, so this fails if another table has that name by now.
+    async fn deletion_of(&self, table: &TableRecord, force: bool) -> Result<Command, Refusal> {
+        let Size { items, bytes } = self.table_size(table).await.table;
+        let state = self.control.region_state();
+        if state.tables().get(&table.name).is_none_or(|current| current.id != table.id) {
+            return Err(Refusal::TableNotFound);
+        }
         let at_ms = self.options.clock.now_ms() + CLOCK_APART_MS_MAX;
         let backup = Some(LastBackup { at_ms, items, bytes });
-        self.change(&Command::DeleteTable { name: name.to_owned(), force, backup }).await.map(drop)
+        Ok(Command::DeleteTable { name: table.name.clone(), force, backup })
     }
 }

@@ -15,6 +15,7 @@ use crate::replication_status::RegionReplicationStatus;
 use meridian_admin::backend::AdminError;
 use meridian_admin::types::{Evacuation, PartitionProof, RegionState};
 use meridian_base::{PartitionId, Position, TableId, boxed};
+use meridian_control::feature_level::Feature;
 use meridian_control::global::{Command, GlobalState, GlobalTable, RegionStatus};
 use meridian_control::table::ReplicaStatus;
 use meridian_geo::{FrozenPartition, evacuated};
@@ -380,13 +381,12 @@ fn proof(
     for (partition, table) in
         replication_status.partitions.iter().filter(|(_, it)| !kept.contains(it))
     {
-        let mut frozen = frozen_partition(*partition, replication_status);
-        // The freeze of an aborted evacuation may still be lifted. That of a replica that is being removed is permanent.
+        // A leader of release 0.3.0 or earlier does not renew the freeze of a replica that is being removed.
         let status = global.table_by_id(*table).and_then(|known| known.status_in(region));
-        let freeze = replication_status.led.get(partition).and_then(|led| led.frozen_at);
-        if freeze.is_some_and(|(_, at)| at < epoch) && status != Some(ReplicaStatus::Deleting) {
-            frozen.frozen_at = None;
-        }
+        let is_renewed = global.feature_level().allows(Feature::Handovers);
+        let epoch_min =
+            if status == Some(ReplicaStatus::Deleting) && !is_renewed { 0 } else { epoch };
+        let frozen = frozen_partition(*partition, replication_status, epoch_min);
         let others = active.get(table).unwrap_or(&none);
         if others.is_empty() {
             return Err(Unproved::NoReplica(*table));
@@ -414,11 +414,14 @@ fn proof(
 pub fn frozen_partition(
     partition: PartitionId,
     replication_status: &RegionReplicationStatus,
+    epoch_min: u64,
 ) -> FrozenPartition {
     let led = replication_status.led.get(&partition);
+    // A leader whose global state lags may still lift the freeze of an earlier epoch.
+    let freeze = led.and_then(|led| led.frozen_at).filter(|(_, epoch)| *epoch >= epoch_min);
     FrozenPartition {
         partition,
-        frozen_at: led.and_then(|led| led.frozen_at).map(|(position, _)| Position(position)),
+        frozen_at: freeze.map(|(position, _)| Position(position)),
         cursors: led.map(|led| led.cursors()).unwrap_or_default(),
     }
 }

@@ -6,12 +6,13 @@
 //! - Nothing is created or deleted, and no RPO limit is changed, based on a global state that was not confirmed as
 //!   current.
 //! - A replica is reported as removed only on a region state that was confirmed after the global state.
+//! - A command that changes or deletes a table is proposed only in the term in which it was planned.
 
 use crate::context::Replication;
 use crate::failover::evacuate::frozen_partition;
 use meridian_base::{TableId, boxed};
-use meridian_control::global::{Command as GlobalCommand, GlobalState};
-use meridian_control::planner::{ReplicaStep, Ripe, replica_steps};
+use meridian_control::global::{Command as GlobalCommand, GlobalState, RegionStatus};
+use meridian_control::planner::{Proofs, ReplicaStep, Ripe, replica_steps};
 use meridian_control::region::{Command, RegionState};
 use meridian_control::table::{ReplicaStatus, TableStatus};
 use meridian_geo::{ReceivedTimestamps, evacuated};
@@ -26,10 +27,10 @@ use std::time::Duration;
 /// How long confirming the global state may take.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Takes the next steps; true when there were any.
+/// Takes the next steps as the region's leader in `term`. Returns whether there were any.
 #[boxed]
-pub async fn step(node: &Replication) -> bool {
-    let (global, state) = (node.control.global_state(), node.control.region_state());
+pub async fn step(node: &Replication, term: u64) -> bool {
+    let (global, mut state) = (node.control.global_state(), node.control.region_state());
     if state.region().is_none() || global.cluster().is_none() {
         return false;
     }
@@ -49,12 +50,12 @@ pub async fn step(node: &Replication) -> bool {
         // The proof must not be applied to a later conversion.
         let conversion = |state: &RegionState, id| state.table_by_id(id)?.strong().cloned();
         ripe.regional.retain(|id| conversion(&state, *id) == conversion(&confirmed, *id));
-        let state = confirmed;
+        state = confirmed;
         steps = replica_steps(&global, &state, &ripe, now_ms);
     }
     let any = !steps.is_empty();
     for step in steps {
-        carry_out(node, step).await;
+        carry_out(node, step, &state, term).await;
     }
     any
 }
@@ -83,7 +84,8 @@ fn needs_confirmation(step: &ReplicaStep, state: &RegionState) -> bool {
     }
 }
 
-async fn carry_out(node: &Replication, step: ReplicaStep) {
+/// Executes a step that was planned on `state` in `term`.
+async fn carry_out(node: &Replication, step: ReplicaStep, state: &RegionState, term: u64) {
     match step {
         ReplicaStep::Create { name, table, definition, global } => {
             tracing::info!(table = name, "a replica of a global table is made here");
@@ -93,13 +95,14 @@ async fn carry_out(node: &Replication, step: ReplicaStep) {
                 Err(error) => tracing::debug!(table = name, %error, "it was not made"),
             }
         }
-        ReplicaStep::Region(Command::DeleteTable { name, force, .. }) => {
-            if let Err(error) = node.delete_here(&name, force).await {
+        ReplicaStep::Region(Command::DeleteTable { name, .. }) => {
+            let Some(table) = state.tables().get(&name) else { return };
+            if let Err(error) = node.delete_replica(table, term).await {
                 tracing::debug!(table = name, %error, "a replica is not deleted yet");
             }
         }
         ReplicaStep::Region(command) => {
-            if let Ok(Err(refusal)) = node.control.region(&command).await {
+            if let Ok(Err(refusal)) = node.control.region_in_term(term, &command).await {
                 tracing::debug!(%refusal, ?command, "a step of a global table was refused");
             }
         }
@@ -113,7 +116,7 @@ async fn carry_out(node: &Replication, step: ReplicaStep) {
 
 /// The replicas here that hold all that the other regions held when they were added: those of which
 /// every source region has announced a closed version over the whole table.
-async fn filled(node: &Replication, global: &GlobalState) -> BTreeSet<TableId> {
+async fn filled(node: &Replication, global: &GlobalState) -> Proofs {
     let own = node.regions.own();
     let state = node.control.region_state();
     let is_ready = |table: TableId| {
@@ -126,7 +129,7 @@ async fn filled(node: &Replication, global: &GlobalState) -> BTreeSet<TableId> {
         })
         .collect();
     let Some(tables) = span(creating.iter().map(|(_, one, _)| one.table).collect()) else {
-        return BTreeSet::new();
+        return Proofs::new();
     };
     let replication_status = node.standing_in(own, tables).await;
     let is_filled = |table: &meridian_control::global::GlobalTable| {
@@ -141,20 +144,25 @@ async fn filled(node: &Replication, global: &GlobalState) -> BTreeSet<TableId> {
         });
         sources.all(|number| heard.closed(number, &[], None).is_some())
     };
-    creating.iter().filter(|(_, table, _)| is_filled(table)).map(|(_, t, _)| t.table).collect()
+    creating
+        .iter()
+        .filter(|(_, table, _)| is_filled(table))
+        .map(|(_, t, _)| (t.table, t.version))
+        .collect()
 }
 
 /// The replicas here that are being taken away and hold nothing that the other regions lack.
-async fn drained(
-    node: &Replication,
-    global: &GlobalState,
-    state: &RegionState,
-) -> BTreeSet<TableId> {
+async fn drained(node: &Replication, global: &GlobalState, state: &RegionState) -> Proofs {
     let own = node.regions.own();
     let going = global.tables_of(own).filter(|(_, _, own)| own.status == ReplicaStatus::Deleting);
-    let going: Vec<TableId> = going.map(|(_, table, _)| table.table).collect();
-    let Some(tables) = span(going.iter().copied().collect()) else { return BTreeSet::new() };
+    let going: Proofs = going.map(|(_, table, _)| (table.table, table.version)).collect();
+    let Some(tables) = span(going.keys().copied().collect()) else { return Proofs::new() };
     let replication_status = node.standing_in(own, tables).await;
+    // An Evacuated region was Draining in the previous epoch, so no stale state can lift that freeze either.
+    let epoch = global
+        .regions()
+        .get(own)
+        .map_or(0, |region| region.epoch - u64::from(region.status == RegionStatus::Evacuated));
     let is_drained = |table: &TableId| {
         let Some(local) = state.table_by_id(*table) else { return false };
         if local.status == TableStatus::Creating {
@@ -163,10 +171,11 @@ async fn drained(
         }
         // Also those that are away now: nobody else would send them what was written here.
         let others = staying_others(global, own, *table);
-        let frozen = local.partitions.iter().map(|id| frozen_partition(*id, &replication_status));
+        let frozen =
+            local.partitions.iter().map(|id| frozen_partition(*id, &replication_status, epoch));
         evacuated(&frozen.collect::<Vec<_>>(), &others).is_empty()
     };
-    going.into_iter().filter(is_drained).collect()
+    going.into_iter().filter(|(table, _)| is_drained(table)).collect()
 }
 
 /// From the first of some tables to the last; none without any.

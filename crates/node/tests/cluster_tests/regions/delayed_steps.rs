@@ -1,0 +1,115 @@
+//! Steps that remove a replica or a region, taken late or on a stale state.
+
+use crate::cluster_tests::harness::testing::{
+    Cluster, answered, change, eventually, pause_replication,
+};
+use crate::node::Node;
+use meridian_admin::backend::AdminError;
+use meridian_api::backend::Backend;
+use meridian_base::GroupId;
+use meridian_control::feature_level::FeatureLevel;
+use meridian_control::global::{Command, RegionStatus};
+use meridian_control::table::TableStatus;
+use meridian_raft::rt;
+use std::time::Duration;
+
+/// Whether every partition of the table is frozen in `epoch`, or thawed for `None`.
+fn is_frozen_in(node: &Node, epoch: Option<u64>) -> bool {
+    let frozen_in = |id| node.hosting.marks(id).map(|marks| marks.freeze.map(|it| it.epoch));
+    node.table("t").unwrap().partitions.iter().all(|id| frozen_in(*id) == Some(epoch))
+}
+
+/// The result is ignored, because a retry after an unknown outcome is refused.
+async fn propose(node: &Node, command: Command) {
+    let _ = answered(async || node.control.global(&command).await).await;
+}
+
+/// Starts to remove the replica of region 2, which cannot deliver its last write and therefore stays frozen.
+async fn begin_removal(cluster: &Cluster) {
+    cluster.nodes.iter().for_each(|node| node.set_network_faults(&[pause_replication(2)]));
+    cluster.put(2, "k", "last").await;
+    let (name, region) = ("t".to_owned(), "region-2".to_owned());
+    propose(cluster.node(1), Command::RemoveReplica { name, region, at_ms: 1 }).await;
+    eventually("the replica is frozen", async || is_frozen_in(cluster.node(2), Some(1))).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_with_a_stale_global_state_does_not_thaw_a_replica_that_is_being_removed() {
+    let cluster = Cluster::global_table(2).await;
+    let node = cluster.node(2);
+    let stale = node.control.global_state();
+    begin_removal(&cluster).await;
+    node.options.switch.set(true);
+    eventually("it is isolated", async || !node.replication.confirm_global().await).await;
+    node.global_shown.send_replace(stale);
+    rt::sleep(Duration::from_secs(1)).await;
+    assert!(is_frozen_in(node, Some(1)));
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_freeze_of_a_removal_follows_the_epoch_and_ends_with_the_other_replicas() {
+    let cluster = Cluster::global_table(2).await;
+    let node = cluster.node(2);
+    begin_removal(&cluster).await;
+    for (expected_epoch, to) in
+        (1..).zip([RegionStatus::Lost, RegionStatus::Recovering, RegionStatus::Active])
+    {
+        let region = "region-2".to_owned();
+        propose(node, Command::SetRegionState { region, to, expected_epoch, at_ms: 2 }).await;
+    }
+    eventually("the freeze is renewed", async || is_frozen_in(node, Some(4))).await;
+    propose(node, node.control.global_state().removal_of("t", "region-1")).await;
+    eventually("the regional table is thawed", async || is_frozen_in(node, None)).await;
+    cluster.put(2, "k", "regional").await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_late_deletion_spares_a_later_table_and_requires_its_term() {
+    let cluster = Cluster::start(1).await;
+    let node = cluster.node(1);
+    cluster.make_table().await;
+    let earlier = node.table("t").unwrap();
+    change(async || node.delete_table("t").await, || node.table("t").is_none()).await;
+    eventually("the name is released", async || node.table("t").is_none()).await;
+    cluster.make_table().await;
+    let leading = || node.hosting.group(GroupId::Region)?.leading();
+    let term = answered(async || leading().ok_or("no leader")).await;
+
+    assert!(node.delete_replica(&earlier, term).await.is_err());
+    assert!(node.delete_regional(&earlier).await.is_err());
+    assert!(node.delete_replica(&node.table("t").unwrap(), term - 1).await.is_err());
+    assert_eq!(node.control.region_state().tables()["t"].status, TableStatus::Active);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_removal_that_was_checked_before_a_failback_removes_nothing() {
+    for level in [FeatureLevel::BASELINE, FeatureLevel::LATEST] {
+        let cluster = Cluster::start_at(level, 3, |_| ()).await;
+        cluster.make_table().await;
+        cluster.add_replica(3).await;
+        let (node, region) = (cluster.node(1), "region-3");
+        let set_status = async |to, expected_epoch| {
+            let region = region.to_owned();
+            propose(node, Command::SetRegionState { region, to, expected_epoch, at_ms: 2 }).await;
+        };
+        let counts = || {
+            let state = node.control.global_state();
+            (state.tables_of(region).count(), state.nodes_of(region).count())
+        };
+        set_status(RegionStatus::Lost, 1).await;
+        let checked = node.control.global_state();
+        set_status(RegionStatus::Recovering, 2).await;
+        eventually("the removal is refused", async || {
+            matches!(node.retire(&checked, region, 2).await.unwrap_err(), AdminError::Refused(_))
+        })
+        .await;
+        assert_eq!(counts(), (1, 1));
+
+        answered(async || node.region_remove(region, true).await).await;
+        eventually("the region is removed", async || counts() == (0, 0)).await;
+        cluster.stop().await;
+    }
+}
