@@ -13,6 +13,8 @@ from support.drills.handle import Cluster
 from support.meridian import ROOT
 
 SCENARIOS = {file.stem: file for file in sorted((ROOT / "deploy/drills").glob("*.toml"))}
+# Writes per second. Nine secured nodes on two cores are overloaded at the default of 300, before any fault.
+RATE = 50
 
 
 def run_drill(cluster: Cluster, *words: object) -> str:
@@ -26,7 +28,7 @@ def run_drill(cluster: Cluster, *words: object) -> str:
 
 def run_drills(cluster: Cluster, drills: dict[str, list[object]], short: bool) -> None:
     cluster.create_table()
-    run, options = functools.partial(run_drill, cluster), SHORT if short else []
+    run, options = functools.partial(run_drill, cluster), SHORT if short else ["--rate", RATE, "--update-rate", RATE // 5]
     run_cases(cluster, {name: functools.partial(run, *words, *options) for name, words in drills.items()})
 
 
