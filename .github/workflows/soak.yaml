@@ -34,7 +34,9 @@ jobs:
           fetch-depth: 0
       - uses: ./.github/actions/setup
         with:
-          packages: buildah crun default-jdk-headless fish lintian man-db openssh-server prometheus sudo systemd zsh
+          packages: >-
+            buildah crun default-jdk-headless fish golang-github-aws-aws-sdk-go-v2-dev lintian man-db
+            openssh-server prometheus sudo systemd zsh
       - uses: mamba-org/setup-micromamba@v2
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
