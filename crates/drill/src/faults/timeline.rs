@@ -261,10 +261,12 @@ impl<'a> Timeline<'a> {
             _ => self.planned(operation, region, began, attempts).await,
         };
         match ended {
-            Ok(stranded) if operation == Operation::Failback => {
-                self.failed_back(region, began, stranded)
+            Ok(stranded) => {
+                self.course.borrow_mut().events[event].done = Some(self.stage.clock.now());
+                if operation == Operation::Failback {
+                    self.failed_back(region, began, stranded);
+                }
             }
-            Ok(_) => self.course.borrow_mut().events[event].done = Some(self.stage.clock.now()),
             // The cluster refuses many actions while faults are active, as it should.
             Err(error) if is_chaos => self.refused(&label, event, &error),
             Err(error) => return Err(error.context(format!("the {label} failed"))),
