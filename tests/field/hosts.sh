@@ -45,6 +45,7 @@ start_node() {
   local address=$1 id
   id=$(id_of "$address")
   MERIDIAN_DATA_DIR="$FIELD/data-$id" MERIDIAN_CLUSTER_SECRET_FILE="$FIELD/cluster.secret" \
+    MERIDIAN_ARCHIVE_KEY_FILE="$CONFIGS/$address/archive.key" \
     setsid ip netns exec "$(host_of "$address")" "$PROGRAM" serve --config "$CONFIGS/$address/node.toml" \
     >>"$FIELD/node-$id.out" 2>>"$FIELD/node-$id.err" </dev/null &
   echo $! >"$FIELD/node-$id.pid"

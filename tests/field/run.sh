@@ -43,11 +43,13 @@ if [[ ! -d $sdk ]]; then "$here/../sdk/prepare.sh" "$sdk"; fi
 
 step "nine hosts, nine nodes"
 {
-  printf '%s = false\n' tls access_keys encryption_at_rest archive node_settings.auto_join
+  printf '%s = false\n' tls access_keys encryption_at_rest node_settings.auto_join
+  echo "archive = \"$FIELD/archive\""
   echo 'routers = ["127.0.0.1"]'
   grep -v '^archive\|^routers' "$here/../../deploy/topology.toml"
 } >"$FIELD/topology.toml"
 render
+mkdir "$FIELD/archive"
 make_hosts
 cp "$FIELD/out/secrets/cluster.secret" "$FIELD"
 for address in "${NODES[@]}"; do start_node "$address"; done
@@ -68,15 +70,17 @@ clients "$here/../sdk/journeys.sh" "$sdk" http://127.0.0.1:8000 "${replicas[@]}"
 
 for fault in kill stop; do
   step "node-loss, $fault, $node_trials trials"
-  meridian drill node-loss --fault "$fault" --trials "$node_trials" --report "$FIELD/node-$fault" \
+  meridian drill node-loss --fault "$fault" --rate 100 --trials "$node_trials" --report "$FIELD/node-$fault" \
     --start-node "$here/start_node.sh"
 done
 
 step "region-loss by dropped packets, $region_trials trials"
-meridian drill region-loss --fault blackhole-net --trials "$region_trials" \
+meridian drill region-loss --fault blackhole-net --rate 100 --trials "$region_trials" \
   --report "$FIELD/region-loss" --start-node "$here/start_node.sh"
 
 step "node 2 is gone for good, an empty one takes its place"
+# The clients and the drills have deleted their tables.
+clients "$PROGRAM" bench --endpoint http://10.1.0.11:8000 --duration 2s --rate 100
 old=$(cat "$FIELD/node-2.pid")
 kill -9 "$old"
 # Its sockets are its own until it has ended, as a zombie or wholly.
@@ -84,6 +88,13 @@ ended() { [[ ! -e /proc/$old/stat || $(sed 's/.*) //' "/proc/$old/stat") == Z* ]
 await 10 ended
 rm -r "$FIELD/node-2.pid" "$FIELD/data-2"
 one=(--endpoint http://10.1.0.11:8100 --cluster-secret-file "$FIELD/cluster.secret")
+# If node 2 led a control group, a command that is still sent to it has an unknown outcome.
+noticed() {
+  clients "$PROGRAM" admin status "${one[@]}" --output json | python3 -c '
+import json, sys
+assert [node["alive"] for node in json.load(sys.stdin)["nodes"] if node["id"] == 2] == [False]'
+}
+await 30 noticed
 clients "$PROGRAM" admin node remove 2 "${one[@]}"
 sed -i 's/"10.1.0.12",/& id = 10,/' "$FIELD/topology.toml"
 render

@@ -81,19 +81,31 @@ def index(table):
 
 
 def settings(table):
+    """As in DynamoDB, reads of these settings are eventually consistent."""
     client, arn = table.meta.client, table.table_arn
+
+    def tags():
+        return client.list_tags_of_resource(ResourceArn=arn)["Tags"]
+
+    def has_policy(revision):
+        try:
+            kept = client.get_resource_policy(ResourceArn=arn)
+        except client.exceptions.PolicyNotFoundException:
+            return False
+        return kept["RevisionId"] == revision and kept["Policy"].startswith("{")
+
+    def insights():
+        return client.describe_contributor_insights(TableName=table.name)["ContributorInsightsStatus"]
+
     client.tag_resource(ResourceArn=arn, Tags=[{"Key": "stage", "Value": "test"}])
-    assert client.list_tags_of_resource(ResourceArn=arn)["Tags"] == [{"Key": "stage", "Value": "test"}]
+    until("the tag is listed", lambda: tags() == [{"Key": "stage", "Value": "test"}])
     client.untag_resource(ResourceArn=arn, TagKeys=["stage"])
-    assert client.list_tags_of_resource(ResourceArn=arn)["Tags"] == []
+    until("the tag is gone", lambda: tags() == [])
     put = client.put_resource_policy(ResourceArn=arn, Policy='{"Version": "2012-10-17"}')
-    kept = client.get_resource_policy(ResourceArn=arn)
-    assert kept["RevisionId"] == put["RevisionId"] and kept["Policy"].startswith("{")
+    until("the policy is returned", lambda: has_policy(put["RevisionId"]))
     client.delete_resource_policy(ResourceArn=arn, ExpectedRevisionId=put["RevisionId"])
-    on = {"TableName": table.name, "ContributorInsightsAction": "ENABLE"}
-    client.update_contributor_insights(**on)
-    shown = client.describe_contributor_insights(TableName=table.name)
-    assert shown["ContributorInsightsStatus"] == "ENABLED", shown
+    client.update_contributor_insights(TableName=table.name, ContributorInsightsAction="ENABLE")
+    until("insights are enabled", lambda: insights() == "ENABLED")
     client.describe_continuous_backups(TableName=table.name)
 
 
