@@ -132,6 +132,9 @@ def changed_region(cluster: Cluster) -> str:
 
 
 def interrupt(cluster: Cluster, number: signal.Signals = signal.SIGINT) -> str:
+    if signal.getsignal(number) == signal.SIG_IGN:
+        # As under `nohup`. The drill would inherit this disposition, but does not inherit a handler.
+        signal.signal(number, lambda *_: None)
     with drill_in_fault(cluster, "blackhole", LONG_FAULT_S) as drill:
         drill.process.send_signal(number)
         drill.finish("interrupted")
