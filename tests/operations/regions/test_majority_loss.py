@@ -79,7 +79,8 @@ def test_majority_loss(program, folder):
         refused = admin("region", "fail", FIRST, "--force")
         assert refused.returncode != 0 and "--without-majority" in refused.stderr, refused
         words = ["region", "fail", FIRST, "--without-majority"]
-        cut_off = threading.Thread(target=admin, args=words)
+        # If the group is replaced before the kill, the command waits for the victim to become a voter.
+        cut_off = threading.Thread(target=admin, args=[*words, "--timeout", "10s"])
         cut_off.start()
         time.sleep(0.2)
         victim = left["nodes"][0]
