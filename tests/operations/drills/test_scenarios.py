@@ -28,7 +28,8 @@ def run_drill(cluster: Cluster, *words: object) -> str:
 
 def run_drills(cluster: Cluster, drills: dict[str, list[object]], short: bool) -> None:
     cluster.create_table()
-    run, options = functools.partial(run_drill, cluster), SHORT if short else ["--rate", RATE, "--update-rate", RATE // 5]
+    run = functools.partial(run_drill, cluster)
+    options = SHORT if short else ["--rate", RATE, "--update-rate", RATE // 5]
     run_cases(cluster, {name: functools.partial(run, *words, *options) for name, words in drills.items()})
 
 
