@@ -19,10 +19,11 @@ use crate::workload::record::{Asked, Fate, Key, Seen, Write};
 
 /// Keys of one BatchGetItem; DynamoDB's limit.
 const BATCH_KEYS_MAX: usize = 100;
-/// Attempts at one batch, a tenth of a second apart, before reading is given up.
-const BATCH_ATTEMPTS: u32 = 100;
-/// Reading is also given up once the timeout of a batch has been doubled beyond this.
-const BATCH_TIMEOUT_MAX: Duration = Duration::from_secs(64);
+/// A read fails after this many attempts.
+const READ_ATTEMPTS: u32 = 100;
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+/// A read also fails once its timeout has been doubled beyond this.
+const READ_TIMEOUT_MAX: Duration = Duration::from_secs(64);
 /// Batches under way at once.
 const BATCHES_PARALLEL: usize = 8;
 
@@ -161,35 +162,49 @@ async fn read_batch(client: std::sync::Arc<Client>, table: String, keys: Vec<Key
     let texts: Vec<Value> = keys.iter().map(|key| json!({"pk": {"S": key.to_string()}})).collect();
     let mut request = json!({ table.as_str(): { "Keys": texts, "ConsistentRead": true } });
     let mut found = Vec::new();
-    let mut last = Outcome::Unknown("not asked yet".into());
-    let mut timeout = client.timeout();
-    for _ in 0..BATCH_ATTEMPTS {
-        let began = tokio::time::Instant::now();
-        last = client
-            .call_within("BatchGetItem", &json!({ "RequestItems": request }), timeout)
-            .await
-            .0;
-        if matches!(last, Outcome::Unknown(_)) && began.elapsed() >= timeout {
-            // With a fixed timeout, abandoned batches would keep an overloaded cluster too slow to complete any.
-            timeout *= 2;
-            if timeout > BATCH_TIMEOUT_MAX {
-                break;
-            }
+    for _ in 0..READ_ATTEMPTS {
+        let answer =
+            read_with_retries(&client, "BatchGetItem", &json!({ "RequestItems": request }))
+                .await
+                .with_context(|| format!("cannot read {} keys of {table}", keys.len()))?;
+        let items = answer.get("Responses").and_then(|tables| tables.get(&table));
+        let items = items.and_then(Value::as_array).into_iter().flatten();
+        found.extend(items.filter_map(|item| Some((key_of(item)?, write_of(item)?))));
+        match answer.get("UnprocessedKeys") {
+            Some(Value::Object(rest)) if !rest.is_empty() => request = Value::Object(rest.clone()),
+            Some(_) | None => return Ok(found),
         }
-        if let Outcome::Ok(answer) = &last {
-            let items = answer.get("Responses").and_then(|tables| tables.get(&table));
-            let items = items.and_then(Value::as_array).into_iter().flatten();
-            found.extend(items.filter_map(|item| Some((key_of(item)?, write_of(item)?))));
-            match answer.get("UnprocessedKeys") {
-                Some(Value::Object(rest)) if !rest.is_empty() => {
-                    request = Value::Object(rest.clone());
-                }
-                Some(_) | None => return Ok(found),
-            }
-        }
-        tokio::time::sleep(Duration::from_millis(100)).await;
+        tokio::time::sleep(RETRY_INTERVAL).await;
     }
-    anyhow::bail!("cannot read {} keys of {table}: {last:?}", keys.len())
+    anyhow::bail!("cannot read {} keys of {table}: some remain unprocessed", keys.len())
+}
+
+/// Repeats a read until it succeeds. Each attempt that times out doubles the timeout; otherwise the abandoned
+/// attempts would keep an overloaded cluster too slow to complete any.
+async fn read_with_retries(
+    client: &Client,
+    operation: &str,
+    body: &Value,
+) -> anyhow::Result<Value> {
+    let mut timeout = client.timeout();
+    let mut attempts = 0;
+    loop {
+        let began = tokio::time::Instant::now();
+        let error = match client.call_within(operation, body, timeout).await.0 {
+            Outcome::Ok(response) => return Ok(response),
+            Outcome::Failed { code, body } => format!("{code}: {body}"),
+            Outcome::Unknown(reason) => reason,
+        };
+        if began.elapsed() >= timeout {
+            timeout *= 2;
+        }
+        attempts += 1;
+        anyhow::ensure!(
+            attempts < READ_ATTEMPTS && timeout <= READ_TIMEOUT_MAX.max(client.timeout()),
+            "{operation}: {error}"
+        );
+        tokio::time::sleep(RETRY_INTERVAL).await;
+    }
 }
 
 /// Reads the whole table by strongly consistent Scan; other items than the drill's are skipped.
@@ -211,17 +226,9 @@ pub async fn scan(client: &Client, table: &str) -> anyhow::Result<Contents> {
     }
 }
 
-/// Reads one page of a Scan; asks again while it is not answered.
+/// Reads one page of a Scan, with retries.
 pub async fn scan_page(client: &Client, body: &Value) -> anyhow::Result<Value> {
-    let mut last = None;
-    for _ in 0..BATCH_ATTEMPTS {
-        match client.must("Scan", body).await {
-            Ok(page) => return Ok(page),
-            Err(error) => last = Some(error),
-        }
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
-    Err(last.context("no attempt at a page")?)
+    read_with_retries(client, "Scan", body).await
 }
 
 #[cfg(test)]
@@ -243,6 +250,7 @@ mod tests {
             }
         });
         let client = Client::with_timeout(&url, Duration::from_millis(50)).unwrap();
+        assert_eq!(scan(&client, "t").await.unwrap(), Contents::new());
         let contents = read(&client.into(), "t", &[Key::Pool(1)].into()).await.unwrap();
         assert_eq!(contents, Contents::from([(Key::Pool(1), None)]));
     }
