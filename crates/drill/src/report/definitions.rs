@@ -142,7 +142,8 @@ impl Report {
             format!(" At {} writes a second, less than {} cannot be seen.", self.rate, duration(ms))
         });
         format!(
-            "T0: The moment at which the first action of the fault took effect. All times are taken \
+            "T0: The moment at which the first action of the fault took effect; for a failback, the first \
+             request that it disturbed. All times are taken \
              by the clients, on one monotonic clock.\n\
              rto_ms: Recovery time: from T0 until the first request completes of the first {window} s \
              in which at least 99 % of the requests succeed within {limit} ms. A relapse restarts \
