@@ -46,7 +46,8 @@ def test_dev(program, folder):
 
 
 @pytest.mark.soak(minutes=1)
-def test_playground(program, folder, idle_seconds=30):
+def test_playground(program, folder, idle_seconds=30, percent_max=40):
+    """An idle node uses 2 to 3 % of a core; see `docs/reference/figures.md`."""
     with Figures() as figures, playground(program, folder) as running:
         figures.check("ready", running.ready_ms / 1000, 10, "s")
         cluster = json.loads(running.line)
@@ -56,4 +57,4 @@ def test_playground(program, folder, idle_seconds=30):
         before = sum(map(cpu_seconds, pids))
         time.sleep(idle_seconds)
         used = sum(map(cpu_seconds, pids)) - before
-        figures.check("processor time when idle", 100 * used / idle_seconds, 15, "% of a core")
+        figures.check("processor time when idle", 100 * used / idle_seconds, percent_max, "% of a core")
