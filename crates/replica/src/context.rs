@@ -2,7 +2,7 @@
 //! the cluster.
 
 use crate::clock::NodeClock;
-use crate::control::control_client::ControlClient;
+use crate::control::control_client::{ControlClient, confirms_leadership};
 use crate::health::disk_space::DiskSpace;
 use crate::health::performance::Performance;
 use crate::health::replica_health::ReplicaHealth;
@@ -88,7 +88,7 @@ impl NodeContext {
     /// Whether this node leads a control group, and shows all that was decided before the call.
     pub async fn confirmed(&self, group: Option<Group>) -> Result<bool, String> {
         let group = group.ok_or("no such group here")?;
-        Ok(group.read_barrier().await.is_ok())
+        Ok(confirms_leadership(&group).await)
     }
 
     /// The region's state with everything that was decided before this call, where this node's own may be

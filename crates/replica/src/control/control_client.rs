@@ -12,7 +12,7 @@ use crate::partitions::hosting::Hosting;
 use bytes::Bytes;
 use meridian_base::{GroupId, LogIndex, NodeId, boxed};
 use meridian_control::{Stored, global, region};
-use meridian_raft::{ProposeError, rt};
+use meridian_raft::{Group, ProposeError, rt};
 use meridian_transport::{CallError, Kind, Peers};
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,6 +20,8 @@ use tokio::sync::watch;
 
 /// How long a proposal searches for a leader.
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long this node waits for a commit as the leader. Raft itself waits for as long as the quorum is lost.
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long one node may take to answer.
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a node may take to respond about regions: twice the longest round trip, and a lost packet.
@@ -144,7 +146,7 @@ impl ControlClient {
         let group = self.hosting.group(GroupId::Region)?;
         let leader = group.leader()?;
         if leader == self.node {
-            return group.read_barrier().await.ok().map(|()| self.region_state().applied());
+            return confirms_leadership(&group).await.then(|| self.region_state().applied());
         }
         match self.call_regions(leader, &RegionsRequest::RegionIndex).await {
             Ok(RegionsAnswer::Index(index)) => Some(LogIndex(index)),
@@ -241,7 +243,10 @@ impl ControlClient {
         let not_leader = ProposeError::NotLeader { hint: None };
         if target == self.node {
             let local = self.hosting.group(group).ok_or(not_leader)?;
-            let proposed = local.propose(Bytes::copy_from_slice(command)).await?;
+            let proposal = local.propose(Bytes::copy_from_slice(command));
+            let proposed = rt::timeout(COMMIT_TIMEOUT, proposal)
+                .await
+                .map_err(|_| ProposeError::Unknown)??;
             return Ok((proposed.index, proposed.answer));
         }
         let request = ControlRequest::Propose { group: group.to_u64(), command: command.to_vec() };
@@ -258,6 +263,11 @@ impl ControlClient {
             Err(CallError::Unknown) => Err(ProposeError::Unknown),
         }
     }
+}
+
+/// Whether this node passes a read barrier as the group's leader. A new leader must first commit an entry.
+pub(crate) async fn confirms_leadership(group: &Group) -> bool {
+    matches!(rt::timeout(COMMIT_TIMEOUT, group.read_barrier()).await, Ok(Ok(())))
 }
 
 fn read_answer<T: Stored>(bytes: &[u8]) -> Result<T, ControlError> {

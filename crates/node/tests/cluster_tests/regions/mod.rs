@@ -5,6 +5,7 @@ pub(crate) mod handover;
 pub(crate) mod housekeeping;
 pub(crate) mod idempotency_tokens;
 pub(crate) mod interrupted_transactions;
+pub(crate) mod lost_quorum;
 pub(crate) mod notices;
 pub(crate) mod region_members;
 pub(crate) mod rpo_limit;
