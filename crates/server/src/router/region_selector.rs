@@ -315,7 +315,7 @@ impl RegionSelector {
     fn usable_target(&self, now: Duration) -> Option<usize> {
         let named = self.target.as_ref().and_then(|name| self.position(name));
         let named = named.filter(|at| *at != self.current && self.is_usable(*at, now));
-        self.evacuation_target(now).or(named)
+        self.evacuation_target(self.current, now).or(named)
     }
 
     /// The other regions that could take the traffic, in order of preference.
@@ -348,10 +348,10 @@ impl RegionSelector {
 
     /// Moves the traffic where it must or may.
     pub fn decide(&mut self, now: Duration) -> Option<Move> {
-        let step = match self.choose(now) {
-            Some((to, reason)) => self.move_to(to, reason, now),
-            None => self.decline_returns(now)?,
-        };
+        let step = self.follow_missed_evacuation(now).or_else(|| match self.choose(now) {
+            Some((to, reason)) => Some(self.move_to(to, reason, now)),
+            None => self.decline_returns(now),
+        })?;
         if self.moves.len() == MOVES_MAX {
             self.moves.pop_front();
         }

@@ -200,9 +200,20 @@ impl RegionSelector {
         self.regions.iter_mut().skip(self.current).for_each(|region| region.handover.renew());
     }
 
-    /// The region that serves the requests which an evacuated region forwards, if this router can use it.
-    pub(super) fn evacuation_target(&self, now: Duration) -> Option<usize> {
-        let mut at = self.current;
+    /// Follows the other routers if this one has missed both its return to a region and the next evacuation of that
+    /// region. The evacuation's target keeps their traffic, even if they would otherwise prefer a third region.
+    pub(super) fn follow_missed_evacuation(&mut self, now: Duration) -> Option<Move> {
+        let mut preferred = self.regions.iter().take(self.return_bound());
+        let missed = preferred.position(|it| it.handover.is_released() && !it.is_left())?;
+        let reason = Reason::Recorded(self.refuses(missed)?);
+        let to = self.evacuation_target(missed, now)?;
+        let step = (to != self.current).then(|| self.move_to(to, reason, now));
+        self.preferred_before = to.min(missed + 1);
+        step
+    }
+
+    /// The region that serves the requests which the evacuated region `at` forwards, if this router can use it.
+    pub(super) fn evacuation_target(&self, mut at: usize, now: Duration) -> Option<usize> {
         for _ in 0..self.regions.len() {
             let record = self.regions[at].handover.record.as_ref()?;
             self.refuses(at)?;

@@ -145,8 +145,11 @@ impl RegionSelector {
         region.notice.take_if(|it| it.is_void(record.incarnation, record.restored_ms));
         let Some(abandoned) = &mut region.abandoned else { return };
         region.is_rebuilt |= abandoned.incarnation.is_some_and(|was| was < record.incarnation);
+        // A paused router may see a failback only after the next evacuation has begun.
+        let was_active =
+            matches!(record.status, Status::Active | Status::Draining | Status::Evacuated);
         match abandoned.restored_ms {
-            Some(was) if record.restored_ms > was && record.status == Status::Active => {
+            Some(was) if record.restored_ms > was && was_active => {
                 region.abandoned = None;
             }
             Some(_) => {}
