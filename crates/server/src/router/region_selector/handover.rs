@@ -207,6 +207,14 @@ impl RegionSelector {
         let missed = preferred.position(|it| it.handover.is_released() && !it.is_left())?;
         let reason = Reason::Recorded(self.refuses(missed)?);
         let to = self.evacuation_target(missed, now)?;
+        // If the target has been out of service since then, the records do not show where the other routers are.
+        let (evacuated, target) = (&self.regions[missed], &self.regions[to]);
+        let is_direct = evacuated.handover.record.as_ref()?.evacuated_to.as_ref()? == &target.name;
+        if !is_direct
+            || target.record.as_ref()?.restored_ms > evacuated.record.as_ref()?.restored_ms
+        {
+            return None;
+        }
         let step = (to != self.current).then(|| self.move_to(to, reason, now));
         self.preferred_before = to.min(missed + 1);
         step

@@ -98,6 +98,28 @@ fn a_router_that_missed_a_return_and_the_next_evacuation_joins_its_target() {
 }
 
 #[test]
+fn a_missed_evacuation_is_not_followed_after_its_target_has_left_service() {
+    let evacuated_to = |name: &str| Handover {
+        epoch: 6,
+        completed: Some(Completed { epoch: 5, is_proven: true }),
+        evacuated_to: Some(name.to_owned()),
+        ..Handover::default()
+    };
+    let missed = |target| {
+        let mut s = away();
+        s.restore("a", 2).record("a", Status::Evacuated, 4);
+        s.choice.handover_recorded("a", evacuated_to(target));
+        s
+    };
+    assert_eq!(missed("c").restore("c", 5).run(12_000, "abc").moved(), []);
+
+    let mut s = missed("b");
+    s.record("b", Status::Evacuated, 3).choice.handover_recorded("b", evacuated_to("c"));
+    s.run(12_000, "abc");
+    assert_eq!((s.choice.current(), s.choice.return_bound()), (2, 2));
+}
+
+#[test]
 fn a_restart_does_not_bypass_a_handover() {
     let mut s = away();
     s.choice.readmit("a");
