@@ -142,12 +142,12 @@ impl Report {
             format!(" At {} writes a second, less than {} cannot be seen.", self.rate, duration(ms))
         });
         format!(
-            "T0: The moment at which the first action of the fault took effect; for a failback, the first \
-             request that it disturbed. All times are taken \
+            "T0: The moment at which the first action of the fault took effect. All times are taken \
              by the clients, on one monotonic clock.\n\
              rto_ms: Recovery time: from T0 until the first request completes of the first {window} s \
              in which at least 99 % of the requests succeed within {limit} ms. A relapse restarts \
-             that window. It is never shorter than the longest time without a response.\n\
+             that window. It is never shorter than the longest time without a response. For a \
+             failback, it starts at the first failed or slow request, if any.\n\
              rpo_ms: Recovery point: from the acknowledgement of the oldest missing write to that \
              of the newest, or to T0 if that is later. If application tables had stranded writes, \
              it is the larger of their figure and that of the drill's table.{resolution}"
