@@ -1,4 +1,4 @@
-//! The fencing tokens of a request, which let a handover stop exactly the traffic that it moves.
+//! The fencing tokens of a request, which let a handover stop only the traffic that it may move.
 //!
 //! A sender that would return to another region attaches that region's handover epoch. The tokens concern no
 //! operation, so they reach the backend in a task-local scope instead of through every method of `Backend`.

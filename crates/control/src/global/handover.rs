@@ -25,7 +25,7 @@ pub struct Handover {
     /// The regions that were evacuated while this one was not Active, so that their proofs did not cover it.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub missed_evacuations: BTreeSet<String>,
-    /// The region to which this one forwards since its evacuation, for routers that did not see the drain.
+    /// The target of its drain, from the end of that drain until it is Active or removed. Routers keep its traffic there.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub evacuated_to: Option<String>,
 }
@@ -137,7 +137,10 @@ impl GlobalState {
                     }
                 }
             }
-            (_, RegionStatus::Recovering) => {}
+            (RegionStatus::Draining { target }, RegionStatus::Lost) => {
+                region.handover.evacuated_to = Some(target);
+            }
+            (_, RegionStatus::Lost | RegionStatus::Recovering) => {}
             _ => region.handover.evacuated_to = None,
         }
     }

@@ -72,8 +72,11 @@ impl GlobalState {
             }
         }
         self.nodes_of(region).try_for_each(|(node, _)| next.remove_node(node, None).map(drop))?;
+        let record = next.regions.get_mut(region).ok_or(Refusal::RegionNotFound)?;
         // Fences a failback that has read the epoch but not yet proposed its first command.
-        next.regions.get_mut(region).ok_or(Refusal::RegionNotFound)?.epoch += 1;
+        record.epoch += 1;
+        // Routers that still list the region must agree with those that no longer do.
+        record.handover.evacuated_to = None;
         *self = next;
         Ok(Done::Epoch(expected_epoch + 1))
     }

@@ -41,8 +41,11 @@ pub(super) fn overrides() -> metrics::Counter {
 
 /// The header of requests to the current region. A router that cannot read the records sends none.
 pub(super) fn header(config: &RouterConfig, choice: &RegionSelector) -> Option<HeaderValue> {
-    let reads_records = config.regions.iter().any(|region| !region.admin_endpoints.is_empty());
-    choice.tokens().to_string().parse().ok().filter(|_| reads_records)
+    choice.tokens().to_string().parse().ok().filter(|_| reads_records(config))
+}
+
+pub(super) fn reads_records(config: &RouterConfig) -> bool {
+    config.regions.iter().any(|region| !region.admin_endpoints.is_empty())
 }
 
 /// Returns true if a response asks the router to hold its request.

@@ -116,7 +116,9 @@ impl Shared {
         let mut choice = RegionSelector::new(names.clone(), policy);
         let mut state = config.state_file.as_deref().map(state_file::read).unwrap_or_default();
         choice.restore(state.abandoned, state.notices);
-        state.waiting.into_iter().for_each(|waiting| choice.resume(waiting));
+        if let Some(waiting) = state.waiting.filter(|_| handover::reads_records(&config)) {
+            choice.resume(waiting);
+        }
         let mut tables = Inventory::default();
         for (at, region) in config.regions.iter().enumerate() {
             let names = state.tables.remove(&region.name).unwrap_or_default();

@@ -228,7 +228,7 @@ fn records(answer: &Value) -> Vec<(String, Record)> {
         let epoch = r.get("epoch")?.as_u64()?;
         let restored_ms = r.get("restored_ms").and_then(Value::as_u64).unwrap_or(0);
         let incarnation = r.get("incarnation").and_then(Value::as_u64).unwrap_or(0);
-        let target = text("target").map(str::to_owned);
+        let target = text("target").or(r["handover"]["evacuated_to"].as_str()).map(str::to_owned);
         Some((text("name")?.to_owned(), Record { status, epoch, restored_ms, incarnation, target }))
     };
     regions.filter_map(record).collect()

@@ -11,11 +11,13 @@
 //!   knows when its backfill is complete.
 //! - Draining keeps its traffic; Evacuated, Lost and Recovering take none.
 //!
-//! `handover` decides when traffic returns. `notices` tracks the abandoned regions of a group of routers, and `targets` has the rules that use
-//! the nodes' health reports. Tested by `region_selector/tests.rs`.
+//! `order` ranks the regions, and `handover` decides when traffic returns to a preferred one. `notices` tracks the
+//! abandoned regions of a group of routers, and `targets` has the rules that use the nodes' health reports. Tested by
+//! `region_selector/tests.rs`.
 
 mod handover;
 mod notices;
+mod order;
 mod status;
 mod targets;
 #[cfg(test)]
@@ -25,6 +27,7 @@ pub use handover::Waiting;
 pub use notices::Abandoned;
 
 use meridian_admin::notice::Notice;
+use meridian_control::global::{RegionRecord, RegionStatus};
 use meridian_control::health::ProbeHealth;
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -95,8 +98,28 @@ pub struct Record {
     pub restored_ms: u64,
     /// Increases when the region is rebuilt without its data.
     pub incarnation: u64,
-    /// Who takes over from a draining region.
+    /// The target of its evacuation. Below the feature level of handovers, only a Draining region has one.
     pub target: Option<String>,
+}
+
+impl From<&RegionRecord> for Record {
+    fn from(region: &RegionRecord) -> Self {
+        let evacuated_to = region.handover.evacuated_to.as_ref();
+        let (status, target) = match &region.status {
+            RegionStatus::Active => (Status::Active, None),
+            RegionStatus::Draining { target } => (Status::Draining, Some(target)),
+            RegionStatus::Evacuated => (Status::Evacuated, evacuated_to),
+            RegionStatus::Lost => (Status::Lost, evacuated_to),
+            RegionStatus::Recovering => (Status::Recovering, evacuated_to),
+        };
+        Record {
+            status,
+            epoch: region.epoch,
+            restored_ms: region.restored_ms.unwrap_or(0),
+            incarnation: region.id.incarnation.into(),
+            target: target.cloned(),
+        }
+    }
 }
 
 /// Why a region was left.
@@ -161,6 +184,8 @@ struct Region {
     /// Has definitely failed, as `liveness` defines it.
     has_crashed: bool,
     handover: handover::Return,
+    /// The target of the drain that this router observed, in a cluster that does not record it.
+    drained_to: Option<usize>,
 }
 
 impl Region {
@@ -169,7 +194,7 @@ impl Region {
     }
 }
 
-/// The regions in order of preference and the one that takes the traffic.
+/// The regions in their configured order, and the one that takes the traffic.
 #[derive(Debug, Clone)]
 pub struct RegionSelector {
     regions: Vec<Region>,
@@ -177,11 +202,6 @@ pub struct RegionSelector {
     policy: Policy,
     /// The region that was left while it responded, and when the hold ends.
     hold: Option<(usize, Duration)>,
-    /// Named by the current region's drain.
-    target: Option<String>,
-    /// Regions before this one are preferred to the current one. One that took over from a drained
-    /// region keeps the traffic until that region is back.
-    preferred_before: usize,
     /// The latest moves with their times, oldest first.
     moves: VecDeque<(Move, Duration)>,
     fenced: Option<handover::Fenced>,
@@ -196,8 +216,6 @@ impl RegionSelector {
             current: 0,
             policy,
             hold: None,
-            target: None,
-            preferred_before: 0,
             moves: VecDeque::new(),
             fenced: None,
             declined_returns: 0,
@@ -246,22 +264,14 @@ impl RegionSelector {
     /// The cluster's record of a region. Older ones than the one known change nothing.
     pub fn recorded(&mut self, name: &str, record: Record) {
         let Some(at) = self.position(name) else { return };
-        let (current, region) = (at == self.current, &mut self.regions[at]);
+        let region = &mut self.regions[at];
         if region.record.as_ref().is_some_and(|known| known.epoch >= record.epoch) {
             return;
         }
         let known = region.record.as_ref();
         region.is_rebuilt |= known.is_some_and(|known| known.incarnation < record.incarnation);
-        match record.status {
-            Status::Draining if current => self.target.clone_from(&record.target),
-            Status::Active if current => self.target = None,
-            Status::Active
-            | Status::Draining
-            | Status::Evacuated
-            | Status::Lost
-            | Status::Recovering => {}
-        }
         region.record = Some(record);
+        self.observe_drain(at);
         self.review_abandonment(at);
     }
 
@@ -311,21 +321,17 @@ impl RegionSelector {
         (!status.takes_traffic()).then_some(status)
     }
 
-    /// The region that the current one's drain names, if it could take the traffic.
-    fn usable_target(&self, now: Duration) -> Option<usize> {
-        let named = self.target.as_ref().and_then(|name| self.position(name));
-        let named = named.filter(|at| *at != self.current && self.is_usable(*at, now));
-        self.evacuation_target(self.current, now).or(named)
-    }
-
     /// The other regions that could take the traffic, in order of preference.
     fn usable(&self, now: Duration) -> impl Iterator<Item = usize> {
-        (0..self.regions.len()).filter(move |at| *at != self.current && self.is_usable(*at, now))
+        self.order().filter(move |at| *at != self.current && self.is_usable(*at, now))
     }
 
     /// The region that would take the traffic if the current one failed now.
     pub fn next(&self, now: Duration) -> Option<usize> {
-        self.usable_target(now).or_else(|| self.usable(now).next())
+        let open = |at: &usize| self.is_healthy(*at, now) && !self.regions[*at].is_left();
+        let draining_to = self.successor(self.current).filter(|at| self.is_usable(*at, now));
+        let target = self.evacuation_target(self.current).filter(open).or(draining_to);
+        target.or_else(|| self.usable(now).next())
     }
 
     /// The regions that a request served by `serving` could not use: those that are down or out of service, those
@@ -333,7 +339,7 @@ impl RegionSelector {
     pub fn unavailable(&self, serving: usize, now: Duration) -> Vec<usize> {
         let regions = self.regions.iter().enumerate().filter(|(at, region)| {
             let is_down = self.refuses(*at).is_some() || !self.is_healthy(*at, now);
-            let is_wanted = *at < self.preferred_before || *at == self.current;
+            let is_wanted = self.is_preferred(*at) || *at == self.current;
             *at != serving && (region.is_left() || is_down || is_wanted)
         });
         regions.map(|(at, _)| at).collect()
@@ -348,10 +354,10 @@ impl RegionSelector {
 
     /// Moves the traffic where it must or may.
     pub fn decide(&mut self, now: Duration) -> Option<Move> {
-        let step = self.follow_missed_evacuation(now).or_else(|| match self.choose(now) {
-            Some((to, reason)) => Some(self.move_to(to, reason, now)),
-            None => self.decline_returns(now),
-        })?;
+        let step = match self.choose(now) {
+            Some((to, reason)) => self.move_to(to, reason, now),
+            None => self.decline_returns(now)?,
+        };
         if self.moves.len() == MOVES_MAX {
             self.moves.pop_front();
         }
@@ -362,8 +368,6 @@ impl RegionSelector {
     fn move_to(&mut self, to: usize, reason: Reason, now: Duration) -> Move {
         let from = self.current;
         let step = Move { from, to, reason, is_last_resort: self.regions[to].abandoned.is_some() };
-        let is_named = !matches!(reason, Reason::Preference | Reason::Unproven)
-            && self.usable_target(now) == Some(to);
         match reason {
             // One that never answered had nothing of this router's clients.
             Reason::Silent | Reason::Refused if self.regions[from].last_ok.is_none() => {}
@@ -373,7 +377,10 @@ impl RegionSelector {
             Reason::Silent | Reason::Refused => self.abandon(from, reason),
             Reason::Degraded => {
                 // The group takes the first region without a notice, so those that did not qualify get one too.
-                let skipped: Vec<usize> = self.usable(now).take_while(|at| *at < to).collect();
+                let skipped: Vec<usize> = self
+                    .preceding(to)
+                    .filter(|at| *at != from && self.is_usable(*at, now))
+                    .collect();
                 if self.policy.follow_routers {
                     skipped.into_iter().for_each(|at| self.abandon_as(at, "skipped".to_owned()));
                 }
@@ -388,8 +395,7 @@ impl RegionSelector {
             self.take_back(to);
         }
         self.current = to;
-        self.preferred_before = if is_named { to.min(from + 1) } else { to };
-        self.target = None;
+        self.forget_other_drains();
         self.renew_unused_tokens();
         step
     }
@@ -397,6 +403,8 @@ impl RegionSelector {
     fn choose(&self, now: Duration) -> Option<(usize, Reason)> {
         let from = self.current;
         let outage = match self.refuses(from) {
+            // The group has left by a handover, whose fence the target of this evacuation may lack.
+            Some(_) if self.is_released(now) => return self.return_target(now),
             Some(status) => Some(Reason::Recorded(status)),
             None if self.is_silent(from, now) => Some(Reason::Silent),
             None if self.has_crashed(from) => Some(Reason::Refused),
@@ -415,20 +423,10 @@ impl RegionSelector {
         degraded.or_else(|| self.return_target(now))
     }
 
-    /// The traffic returns only to the regions before this position.
-    fn return_bound(&self) -> usize {
-        // A drain's target keeps the traffic for the drained region. If that is back but under a notice, the target
-        // has no claim, and routers that never saw the drain are elsewhere.
-        let drained = self.preferred_before.checked_sub(1);
-        let has_lapsed = self.policy.follow_routers
-            && drained.is_some_and(|at| self.is_under_notice(at) && self.refuses(at).is_none());
-        if has_lapsed { self.current } else { self.preferred_before }
-    }
-
     /// Whether the traffic should return to a region, provided that it responds.
     fn would_return(&self, at: usize, now: Duration) -> bool {
         let is_avoided = self.policy.leave_degraded && self.is_degraded(at, now);
-        at < self.return_bound()
+        self.is_preferred(at)
             && !self.regions[at].is_left()
             && self.refuses(at).is_none()
             && !is_avoided

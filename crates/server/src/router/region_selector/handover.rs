@@ -2,13 +2,14 @@
 //!
 //! # Invariants
 //!
-//! - Every request carries a token for each region that precedes the current one.
+//! - Outside the first region, every request carries a token for each other region, because an evacuation that this
+//!   router has not observed can make any of them preferred.
 //! - Traffic returns only when a completed handover covers its token, unless the cluster has no handovers.
-//! - A token that such a handover covers is renewed only together with a decision not to return, which is reported.
+//! - The covered token of a preferred region is renewed only with a decision not to return, which is reported.
 //!
 //! Tested by `region_selector/tests/handover.rs`.
 
-use super::{Move, Reason, RegionSelector, Status};
+use super::{Move, Reason, Region, RegionSelector, Status};
 use meridian_api::fencing::Tokens;
 use meridian_control::global::Handover;
 use serde::{Deserialize, Serialize};
@@ -36,6 +37,10 @@ pub(super) struct Return {
 }
 
 impl Return {
+    pub(super) fn is_supported(&self) -> bool {
+        self.record.is_some()
+    }
+
     fn is_released(&self) -> bool {
         let completed = self.record.as_ref().and_then(|record| record.completed);
         completed.is_some_and(|completed| completed.epoch >= self.token)
@@ -61,18 +66,17 @@ pub(super) struct Fenced {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Waiting {
     region: String,
-    /// The tokens of the regions to which it would return.
+    /// The tokens of the other regions.
     tokens: BTreeMap<String, u64>,
 }
 
 impl RegionSelector {
     /// None in the preferred region, and in a cluster without handovers.
     pub fn waiting(&self) -> Option<Waiting> {
-        let preferred = self.regions.iter().take(self.preferred_before);
-        let preferred =
-            preferred.filter(|it| it.handover.record.is_some() || it.handover.is_resumed);
+        let others = self.token_regions().map(|at| &self.regions[at]);
+        let others = others.filter(|it| it.handover.record.is_some() || it.handover.is_resumed);
         let tokens: BTreeMap<_, _> =
-            preferred.map(|it| (it.name.clone(), it.handover.token)).collect();
+            others.map(|it| (it.name.clone(), it.handover.token)).collect();
         let region = self.regions.get(self.current)?.name.clone();
         (!tokens.is_empty()).then_some(Waiting { region, tokens })
     }
@@ -83,21 +87,25 @@ impl RegionSelector {
         let Some(at) = at.filter(|at| *at >= self.current && !self.regions[*at].is_left()) else {
             return;
         };
-        let mut preferred_before = None;
-        for (position, region) in self.regions.iter_mut().enumerate().take(at) {
+        self.current = at;
+        for at in self.token_regions() {
+            let region = &mut self.regions[at];
             if let Some(token) = waiting.tokens.get(&region.name) {
-                (region.handover.token, preferred_before) = (*token, Some(position + 1));
-                region.handover.is_resumed = true;
+                (region.handover.token, region.handover.is_resumed) = (*token, true);
             }
         }
-        if let Some(preferred_before) = preferred_before {
-            (self.current, self.preferred_before) = (at, preferred_before);
-        }
+    }
+
+    /// The regions for which requests carry a token.
+    fn token_regions(&self) -> impl Iterator<Item = usize> + use<> {
+        let current = self.current;
+        (0..self.regions.len()).filter(move |at| current != 0 && *at != current)
     }
 
     /// The cluster's record of a region's handovers. It must be passed together with the region's record.
     pub fn handover_recorded(&mut self, name: &str, record: Handover) {
         let Some(at) = self.position(name) else { return };
+        let has_token = self.token_regions().any(|other| other == at);
         let state = &mut self.regions[at].handover;
         if state.record.as_ref().is_some_and(|known| known.epoch > record.epoch) {
             return;
@@ -107,7 +115,7 @@ impl RegionSelector {
         if !has_advanced {
             return;
         }
-        if at >= self.current || !state.is_released() {
+        if !has_token || !state.is_released() {
             state.renew();
         }
         // A refusal does not name its fence, so an override has removed the other regions' tokens too.
@@ -118,11 +126,13 @@ impl RegionSelector {
 
     /// The fencing tokens of requests to the current region.
     pub fn tokens(&self) -> Tokens {
-        let preceding = self.regions.iter().take(self.current).filter(|region| {
-            let has_handovers = region.record.is_none() || region.handover.record.is_some();
-            has_handovers && !region.handover.is_overridden
+        let protected = self.token_regions().filter(|at| {
+            let Region { record, handover, .. } = &self.regions[*at];
+            let is_unknown = record.is_none() && (handover.is_resumed || *at < self.current);
+            (is_unknown || handover.is_supported()) && !handover.is_overridden
         });
-        preceding.fold(Tokens::default(), |all, it| all.with(&it.name, it.handover.token))
+        let protected = protected.map(|at| &self.regions[at]);
+        protected.fold(Tokens::default(), |all, it| all.with(&it.name, it.handover.token))
     }
 
     /// A fence has refused a request. Returns true if this ends the protection of the router's traffic.
@@ -135,7 +145,7 @@ impl RegionSelector {
             self.fenced = Some(Fenced { tokens, first, last: now });
             return false;
         }
-        self.regions.iter_mut().take(self.current).for_each(|it| it.handover.is_overridden = true);
+        self.token_regions().for_each(|at| self.regions[at].handover.is_overridden = true);
         true
     }
 
@@ -144,8 +154,7 @@ impl RegionSelector {
         let at = self.usable(now).find(|at| self.would_return(*at, now))?;
         let region = &self.regions[at];
         let is_active = region.record.as_ref().is_some_and(|it| it.status == Status::Active);
-        let is_wanted =
-            is_active && region.handover.record.is_some() && !region.handover.is_released();
+        let is_wanted = is_active && region.handover.is_supported() && self.releases().is_empty();
         is_wanted.then_some((at, region.handover.token))
     }
 
@@ -154,36 +163,61 @@ impl RegionSelector {
         self.declined_returns
     }
 
+    /// The regions whose completed handovers cover this router's tokens, each with the region to which that handover
+    /// sends the traffic. The two differ if the former has left service again before this router read its record.
+    fn releases(&self) -> Vec<(usize, usize)> {
+        let is_open = |at: &usize| self.refuses(*at).is_none() && !self.regions[*at].is_left();
+        let released = self.order().filter(|at| self.regions[*at].handover.is_released());
+        let is_missed = |at: usize| {
+            self.refuses(at).is_some() && self.is_preferred(at) && !self.regions[at].is_left()
+        };
+        let destination = |at: usize| match is_missed(at) {
+            true => self.evacuation_target(at).or_else(|| self.order().find(is_open)).unwrap_or(at),
+            false => at,
+        };
+        released.map(|at| (at, destination(at))).collect()
+    }
+
+    /// Whether a handover has released the traffic to a region to which it should return.
+    pub(super) fn is_released(&self, now: Duration) -> bool {
+        self.releases().into_iter().any(|(_, to)| self.would_return(to, now))
+    }
+
     /// The preferred region to which the traffic may return now.
     pub(super) fn return_target(&self, now: Duration) -> Option<(usize, Reason)> {
-        (0..self.current).filter(|at| self.would_return(*at, now)).find_map(|at| {
-            let state = &self.regions[at].handover;
-            let Some(record) = &state.record else {
-                return self.is_usable(at, now).then_some((at, Reason::Preference));
-            };
+        self.preceding(self.current).filter(|at| self.would_return(*at, now)).find_map(|to| {
+            let Region { record, handover, .. } = &self.regions[to];
+            if !handover.is_supported() {
+                let awaits_record = handover.is_resumed && record.is_none();
+                return (!awaits_record && self.is_usable(to, now))
+                    .then_some((to, Reason::Preference));
+            }
+            let (released, _) = self.releases().into_iter().find(|release| release.1 == to)?;
+            let state = &self.regions[released].handover;
+            let is_planned = released == to
+                || self.refuses(released) != Some(Status::Lost)
+                    && self.evacuation_target(released) == Some(to);
+            let is_proven = state.record.as_ref()?.completed?.is_proven && !state.is_overridden;
+            let reason =
+                if is_planned && is_proven { Reason::Preference } else { Reason::Unproven };
             // The proof has shown that the region works, so one response suffices.
-            let is_proven = record.completed?.is_proven && !state.is_overridden;
-            let reason = if is_proven { Reason::Preference } else { Reason::Unproven };
-            (state.is_released() && self.responds(at, now)).then_some((at, reason))
+            self.responds(to, now).then_some((to, reason))
         })
     }
 
     /// Renews the tokens of the regions to which the traffic was released but does not return. If such a region does
     /// not respond, this is a new failover from it.
     pub(super) fn decline_returns(&mut self, now: Duration) -> Option<Move> {
-        for at in 0..self.current {
-            if !self.regions[at].handover.is_released() {
-                continue;
-            }
-            let since = *self.regions[at].handover.released_since.get_or_insert(now);
+        for (released, at) in self.releases() {
+            let since = *self.regions[released].handover.released_since.get_or_insert(now);
             let would_return = self.would_return(at, now);
             if would_return && now < since + self.policy.leave_after {
                 continue;
             }
             // A router that has just started was not part of that handover.
             let was_there = self.regions[at].last_ok.is_some();
-            self.regions[at].handover.renew();
-            if was_there && at < self.return_bound() && self.refuses(at).is_none() {
+            self.regions[released].handover.renew();
+            if was_there && self.is_preferred(at) && self.refuses(at).is_none() {
                 self.declined_returns += 1;
             }
             if was_there && would_return {
@@ -195,41 +229,11 @@ impl RegionSelector {
         None
     }
 
-    /// Resets the tokens of the regions that no longer precede the current one.
+    /// Resets the tokens of the regions that are not preferred to the current one.
     pub(super) fn renew_unused_tokens(&mut self) {
-        self.regions.iter_mut().skip(self.current).for_each(|region| region.handover.renew());
-    }
-
-    /// Follows the other routers if this one has missed both its return to a region and the next evacuation of that
-    /// region. The evacuation's target keeps their traffic, even if they would otherwise prefer a third region.
-    pub(super) fn follow_missed_evacuation(&mut self, now: Duration) -> Option<Move> {
-        let mut preferred = self.regions.iter().take(self.return_bound());
-        let missed = preferred.position(|it| it.handover.is_released() && !it.is_left())?;
-        let reason = Reason::Recorded(self.refuses(missed)?);
-        let to = self.evacuation_target(missed, now)?;
-        // If the target has been out of service since then, the records do not show where the other routers are.
-        let (evacuated, target) = (&self.regions[missed], &self.regions[to]);
-        let is_direct = evacuated.handover.record.as_ref()?.evacuated_to.as_ref()? == &target.name;
-        if !is_direct
-            || target.record.as_ref()?.restored_ms > evacuated.record.as_ref()?.restored_ms
-        {
-            return None;
-        }
-        let step = (to != self.current).then(|| self.move_to(to, reason, now));
-        self.preferred_before = to.min(missed + 1);
-        step
-    }
-
-    /// The region that serves the requests which the evacuated region `at` forwards, if this router can use it.
-    pub(super) fn evacuation_target(&self, mut at: usize, now: Duration) -> Option<usize> {
-        for _ in 0..self.regions.len() {
-            let record = self.regions[at].handover.record.as_ref()?;
-            self.refuses(at)?;
-            at = self.position(record.evacuated_to.as_ref()?)?;
-            if self.refuses(at).is_none() {
-                return (self.is_healthy(at, now) && !self.regions[at].is_left()).then_some(at);
-            }
-        }
-        None
+        let current = self.current;
+        self.order()
+            .skip_while(|at| *at != current)
+            .for_each(|at| self.regions[at].handover.renew());
     }
 }

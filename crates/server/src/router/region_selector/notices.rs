@@ -8,7 +8,7 @@
 //!
 //! Tested by `region_selector/tests/notices.rs`.
 
-use super::{Reason, Record, Region, RegionSelector, Status};
+use super::{Reason, Record, Region, RegionSelector};
 use meridian_admin::notice::Notice;
 use serde::{Deserialize, Serialize};
 
@@ -66,7 +66,6 @@ impl RegionSelector {
         let first = |is_fit: fn(&Region) -> bool| self.regions.iter().position(is_fit);
         let usable = first(|r| r.abandoned.is_none()).or_else(|| first(|r| !r.is_rebuilt));
         self.current = usable.unwrap_or(0);
-        self.preferred_before = self.current;
     }
 
     /// A node has listed `notice`. The records of the same response must be passed first.
@@ -145,13 +144,9 @@ impl RegionSelector {
         region.notice.take_if(|it| it.is_void(record.incarnation, record.restored_ms));
         let Some(abandoned) = &mut region.abandoned else { return };
         region.is_rebuilt |= abandoned.incarnation.is_some_and(|was| was < record.incarnation);
-        // A paused router may see a failback only after the next evacuation has begun.
-        let was_active =
-            matches!(record.status, Status::Active | Status::Draining | Status::Evacuated);
         match abandoned.restored_ms {
-            Some(was) if record.restored_ms > was && was_active => {
-                region.abandoned = None;
-            }
+            // The status is irrelevant: a paused router may read a failback only after the region has left service again.
+            Some(was) if record.restored_ms > was => region.abandoned = None,
             Some(_) => {}
             None => {
                 abandoned.restored_ms = Some(record.restored_ms);

@@ -54,7 +54,7 @@ impl RegionSelector {
             let region = &self.regions[*at];
             !region.is_left() && self.refuses(*at).is_none() && self.responds(*at, now)
         };
-        let unproven = (0..self.regions.len()).find(is_open).filter(|_| is_starting);
+        let unproven = self.order().find(is_open).filter(|_| is_starting);
         unproven.or_else(|| self.usable(now).next())
     }
 

@@ -4,6 +4,7 @@ mod degraded;
 mod handover;
 mod last_resort;
 mod notices;
+mod order;
 
 use super::*;
 use serde_json::json;
@@ -15,6 +16,7 @@ fn ms(ms: u64) -> Duration {
 }
 
 /// Three regions a, b, c; `up` answer probes every 100 ms.
+#[derive(Clone)]
 struct Script {
     choice: RegionSelector,
     restored_ms: u64,

@@ -7,9 +7,8 @@ use crate::cluster::record::event::Event;
 use crate::cluster::record::journal::Journal;
 use meridian_admin::backend::{AdminBackend, AdminCall};
 use meridian_control::feature_level::Feature;
-use meridian_control::global::{RegionRecord, RegionStatus};
 use meridian_raft::rt;
-use meridian_server::router::region_selector::{Policy, Reason, Record, RegionSelector, Status};
+use meridian_server::router::region_selector::{Policy, Reason, RegionSelector, Status};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -93,7 +92,7 @@ impl Router {
         let has_handovers =
             newest.as_ref().is_some_and(|it| it.feature_level().allows(Feature::Handovers));
         for (name, region) in newest.iter().flat_map(|state| state.regions()) {
-            self.selector.recorded(name, record(region));
+            self.selector.recorded(name, region.into());
             if has_handovers {
                 self.selector.handover_recorded(name, region.handover.clone());
             }
@@ -109,7 +108,8 @@ impl Router {
             let left = newest.as_ref().and_then(|state| state.regions().get(REGIONS[step.from]));
             let target = left.and_then(|region| region.handover.evacuated_to.as_deref());
             let is_evacuation =
-                matches!(step.reason, Reason::Recorded(_)) && target == Some(REGIONS[step.to]);
+                matches!(step.reason, Reason::Recorded(Status::Evacuated | Status::Recovering))
+                    && target == Some(REGIONS[step.to]);
             if step.reason != Reason::Preference && !is_evacuation {
                 journal.count(Event::RouterFailedOver);
             }
@@ -175,19 +175,5 @@ impl Router {
         let region = self.selector.current();
         let is_open = self.cuts[region] == 0 && self.selector.held_for(self.now).is_none();
         self.healthy.iter().filter(|host| is_open && host.site.region == region).cloned().collect()
-    }
-}
-
-fn record(region: &RegionRecord) -> Record {
-    let target = match &region.status {
-        RegionStatus::Draining { target } => Some(target.clone()),
-        _ => None,
-    };
-    Record {
-        status: Status::parse(region.status.name()).expect("the router knows every status"),
-        epoch: region.epoch,
-        restored_ms: region.restored_ms.unwrap_or(0),
-        incarnation: region.id.incarnation.into(),
-        target,
     }
 }

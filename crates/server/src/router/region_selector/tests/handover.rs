@@ -67,59 +67,6 @@ fn a_router_that_cannot_reach_the_restored_region_fails_over_again() {
 }
 
 #[test]
-fn a_router_that_missed_the_drain_goes_to_its_target() {
-    let mut s = Script::settled(true);
-    let evacuated = Handover { evacuated_to: Some("c".to_owned()), ..Handover::default() };
-    s.record("a", Status::Evacuated, 3).choice.handover_recorded("a", evacuated);
-    assert_eq!(s.run(9_000, "abc").moved(), [(5_100, "c")]);
-}
-
-#[test]
-fn a_router_that_missed_a_return_and_the_next_evacuation_joins_its_target() {
-    let released = |epoch: u64| {
-        let completed = Some(Completed { epoch, is_proven: true });
-        Handover { epoch: epoch + 1, completed, ..Handover::default() }
-    };
-    for is_in_target in [true, false] {
-        let mut s = away();
-        s.choice.handover_recorded("b", Handover::default());
-        if is_in_target {
-            assert_eq!(s.record("b", Status::Evacuated, 2).run(10_000, "abc").choice.current(), 2);
-            s.restore("b", 4).choice.handover_recorded("b", released(0));
-        }
-        s.restored_ms += 1_000;
-        let evacuated = Handover { evacuated_to: Some("c".to_owned()), ..released(5) };
-        s.record("a", Status::Evacuated, 4).choice.handover_recorded("a", evacuated);
-        assert_eq!(s.run(15_000, "abc").choice.current(), 2);
-        assert_eq!(s.choice.wanted_handover(ms(s.now)), None);
-        s.restore("a", 6).handover(7, Some((6, true)));
-        assert_eq!(s.run(16_000, "abc").choice.current(), 0);
-    }
-}
-
-#[test]
-fn a_missed_evacuation_is_not_followed_after_its_target_has_left_service() {
-    let evacuated_to = |name: &str| Handover {
-        epoch: 6,
-        completed: Some(Completed { epoch: 5, is_proven: true }),
-        evacuated_to: Some(name.to_owned()),
-        ..Handover::default()
-    };
-    let missed = |target| {
-        let mut s = away();
-        s.restore("a", 2).record("a", Status::Evacuated, 4);
-        s.choice.handover_recorded("a", evacuated_to(target));
-        s
-    };
-    assert_eq!(missed("c").restore("c", 5).run(12_000, "abc").moved(), []);
-
-    let mut s = missed("b");
-    s.record("b", Status::Evacuated, 3).choice.handover_recorded("b", evacuated_to("c"));
-    s.run(12_000, "abc");
-    assert_eq!((s.choice.current(), s.choice.return_bound()), (2, 2));
-}
-
-#[test]
 fn a_restart_does_not_bypass_a_handover() {
     let mut s = away();
     s.choice.readmit("a");

@@ -1,0 +1,219 @@
+//! Routers that observe different parts of the history of a real global state.
+
+use super::*;
+use meridian_api::fencing::Tokens;
+use meridian_base::LogIndex;
+use meridian_control::feature_level::FeatureLevel;
+use meridian_control::global::{Command, Completion, GlobalState, RegionStatus};
+use std::collections::BTreeMap;
+
+#[derive(Clone)]
+struct Cluster {
+    state: GlobalState,
+    /// The fences in each region's catalog.
+    fences: [BTreeMap<String, u64>; 3],
+    history: Vec<(&'static str, RegionStatus)>,
+}
+
+fn position(name: &str) -> usize {
+    NAMES.iter().position(|it| *it == name).unwrap()
+}
+
+impl Cluster {
+    fn new() -> Self {
+        let mut cluster =
+            Cluster { state: GlobalState::new(), fences: Default::default(), history: Vec::new() };
+        let regions = NAMES.map(str::to_owned).into();
+        cluster.apply(Command::InitCluster { cluster: "c".to_owned(), regions, at_ms: 1 }).unwrap();
+        cluster
+            .apply(Command::RaiseFeatureLevel { level: FeatureLevel(3), confirmed: Vec::new() })
+            .unwrap();
+        cluster
+    }
+
+    fn apply(&mut self, command: Command) -> Option<()> {
+        self.state.apply(LogIndex(self.state.applied().0 + 1), &command).ok().map(drop)
+    }
+
+    /// The cluster after a change of status, if that is legal. A region becomes Active by a handover.
+    fn after(&self, name: &'static str, to: RegionStatus) -> Option<Cluster> {
+        let (mut next, record) = (self.clone(), &self.state.regions()[name]);
+        let (region, expected_epoch, at_ms) =
+            (name.to_owned(), record.epoch, self.state.applied().0);
+        next.history.push((name, to.clone()));
+        let command = if to.is_active() && !record.status.is_active() {
+            let (sources, handover_epoch) =
+                (self.state.handover_sources(name), record.handover.epoch);
+            for source in &sources {
+                next.fences[position(source)].insert(region.clone(), handover_epoch);
+            }
+            let proven = Some(sources);
+            Command::CompleteHandover(Completion {
+                region,
+                expected_epoch,
+                handover_epoch,
+                proven,
+                is_failback: true,
+                at_ms,
+            })
+        } else {
+            Command::SetRegionState { region, to, expected_epoch, at_ms }
+        };
+        next.apply(command).map(|()| next)
+    }
+
+    fn evacuated(&self, name: &'static str, target: &str) -> Option<Cluster> {
+        self.after(name, RegionStatus::Draining { target: target.to_owned() })?
+            .after(name, RegionStatus::Evacuated)
+    }
+
+    fn failed_back(&self, name: &'static str) -> Option<Cluster> {
+        self.after(name, RegionStatus::Recovering)?.after(name, RegionStatus::Active)
+    }
+
+    /// The results of every planned step, and of the loss of a region that is already evacuated.
+    fn steps(&self) -> Vec<Cluster> {
+        let of_region = |name| {
+            let status = &self.state.regions()[name].status;
+            let lost =
+                self.after(name, RegionStatus::Lost).filter(|_| *status == RegionStatus::Evacuated);
+            let returns =
+                [RegionStatus::Recovering, RegionStatus::Active].map(|to| self.after(name, to));
+            NAMES
+                .map(|target| self.evacuated(name, target))
+                .into_iter()
+                .chain(returns)
+                .chain([lost])
+        };
+        NAMES.into_iter().flat_map(of_region).flatten().collect()
+    }
+
+    /// The region that evaluates a request which is sent to `at`, unless a fence on its way refuses it.
+    fn forwarded(&self, at: usize, tokens: &Tokens) -> Option<usize> {
+        let target = &self.state.regions()[NAMES[at]].handover.evacuated_to;
+        let last =
+            target.as_ref().map_or(Some(at), |target| self.forwarded(position(target), tokens));
+        last.filter(|_| !tokens.are_fenced(&self.fences[at]))
+    }
+}
+
+impl Script {
+    fn read(&mut self, cluster: &Cluster) -> &mut Self {
+        for (name, region) in cluster.state.regions() {
+            self.choice.recorded(name, region.into());
+            self.choice.handover_recorded(name, region.handover.clone());
+        }
+        self
+    }
+
+    fn follow(&mut self, cluster: &Cluster) -> &mut Self {
+        let until = self.now + 300;
+        self.read(cluster).run(until, "abc")
+    }
+
+    fn writes_to(&self, cluster: &Cluster) -> Option<usize> {
+        cluster.forwarded(self.choice.current(), &self.choice.tokens())
+    }
+}
+
+/// `paused` has a router for each earlier state, which has read nothing since. Returns the number of states.
+fn explore(cluster: &Cluster, paused: &mut Vec<Script>, depth: usize) -> usize {
+    let (expected, history) = (cluster.forwarded(0, &Tokens::default()).unwrap(), &cluster.history);
+    // A handover cannot fence a Lost region.
+    let is_planned = history.iter().all(|(_, status)| *status != RegionStatus::Lost);
+    for (since, router) in paused.iter().enumerate() {
+        for mut router in [router.clone(), router.restarted()] {
+            for _ in 0..3 {
+                let is_safe = router.writes_to(cluster).is_none_or(|at| at == expected);
+                assert!(is_safe || !is_planned, "paused since step {since} of {history:?}");
+                let until = router.now + 100;
+                router.read(cluster).run(until, "abc");
+            }
+            let found = (
+                router.choice.current(),
+                router.writes_to(cluster),
+                router.choice.declined_returns(),
+            );
+            assert_eq!(
+                found,
+                (expected, Some(expected), 0),
+                "paused since step {since} of {history:?}"
+            );
+        }
+    }
+    let Some(depth) = depth.checked_sub(1) else { return 1 };
+    let current = paused.last().unwrap().clone().follow(cluster).clone();
+    paused.push(current);
+    let states: usize = cluster.steps().iter().map(|next| explore(next, paused, depth)).sum();
+    paused.pop();
+    states + 1
+}
+
+#[test]
+fn a_router_joins_its_group_whichever_planned_moves_it_has_missed() {
+    let states = explore(&Cluster::new(), &mut vec![Script::settled(true)], 7);
+    assert!(states > 5_000, "{states}");
+}
+
+/// A router in `b`, and the cluster after the failback of `a`, which the router has not observed.
+fn missed_failback() -> (Script, Cluster) {
+    let mut s = Script::settled(true);
+    assert_eq!(s.read(&Cluster::new()).run(7_000, "bc").run(9_000, "abc").moved(), [(6_000, "b")]);
+    (s, Cluster::new().after("a", RegionStatus::Lost).unwrap().failed_back("a").unwrap())
+}
+
+#[test]
+fn a_router_stays_fenced_until_the_target_of_a_missed_evacuation_responds() {
+    let (mut s, cluster) = missed_failback();
+    let cluster =
+        cluster.evacuated("a", "c").unwrap().after("a", RegionStatus::Recovering).unwrap();
+    assert_eq!(s.run(11_000, "ab").read(&cluster).run(11_500, "ab").writes_to(&cluster), None);
+    assert_eq!(s.clone().run(12_000, "abc").writes_to(&cluster), Some(2));
+    assert_eq!(s.run(13_000, "ab").abandoned(), "c", "it fails over, and the group follows");
+}
+
+#[test]
+fn a_move_after_a_missed_loss_is_unproven() {
+    let (mut s, cluster) = (Script::settled(true), Cluster::new().evacuated("a", "c").unwrap());
+    s.follow(&cluster)
+        .follow(&cluster.failed_back("a").unwrap().after("a", RegionStatus::Lost).unwrap());
+    assert_eq!(
+        (s.choice.current(), s.choice.moves.back().unwrap().0.reason),
+        (1, Reason::Unproven)
+    );
+}
+
+#[test]
+fn the_evacuation_of_an_abandoned_region_hands_the_traffic_over_to_its_target() {
+    let (mut s, _) = missed_failback();
+    assert_eq!(s.choice.tokens().to_string(), "a=0,c=0");
+    assert_eq!(s.follow(&Cluster::new().evacuated("a", "c").unwrap()).moved(), []);
+    assert_eq!(s.choice.wanted_handover(ms(s.now)), Some((2, 0)));
+}
+
+#[test]
+fn neither_a_stale_record_nor_a_restart_without_records_moves_the_traffic() {
+    let mut s = Script::settled(true);
+    s.follow(&Cluster::new().evacuated("a", "c").unwrap()).follow(&Cluster::new());
+    assert_eq!((s.choice.current(), s.choice.wanted_handover(ms(s.now))), (2, None));
+    assert_eq!(s.restarted().run(5_000, "abc").choice.current(), 2);
+}
+
+#[test]
+fn a_region_that_is_lost_during_its_drain_keeps_its_target() {
+    let draining = Cluster::new().after("a", RegionStatus::Draining { target: "c".to_owned() });
+    let lost = draining.unwrap().after("a", RegionStatus::Lost).unwrap();
+    assert_eq!(Script::settled(true).follow(&lost).moved(), [(5_100, "c")]);
+}
+
+#[test]
+fn the_removal_of_a_region_ends_the_preference_for_its_target() {
+    let mut cluster =
+        Cluster::new().evacuated("a", "c").unwrap().after("a", RegionStatus::Lost).unwrap();
+    let mut s = Script::settled(true);
+    assert_eq!(s.follow(&cluster).choice.wanted_handover(ms(5_300)), None);
+    cluster
+        .apply(Command::RetireRegion { region: "a".to_owned(), expected_epoch: 4, at_ms: 9 })
+        .unwrap();
+    assert_eq!(s.follow(&cluster).choice.wanted_handover(ms(5_600)), Some((1, 0)));
+}
