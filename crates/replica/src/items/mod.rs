@@ -329,16 +329,22 @@ async fn on_replica(
     request: &ItemRequest,
     guard: Option<Guard>,
 ) -> Result<ItemAnswer, Refused> {
-    let checked = |answer| {
-        guard.as_ref().map_or(Ok(()), |guard| guard.check(hosted.group.leading())).map(|()| answer)
+    let checked = |answer: Result<ItemAnswer, Refused>| match (&guard, &answer) {
+        // A held read is forwarded to a region that may lack this region's fences.
+        (Some(guard), Ok(_) | Err(Refused::Held(_))) => {
+            guard.check(hosted.group.leading()).and(answer)
+        }
+        _ => answer,
     };
     match request {
         ItemRequest::Write(write) => {
             hosted.write_guarded(Arc::clone(write), guard).await.map(ItemAnswer::Write)
         }
-        ItemRequest::Get(get, strong) => checked(ItemAnswer::Get(hosted.get(get, *strong).await?)),
+        ItemRequest::Get(get, strong) => {
+            checked(hosted.get(get, *strong).await.map(ItemAnswer::Get))
+        }
         ItemRequest::Page(page, strong) => {
-            checked(ItemAnswer::Page(hosted.page(page, *strong).await?))
+            checked(hosted.page(page, *strong).await.map(ItemAnswer::Page))
         }
         ItemRequest::Replicate(changes, late) => {
             Box::pin(hosted.replicate(changes.clone(), *late)).await.map(ItemAnswer::Replicate)
@@ -350,7 +356,7 @@ async fn on_replica(
             let step = Transact::clone(step);
             Box::pin(hosted.transact_guarded(step, guard)).await.map(ItemAnswer::Transact)
         }
-        ItemRequest::Stamped(keys) => checked(ItemAnswer::Stamped(hosted.stamped(keys).await?)),
+        ItemRequest::Stamped(keys) => checked(hosted.stamped(keys).await.map(ItemAnswer::Stamped)),
         ItemRequest::Changes(after, limit) => {
             hosted.changes(*after, *limit).await.map(ItemAnswer::Changes)
         }

@@ -8,7 +8,10 @@
 //! - A drain that is undone ends with a handover. It ends even without a proof, because Draining can block writes.
 
 use crate::context::Replication;
-use crate::failover::handover::{Attempt, HandoverError, new_epoch, outcome_of, report_unproven};
+use crate::failover::handover::{
+    Attempt, HandoverError, count, new_epoch, outcome_of, report_unproven,
+};
+use crate::failover::handover_proof::Proof;
 use crate::paused::ReplicationPause;
 use crate::regions::record;
 use crate::replication_status::RegionReplicationStatus;
@@ -21,6 +24,7 @@ use meridian_control::table::ReplicaStatus;
 use meridian_geo::{FrozenPartition, evacuated};
 use meridian_raft::rt;
 use meridian_replica::errors::{refused, unavailable};
+use meridian_replica::messages::regions::RegionsRequest;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -30,6 +34,8 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 const TIMEOUT_PER_PARTITION: Duration = Duration::from_millis(100);
 /// How long the region may take to catch up before the handover that undoes its drain.
 const UNDO_CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long the target may take to catch up with third regions before the drain begins anyway.
+const TARGET_CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Polling interval.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -87,7 +93,7 @@ impl Replication {
         if let Some(pause) = self.pause_blocking(region) {
             return Err(AdminError::Refused(format!("{region} cannot be evacuated: {pause}")));
         }
-        let began = rt::now();
+        let (began, mut warnings) = (rt::now(), Vec::new());
         let (epoch, target) = match &known.status {
             RegionStatus::Draining { target: under_way } => {
                 if target.is_some_and(|wanted| wanted != *under_way) {
@@ -104,6 +110,21 @@ impl Replication {
                 let target = self.evacuation_target(&global, region, target)?;
                 self.check_answers(&global, region, &target)?;
                 self.check_movable(region, &target, keep_regional).await?;
+                if known.status.is_active()
+                    && known.handover.completed.is_some()
+                    && let Err(reason) = self.await_third_regions(&global, region, &target).await
+                {
+                    count("unproven").increment(1);
+                    tracing::warn!(
+                        region,
+                        reason,
+                        "the target of an evacuation is behind a third region"
+                    );
+                    warnings.push(format!(
+                        "{target} had not caught up with the other regions, so updates from before the last return \
+                         to {region} may be lost: {reason}"
+                    ));
+                }
                 let draining = RegionStatus::Draining { target: target.clone() };
                 (self.move_region(region, draining, known.epoch).await?, target)
             }
@@ -126,12 +147,12 @@ impl Replication {
         let took_ms = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
         tracing::info!(region, took_ms, "a region is evacuated");
         let kept = if kept.is_empty() { Vec::new() } else { self.table_names(region, &kept).await };
-        let warning = (!kept.is_empty()).then(|| {
+        warnings.extend((!kept.is_empty()).then(|| {
             format!(
                 "do not stop the nodes of {region}, which still serve the tables that {target} lacks: {}",
                 kept.join(", ")
             )
-        });
+        }));
         Ok(Evacuation {
             region: region.to_owned(),
             state: RegionState::Evacuated,
@@ -139,9 +160,27 @@ impl Replication {
             took_ms: Some(took_ms),
             proof: Some(proof),
             kept_tables: Some(kept),
-            warnings: Vec::from_iter(warning),
+            warnings,
             handover: None,
         })
+    }
+
+    /// Waits until the target has what the traffic wrote in other regions before its handover to `region`. That
+    /// handover proved only that `region` has those writes, and a drain delivers only the region's own.
+    async fn await_third_regions(
+        &self,
+        global: &GlobalState,
+        region: &str,
+        target: &str,
+    ) -> Result<(), String> {
+        let mut sources = global.handover_sources(target);
+        let mut lost = global.regions().iter().filter(|(_, it)| it.status == RegionStatus::Lost);
+        // The region itself may be degraded, so it is awaited only if it relays the writes of a Lost one.
+        if lost.all(|(name, _)| global.tables_of(name).next().is_none()) {
+            sources.remove(region);
+        }
+        let proof = Proof::new(self, global, target, TARGET_CATCH_UP_TIMEOUT)?;
+        proof.delivered(&sources, &RegionsRequest::ReplicationStatus).await
     }
 
     #[boxed]

@@ -11,7 +11,6 @@
 use crate::context::Replication;
 use crate::failover::handover_proof::Proof;
 use crate::regions::record;
-use futures_util::future::try_join_all;
 use meridian_admin::backend::AdminError;
 use meridian_admin::types::{HandedOver, HandoverOutcome};
 use meridian_base::boxed;
@@ -175,13 +174,9 @@ impl Replication {
         timeout: Duration,
     ) -> Result<BTreeSet<String>, String> {
         let global = self.control.global_state();
-        let target_number = record(&global, target).map_err(|error| error.to_string())?.id.number;
-        let deadline = rt::now() + timeout;
-        let proof = Proof { node: self, global: &global, target, target_number, deadline };
+        let proof = Proof::new(self, &global, target, timeout)?;
         let sources = global.handover_sources(target);
-        let delivered: Vec<_> =
-            sources.iter().map(|source| proof.delivered(source, request)).collect();
-        try_join_all(delivered).await?;
+        proof.delivered(&sources, request).await?;
         proof.merged().await?;
         Ok(sources)
     }

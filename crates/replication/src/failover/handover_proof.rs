@@ -8,7 +8,9 @@
 //! Tested by `cluster_tests/regions/handover.rs` of `meridian-node`.
 
 use crate::context::Replication;
+use crate::regions::record;
 use futures_util::StreamExt;
+use futures_util::future::try_join_all;
 use futures_util::stream::FuturesUnordered;
 use meridian_base::{NodeId, PartitionId, Position, TableId};
 use meridian_control::global::{GlobalState, GlobalTable, RegionStatus};
@@ -48,25 +50,41 @@ impl Evidence {
 
 /// The proof of a handover to one region.
 pub(super) struct Proof<'a> {
-    pub(super) node: &'a Replication,
-    pub(super) global: &'a GlobalState,
-    pub(super) target: &'a str,
-    pub(super) target_number: u16,
-    pub(super) deadline: rt::Instant,
+    node: &'a Replication,
+    global: &'a GlobalState,
+    target: &'a str,
+    target_number: u16,
+    deadline: rt::Instant,
 }
 
 fn has_replica(table: &GlobalTable, region: &str) -> bool {
     matches!(table.status_in(region), Some(ReplicaStatus::Creating | ReplicaStatus::Active))
 }
 
-impl Proof<'_> {
-    /// Proves that the target has acknowledged the positions that the leaders of `source` report for `request`, and
+impl<'a> Proof<'a> {
+    pub(super) fn new(
+        node: &'a Replication,
+        global: &'a GlobalState,
+        target: &'a str,
+        timeout: Duration,
+    ) -> Result<Self, String> {
+        let target_number = record(global, target).map_err(|error| error.to_string())?.id.number;
+        Ok(Proof { node, global, target, target_number, deadline: rt::now() + timeout })
+    }
+
+    /// Proves that the target has acknowledged the positions that the leaders of `sources` report for `request`, and
     /// what they relay for Lost regions.
     pub(super) async fn delivered(
         &self,
-        source: &str,
+        sources: &BTreeSet<String>,
         request: &RegionsRequest,
     ) -> Result<(), String> {
+        let delivered: Vec<_> =
+            sources.iter().map(|source| self.delivered_from(source, request)).collect();
+        try_join_all(delivered).await.map(drop)
+    }
+
+    async fn delivered_from(&self, source: &str, request: &RegionsRequest) -> Result<(), String> {
         let target = BTreeSet::from([self.target_number]);
         let check = |table: &GlobalTable, position: Position, led: &LeaderStatus| {
             let name = self.node.table_name(table.table);

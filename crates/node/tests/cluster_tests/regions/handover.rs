@@ -134,6 +134,41 @@ async fn a_failback_loses_no_forwarded_increment() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_evacuation_waits_for_the_writes_that_preceded_the_last_failback() {
+    let cluster = start(FeatureLevel::LATEST, 3, 3, &TABLES[..1]).await;
+    let admin =
+        async |call: AdminCall| answered(async || cluster.node(1).call(call.clone()).await).await;
+    for heals in [true, false] {
+        // Only the link from region 2 to region 3 is paused.
+        cluster.node(2).set_network_faults(&[pause_replication(3)]);
+        succeeds(&cluster, 2, &increment()).await;
+        let written = balance(&cluster, 2, TABLES[0], "a").await;
+        admin(fail_back(false)).await;
+        let evacuation = async {
+            let (region, target) = (TARGET.into(), Some("region-3".into()));
+            let response = admin(AdminCall::RegionEvacuate {
+                region,
+                target,
+                abort: false,
+                keep_regional: false,
+            })
+            .await;
+            let has_arrived = balance(&cluster, 3, TABLES[0], "a").await == written;
+            let is_reported = response["warnings"].to_string().contains("writes of region-2");
+            assert!(is_reported || heals && has_arrived, "{response}");
+        };
+        let repair = async {
+            if heals {
+                tokio::time::sleep(std::time::Duration::from_secs(2)).await;
+                cluster.node(2).set_network_faults(&[]);
+            }
+        };
+        tokio::join!(evacuation, repair);
+    }
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_aborted_evacuation_loses_nothing_or_is_reported_as_a_failover() {
     let cluster = two_regions().await;
     slow_down(&cluster);
@@ -189,6 +224,17 @@ async fn a_fence_stops_only_the_traffic_that_has_moved() {
     assert_eq!(held(&cluster, 2, &stale, &read(false)).await, None);
     assert_eq!(held(&cluster, 2, &Tokens::default(), &increment()).await, None);
     assert_eq!(held(&cluster, 2, &token(after.handover.epoch), &two_phase).await, None);
+
+    // Region 1 has no such fence, so the frozen partition must check it before it forwards.
+    let region = "region-2".into();
+    admin(
+        &cluster,
+        AdminCall::RegionEvacuate { region, target: None, abort: false, keep_regional: false },
+    )
+    .await;
+    for request in [increment(), read(true)] {
+        assert_eq!(held(&cluster, 2, &stale, &request).await, Some(Hold::Fence), "{request:?}");
+    }
     cluster.stop().await;
 }
 
