@@ -1,12 +1,13 @@
 #!/usr/bin/env bash
 # Processor time for each request, on one node and on three, beside a bare hyper server:
 #   tests/bench/run.sh PROGRAM [OTHER_PROGRAM ...]
-# A program is a release build of meridian, or `dynoxide` (cargo install dynoxide-rs). They run in turn, three rounds;
-# the table has the medians. Takes two minutes for each program. Nothing else should run on the machine.
+# A program is a release build of meridian, or `dynoxide` (cargo install dynoxide-rs). They take short turns under
+# each load; the table has the medians of three rounds. Takes four minutes for each program.
+# Nothing else should run on the machine.
 # What TLS, signatures with policies, and encryption at rest add on one node:
 #   tests/bench/run.sh --secured PROGRAM
 set -euo pipefail
-[ $# -gt 0 ] || { sed -n '2,7s/^# //p' "$0"; exit 2; }
+[ $# -gt 0 ] || { sed -n '2,8s/^# //p' "$0"; exit 2; }
 if [ "$1" = --secured ]; then exec python3 "$(dirname "$0")/secured.py" "$2"; fi
 manifest="$(dirname "$0")/Cargo.toml"
 cargo build --release --quiet --manifest-path "$manifest"

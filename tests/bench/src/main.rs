@@ -17,7 +17,9 @@ use std::time::{Duration, Instant};
 const ROUNDS: usize = 3;
 const CONNECTIONS: usize = 32;
 const WARM_UP: Duration = Duration::from_millis(500);
-const MEASURED: Duration = Duration::from_secs(3);
+/// The servers take turns this short, because the speed of a shared machine drifts by 20 % within seconds.
+const TURN: Duration = Duration::from_millis(250);
+const TURNS: usize = 12;
 /// Items that are read.
 const ITEMS: u64 = 10_000;
 /// Items of the partition key that is queried.
@@ -117,20 +119,40 @@ fn fill(server: &Server) -> Result<()> {
 /// Figures by row and column, one for each round.
 type Figures = BTreeMap<(usize, usize), Vec<f64>>;
 
-/// Processor time for each request, µs.
-fn cost(server: &Server, make: fn(u64) -> Vec<u8>) -> Result<f64> {
-    load(&server.addresses, CONNECTIONS, WARM_UP, make)?;
-    let before = server.processor_time()?;
-    let counted = load(&server.addresses, CONNECTIONS, MEASURED, make)?;
-    let used = server.processor_time()? - before;
-    Ok(used.as_secs_f64() * 1e6 / counted.requests as f64)
+/// The indexes of the servers in the order of their turns. Each pass begins with another server.
+fn turns(servers: usize) -> impl Iterator<Item = usize> {
+    (0..TURNS).flat_map(move |pass| (0..servers).map(move |at| (at + pass) % servers))
 }
 
-/// Median latency of one client that sends one request at a time, µs.
-fn alone(server: &Server, make: fn(u64) -> Vec<u8>) -> Result<f64> {
-    let counted = load(&server.addresses[..1], 1, MEASURED, make)?;
-    let middle = counted.latencies.get(counted.latencies.len() / 2).context("no answer")?;
-    Ok(middle.as_secs_f64() * 1e6)
+/// The CPU time per request of each server, µs. It includes work that a server defers beyond its turn.
+fn cost(servers: &[Server], make: fn(u64) -> Vec<u8>) -> Result<Vec<f64>> {
+    for server in servers {
+        load(&server.addresses, CONNECTIONS, WARM_UP, make)?;
+    }
+    let times = || servers.iter().map(Server::processor_time).collect::<Result<Vec<_>>>();
+    let (before, mut requests) = (times()?, vec![0; servers.len()]);
+    for at in turns(servers.len()) {
+        let first = requests[at];
+        requests[at] +=
+            load(&servers[at].addresses, CONNECTIONS, TURN, |n| make(first + n))?.requests;
+    }
+    let used = times()?.into_iter().zip(before).map(|(after, before)| after - before);
+    Ok(used
+        .zip(requests)
+        .map(|(used, requests)| used.as_secs_f64() * 1e6 / requests as f64)
+        .collect())
+}
+
+/// The median latency of each server for one client that sends one request at a time, µs.
+fn alone(servers: &[Server], make: fn(u64) -> Vec<u8>) -> Result<Vec<f64>> {
+    let mut latencies = vec![Vec::new(); servers.len()];
+    for at in turns(servers.len()) {
+        let first = latencies[at].len() as u64;
+        let counted = load(&servers[at].addresses[..1], 1, TURN, |n| make(first + n))?;
+        latencies[at].extend(counted.latencies.iter().map(|it| it.as_secs_f64() * 1e6));
+    }
+    ensure!(latencies.iter().all(|it| !it.is_empty()), "a server did not respond");
+    Ok(latencies.iter().map(|it| median(it)).collect())
 }
 
 /// Median time of a small write with its sync where the servers keep their data, µs.
@@ -150,15 +172,14 @@ fn sync() -> Result<f64> {
     Ok(median(&times))
 }
 
-fn measure(server: &Server, column: usize, figures: &mut Figures) -> Result<()> {
-    fill(server)?;
-    for (row, (name, make)) in CASES.into_iter().enumerate() {
-        let cost = cost(server, make).with_context(|| name)?;
-        figures.entry((row, column)).or_default().push(cost);
-    }
-    for (row, case) in [(CASES.len(), 0), (CASES.len() + 1, 2)] {
-        let latency = alone(server, CASES[case].1)?;
-        figures.entry((row, column)).or_default().push(latency);
+fn measure(servers: &[Server], columns: &[usize], figures: &mut Figures) -> Result<()> {
+    servers.iter().try_for_each(fill)?;
+    let costs = CASES.into_iter().map(|(name, make)| cost(servers, make).context(name));
+    let latencies = [0, 2].into_iter().map(|case| alone(servers, CASES[case].1));
+    for (row, values) in costs.chain(latencies).enumerate() {
+        for (column, value) in columns.iter().zip(values?) {
+            figures.entry((row, *column)).or_default().push(value);
+        }
     }
     Ok(())
 }
@@ -201,18 +222,21 @@ fn main() -> Result<()> {
     let (mut figures, mut syncs) = (Figures::new(), Vec::new());
     for round in 1..=ROUNDS {
         eprintln!("round {round} of {ROUNDS}");
-        let server = Server::bare()?;
+        let bare = [Server::bare()?];
         for row in [0, 2] {
-            figures.entry((row, 0)).or_default().push(cost(&server, CASES[row].1)?);
+            figures.entry((row, 0)).or_default().extend(cost(&bare, CASES[row].1)?);
         }
-        drop(server);
+        drop(bare);
         syncs.push(sync()?);
-        for (number, program) in programs.iter().enumerate() {
-            for (offset, nodes) in [(1, 1), (2, 3)] {
+        for (offset, nodes) in [(1, 1), (2, 3)] {
+            let (mut servers, mut columns) = (Vec::new(), Vec::new());
+            for (number, program) in programs.iter().enumerate() {
                 if let Some(server) = Server::of(program, nodes)? {
-                    measure(&server, 2 * number + offset, &mut figures)?;
+                    servers.push(server);
+                    columns.push(2 * number + offset);
                 }
             }
+            measure(&servers, &columns, &mut figures)?;
         }
     }
     print(&columns, &figures);
