@@ -98,9 +98,9 @@ def run_round(cluster: Cluster, load: Load) -> None:
 
 @pytest.mark.soak(minutes=12)
 @pytest.mark.root(namespaces=True)
-def test_no_failover(program, folder, minutes=10, nodes_per_region=3):
+def test_no_failover(program, folder, minutes=10, nodes_per_region=3, router_extra=""):
     """At least one round runs, however small `minutes` is."""
-    with deployed(program, folder, nodes_per_region) as cluster:
+    with deployed(program, folder, nodes_per_region, router_extra=router_extra) as cluster:
         cluster.create_table()
         started, seconds, rounds = time.monotonic(), 60 * minutes, 0
         occupy_processors(seconds)
@@ -115,7 +115,9 @@ def test_no_failover(program, folder, minutes=10, nodes_per_region=3):
 @pytest.mark.soak(minutes=4)
 @pytest.mark.root(namespaces=True)
 def test_single_node_regions(program, folder, minutes=2):
-    test_no_failover(program, folder, minutes, nodes_per_region=1)
+    """With the runbook's settings, a restart is neither an outage nor a crash."""
+    settings = "leave_after_ms = 5000\nleave_refused_after_ms = 100\n"
+    test_no_failover(program, folder, minutes, nodes_per_region=1, router_extra=settings)
 
 
 @pytest.mark.soak(minutes=14)

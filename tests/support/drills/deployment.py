@@ -64,14 +64,20 @@ def enter_namespaces() -> pathlib.Path:
 
 @contextlib.contextmanager
 def deployed(
-    program: str, folder: pathlib.Path, nodes_per_region: int = 3, allow_faults: bool = True, extra: str = ""
+    program: str,
+    folder: pathlib.Path,
+    nodes_per_region: int = 3,
+    allow_faults: bool = True,
+    extra: str = "",
+    router_extra: str = "",
 ) -> Iterator[Cluster]:
     """A deployed cluster. Its processes end with the namespaces in which the caller runs.
 
-    `extra` holds further settings of every node, as TOML.
+    `extra` holds further settings of every node, and `router_extra` of every router, as TOML.
     """
     assert namespaces.is_inside(), "a deployment would change the network of this host"
     cluster = prepare(os.path.realpath(program), folder, nodes_per_region)
+    cluster.router_settings = router_extra
     network = Network(folder, len(cluster.regions))
     settings = extra + ("allow_faults = true\n" if allow_faults else "")
     for number, region in enumerate(cluster.regions, 1):
@@ -208,7 +214,7 @@ def start_router(cluster: Cluster, name: str, admin: str, port_offset: int = 0) 
     """Starts a router on the shipped ports plus an offset, and returns its pid once it is ready."""
     shipped = (CONFIG / "router.toml").read_text()
     text = re.sub(r"(?<=0\.0\.0\.0:)\d+", lambda port: str(int(port[0]) + port_offset), shipped)
-    command = write_config(cluster, name, text, "router")
+    command = write_config(cluster, name, cluster.router_settings + text, "router")
     with open(cluster.folder / f"{name}.log", "a") as log:
         # Linux shares the processors between sessions, so each server has its own, as under systemd.
         router = subprocess.Popen(["setsid", *command], stdin=subprocess.DEVNULL, stdout=log, stderr=log)

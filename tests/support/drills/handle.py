@@ -35,6 +35,8 @@ class Cluster:
     drop_packets: dict[str, str] = dataclasses.field(default_factory=dict)
     restore_packets: dict[str, str] = dataclasses.field(default_factory=dict)
     router_pid: int | None = None
+    # TOML that precedes the shipped configuration of each router.
+    router_settings: str = ""
 
     @functools.cached_property
     def layout(self) -> dict[str, Any]:

@@ -13,9 +13,9 @@ use crate::membership::bootstrap::{self, Heard};
 use crate::membership::duplicate::{self, Duplicate};
 use crate::membership::seeds::Seeds;
 use crate::node::Node;
-use futures_util::StreamExt;
-use futures_util::future::{join_all, try_join_all};
+use futures_util::future::{Either, join_all, select, try_join_all};
 use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
 use meridian_raft::rt;
 use meridian_replica::identity::{BootstrapNode, IdentityFile, Members};
 use meridian_replica::options::Options;
@@ -100,16 +100,29 @@ pub async fn region_peers(
         |heard: &Heard| heard.cluster() == Some(cluster) && heard.founder.region == options.region;
     let (members, seeds) = (identity.members(), Seeds::resolve(options).await);
     let mut survey = Survey::new((peers, options), Some(cluster), &seeds.own, timeout);
-    if rt::is_planted(rt::Planted::OnlyInitialPeers) {
-        let initial = identity.founding().map(|founding| founding.nodes).unwrap_or_default();
-        survey.ask(addresses(&initial, true), |_| Vec::new()).await;
-    } else {
-        survey
-            .ask(addresses(&members, true).into_iter().chain(seeds.others()).collect(), next)
-            .await;
+    let known: Vec<String> = addresses(&members, true).into_iter().chain(seeds.others()).collect();
+    let discover = async {
+        if rt::is_planted(rt::Planted::OnlyInitialPeers) {
+            let initial = identity.founding().map(|founding| founding.nodes).unwrap_or_default();
+            return survey.ask(addresses(&initial, true), |_| Vec::new()).await;
+        }
+        survey.ask(known.clone(), next).await;
         if !survey.heard().any(|(_, heard)| is_region_peer(heard)) {
             survey.ask(addresses(&members, false), next).await;
         }
+    };
+    // A handshake with another region takes several round trips, so the checks start during the survey. Only those
+    // of the nodes that respond to it are awaited.
+    let check = |address: String| {
+        async move { duplicate::check_at(peers, &address, options.node, tag).await }
+            .boxed()
+            .shared()
+    };
+    let mut started: BTreeMap<String, _> =
+        known.iter().map(|it| (it.clone(), check(it.clone()))).collect();
+    let progress = join_all(started.values().cloned().collect::<Vec<_>>());
+    if let Either::Right((_, discover)) = select(discover.boxed(), progress).await {
+        discover.await;
     }
     // One address for each node.
     let found: BTreeMap<u64, (&String, &Heard)> =
@@ -117,7 +130,7 @@ pub async fn region_peers(
     let mut checks = Vec::new();
     let mut region_peers = Vec::new();
     for (address, heard) in found.into_values() {
-        checks.push(duplicate::check_at(peers, address, options.node, tag));
+        checks.push(started.remove(address).unwrap_or_else(|| check(address.clone())));
         if is_region_peer(heard) {
             region_peers.push((address.clone(), heard));
         }
