@@ -63,6 +63,7 @@ impl GlobalState {
                 self.raise_feature_level(*level, confirmed)
             }
             Command::CompleteHandover(completion) => self.complete_handover(completion),
+            Command::StartDrain(start) => self.start_drain(start),
             Command::InterruptDrain { region, expected_epoch } => {
                 self.interrupt_drain(region, *expected_epoch)
             }

@@ -67,6 +67,7 @@ impl GlobalState {
             | Command::RaiseFeatureLevel { .. }
             | Command::CompleteHandover(_)
             | Command::CancelHandover { .. }
+            | Command::StartDrain(_)
             | Command::InterruptDrain { .. }
             | Command::LoseNodeLog { .. }
             | Command::ReturnNode { .. }

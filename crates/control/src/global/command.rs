@@ -177,6 +177,8 @@ pub enum Command {
     InterruptDrain { region: String, expected_epoch: u64 },
     /// Removes the replicas and nodes of a Lost region, and advances its epoch. Requires `Feature::RegionRetirement`.
     RetireRegion { region: String, expected_epoch: u64, at_ms: u64 },
+    /// Requires `Feature::Handovers`.
+    StartDrain(super::DrainStart),
 }
 
 stored::stored!(Command);

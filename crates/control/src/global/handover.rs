@@ -59,6 +59,18 @@ pub struct Completion {
     pub at_ms: u64,
 }
 
+/// Makes a region Draining, unless traffic has moved to it whose earlier writes the target may lack.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DrainStart {
+    pub region: String,
+    pub target: String,
+    /// The epoch of the region's record that the proposer has seen.
+    pub expected_epoch: u64,
+    /// The region's latest handover before the proposer saw the target catch up with the third regions.
+    pub completed: Option<Completed>,
+    pub at_ms: u64,
+}
+
 impl GlobalState {
     /// The regions that must be fenced, and whose writes `region` must have, before traffic returns to it. The other
     /// regions relay the writes of a Lost one.
@@ -107,6 +119,23 @@ impl GlobalState {
         let handover = &mut self.regions.get_mut(name).ok_or(Refusal::RegionNotFound)?.handover;
         handover.epoch = handover.epoch.max(fenced.saturating_add(1));
         Ok(Done::Changed)
+    }
+
+    /// A region that is being drained to `target`. Only the end of that drain proves that third regions have its writes.
+    pub fn draining_to(&self, target: &str) -> Option<&String> {
+        let status = RegionStatus::Draining { target: target.to_owned() };
+        self.regions.iter().find(|(_, it)| it.status == status).map(|(name, _)| name)
+    }
+
+    pub(super) fn start_drain(&mut self, start: &DrainStart) -> CommandResult {
+        let DrainStart { region: name, target, expected_epoch, completed, at_ms } = start;
+        self.require_handovers()?;
+        let region = self.region_at(name, *expected_epoch)?;
+        if region.handover.completed != *completed || self.draining_to(name).is_some() {
+            return Err(Refusal::StaleHandover);
+        }
+        let draining = RegionStatus::Draining { target: target.clone() };
+        self.set_region_state(name, &draining, *expected_epoch, *at_ms)
     }
 
     pub(super) fn interrupt_drain(&mut self, name: &str, expected_epoch: u64) -> CommandResult {
@@ -209,6 +238,24 @@ mod tests {
         assert_eq!(cluster.state.regions["a"].status, Active);
     }
 
+    fn start_drain(expected_epoch: u64, completed: Option<Completed>) -> Command {
+        let (region, target) = ("a".to_owned(), "c".to_owned());
+        Command::StartDrain(DrainStart { region, target, expected_epoch, completed, at_ms: 80 })
+    }
+
+    #[test]
+    fn a_drain_does_not_start_while_traffic_arrives() {
+        let mut cluster = cluster();
+        cluster.done(complete(&cluster, 0, Some(&["b", "c"])));
+        assert_eq!(cluster.refused(start_drain(2, None)), Refusal::StaleHandover);
+        let start = start_drain(2, cluster.state.regions["a"].handover.completed);
+        cluster.moved("b", Draining { target: "a".to_owned() }).unwrap();
+        assert_eq!(cluster.refused(start.clone()), Refusal::StaleHandover);
+        cluster.moved("b", Evacuated).unwrap();
+        cluster.done(start);
+        assert_eq!(cluster.state.draining_to("c").unwrap(), "a");
+    }
+
     #[test]
     fn a_forced_handover_is_recorded_as_unproven() {
         let mut cluster = cluster();
@@ -241,6 +288,8 @@ mod tests {
         evacuate(&mut cluster, "b");
         let sample = include_bytes!("../../samples/handover-state-3.bin");
         check("handover-state-3", sample, &[cluster.state]);
+        let start = start_drain(6, Some(Completed { epoch: 2, is_proven: true }));
+        check("drain-command-1", include_bytes!("../../samples/drain-command-1.bin"), &[start]);
 
         let fence = |epoch| region::Command::FenceHandover { region: "a".to_owned(), epoch };
         check("fence-command-1", include_bytes!("../../samples/fence-command-1.bin"), &[fence(4)]);

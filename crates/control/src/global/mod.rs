@@ -28,7 +28,7 @@ pub(crate) mod tests;
 use crate::strong::Strong;
 pub use claims::Claim;
 pub use command::{Command, CommandResult, Done, Refusal};
-pub use handover::{Completed, Completion, Handover};
+pub use handover::{Completed, Completion, DrainStart, Handover};
 use refound::Predecessors;
 pub use silence::{AutoPolicy, Silence};
 pub use status::RegionStatus;

@@ -350,6 +350,7 @@ async fn serve(
     let rpo_gate = Arc::new(RpoGate::resuming(acknowledged));
     settings.clone().apply_to(&mut evaluator, &rpo_gate);
     let global = node.control.watch_global();
+    let parked_hold = Arc::default();
     let queue = pipeline::start(PipelineOptions {
         group: group.clone(),
         evaluator,
@@ -358,6 +359,7 @@ async fn serve(
         region: spec.region,
         barrier: barrier.clone(),
         rpo_gate: Arc::clone(&rpo_gate),
+        parked_hold: Arc::clone(&parked_hold),
         feature_level: Box::new(move || global.borrow().feature_level()),
         answers_at_once: false,
     });
@@ -381,6 +383,7 @@ async fn serve(
         range_reads: Default::default(),
         catalog_confirmation: Default::default(),
         rpo_gate,
+        parked_hold,
         sleep_state: SleepState::new(slept),
         strong: strong.map(|it| StrongReplica::new(it, region, node.id(), peers, group.clone())),
     };

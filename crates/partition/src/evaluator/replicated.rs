@@ -127,6 +127,11 @@ impl Evaluator {
         self.parked.len()
     }
 
+    /// The encoded keys of the parked changes.
+    pub fn parked_keys(&self) -> impl Iterator<Item = &Vec<u8>> {
+        self.parked.iter().map(|(_, key)| key)
+    }
+
     /// The size of the change's item, bytes; refuses an image that is not an item with the change's
     /// key.
     fn check(&self, change: &Change) -> Result<u64, PartitionError> {

@@ -113,6 +113,19 @@ pub enum Transact {
     Recall(Token, Vec<Vec<u8>>),
 }
 
+impl Transact {
+    /// The client's actions, in a step that evaluates them.
+    pub fn writes(&self) -> Option<&[Write]> {
+        match self {
+            Transact::Single(.., writes)
+            | Transact::SingleRecorded(.., writes)
+            | Transact::Prepare(.., writes)
+            | Transact::PrepareRecorded(.., writes) => Some(writes),
+            _ => None,
+        }
+    }
+}
+
 /// Why an action keeps a transaction from being done.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Blame {

@@ -10,7 +10,7 @@
 
 use crate::items::{BACKOFF_MAX, Items, REQUEST_TIMEOUT, pages, tokens_of};
 use crate::messages::items::{Destination, ItemAnswer, ItemRequest, decode_answer, encode_request};
-use crate::partitions::handover_fence::{HOLD_MAX, overrides};
+use crate::partitions::handover_fence::{HOLD_MAX, REFUSAL_GAP_MAX, overrides};
 use crate::partitions::hosting::HostedPartition;
 use crate::refused::Refused;
 use async_trait::async_trait;
@@ -22,10 +22,6 @@ use meridian_partition::header::Freeze;
 use meridian_raft::rt;
 use meridian_transport::CallError;
 use std::sync::Mutex;
-use std::time::Duration;
-
-/// Refusals that are further apart belong to different fences, since a region further along may forward too.
-const REFUSAL_GAP_MAX: Duration = Duration::from_secs(1);
 
 /// The state of the region's evacuation, as item requests need it.
 #[async_trait]

@@ -161,15 +161,25 @@ impl Items {
         hosted: &HostedPartition,
         request: &ItemRequest,
     ) -> Result<Option<Guard>, Refused> {
-        if !request.is_fenceable() || !hosted.replica.marks().is_global() {
+        if !request.is_fenceable() {
             return Ok(None);
         }
-        let queued = request.is_client_write().then(|| (Arc::clone(&self.notices), rt::now()));
-        let fence = match tokens_of(request).filter(|tokens| !tokens.is_empty()) {
+        let is_global = hosted.replica.marks().is_global();
+        let queued = (is_global && request.is_client_write())
+            .then(|| (Arc::clone(&self.notices), rt::now()));
+        let fence = match tokens_of(request).filter(|tokens| is_global && !tokens.is_empty()) {
             Some(tokens) => Some(hosted.guard(&self.control, tokens).await?),
             None => None,
         };
-        Ok(Some(Guard { fence, queued }))
+        // The parked changes of a regional table come from a removed replica, whose traffic has moved here. Its reads
+        // must not depend on a pipeline that has not begun.
+        let hold = &hosted.parked_hold;
+        if hold.applies()
+            && (fence.is_some() || !is_global && (!request.reads() || hold.is_known()))
+        {
+            Box::pin(hosted.check_parked(request)).await?;
+        }
+        Ok(is_global.then_some(Guard { fence, queued }))
     }
 }
 

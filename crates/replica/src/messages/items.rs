@@ -81,13 +81,7 @@ impl ItemRequest {
         match self {
             ItemRequest::Write(_) | ItemRequest::Stamped(_) => true,
             ItemRequest::Get(_, strong) | ItemRequest::Page(_, strong) => *strong,
-            ItemRequest::Transact(step) => matches!(
-                **step,
-                Transact::Single(..)
-                    | Transact::SingleRecorded(..)
-                    | Transact::Prepare(..)
-                    | Transact::PrepareRecorded(..)
-            ),
+            ItemRequest::Transact(step) => step.writes().is_some(),
             ItemRequest::Replicate(..)
             | ItemRequest::IndexBatch(_)
             | ItemRequest::Changes(..)

@@ -43,7 +43,7 @@ pub enum RegionsRequest {
     SealedMarks { partition: u64 },
     /// Do you lead this strong partition, and does a majority confirm that all its members are in your region?
     IsRegional { partition: u64 },
-    /// Fences a handover epoch of another region, and requests the status of the leaders that have stopped the fenced
+    /// Fences a handover epoch of a region, and requests the status of the leaders that have stopped the fenced
     /// traffic. Requires `Feature::Handovers`.
     Fence { region: String, epoch: u64 },
     /// Requests the status of the leaders that have no parked changes. Requires `Feature::Handovers`.

@@ -22,6 +22,8 @@ use std::time::Duration;
 
 /// How long a fence may hold traffic when the outcome of its handover cannot be read.
 pub const HOLD_MAX: Duration = Duration::from_secs(3);
+/// Refusals that are further apart belong to different holds.
+pub(crate) const REFUSAL_GAP_MAX: Duration = Duration::from_secs(1);
 /// How long one request waits for the confirmation before it is retried.
 const CONFIRM_TIMEOUT: Duration = Duration::from_millis(500);
 const POLL_INTERVAL: Duration = Duration::from_millis(2);

@@ -11,6 +11,7 @@ use crate::messages::regions::Contents;
 use crate::partitions::barrier::Barrier;
 use crate::partitions::guard::{CatalogConfirmation, Guard};
 use crate::partitions::load::Load;
+use crate::partitions::parked_hold::ParkedHold;
 use crate::partitions::partition_machine::{Access, SharedReplica};
 use crate::partitions::pipeline::{Order, TableSettings, Work};
 use crate::partitions::range_reads::RangeReads;
@@ -63,6 +64,8 @@ pub struct HostedPartition {
     pub range_reads: RangeReads,
     /// Shared with the pipeline.
     pub rpo_gate: Arc<RpoGate>,
+    /// Shared with the pipeline.
+    pub parked_hold: Arc<ParkedHold>,
     pub sleep_state: SleepState,
     pub catalog_confirmation: CatalogConfirmation,
     /// Set while the group may have members in other regions.

@@ -1,7 +1,6 @@
 //! Counts the keys that requests to a replica touch, and samples them while the partition is hot.
 
 use crate::messages::items::ItemRequest;
-use meridian_partition::transact::Transact;
 use meridian_raft::rt;
 use std::collections::VecDeque;
 use std::ops::Bound;
@@ -33,11 +32,7 @@ impl Load {
                 }
             }
             ItemRequest::Transact(step) => {
-                if let Transact::Single(.., writes)
-                | Transact::SingleRecorded(.., writes)
-                | Transact::Prepare(.., writes)
-                | Transact::PrepareRecorded(.., writes) = step.as_ref()
-                {
+                if let Some(writes) = step.writes() {
                     self.count(writes, |one| one.key.encode().into_bytes());
                 }
             }

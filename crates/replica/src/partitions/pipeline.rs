@@ -22,6 +22,7 @@ mod work;
 pub use work::{Order, Reply, TableSettings, Unfinished, Work};
 
 use crate::partitions::barrier::{Barrier, Urgency};
+use crate::partitions::parked_hold::ParkedHold;
 use crate::partitions::rpo_gate::RpoGate;
 use crate::refused::Refused;
 use batching_delay::BatchingDelay;
@@ -72,6 +73,7 @@ pub struct PipelineOptions {
     /// The group's read rounds.
     pub barrier: Barrier,
     pub rpo_gate: Arc<RpoGate>,
+    pub parked_hold: Arc<ParkedHold>,
     /// Returns the cluster's current feature level.
     pub feature_level: Box<dyn Fn() -> FeatureLevel + Send + Sync>,
     /// Answers refused conditions at once: a planted bug that the simulation must find.
@@ -123,6 +125,8 @@ struct Pipeline {
     /// Not before this does it begin again.
     begin_at: rt::Instant,
     unpark_at: rt::Instant,
+    /// The latest command of this incarnation that merges parked changes.
+    unparked: Option<Sequence>,
     batching: BatchingDelay,
     /// The first request of the batch being collected. The batching delay needs no timer until
     /// there is one.
@@ -149,6 +153,7 @@ impl Pipeline {
             settled: watch::Sender::new(Settled::default()),
             begin_at: rt::now(),
             unpark_at: rt::now(),
+            unparked: None,
             batching: BatchingDelay::default(),
             first: None,
         }
@@ -163,6 +168,7 @@ impl Pipeline {
         };
         loop {
             self.follow_leadership().await;
+            self.report_parked();
             let takes = match self.state {
                 State::Following => true,
                 State::Beginning { .. } => false,
@@ -244,6 +250,7 @@ impl Pipeline {
 
     fn lose(&mut self) {
         self.state = State::Following;
+        self.unparked = None;
         self.batching = BatchingDelay::default();
         self.settled.send_replace(Settled::default());
     }
@@ -334,6 +341,15 @@ impl Pipeline {
         self.options.evaluator.parked_len() > 0
     }
 
+    fn report_parked(&self) {
+        let hold = &self.options.parked_hold;
+        let is_merging = self.unparked.is_some_and(|it| self.settled.borrow().sequence < it);
+        match self.state {
+            State::Leading { .. } => hold.report(self.has_parked() || is_merging),
+            State::Following | State::Beginning { .. } => hold.reset(),
+        }
+    }
+
     async fn unpark(&mut self) {
         self.unpark_at = rt::now() + UNPARK_INTERVAL;
         if !matches!(self.state, State::Leading { .. }) || !self.has_parked() {
@@ -341,7 +357,10 @@ impl Pipeline {
         }
         let now_ms = self.options.clock.now_ms();
         match self.options.evaluator.unpark(now_ms) {
-            Ok(_) => self.seal().await,
+            Ok(sequence) => {
+                self.unparked = sequence.or(self.unparked);
+                self.seal().await;
+            }
             Err(error) => tracing::error!(%error, "parked changes cannot be applied"),
         }
     }
@@ -448,6 +467,15 @@ impl Pipeline {
                 let held = evaluator.abandoned(u64::MAX).held;
                 let transactions = held.into_iter().map(|head| head.id).collect();
                 let outcome = Unfinished { transactions, has_parked: self.has_parked() };
+                let after = evaluator.pending();
+                self.settle(Ok(Evaluated::Answer { outcome, after }), reply);
+            }
+            Work::IsParked(_, reply) if !self.options.parked_hold.applies() => {
+                drop(reply.send(Ok(false)))
+            }
+            Work::IsParked(keys, reply) => {
+                let evaluator = &self.options.evaluator;
+                let outcome = evaluator.parked_keys().any(|key| keys.contains(key));
                 let after = evaluator.pending();
                 self.settle(Ok(Evaluated::Answer { outcome, after }), reply);
             }

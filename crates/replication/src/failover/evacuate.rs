@@ -8,10 +8,7 @@
 //! - A drain that is undone ends with a handover. It ends even without a proof, because Draining can block writes.
 
 use crate::context::Replication;
-use crate::failover::handover::{
-    Attempt, HandoverError, count, new_epoch, outcome_of, report_unproven,
-};
-use crate::failover::handover_proof::Proof;
+use crate::failover::handover::{Attempt, HandoverError, new_epoch, outcome_of, report_unproven};
 use crate::paused::ReplicationPause;
 use crate::regions::record;
 use crate::replication_status::RegionReplicationStatus;
@@ -24,7 +21,6 @@ use meridian_control::table::ReplicaStatus;
 use meridian_geo::{FrozenPartition, evacuated};
 use meridian_raft::rt;
 use meridian_replica::errors::{refused, unavailable};
-use meridian_replica::messages::regions::RegionsRequest;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -34,8 +30,6 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 const TIMEOUT_PER_PARTITION: Duration = Duration::from_millis(100);
 /// How long the region may take to catch up before the handover that undoes its drain.
 const UNDO_CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long the target may take to catch up with third regions before the drain begins anyway.
-const TARGET_CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Polling interval.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -110,23 +104,9 @@ impl Replication {
                 let target = self.evacuation_target(&global, region, target)?;
                 self.check_answers(&global, region, &target)?;
                 self.check_movable(region, &target, keep_regional).await?;
-                if known.status.is_active()
-                    && known.handover.completed.is_some()
-                    && let Err(reason) = self.await_third_regions(&global, region, &target).await
-                {
-                    count("unproven").increment(1);
-                    tracing::warn!(
-                        region,
-                        reason,
-                        "the target of an evacuation is behind a third region"
-                    );
-                    warnings.push(format!(
-                        "{target} had not caught up with the other regions, so updates from before the last return \
-                         to {region} may be lost: {reason}"
-                    ));
-                }
-                let draining = RegionStatus::Draining { target: target.clone() };
-                (self.move_region(region, draining, known.epoch).await?, target)
+                let (epoch, warning) = self.start_drain(region, known.epoch, &target).await?;
+                warnings.extend(warning);
+                (epoch, target)
             }
         };
         let drain = Drain { region, epoch, target: &target, keep_regional };
@@ -163,24 +143,6 @@ impl Replication {
             warnings,
             handover: None,
         })
-    }
-
-    /// Waits until the target has what the traffic wrote in other regions before its handover to `region`. That
-    /// handover proved only that `region` has those writes, and a drain delivers only the region's own.
-    async fn await_third_regions(
-        &self,
-        global: &GlobalState,
-        region: &str,
-        target: &str,
-    ) -> Result<(), String> {
-        let mut sources = global.handover_sources(target);
-        let mut lost = global.regions().iter().filter(|(_, it)| it.status == RegionStatus::Lost);
-        // The region itself may be degraded, so it is awaited only if it relays the writes of a Lost one.
-        if lost.all(|(name, _)| global.tables_of(name).next().is_none()) {
-            sources.remove(region);
-        }
-        let proof = Proof::new(self, global, target, TARGET_CATCH_UP_TIMEOUT)?;
-        proof.delivered(&sources, &RegionsRequest::ReplicationStatus).await
     }
 
     #[boxed]
@@ -232,21 +194,38 @@ impl Replication {
         })
     }
 
+    /// Routers enter a region that they have abandoned only as the last resort. They would go to a third region,
+    /// without the writes that were forwarded to the target.
     fn evacuation_target(
         &self,
         global: &GlobalState,
         region: &str,
         target: Option<String>,
     ) -> Result<String, AdminError> {
-        if let Some(target) = target {
-            record(global, &target)?;
-            return Ok(target);
-        }
         let others = global.regions().iter().filter(|(name, _)| *name != region);
         let active = others.filter(|(_, known)| known.status.is_active());
-        let first = active.min_by_key(|(_, known)| known.id.number);
+        let mut active: Vec<_> = active.map(|(name, known)| (known.id.number, name)).collect();
+        active.sort_unstable();
         let none = || AdminError::Refused(format!("no other region than {region} is Active"));
-        first.map(|(name, _)| name.clone()).ok_or_else(none)
+        let is_named = target.is_some();
+        let target = target.or_else(|| Some(active.first()?.1.clone())).ok_or_else(none)?;
+        if !record(global, &target)?.status.is_active() || !self.notices.covers(&target) {
+            return Ok(target);
+        }
+        let has_tables = |other: &str| {
+            let mut moved =
+                global.tables_of(region).filter(|(_, table, _)| table.status_in(&target).is_some());
+            moved.all(|(_, table, _)| table.status_in(other) == Some(ReplicaStatus::Active))
+        };
+        let mut others = active.into_iter().map(|(_, name)| name);
+        match others.find(|other| !self.notices.covers(other) && has_tables(other)) {
+            Some(other) if !is_named => Ok(other.clone()),
+            Some(other) => Err(AdminError::Refused(format!(
+                "routers have abandoned {target} and would not follow the evacuation: run `region failback {target}` \
+                 first, or use --to {other}"
+            ))),
+            None => Ok(target),
+        }
     }
 
     /// Refuses to drain a region while another that would have to take what it holds is silent.

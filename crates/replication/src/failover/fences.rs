@@ -47,7 +47,7 @@ impl Replication {
         }
         let report = |hosted: Arc<HostedPartition>| async move {
             let position = rt::timeout(FLUSH_TIMEOUT, hosted.fenced_position()).await.ok()?.ok()?;
-            if self.regions.is_replica(hosted.spec.table, target) {
+            if region != self.regions.own() && self.regions.is_replica(hosted.spec.table, target) {
                 let acknowledged = self.acknowledged(&hosted, target, position);
                 let _ = rt::timeout(ACKNOWLEDGEMENT_TIMEOUT, acknowledged).await;
             }

@@ -11,11 +11,12 @@
 use crate::context::Replication;
 use crate::failover::handover_proof::Proof;
 use crate::regions::record;
+use futures_util::future::try_join;
 use meridian_admin::backend::AdminError;
 use meridian_admin::types::{HandedOver, HandoverOutcome};
 use meridian_base::boxed;
 use meridian_control::feature_level::Feature;
-use meridian_control::global::{Command, Completion, Done, Refusal};
+use meridian_control::global::{Command, Completion, Done, Refusal, RegionStatus};
 use meridian_raft::rt;
 use meridian_replica::errors::{refused, unavailable};
 use meridian_replica::messages::regions::RegionsRequest;
@@ -176,7 +177,11 @@ impl Replication {
         let global = self.control.global_state();
         let proof = Proof::new(self, &global, target, timeout)?;
         let sources = global.handover_sources(target);
-        proof.delivered(&sources, request).await?;
+        // A paused router may still send to a Recovering region, although its group has moved on.
+        let fences_target = matches!(request, RegionsRequest::Fence { .. })
+            && global.regions()[target].status == RegionStatus::Recovering;
+        let fenced = async { if fences_target { proof.fenced(request).await } else { Ok(()) } };
+        try_join(proof.delivered(&sources, request), fenced).await?;
         proof.merged().await?;
         Ok(sources)
     }

@@ -26,6 +26,8 @@ use std::time::Duration;
 /// Interval between requests to a node, and how much longer it is for each partition that a response lists.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 const INTERVAL_PER_PARTITION: Duration = Duration::from_micros(250);
+/// Why a partition is missing from the responses to a fence.
+const UNFINISHED: &str = "has no leader that has finished its earlier writes";
 
 /// What the nodes of a region have reported so far.
 #[derive(Default)]
@@ -107,8 +109,12 @@ impl<'a> Proof<'a> {
                 ))
             })
         };
-        self.collect(source, request, "has no leader that has finished its earlier writes", check)
-            .await
+        self.collect(source, request, UNFINISHED, check).await
+    }
+
+    /// Proves that the target's own leaders enforce a fence.
+    pub(super) async fn fenced(&self, fence: &RegionsRequest) -> Result<(), String> {
+        self.collect(self.target, fence, UNFINISHED, |_, _, _| Ok(())).await
     }
 
     /// Proves that the target has merged the changes that it has acknowledged, and parks none.

@@ -122,18 +122,20 @@ pub(super) async fn request(shared: Arc<Shared>) {
             Err(error) => {
                 tracing::warn!(region = name, %error, "cannot return to the preferred region yet");
                 await_quiet(&shared, backoff).await;
-                backoff = BACKOFF_MAX.min(2 * backoff);
+                if !shared.choice().is_rejoining() {
+                    backoff = BACKOFF_MAX.min(2 * backoff);
+                }
             }
         }
     }
 }
 
 /// Waits until no attempt has ended for `backoff`. Every router's attempt holds the traffic of all, so all back off
-/// together.
+/// together. A router that must rejoin its group is held anyway, and does not wait.
 async fn await_quiet(shared: &Shared, backoff: Duration) {
     let wanted = || shared.choice().wanted_handover(shared.since_begin());
     let (mut seen, mut until) = (wanted(), Instant::now() + backoff);
-    while seen.is_some() && Instant::now() < until {
+    while seen.is_some() && Instant::now() < until && !shared.choice().is_rejoining() {
         tokio::time::sleep(CHECK_INTERVAL).await;
         if std::mem::replace(&mut seen, wanted()) != seen {
             until = Instant::now() + backoff;

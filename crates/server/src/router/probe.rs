@@ -239,3 +239,22 @@ fn handovers(response: &Value) -> impl Iterator<Item = (&str, Handover)> {
     regions
         .filter_map(|it| Some((it["name"].as_str()?, Handover::deserialize(&it["handover"]).ok()?)))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use meridian_admin::types::{self, RegionState};
+
+    #[test]
+    fn the_target_of_a_completed_evacuation_is_read() {
+        let handover = Handover { evacuated_to: Some("c".into()), ..Handover::default() };
+        let region = types::Region {
+            state: RegionState::Evacuated,
+            handover: Some((&handover).into()),
+            ..Default::default()
+        };
+        let response = serde_json::json!({"regions": [region]});
+        assert_eq!(records(&response)[0].1.target, handover.evacuated_to);
+        assert_eq!(handovers(&response).next().unwrap().1, handover);
+    }
+}

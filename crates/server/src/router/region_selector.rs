@@ -11,13 +11,14 @@
 //!   knows when its backfill is complete.
 //! - Draining keeps its traffic; Evacuated, Lost and Recovering take none.
 //!
-//! `order` ranks the regions, and `handover` decides when traffic returns to a preferred one. `notices` tracks the
-//! abandoned regions of a group of routers, and `targets` has the rules that use the nodes' health reports. Tested by
-//! `region_selector/tests.rs`.
+//! `order` ranks the regions, `handover` decides when traffic returns to a preferred one, and `rejoin` when the router
+//! has missed too much to know. `notices` tracks the abandoned regions of a group of routers, and `targets` has the
+//! rules that use the nodes' health reports. Tested by `region_selector/tests.rs`.
 
 mod handover;
 mod notices;
 mod order;
+mod rejoin;
 mod status;
 mod targets;
 #[cfg(test)]
@@ -137,7 +138,8 @@ pub enum Reason {
     Recorded(Status),
     /// A region of higher preference can take the traffic again.
     Preference,
-    /// The same, but its handover was forced or this router overrode the fence, so updates may be lost.
+    /// The same, but its handover was forced, or this router overrode the fence or could not rejoin its group, so
+    /// updates may be lost.
     Unproven,
 }
 
@@ -184,6 +186,7 @@ struct Region {
     /// Has definitely failed, as `liveness` defines it.
     has_crashed: bool,
     handover: handover::Return,
+    seen: rejoin::Seen,
     /// The target of the drain that this router observed, in a cluster that does not record it.
     drained_to: Option<usize>,
 }
@@ -205,6 +208,7 @@ pub struct RegionSelector {
     /// The latest moves with their times, oldest first.
     moves: VecDeque<(Move, Duration)>,
     fenced: Option<handover::Fenced>,
+    rejoin: Option<rejoin::Rejoin>,
     declined_returns: u64,
 }
 
@@ -218,6 +222,7 @@ impl RegionSelector {
             hold: None,
             moves: VecDeque::new(),
             fenced: None,
+            rejoin: None,
             declined_returns: 0,
         }
     }
@@ -321,6 +326,11 @@ impl RegionSelector {
         (!status.takes_traffic()).then_some(status)
     }
 
+    /// Whether a region takes traffic, and is neither abandoned nor rebuilt.
+    fn is_open(&self, at: usize) -> bool {
+        self.refuses(at).is_none() && !self.regions[at].is_left()
+    }
+
     /// The other regions that could take the traffic, in order of preference.
     fn usable(&self, now: Duration) -> impl Iterator<Item = usize> {
         self.order().filter(move |at| *at != self.current && self.is_usable(*at, now))
@@ -354,10 +364,16 @@ impl RegionSelector {
 
     /// Moves the traffic where it must or may.
     pub fn decide(&mut self, now: Duration) -> Option<Move> {
-        let step = match self.choose(now) {
-            Some((to, reason)) => self.move_to(to, reason, now),
-            None => self.decline_returns(now)?,
+        self.review_rejoin(now);
+        let step = if self.is_rejoining() {
+            self.finish_rejoin(now)
+        } else if let Some((to, reason)) = self.choose(now) {
+            Some(self.move_to(to, reason, now))
+        } else {
+            self.decline_returns(now)
         };
+        self.mark_seen();
+        let step = step?;
         if self.moves.len() == MOVES_MAX {
             self.moves.pop_front();
         }
@@ -425,10 +441,10 @@ impl RegionSelector {
 
     /// Whether the traffic should return to a region, provided that it responds.
     fn would_return(&self, at: usize, now: Duration) -> bool {
-        let is_avoided = self.policy.leave_degraded && self.is_degraded(at, now);
-        self.is_preferred(at)
-            && !self.regions[at].is_left()
-            && self.refuses(at).is_none()
-            && !is_avoided
+        self.is_preferred(at) && self.is_open(at) && !self.is_avoided(at, now)
+    }
+
+    fn is_avoided(&self, at: usize, now: Duration) -> bool {
+        self.policy.leave_degraded && self.is_degraded(at, now)
     }
 }

@@ -227,6 +227,7 @@ impl Site {
             region: spec().region,
             barrier: barrier.clone(),
             rpo_gate: Arc::default(),
+            parked_hold: Arc::default(),
             feature_level: Box::new(|| FeatureLevel::LATEST),
             answers_at_once: self.bug == Some(Bug::AnswersAtOnce),
         });
@@ -249,6 +250,7 @@ impl Site {
             load: Default::default(),
             range_reads: Default::default(),
             rpo_gate: Arc::default(),
+            parked_hold: Arc::default(),
         };
         Ok(Endpoint { life: Arc::clone(&self.life), hosted: Arc::new(hosted), site: self })
     }

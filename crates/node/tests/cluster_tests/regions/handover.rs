@@ -10,6 +10,7 @@ use crate::cluster_tests::sleep::idle::fall_asleep;
 use futures_util::future::join_all;
 use meridian_admin::backend::{AdminBackend, AdminCall, AdminError};
 use meridian_admin::fault::FaultKind;
+use meridian_admin::notice::Notice;
 use meridian_api::backend::{Backend, ReplicaChange};
 use meridian_api::fencing::{self, Hold, Tokens};
 use meridian_base::{Cause, Change, Hlc, Incarnation, Origin, Position, Version, VersionVector};
@@ -24,6 +25,7 @@ use meridian_wire::{ApiError, Operation};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
+use std::time::{Duration, Instant};
 
 const TARGET: &str = "region-1";
 
@@ -37,6 +39,11 @@ fn record(cluster: &Cluster) -> RegionRecord {
 
 fn evacuate(abort: bool, keep_regional: bool) -> AdminCall {
     AdminCall::RegionEvacuate { region: TARGET.into(), target: None, abort, keep_regional }
+}
+
+fn evacuate_second(target: Option<&str>) -> AdminCall {
+    let (region, target) = ("region-2".into(), target.map(Into::into));
+    AdminCall::RegionEvacuate { region, target, abort: false, keep_regional: false }
 }
 
 fn fail_back(force: bool) -> AdminCall {
@@ -145,6 +152,7 @@ async fn an_evacuation_waits_for_the_writes_that_preceded_the_last_failback() {
         let written = balance(&cluster, 2, TABLES[0], "a").await;
         admin(fail_back(false)).await;
         let evacuation = async {
+            let began = Instant::now();
             let (region, target) = (TARGET.into(), Some("region-3".into()));
             let response = admin(AdminCall::RegionEvacuate {
                 region,
@@ -155,11 +163,12 @@ async fn an_evacuation_waits_for_the_writes_that_preceded_the_last_failback() {
             .await;
             let has_arrived = balance(&cluster, 3, TABLES[0], "a").await == written;
             let is_reported = response["warnings"].to_string().contains("writes of region-2");
-            assert!(is_reported || heals && has_arrived, "{response}");
+            let has_waited = began.elapsed() >= Duration::from_secs(5);
+            assert!(is_reported && has_waited || heals && has_arrived, "{response}");
         };
         let repair = async {
             if heals {
-                tokio::time::sleep(std::time::Duration::from_secs(2)).await;
+                tokio::time::sleep(Duration::from_secs(2)).await;
                 cluster.node(2).set_network_faults(&[]);
             }
         };
@@ -226,12 +235,7 @@ async fn a_fence_stops_only_the_traffic_that_has_moved() {
     assert_eq!(held(&cluster, 2, &token(after.handover.epoch), &two_phase).await, None);
 
     // Region 1 has no such fence, so the frozen partition must check it before it forwards.
-    let region = "region-2".into();
-    admin(
-        &cluster,
-        AdminCall::RegionEvacuate { region, target: None, abort: false, keep_regional: false },
-    )
-    .await;
+    admin(&cluster, evacuate_second(None)).await;
     for request in [increment(), read(true)] {
         assert_eq!(held(&cluster, 2, &stale, &request).await, Some(Hold::Fence), "{request:?}");
     }
@@ -267,20 +271,19 @@ async fn an_unproven_failback_leaves_the_traffic_unless_it_is_forced() {
 
     // Unlike a check, a write also holds back the closed timestamp, which is in the past after this delay.
     hold("written", Action::Delete).await;
-    meridian_raft::rt::sleep(std::time::Duration::from_secs(1)).await;
+    meridian_raft::rt::sleep(Duration::from_secs(1)).await;
     assert_eq!(admin(&cluster, fail_back(true)).await["handover"], "unproven");
     assert!(record(&cluster).handover.completed.is_some_and(|it| !it.is_proven));
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_parked_change_prevents_a_handover() {
-    let cluster = two_regions().await;
+/// Delivers a deletion of the counter to region 1, as if the clock of region 2 were ahead.
+async fn park_deletion(cluster: &Cluster, ahead_ms: u64) {
     let (node, region) = (cluster.node(1), cluster.node(2).region_id().unwrap());
     let table = node.table(TABLES[0]).unwrap().id;
     let key = Key { partition: AttributeValue::S("a".into()), sort: None }.encode().into_bytes();
     let partition = node.catalog().partition_at(table, &key).unwrap().id;
-    let commit_ms = node.now_ms() + 3_600_000;
+    let commit_ms = node.now_ms() + ahead_ms;
     let change = Change {
         key: key.clone(),
         image: None,
@@ -292,6 +295,59 @@ async fn a_parked_change_prevents_a_handover() {
     };
     let replicate = ItemRequest::Replicate(vec![change], false);
     answered(async || node.items.at_key(table, &key, &replicate).await).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn evacuated_traffic_waits_for_its_parked_changes_but_not_indefinitely() {
+    let cluster = two_regions().await;
+    succeeds(&cluster, 2, &increment()).await;
+    admin(&cluster, evacuate_second(None)).await;
+    park_deletion(&cluster, 1_500).await;
+    assert_eq!(balance(&cluster, 2, TABLES[0], "a").await, None);
+    park_deletion(&cluster, 3_600_000).await;
+    succeeds(&cluster, 2, &increment()).await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_recovered_region_refuses_a_router_that_missed_its_evacuation() {
+    let cluster = two_regions().await;
+    admin(&cluster, evacuate(false, false)).await;
+    admin(&cluster, fail_back(false)).await;
+    assert_eq!(held(&cluster, 1, &token(0), &increment()).await, Some(Hold::Fence));
+    assert_eq!(
+        held(&cluster, 1, &token(record(&cluster).handover.epoch), &increment()).await,
+        None
+    );
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_evacuation_avoids_a_target_that_the_routers_have_abandoned() {
+    let cluster = start(FeatureLevel::LATEST, 3, 3, &TABLES[..1]).await;
+    let notice = Notice {
+        group: vec![TARGET.into(), "region-2".into(), "region-3".into()],
+        region: TARGET.into(),
+        incarnation: 0,
+        restored_ms: 0,
+        sequence: 1,
+        withdrawn: false,
+        reason: "silent".into(),
+    };
+    cluster.node(2).notices.add(vec![notice]).unwrap();
+    let error = cluster.node(2).call(evacuate_second(Some(TARGET))).await.unwrap_err();
+    assert!(error.to_string().contains("region failback region-1"), "{error}");
+    admin(&cluster, evacuate_second(None)).await;
+    let global = cluster.node(2).control.global_state();
+    assert_eq!(global.regions()["region-2"].handover.evacuated_to.as_deref(), Some("region-3"));
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_parked_change_prevents_a_handover() {
+    let cluster = two_regions().await;
+    park_deletion(&cluster, 3_600_000).await;
+    let node = cluster.node(1);
     eventually("the refusal names the cause", async || {
         let error = node.replication.hand_over_to_preferred(TARGET, 0).await.unwrap_err();
         error.to_string().contains("clock is ahead")

@@ -1,6 +1,7 @@
 //! The requests that a pipeline accepts, and its reasons for rejecting them.
 
 use crate::partitions::guard::Guard;
+use crate::partitions::parked_hold::Keys;
 use crate::partitions::rpo_gate::RpoGate;
 use crate::refused::Refused;
 use meridian_base::{Change, PartitionId, Position, Received, RegionId, TableId, Version};
@@ -118,6 +119,8 @@ pub enum Work {
     Sleep(oneshot::Sender<bool>),
     /// Responds once all earlier work is applied and the leadership is confirmed.
     Flush(Reply<Unfinished>),
+    /// Whether a change of these keys is parked. Responds once the merges of such changes are applied.
+    IsParked(Box<Keys>, Reply<bool>),
     /// Work that is evaluated only if its guard allows it at that moment.
     Guarded(Box<(Guard, Work)>),
 }
@@ -139,7 +142,7 @@ impl Work {
             Work::Abandoned(_, reply) => reply.is_closed(),
             Work::IndexBatch(_, reply) => reply.is_closed(),
             Work::Settings(_) => false,
-            Work::Order(_, reply) => reply.is_closed(),
+            Work::Order(_, reply) | Work::IsParked(_, reply) => reply.is_closed(),
             Work::Close(reply) => reply.is_closed(),
             Work::CloseCommits(reply) => reply.is_closed(),
             Work::Sleep(reply) => reply.is_closed(),
@@ -161,7 +164,8 @@ impl Work {
             | Work::Close(_)
             | Work::CloseCommits(_)
             | Work::Sleep(_)
-            | Work::Flush(_) => false,
+            | Work::Flush(_)
+            | Work::IsParked(..) => false,
             Work::Guarded(guarded) => guarded.1.may_write(),
         }
     }
@@ -175,7 +179,7 @@ impl Work {
             Work::Abandoned(_, reply) => drop(reply.send(Err(refused))),
             Work::IndexBatch(_, reply) => drop(reply.send(Err(refused))),
             Work::Settings(_) => {}
-            Work::Order(_, reply) => drop(reply.send(Err(refused))),
+            Work::Order(_, reply) | Work::IsParked(_, reply) => drop(reply.send(Err(refused))),
             Work::Close(reply) => drop(reply.send(Err(refused))),
             Work::CloseCommits(reply) => drop(reply.send(Err(refused))),
             Work::Sleep(reply) => drop(reply.send(false)),

@@ -2,8 +2,8 @@
 //!
 //! # Invariants
 //!
-//! - Outside the first region, every request carries a token for each other region, because an evacuation that this
-//!   router has not observed can make any of them preferred.
+//! - Outside the first region, every request carries a token for each region. An evacuation that this router has not
+//!   observed can make any other region preferred, and can have moved its group out of the current one.
 //! - Traffic returns only when a completed handover covers its token, unless the cluster has no handovers.
 //! - The covered token of a preferred region is renewed only with a decision not to return, which is reported.
 //!
@@ -14,6 +14,7 @@ use meridian_api::fencing::Tokens;
 use meridian_control::global::Handover;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::time::Duration;
 
 /// How long a fence may hold traffic while its outcome cannot be read. The nodes cancel an attempt after 2 s.
@@ -25,13 +26,13 @@ const REFUSAL_GAP_MAX: Duration = Duration::from_millis(1_500);
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Return {
     /// None before the first record, and below the feature level of handovers.
-    record: Option<Handover>,
+    pub(super) record: Option<Handover>,
     /// Before the first record it is the saved one, or zero, which every fence refuses.
     token: u64,
     /// Requests go without the token, because a fence held them for too long.
-    is_overridden: bool,
+    pub(super) is_overridden: bool,
     /// The token comes from the state file.
-    is_resumed: bool,
+    pub(super) is_resumed: bool,
     /// Since when a completed handover has covered the token.
     released_since: Option<Duration>,
 }
@@ -41,12 +42,12 @@ impl Return {
         self.record.is_some()
     }
 
-    fn is_released(&self) -> bool {
+    pub(super) fn is_released(&self) -> bool {
         let completed = self.record.as_ref().and_then(|record| record.completed);
         completed.is_some_and(|completed| completed.epoch >= self.token)
     }
 
-    fn renew(&mut self) {
+    pub(super) fn renew(&mut self) {
         let record = self.record.take();
         let token = record.as_ref().map_or(0, |record| record.epoch);
         *self = Return { record, token, ..Return::default() };
@@ -66,19 +67,23 @@ pub(super) struct Fenced {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Waiting {
     region: String,
-    /// The tokens of the other regions.
     tokens: BTreeMap<String, u64>,
+    /// The epochs of the records on which the router has acted. Empty during a rejoin, which a restart must repeat.
+    #[serde(default)]
+    epochs: BTreeMap<String, u64>,
 }
 
 impl RegionSelector {
     /// None in the preferred region, and in a cluster without handovers.
     pub fn waiting(&self) -> Option<Waiting> {
-        let others = self.token_regions().map(|at| &self.regions[at]);
-        let others = others.filter(|it| it.handover.record.is_some() || it.handover.is_resumed);
+        let regions = self.token_regions().map(|at| &self.regions[at]);
+        let regions = regions.filter(|it| it.handover.is_supported() || it.handover.is_resumed);
         let tokens: BTreeMap<_, _> =
-            others.map(|it| (it.name.clone(), it.handover.token)).collect();
+            regions.map(|it| (it.name.clone(), it.handover.token)).collect();
         let region = self.regions.get(self.current)?.name.clone();
-        (!tokens.is_empty()).then_some(Waiting { region, tokens })
+        let seen = self.regions.iter().filter(|_| !self.is_rejoining());
+        let epochs = seen.filter_map(|it| Some((it.name.clone(), it.seen.epoch?))).collect();
+        (!tokens.is_empty()).then_some(Waiting { region, tokens, epochs })
     }
 
     /// Continues where an earlier process waited. It follows [`RegionSelector::restore`].
@@ -92,20 +97,21 @@ impl RegionSelector {
             let region = &mut self.regions[at];
             if let Some(token) = waiting.tokens.get(&region.name) {
                 (region.handover.token, region.handover.is_resumed) = (*token, true);
+                region.seen.epoch = waiting.epochs.get(&region.name).copied();
             }
         }
+        self.mark_seen();
     }
 
     /// The regions for which requests carry a token.
-    fn token_regions(&self) -> impl Iterator<Item = usize> + use<> {
-        let current = self.current;
-        (0..self.regions.len()).filter(move |at| current != 0 && *at != current)
+    fn token_regions(&self) -> Range<usize> {
+        0..if self.current == 0 { 0 } else { self.regions.len() }
     }
 
     /// The cluster's record of a region's handovers. It must be passed together with the region's record.
     pub fn handover_recorded(&mut self, name: &str, record: Handover) {
         let Some(at) = self.position(name) else { return };
-        let has_token = self.token_regions().any(|other| other == at);
+        let has_token = self.token_regions().contains(&at);
         let state = &mut self.regions[at].handover;
         if state.record.as_ref().is_some_and(|known| known.epoch > record.epoch) {
             return;
@@ -151,6 +157,9 @@ impl RegionSelector {
 
     /// The region for which this router must request a handover, with its token.
     pub fn wanted_handover(&self, now: Duration) -> Option<(usize, u64)> {
+        if self.is_rejoining() {
+            return self.rejoin_handover(now);
+        }
         let at = self.usable(now).find(|at| self.would_return(*at, now))?;
         let region = &self.regions[at];
         let is_active = region.record.as_ref().is_some_and(|it| it.status == Status::Active);
@@ -166,7 +175,7 @@ impl RegionSelector {
     /// The regions whose completed handovers cover this router's tokens, each with the region to which that handover
     /// sends the traffic. The two differ if the former has left service again before this router read its record.
     fn releases(&self) -> Vec<(usize, usize)> {
-        let is_open = |at: &usize| self.refuses(*at).is_none() && !self.regions[*at].is_left();
+        let is_open = |at: &usize| self.is_open(*at);
         let released = self.order().filter(|at| self.regions[*at].handover.is_released());
         let is_missed = |at: usize| {
             self.refuses(at).is_some() && self.is_preferred(at) && !self.regions[at].is_left()
@@ -209,6 +218,10 @@ impl RegionSelector {
     /// not respond, this is a new failover from it.
     pub(super) fn decline_returns(&mut self, now: Duration) -> Option<Move> {
         for (released, at) in self.releases() {
+            // Until the return, this can be the only token that the current region refuses.
+            if at == self.current && self.is_released(now) {
+                continue;
+            }
             let since = *self.regions[released].handover.released_since.get_or_insert(now);
             let would_return = self.would_return(at, now);
             if would_return && now < since + self.policy.leave_after {

@@ -50,11 +50,8 @@ impl RegionSelector {
     /// is proven, because it would write to the wrong region meanwhile.
     pub(super) fn followed_target(&self, now: Duration) -> Option<usize> {
         let is_starting = now < self.policy.leave_after * 2;
-        let is_open = |at: &usize| {
-            let region = &self.regions[*at];
-            !region.is_left() && self.refuses(*at).is_none() && self.responds(*at, now)
-        };
-        let unproven = self.order().find(is_open).filter(|_| is_starting);
+        let unproven =
+            self.order().find(|at| is_starting && self.is_open(*at) && self.responds(*at, now));
         unproven.or_else(|| self.usable(now).next())
     }
 

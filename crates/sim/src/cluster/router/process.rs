@@ -18,6 +18,8 @@ const POLICY: Policy =
 
 /// Interval between requests for a handover.
 const REQUEST_INTERVAL: Duration = Duration::from_secs(5);
+/// The same during a rejoin, in which a router does not back off.
+const REJOIN_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) struct Router {
     number: usize,
@@ -34,8 +36,8 @@ pub(super) struct Router {
     /// moment after it resumes.
     pub(super) pauses: u32,
     was_paused: bool,
-    /// The selector's time from which it may request another handover.
-    request_at: Duration,
+    /// The selector's time at its latest request for a handover.
+    requested: Option<Duration>,
     checks: Checks,
 }
 
@@ -50,7 +52,7 @@ impl Router {
             cuts: Default::default(),
             pauses: 0,
             was_paused: false,
-            request_at: Duration::ZERO,
+            requested: None,
             checks: Checks::default(),
         }
     }
@@ -134,10 +136,12 @@ impl Router {
     }
 
     fn request_handover(&mut self, journal: &Journal) {
-        let wanted =
-            self.selector.wanted_handover(self.now).filter(|_| self.now >= self.request_at);
+        let interval =
+            if self.selector.is_rejoining() { REJOIN_INTERVAL } else { REQUEST_INTERVAL };
+        let is_due = self.requested.is_none_or(|at| self.now >= at + interval);
+        let wanted = self.selector.wanted_handover(self.now).filter(|_| is_due);
         let Some((region, token)) = wanted else { return };
-        self.request_at = self.now + REQUEST_INTERVAL;
+        self.requested = Some(self.now);
         let call = AdminCall::RegionHandover { region: REGIONS[region].to_owned(), token };
         let turn = usize::try_from(self.now.as_secs()).expect("a run is short");
         if let Some(host) = self.healthy.get(turn % self.healthy.len().max(1)) {

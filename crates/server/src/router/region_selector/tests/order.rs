@@ -13,6 +13,8 @@ struct Cluster {
     /// The fences in each region's catalog.
     fences: [BTreeMap<String, u64>; 3],
     history: Vec<(&'static str, RegionStatus)>,
+    /// Whether the steps include handovers to Active regions, which routers request.
+    has_requests: bool,
 }
 
 fn position(name: &str) -> usize {
@@ -21,8 +23,12 @@ fn position(name: &str) -> usize {
 
 impl Cluster {
     fn new() -> Self {
-        let mut cluster =
-            Cluster { state: GlobalState::new(), fences: Default::default(), history: Vec::new() };
+        let mut cluster = Cluster {
+            state: GlobalState::new(),
+            fences: Default::default(),
+            history: Vec::new(),
+            has_requests: true,
+        };
         let regions = NAMES.map(str::to_owned).into();
         cluster.apply(Command::InitCluster { cluster: "c".to_owned(), regions, at_ms: 1 }).unwrap();
         cluster
@@ -35,16 +41,17 @@ impl Cluster {
         self.state.apply(LogIndex(self.state.applied().0 + 1), &command).ok().map(drop)
     }
 
-    /// The cluster after a change of status, if that is legal. A region becomes Active by a handover.
+    /// The cluster after a change of status, if that is legal. A region becomes or stays Active by a handover.
     fn after(&self, name: &'static str, to: RegionStatus) -> Option<Cluster> {
         let (mut next, record) = (self.clone(), &self.state.regions()[name]);
         let (region, expected_epoch, at_ms) =
             (name.to_owned(), record.epoch, self.state.applied().0);
         next.history.push((name, to.clone()));
-        let command = if to.is_active() && !record.status.is_active() {
+        let command = if to.is_active() {
             let (sources, handover_epoch) =
                 (self.state.handover_sources(name), record.handover.epoch);
-            for source in &sources {
+            let own = (record.status == RegionStatus::Recovering).then_some(&region);
+            for source in sources.iter().chain(own) {
                 next.fences[position(source)].insert(region.clone(), handover_epoch);
             }
             let proven = Some(sources);
@@ -53,7 +60,7 @@ impl Cluster {
                 expected_epoch,
                 handover_epoch,
                 proven,
-                is_failback: true,
+                is_failback: !record.status.is_active(),
                 at_ms,
             })
         } else {
@@ -77,8 +84,9 @@ impl Cluster {
             let status = &self.state.regions()[name].status;
             let lost =
                 self.after(name, RegionStatus::Lost).filter(|_| *status == RegionStatus::Evacuated);
-            let returns =
-                [RegionStatus::Recovering, RegionStatus::Active].map(|to| self.after(name, to));
+            let returns = [RegionStatus::Recovering, RegionStatus::Active].map(|to| {
+                self.after(name, to).filter(|_| self.has_requests || !status.is_active())
+            });
             NAMES
                 .map(|target| self.evacuated(name, target))
                 .into_iter()
@@ -116,43 +124,76 @@ impl Script {
     }
 }
 
-/// `paused` has a router for each earlier state, which has read nothing since. Returns the number of states.
+/// Lets a router read the records and request its handovers. It must never write to another region than its group.
+fn rejoin(
+    mut router: Script,
+    mut group: Script,
+    mut cluster: Cluster,
+    context: &dyn Fn() -> String,
+) {
+    for round in 0..4 {
+        let expected = group.writes_to(&cluster).unwrap();
+        let found = router.writes_to(&cluster);
+        assert!(found.is_none_or(|at| at == expected), "round {round}: {}", context());
+        if let Some((at, _)) = router.choice.wanted_handover(ms(router.now)).filter(|_| round > 1) {
+            cluster = cluster.after(NAMES[at], RegionStatus::Active).unwrap();
+            group.follow(&cluster);
+        }
+        let until = router.now + 100;
+        router.read(&cluster).hear(&group).run(until, "abc");
+    }
+    let place = |it: &Script| (it.choice.current(), it.writes_to(&cluster));
+    assert_eq!(place(&router), place(&group), "{}", context());
+    assert!(router.choice.declined_returns() <= group.choice.declined_returns(), "{}", context());
+}
+
+/// `paused` has a router for each earlier state, which has read nothing since. The group has read every state, but its
+/// own requests for handovers are steps like any other. Returns the number of states.
 fn explore(cluster: &Cluster, paused: &mut Vec<Script>, depth: usize) -> usize {
-    let (expected, history) = (cluster.forwarded(0, &Tokens::default()).unwrap(), &cluster.history);
-    // A handover cannot fence a Lost region.
-    let is_planned = history.iter().all(|(_, status)| *status != RegionStatus::Lost);
+    let mut group = paused.last().unwrap().clone();
+    // The nodes refuse an evacuation to an abandoned region, unless that is the last resort.
+    if cluster
+        .forwarded(group.choice.current(), &Tokens::default())
+        .is_some_and(|at| group.choice.regions[at].is_left())
+    {
+        return 0;
+    }
+    group.follow(cluster);
     for (since, router) in paused.iter().enumerate() {
-        for mut router in [router.clone(), router.restarted()] {
-            for _ in 0..3 {
-                let is_safe = router.writes_to(cluster).is_none_or(|at| at == expected);
-                assert!(is_safe || !is_planned, "paused since step {since} of {history:?}");
-                let until = router.now + 100;
-                router.read(cluster).run(until, "abc");
-            }
-            let found = (
-                router.choice.current(),
-                router.writes_to(cluster),
-                router.choice.declined_returns(),
-            );
-            assert_eq!(
-                found,
-                (expected, Some(expected), 0),
-                "paused since step {since} of {history:?}"
-            );
+        for router in [router.clone(), router.restarted()] {
+            let context = || format!("paused since step {since} of {:?}", cluster.history);
+            rejoin(router, group.clone(), cluster.clone(), &context);
         }
     }
     let Some(depth) = depth.checked_sub(1) else { return 1 };
-    let current = paused.last().unwrap().clone().follow(cluster).clone();
-    paused.push(current);
+    paused.push(group);
     let states: usize = cluster.steps().iter().map(|next| explore(next, paused, depth)).sum();
     paused.pop();
     states + 1
 }
 
+fn explore_from(mut router: Script, has_requests: bool) {
+    let cluster = Cluster { has_requests, ..Cluster::new() };
+    router.follow(&cluster);
+    let states = explore(&cluster, &mut vec![router], if has_requests { 4 } else { 7 });
+    assert!(states > 1_500, "{states}");
+}
+
 #[test]
 fn a_router_joins_its_group_whichever_planned_moves_it_has_missed() {
-    let states = explore(&Cluster::new(), &mut vec![Script::settled(true)], 7);
-    assert!(states > 5_000, "{states}");
+    explore_from(Script::settled(true), false);
+}
+
+#[test]
+fn a_router_joins_its_group_after_a_failover() {
+    explore_from(missed_failback().0, true);
+}
+
+#[test]
+fn a_router_joins_a_group_that_was_waiting_for_a_handover() {
+    let (mut router, _) = missed_failback();
+    router.choice.readmit("a");
+    explore_from(router, true);
 }
 
 /// A router in `b`, and the cluster after the failback of `a`, which the router has not observed.
@@ -173,6 +214,54 @@ fn a_router_stays_fenced_until_the_target_of_a_missed_evacuation_responds() {
 }
 
 #[test]
+fn a_rejoin_without_a_handover_ends_in_time_and_is_reported() {
+    let (mut s, _) = missed_failback();
+    let cluster = Cluster::new().evacuated("b", "c").unwrap().failed_back("b").unwrap();
+    assert_eq!(s.read(&cluster).run(11_500, "abc").writes_to(&cluster), None);
+    assert_eq!(s.choice.wanted_handover(ms(s.now)), Some((1, 1)));
+    let lost = cluster.after("b", RegionStatus::Lost).unwrap();
+    assert_eq!(s.clone().follow(&lost).moved(), [(11_600, "c")], "a failover does not wait");
+    assert_eq!(s.run(11_700, "abc").writes_to(&cluster), Some(1));
+    assert_eq!(s.choice.moves.back().unwrap().0.reason, Reason::Unproven);
+}
+
+#[test]
+fn a_rejoin_neither_delays_a_failover_nor_hides_a_declined_return() {
+    let (mut s, _) = missed_failback();
+    let away = Cluster::new().evacuated("b", "c").unwrap();
+    let back = away.failed_back("b").unwrap();
+    assert_eq!(s.clone().read(&back).run(10_500, "ac").moved(), [(10_000, "c")]);
+
+    let back = back.after("a", RegionStatus::Lost).unwrap();
+    s.follow(&away).run(11_000, "c").read(&back).run(11_100, "c");
+    assert_eq!(s.choice.wanted_handover(ms(s.now)), Some((2, 0)));
+    s.read(&back.after("c", RegionStatus::Active).unwrap()).run(13_000, "c");
+    assert_eq!((s.choice.declined_returns(), s.abandoned().as_str()), (1, "ab"));
+}
+
+#[test]
+fn a_handover_alone_or_before_a_drain_starts_no_rejoin() {
+    let (s, _) = missed_failback();
+    let cluster = Cluster::new().after("c", RegionStatus::Active).unwrap();
+    let draining = cluster.after("b", RegionStatus::Draining { target: "c".to_owned() }).unwrap();
+    for cluster in [cluster, draining] {
+        assert_eq!(s.restarted().follow(&cluster).writes_to(&cluster), Some(1));
+    }
+}
+
+#[test]
+fn a_handover_that_the_group_has_declined_does_not_release_a_paused_router() {
+    let (paused, _) = missed_failback();
+    let (mut group, cluster) =
+        (paused.clone(), Cluster::new().after("a", RegionStatus::Active).unwrap());
+    group.follow(&cluster).choice.readmit("a");
+    group.follow(&cluster);
+    for router in [paused.restarted(), paused] {
+        rejoin(router, group.clone(), cluster.clone(), &String::new);
+    }
+}
+
+#[test]
 fn a_move_after_a_missed_loss_is_unproven() {
     let (mut s, cluster) = (Script::settled(true), Cluster::new().evacuated("a", "c").unwrap());
     s.follow(&cluster)
@@ -186,7 +275,7 @@ fn a_move_after_a_missed_loss_is_unproven() {
 #[test]
 fn the_evacuation_of_an_abandoned_region_hands_the_traffic_over_to_its_target() {
     let (mut s, _) = missed_failback();
-    assert_eq!(s.choice.tokens().to_string(), "a=0,c=0");
+    assert_eq!(s.choice.tokens().to_string(), "a=0,b=0,c=0");
     assert_eq!(s.follow(&Cluster::new().evacuated("a", "c").unwrap()).moved(), []);
     assert_eq!(s.choice.wanted_handover(ms(s.now)), Some((2, 0)));
 }

@@ -1,0 +1,100 @@
+//! Starts the drain of an evacuation once its target has what the traffic wrote before it moved to the region. A
+//! handover proves only that the region has those writes, and a drain delivers only the region's own.
+//!
+//! # Invariants
+//!
+//! - A third region delays an evacuation, but cannot prevent it. A drain that starts without the proof is reported.
+//!
+//! Tested by `cluster_tests/regions/handover.rs` of `meridian-node`.
+
+use crate::context::Replication;
+use crate::failover::handover::{count, new_epoch};
+use crate::failover::handover_proof::Proof;
+use crate::regions::record;
+use meridian_admin::backend::AdminError;
+use meridian_control::global::{Command, DrainStart, GlobalState, Refusal, RegionStatus};
+use meridian_raft::rt;
+use meridian_replica::errors::refused;
+use meridian_replica::messages::regions::RegionsRequest;
+use std::time::Duration;
+
+/// How long the target may take to catch up with third regions before the drain starts anyway.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(25);
+
+impl Replication {
+    /// Returns the region's new epoch, and a warning if the target has not caught up.
+    pub(super) async fn start_drain(
+        &self,
+        region: &str,
+        epoch: u64,
+        target: &str,
+    ) -> Result<(u64, Option<String>), AdminError> {
+        let draining = RegionStatus::Draining { target: target.to_owned() };
+        let deadline = rt::now() + CATCH_UP_TIMEOUT;
+        let reason = loop {
+            let global = self.control.global_state();
+            let known = record(&global, region)?;
+            let is_legal = known.status.is_active()
+                && region != target
+                && record(&global, target)?.status.is_active();
+            if !is_legal || self.without_handovers().is_some() {
+                // The global group gives the reason for a refusal.
+                return Ok((self.move_region(region, draining, epoch).await?, None));
+            }
+            let reason = match self.await_third_regions(&global, region, target, deadline).await {
+                Ok(()) => {
+                    let start = Command::StartDrain(DrainStart {
+                        region: region.to_owned(),
+                        target: target.to_owned(),
+                        expected_epoch: epoch,
+                        completed: known.handover.completed,
+                        at_ms: self.options.clock.now_ms(),
+                    });
+                    match self.control.global(&start).await {
+                        Ok(Err(Refusal::StaleHandover)) => {
+                            format!("traffic is still moving to {region}")
+                        }
+                        done => return Ok((new_epoch(refused(done)?, epoch), None)),
+                    }
+                }
+                Err(reason) => reason,
+            };
+            rt::sleep(POLL_INTERVAL).await;
+            if rt::now() >= deadline {
+                break reason;
+            }
+        };
+        count("unproven").increment(1);
+        tracing::warn!(region, reason, "the target of an evacuation is behind a third region");
+        let warning = format!(
+            "{target} had not caught up with the other regions, so updates from before the traffic moved to {region} \
+             may be lost: {reason}"
+        );
+        Ok((self.move_region(region, draining, epoch).await?, Some(warning)))
+    }
+
+    async fn await_third_regions(
+        &self,
+        global: &GlobalState,
+        region: &str,
+        target: &str,
+        deadline: rt::Instant,
+    ) -> Result<(), String> {
+        if let Some(other) = global.draining_to(region) {
+            return Err(format!("{other} is still being drained to {region}"));
+        }
+        if global.regions()[region].handover.completed.is_none() {
+            return Ok(());
+        }
+        let mut sources = global.handover_sources(target);
+        let mut lost = global.regions().iter().filter(|(_, it)| it.status == RegionStatus::Lost);
+        // The region itself may be degraded, so it is awaited only if it relays the writes of a Lost one.
+        if lost.all(|(name, _)| global.tables_of(name).next().is_none()) {
+            sources.remove(region);
+        }
+        let proof =
+            Proof::new(self, global, target, deadline.saturating_duration_since(rt::now()))?;
+        proof.delivered(&sources, &RegionsRequest::ReplicationStatus).await
+    }
+}
