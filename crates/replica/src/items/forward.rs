@@ -10,7 +10,8 @@
 
 use crate::items::{BACKOFF_MAX, Items, REQUEST_TIMEOUT, pages, tokens_of};
 use crate::messages::items::{Destination, ItemAnswer, ItemRequest, decode_answer, encode_request};
-use crate::partitions::handover_fence::{HOLD_MAX, REFUSAL_GAP_MAX, overrides};
+use crate::partitions::guard::{HOLD_MAX, REFUSAL_GAP_MAX};
+use crate::partitions::handover_fence::overrides;
 use crate::partitions::hosting::HostedPartition;
 use crate::refused::Refused;
 use async_trait::async_trait;

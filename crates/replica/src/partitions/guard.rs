@@ -7,7 +7,13 @@ use meridian_control::region::Catalog;
 use meridian_raft::rt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 use tokio::sync::{Mutex, watch};
+
+/// How long a fence may hold traffic when the outcome of its handover cannot be read.
+pub const HOLD_MAX: Duration = Duration::from_secs(3);
+/// Refusals that are further apart belong to different holds.
+pub(crate) const REFUSAL_GAP_MAX: Duration = Duration::from_secs(1);
 
 pub struct Guard {
     /// For a request with fencing tokens.

@@ -10,8 +10,10 @@
 //! Tested by `cluster_tests/regions/handover.rs` of `meridian-node`, and by the simulation's counters.
 
 use crate::control::control_client::ControlClient;
-use crate::partitions::guard::FenceGuard;
+use crate::messages::items::ItemRequest;
+use crate::partitions::guard::{FenceGuard, HOLD_MAX};
 use crate::partitions::hosting::HostedPartition;
+use crate::partitions::parked_hold::Keys;
 use crate::partitions::pipeline::{Unfinished, Work};
 use crate::refused::Refused;
 use meridian_api::fencing::Tokens;
@@ -20,10 +22,6 @@ use meridian_raft::rt;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// How long a fence may hold traffic when the outcome of its handover cannot be read.
-pub const HOLD_MAX: Duration = Duration::from_secs(3);
-/// Refusals that are further apart belong to different holds.
-pub(crate) const REFUSAL_GAP_MAX: Duration = Duration::from_secs(1);
 /// How long one request waits for the confirmation before it is retried.
 const CONFIRM_TIMEOUT: Duration = Duration::from_millis(500);
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
@@ -67,6 +65,20 @@ impl HostedPartition {
         }
         self.catalog_confirmation.confirmed.store(term + 1, Ordering::Release);
         Ok(())
+    }
+
+    /// Makes the sender retry a request for an item that has a parked change.
+    pub(crate) async fn check_parked(&self, request: &ItemRequest) -> Result<(), Refused> {
+        let Some(keys) = Keys::of(request) else { return Ok(()) };
+        if !self.ask(|reply| Work::IsParked(Box::new(keys), reply)).await? {
+            return Ok(());
+        }
+        if self.parked_hold.refused() {
+            overrides().increment(1);
+            tracing::warn!(event = "handover_overridden", partition = %self.spec.partition,
+                "another region's clock is ahead; its latest writes are invisible here, and will overwrite newer ones");
+        }
+        Err(Refused::Retry)
     }
 
     /// Returns once everything that was evaluated before the call is applied, if this replica still leads.

@@ -11,10 +11,7 @@
 //! Tested by `cluster_tests/regions/handover.rs` of `meridian-node`.
 
 use crate::messages::items::ItemRequest;
-use crate::partitions::handover_fence::{HOLD_MAX, REFUSAL_GAP_MAX, overrides};
-use crate::partitions::hosting::HostedPartition;
-use crate::partitions::pipeline::Work;
-use crate::refused::Refused;
+use crate::partitions::guard::{HOLD_MAX, REFUSAL_GAP_MAX};
 use meridian_model::Key;
 use meridian_raft::rt;
 use std::collections::BTreeSet;
@@ -63,7 +60,7 @@ impl ParkedHold {
     }
 
     /// Records a refusal. Returns true if it is the last.
-    fn refused(&self) -> bool {
+    pub(super) fn refused(&self) -> bool {
         let (mut state, now) = (self.state(), rt::now());
         let first = match *state {
             State::Holding { first, last } if now < last + REFUSAL_GAP_MAX => first,
@@ -80,22 +77,6 @@ impl ParkedHold {
     }
 }
 
-impl HostedPartition {
-    /// Makes the sender retry a request for an item that has a parked change.
-    pub(crate) async fn check_parked(&self, request: &ItemRequest) -> Result<(), Refused> {
-        let Some(keys) = Keys::of(request) else { return Ok(()) };
-        if !self.ask(|reply| Work::IsParked(Box::new(keys), reply)).await? {
-            return Ok(());
-        }
-        if self.parked_hold.refused() {
-            overrides().increment(1);
-            tracing::warn!(event = "handover_overridden", partition = %self.spec.partition,
-                "another region's clock is ahead; its latest writes are invisible here, and will overwrite newer ones");
-        }
-        Err(Refused::Retry)
-    }
-}
-
 /// The encoded keys that a client's request reads or writes.
 pub enum Keys {
     Set(BTreeSet<Vec<u8>>),
@@ -103,7 +84,7 @@ pub enum Keys {
 }
 
 impl Keys {
-    fn of(request: &ItemRequest) -> Option<Keys> {
+    pub(super) fn of(request: &ItemRequest) -> Option<Keys> {
         let keys: Vec<&Key> = match request {
             ItemRequest::Write(write) => vec![&write.key],
             ItemRequest::Get(get, _) => vec![&get.key],

@@ -16,6 +16,7 @@
 //! Tested by every simulation seed.
 
 mod batching_delay;
+mod parked;
 mod settle;
 mod work;
 
@@ -50,8 +51,6 @@ const DRAIN_BYTES_MAX: usize = 1024 * 1024;
 const IN_FLIGHT_MAX: usize = 8;
 /// The same in a group that spans regions, where each takes a long round trip.
 const IN_FLIGHT_MAX_WIDE_AREA: usize = 32;
-/// How often parked changes are checked.
-const UNPARK_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a partition that is to be frozen or sealed turns new transactions away before it is asked again.
 const FREEZE_TIMEOUT_MS: u64 = 1_000;
 /// Backoff between attempts to propose `Begin`, which a leader without a quorum rejects
@@ -334,34 +333,6 @@ impl Pipeline {
     fn broken(&mut self, incarnation: Incarnation) {
         if incarnation == self.incarnation {
             self.lose();
-        }
-    }
-
-    fn has_parked(&self) -> bool {
-        self.options.evaluator.parked_len() > 0
-    }
-
-    fn report_parked(&self) {
-        let hold = &self.options.parked_hold;
-        let is_merging = self.unparked.is_some_and(|it| self.settled.borrow().sequence < it);
-        match self.state {
-            State::Leading { .. } => hold.report(self.has_parked() || is_merging),
-            State::Following | State::Beginning { .. } => hold.reset(),
-        }
-    }
-
-    async fn unpark(&mut self) {
-        self.unpark_at = rt::now() + UNPARK_INTERVAL;
-        if !matches!(self.state, State::Leading { .. }) || !self.has_parked() {
-            return;
-        }
-        let now_ms = self.options.clock.now_ms();
-        match self.options.evaluator.unpark(now_ms) {
-            Ok(sequence) => {
-                self.unparked = sequence.or(self.unparked);
-                self.seal().await;
-            }
-            Err(error) => tracing::error!(%error, "parked changes cannot be applied"),
         }
     }
 
