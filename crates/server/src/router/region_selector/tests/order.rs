@@ -159,6 +159,13 @@ fn explore(cluster: &Cluster, paused: &mut Vec<Script>, depth: usize) -> usize {
         return 0;
     }
     group.follow(cluster);
+    // Without a failover, the group is in the region to which the first one forwards.
+    if paused[0].choice.current() == 0 {
+        let expected = cluster.forwarded(0, &Tokens::default()).unwrap();
+        let found =
+            (group.choice.current(), group.writes_to(cluster), group.choice.declined_returns());
+        assert_eq!(found, (expected, Some(expected), 0), "{:?}", cluster.history);
+    }
     for (since, router) in paused.iter().enumerate() {
         for router in [router.clone(), router.restarted()] {
             let context = || format!("paused since step {since} of {:?}", cluster.history);
@@ -175,8 +182,9 @@ fn explore(cluster: &Cluster, paused: &mut Vec<Script>, depth: usize) -> usize {
 fn explore_from(mut router: Script, has_requests: bool) {
     let cluster = Cluster { has_requests, ..Cluster::new() };
     router.follow(&cluster);
-    let states = explore(&cluster, &mut vec![router], if has_requests { 4 } else { 7 });
-    assert!(states > 1_500, "{states}");
+    let (depth, states_min) = if has_requests { (4, 1_500) } else { (7, 5_000) };
+    let states = explore(&cluster, &mut vec![router], depth);
+    assert!(states > states_min, "{states}");
 }
 
 #[test]
