@@ -11,4 +11,4 @@ mod conditions;
 mod updates;
 
 pub use conditions::{expected, filter, key_in_filter, key_terms};
-pub use updates::{reworded, updates};
+pub use updates::{refused, updates};

@@ -87,11 +87,25 @@ pub async fn write(
     table: &Arc<TableRecord>,
     write: Write,
 ) -> Result<Done, ApiError> {
-    check_update(&write.action).map_err(|refusal| invalid(refusal.to_string()))?;
+    write_with(backend, table, write, refused).await
+}
+
+pub fn refused(refusal: Refusal) -> ApiError {
+    invalid(refusal.to_string())
+}
+
+/// Like [`write()`], with the caller's error for a refusal.
+pub async fn write_with(
+    backend: &dyn Backend,
+    table: &Arc<TableRecord>,
+    write: Write,
+    refused: fn(Refusal) -> ApiError,
+) -> Result<Done, ApiError> {
+    check_update(&write.action).map_err(refused)?;
     match backend.write(table, write).await.map_err(backend_error)? {
         WriteOutcome::Done(done) => Ok(done),
         WriteOutcome::ConditionFailed { old, .. } => Err(ApiError::ConditionalCheckFailed(old)),
-        WriteOutcome::Refused(refusal) => Err(invalid(refusal.to_string())),
+        WriteOutcome::Refused(refusal) => Err(refused(refusal)),
         WriteOutcome::Conflict => {
             Err(ApiError::TransactionConflict("Transaction is ongoing for the item".to_owned()))
         }

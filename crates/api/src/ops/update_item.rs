@@ -12,7 +12,7 @@ use crate::items::capacity::{Consumed, Report};
 use crate::items::collections::Collections;
 use crate::items::expressions::{Parameters, condition, unused};
 use crate::items::legacy;
-use crate::items::writes::{ReturnValues, old_on_failure, update_action, write};
+use crate::items::writes::{ReturnValues, old_on_failure, refused, update_action, write_with};
 use crate::tables::table_lookup;
 
 const PARAMETERS: Parameters = Parameters {
@@ -41,8 +41,8 @@ pub async fn run(backend: &dyn Backend, mut fields: Fields) -> Result<Vec<u8>, A
     let partition = key.partition.clone();
     let action = update_action(request.update.clone());
     let update = Write { key, action, condition: request.condition, returns };
-    let done = write(backend, &table, update).await;
-    let done = if request.from_legacy { done.map_err(legacy::reworded)? } else { done? };
+    let refused = if request.from_legacy { legacy::refused } else { refused };
+    let done = write_with(backend, &table, update, refused).await?;
     let units = Consumed::of_write(&table, &done);
     let mut out = Vec::new();
     let mut answer = Object::open(&mut out);

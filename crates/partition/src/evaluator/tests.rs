@@ -146,10 +146,7 @@ fn an_update_that_does_not_fit_the_item_is_refused() {
     let mut leader = Leader::new(1);
     leader.done(&put(1, "a"));
     let wrong = update(1, "SET v = v + :n", &[(":n", number(1))]);
-    match leader.done(&wrong) {
-        WriteOutcome::Refused(Refusal::Expression(message)) => assert!(!message.is_empty()),
-        other => panic!("{other:?}"),
-    }
+    assert_eq!(leader.done(&wrong), WriteOutcome::Refused(Refusal::OperandType));
 }
 
 #[test]

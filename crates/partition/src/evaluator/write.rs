@@ -19,6 +19,7 @@ use crate::record::{Image, ItemState, item_of};
 use crate::request::{Action, Done, Refusal, Write, WriteOutcome};
 use meridian_base::limits::ITEM_BYTES_MAX;
 use meridian_base::{Cause, Sequence};
+use meridian_expression::{ExpressionError, UpdateError};
 use meridian_model::{Item, Key, SecondaryIndex, encode_item, item_bytes};
 
 /// The item after a write.
@@ -163,7 +164,11 @@ impl Evaluator {
                     Some(item) => update.apply(item),
                     None => update.create(&write.key.to_item(&self.spec.schema)),
                 };
-                let updated = updated.map_err(|e| Refusal::Expression(e.to_string()))?.item;
+                let refusal = |error| match error {
+                    ExpressionError::Update(UpdateError::OperandType) => Refusal::OperandType,
+                    other => Refusal::Expression(other.to_string()),
+                };
+                let updated = updated.map_err(refusal)?.item;
                 if let Some(name) = self.changed_key(&write.key, &updated) {
                     return Err(Refusal::KeyUpdated(name));
                 }

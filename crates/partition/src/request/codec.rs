@@ -20,6 +20,9 @@ use std::ops::Bound;
 
 const FORMAT: u8 = 1;
 const STRING: &str = "string";
+/// The encoding of [`Refusal::OperandType`]. Releases up to 0.3.0 have no tag for it and reject unknown tags. These
+/// bytes are part of the format, and stay as they are if the message is reworded.
+const OPERAND_TYPE: &str = "An operand in the update expression has an incorrect data type";
 
 fn begin(bytes: &[u8]) -> Result<Reader<'_>, DecodeError> {
     let mut reader = Reader::new(bytes);
@@ -117,6 +120,10 @@ impl WriteOutcome {
                         out.push(3);
                         put_bytes(&mut out, text.as_bytes());
                     }
+                    Refusal::OperandType => {
+                        out.push(3);
+                        put_bytes(&mut out, OPERAND_TYPE.as_bytes());
+                    }
                     Refusal::IndexKeyType => out.push(4),
                     Refusal::IndexKeyEmpty(kind) => {
                         out.push(if *kind == STRING { 5 } else { 6 });
@@ -148,7 +155,10 @@ impl WriteOutcome {
                 0 => Refusal::ItemTooLarge,
                 1 => Refusal::UpdatedItemTooLarge,
                 2 => Refusal::KeyUpdated(reader.str()?.to_owned()),
-                3 => Refusal::Expression(reader.str()?.to_owned()),
+                3 => match reader.str()? {
+                    OPERAND_TYPE => Refusal::OperandType,
+                    text => Refusal::Expression(text.to_owned()),
+                },
                 4 => Refusal::IndexKeyType,
                 5 => Refusal::IndexKeyEmpty(STRING),
                 6 => Refusal::IndexKeyEmpty("binary"),

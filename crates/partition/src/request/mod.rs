@@ -114,7 +114,10 @@ pub enum Refusal {
         "The update expression attempted to update the secondary index key beyond allowed size limits"
     )]
     IndexKeyTooLong,
-    /// The update does not fit the item; the text is the expression's.
+    /// The update reads a value of the wrong type from the item.
+    #[error("{}", meridian_expression::UpdateError::OperandType)]
+    OperandType,
+    /// The update does not fit the item for another reason; the text is the expression's.
     #[error("{0}")]
     Expression(String),
 }

@@ -116,3 +116,12 @@ proptest! {
         let _ = Write::decode(&damaged[..at]);
     }
 }
+
+#[test]
+fn a_wrong_operand_type_keeps_its_released_encoding() {
+    let released =
+        b"\x01\x02\x03\x3eAn operand in the update expression has an incorrect data type";
+    let outcome = WriteOutcome::Refused(Refusal::OperandType);
+    assert_eq!(outcome.encode(), released);
+    assert_eq!(WriteOutcome::decode(released).unwrap(), outcome);
+}

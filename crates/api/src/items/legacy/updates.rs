@@ -1,7 +1,8 @@
 //! `AttributeUpdates`.
 
-use meridian_expression::{Path, SetOperand, SetValue, Update, UpdateAction, UpdateError};
+use meridian_expression::{Path, SetOperand, SetValue, Update, UpdateAction};
 use meridian_model::AttributeValue;
+use meridian_partition::Refusal;
 use meridian_wire::{ApiError, Fields, Wording};
 
 use crate::errors::{expression, invalid, invalid_parameter};
@@ -57,12 +58,10 @@ fn action(
     }
 }
 
-/// Says of a value that does not fit the item what the service says where no expression was given.
-pub fn reworded(error: ApiError) -> ApiError {
-    match error {
-        ApiError::Validation(text) if text == UpdateError::OperandType.to_string() => {
-            invalid("Type mismatch for attribute to update")
-        }
-        other => other,
+/// The error for a refused update that was given without an expression.
+pub fn refused(refusal: Refusal) -> ApiError {
+    match refusal {
+        Refusal::OperandType => invalid("Type mismatch for attribute to update"),
+        other => invalid(other.to_string()),
     }
 }

@@ -482,7 +482,8 @@ fn every_refusal_has_a_sample() {
         Refusal::IndexKeyType,
         Refusal::IndexKeyEmpty(_),
         Refusal::IndexKeyTooLong,
-        Refusal::Expression(_),
+        // These share a tag.
+        Refusal::Expression(_) | Refusal::OperandType,
     );
     assert_every_variant!(blames(), Blame::ConditionFailed(_), Blame::Refused(_), Blame::Conflict);
 }
