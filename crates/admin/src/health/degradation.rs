@@ -2,7 +2,7 @@
 //!
 //! Tested below, and by `tests/operations/cluster/test_status_findings.py`.
 
-use super::report::{Report, Runbook};
+use super::report::{NextStep, Report, Runbook};
 use crate::types::{Cause, ClusterStatus, Condition, NodeHealth, RegionHealth, Verdict};
 use meridian_control::health as control;
 
@@ -17,7 +17,7 @@ fn unchecked(subject: &str, value: &str, report: &mut Report) {
     report.warning(
         Runbook::Degraded,
         format!("the health of {subject} was not checked (unknown value `{value}`)"),
-        "use the release that the nodes run: meridian admin status",
+        NextStep::admin("use the release that the nodes run", "status"),
     );
 }
 
@@ -42,19 +42,20 @@ fn of_region(health: &RegionHealth, report: &mut Report) {
         Condition::Degraded => report.problem(
             Runbook::Degraded,
             format!("region {region} is degraded: {extent}"),
-            format!(
-                "repair the cause, or move its traffic while it still commits writes: meridian admin region evacuate {region}"
+            NextStep::admin(
+                "repair the cause, or move its traffic while it still commits writes",
+                format!("region evacuate {region}"),
             ),
         ),
         Condition::Damaged => report.concern(
             Runbook::Degraded,
             format!("region {region} is damaged: {extent}"),
-            "repair its impaired nodes; to list them: meridian admin status --output json",
+            NextStep::admin("repair its impaired nodes; to list them", "status --output json"),
         ),
         Condition::Overloaded => report.concern(
             Runbook::Degraded,
             format!("region {region} is overloaded"),
-            "reduce its load, or start another node, then: meridian admin node add ID",
+            NextStep::admin("reduce its load, or start another node, then", "node add ID"),
         ),
     }
 }
@@ -72,8 +73,9 @@ fn of_node(region: &str, health: &NodeHealth, report: &mut Report) {
     report.concern(
         Runbook::Degraded,
         format!("node {node} of {region} is slow: {symptom}{eviction}"),
-        format!(
-            "repair or restart it, or move its replicas away: meridian admin node drain {node}"
+        NextStep::admin(
+            "repair or restart it, or move its replicas away",
+            format!("node drain {node}"),
         ),
     );
 }

@@ -13,4 +13,4 @@ pub mod routers;
 
 pub use evidence::Evidence;
 pub use join::{merged, merged_regions};
-pub use report::{Finding, Report, Runbook};
+pub use report::{Command, Finding, NextStep, Report, Runbook};

@@ -3,7 +3,7 @@
 //! Tested below, and by the tests of `admin status`.
 
 use super::evidence::Evidence;
-use super::report::{Report, Runbook};
+use super::report::{NextStep, Report, Runbook};
 use crate::fault::{ActiveFault, Fault};
 use crate::types::{
     ClusterStatus, GroupStatus, IdentitiesStatus, NodeState, NodeStatus, RegionState,
@@ -14,18 +14,21 @@ use std::time::Duration;
 
 /// Identities older than this are reported as a problem. Nodes check the age of theirs every 2 s.
 const AGE_MS_MAX: u64 = 20_000;
-const IF_UNREADY: &str = "if that lasts, see its log and: meridian admin tasks";
 
 /// The nodes of the `silent` regions are not reported one by one for not responding.
 pub fn find(status: &ClusterStatus, evidence: &Evidence, silent: &[&str], report: &mut Report) {
     if let Some(why) = status.ready.as_deref() {
         let what = format!("node {} is not ready: {why}", status.node);
         match status.cluster_id {
-            None => report.problem(Runbook::FirstCluster,
+            None => report.problem(
+                Runbook::FirstCluster,
                 what,
-                "for a new cluster: meridian admin cluster init, or at a member: meridian admin node add ID",
+                NextStep::admin(
+                    "for a new cluster: meridian admin cluster init, or at a member",
+                    "node add ID",
+                ),
             ),
-            Some(_) => report.problem(Runbook::LostNode, what, IF_UNREADY),
+            Some(_) => report.problem(Runbook::LostNode, what, if_unready()),
         }
     }
     status.groups.iter().for_each(|group| of_group(status, group, evidence, report));
@@ -39,7 +42,7 @@ pub fn find(status: &ClusterStatus, evidence: &Evidence, silent: &[&str], report
 /// Reports the nodes that are not ready, except for the reason that [`find`] takes from `status` itself.
 pub fn unready_nodes(status: &ClusterStatus, unready: &[(String, String)], report: &mut Report) {
     for (node, why) in unready.iter().filter(|(_, why)| status.ready.as_ref() != Some(why)) {
-        report.problem(Runbook::LostNode, format!("node {node} is not ready: {why}"), IF_UNREADY);
+        report.problem(Runbook::LostNode, format!("node {node} is not ready: {why}"), if_unready());
     }
 }
 
@@ -49,7 +52,7 @@ pub fn injected_fault(active: &ActiveFault, report: &mut Report) {
     report.problem(
         Runbook::Drills,
         format!("injected fault: {kind} on {target} {end}"),
-        format!("to end it now: meridian admin fault stop {id}"),
+        NextStep::admin("to end it now", format!("fault stop {id}")),
     );
 }
 
@@ -61,8 +64,9 @@ pub fn remaining(active: &ActiveFault) -> Option<String> {
 
 pub fn silent_region(region: &str, evidence: &Evidence, report: &mut Report) {
     let next = match evidence.witness(|node| node.region == region) {
-        Some(witness) => format!(
-            "node {witness} still hears it, so check the route to its admin addresses: meridian admin regions"
+        Some(witness) => NextStep::admin(
+            format!("node {witness} still hears it, so check the route to its admin addresses"),
+            "regions",
         ),
         None => start_or_fail(region),
     };
@@ -84,14 +88,19 @@ pub fn unchecked_regions(
         report.warning(
             Runbook::FirstCluster,
             format!("the partitions of {} were not checked", names.join(", ")),
-            "use --cluster with a file that lists all regions: meridian admin cluster-file",
+            NextStep::admin("use --cluster with a file that lists all regions", "cluster-file"),
         );
     }
 }
 
-fn start_or_fail(region: &str) -> String {
-    format!(
-        "start the region's nodes, or if the region is lost: meridian admin region fail {region}"
+fn if_unready() -> NextStep {
+    NextStep::admin("if that lasts, see its log and", "tasks")
+}
+
+fn start_or_fail(region: &str) -> NextStep {
+    NextStep::admin(
+        "start the region's nodes, or if the region is lost",
+        format!("region fail {region}"),
     )
 }
 
@@ -110,18 +119,22 @@ fn of_group(status: &ClusterStatus, group: &GroupStatus, evidence: &Evidence, re
             format!(
                 "node {unaware} knows no leader of {name}, but other nodes name node {leaders}"
             ),
-            "if that lasts, repair the network between them, and check: meridian admin regions",
+            NextStep::admin("if that lasts, repair the network between them, and check", "regions"),
         );
     }
     let next = match (region, evidence.regions_with_lost_majority(status).first()) {
         (Some(region), _) => start_or_fail(region),
-        (None, Some(lost)) => format!(
-            "the reachable nodes lack its majority, so start the nodes that are down, or only if {lost} is permanently \
-             lost and all its nodes are stopped: meridian admin region fail {lost} --without-majority"
+        (None, Some(lost)) => NextStep::admin(
+            format!(
+                "the reachable nodes lack its majority, so start the nodes that are down, or only if {lost} is permanently \
+             lost and all its nodes are stopped"
+            ),
+            format!("region fail {lost} --without-majority"),
         ),
-        (None, None) => "start the nodes that are down or repair the network, and ask every node: meridian admin \
-                         status --cluster FILE"
-            .to_owned(),
+        (None, None) => NextStep::admin(
+            "start the nodes that are down or repair the network, and ask every node",
+            "status --cluster FILE",
+        ),
     };
     report.problem(Runbook::LostRegion, format!("{name} has no leader"), next);
 }
@@ -132,13 +145,16 @@ fn of_region(status: &ClusterStatus, region: &RegionSummary, report: &mut Report
         RegionState::Active => return,
         // `region remove` keeps the record.
         RegionState::Lost if status.members(name).is_empty() => return,
-        RegionState::Draining => format!(
-            "wait for the evacuation, or undo it: meridian admin region evacuate {name} --abort"
+        RegionState::Draining => NextStep::admin(
+            "wait for the evacuation, or undo it",
+            format!("region evacuate {name} --abort"),
         ),
         RegionState::Recovering => {
-            format!("to complete its return: meridian admin region failback {name}")
+            NextStep::admin("to complete its return", format!("region failback {name}"))
         }
-        _ => format!("when its nodes run, bring it back: meridian admin region failback {name}"),
+        _ => {
+            NextStep::admin("when its nodes run, bring it back", format!("region failback {name}"))
+        }
     };
     let runbook =
         if *state == RegionState::Draining { Runbook::Evacuation } else { Runbook::Failback };
@@ -153,41 +169,36 @@ fn of_node(
     report: &mut Report,
 ) {
     let (id, region) = (&node.id, node.region.as_str());
-    let mut problem = |runbook, what: &str, next: String| {
+    let mut problem = |runbook, what: &str, next: NextStep| {
         report.problem(runbook, format!("node {id} of {region} {what}"), next)
     };
-    let remove = format!("meridian admin node remove {id}");
+    let remove = |advice| NextStep::admin(advice, format!("node remove {id}"));
     match &node.state {
         NodeState::Active => {}
-        NodeState::Draining => problem(
-            Runbook::LostNode,
-            "is Draining",
-            format!("when it holds no replicas: {remove}"),
-        ),
+        NodeState::Draining => {
+            problem(Runbook::LostNode, "is Draining", remove("when it holds no replicas"))
+        }
         state => problem(
             Runbook::LostNode,
             &format!("is {state}"),
-            format!("it rejoins by itself while it runs; otherwise: {remove}"),
+            remove("it rejoins by itself while it runs; otherwise"),
         ),
     }
     let is_missing = !node.alive && !silent.contains(&region);
     if is_missing && evidence.witness(|other| other.id == *id).is_some() {
         let next =
-            "repair the network between their peer addresses, and check: meridian admin status";
-        problem(
-            Runbook::LostNode,
-            "is running, but does not answer some other nodes",
-            next.to_owned(),
-        );
+            NextStep::admin("repair the network between their peer addresses, and check", "status");
+        problem(Runbook::LostNode, "is running, but does not answer some other nodes", next);
     } else if is_missing {
         // Only its own region can remove a node.
         let has_live_peer = status.members(region).iter().any(|other| other.alive);
         let is_lost = status.region_state(region) == Some(&RegionState::Lost);
         let next = match (has_live_peer, is_lost) {
-            (true, _) => format!("start it, or if it is gone for good: {remove}"),
+            (true, _) => remove("start it, or if it is gone for good"),
             (false, false) => start_or_fail(region),
-            (false, true) => format!(
-                "start it, or replace the region's nodes: meridian admin region rebuild {region}"
+            (false, true) => NextStep::admin(
+                "start it, or replace the region's nodes",
+                format!("region rebuild {region}"),
             ),
         };
         problem(
@@ -196,12 +207,14 @@ fn of_node(
             next,
         );
     }
-    let drain = format!("or move its replicas away: meridian admin node drain {id}");
+    let drain = |advice| {
+        NextStep::admin(format!("{advice}, or move its replicas away"), format!("node drain {id}"))
+    };
     if node.short_of_disk {
-        problem(Runbook::DiskFull, "is short of disk space", format!("free or add space, {drain}"));
+        problem(Runbook::DiskFull, "is short of disk space", drain("free or add space"));
     }
     if node.wrong_clock {
-        problem(Runbook::LostNode, "has a wrong clock", format!("synchronize it by NTP, {drain}"));
+        problem(Runbook::LostNode, "has a wrong clock", drain("synchronize it by NTP"));
     }
 }
 
@@ -218,7 +231,7 @@ fn of_identities(known: &IdentitiesStatus, report: &mut Report) {
     if let Some(why) = known.problem.as_deref() {
         report.problem(Runbook::RefusedAccessKeys,
             format!("node {} cannot use the access keys of the cluster: {why}", known.node),
-            "add the former cluster secret as the second line of its cluster_secret_file, then on its host: systemctl restart meridian",
+            NextStep::host("add the former cluster secret as the second line of its cluster_secret_file, then on its host", "systemctl restart meridian"),
         );
     }
     if let Some(ms) = known.age_ms.filter(|ms| *ms > AGE_MS_MAX) {
@@ -229,7 +242,7 @@ fn of_identities(known: &IdentitiesStatus, report: &mut Report) {
                 known.region.as_str(),
                 ms / 1000
             ),
-            "check its links to the other regions: meridian admin regions",
+            NextStep::admin("check its links to the other regions", "regions"),
         );
     }
 }
@@ -302,7 +315,10 @@ mod tests {
         );
         let mut report = Report::default();
         silent_region("r3", &Evidence::of(&views), &mut report);
-        assert!(report.problems[0].next.starts_with("node 2 still hears it"), "{report:?}");
+        assert!(
+            report.problems[0].next.to_string().starts_with("node 2 still hears it"),
+            "{report:?}"
+        );
     }
 
     #[test]
@@ -323,8 +339,10 @@ mod tests {
         };
         let mut report = Report::default();
         find(&status, &Evidence::default(), &[], &mut report);
-        let commands =
-            report.problems.iter().map(|one| one.next.rsplit("meridian admin ").next().unwrap());
+        let commands = report.problems.iter().map(|one| match &one.next.command {
+            Some(crate::health::Command::Admin(arguments)) => arguments.as_str(),
+            other => panic!("{other:?}"),
+        });
         let expected = ["region failback lost", "region fail down", "region rebuild lost"];
         assert_eq!(commands.collect::<Vec<_>>(), expected);
         unchecked_regions(&status, |_| true, &mut report);

@@ -5,7 +5,7 @@
 //!
 //! Tested below.
 
-use super::report::{Report, Runbook, named_tables};
+use super::report::{NextStep, Report, Runbook, named_tables};
 use crate::types::{ClusterStatus, NodeState, NodeStatus, PartitionState, PartitionStatus};
 use meridian_control::planner::Limits;
 use meridian_control::strong;
@@ -172,9 +172,13 @@ impl Region<'_> {
 
     fn check_leaders(&self, report: &mut Report) {
         let Some((count, place)) = self.affected(lacks_leader) else { return };
-        report.problem(Runbook::LostNode,
+        report.problem(
+            Runbook::LostNode,
             format!("{count} of {} partitions have no leader, {place}", self.partitions.len()),
-            "start the nodes that hold their replicas; to list those: meridian admin status --output json",
+            NextStep::admin(
+                "start the nodes that hold their replicas; to list those",
+                "status --output json",
+            ),
         );
     }
 
@@ -188,7 +192,7 @@ impl Region<'_> {
                     "region {} has fewer than {full} nodes and does not survive the loss of one",
                     self.name
                 ),
-                "start another node, then: meridian admin node add ID",
+                NextStep::admin("start another node, then", "node add ID"),
             );
         }
         // A strong table has fewer voters here if the other regions could not outvote three.
@@ -205,16 +209,20 @@ impl Region<'_> {
         let usable =
             self.nodes.iter().filter(|node| is_live(node) && node.state == NodeState::Active);
         let next = match (down.map(|node| &node.id), usable.count() >= wanted) {
-            (Some(id), true) => format!(
-                "start node {id}, wait for the repair after repair_delay_ms, or repair now: meridian admin node remove {id}"
+            (Some(id), true) => NextStep::admin(
+                format!(
+                    "start node {id}, wait for the repair after repair_delay_ms, or repair now"
+                ),
+                format!("node remove {id}"),
             ),
-            (Some(id), false) => {
-                format!("start node {id}, or start a new node, then: meridian admin node add ID")
-            }
+            (Some(id), false) => NextStep::admin(
+                format!("start node {id}, or start a new node, then"),
+                "node add ID",
+            ),
             (None, true) => {
-                "new replicas are being created; to follow that: meridian admin status".to_owned()
+                NextStep::admin("new replicas are being created; to follow that", "status")
             }
-            (None, false) => "start another node, then: meridian admin node add ID".to_owned(),
+            (None, false) => NextStep::admin("start another node, then", "node add ID"),
         };
         report.problem(
             Runbook::LostNode,
@@ -231,8 +239,13 @@ impl Region<'_> {
         if let Some((count, place)) = self.affected(lacks_region) {
             report.problem(
                 Runbook::LostRegion,
-                format!("{count} strong partitions {place} have voters in fewer than three regions"),
-                "wait for the change of mode, or replace a removed region: meridian admin region rebuild REGION",
+                format!(
+                    "{count} strong partitions {place} have voters in fewer than three regions"
+                ),
+                NextStep::admin(
+                    "wait for the change of mode, or replace a removed region",
+                    "region rebuild REGION",
+                ),
             );
         }
         let full = strong::VOTERS_PER_REGION;
@@ -245,7 +258,7 @@ impl Region<'_> {
                     "{count} strong partitions {place} have fewer than {full} voters there, and can lose writes \
                      if a region and another node are lost"
                 ),
-                format!("give each of the table's regions {full} nodes: meridian admin node add ID"),
+                NextStep::admin(format!("give each of the table's regions {full} nodes"), "node add ID"),
             );
         }
     }
@@ -256,23 +269,23 @@ impl Region<'_> {
         };
         let zones: BTreeSet<&str> = self.nodes.iter().map(|node| node.zone.as_str()).collect();
         let what = format!("{count} partitions {place} have two or more replicas in one zone");
-        let add = "start a node in another zone, then: meridian admin node add ID";
+        let add = |preface| {
+            NextStep::admin(format!("{preface}start a node in another zone, then"), "node add ID")
+        };
         match zones.len() {
             // Such a region was not meant to survive the loss of a zone.
             0 | 1 => report.warning(
                 Runbook::FirstCluster,
                 what,
-                format!("all of its nodes have the same `zone`; {add}"),
+                add("all of its nodes have the same `zone`; "),
             ),
             zones if zones < Limits::default().replicas => {
-                report.problem(Runbook::LostNode, what, add)
+                report.problem(Runbook::LostNode, what, add(""))
             }
             _ => report.problem(
                 Runbook::LostNode,
                 what,
-                format!(
-                    "they move when every zone has a live node with free space; otherwise {add}"
-                ),
+                add("they move when every zone has a live node with free space; otherwise "),
             ),
         }
     }
@@ -323,8 +336,13 @@ mod tests {
         assert_eq!(row.fewest_replicas, Some(3));
         let (report, row) = check("abca", 3);
         assert_eq!(row.fewest_replicas, Some(2));
-        assert!(report.problems[0].next.ends_with("meridian admin node remove 3"), "{report:?}");
-        assert!(check("abc", 3).0.problems[0].next.ends_with("meridian admin node add ID"));
+        assert!(
+            report.problems[0].next.to_string().ends_with("meridian admin node remove 3"),
+            "{report:?}"
+        );
+        assert!(
+            check("abc", 3).0.problems[0].next.to_string().ends_with("meridian admin node add ID")
+        );
     }
 
     #[test]

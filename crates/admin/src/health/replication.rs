@@ -3,7 +3,7 @@
 //! Tested below, and by `tests/operations/cluster/test_status_findings.py`.
 
 use super::evidence::Evidence;
-use super::report::{Report, Runbook, named_tables};
+use super::report::{NextStep, Report, Runbook, named_tables};
 use crate::types::{ClusterStatus, Lag, NodeStatus, RegionState};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -32,12 +32,14 @@ pub fn find(status: &ClusterStatus, lags: &[Lag], evidence: &Evidence, report: &
             .then(|| format!("{target} hears no node of {origin}"));
         let next = match (&lag, &cut) {
             (None, None) => continue,
-            (_, Some(_)) => {
-                "repair the network between their peer addresses, and check: meridian admin regions"
-            }
-            (_, None) => {
-                "check their bandwidth and disks, and look for failing tasks: meridian admin tasks"
-            }
+            (_, Some(_)) => NextStep::admin(
+                "repair the network between their peer addresses, and check",
+                "regions",
+            ),
+            (_, None) => NextStep::admin(
+                "check their bandwidth and disks, and look for failing tasks",
+                "tasks",
+            ),
         };
         let symptoms: Vec<String> = lag.into_iter().chain(cut).collect();
         let what = format!(
@@ -56,7 +58,7 @@ pub fn is_long(lag: &Lag) -> bool {
 pub fn unchecked(region: &str, report: &mut Report) {
     let what =
         format!("replication to {region} was not checked, because its lag could not be read");
-    report.warning(Runbook::LostRegion, what, "try again: meridian admin lag");
+    report.warning(Runbook::LostRegion, what, NextStep::admin("try again", "lag"));
 }
 
 fn is_cut_off(evidence: &Evidence, origin: &str, target: &str) -> bool {

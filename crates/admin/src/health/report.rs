@@ -40,10 +40,59 @@ impl Runbook {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Command {
+    /// The arguments of `meridian admin`, without the flags that name the cluster.
+    Admin(String),
+    /// A command line for the affected host.
+    Host(String),
+}
+
+impl fmt::Display for Command {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Command::Admin(arguments) => write!(f, "meridian admin {arguments}"),
+            Command::Host(line) => f.write_str(line),
+        }
+    }
+}
+
+/// What the operator should do about a finding.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct NextStep {
+    pub advice: String,
+    pub command: Option<Command>,
+}
+
+impl NextStep {
+    pub fn admin(advice: impl Into<String>, arguments: impl Into<String>) -> NextStep {
+        NextStep { advice: advice.into(), command: Some(Command::Admin(arguments.into())) }
+    }
+
+    pub fn host(advice: &str, line: &str) -> NextStep {
+        NextStep { advice: advice.to_owned(), command: Some(Command::Host(line.to_owned())) }
+    }
+}
+
+/// Advice without a command.
+impl<T: Into<String>> From<T> for NextStep {
+    fn from(advice: T) -> NextStep {
+        NextStep { advice: advice.into(), command: None }
+    }
+}
+
+impl fmt::Display for NextStep {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.command {
+            Some(command) => write!(f, "{}: {command}", self.advice),
+            None => f.write_str(&self.advice),
+        }
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Finding {
     pub what: String,
-    /// The next step. It ends with a colon and a command.
-    pub next: String,
+    pub next: NextStep,
     pub runbook: Runbook,
 }
 
@@ -64,15 +113,30 @@ pub struct Report {
 }
 
 impl Report {
-    pub fn problem(&mut self, runbook: Runbook, what: impl Into<String>, next: impl Into<String>) {
+    pub fn problem(
+        &mut self,
+        runbook: Runbook,
+        what: impl Into<String>,
+        next: impl Into<NextStep>,
+    ) {
         self.problems.push(Finding { what: what.into(), next: next.into(), runbook });
     }
 
-    pub fn concern(&mut self, runbook: Runbook, what: impl Into<String>, next: impl Into<String>) {
+    pub fn concern(
+        &mut self,
+        runbook: Runbook,
+        what: impl Into<String>,
+        next: impl Into<NextStep>,
+    ) {
         self.concerns.push(Finding { what: what.into(), next: next.into(), runbook });
     }
 
-    pub fn warning(&mut self, runbook: Runbook, what: impl Into<String>, next: impl Into<String>) {
+    pub fn warning(
+        &mut self,
+        runbook: Runbook,
+        what: impl Into<String>,
+        next: impl Into<NextStep>,
+    ) {
         self.warnings.push(Finding { what: what.into(), next: next.into(), runbook });
     }
 }

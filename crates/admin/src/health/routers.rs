@@ -1,6 +1,6 @@
 //! Where each router sends traffic.
 
-use super::report::{Report, Runbook};
+use super::report::{NextStep, Report, Runbook};
 use crate::client::CallError;
 use crate::metrics::series;
 use crate::types::{ClusterStatus, RegionState, RoutedRegion, RouterStatus};
@@ -55,8 +55,14 @@ pub fn find_splits<'r>(
         let flags: String = routers.iter().map(|(url, _)| format!(" --router {url}")).collect();
         report.concern(
             Runbook::Routers,
-            format!("the routers are split, so updates can be lost: they send {}", targets.join(", ")),
-            format!("when all of them reach {preferred}: meridian admin region failback {preferred}{flags}"),
+            format!(
+                "the routers are split, so updates can be lost: they send {}",
+                targets.join(", ")
+            ),
+            NextStep::admin(
+                format!("when all of them reach {preferred}"),
+                format!("region failback {preferred}{flags}"),
+            ),
         );
     }
 }
@@ -71,7 +77,7 @@ fn find_slow_paths(url: &str, router: &RouterStatus, report: &mut Report) {
         report.concern(
             Runbook::Routers,
             format!("the path from the router at {url} to {target} is slow"),
-            "check the network between them, and compare: meridian admin regions",
+            NextStep::admin("check the network between them, and compare", "regions"),
         );
     }
 }
@@ -100,13 +106,19 @@ pub fn row(
                     report.warning(
                         Runbook::FirstCluster,
                         what,
-                        "use the cluster secret: meridian admin status --cluster-secret-file FILE",
+                        NextStep::admin(
+                            "use the cluster secret",
+                            "status --cluster-secret-file FILE",
+                        ),
                     );
                 }
                 _ => report.problem(
                     Runbook::LostRegion,
                     what,
-                    "correct its URL, or on its host: systemctl start meridian-router",
+                    NextStep::host(
+                        "correct its URL, or on its host",
+                        "systemctl start meridian-router",
+                    ),
                 ),
             }
             return RouterRow { admin: url.to_owned(), traffic_to: None, last_move: None };
@@ -119,12 +131,15 @@ pub fn row(
             report.problem(
                 Runbook::Failback,
                 format!("the router has abandoned region {name}, which is Active"),
-                format!("to return to it: meridian admin region failback {name} --router {url}"),
+                NextStep::admin(
+                    "to return to it",
+                    format!("region failback {name} --router {url}"),
+                ),
             );
         } else if region.current && !region.healthy {
             report.problem(Runbook::LostRegion,
                 format!("the router at {url} sends traffic to region {name}, where it reaches no healthy node"),
-                "check the router's network and configuration, and the regions: meridian admin regions",
+                NextStep::admin("check the router's network and configuration, and the regions", "regions"),
             );
         }
     }
@@ -187,7 +202,7 @@ mod tests {
         let old = splits(RouterStatus { region: "us".into(), regions, ..Default::default() });
         assert!(old[0].what.ends_with("they send http://a to eu, http://b to us"), "{old:?}");
         assert!(
-            old[0].next.ends_with("failback us --router http://a --router http://b"),
+            old[0].next.to_string().ends_with("failback us --router http://a --router http://b"),
             "{old:?}"
         );
     }
@@ -220,7 +235,10 @@ mod tests {
         );
         let [problem] = &report.problems[..] else { panic!("{report:?}") };
         assert!(
-            problem.next.ends_with("meridian admin region failback us --router http://r"),
+            problem
+                .next
+                .to_string()
+                .ends_with("meridian admin region failback us --router http://r"),
             "{problem}"
         );
     }

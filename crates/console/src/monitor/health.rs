@@ -9,7 +9,7 @@
 use super::snapshot::{Poll, Snapshot};
 use meridian_admin::client::CallError;
 use meridian_admin::health::{
-    Evidence, Report, Runbook, degradation, merged, problems, replication, routers,
+    Evidence, NextStep, Report, Runbook, degradation, merged, problems, replication, routers,
 };
 use meridian_admin::types::{ClusterStatus, Lag};
 
@@ -41,7 +41,7 @@ pub fn judge(snapshot: &Snapshot) -> (Verdict, Report) {
                     "the status of region {name} cannot be read ({})",
                     observed.error().unwrap_or("it is slow")
                 ),
-                "compare with the command line: meridian admin status",
+                NextStep::admin("compare with the command line", "status"),
             );
         }
     }
@@ -102,7 +102,7 @@ fn find_in_nodes(
                     "the console cannot reach node {} of {region} at {} ({error})",
                     node.id, node.admin
                 ),
-                "check the node and the network, and compare: meridian admin status",
+                NextStep::admin("check the node and the network, and compare", "status"),
             );
         }
     }

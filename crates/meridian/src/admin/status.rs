@@ -13,7 +13,8 @@ use crate::output;
 use meridian_admin::Body;
 use meridian_admin::health::routers::RouterRow;
 use meridian_admin::health::{
-    Evidence, Finding, Report, Runbook, degradation, problems, replicas, replication, routers,
+    Evidence, Finding, NextStep, Report, Runbook, degradation, problems, replicas, replication,
+    routers,
 };
 use meridian_admin::types::ClusterStatus;
 use serde_json::{Map, Value, json};
@@ -91,7 +92,7 @@ impl Status {
                 report.problem(
                     Runbook::Drills,
                     what,
-                    "to end all faults: meridian admin fault stop",
+                    NextStep::admin("to end all faults", "fault stop"),
                 );
                 (None, Evidence::default())
             }

@@ -15,7 +15,7 @@ use crate::parameters::link;
 use crate::scenarios::REGION_LOSS;
 use crate::visit::{Refusal, Visit};
 use maud::{Markup, html};
-use meridian_admin::health::{Finding, problems};
+use meridian_admin::health::{Command, Finding, problems};
 use std::time::Duration;
 
 /// How long the result of a drill stays on the overview.
@@ -77,16 +77,18 @@ fn problem_list(visit: &Visit) -> Markup {
 }
 
 fn finding(visit: &Visit, finding: &Finding) -> Markup {
-    let (advice, line) = finding.next.rsplit_once(": ").unwrap_or(("", &finding.next));
-    let flags = if line.starts_with("meridian ") { visit.displayed_flags() } else { String::new() };
+    let line = finding.next.command.as_ref().map(|line| match line {
+        Command::Admin(_) => format!("{line} {}", visit.displayed_flags()),
+        Command::Host(_) => line.to_string(),
+    });
     html! {
         li {
             p.split {
                 strong.sentence { (finding.what) }
                 a href=(link("/runbook", &[("name", finding.runbook.page())])) { "Runbook" }
             }
-            p.dim.sentence { (advice) ":" }
-            (command(format!("{line} {flags}").trim_end()))
+            p.dim.sentence { (finding.next.advice) @if line.is_some() { ":" } }
+            @if let Some(line) = &line { (command(line.trim_end())) }
         }
     }
 }
