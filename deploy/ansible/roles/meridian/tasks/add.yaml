@@ -30,7 +30,7 @@
       ansible.builtin.command:
         argv: "{{ meridian_cluster_admin + ['node', 'add', meridian_node_id | string] }}"
       register: meridian_node_added
-      until: meridian_node_added.rc == 0 or 'already' in meridian_node_added.stderr
+      until: meridian_node_added.rc == 0
       retries: "{{ meridian_retries }}"
       delay: "{{ meridian_delay_s }}"
       changed_when: true
