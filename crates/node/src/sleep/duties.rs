@@ -17,9 +17,6 @@ use std::time::Duration;
 const INTERVAL: Duration = Duration::from_secs(2);
 /// How long the node that led a group has to wake it when something is due, before any other does.
 const OTHERS_GRACE_MS: u64 = 60_000;
-/// Maximum partitions that one scan wakes to freeze or thaw them. A freeze affects every partition
-/// of a region, and the nodes may be unable to run them all at once.
-const FREEZES_MAX: usize = 24;
 
 pub struct Duties<'n> {
     node: &'n Node,
@@ -72,17 +69,12 @@ impl<'n> Duties<'n> {
             || !self.table_lets_sleep(&sleeping.spec, &sleeping.marks(), sleeping.newest)
     }
 
-    /// Wakes the partitions of some tables that have something to do.
+    /// Wakes the partitions of some tables that have something to do, other than a [freeze](super::freezes).
     pub fn wake(&self, is_meant: impl Fn(TableId) -> bool) {
         let (hosting, now_ms) = (&self.node.hosting, self.node.options.clock.now_ms());
-        let (round, mut freezes) = (Arc::clone(&self.node.liveness_round.borrow()), 0);
         for id in hosting.ids_of(is_meant) {
             let Some(sleeping) = hosting.sleeping_partition(id) else { continue };
-            let is_next = freezes < FREEZES_MAX
-                && round.has(id)
-                && self.node.replication.freeze_is_due(&self.global, &sleeping.marks());
-            freezes += usize::from(is_next);
-            if is_next || self.need(&sleeping, now_ms) {
+            if self.need(&sleeping, now_ms) {
                 hosting.want(id, true);
             }
         }

@@ -19,6 +19,7 @@
 //! Tested by `cluster_tests/sleep/idle.rs` and `cluster_tests/sleep/followed.rs`.
 
 mod duties;
+mod freezes;
 
 pub use duties::{Duties, watch_due};
 
@@ -39,10 +40,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, watch};
 
 /// Interval between scans for idle groups.
 const INTERVAL: Duration = Duration::from_secs(2);
+/// The same while partitions wait to be frozen or thawed. Each scan that closes replicas flushes the engines.
+const INTERVAL_EXPEDITED: Duration = Duration::from_millis(400);
 /// For how long nobody uses a group before it sleeps. One that cannot sleep is asked again after as long.
 const IDLE: Duration = Duration::from_secs(60);
 /// The same for a group that nobody has used since it was opened: where hundreds of tables are made one after
@@ -65,14 +68,18 @@ struct Seen {
 
 /// For how long the replicas that lead here were idle.
 #[derive(Default)]
-pub struct Idle(BTreeMap<PartitionId, Seen>);
+pub struct Idle {
+    seen: BTreeMap<PartitionId, Seen>,
+    /// These need no idle period unless they were used.
+    expedited: BTreeSet<PartitionId>,
+}
 
 impl Idle {
     /// For how long the replica was idle.
     fn since(&mut self, hosted: &HostedPartition) -> Duration {
         let (uses, end) = (hosted.uses.load(Ordering::Relaxed), hosted.replica.end());
         let now = Seen { uses, end, since: rt::now() };
-        let seen = self.0.entry(hosted.spec.partition).or_insert(now);
+        let seen = self.seen.entry(hosted.spec.partition).or_insert(now);
         if (seen.uses, seen.end) != (uses, end) {
             *seen = Seen { uses, end, since: rt::now() };
         }
@@ -82,10 +89,27 @@ impl Idle {
 
 /// Runs until the node stops.
 pub async fn put_to_sleep(node: Arc<Node>) {
+    let (sender, expedited) = watch::channel(BTreeSet::new());
+    tokio::select! {
+        biased;
+        () = scan(&node, expedited) => {}
+        never = freezes::run(&node, sender) => match never {},
+    }
+}
+
+async fn scan(node: &Arc<Node>, mut expedited: watch::Receiver<BTreeSet<PartitionId>>) {
     let mut idle = Idle::default();
     let idle_min = rt::knobs().idle_before_sleep.unwrap_or(IDLE);
-    while node.until_stopped(rt::sleep(INTERVAL)).await.is_some() {
-        sleep_idle_partitions(&node, &mut idle, idle_min).await;
+    loop {
+        let soon = async {
+            let _ = expedited.wait_for(|ids| !ids.is_empty()).await;
+            rt::sleep(INTERVAL_EXPEDITED).await;
+        };
+        if node.until_stopped(rt::timeout(INTERVAL, soon)).await.is_none() {
+            return;
+        }
+        idle.expedited = expedited.borrow().clone();
+        sleep_idle_partitions(node, &mut idle, idle_min).await;
     }
 }
 
@@ -95,8 +119,10 @@ pub async fn sleep_idle_partitions(node: &Arc<Node>, idle: &mut Idle, idle_min: 
     let hosted = node.hosting.partitions();
     let led: Vec<_> = hosted.into_iter().filter(|one| one.group.leading().is_some()).collect();
     let known: BTreeSet<PartitionId> = led.iter().map(|one| one.spec.partition).collect();
-    idle.0.retain(|id, _| known.contains(id));
+    idle.seen.retain(|id, _| known.contains(id));
+    let expedited = std::mem::take(&mut idle.expedited);
     let min = |one: &HostedPartition| match one.uses.load(Ordering::Relaxed) {
+        0 if expedited.contains(&one.spec.partition) => Duration::ZERO,
         0 => idle_min.min(UNUSED),
         _ => idle_min,
     };
@@ -109,7 +135,7 @@ pub async fn sleep_idle_partitions(node: &Arc<Node>, idle: &mut Idle, idle_min: 
     });
     let unused: Vec<_> = unused.collect();
     for one in &unused {
-        idle.0.remove(&one.spec.partition);
+        idle.seen.remove(&one.spec.partition);
     }
     for some in unused.chunks(AT_ONCE) {
         sleep_together(node, some).await;

@@ -285,6 +285,32 @@ async fn a_region_that_sleeps_is_evacuated_and_returns() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn more_sleeping_partitions_than_the_window_holds_are_frozen_and_thawed() {
+    let cluster = Cluster::start_with(2, |options| {
+        options.partitions = if options.node.0 == 1 { 160 } else { 1 }
+    })
+    .await;
+    cluster.make_table().await;
+    cluster.add_replica(2).await;
+    replicated_in_sleep(&cluster).await;
+    let evacuate = AdminCall::RegionEvacuate {
+        region: "region-1".into(),
+        target: None,
+        abort: false,
+        keep_regional: false,
+    };
+    let answer = cluster.node(2).call(evacuate).await.unwrap();
+    println!("evacuated in {} ms", answer["took_ms"]);
+    let (hosting, table) = (&cluster.node(1).hosting, cluster.node(1).table("t").unwrap());
+    let frozen = || table.partitions.iter().filter_map(|id| hosting.marks(*id)?.freeze).count();
+    assert_eq!((list(&answer, "proof").len(), frozen()), (160, 160));
+    fall_asleep(&cluster.nodes).await;
+    assert_eq!(fail_back(cluster.node(1)).await["state"], "Active");
+    eventually("all are thawed", async || frozen() == 0).await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_pause_on_either_side_stops_the_closed_timestamps_of_sleeping_partitions() {
     let cluster = Cluster::global_table(2).await;
     replicated_in_sleep(&cluster).await;
