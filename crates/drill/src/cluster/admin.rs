@@ -49,6 +49,7 @@ pub struct PartitionView {
     pub replicas: Vec<u64>,
     /// It has a leader, or sleeps and can elect one.
     pub is_available: bool,
+    pub bytes: Option<u64>,
 }
 
 /// The newest state of each region that any node knows.
@@ -360,7 +361,7 @@ fn member_view(node: NodeStatus) -> MemberView {
 }
 
 fn partition_view(status: PartitionStatus) -> PartitionView {
-    let Partition { partition, region, leader, replicas, .. } = status.info;
+    let Partition { partition, region, leader, replicas, bytes, .. } = status.info;
     let is_available =
         if status.asleep { status.has_majority != Some(false) } else { leader.is_some() };
     PartitionView {
@@ -370,5 +371,6 @@ fn partition_view(status: PartitionStatus) -> PartitionView {
         leader,
         replicas,
         is_available,
+        bytes,
     }
 }

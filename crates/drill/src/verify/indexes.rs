@@ -7,6 +7,7 @@ use meridian_client::cluster_file::{Cluster, Region};
 use serde_json::json;
 
 use super::dump::pages;
+use super::partitions::read_all;
 use super::{Comparison, Work, ask, replicas};
 use crate::cluster::admin::{self, PartitionView};
 use crate::cluster::client::Outcome;
@@ -29,10 +30,10 @@ pub async fn compare(
             admin::partitions(cluster, &region.name, &format!("{table}/{index}")).await?;
         work.add(partitions.len());
         let held = entries(cluster, &partitions, table, &index).await?;
-        for partition in &partitions {
-            comparison.differences.extend(replicas::compare(cluster, partition).await?);
-            work.complete_one();
-        }
+        let compared = read_all(&partitions, |partition| async move {
+            replicas::compare(cluster, partition).await.inspect(|_| work.complete_one())
+        });
+        comparison.differences.extend(compared.await?.into_iter().flatten());
         comparison.partitions += partitions.len();
         comparison.entries += held.len();
         let place = format!("index {index} in {}", region.name);
@@ -58,12 +59,10 @@ async fn entries(
     table: &str,
     index: &str,
 ) -> anyhow::Result<Entries> {
-    let mut all = Entries::new();
-    for partition in partitions {
-        let found = pages(cluster, partition, |query| calls::entries(table, index, query)).await?;
-        all.extend(found.into_iter().map(|entry| (entry.key, entry.hash)));
-    }
-    Ok(all)
+    let found = read_all(partitions, |partition| {
+        pages(cluster, partition, move |query| calls::entries(table, index, query))
+    });
+    Ok(found.await?.into_iter().flatten().map(|entry| (entry.key, entry.hash)).collect())
 }
 
 fn differences(place: &str, wanted: &Entries, held: &Entries) -> Vec<String> {

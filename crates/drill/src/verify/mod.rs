@@ -16,6 +16,7 @@
 
 mod dump;
 mod indexes;
+mod partitions;
 mod replicas;
 mod work;
 
@@ -238,12 +239,15 @@ async fn compare_region(
     comparison.partitions += partitions.len();
     work.add(partitions.len());
     let mut dump = RegionDump { region: region.name.clone(), items: Default::default() };
-    for partition in &partitions {
+    let compared = partitions::read_all(&partitions, |partition| async move {
         let items = dump_region(cluster, &region.name, table, std::slice::from_ref(partition));
-        let (differences, items) = try_join(replicas::compare(cluster, partition), items).await?;
+        try_join(replicas::compare(cluster, partition), items)
+            .await
+            .inspect(|_| work.complete_one())
+    });
+    for (differences, items) in compared.await? {
         comparison.differences.extend(differences);
         dump.items.extend(items.items);
-        work.complete_one();
     }
     Ok((comparison, Some(dump)))
 }

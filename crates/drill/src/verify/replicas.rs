@@ -16,8 +16,8 @@ use crate::cluster::admin::{Admin, PartitionView};
 
 /// Attempts to catch all replicas at the same applied index.
 const ATTEMPTS: u32 = 10;
-/// Backoff between attempts.
-const BACKOFF: Duration = Duration::from_millis(100);
+/// The backoff grows by this with each attempt. Replicas that have just woken agree within a few milliseconds.
+const BACKOFF_STEP: Duration = Duration::from_millis(20);
 
 /// The digest of one replica.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -35,7 +35,7 @@ pub(super) async fn compare(
     partition: &PartitionView,
 ) -> anyhow::Result<Vec<String>> {
     let mut found = Vec::new();
-    for _ in 0..ATTEMPTS {
+    for attempt in 1..=ATTEMPTS {
         let digests = digests(cluster, partition).await?;
         match verdict(&digests) {
             Verdict::Equal => return Ok(Vec::new()),
@@ -43,7 +43,7 @@ pub(super) async fn compare(
             Verdict::NotComparable(what) => found = vec![what],
             Verdict::Moving => found.clear(),
         }
-        tokio::time::sleep(BACKOFF).await;
+        tokio::time::sleep(BACKOFF_STEP * attempt).await;
     }
     if found.is_empty() {
         found = by_key(cluster, partition).await?;
