@@ -240,7 +240,7 @@ pub trait Backend: Send + Sync {
     fn archives(&self) -> bool;
 
     /// Returns which times of a table the archive can bring back; none while it can bring back none.
-    /// Without an answer of the archive within that time it is [`BackendError::Timeout`].
+    /// With `within`, a read that fails or takes longer returns the last known times, if there are any.
     async fn restorable(
         &self,
         table: &TableRecord,

@@ -13,6 +13,7 @@
 
 use crate::buckets::Buckets;
 use crate::idle_watermarks::IdleWatermarks;
+use crate::last_windows::LastWindows;
 use crate::objects::{ObjectError, Objects, STALL_TIMEOUT, as_put};
 use crate::restore::rate_limit::RateLimit;
 use crate::restore::reading::archived_times;
@@ -28,6 +29,7 @@ use meridian_control::region::{
 };
 use meridian_control::shared::Shared;
 use meridian_control::stored::Stored;
+use meridian_raft::rt;
 use meridian_replica::context::NodeContext;
 use object_store::ObjectStore;
 use std::ops::Deref;
@@ -66,6 +68,7 @@ pub struct Archive {
     pub(crate) bucket_traffic: Arc<Traffic>,
     archive_traffic: Arc<Traffic>,
     workspace: Arc<Workspace>,
+    last_windows: LastWindows,
     pub(crate) idle_watermarks: IdleWatermarks,
 }
 
@@ -96,6 +99,7 @@ impl Archive {
             settings,
             rate_limit,
             buckets,
+            last_windows: LastWindows::default(),
             bucket_traffic: Traffic::new(BUCKET_STALL_TIMEOUT),
             archive_traffic: Traffic::new(STALL_TIMEOUT),
             idle_watermarks: IdleWatermarks::default(),
@@ -213,6 +217,34 @@ impl Archive {
             latest_ms: range.latest_ms,
         });
         Ok(range.filter(|range| range.earliest_ms <= range.latest_ms))
+    }
+
+    /// Like [`Archive::restorable`], but returns the last known times if the read fails or exceeds `timeout`.
+    pub async fn restorable_or_last(
+        self: &Arc<Self>,
+        table: &TableRecord,
+        timeout: Duration,
+    ) -> Result<Option<Restorable>, BackendError> {
+        let last = self.last_windows.of(&self.control.region_state(), table);
+        let (archive, table, times) = (Arc::clone(self), table.clone(), last.times.clone());
+        let mut read = Box::pin(async move {
+            let window = archive.restorable(&table).await?;
+            times.send_replace(window);
+            Ok(window)
+        });
+        let outcome = rt::timeout(timeout, &mut read).await;
+        // Otherwise the times of an archive that is always slow would never be known.
+        if outcome.is_err()
+            && let Ok(permit) = last.detached_reads.try_acquire_owned()
+        {
+            let node = Arc::clone(&self.node);
+            rt::spawn(async move {
+                node.until_stopped(read).await;
+                drop(permit);
+            });
+        }
+        let known = *last.times.borrow();
+        outcome.unwrap_or(Err(BackendError::Timeout)).or_else(|error| known.map(Some).ok_or(error))
     }
 
     /// Starts from the stored map of partitions: the catalog lists children before their split is in the store.

@@ -21,6 +21,7 @@ mod folder_store;
 mod idle_watermarks;
 pub mod inventory;
 pub mod jobs;
+mod last_windows;
 pub mod objects;
 pub mod restore;
 pub mod sleep;

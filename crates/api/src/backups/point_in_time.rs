@@ -100,7 +100,7 @@ pub async fn describe(backend: &dyn Backend, table: &TableRecord) -> Result<Vec<
             shown.text("PointInTimeRecoveryStatus", "DISABLED");
         }
         Some(recovery) => {
-            // An archive that cannot be read now has no dates to show; recovery is on all the same.
+            // An archive that this node could never read has no dates to show; recovery is on all the same.
             let times = window(backend, table, recovery, Some(SHOWN_WITHIN)).await;
             if let Ok(Some(window)) = times {
                 // As on the service, to the second.

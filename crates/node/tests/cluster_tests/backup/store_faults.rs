@@ -517,3 +517,20 @@ async fn behind_a_damaged_merged_segment_its_parts_are_found() {
     faults.compare(faults.moments.len() - 1).await;
     faults.region.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_last_restorable_times_are_shown_while_the_store_fails() {
+    let faults = Faults::start(EngineKind::Memory, CHECK_INTERVAL).await;
+    let (node, table) = (faults.node(), faults.node().table("t").unwrap());
+    let read = node.restorable(&table, Some(WRITE_MAX)).await.unwrap().unwrap();
+    let timeout = Some(Duration::from_millis(50));
+    for fault in [Fault::Refuses, Fault::Hangs] {
+        faults.store.set(fault);
+        assert_eq!(node.restorable(&table, timeout).await.unwrap(), Some(read));
+    }
+    let mut enabled_again = (*table).clone();
+    enabled_again.own.recovery.as_mut().unwrap().since_ms += 1;
+    node.restorable(&enabled_again, timeout).await.unwrap_err();
+    faults.store.set(Fault::None);
+    faults.region.stop().await;
+}
