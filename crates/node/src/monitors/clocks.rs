@@ -31,6 +31,8 @@ use std::time::Duration;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Interval between comparisons while the wall clock does not jump.
 const INTERVAL: Duration = Duration::from_secs(5);
+/// The same during [`STARTUP_TIMEOUT`], while the result is [disputed](is_disputed).
+const INTERVAL_DISPUTED: Duration = Duration::from_millis(200);
 /// How long a node may take to tell its time.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a node that is started waits for others to compare with.
@@ -148,8 +150,21 @@ fn is_conclusive(own: ClockOffset, heard: &[ClockOffset], asked: usize, is_alone
     }
 }
 
-/// Compares once, and moves the node's time where it is wrong. False when too few answered to tell.
-async fn compare(node: &NodeContext, hold: &ClockHold) -> bool {
+/// Whether a clock contradicts the reference time, and nodes that could decide between them have not responded.
+fn is_disputed(reference: ClockOffset, heard: &[ClockOffset], asked: usize) -> bool {
+    heard.len() < asked && heard.iter().any(|one| !one.is_near(reference))
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Outcome {
+    /// Too few nodes responded.
+    Inconclusive,
+    Disputed,
+    Agreed,
+}
+
+/// Compares once, and moves the node's time where it is wrong.
+async fn compare(node: &NodeContext, hold: &ClockHold) -> Outcome {
     let others = others(node);
     let own = ClockOffset { ahead_ms: node.clock.wall_ahead_ms(), doubt_ms: 0 };
     let asked = others.iter().map(async |(region, nodes)| {
@@ -161,12 +176,15 @@ async fn compare(node: &NodeContext, hold: &ClockHold) -> bool {
     let heard: Vec<ClockOffset> = reported.values().flatten().copied().collect();
     let region = &node.options.region;
     let is_alone = others.get(region).is_none_or(BTreeSet::is_empty);
-    if !is_conclusive(own, &heard, others.values().map(BTreeSet::len).sum(), is_alone) {
-        return false;
+    let asked = others.values().map(BTreeSet::len).sum();
+    if !is_conclusive(own, &heard, asked, is_alone) {
+        return Outcome::Inconclusive;
     }
     let mut near = reported.remove(region).unwrap_or_default();
     near.push(own);
-    let Some(right) = reference_offset(near, reported.into_values()) else { return false };
+    let Some(right) = reference_offset(near, reported.into_values()) else {
+        return Outcome::Inconclusive;
+    };
     if !right.is_within(MOVED_MS_MIN) && !hold.is_on() {
         tracing::info!(by_ms = right.ahead_ms, "this node's time follows that of the others");
         node.clock.move_by(right.ahead_ms);
@@ -185,7 +203,7 @@ async fn compare(node: &NodeContext, hold: &ClockHold) -> bool {
         }
     }
     metrics::gauge!("meridian_clock_ahead_ms").set(apart.ahead_ms as f64);
-    true
+    if is_disputed(right, &heard, asked) { Outcome::Disputed } else { Outcome::Agreed }
 }
 
 /// Runs until the node stops.
@@ -195,7 +213,8 @@ pub async fn watch(node: Arc<NodeContext>, hold: ClockHold) {
         rt::sleep(POLL_INTERVAL).await;
     }
     let began = rt::now();
-    while !compare(&node, &hold).await {
+    let mut outcome = compare(&node, &hold).await;
+    while outcome == Outcome::Inconclusive {
         if began.elapsed() >= STARTUP_TIMEOUT {
             tracing::warn!(
                 "too few nodes respond to determine whether this node's clock is correct"
@@ -204,15 +223,18 @@ pub async fn watch(node: Arc<NodeContext>, hold: ClockHold) {
             break;
         }
         rt::sleep(POLL_INTERVAL).await;
+        outcome = compare(&node, &hold).await;
     }
     let (mut at, mut seen_ms) = (rt::now(), node.clock.wall_ahead_ms());
     loop {
         rt::sleep(POLL_INTERVAL).await;
         let moved = node.clock.wall_ahead_ms().abs_diff(seen_ms) > CLOCK_APART_MS_MAX;
-        if !moved && at.elapsed() < INTERVAL {
+        let is_urgent = outcome != Outcome::Agreed && began.elapsed() < STARTUP_TIMEOUT;
+        let interval = if is_urgent { INTERVAL_DISPUTED } else { INTERVAL };
+        if !moved && at.elapsed() < interval {
             continue;
         }
-        compare(&node, &hold).await;
+        outcome = compare(&node, &hold).await;
         (at, seen_ms) = (rt::now(), node.clock.wall_ahead_ms());
         if node.clock.is_wrong() {
             hand_over(&node).await;
@@ -226,6 +248,15 @@ mod tests {
 
     fn reported(ahead_ms: i64) -> ClockOffset {
         ClockOffset { ahead_ms, doubt_ms: 5 }
+    }
+
+    #[test]
+    fn a_tie_with_one_other_region_is_disputed_while_nodes_are_silent() {
+        let far = vec![reported(600_000); 3];
+        let reference = reference_offset(vec![reported(0)], [far.clone()]).unwrap();
+        assert!(is_disputed(reference, &far, 8));
+        assert!(!is_disputed(reference, &far, 3), "no other node could decide");
+        assert!(!is_disputed(reference, &[reported(3)], 8));
     }
 
     #[test]
