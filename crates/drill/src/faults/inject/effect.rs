@@ -101,6 +101,10 @@ impl Probe<'_> {
                 .await;
                 delayed.zip(usual).map(|(delayed, usual)| delayed >= usual + delay / 2)
             }
+            // Its region group has no peer to lose, so there is no symptom.
+            FaultKind::Isolate { traffic: Traffic::Control } if self.is_alone_in_region() => {
+                Some(true)
+            }
             FaultKind::Isolate { traffic: Traffic::Control } => {
                 // A change that changes nothing, and still needs a control group.
                 let update = json!({ "TableName": self.table, "DeletionProtectionEnabled": false });
@@ -130,6 +134,13 @@ impl Probe<'_> {
                 Some(!is_ready || own.is_none_or(|own| own.problem.is_some()))
             }
         })
+    }
+
+    fn is_alone_in_region(&self) -> bool {
+        self.cluster
+            .regions
+            .iter()
+            .any(|region| matches!(&region.nodes[..], [only] if only.id == self.node))
     }
 
     /// What `observer` reports about `node`.
@@ -177,5 +188,24 @@ impl Probe<'_> {
                 .iter()
                 .any(|read| matches!(read, Outcome::Ok(found) if found.get("Item").is_some())),
         ))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn control_isolation_is_not_probed_in_a_region_of_one_node() {
+        // A probe fails, because the endpoint is not a URL.
+        let node = |id| json!({ "id": id, "endpoint": "not a URL", "admin": "" });
+        let region = |name, nodes| json!({ "name": name, "endpoints": [], "nodes": nodes });
+        let regions = [region("a", vec![node(1)]), region("b", vec![node(2), node(3)])];
+        let cluster = serde_json::from_value(json!({ "router": "", "regions": regions })).unwrap();
+        let kind = FaultKind::Isolate { traffic: Traffic::Control };
+        for (node, expected) in [(1, Some(true)), (2, None)] {
+            let probe = Probe { cluster: &cluster, table: "t", node, targets: &[node] };
+            assert_eq!(probe.symptom(&kind).await.ok().flatten(), expected);
+        }
     }
 }
