@@ -150,6 +150,7 @@ pub fn find(status: &ClusterStatus, report: &mut Report) {
         region.check_replicas(report);
         region.check_zones(report);
         region.check_strong(report);
+        region.check_draining_leaders(report);
     }
 }
 
@@ -263,6 +264,24 @@ impl Region<'_> {
         }
     }
 
+    fn check_draining_leaders(&self, report: &mut Report) {
+        for NodeStatus { id, .. } in
+            self.nodes.iter().filter(|node| node.state == NodeState::Draining)
+        {
+            let led =
+                self.affected(|one| one.info.strong.is_some() && one.info.leader == Some(*id));
+            let Some((count, place)) = led else { continue };
+            report.warning(
+                Runbook::LostNode,
+                format!("the drain of node {id} waits for another leader of {count} strong partitions {place}"),
+                NextStep::admin(
+                    "a witness cannot take over, so if that lasts, start or add a node in a replica region",
+                    "node add ID",
+                ),
+            );
+        }
+    }
+
     fn check_zones(&self, report: &mut Report) {
         let Some((count, place)) = self.affected(|one| shares_a_zone(one, self.status)) else {
             return;
@@ -359,6 +378,19 @@ mod tests {
         assert_eq!(check(&[1, 2, 3], json!({"ap": 3, "eu": 3, "us": 3})), (0, 0, row(3)));
         assert_eq!(check(&[1], json!({"ap": 1, "eu": 1, "us": 1})), (0, 1, row(1)));
         assert_eq!(check(&[1, 2, 3], json!({"eu": 3, "us": 3})), (1, 0, row(3)));
+    }
+
+    #[test]
+    fn a_drain_that_waits_for_another_strong_leader_is_reported() {
+        for (draining, is_reported) in [(0, true), (1, false)] {
+            let mut partition = partition("t", &[1, 2, 3], &[]);
+            partition.info.strong =
+                Some(StrongPlacement { strong: true, leader_region: None, voters: None });
+            let (mut report, mut status) = judge("abc", 0, partition);
+            status.nodes[draining].state = NodeState::Draining;
+            find(&status, &mut report);
+            assert_eq!(report.warnings.len(), usize::from(is_reported), "{report:?}");
+        }
     }
 
     #[test]
