@@ -230,10 +230,9 @@ impl Backend for Node {
         table: &TableRecord,
         within: Option<Duration>,
     ) -> Result<Option<Restorable>, BackendError> {
-        let read = self.archive.restorable(table);
         match within {
-            Some(within) => rt::timeout(within, read).await.unwrap_or(Err(BackendError::Timeout)),
-            None => read.await,
+            Some(within) => self.archive.restorable_or_last(table, within).await,
+            None => self.archive.restorable(table).await,
         }
     }
 

@@ -79,7 +79,14 @@ impl StreamConsumer {
         self.hosted.order(order).await.map(|_| ()).map_err(|e| e.to_string())
     }
 
-    fn is_short_of_disk(&self) -> bool {
+    pub(crate) fn is_short_of_disk(&self) -> bool {
+        if self.hosted.strong.is_some() {
+            // The catalog lists only this region's voters.
+            return self
+                .node
+                .disk_space
+                .is_short_on_any(self.hosted.group.status().voters.into_iter());
+        }
         let catalog = self.node.catalog();
         let record = catalog.partition(self.hosted.spec.partition);
         record.is_some_and(|one| {

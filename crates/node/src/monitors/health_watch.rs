@@ -3,16 +3,18 @@
 //!
 //! Tested by `cluster_tests/recovery/readiness.rs` and `cluster_tests/membership/commands.rs`.
 
-use meridian_base::GroupId;
-use meridian_base::PartitionId;
+use futures_util::future::{join, join_all};
+use meridian_base::{GroupId, NodeId, PartitionId};
 use meridian_control::global::RegionStatus;
 use meridian_control::region::RegionState;
+use meridian_partition::Consumer;
 use meridian_raft::rt;
 use meridian_replica::context::NodeContext;
 use meridian_replica::health::observe::{self, Scope};
 use meridian_replica::messages::control::{ControlAnswer, Observation};
 use meridian_replica::messages::regions::{RegionsAnswer, RegionsRequest};
 use meridian_replica::partitions::hosting::HostedPartition;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -23,9 +25,38 @@ const BUSY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Runs until the node stops.
 pub async fn watch(node: Arc<NodeContext>) {
+    // Separate loops, so that a silent region does not delay this node's readiness.
+    join(watch_region(&node), watch_remote_disks(&node)).await;
+}
+
+/// Every replica of a strong partition retains the streams of all regions, so all of them must trim to free a disk.
+async fn watch_remote_disks(node: &NodeContext) {
+    loop {
+        rt::sleep(INTERVAL).await;
+        let state = node.control.region_state();
+        let remote: BTreeSet<NodeId> = node
+            .hosting
+            .partitions()
+            .into_iter()
+            .filter(|one| one.strong.is_some() && one.cursor(Consumer::Stream).is_some())
+            .flat_map(|one| one.group.status().voters)
+            .filter(|id| !state.nodes().contains_key(id))
+            .collect();
+        let short = join_all(remote.into_iter().map(|id| async move {
+            is_short_of_disk(&observe::ask(node, id, &Scope::Some(Vec::new())).await?).then_some(id)
+        }));
+        node.disk_space.note_short_remote_nodes(short.await.into_iter().flatten().collect());
+    }
+}
+
+fn is_short_of_disk(answer: &ControlAnswer) -> bool {
+    matches!(answer, ControlAnswer::Observed { short_of_room: true, wrong_clock: false, .. })
+}
+
+async fn watch_region(node: &NodeContext) {
     loop {
         if node.hosting.group(GroupId::Region).is_some() {
-            check_health(&node).await;
+            check_health(node).await;
         }
         let interval = if node.replica_health.has_caught_up() { INTERVAL } else { BUSY_INTERVAL };
         rt::sleep(interval).await;
@@ -80,9 +111,7 @@ async fn check_health(node: &NodeContext) {
     let state = node.control.region_state();
     // A group that sleeps has nothing that a member lacks.
     let answers = observe::ask_region(node, &Scope::Awake).await;
-    let short = answers.iter().filter(|(_, answer)| {
-        matches!(answer, ControlAnswer::Observed { short_of_room: true, wrong_clock: false, .. })
-    });
+    let short = answers.iter().filter(|(_, answer)| is_short_of_disk(answer));
     node.disk_space.note_short_nodes(short.map(|(id, _)| *id).collect());
     let said = answers.into_iter().filter_map(|(_, answer)| match answer {
         ControlAnswer::Observed { groups, .. } => Some(groups),

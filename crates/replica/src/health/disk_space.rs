@@ -35,6 +35,8 @@ pub struct DiskSpace {
     room_bytes: Mutex<Option<u64>>,
     /// The nodes of the region that were short at the last health check, including this one.
     short_nodes: Mutex<BTreeSet<NodeId>>,
+    /// The same for the nodes of other regions that share a strong table's stream with this one.
+    short_remote_nodes: Mutex<BTreeSet<NodeId>>,
     /// When this node last trimmed the stream of each table early.
     early_trims: Mutex<BTreeMap<TableId, rt::Instant>>,
 }
@@ -64,9 +66,14 @@ impl DiskSpace {
         *self.short_nodes.lock().expect("no holder panics") = nodes;
     }
 
+    pub fn note_short_remote_nodes(&self, nodes: BTreeSet<NodeId>) {
+        *self.short_remote_nodes.lock().expect("no holder panics") = nodes;
+    }
+
     pub fn is_short_on_any(&self, mut nodes: impl Iterator<Item = NodeId>) -> bool {
         let short = self.short_nodes.lock().expect("no holder panics");
-        nodes.any(|node| short.contains(&node))
+        let remote = self.short_remote_nodes.lock().expect("no holder panics");
+        nodes.any(|node| short.contains(&node) || remote.contains(&node))
     }
 
     /// Records that a stream lost records for lack of space. Returns true unless that is being reported already.

@@ -1,10 +1,12 @@
 //! Each region of a strong table has its own stream, global indexes, recovery and backups.
 
-use super::{convert, start};
+use super::{convert, start, three_replicas};
 use crate::cluster_tests::backup::archive::{latest_ms, restore, restore_from, source_at};
 use crate::cluster_tests::harness::testing::{answered, eventually, set_recovery, strong_get};
 use crate::cluster_tests::tables::indexes::{added, equals_the_table, is_active, update};
+use crate::cluster_tests::tables::streams::turn_on_everywhere;
 use crate::node::Node;
+use crate::stream_retention::StreamConsumer;
 use meridian_api::backend::Backend;
 use meridian_api::streams::StreamRead;
 use meridian_archive::MasterKey;
@@ -82,5 +84,20 @@ async fn every_replica_region_consumes_the_writes_of_all() {
     };
     restore_from(replicas[1], "from-backup", source).await;
     assert_eq!(strong_get(replicas[1], "from-backup", "k3").await.as_deref(), Some("first"));
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_stream_of_every_region_follows_a_short_disk_in_one() {
+    let cluster = three_replicas().await;
+    turn_on_everywhere(&cluster).await;
+    for (free, is_short) in [(0, true), (200, false)] {
+        cluster.node(3).disk_space.note(free, 100);
+        for node in &cluster.nodes {
+            let hosted = node.hosting.partition(node.table("t").unwrap().partitions[0]).unwrap();
+            let stream = StreamConsumer::new(&node.context, &hosted);
+            eventually("the stream follows", async || stream.is_short_of_disk() == is_short).await;
+        }
+    }
     cluster.stop().await;
 }
