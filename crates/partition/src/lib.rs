@@ -17,6 +17,7 @@
 //! sequences.
 
 pub mod command;
+pub mod comparison;
 mod consumer_view;
 pub mod error;
 pub mod evaluator;

@@ -1,5 +1,6 @@
 //! The messages between nodes, other than Raft's own.
 
+pub mod comparison;
 pub mod control;
 pub mod items;
 pub mod regions;

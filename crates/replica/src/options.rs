@@ -42,6 +42,22 @@ pub fn system_resolver() -> Resolver {
     Arc::new(|address| Ok(address.to_socket_addrs()?.collect()))
 }
 
+/// The background comparison of replicas.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ComparisonOptions {
+    /// `None` compares only on request.
+    pub interval: Option<Duration>,
+    /// At least 1.
+    pub bytes_per_s_max: u64,
+}
+
+impl Default for ComparisonOptions {
+    /// Only on request, and without a rate limit.
+    fn default() -> Self {
+        ComparisonOptions { interval: None, bytes_per_s_max: u64::MAX }
+    }
+}
+
 /// When a partition splits by itself.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SplitLimits {
@@ -91,6 +107,7 @@ pub struct Options {
     /// Partitions of a new table.
     pub partitions: u32,
     pub splits: SplitLimits,
+    pub comparison: ComparisonOptions,
     pub secret: Option<Secret>,
     /// How what peers are told is encrypted; none where it is not.
     pub encryption: Option<Encryption>,

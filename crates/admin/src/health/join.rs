@@ -37,6 +37,8 @@ fn add_status(mut whole: ClusterStatus, other: ClusterStatus) -> ClusterStatus {
     whole.rpo_limits.extend(other.rpo_limits);
     whole.trimmed_streams.extend(other.trimmed_streams);
     whole.identities.extend(other.identities);
+    whole.differing_replicas.extend(other.differing_replicas);
+    whole.differing_items.extend(other.differing_items);
     whole
 }
 

@@ -2,7 +2,7 @@
 //!
 //! Tested by `samples.rs`.
 
-use super::{NodeState, Partition, RegionHealth, RegionState};
+use super::{DifferingItems, DifferingReplicas, NodeState, Partition, RegionHealth, RegionState};
 use crate::body::responses;
 use serde::{Deserialize, Serialize};
 
@@ -37,6 +37,10 @@ pub struct ClusterStatus {
     pub trimmed_streams: Vec<TrimmedStream>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub identities: Vec<IdentitiesStatus>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub differing_replicas: Vec<DifferingReplicas>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub differing_items: Vec<DifferingItems>,
 }
 
 /// A control group.

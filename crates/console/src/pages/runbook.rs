@@ -13,8 +13,9 @@ macro_rules! runbooks {
 }
 
 /// The pages of every `Runbook`.
-const RUNBOOKS: [(&str, &str); 10] = runbooks!(
+const RUNBOOKS: &[(&str, &str)] = &runbooks!(
     "degraded",
+    "differences",
     "disk-full",
     "drill-production",
     "evacuate-region",

@@ -193,6 +193,7 @@ impl Shape {
             busy_disk_bytes_per_s: meridian_server::config::BUSY_DISK_BYTES_PER_S_DEFAULT,
             region_failure_policy: FailurePolicy::Auto,
             silence: Duration::from_millis(SILENCE_MS_DEFAULT),
+            comparison: Default::default(),
             repair_delay_ms: meridian_server::config::REPAIR_DELAY_MS_DEFAULT,
             snapshot_bytes_per_s_max: meridian_server::config::SNAPSHOT_BYTES_PER_S_MAX_DEFAULT,
             index_read_wait: Duration::ZERO,

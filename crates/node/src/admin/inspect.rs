@@ -1,5 +1,6 @@
 //! Inspection calls for operators: status, tables, digests and dumps.
 
+use super::comparisons;
 use super::rpo_limit::enforced_limits;
 use crate::node::Node;
 use futures_util::future::join_all;
@@ -44,8 +45,15 @@ impl Node {
     /// The cluster, this region's groups and nodes, as this node knows them.
     pub(crate) async fn status(&self) -> ClusterStatus {
         let (global, state) = (self.control.global_state(), self.control.region_state());
-        let (Seen { groups: observed, held_back, wrong_clocks, trimmed_streams, .. }, versions) =
-            tokio::join!(observe_region(self, &Scope::All), self.versions(&global));
+        let (
+            Seen { groups: observed, held_back, wrong_clocks, trimmed_streams, .. },
+            versions,
+            compared,
+        ) = tokio::join!(
+            observe_region(self, &Scope::All),
+            self.versions(&global),
+            comparisons::for_status(self)
+        );
         let nodes = global
             .nodes()
             .iter()
@@ -127,6 +135,8 @@ impl Node {
             unrouted_partitions: unrouted,
             rpo_limits: enforced_limits(&state),
             trimmed_streams: trimmed.collect(),
+            differing_replicas: compared.differing_replicas,
+            differing_items: compared.differing_items,
             identities: Vec::from_iter(self.identities_status()),
         }
     }

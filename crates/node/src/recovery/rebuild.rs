@@ -72,7 +72,8 @@ pub async fn from_peers(
     }
 }
 
-async fn from_peer(
+/// Asks one peer once. Returns the machine, and whether it now has that peer's state.
+pub async fn from_peer(
     node: &Node,
     group: GroupId,
     peer: NodeId,

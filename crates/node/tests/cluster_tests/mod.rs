@@ -1,6 +1,7 @@
 //! Whole regions against each other: real nodes, groups and sockets, one node a region.
 
 mod backup;
+mod comparison;
 mod faults;
 pub(crate) mod harness;
 mod membership;

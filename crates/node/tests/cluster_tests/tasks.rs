@@ -48,6 +48,7 @@ async fn admin_tasks_lists_all_tasks_and_a_stop_ends_them() {
     let of_node = [
         "backup cleanup",
         "clocks",
+        "comparison",
         "control rebuild",
         "discovery",
         "disk space",

@@ -286,7 +286,7 @@ pub fn digests(
     damage.map_or(Ok(found), Err)
 }
 
-fn digest(tombstone: bool, key: &[u8], value: &[u8]) -> Result<Digest, PartitionError> {
+pub(crate) fn digest(tombstone: bool, key: &[u8], value: &[u8]) -> Result<Digest, PartitionError> {
     let state = if tombstone {
         Tombstone::decode(value).map_err(PartitionError::corrupt("tombstone"))?.into_state()
     } else {

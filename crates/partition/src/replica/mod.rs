@@ -14,15 +14,15 @@ mod install;
 #[cfg(test)]
 mod tests;
 
+use crate::comparison::StateHasher;
 use crate::header::{Header, LogPosition, Marks};
 use crate::layout::{self, PartitionSpec};
 use crate::{PartitionError, SnapshotReader, ownership};
 pub(crate) use apply::TRIM_MAX;
 use install::Installing;
 use meridian_base::Position;
-use meridian_storage::{Control, Engine, View};
+use meridian_storage::{Engine, View};
 use std::sync::Arc;
-use xxhash_rust::xxh64::Xxh64;
 
 /// One committed log entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -215,24 +215,10 @@ impl PartitionReplica {
 /// Hashes a partition's items, tombstones, entries of local indexes, transactions, expiries, marks and
 /// header in a view.
 pub fn state_hash(view: &dyn View, spec: &PartitionSpec) -> Result<u64, PartitionError> {
-    let mut hasher = Xxh64::new(0);
-    let own = [
-        layout::decisions(spec.partition),
-        layout::intents(spec.partition),
-        layout::expiries(spec.partition, None),
-    ];
-    let owns_items = view.get(&layout::disowned_key(spec.partition))?.is_none();
-    for range in layout::table_ranges(spec).into_iter().filter(|_| owns_items).chain(own) {
-        view.scan(range, &mut |key, value| {
-            for part in [key, value] {
-                hasher.update(&(part.len() as u64).to_be_bytes());
-                hasher.update(part);
-            }
-            Control::Continue(())
-        })?;
+    let mut hasher = StateHasher::new(view, spec)?;
+    loop {
+        if let (_, Some(hash)) = hasher.step(view, usize::MAX)? {
+            return Ok(hash);
+        }
     }
-    for key in [layout::marks_key(spec.partition), layout::header_key(spec.partition)] {
-        hasher.update(&view.get(&key)?.unwrap_or_default());
-    }
-    Ok(hasher.digest())
 }

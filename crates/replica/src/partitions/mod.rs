@@ -5,6 +5,7 @@ pub mod guard;
 pub mod handover_fence;
 pub mod hosting;
 pub mod load;
+pub mod marked_views;
 pub mod parked_hold;
 pub mod partition_machine;
 pub mod pipeline;

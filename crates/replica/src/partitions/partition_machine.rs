@@ -6,6 +6,7 @@
 //!   written.
 //! - [`SharedReplica::access`] stops allowing reads before another replica may change the items of the range.
 
+use crate::partitions::marked_views::MarkedViews;
 use crate::partitions::pipeline::Order;
 use bytes::Bytes;
 use meridian_base::Position;
@@ -27,6 +28,7 @@ pub struct SharedReplica {
     shown: Arc<Mutex<Shown>>,
     position: Arc<watch::Sender<Position>>,
     view: Option<ConsumerView>,
+    marked_views: Arc<MarkedViews>,
 }
 
 /// What was applied last, beside the replica: the engine may keep that one waiting.
@@ -75,6 +77,7 @@ impl SharedReplica {
             shown,
             position: Arc::new(position),
             view,
+            marked_views: Arc::default(),
         }
     }
 
@@ -116,6 +119,10 @@ impl SharedReplica {
     /// The marks as of the entries applied last.
     pub fn marks(&self) -> Arc<Marks> {
         Arc::clone(&self.shown().marks)
+    }
+
+    pub fn marked_views(&self) -> &MarkedViews {
+        &self.marked_views
     }
 
     pub fn access(&self) -> Access {
@@ -217,7 +224,8 @@ impl StateMachine for PartitionMachine {
         let entries: Vec<Entry<'_>> = entries.iter().map(entry).collect();
         let (outcomes, shown) = {
             let mut replica = self.shared.lock();
-            let outcomes = replica.apply(&entries).map_err(stopped)?;
+            let outcomes =
+                self.shared.marked_views.apply(&mut replica, &entries).map_err(stopped)?;
             (outcomes, Shown::of(&replica, self.shared.view))
         };
         self.show(shown);

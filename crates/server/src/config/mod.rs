@@ -13,6 +13,7 @@
 
 mod audit;
 mod choices;
+mod comparison;
 mod field;
 mod master_key;
 mod named_keys;

@@ -2,6 +2,7 @@
 
 use super::audit::{self, RawAudit};
 use super::choices::{EngineChoice, FailurePolicy, LogFormat};
+use super::comparison::ComparisonConfig;
 use super::field::{Field, Reading};
 use super::master_key::{self, ENCRYPTION, MasterKeys, RawKeys};
 use super::named_keys::{self, RawNamedKey};
@@ -56,6 +57,8 @@ struct RawNodeConfig {
     silence_ms: Field<u64>,
     repair_delay_ms: Field<u64>,
     snapshot_bytes_per_s_max: Field<u64>,
+    compare_interval_s: Field<u64>,
+    compare_bytes_per_s_max: Field<u64>,
     index_read_wait_ms: Field<u64>,
     archive_dir: Field<PathBuf>,
     archive_url: Field<String>,
@@ -145,6 +148,7 @@ pub struct NodeConfig {
     /// How long a node must be unreachable before its replicas are recreated elsewhere.
     pub repair_delay_ms: u64,
     pub snapshot_bytes_per_s_max: u64,
+    pub comparison: ComparisonConfig,
     /// How long reads of global indexes wait at most for writes before them.
     pub index_read_wait: Duration,
     /// Where the point-in-time archive is; none where none is kept.
@@ -244,6 +248,7 @@ impl NodeConfig {
         ];
         let set = |(name, bytes): (&str, Option<u64>)| Some(format!("{name} = {}", bytes?));
         lines.extend(sizes.into_iter().filter_map(set));
+        lines.extend(self.comparison.to_lines());
         if let Some(file) = &self.cluster_secret_file {
             lines.push(format!("cluster_secret_file = {}", path(file)));
         }
@@ -374,6 +379,8 @@ fn validate(raw: RawNodeConfig, kinds: &dyn StoreKinds) -> Result<NodeConfig, Co
         given => r.parsed("region_failure_policy", given),
     };
     let silence_ms = r.or("silence_ms", raw.silence_ms, SILENCE_MS_DEFAULT);
+    let comparison =
+        ComparisonConfig::read(&mut r, raw.compare_interval_s, raw.compare_bytes_per_s_max);
     let repair_delay_ms = r.or("repair_delay_ms", raw.repair_delay_ms, REPAIR_DELAY_MS_DEFAULT);
     let snapshot_bytes_per_s_max = r.or(
         "snapshot_bytes_per_s_max",
@@ -480,6 +487,7 @@ fn validate(raw: RawNodeConfig, kinds: &dyn StoreKinds) -> Result<NodeConfig, Co
             region_failure_policy: policy,
             silence: Duration::from_millis(silence_ms),
             repair_delay_ms,
+            comparison,
             snapshot_bytes_per_s_max,
             index_read_wait: Duration::from_millis(index_read_wait_ms),
             archive,

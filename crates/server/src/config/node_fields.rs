@@ -153,6 +153,18 @@ pub const NODE_FIELDS: &[FieldDoc] = &[
         "With `auto`: how long a region must be unreachable before it is marked Lost.",
     ),
     doc(
+        "compare_interval_s",
+        "an integer from 0 to 31536000",
+        "`604800`",
+        "How often each partition is [compared](../operations/differences.md) with its other replicas and regions. 0 compares only on request.",
+    ),
+    doc(
+        "compare_bytes_per_s_max",
+        "an integer from 1048576 to 1073741824",
+        "`4194304`",
+        "Combined rate limit, in bytes per second, for what this node scans for comparisons.",
+    ),
+    doc(
         "repair_delay_ms",
         "an integer from 3000 to 604800000",
         "`300000`",

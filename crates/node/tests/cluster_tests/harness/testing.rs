@@ -57,6 +57,7 @@ pub fn options(id: u64, peer: String) -> NodeOptions {
         rollback_check_timeout: meridian_replica::options::ROLLBACK_CHECK_TIMEOUT,
         index_read_wait: Duration::ZERO,
         splits: Default::default(),
+        comparison: Default::default(),
         disk_free_bytes_min: 0,
         // The nodes of all tests share the I/O counters of one process.
         busy_disk_bytes_per_s: u64::MAX,

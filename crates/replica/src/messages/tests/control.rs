@@ -2,6 +2,7 @@
 //! Each sample is the JSON that follows the format byte.
 
 use super::read_samples;
+use crate::messages::comparison::{ComparisonRequest, ComparisonResponse};
 use crate::messages::control::{
     Admission, ControlAnswer, ControlRequest, GroupChange, Message, decode, encode,
 };
@@ -31,6 +32,15 @@ fn control_requests_match_their_samples() {
         ControlRequest::ObserveAwake,
         ControlRequest::Step(_),
         ControlRequest::Regions(_),
+        ControlRequest::Comparison(ComparisonRequest::Open { .. }),
+        ControlRequest::Comparison(ComparisonRequest::Mark { .. }),
+        ControlRequest::Comparison(ComparisonRequest::Hash { .. }),
+        ControlRequest::Comparison(ComparisonRequest::Page { .. }),
+        ControlRequest::Comparison(ComparisonRequest::Read { .. }),
+        ControlRequest::Comparison(ComparisonRequest::Fetch { .. }),
+        ControlRequest::Comparison(ComparisonRequest::Start { .. }),
+        ControlRequest::Comparison(ComparisonRequest::Summary { .. }),
+        ControlRequest::Comparison(ComparisonRequest::Replace { .. }),
         ControlRequest::SendSnapshot { .. },
         ControlRequest::ConfirmVoters { .. },
         ControlRequest::ConfirmLearner { .. },
@@ -101,6 +111,13 @@ fn control_responses_match_their_samples() {
         ControlAnswer::NotLeader { .. },
         ControlAnswer::Unknown,
         ControlAnswer::Regions(_),
+        ControlAnswer::Comparison(ComparisonResponse::Done),
+        ControlAnswer::Comparison(ComparisonResponse::Opened(_)),
+        ControlAnswer::Comparison(ComparisonResponse::Hashed { .. }),
+        ControlAnswer::Comparison(ComparisonResponse::Page { .. }),
+        ControlAnswer::Comparison(ComparisonResponse::Digests(_)),
+        ControlAnswer::Comparison(ComparisonResponse::Repair(_)),
+        ControlAnswer::Comparison(ComparisonResponse::Summary(_)),
         ControlAnswer::Started(_),
         ControlAnswer::LastApplied(_),
         ControlAnswer::Process(_),

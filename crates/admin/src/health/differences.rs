@@ -1,0 +1,54 @@
+//! The differences that background comparisons have found. They are concerns, so that they do not block the
+//! upgrade that fixes their cause.
+
+use super::report::{Report, Runbook};
+use crate::types::{ClusterStatus, DifferingItems, DifferingReplicas};
+use std::collections::BTreeSet;
+
+pub(super) fn find(status: &ClusterStatus, report: &mut Report) {
+    // Each region of a strong table reports the same replicas.
+    let mut seen = BTreeSet::new();
+    let replicas =
+        status.differing_replicas.iter().filter(|it| seen.insert((it.partition, &it.minority)));
+    replicas.for_each(|found| of_replicas(found, report));
+    status.differing_items.iter().for_each(|found| of_items(found, report));
+}
+
+fn of_replicas(found: &DifferingReplicas, report: &mut Report) {
+    let DifferingReplicas { region, table, partition, majority, minority } = found;
+    let name = format!("partition {partition} of table {table}");
+    let replace = format!("meridian admin compare replace --partition {partition} --node");
+    if majority.is_empty() {
+        return report.concern(
+            Runbook::Differences,
+            format!("the replicas of {name} in {region} differ, and no majority of them is equal"),
+            format!(
+                "find the correct one, and copy it to each of the others: {replace} ID --from ID"
+            ),
+        );
+    }
+    for node in minority {
+        report.concern(
+            Runbook::Differences,
+            format!("the replica of {name} on node {node} differs from the majority"),
+            format!("check that node's hardware, and replace the replica: {replace} {node}"),
+        );
+    }
+}
+
+fn of_items(found: &DifferingItems, report: &mut Report) {
+    let DifferingItems { region, table, partition, other_region, repaired, .. } = found;
+    let name = format!("partition {partition} of table {table} in {region}");
+    match found.unrepaired() {
+        0 => report.warning(
+            Runbook::Differences,
+            format!("{name} had outdated items, and {repaired} were repaired from {other_region}"),
+            "this indicates a defect, so collect the details: meridian admin debug-bundle",
+        ),
+        count => report.concern(
+            Runbook::Differences,
+            format!("{name} differs from {other_region} in {count} of its items"),
+            "write or delete them again; to list them: meridian admin compare show --keys",
+        ),
+    }
+}

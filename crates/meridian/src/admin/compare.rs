@@ -1,0 +1,86 @@
+//! `admin compare`: shows and starts the background comparisons, and replaces a replica that differs.
+//!
+//! Tested by `tests/operations/cluster/test_compare.py`.
+
+use super::ask::{Cluster, is_not_found};
+use super::compare_args::CompareCommand;
+use super::show;
+use crate::cli::Shell;
+use crate::output;
+use anyhow::ensure;
+use meridian_admin::types::{
+    Comparisons, ComparisonsQuery, ReplaceReplicaRequest, StartComparisonsRequest,
+};
+use meridian_admin::{Body, calls};
+use std::time::{Duration, Instant};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+pub(super) async fn run(
+    cluster: &Cluster,
+    command: &CompareCommand,
+    shell: &Shell,
+) -> anyhow::Result<()> {
+    let response = match *command {
+        CompareCommand::Show { keys } => results(cluster, keys).await?.to_json(),
+        CompareCommand::Run { ref table } => {
+            return compare_now(cluster, table.as_deref(), shell).await;
+        }
+        CompareCommand::Replace { partition, node, from } => {
+            let call = calls::replace_replica(&ReplaceReplicaRequest { partition, node, from });
+            cluster.change_where_known(&call.verbatim()).await?
+        }
+    };
+    output::result(shell.output, &response, show::text);
+    Ok(())
+}
+
+/// Fails unless every region responds, because a missing region would look like one without differences.
+async fn results(cluster: &Cluster, keys: bool) -> anyhow::Result<Comparisons> {
+    let mut all = Comparisons::default();
+    for (_, response) in cluster.each_region(&calls::comparisons(&ComparisonsQuery { keys })).await
+    {
+        let Comparisons { regions, differing_replicas, differing_items } = response?;
+        if !all.regions.iter().any(|known| regions.iter().any(|new| new.region == known.region)) {
+            all.regions.extend(regions);
+            all.differing_replicas.extend(differing_replicas);
+            all.differing_items.extend(differing_items);
+        }
+    }
+    Ok(all)
+}
+
+async fn start(cluster: &Cluster, table: Option<&str>) -> anyhow::Result<()> {
+    let call =
+        calls::start_comparisons(&StartComparisonsRequest { table: table.map(str::to_owned) });
+    let responses = cluster.each_region(&call).await;
+    let is_started = responses.iter().any(|(_, response)| response.is_ok());
+    let mut errors = responses.into_iter().filter_map(|(_, response)| response.err());
+    // A table need not exist in every region.
+    errors.find(|error| !(is_started && is_not_found(error))).map_or(Ok(()), Err)
+}
+
+async fn compare_now(cluster: &Cluster, table: Option<&str>, shell: &Shell) -> anyhow::Result<()> {
+    start(cluster, table).await?;
+    let began = Instant::now();
+    let (all, is_complete) = loop {
+        let all = results(cluster, false).await?;
+        let is_complete =
+            all.regions.iter().all(|it| it.pending == 0 && it.silent_nodes.is_empty());
+        if is_complete || began.elapsed() >= cluster.time() {
+            break (all, is_complete);
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    };
+    output::result(shell.output, &all.to_json(), show::text);
+    ensure!(
+        is_complete,
+        "the comparisons have not completed, and continue; see `meridian admin compare show`"
+    );
+    ensure!(
+        all.differing_replicas.is_empty()
+            && all.differing_items.iter().all(|it| it.unrepaired() == 0),
+        "there are differences; `meridian admin status` names the next step for each"
+    );
+    Ok(())
+}
