@@ -291,6 +291,27 @@ groups:
         annotations:
           summary: 'A restore waits for an object that is missing or damaged'
           runbook: docs/operations/point-in-time-recovery.md
+      - alert: MeridianDataDiffers
+        expr: meridian_comparison_differences > 0
+        labels:
+          severity: critical
+        annotations:
+          summary: 'Replicas or regions have different data; see `admin compare show`'
+          runbook: docs/operations/differences.md
+      - alert: MeridianDataRepaired
+        expr: increase(meridian_comparison_repairs_total[1h]) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: 'A region had outdated items, which is a defect; see `admin compare show`'
+          runbook: docs/operations/differences.md
+      - alert: MeridianComparisonsOverdue
+        expr: meridian_comparisons_overdue > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: 'Some partitions are not being compared; see `admin compare show`'
+          runbook: docs/operations/differences.md
       - alert: MeridianPanic
         expr: increase(meridian_panics_total[1h]) > 0 or increase(meridian_http_panics_total[1h]) > 0
         labels:

@@ -23,6 +23,8 @@ SECONDS = 120
 
 # The metrics that `Page` serves during a fault: gauges, growing counters, histograms with slow samples.
 GAUGES = {
+    "MeridianDataDiffers": ("meridian_comparison_differences", 1, 0),
+    "MeridianComparisonsOverdue": ("meridian_comparisons_overdue", 1, 0),
     "MeridianDiskFillsUp": ("meridian_disk_free_bytes", 1e9, 1e12),
     "MeridianDiskFull": ("meridian_disk_short", 1, 0),
     "MeridianReplicasBehind": ("meridian_replicas_behind", 2, 0),
@@ -34,6 +36,7 @@ GAUGES = {
     "MeridianPartitionHot": ('meridian_hot_partition_requests_per_second{table="t"}', 5000, 10),
 }
 COUNTERS = {
+    "MeridianDataRepaired": "meridian_comparison_repairs_total",
     "MeridianArchiveFails": "meridian_archive_failures_total",
     "MeridianArchiveDamaged": "meridian_archive_damaged_total",
     "MeridianRestoreNeedsObject": 'meridian_restore_failures_total{cause="archive"}',

@@ -48,5 +48,23 @@ def test_scenarios(program, folder, scenarios="", short=False, playground=False)
 @pytest.mark.root(namespaces=True)
 def test_chaos(program, folder, seeds="1,2,3", minutes=3, short=False, playground=False):
     drills = {f"seed {seed}": ["chaos", "--minutes", minutes, "--seed", seed] for seed in seeds.split(",")}
-    with (small_playground if playground else deployed)(program, folder) as cluster:
+    comparing = functools.partial(deployed, extra="compare_interval_s = 10\n")
+    with (small_playground if playground else comparing)(program, folder) as cluster:
         run_drills(cluster, drills, short)
+        if not playground:
+            check_background_comparisons(cluster)
+        cluster.admin("compare", "run", "--timeout", "2m")
+
+
+def check_background_comparisons(cluster: Cluster) -> None:
+    metrics = [cluster.metrics(node["admin"]) for node in cluster.nodes()]
+    for scope in "replicas", "regions":
+        series = f'meridian_comparisons_total{{scope="{scope}",outcome="equal"}}'
+        count = sum(samples.get(series, 0) for samples in metrics)
+        print(f"{count:.0f} comparisons of {scope} completed since the nodes last started")
+        check(count > 0, f"no comparison of {scope} completed")
+    # Unlike the metrics, the logs survive the crashes.
+    for node in cluster.nodes():
+        lines = (cluster.folder / f"node-{node['id']}.log").read_text().splitlines()
+        found = [line for line in lines if "replicas_differ" in line]
+        check(not found, f"node {node['id']} reported differences: {found}")
