@@ -249,6 +249,14 @@ pub enum AdminCall {
         table: String,
         partition: u64,
     },
+    /// The progress and results of the region's background comparisons.
+    Comparisons {
+        keys: bool,
+    },
+    StartComparisons {
+        table: Option<String>,
+    },
+    ReplaceReplica(crate::types::ReplaceReplicaRequest),
     Identities(IdentityCall),
 }
 
@@ -283,11 +291,15 @@ impl AdminCall {
             | AdminCall::Replicas { .. }
             | AdminCall::Partitions { .. }
             | AdminCall::Digest { .. }
+            | AdminCall::Comparisons { keys: false }
             | AdminCall::Archived
             | AdminCall::Restoring { .. } => AdminPermission::Read,
             AdminCall::Identities(_) => AdminPermission::Identities,
             AdminCall::Conflicts { .. }
             | AdminCall::Notices(_)
+            | AdminCall::Comparisons { keys: true }
+            | AdminCall::StartComparisons { .. }
+            | AdminCall::ReplaceReplica(_)
             | AdminCall::Dump { .. }
             | AdminCall::Entries { .. }
             | AdminCall::Rewrap { .. }

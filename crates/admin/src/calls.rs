@@ -155,6 +155,12 @@ routes! {
     post_notices(): POST "/admin/notices", Notices => Empty;
     /// Splits a partition, and returns when its children serve requests.
     split_partition(): POST "/admin/partition/split", SplitRequest => Split;
+    /// The progress and results of the background comparisons of the node's region.
+    comparisons(): GET "/admin/comparisons", ComparisonsQuery => Comparisons;
+    /// Makes the comparisons of the node's region due now.
+    start_comparisons(): POST "/admin/comparisons/start", StartComparisonsRequest => Empty;
+    /// Overwrites a replica that differs with a copy of another.
+    replace_replica(): POST "/admin/comparisons/replace", ReplaceReplicaRequest => ReplicaReplaced;
     /// Sets or removes the RPO limit of a global table.
     set_rpo_limit(): POST "/admin/table/set-rpo", SetRpoRequest => RpoLimitSet;
     /// Exchanges the names of two tables.

@@ -75,6 +75,8 @@ pub enum Feature {
     ReservedVersions,
     /// The command that removes a Lost region atomically.
     RegionRetirement,
+    /// The messages and repairs of background comparisons.
+    Comparison,
 }
 
 impl Feature {
@@ -90,6 +92,7 @@ impl Feature {
             Feature::RpoLimit => FeatureLevel(2),
             Feature::StrongTables => FeatureLevel(2),
             Feature::ResendLimits => FeatureLevel(2),
+            Feature::Comparison => FeatureLevel(3),
             Feature::Handovers => FeatureLevel(3),
             Feature::ReservedVersions => FeatureLevel(3),
             Feature::RegionRetirement => FeatureLevel(3),
@@ -105,6 +108,7 @@ impl Feature {
             Feature::IdleWatermarks => "batching the watermarks of idle partitions",
             Feature::DeletedReplicaRemoval => "removing the record of a deleted replica",
             Feature::Floors => "recording the floor of a group",
+            Feature::Comparison => "comparing replicas in the background",
             Feature::Splits => "splitting a partition",
             Feature::RpoLimit => "an RPO limit",
             Feature::StrongTables => "multi-region strong consistency",

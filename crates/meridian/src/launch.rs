@@ -104,6 +104,11 @@ async fn options(config: &NodeConfig, kind: Kind, switch: Switch) -> anyhow::Res
             FailurePolicy::Auto => Some(silence_ms),
             FailurePolicy::Manual => None,
         },
+        comparison: meridian_replica::options::ComparisonOptions {
+            interval: Some(std::time::Duration::from_secs(config.comparison.interval_s))
+                .filter(|it| !it.is_zero()),
+            bytes_per_s_max: config.comparison.bytes_per_s_max,
+        },
         repair_delay_ms: config.repair_delay_ms,
         snapshot_bytes_per_s_max: config.snapshot_bytes_per_s_max,
         rollback_check_timeout: meridian_replica::options::ROLLBACK_CHECK_TIMEOUT,

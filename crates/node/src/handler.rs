@@ -167,6 +167,10 @@ impl Node {
                     self.hosting.partition(PartitionId(partition)).ok_or("no such group here")?;
                 Ok(hosted.serve_steward(from, region, order).await)
             }
+            ControlRequest::Comparison(request) => {
+                let response = crate::comparison::serve::handle(self, from, request).await;
+                response.map(ControlAnswer::Comparison)
+            }
             ControlRequest::Regions(request) => {
                 self.replication.answer_regions(request).await.map(ControlAnswer::Regions)
             }

@@ -6,6 +6,7 @@
 mod admin;
 mod auth;
 mod backend;
+mod comparison;
 mod encryption;
 mod expiry;
 mod faults;

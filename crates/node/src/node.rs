@@ -1,6 +1,7 @@
 //! The components of a node.
 
 use crate::auth::known_keys::KnownKeys;
+use crate::comparison::state::Comparisons;
 use crate::encryption::table_keys::TableKeys;
 use crate::monitors::clocks::ClockHold;
 use crate::recovery::snapshot_arrivals::Rebuilds;
@@ -51,6 +52,7 @@ pub struct Node {
     pub(crate) table_keys: TableKeys,
     pub(crate) tokens_ahead: TokensAhead,
     pub(crate) clock_hold: ClockHold,
+    pub(crate) comparisons: Comparisons,
     pub(crate) has_full_disk_fault: AtomicBool,
     /// The start counters of this node and its region peers.
     pub(crate) starts: StartCounter,

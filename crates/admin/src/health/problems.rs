@@ -36,6 +36,7 @@ pub fn find(status: &ClusterStatus, evidence: &Evidence, silent: &[&str], report
     let nodes = status.nodes.iter().filter(|node| node.is_member());
     nodes.for_each(|node| of_node(status, node, evidence, silent, report));
     status.identities.iter().for_each(|known| of_identities(known, report));
+    super::differences::find(status, report);
     status.trimmed_streams.iter().for_each(|stream| of_trimmed_stream(stream, report));
 }
 

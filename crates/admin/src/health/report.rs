@@ -10,6 +10,7 @@ const NAMED_TABLES_MAX: usize = 3;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Runbook {
     Degraded,
+    Differences,
     DiskFull,
     Drills,
     Evacuation,
@@ -26,6 +27,7 @@ impl Runbook {
     pub fn page(self) -> &'static str {
         match self {
             Runbook::Degraded => "degraded",
+            Runbook::Differences => "differences",
             Runbook::DiskFull => "disk-full",
             Runbook::Drills => "drill-production",
             Runbook::Evacuation => "evacuate-region",

@@ -8,6 +8,7 @@
 //! - Fields are declared in the order in which the command line prints them.
 
 mod archive;
+mod comparisons;
 mod contents;
 mod failover;
 mod identities;
@@ -22,6 +23,7 @@ mod tasks;
 mod untimed_faults;
 
 pub use archive::*;
+pub use comparisons::*;
 pub use contents::*;
 pub use failover::*;
 pub use identities::*;

@@ -1,6 +1,7 @@
 //! The command line of `meridian admin`.
 
 use super::archive_args::{ArchiveCommand, BackupCommand, RestoreArgs, TableCommand};
+use super::compare_args::CompareCommand;
 use super::faults::FaultCommand;
 use super::identity_args::{GroupCommand, HolderCommand, KeyCommand, PolicyCommand, RoleCommand};
 use crate::cli::span;
@@ -106,6 +107,9 @@ pub enum AdminCommand {
     /// List or split the partitions of a table.
     #[command(subcommand)]
     Partition(PartitionCommand),
+    /// Compare replicas and regions, and replace a replica that differs.
+    #[command(subcommand)]
+    Compare(CompareCommand),
     /// Manage users.
     #[command(subcommand)]
     User(HolderCommand),
@@ -138,6 +142,7 @@ impl AdminCommand {
             Archive(_) | Restore(_) | Backup(_) | Table(_) | Partition(_) | DebugBundle { .. } => {
                 true
             }
+            Compare(_) => true,
             Node(command) => !matches!(command, NodeCommand::Start { .. }),
             ClusterFile | Cluster(_) | Upgrade(_) | Region(_) | Fault(_) => false,
             User(_) | Group(_) | Role(_) | Policy(_) | Key(_) => false,

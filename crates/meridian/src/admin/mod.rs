@@ -13,6 +13,8 @@
 mod archive_args;
 mod args;
 mod ask;
+mod compare;
+mod compare_args;
 mod debug_bundle;
 mod faults;
 mod identities;
@@ -93,6 +95,7 @@ pub async fn run(args: &AdminArgs, shell: &Shell) -> anyhow::Result<()> {
         }
         AdminCommand::Table(command) => tables::run(&cluster, command).await?,
         AdminCommand::Partition(command) => partitions::run(&cluster, command).await?,
+        AdminCommand::Compare(command) => return compare::run(&cluster, command, shell).await,
         AdminCommand::User(command) => identities::holder(&cluster, "user", command).await?,
         AdminCommand::Group(command) => identities::group(&cluster, command).await?,
         AdminCommand::Role(command) => return identities::role(&cluster, command, shell).await,

@@ -1,6 +1,7 @@
 //! The node's implementation of the admin API.
 
 mod compare;
+mod comparisons;
 mod entries;
 mod health;
 mod identities;
@@ -75,6 +76,13 @@ impl AdminBackend for Node {
             }
             AdminCall::Entries { table, index, partition, after } => {
                 self.index_entries((&table, &index), partition, after.as_deref()).await?.to_json()
+            }
+            AdminCall::Comparisons { keys } => comparisons::show(self, keys).await?.to_json(),
+            AdminCall::StartComparisons { table } => {
+                comparisons::start(self, table.as_deref()).await.map(|()| Empty {})?.to_json()
+            }
+            AdminCall::ReplaceReplica(request) => {
+                comparisons::replace(self, request).await?.to_json()
             }
             AdminCall::Archived => self.list_archive().await?.to_json(),
             AdminCall::Rewrap { cluster, region } => self.rewrap(cluster, region).await?.to_json(),

@@ -37,6 +37,7 @@ pub fn start(node: &Arc<Node>) {
     node.spawn_critical("split children", node, |node, _| children::open_pending(node));
     node.spawn_restartable("splits", node, |node, _| splits::run(node));
     node.spawn_restartable("planner", node, |node, _| planner::run(node));
+    node.spawn_restartable("comparison", node, |node, _| crate::comparison::coordinator::run(node));
     // Sleeping partitions.
     node.spawn_critical("sleep", node, |node, _| sleep::put_to_sleep(node));
     node.spawn_critical("wake", node, |node, _| sleep::wake(node));

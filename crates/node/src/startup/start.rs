@@ -225,6 +225,7 @@ impl Node {
             archive: Arc::new(Archive::new(Arc::clone(&context), archive, buckets)),
             identities: known_keys,
             table_keys: TableKeys::new(key_names, keys.numbers()),
+            comparisons: crate::comparison::state::Comparisons::open(&context.options),
             tokens_ahead: TokensAhead::default(),
             clock_hold: clocks::ClockHold::default(),
             has_full_disk_fault: AtomicBool::new(false),

@@ -72,7 +72,7 @@ impl Evaluator {
             return Ok(Evaluated::Busy);
         }
         let bytes = self.check(&change)?;
-        if self.is_resent(&change)
+        if (self.is_resent(&change) || crate::comparison::is_repair(&change))
             && let (None, after) = self.current_or_tombstone(&change.key)?
         {
             let stranded = late.then_some(StrandedOutcome::Present);

@@ -2,6 +2,7 @@
 //! followed by JSON.
 
 use crate::identity::{Bootstrap, BootstrapNode, GlobalGroup};
+use crate::messages::comparison::{ComparisonRequest, ComparisonResponse};
 use crate::messages::regions::{RegionsAnswer, RegionsRequest};
 use meridian_base::codec::DecodeError;
 use meridian_control::feature_level::FeatureLevel;
@@ -47,6 +48,7 @@ pub enum ControlRequest {
     /// Carry out a change of a group that you lead.
     Step(GroupStep),
     Regions(RegionsRequest),
+    Comparison(ComparisonRequest),
     /// Send me a snapshot of a group: my replica must be rebuilt.
     SendSnapshot {
         /// The group's sent form.
@@ -302,6 +304,7 @@ pub enum ControlAnswer {
     Unknown,
     /// To `Regions`.
     Regions(RegionsAnswer),
+    Comparison(ComparisonResponse),
     /// To `Started`.
     Started(Remembered),
     /// To `FindProcess`; none if no process answers.

@@ -78,6 +78,7 @@ fn reading(path: &[&str], query: &Query<'_>) -> Result<AdminCall, Unroutable> {
         ["admin", "status"] => AdminCall::Status,
         ["admin", "tables"] => AdminCall::Tables,
         ["admin", "regions"] => AdminCall::Regions { survivors: query.flag("survivors")? },
+        ["admin", "comparisons"] => AdminCall::Comparisons { keys: query.flag("keys")? },
         ["admin", "lag"] => AdminCall::Lag,
         ["admin", "tasks"] => AdminCall::Tasks,
         ["admin", "replicas", table] => AdminCall::Replicas { table: table.to_owned() },
@@ -134,6 +135,11 @@ fn doing(path: &[&str], body: &Value) -> Result<AdminCall, Unroutable> {
             let from = ArchivedSource { source, is_backup: backup, cluster, region };
             AdminCall::Compare { from, restored, partition, at_ms }
         }
+        ["admin", "comparisons", "start"] => {
+            let meridian_admin::types::StartComparisonsRequest { table } = Body::from_json(body)?;
+            AdminCall::StartComparisons { table }
+        }
+        ["admin", "comparisons", "replace"] => AdminCall::ReplaceReplica(Body::from_json(body)?),
         ["admin", "table", "swap"] => {
             let SwapRequest { first, second } = Body::from_json(body)?;
             AdminCall::TableSwap { first, second }

@@ -253,6 +253,7 @@ impl Host {
             splits: plan.splits,
             disk_free_bytes_min: RESERVE_BYTES,
             busy_disk_bytes_per_s: u64::MAX,
+            comparison: Default::default(),
             free_bytes: Arc::new(move |_| {
                 let is_short = faults.short.load(Relaxed) + faults.full.load(Relaxed) > 0;
                 Ok(if is_short { 0 } else { 1000 * RESERVE_BYTES })
