@@ -8,7 +8,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use meridian_base::NodeId;
@@ -18,7 +18,7 @@ use tokio::sync::watch;
 use crate::incarnations::Incarnations;
 use crate::protocol::Protocols;
 use crate::simulated::SimulatedNetwork;
-use crate::{Secret, Switch};
+use crate::{Secret, Starts, Switch};
 
 /// Largest payload of a message, and largest chunk of a transfer.
 pub(crate) const PAYLOAD_BYTES_MAX: usize = 64 * 1024 * 1024;
@@ -58,6 +58,7 @@ pub(crate) struct NodeInfo {
 pub struct Identity {
     info: Arc<watch::Sender<NodeInfo>>,
     pub(crate) incarnations: Arc<Incarnations>,
+    pub(crate) starts: Arc<OnceLock<Arc<dyn Starts>>>,
 }
 
 impl Identity {
@@ -65,7 +66,7 @@ impl Identity {
     pub fn new(node: NodeId, region: impl Into<String>) -> Identity {
         let (region, protocols) = (region.into(), Protocols::OURS);
         let info = watch::Sender::new(NodeInfo { node, cluster: None, region, protocols });
-        Identity { info: Arc::new(info), incarnations: Arc::default() }
+        Identity { info: Arc::new(info), incarnations: Arc::default(), starts: Arc::default() }
     }
 
     /// Sets the id once it is known; existing sessions are dialled again under it.

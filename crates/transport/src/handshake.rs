@@ -8,7 +8,7 @@
 //! - Both sides prove that they know the secret. Without a secret, only loopback peers are
 //!   accepted.
 //! - A peer that claims this node's id, or belongs to another cluster, is refused.
-//! - Incarnations are exchanged and checked only after the peer has proved the secret.
+//! - Incarnations and start marks are exchanged and checked only after the peer has proved the secret.
 //!
 //! It authenticates peers but does not encrypt their traffic. If TLS is used, the certificate must
 //! belong to the node that performs the handshake.
@@ -28,7 +28,7 @@ use crate::connection::frame_reader::Inbound;
 use crate::incarnations::Fence;
 use crate::injection::faults::{Party, Path};
 use crate::proto::greeting::Step;
-use crate::proto::{Challenge, Frame, Greeting, Hello, Incarnations, Proof, Refusal, Welcome};
+use crate::proto::{Challenge, Frame, Greeting, Hello, Proof, Refusal, Welcome};
 use crate::protocol::{NONCE_BYTES, Protocols};
 use crate::{PeerConfig, Secret, secret};
 
@@ -99,11 +99,11 @@ pub(crate) async fn introduce(
     let secret = secret.and_then(|known| secret::proved(known, &accepted, &challenge.proof));
     let proof = prove(secret, DIALLER, &hello, &challenge);
     let identity = &config.identity;
-    send_with(sender, Step::Proof(Proof { proof }), identity.announcement()).await?;
     let mut fence = Fence::new(identity, (challenge.node, challenge.cluster), &hello, &challenge);
-    let (step, announced) = receive_with(inbound).await?;
+    send_with(sender, Step::Proof(Proof { proof }), fence.introduction()).await?;
+    let (step, mut announced) = receive_with(inbound).await?;
     // A refusal carries the incarnations too: that is how a superseded process learns it.
-    let checked = fence.check(announced);
+    let checked = fence.check(&mut announced);
     match step {
         Step::Welcome(Welcome {}) => {
             checked.map_err(HandshakeError::Refused)?;
@@ -137,7 +137,7 @@ pub(crate) async fn admit(
     };
     let challenge = challenge(config, who, &hello);
     send(sender, Step::Challenge(challenge.clone())).await?;
-    let (proof, announced) = match receive_with(inbound).await? {
+    let (proof, mut announced) = match receive_with(inbound).await? {
         (Step::Proof(proof), announced) => (proof.proof, announced),
         (step, _) => return Err(unexpected(step)),
     };
@@ -147,12 +147,12 @@ pub(crate) async fn admit(
         return refuse(sender, "the cluster secret is wrong or missing".to_owned().into()).await;
     }
     let mut fence = Fence::new(&config.identity, (hello.from, hello.cluster), &hello, &challenge);
-    let checked = fence.check(announced);
+    let checked = fence.check(&mut announced);
     let step = match checked.clone() {
         Ok(()) => Step::Welcome(Welcome {}),
         Err(reason) => Step::Refusal(reason.into()),
     };
-    send_with(sender, step, config.identity.announcement()).await?;
+    send_with(sender, step, fence.introduction()).await?;
     checked.map_err(HandshakeError::Refused)?;
     Ok(Peer { node: NodeId(hello.from), region: hello.region, protocol, fence })
 }
@@ -299,16 +299,16 @@ fn put_field(out: &mut Vec<u8>, field: &[u8]) {
 }
 
 async fn send(sender: &mpsc::Sender<Frame>, step: Step) -> Result<(), HandshakeError> {
-    send_with(sender, step, None).await
+    send_with(sender, step, Frame::default()).await
 }
 
 async fn send_with(
     sender: &mpsc::Sender<Frame>,
     step: Step,
-    incarnations: Option<Incarnations>,
+    announced: Frame,
 ) -> Result<(), HandshakeError> {
     let greeting = Some(Greeting { step: Some(step) });
-    let frame = Frame { greeting, incarnations, ..Frame::default() };
+    let frame = Frame { greeting, ..announced };
     sender.send(frame).await.map_err(|_| HandshakeError::Broken("nobody sends".to_owned()))
 }
 
@@ -321,12 +321,10 @@ async fn receive(inbound: &mut Inbound) -> Result<Step, HandshakeError> {
     Ok(receive_with(inbound).await?.0)
 }
 
-async fn receive_with(
-    inbound: &mut Inbound,
-) -> Result<(Step, Option<Incarnations>), HandshakeError> {
-    let frame = inbound.next().await.map_err(HandshakeError::Broken)?;
-    match frame.greeting.and_then(|greeting| greeting.step) {
-        Some(step) => Ok((step, frame.incarnations)),
+async fn receive_with(inbound: &mut Inbound) -> Result<(Step, Frame), HandshakeError> {
+    let mut frame = inbound.next().await.map_err(HandshakeError::Broken)?;
+    match frame.greeting.take().and_then(|greeting| greeting.step) {
+        Some(step) => Ok((step, frame)),
         None => Err(HandshakeError::Broken("the peer did not send its handshake".to_owned())),
     }
 }

@@ -170,6 +170,7 @@ pub(crate) struct Fence {
     /// The peer's cluster at the time of the handshake.
     cluster: Option<ClusterId>,
     is_exempt: bool,
+    is_by_address: bool,
     /// The peer's incarnation.
     incarnation: u64,
     /// The peer's table. A process without a cluster keeps it until it has one.
@@ -189,6 +190,7 @@ impl Fence {
             peer: NodeId(peer),
             cluster: (cluster != 0).then_some(ClusterId(cluster)),
             is_exempt: hello.to == 0 && (hello.cluster == 0 || challenge.cluster == 0),
+            is_by_address: hello.to == 0,
             incarnation: 0,
             unlearned: None,
         }
@@ -207,8 +209,25 @@ impl Fence {
         }
     }
 
-    /// Learns the table that a frame of the authenticated peer carries, and returns the reason to refuse the frame.
-    pub(crate) fn check(&mut self, announced: Option<proto::Incarnations>) -> Result<(), String> {
+    /// Learns what a frame of the authenticated peer announces, and returns the reason to refuse the frame.
+    pub(crate) fn check(&mut self, frame: &mut Frame) -> Result<(), String> {
+        self.check_incarnations(frame.incarnations.take())?;
+        if let Some(mark) = frame.remembered.take() {
+            self.identity.compare(self.peer, mark)?;
+        }
+        if self.is_by_address { Ok(()) } else { self.identity.check_rollback() }
+    }
+
+    /// What this node announces with its last step of the handshake.
+    pub(crate) fn introduction(&self) -> Frame {
+        Frame {
+            incarnations: self.identity.announcement(),
+            remembered: self.identity.remembered(self.peer),
+            ..Frame::default()
+        }
+    }
+
+    fn check_incarnations(&mut self, announced: Option<proto::Incarnations>) -> Result<(), String> {
         if self.is_exempt {
             return Ok(());
         }

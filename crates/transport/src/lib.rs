@@ -35,6 +35,7 @@ mod protocol;
 mod secret;
 mod server;
 mod simulated;
+mod starts;
 mod transfer;
 
 #[cfg(test)]
@@ -58,4 +59,5 @@ pub use protocol::{
 };
 pub use server::serve::{Handler, Listener, PeerServer, serve};
 pub use simulated::{Duplex, MessageSink, MessageStream, SimulatedNetwork};
+pub use starts::{StartMark, Starts};
 pub use transfer::{Chunks, TransferError};

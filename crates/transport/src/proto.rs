@@ -19,6 +19,17 @@ pub struct Frame {
     /// From Proof on, and only once some node has had several incarnations.
     #[prost(message, optional, tag = "5")]
     pub incarnations: ::core::option::Option<Incarnations>,
+    /// With Proof and Welcome: the last report that the sender has from the receiver. Older releases ignore it.
+    #[prost(message, optional, tag = "6")]
+    pub remembered: ::core::option::Option<StartMark>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StartMark {
+    #[prost(uint64, tag = "1")]
+    pub counter: u64,
+    /// The start during which the counter had that value. Older releases report none.
+    #[prost(uint64, optional, tag = "2")]
+    pub start: ::core::option::Option<u64>,
 }
 /// The receiver stores it before it reads the rest of the frame.
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -1,5 +1,6 @@
 //! Recovery of a node whose engine or Raft log was lost or rolled back.
 
+pub(crate) mod evidence;
 pub(crate) mod lost_log;
 pub(crate) mod rebuild;
 pub(crate) mod rollback;

@@ -3,26 +3,27 @@
 //!
 //! Such a node may have forgotten votes that it granted and entries that it acknowledged, so it
 //! must not open any group. Each node advances a counter when it starts and every [`REPORT_INTERVAL`].
-//! Its region peers store the highest value they have seen, and the leaders among them know what the
-//! node acknowledged. A starting node queries them first. If either value is ahead of its own state,
-//! it is treated as a node with a lost log (`lost_log.rs`).
+//! Its peers store the latest mark and return it in every handshake, and the leaders among them know what the node
+//! acknowledged. A starting node queries them first. If it lacks either, it is treated as a node with a lost log
+//! (`lost_log.rs`). A running node that learns of a rollback exits, and does the same at its next start.
 //!
 //! # Invariants
 //!
-//! - A value of the counter is durable before any peer learns it.
-//! - The counter advances only after a detected rollback has been recorded, so a crash does not hide it.
-//! - The peers' responses count only if a majority has a leader. A leader in another region does not
+//! - A mark is durable before any peer learns it, and is reported only to peers whose marks have been compared.
+//! - Evidence is kept until the loss of the log has been recorded, so neither a crash nor a peer's absence hides it.
+//! - The data is given up only if a majority of the region has a leader. A leader in another region does not
 //!   satisfy this condition. A node waits for a leader only if there is evidence of a rollback.
 //!
-//! Tested by `cluster_tests/recovery/damage.rs` and `cluster_tests/membership/replaced_founders.rs`.
+//! Tested by `cluster_tests/recovery` and `cluster_tests/membership/replaced_founders.rs`.
 
 use crate::membership::duplicate;
 use crate::membership::{discovery, members};
 use crate::node::Node;
+use crate::recovery::evidence;
 use crate::startup::start_counter::StartCounter;
 use crate::startup::start_error::StartError;
 use bytes::Bytes;
-use futures_util::future::join_all;
+use futures_util::future::{join, join_all};
 use meridian_base::{GroupId, NodeId};
 use meridian_control::feature_level::Feature;
 use meridian_raft::rt;
@@ -32,7 +33,7 @@ use meridian_replica::messages::control::{
 };
 use meridian_replica::options::Options;
 use meridian_storage::RecoveredGroup;
-use meridian_transport::{CallError, Kind, Peers};
+use meridian_transport::{CallError, Kind, Peers, StartMark};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -42,6 +43,10 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a node that was rolled back waits for its peers to elect a leader, and the polling interval.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// How long a running node that was rolled back waits for each peer that could show it to be a copy.
+const COPY_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
+/// A report that replaces no mark.
+const QUERY: StartMark = StartMark { counter: 0, start: None };
 
 /// What the node has forgotten; none where it has all.
 fn lost_since(
@@ -70,16 +75,18 @@ fn lost_since(
 pub struct Findings {
     /// The evidence, if the directory was rolled back.
     pub rollback: Option<String>,
-    /// The addresses of the peers that responded, each with the value of the counter that it remembers.
-    witnesses: Vec<(String, u64)>,
+    /// The addresses of the peers that responded.
+    witnesses: Vec<String>,
+    /// The highest value of the counter that they remember.
+    remembered: u64,
 }
 
 /// Asks the region peers whether this directory was rolled back.
 ///
 /// # Errors
 ///
-/// The directory is a copy of a node that is running, or it was rolled back, votes in a strong partition, and has no
-/// region that could replace its replicas.
+/// The directory is a copy of a node that is running, or it was rolled back and has no region that
+/// could replace its replicas.
 pub async fn check(
     options: &Options,
     identity: &IdentityFile,
@@ -91,42 +98,35 @@ pub async fn check(
     duplicate::check_listed_address(peers, options, identity).await?;
     let region_peers =
         discovery::region_peers((peers, options), identity, starts.tag(), timeout).await?;
-    let Some(own) = starts.own().filter(|_| identity.log_made() && identity.loss().is_none())
-    else {
+    let Some(own) = starts.own().filter(|_| evidence::must_be_complete(identity, starts)) else {
         return Ok(Findings::default());
     };
-    let (deadline, mut evidence) = (rt::now() + ELECTION_TIMEOUT, None);
-    let (mut far_peers, mut endangers_strong) = (other_regions(options, identity, log), false);
-    let mut strong_peers = Vec::new();
-    loop {
-        let far = std::mem::take(&mut far_peers);
-        let (said, far) = tokio::join!(biased; report_at(options, peers, &region_peers, own), report_at(options, peers, &far, own));
-        // They remember even if the whole region was restored from snapshots.
-        strong_peers.extend(far.into_iter().filter(|(_, one)| one.is_strong_voter));
-        if let Some(why) = strong_peers.iter().find_map(|(_, one)| lost_since(one, own, log)) {
-            (evidence, endangers_strong) = (Some(why), true);
-        }
-        evidence = evidence.or_else(|| said.iter().find_map(|(_, one)| lost_since(one, own, log)));
-        let is_led = said.iter().any(|(_, one)| one.is_led);
-        let witnesses = said.iter().chain(&strong_peers);
-        let witnesses = witnesses.map(|(address, one)| (address.clone(), one.start)).collect();
-        match &evidence {
-            // Without a majority, quarantined data could not be rebuilt.
-            Some(_) if !is_led && rt::now() < deadline => rt::sleep(POLL_INTERVAL).await,
-            Some(why) if !is_led && endangers_strong => {
+    let deadline = rt::now() + ELECTION_TIMEOUT;
+    // Other regions remember even if this one was restored from snapshots as a whole.
+    let far_peers = other_regions(options, identity, log);
+    let ask = |addresses| report_at(options, peers, addresses, QUERY);
+    let (mut near, mut far) = tokio::join!(biased; ask(&region_peers), ask(&far_peers));
+    far.retain(|(_, one)| one.is_strong_voter);
+    // The handshakes have compared the marks, except with peers of older releases.
+    let forgotten = near.iter().chain(&far).find_map(|(_, one)| lost_since(one, own.counter, log));
+    if let Some(why) = forgotten {
+        starts.note_evidence(why);
+    }
+    let rollback = starts.evidence();
+    if let Some(why) = &rollback {
+        starts.store();
+        // Without a majority, quarantined data could not be rebuilt.
+        while !near.iter().any(|(_, one)| one.is_led) {
+            if rt::now() >= deadline {
                 return Err(StartError::RolledBack(why.clone()));
             }
-            Some(why) if !is_led => {
-                tracing::error!(
-                    why,
-                    "the data directory was rolled back, but is used because the other nodes of the region have \
-                     no leader: acknowledged writes may be lost; see docs/operations/damaged-data.md"
-                );
-                return Ok(Findings { rollback: None, witnesses });
-            }
-            Some(_) | None => return Ok(Findings { rollback: evidence, witnesses }),
+            rt::sleep(POLL_INTERVAL).await;
+            near = ask(&region_peers).await;
         }
     }
+    let remembered = near.iter().chain(&far).map(|(_, one)| one.start).max().unwrap_or(0);
+    let witnesses = near.into_iter().chain(far).map(|(address, _)| address).collect();
+    Ok(Findings { rollback, witnesses, remembered })
 }
 
 /// The peer addresses of the nodes that may share strong partitions with this one.
@@ -145,11 +145,22 @@ fn other_regions(
 
 impl Findings {
     /// Advances the counter and reports it. Call it once a rollback has been recorded.
-    pub async fn count_start(self, options: &Options, peers: &Peers, starts: &StartCounter) {
-        let (addresses, remembered): (Vec<_>, Vec<_>) = self.witnesses.into_iter().unzip();
-        starts.advance(remembered.into_iter().max().unwrap_or(0));
+    pub async fn count_start(
+        self,
+        options: &Options,
+        identity: &IdentityFile,
+        peers: &Peers,
+        starts: &StartCounter,
+    ) {
+        // The clock runs much faster than any counter, so it also overtakes the marks of unreachable peers.
+        if !evidence::must_be_complete(identity, starts)
+            && let Err(error) = starts.renew(self.remembered.max(options.clock.now_ms()))
+        {
+            tracing::warn!(error, "the start history could not be renewed");
+        }
+        starts.advance();
         if let Some(own) = starts.own() {
-            report_at(options, peers, &addresses, own).await;
+            report_at(options, peers, &self.witnesses, own).await;
         }
     }
 }
@@ -159,7 +170,7 @@ async fn report_at(
     options: &Options,
     peers: &Peers,
     addresses: &[String],
-    own: u64,
+    own: StartMark,
 ) -> Vec<(String, Remembered)> {
     let (message, timeout) = (&started(options.node, own), options.rollback_check_timeout);
     let asked = addresses.iter().map(|to| async move {
@@ -169,8 +180,9 @@ async fn report_at(
     join_all(asked).await.into_iter().flatten().collect()
 }
 
-fn started(node: NodeId, start: u64) -> Bytes {
-    Bytes::from(encode(&ControlRequest::Started { node: node.0, start, tag: rt::random() }))
+fn started(node: NodeId, own: StartMark) -> Bytes {
+    let (start, id) = (own.counter, own.start);
+    Bytes::from(encode(&ControlRequest::Started { node: node.0, start, id, tag: rt::random() }))
 }
 
 fn remembered(answer: Result<Bytes, CallError>) -> Option<Remembered> {
@@ -181,15 +193,35 @@ fn remembered(answer: Result<Bytes, CallError>) -> Option<Remembered> {
     }
 }
 
-/// Advances the counter and reports it, for as long as the node runs and has peers in its region.
+/// Advances the counter and reports it, until the directory turns out to have been rolled back.
 pub async fn report_periodically(node: Arc<Node>) {
     let mut confirmed = BTreeSet::new();
     loop {
-        tokio::join!(biased; report(&node, &mut confirmed), rt::sleep(REPORT_INTERVAL));
+        if let Some(why) = evidence::of_rollback(&node.identity_file, &node.starts) {
+            return give_up(&node, why).await;
+        }
+        let round = join(report(&node, &mut confirmed), rt::sleep(REPORT_INTERVAL));
+        tokio::select! {
+            biased;
+            () = node.starts.found_evidence() => continue,
+            _ = round => {}
+        }
         if !recipients(&node).is_empty() && node.duplicate.get().is_none() {
-            advance(&node, 0).await;
+            let starts = Arc::clone(&node.starts);
+            rt::blocking(move || starts.advance()).await;
         }
     }
+}
+
+/// Ends the process once a peer that was unreachable during the start has proved a rollback. The transport has
+/// already cut the node off by then.
+async fn give_up(node: &Node, why: String) {
+    let starts = Arc::clone(&node.starts);
+    rt::blocking(move || starts.store()).await;
+    // A copy of a running node looks the same, but its operator needs other advice.
+    let (own, tag) = ((&node.peers, &node.options), node.starts.tag());
+    node.passes(discovery::region_peers(own, &node.identity_file, tag, COPY_CHECK_TIMEOUT).await);
+    node.duplicate.get_or_init(|| StartError::RolledBack(why).to_string());
 }
 
 /// The region peers, and the live nodes of other regions that share a strong partition with this one.
@@ -204,12 +236,7 @@ fn recipients(node: &Node) -> BTreeSet<NodeId> {
     near.into_iter().chain(far).chain(strong).collect()
 }
 
-async fn advance(node: &Arc<Node>, remembered: u64) {
-    let node = Arc::clone(node);
-    rt::blocking(move || node.starts.advance(remembered)).await;
-}
-
-/// Reports the counter once to the region peers, and advances it if one remembers a higher value. `confirmed` holds
+/// Reports the counter once to the region peers, and compares it with what they remember. `confirmed` holds
 /// the peers that have confirmed that this process is no copy.
 pub async fn report(node: &Arc<Node>, confirmed: &mut BTreeSet<NodeId>) {
     let Some(own) = node.starts.own() else { return };
@@ -222,32 +249,15 @@ pub async fn report(node: &Arc<Node>, confirmed: &mut BTreeSet<NodeId>) {
             let timeout = node.options.rollback_check_timeout;
             let answer = node.peers.call(peer, Kind::Control, started(node.id(), own), timeout);
             let remembered = remembered(answer.await)?;
-            let is_voting = remembered.is_strong_voter && node.identity_file.loss().is_none();
-            if is_voting
-                && remembered.start > own
-                && !rt::is_planted(rt::Planted::StrongRegionalRollbackCheck)
-            {
-                // The peer was unreachable during the start. Advancing the counter would erase the evidence.
-                let why = format!(
-                    "node {peer} remembers the start counter {}, which is now {own}",
-                    remembered.start
-                );
-                let _ = node.duplicate.set(StartError::RolledBack(why).to_string());
-                return None;
+            if !rt::is_planted(rt::Planted::StrongRegionalRollbackCheck) {
+                // A peer of an older release sends no mark in the handshake.
+                let mark = StartMark { counter: remembered.start, start: None };
+                evidence::compare(&node.identity_file, &node.starts, peer, mark).ok()?;
             }
-            Some((peer, remembered.start))
+            Some(peer)
         }
     });
-    let said: BTreeMap<NodeId, u64> = join_all(reports).await.into_iter().flatten().collect();
-    *confirmed = said.keys().copied().collect();
-    if let Some(remembered) = said.into_values().max().filter(|remembered| *remembered > own) {
-        tracing::warn!(
-            own,
-            remembered,
-            "a peer remembers a later start of this node; if its data directory was restored from a copy, replace the node: see docs/operations/damaged-data.md"
-        );
-        advance(node, remembered).await;
-    }
+    *confirmed = join_all(reports).await.into_iter().flatten().collect();
 }
 
 impl Node {
@@ -258,7 +268,10 @@ impl Node {
     }
 
     /// What this node has recorded about a peer that reports its start counter.
-    pub(crate) async fn remember(&self, node: u64, start: u64, tag: u64) -> Remembered {
+    pub(crate) async fn remember(&self, node: u64, mark: StartMark, tag: u64) -> Remembered {
+        // A process without a cluster may yet join another one, which uses the same node ids.
+        let mark = if self.identity.cluster().is_some() { mark } else { QUERY };
+        let start = self.starts.hear(node, mark, tag);
         let awake = self.hosting.led_awake().into_iter();
         let awake = awake.filter_map(|(id, status)| {
             // A later leader may have truncated entries that are not committed.
@@ -279,7 +292,7 @@ impl Node {
             None => false,
         };
         Remembered {
-            start: self.starts.hear(node, start, tag),
+            start,
             acked,
             is_led,
             is_strong_voter: self.strong_voters().contains(&NodeId(node)),

@@ -10,4 +10,5 @@ pub(crate) mod readiness;
 pub(crate) mod start;
 pub(crate) mod start_counter;
 pub(crate) mod start_error;
+pub(crate) mod start_history;
 pub(crate) mod stores;

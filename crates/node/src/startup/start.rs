@@ -14,6 +14,7 @@ use crate::membership::feature_level::refuse_older_peers;
 use crate::membership::{addresses, bootstrap, incarnations, members};
 use crate::monitors::clocks;
 use crate::node::{Behind, Node, Unopened};
+use crate::recovery::evidence::HandshakeCheck;
 use crate::recovery::snapshot_arrivals::Rebuilds;
 use crate::recovery::{lost_log, rebuild, rollback};
 use crate::startup::freshness::FreshnessCell;
@@ -132,8 +133,10 @@ impl Node {
         let identity_file = IdentityFile::open(&options.data, options.node, &options.region)?;
         let identity_file = Arc::new(identity_file);
         options.cipher = keys.open(&identity_file)?;
-        let starts = StartCounter::open(&options.data).map_err(StartError::File)?;
+        let starts = Arc::new(StartCounter::open(&options.data).map_err(StartError::File)?);
         let identity = Identity::new(options.node, options.region.clone());
+        let check = HandshakeCheck { identity: identity_file.clone(), starts: starts.clone() };
+        identity.set_starts(Arc::new(check));
         refuse_older_peers(&identity, &identity_file);
         incarnations::load(&identity, &identity_file);
         identity.check_incarnation()?;
@@ -162,7 +165,7 @@ impl Node {
         if let Some(why) = &findings.rollback {
             log = stores::forget(&options, &identity_file, log, why)?;
         }
-        findings.count_start(&options, &peers, &starts).await;
+        findings.count_start(&options, &identity_file, &peers, &starts).await;
         let has_peers = stores::has_region_peers(&options, &identity_file);
         let listener = match listener {
             Listener::Tcp(tcp) => conversion::run(&options, has_peers, tcp, &config).await?.into(),
@@ -455,7 +458,8 @@ impl Node {
         if let Some(server) = server {
             server.stop(STOP_GRACE).await;
         }
-        let engine = Arc::clone(&self.engine);
+        let (engine, starts) = (Arc::clone(&self.engine), Arc::clone(&self.starts));
+        rt::blocking(move || starts.store()).await;
         if let Err(error) = rt::blocking(move || engine.persist()).await {
             tracing::warn!(%error, "the engine was not made durable; the log holds what it lacks");
         }

@@ -1,22 +1,26 @@
-//! Start counters: this node's own, and the latest that it has seen from each region peer.
+//! The file `starts.json`: this node's start history, the latest mark of each peer, and any evidence of a rollback.
 //!
 //! A node advances its counter at each start and periodically while it runs, so that an older copy of its data
-//! directory has a lower value than its peers remember (`recovery/rollback.rs`).
+//! directory lacks a mark that its peers remember (`recovery/rollback.rs`).
 //!
 //! # Invariants
 //!
 //! - [`StartCounter::own`] is durable.
 //! - Opening does not advance the counter. Otherwise a copy that is refused, or that crashes during each start,
 //!   would overtake the value that its peers remember.
+//! - Only [`StartCounter::renew`] removes evidence.
 
+use crate::startup::start_history::StartHistory;
 use meridian_raft::rt;
 use meridian_replica::options::DataDir;
 use meridian_replica::volume::Volume;
 use meridian_storage::StorageError;
+use meridian_transport::StartMark;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard};
+use tokio::sync::Notify;
 
 const FORMAT: u32 = 1;
 const FILE: &str = "starts.json";
@@ -25,7 +29,11 @@ const FILE: &str = "starts.json";
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Stored {
     format: u32,
-    own: u64,
+    #[serde(flatten)]
+    history: StartHistory,
+    /// Why this directory is known to have been rolled back.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    evidence: Option<String>,
     /// Tells this data directory from one that replaced it. Older versions drop it, and it is then chosen again.
     #[serde(default = "rt::random")]
     directory: u64,
@@ -39,6 +47,9 @@ struct Stored {
 struct Heard {
     /// The highest number so far.
     start: u64,
+    /// The start that produced it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    id: Option<u64>,
     /// Identifies the report, because a peer of release 0.2.0 may repeat it.
     tag: u64,
     /// The highest number before it.
@@ -52,13 +63,15 @@ pub struct StartCounter {
     stored: Mutex<Stored>,
     /// Held while the file is replaced, so that `stored` is never locked during a sync.
     writing: Mutex<()>,
+    found_evidence: Notify,
 }
 
 impl StartCounter {
     pub fn open(data: &DataDir) -> Result<Self, String> {
         let fresh = Stored {
             format: FORMAT,
-            own: 0,
+            history: StartHistory::default(),
+            evidence: None,
             directory: rt::random(),
             region_peers: BTreeMap::new(),
         };
@@ -85,12 +98,42 @@ impl StartCounter {
     }
 
     fn new(volume: Option<Arc<dyn Volume>>, stored: Stored) -> Self {
-        StartCounter { volume, tag: rt::random(), stored: stored.into(), writing: Mutex::default() }
+        StartCounter {
+            volume,
+            tag: rt::random(),
+            stored: stored.into(),
+            writing: Mutex::default(),
+            found_evidence: Notify::new(),
+        }
     }
 
-    /// The value of this node's counter; none without a data directory.
-    pub fn own(&self) -> Option<u64> {
-        self.volume.as_ref().map(|_| self.stored.lock().expect("no holder panics").own)
+    fn stored(&self) -> MutexGuard<'_, Stored> {
+        self.stored.lock().expect("no holder panics")
+    }
+
+    /// The latest mark of this node; none without a data directory.
+    pub fn own(&self) -> Option<StartMark> {
+        self.volume.as_ref().map(|_| self.stored().history.latest())
+    }
+
+    /// Whether the directory's history lacks a mark.
+    pub fn lacks(&self, mark: StartMark) -> bool {
+        self.volume.is_some() && !self.stored().history.includes(mark)
+    }
+
+    pub fn evidence(&self) -> Option<String> {
+        self.stored().evidence.clone()
+    }
+
+    /// Keeps the first evidence of a rollback. The next write stores it.
+    pub fn note_evidence(&self, why: String) {
+        self.stored().evidence.get_or_insert(why);
+        self.found_evidence.notify_one();
+    }
+
+    /// Returns after a call of [`StartCounter::note_evidence`]. Only one task may wait.
+    pub async fn found_evidence(&self) {
+        self.found_evidence.notified().await;
     }
 
     /// Tells this process from every other one.
@@ -100,33 +143,60 @@ impl StartCounter {
 
     /// The id of the data directory.
     pub fn directory(&self) -> u64 {
-        self.stored.lock().expect("no holder panics").directory
+        self.stored().directory
     }
 
-    /// Advances the counter past its own value and past one that a peer remembers, and stores it together with the
-    /// peers' counters. It blocks during the sync, and leaves the counter unchanged if that fails.
-    pub fn advance(&self, remembered: u64) {
-        let Some(volume) = &self.volume else { return };
+    /// Stores a change, and then applies it. It blocks during the sync.
+    fn write(&self, change: impl Fn(&mut Stored)) -> Result<(), String> {
+        let Some(volume) = &self.volume else { return Ok(()) };
         let _writing = self.writing.lock().expect("no holder panics");
-        let mut next = self.stored.lock().expect("no holder panics").clone();
-        next.own = next.own.max(remembered).saturating_add(1);
-        match volume.replace_json(FILE, &next) {
-            Ok(()) => self.stored.lock().expect("no holder panics").own = next.own,
-            Err(error) => tracing::warn!(%error, "the start counter could not be advanced"),
+        let mut next = self.stored().clone();
+        change(&mut next);
+        let failed = |e| StorageError::io("write", &volume.path().join(FILE), e).to_string();
+        volume.replace_json(FILE, &next).map_err(failed)?;
+        change(&mut self.stored());
+        Ok(())
+    }
+
+    /// Stores the peers' marks and the evidence.
+    pub fn store(&self) {
+        if let Err(error) = self.write(|_| ()) {
+            tracing::warn!(error, "the start counters could not be stored");
         }
     }
 
-    /// Records a peer's report and returns the highest value among its earlier ones. The next
-    /// [`StartCounter::advance`] stores it.
-    pub fn hear(&self, node: u64, start: u64, tag: u64) -> u64 {
-        let mut stored = self.stored.lock().expect("no holder panics");
-        let known = stored.region_peers.get(&node).copied().unwrap_or_default();
-        if known.tag == tag {
-            return known.before;
+    /// Advances the counter, unless it cannot be stored.
+    pub fn advance(&self) {
+        if let Err(error) = self.write(|stored| stored.history.advance(self.tag)) {
+            tracing::warn!(error, "the start counter could not be advanced");
         }
-        let heard = Heard { start: start.max(known.start), tag, before: known.start };
-        stored.region_peers.insert(node, heard);
-        heard.before
+    }
+
+    /// Begins a new history, against which no mark up to `beyond` is evidence.
+    pub fn renew(&self, beyond: u64) -> Result<(), String> {
+        self.write(|stored| {
+            stored.history.renew(beyond);
+            stored.evidence = None;
+        })
+    }
+
+    /// The highest mark that a peer has reported.
+    pub fn remembered(&self, node: u64) -> Option<StartMark> {
+        let heard = *self.stored().region_peers.get(&node)?;
+        Some(StartMark { counter: heard.start, start: heard.id })
+    }
+
+    /// Records a peer's report and returns the highest value among its earlier ones. The next write stores it.
+    pub fn hear(&self, node: u64, mark: StartMark, tag: u64) -> u64 {
+        let mut stored = self.stored();
+        let known = stored.region_peers.entry(node).or_default();
+        if known.tag != tag {
+            (known.tag, known.before) = (tag, known.start);
+            if mark.counter > known.start {
+                (known.start, known.id) = (mark.counter, mark.start);
+            }
+        }
+        known.before
     }
 }
 
@@ -143,12 +213,15 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let open = || StartCounter::open(&DataDir::Path(dir.path().to_owned())).unwrap();
         let first = open();
-        assert_eq!(first.hear(2, 5, 17), 0);
-        first.advance(7);
+        let mark = |counter, start| StartMark { counter, start: Some(start) };
+        assert_eq!(first.hear(2, mark(5, 70), 17), 0);
+        first.advance();
         for _ in 0..3 {
-            assert_eq!(open().own(), Some(8));
+            assert_eq!(open().own(), Some(mark(1, first.tag())));
         }
-        assert_eq!(open().hear(2, 1, 18), 5);
+        let last = open();
+        assert_eq!(last.hear(2, mark(5, 71), 18), 5);
+        assert_eq!(last.remembered(2), Some(mark(5, 70)));
     }
 
     #[cfg(target_os = "linux")]
@@ -156,11 +229,11 @@ mod tests {
     fn a_node_on_a_full_disk_reports_no_value_that_it_could_forget() {
         let dir = tempfile::tempdir().unwrap();
         let open = || StartCounter::open(&DataDir::Path(dir.path().to_owned())).unwrap();
-        open().advance(0);
+        open().advance();
         // What is written before it takes the file's place goes where there is never room.
         std::os::unix::fs::symlink("/dev/full", dir.path().join("starts.json.new")).unwrap();
         let full = open();
-        full.advance(0);
-        assert_eq!(full.own(), Some(1));
+        full.advance();
+        assert_eq!(full.own().unwrap().counter, 1);
     }
 }

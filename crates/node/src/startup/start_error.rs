@@ -25,10 +25,10 @@ pub enum StartError {
     /// Its log was lost, and it cannot be noted.
     #[error("the loss of the log cannot be noted: {0}")]
     Loss(String),
-    /// With the evidence that another region gave.
+    /// With the evidence.
     #[error(
-        "the data directory was rolled back ({0}); the node stops, because its votes could lose writes to strongly \
-         consistent tables; see docs/operations/damaged-data.md"
+        "the data directory was rolled back ({0}); the node stops, because its votes could lose acknowledged writes. \
+         Start it while the other nodes of its region have a leader, or see docs/operations/damaged-data.md"
     )]
     RolledBack(String),
     /// Another process runs as this node.

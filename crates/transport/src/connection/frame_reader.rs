@@ -165,7 +165,7 @@ impl FrameReader {
                 biased;
                 frame = self.inbound.next() => {
                     let mut frame = frame?;
-                    return self.fence.check(frame.incarnations.take()).map(|()| frame);
+                    return self.fence.check(&mut frame).map(|()| frame);
                 }
                 () = &mut self.alarm => {
                     let last = self.heard.last().map_or(begin, |last| last.max(begin));

@@ -9,6 +9,7 @@ mod incarnations;
 mod links;
 mod meter;
 mod samples;
+mod starts;
 mod switch;
 mod transfers;
 

@@ -220,7 +220,7 @@ async fn a_snapshot_of_a_running_node_is_detected_without_a_leader_that_remember
     let snapshot = std::fs::read(&file).unwrap();
     let counted = region.node(3).starts.own().unwrap();
     eventually("a peer has a later value", async || {
-        region.node(1).starts.hear(3, 0, meridian_raft::rt::random()) > counted
+        region.node(1).starts.remembered(3).is_some_and(|mark| mark.counter > counted.counter)
     })
     .await;
     region.stop_node(3).await;

@@ -5,3 +5,4 @@ pub(crate) mod full_disk;
 pub(crate) mod leftovers;
 pub(crate) mod old_log;
 pub(crate) mod readiness;
+pub(crate) mod rollback;

@@ -238,7 +238,8 @@ async fn a_region_that_was_rolled_back_does_not_vote() {
     fleet.stop_node(3).await;
     copy(&data, &snapshot);
     start_in(&mut fleet, REGIONS, 3).await.unwrap();
-    let has_heard = |peer| fleet.node(peer).starts.hear(3, 0, 1) > before;
+    let has_heard =
+        |peer| fleet.node(peer).starts.remembered(3).is_some_and(|it| it.counter > before.counter);
     assert!(has_heard(1) || has_heard(2), "the start is reported before the node serves");
     put(fleet.node(1), "k", "v").await;
     assert_eq!(strong_get(fleet.node(3), "t", "k").await.as_deref(), Some("v"));
