@@ -54,6 +54,8 @@ pub enum Command {
     Playground(PlaygroundArgs),
     /// Run one node of a cluster.
     Serve(ConfigArgs),
+    /// Repair the data directory of a stopped node after a disk was lost or rolled back.
+    Recover(RecoverArgs),
     /// Run the global endpoint of a cluster.
     Router(ConfigArgs),
     /// Administer a cluster.
@@ -190,6 +192,24 @@ pub struct ConfigArgs {
     /// Print the effective configuration and exit.
     #[arg(long)]
     pub print_config: bool,
+}
+
+/// Arguments of `recover`.
+#[derive(Debug, Args)]
+#[command(group = clap::ArgGroup::new("declaration").required(true))]
+pub struct RecoverArgs {
+    /// The configuration file of the node.
+    #[arg(long, value_name = "FILE")]
+    pub config: PathBuf,
+    /// Override a setting of the file and of `MERIDIAN_<SETTING>`; may be repeated.
+    #[arg(long = "set", value_name = "SETTING=VALUE")]
+    pub set: Vec<String>,
+    /// Declare this node's Raft log lost or rolled back; the node then copies all data from its peers.
+    #[arg(long, group = "declaration")]
+    pub lost_log: bool,
+    /// Let this node vote despite a detected rollback. This can lose acknowledged writes.
+    #[arg(long, group = "declaration")]
+    pub accept_rollback: bool,
 }
 
 fn region_name(text: &str) -> Result<String, String> {

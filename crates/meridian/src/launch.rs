@@ -53,7 +53,11 @@ pub async fn start(
     Ok(Launched { handler, node })
 }
 
-async fn options(config: &NodeConfig, kind: Kind, switch: Switch) -> anyhow::Result<NodeOptions> {
+pub async fn options(
+    config: &NodeConfig,
+    kind: Kind,
+    switch: Switch,
+) -> anyhow::Result<NodeOptions> {
     let secret_bytes = config.cluster_secret.as_ref().map_or(0, |s| s.reveal().len());
     anyhow::ensure!(
         secret_bytes <= SECRET_BYTES_MAX,

@@ -22,6 +22,7 @@ mod help;
 mod launch;
 mod output;
 mod playground;
+mod recover;
 mod router;
 mod run;
 mod serve;
@@ -94,6 +95,7 @@ async fn perform(
     match command {
         Command::Dev(args) => dev::run(&args).await?,
         Command::Serve(args) => serve::run(&args).await?,
+        Command::Recover(args) => recover::run(&args, shell.output).await?,
         Command::Router(args) => router::run(&args).await?,
         Command::Playground(args) => playground::run(&args, &shell).await?,
         Command::Admin(args) => admin::run(&args, &shell).await?,

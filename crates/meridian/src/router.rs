@@ -13,7 +13,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Runs a router until it is asked to stop.
 pub async fn run(args: &ConfigArgs) -> anyhow::Result<()> {
     let hangups = process::hangups()?;
-    let overrides = overrides(args, ROUTER_FIELDS)?;
+    let overrides = overrides(&args.set, ROUTER_FIELDS)?;
     let read = || RouterConfig::load(&args.config, &overrides);
     let config = read()?;
     if args.print_config {

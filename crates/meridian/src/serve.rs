@@ -13,7 +13,7 @@ use std::sync::Arc;
 /// Runs a node until it is asked to stop.
 pub async fn run(args: &ConfigArgs) -> anyhow::Result<()> {
     let hangups = process::hangups()?;
-    let overrides = overrides(args, NODE_FIELDS)?;
+    let overrides = overrides(&args.set, NODE_FIELDS)?;
     let read = || NodeConfig::load(&args.config, &overrides, &Stores);
     let config = read()?;
     if args.print_config {
@@ -40,11 +40,11 @@ pub async fn run(args: &ConfigArgs) -> anyhow::Result<()> {
 }
 
 /// What flags and environment say over a file.
-pub fn overrides(args: &ConfigArgs, known: &[FieldDoc]) -> anyhow::Result<Overrides> {
+pub fn overrides(assignments: &[String], known: &[FieldDoc]) -> anyhow::Result<Overrides> {
     let variables = std::env::vars_os()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
     let mut overrides = Overrides::from_environment(variables, known);
-    for assignment in &args.set {
+    for assignment in assignments {
         ensure!(overrides.add(assignment), "--set needs SETTING=VALUE; found {assignment}");
     }
     Ok(overrides)

@@ -2,6 +2,7 @@
 
 pub(crate) mod evidence;
 pub(crate) mod lost_log;
+pub(crate) mod offline;
 pub(crate) mod rebuild;
 pub(crate) mod rollback;
 pub(crate) mod snapshot_arrivals;

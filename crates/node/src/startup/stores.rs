@@ -33,7 +33,7 @@ pub struct Stores {
 }
 
 /// Fails unless the process can read and write the log and the engine. Changes nothing.
-pub fn check_access(options: &Options) -> Result<(), StartError> {
+pub fn check_access(options: &Options) -> Result<(), StorageError> {
     let DataDir::Path(dir) = &options.data else { return Ok(()) };
     Store::ALL.iter().try_for_each(|store| store.check_access(dir))?;
     let owner = std::fs::metadata(dir).map_or(0, |directory| directory.uid());
@@ -59,9 +59,12 @@ pub fn open_log(options: &Options, identity: &IdentityFile) -> Result<OpenedLog,
             lose(options, identity, volume.as_ref(), &error.to_string())
         }
         // A node opens no group between a loss and its return, so this is still the log that was given up.
-        Ok(opened) if identity.loss().is_some() && !opened.1.is_empty() => {
-            forget(options, identity, opened, "its quarantine was interrupted")
-        }
+        Ok(opened) if identity.loss().is_some() && !opened.1.is_empty() => forget(
+            options,
+            identity,
+            opened,
+            "the loss was declared, or its quarantine was interrupted",
+        ),
         opened => Ok(opened?),
     }
 }

@@ -24,7 +24,7 @@ use meridian_storage::StorageError;
 use meridian_transport::IncarnationTable;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 const FORMAT: u32 = 1;
@@ -214,6 +214,11 @@ pub struct IdentityFile {
 }
 
 impl IdentityFile {
+    /// Whether a node has ever run in a directory.
+    pub fn exists(dir: &Path) -> Result<bool, StorageError> {
+        meridian_storage::exists(&dir.join(FILE))
+    }
+
     /// Reads, or writes for the first time, who the directory belongs to.
     pub fn open(data: &DataDir, node: NodeId, region: &str) -> Result<Self, IdentityError> {
         let fresh = Stored {
@@ -376,8 +381,14 @@ impl IdentityFile {
     /// kept unchanged. The file still states that a log was created, so a process that exits before
     /// everything is quarantined detects the loss again.
     pub fn lose_log(&self, loss: u64) -> Result<(), String> {
+        self.declare_loss(self.loss().unwrap_or(loss))
+    }
+
+    /// As [`IdentityFile::lose_log`], but replaces a recorded loss. A restored directory may record one from which the
+    /// node has long returned.
+    pub fn declare_loss(&self, loss: u64) -> Result<(), String> {
         self.change(|stored| {
-            stored.loss.get_or_insert(loss);
+            stored.loss = Some(loss);
             if let Some(founding) = &mut stored.founding {
                 (founding.joined, founding.founds_region) = (true, false);
             }

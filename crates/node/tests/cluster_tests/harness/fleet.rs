@@ -3,6 +3,7 @@
 use crate::cluster_tests::harness::region::closed;
 use crate::cluster_tests::harness::testing::{answered, eventually, listen_again, options};
 use crate::node::Node;
+use crate::recovery::offline::StoppedNode;
 use crate::startup::options::NodeOptions;
 use crate::startup::start_error::StartError;
 use futures_util::future::join_all;
@@ -76,6 +77,13 @@ impl Fleet {
         change: impl FnOnce(&mut NodeOptions),
     ) -> Result<(), StartError> {
         let (listener, peer) = listen_again(&mut self.addresses, id).await;
+        let mut options = self.options(id, peer);
+        change(&mut options);
+        self.nodes.insert(id, Node::start(options, listener).await?);
+        Ok(())
+    }
+
+    fn options(&self, id: u64, peer: String) -> NodeOptions {
         let mut options = options(id, peer);
         options.region = format!("region-{}", if id == FAR { FAR } else { 1 });
         options.zone = format!("zone-{id}");
@@ -83,9 +91,12 @@ impl Fleet {
         options.engine = EngineKind::Lsm;
         // These nodes start one at a time, and no check may be skipped on a busy machine.
         options.rollback_check_timeout = Duration::from_secs(20);
-        change(&mut options);
-        self.nodes.insert(id, Node::start(options, listener).await?);
-        Ok(())
+        options
+    }
+
+    /// Opens a node's directory as `meridian recover` does.
+    pub fn recover(&self, id: u64) -> Result<StoppedNode, String> {
+        StoppedNode::open(self.options(id, String::new()))
     }
 
     /// Starts a new node and adds it through node 1.

@@ -3,6 +3,7 @@
 pub(crate) mod damage;
 pub(crate) mod full_disk;
 pub(crate) mod leftovers;
+pub(crate) mod offline;
 pub(crate) mod old_log;
 pub(crate) mod readiness;
 pub(crate) mod rollback;

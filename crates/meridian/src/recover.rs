@@ -1,0 +1,38 @@
+//! `meridian recover`: repairs the data directory of a stopped node.
+
+use crate::cli::RecoverArgs;
+use crate::output::{self, Output};
+use crate::run::Kind;
+use crate::stores::Stores;
+use crate::{launch, serve};
+use anyhow::Error;
+use meridian_node::StoppedNode;
+use meridian_server::config::{NODE_FIELDS, NodeConfig};
+use meridian_server::logging;
+use meridian_transport::Switch;
+use serde_json::json;
+
+pub async fn run(args: &RecoverArgs, output: Output) -> anyhow::Result<()> {
+    let overrides = serve::overrides(&args.set, NODE_FIELDS)?;
+    let config = NodeConfig::load(&args.config, &overrides, &Stores)?;
+    logging::start(config.log_format, "warn");
+    let options = launch::options(&config, Kind::Cluster, Switch::new()).await?;
+    let (node, id) = (StoppedNode::open(options).map_err(Error::msg)?, config.node_id);
+    if args.lost_log {
+        node.declare_lost_log().map_err(Error::msg)?;
+        output::result(output, &json!({ "node": id, "lost_log": true }), |_| {
+            format!(
+                "The log of node {id} is recorded as lost. Start the node: it rejoins and copies its data."
+            )
+        });
+    } else {
+        let evidence = node.accept_rollback().map_err(Error::msg)?;
+        output::result(output, &json!({ "node": id, "accepted_rollback": evidence }), |_| {
+            format!(
+                "Node {id} may vote again, although {evidence}. Acknowledged writes may be lost. Start the node, \
+                 and then run `meridian verify`."
+            )
+        });
+    }
+    Ok(())
+}
