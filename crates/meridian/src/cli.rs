@@ -210,6 +210,9 @@ pub struct RecoverArgs {
     /// Let this node vote despite a detected rollback. This can lose acknowledged writes.
     #[arg(long, group = "declaration")]
     pub accept_rollback: bool,
+    /// Give up another node's disk permanently, and make this node the only voter where those two were the voters.
+    #[arg(long, group = "declaration", value_name = "NODE")]
+    pub lost_peer: Option<u64>,
 }
 
 fn region_name(text: &str) -> Result<String, String> {

@@ -5,8 +5,9 @@ use crate::output::{self, Output};
 use crate::run::Kind;
 use crate::stores::Stores;
 use crate::{launch, serve};
-use anyhow::Error;
-use meridian_node::StoppedNode;
+use anyhow::{Error, ensure};
+use meridian_base::NodeId;
+use meridian_node::{StoppedNode, Takeover};
 use meridian_server::config::{NODE_FIELDS, NodeConfig};
 use meridian_server::logging;
 use meridian_transport::Switch;
@@ -18,7 +19,24 @@ pub async fn run(args: &RecoverArgs, output: Output) -> anyhow::Result<()> {
     logging::start(config.log_format, "warn");
     let options = launch::options(&config, Kind::Cluster, Switch::new()).await?;
     let (node, id) = (StoppedNode::open(options).map_err(Error::msg)?, config.node_id);
-    if args.lost_log {
+    if let Some(peer) = args.lost_peer {
+        let Takeover { recovered, blocked } =
+            node.declare_lost_peer(NodeId(peer)).map_err(Error::msg)?;
+        let result =
+            json!({ "node": id, "recovered_groups": recovered, "blocked_groups": blocked });
+        output::result(output, &result, |_| match recovered {
+            0 => format!("Nothing was changed: node {id} can take over no group from node {peer}."),
+            _ => format!(
+                "Node {id} is now the only voter of {recovered} groups, and the data directory of node {peer} is \
+                 refused permanently. Start node {id}, and then replace node {peer}."
+            ),
+        });
+        ensure!(
+            blocked.is_empty(),
+            "these groups were not recovered; see docs/operations/damaged-data.md:\n{}",
+            blocked.join("\n")
+        );
+    } else if args.lost_log {
         node.declare_lost_log().map_err(Error::msg)?;
         output::result(output, &json!({ "node": id, "lost_log": true }), |_| {
             format!(

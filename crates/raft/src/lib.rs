@@ -23,6 +23,7 @@ mod purge;
 pub mod rebuild;
 pub mod rt;
 pub mod snapshot;
+pub mod sole_voter;
 mod ticks;
 mod timing;
 pub mod types;

@@ -2,6 +2,7 @@
 
 pub(crate) mod evidence;
 pub(crate) mod lost_log;
+pub(crate) mod lost_peer;
 pub(crate) mod offline;
 pub(crate) mod rebuild;
 pub(crate) mod rollback;

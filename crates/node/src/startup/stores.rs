@@ -129,7 +129,7 @@ pub fn open(
     Ok(Stores { log: NodeLog::start(log, found, writer), engine })
 }
 
-fn read_log(
+pub fn read_log(
     options: &Options,
     volume: &dyn Volume,
     create: bool,

@@ -1,0 +1,158 @@
+//! `meridian recover --lost-peer`: makes a stopped node the only voter of the groups whose other voter lost its disk.
+//! `meridian_raft::sole_voter` explains why that loses nothing.
+//!
+//! # Invariants
+//!
+//! - The peer's incarnation is superseded durably before any log changes, and only if one will.
+//! - Voters are read from each replica. The catalog, which may lag, provides only floors and names.
+//!
+//! Tested by `cluster_tests/recovery/offline.rs`.
+
+use crate::recovery::offline::StoppedNode;
+use crate::startup::stores;
+use meridian_base::{GroupId, NodeId, PartitionId};
+use meridian_control::feature_level::Feature;
+use meridian_control::global::GlobalState;
+use meridian_control::region::RegionState;
+use meridian_partition::{Header, layout};
+use meridian_raft::machine::{Applied, StateMachine};
+use meridian_raft::sole_voter::StoredReplica;
+use meridian_replica::control::control_machine::{ControlMachine, ControlState};
+use meridian_replica::volume::Volume;
+use meridian_storage::{Engine, RecoveredGroup};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// What [`StoppedNode::declare_lost_peer`] did.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Takeover {
+    /// The number of groups of which this node has become the only voter.
+    pub recovered: usize,
+    /// The groups that may still need the peer, each with the reason.
+    pub blocked: Vec<String>,
+}
+
+fn text(error: impl ToString) -> String {
+    error.to_string()
+}
+
+impl StoppedNode {
+    /// Gives up the data directory of `peer` permanently, unless no group can be recovered.
+    pub fn declare_lost_peer(self, peer: NodeId) -> Result<Takeover, String> {
+        self.check_survivor(peer)?;
+        let StoppedNode { options, identity, volume, lock, .. } = self;
+        drop(lock);
+        let (mut log, found) = stores::read_log(&options, &volume, false).map_err(text)?;
+        let engine = volume.open_engine(options.engine, &stores::engine_options(&options, false));
+        let (engine, reader, empty) =
+            (engine.map_err(text)?, log.reader(), RecoveredGroup::default());
+        let replica = |group: GroupId, applied| {
+            let log = found.get(&group.to_u64()).unwrap_or(&empty);
+            StoredReplica { group, reader: &reader, log, applied }
+        };
+        let (applied, state) = open_control::<RegionState>(GroupId::Region, &engine)?;
+        let region = replica(GroupId::Region, applied);
+        let global = identity.global_group().id();
+        let global = replica(global, open_control::<GlobalState>(global, &engine)?.0);
+
+        let mut plans = Vec::new();
+        for control in [&region, &global] {
+            let plan =
+                control.take_over(options.node, peer, identity.floor(control.group.to_u64()));
+            plans.push((format!("the {} group", control.group), plan));
+        }
+        let listed = partitions(&region, &state)
+            .map_err(|why| format!("the region group cannot be read: {why}"))?;
+        for (id, Listed { table, floor }) in listed {
+            let group = GroupId::Partition(id);
+            if found.contains_key(&group.to_u64()) {
+                let stored = applied_of(engine.as_ref(), id).map(|applied| replica(group, applied));
+                let plan = stored.and_then(|stored| stored.take_over(options.node, peer, floor));
+                plans.push((format!("partition {id} of table {table}"), plan));
+            }
+        }
+
+        let (mut changes, mut blocked) = (Vec::new(), Vec::new());
+        for (group, plan) in plans {
+            match plan {
+                Ok(records) => changes.extend(records),
+                Err(why) => blocked.push(format!("{group}: {why}")),
+            }
+        }
+        if !changes.is_empty() {
+            let (_, mut latest) = identity.incarnations();
+            *latest.entry(peer.0).or_default() += 1;
+            identity.store_incarnations(&latest)?;
+            log.append(changes.as_flattened()).map_err(text)?;
+            log.sync().map_err(text)?;
+        }
+        Ok(Takeover { recovered: changes.len(), blocked })
+    }
+
+    fn check_survivor(&self, peer: NodeId) -> Result<(), String> {
+        let (own, region) = (self.options.node, &self.options.region);
+        let member = self.identity.members().remove(&peer.0);
+        if peer == own || member.is_none_or(|member| member.region != *region) {
+            return Err(format!("node {peer} is not another node of region {region}"));
+        }
+        if !self.identity.feature_level().allows(Feature::AutoJoin) {
+            return Err(
+                "the lost node cannot be shut out below feature level 2: rebuild the region".into(),
+            );
+        }
+        let (incarnation, latest) = self.identity.incarnations();
+        let is_superseded = latest.get(&own.0).is_some_and(|latest| *latest > incarnation);
+        if is_superseded || self.identity.loss().is_some() || self.starts.evidence().is_some() {
+            return Err(format!(
+                "the log of node {own} was lost, rolled back or replaced, so it may lack acknowledged writes: run \
+                 this command on the node whose disk is intact"
+            ));
+        }
+        Ok(())
+    }
+}
+
+fn open_control<S: ControlState>(
+    group: GroupId,
+    engine: &Arc<dyn Engine>,
+) -> Result<(Applied, Arc<S>), String> {
+    let (machine, state) = ControlMachine::<S>::open(group, Arc::clone(engine)).map_err(text)?;
+    Ok((machine.applied(), Arc::clone(&state.borrow())))
+}
+
+/// What the catalog says about a partition.
+struct Listed {
+    table: String,
+    floor: (u64, u64),
+}
+
+/// The partitions in the engine's catalog, or in the one at the end of the region's log.
+fn partitions(
+    region: &StoredReplica<'_>,
+    stored: &RegionState,
+) -> Result<BTreeMap<PartitionId, Listed>, String> {
+    let mut latest = stored.clone();
+    for (index, command) in region.unapplied_commands()? {
+        latest.apply_encoded(index, &command).map_err(text)?;
+    }
+    let mut listed = BTreeMap::new();
+    for state in [stored, &latest] {
+        for record in state.partitions().values() {
+            let table = state.table_by_id(record.table).map(|table| table.name.clone());
+            let (table, floor) = (table.unwrap_or_default(), record.floor.unwrap_or_default());
+            listed.insert(record.id, Listed { table, floor });
+        }
+    }
+    Ok(listed)
+}
+
+fn applied_of(engine: &dyn Engine, id: PartitionId) -> Result<Applied, String> {
+    let get = |key: Vec<u8>| engine.get(&key).map_err(text);
+    if get(layout::installing_key(id))?.is_some() {
+        return Err("this replica was receiving a snapshot".to_owned());
+    }
+    let Some(header) = get(layout::header_key(id))? else { return Ok(Applied::default()) };
+    let at = Header::decode(&header).map_err(text)?.applied.map(|at| (at.term, at.index));
+    let members = get(layout::membership_key(id))?.unwrap_or_default();
+    Ok(Applied { at, members })
+}
