@@ -8,6 +8,7 @@
 //! - A node reports that a table or an access key does not exist only after the group's leader has confirmed its
 //!   replica, once since the process started.
 //! - A node that restarts with its state serves the tables and access keys that it knows without any quorum.
+//! - After a lost log, a state counts only from the group's floor on. An earlier one may have deleted access keys.
 //!
 //! Tested by `cluster_tests/membership/joining.rs`, and over HTTP by `run/identity_tests.rs` of the crate `meridian`.
 
@@ -36,7 +37,7 @@ pub fn start(node: &Arc<Node>, has_lost_log: bool) {
     for (name, control) in
         [("region catch-up", Control::Region), ("global catch-up", Control::Global)]
     {
-        if control.names(node) {
+        if control.names(node) && control.has_reached_floor(node).unwrap_or(true) {
             control.raise(node, Freshness::Stored);
         }
         node.spawn_restartable(name, node, move |node, _| confirm(node, control, has_lost_log));
@@ -53,7 +54,8 @@ async fn confirm(node: Arc<Node>, control: Control, has_lost_log: bool) {
             }
             // The group has no quorum, so the replica has all that it can get. But a node that lost its log replays
             // a history that names it from the beginning, with access keys that were deleted since.
-            if !has_lost_log && node.identity.incarnation() == 0 {
+            let is_original = !has_lost_log && node.identity.incarnation() == 0;
+            if control.has_reached_floor(&node).unwrap_or(is_original) {
                 control.raise(&node, Freshness::Stored);
             }
         }
@@ -73,6 +75,16 @@ impl Control {
             Control::Region => node.control.region_state().nodes().contains_key(&node.id()),
             Control::Global => node.control.global_state().nodes().contains_key(&node.id()),
         }
+    }
+
+    /// Whether the replica has applied what the group had when the node last rejoined; none if that is not recorded.
+    fn has_reached_floor(self, node: &Node) -> Option<bool> {
+        let id = match self {
+            Control::Region => GroupId::Region,
+            Control::Global => node.identity_file.global_group().id(),
+        };
+        let floor = Some(node.identity_file.floor(id.to_u64())).filter(|floor| *floor != (0, 0))?;
+        Some(node.hosting.group(id).and_then(|group| group.last_applied()) >= Some(floor))
     }
 
     /// Waits until the replica has everything that the group had committed before this call.

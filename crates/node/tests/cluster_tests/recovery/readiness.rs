@@ -84,3 +84,26 @@ async fn a_node_without_a_majority_is_not_ready_until_it_has_one_again() {
     region.is_ready().await;
     region.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_restarts_below_a_control_floor_serves_nothing() {
+    let mut region = Region::start(EngineKind::Lsm).await;
+    let reached = region.node(3).control_floors();
+    assert_eq!(reached.len(), 2);
+    region.stop_nodes().await;
+    region.start_node(3).await;
+    for behind in reached.keys().map(Some).chain([None]) {
+        let mut floors = reached.clone();
+        floors.extend(behind.map(|group| (*group, (1000, 1000))));
+        region.node(3).identity_file.forget_loss(&floors).unwrap();
+        region.stop_node(3).await;
+        region.start_node(3).await;
+        if behind.is_some() {
+            // A failed confirmation must not release the state either.
+            rt::sleep(Duration::from_millis(500)).await;
+            assert!(region.node(3).out_of_service().is_some_and(|why| why.contains("is joining")));
+        }
+    }
+    assert_eq!(region.node(3).out_of_service(), None);
+    region.stop().await;
+}
