@@ -189,8 +189,9 @@ impl Node {
                 let is_confirmed = self.has_voters(from, GroupId::from_u64(group), &voters).await;
                 Ok(if is_confirmed { ControlAnswer::Done } else { ControlAnswer::Unknown })
             }
-            ControlRequest::Started { node, start, tag } => {
-                Ok(ControlAnswer::Started(self.remember(node, start, tag).await))
+            ControlRequest::Started { node, start, id, tag } => {
+                let mark = meridian_transport::StartMark { counter: start, start: id };
+                Ok(ControlAnswer::Started(self.remember(node, mark, tag).await))
             }
             ControlRequest::FindProcess { node } => {
                 Ok(ControlAnswer::Process(self.find_process(NodeId(node)).await))

@@ -36,5 +36,7 @@ mod cluster_tests;
 
 pub use auth::known_keys::KnownKeys;
 pub use node::Node;
+pub use recovery::lost_peer::Takeover;
+pub use recovery::offline::StoppedNode;
 pub use startup::options::NodeOptions;
 pub use startup::start_error::StartError;

@@ -55,7 +55,7 @@ pub struct Node {
     pub(crate) comparisons: Comparisons,
     pub(crate) has_full_disk_fault: AtomicBool,
     /// The start counters of this node and its region peers.
-    pub(crate) starts: StartCounter,
+    pub(crate) starts: Arc<StartCounter>,
     pub(crate) identity: Identity,
     /// Nodes that said hello and belong to no cluster yet.
     pub(crate) callers: Mutex<BTreeMap<u64, BootstrapNode>>,

@@ -4,6 +4,7 @@
 //!
 //! - A planner asks only for members in its own region. The leader merges its request with the current voters.
 //! - No such change gives a region the majority, unless one had it before or the conversion is being undone.
+//! - While all three regions have nodes, a single voter gains two others at once.
 
 use crate::node::Node;
 use meridian_base::{NodeId, PartitionId};
@@ -98,17 +99,33 @@ impl Node {
             _ => return Err(refused("the step concerns another region")),
         };
         let is_shared = state.strong_of(id).is_some_and(|strong| strong.phase == Phase::Shared);
+        let table = state.partitions().get(&id).and_then(|record| state.table_by_id(record.table));
+        let has_all_regions = table.and_then(|table| table.global.as_ref()).is_some_and(|shared| {
+            shared.statuses().all(|(region, _)| global.nodes_of(region).next().is_some())
+        });
         let merge = |before: &BTreeSet<NodeId>| {
             let wanted = wanted.iter().copied().map(NodeId).collect();
             if rt::is_planted(rt::Planted::StrongVotersReplaced) {
                 return Ok(wanted);
             }
             let replaced = self.voters_near(from, before).ok_or("a voter is unknown")?;
-            let after = &(before - &replaced) | &wanted;
+            let mut after = &(before - &replaced) | &wanted;
+            if is_shared && has_all_regions && before.len() == 1 && after.len() == 2 {
+                // The loss of either of two voters' disks would stop the group.
+                let third = self.ready_learner(group, |node| !after.contains(node));
+                after.insert(third.ok_or("a third voter has not caught up yet")?);
+            }
             let after = if is_shared { self.balanced(group, before, after)? } else { after };
             self.check_quorum(&after).map(|()| after)
         };
         self.change_partition_voters((id, group), merge).await
+    }
+
+    /// A learner that could be promoted now.
+    fn ready_learner(&self, group: &Group, is_wanted: impl Fn(&NodeId) -> bool) -> Option<NodeId> {
+        let status = group.status();
+        let is_ready = |node: &NodeId| self.can_vote(*node) && is_caught_up(&status, *node);
+        status.learners.iter().copied().filter(is_ready).find(is_wanted)
     }
 
     /// Extends a change that would give a region the majority. A removal also trims that region, and a promotion also
@@ -119,7 +136,7 @@ impl Node {
         before: &BTreeSet<NodeId>,
         mut after: BTreeSet<NodeId>,
     ) -> Result<BTreeSet<NodeId>, String> {
-        let (global, status) = (self.control.global_state(), group.status());
+        let global = self.control.global_state();
         let is_removal = after.is_subset(before);
         while majority(&global, before).is_none()
             && let Some(region) = majority(&global, &after)
@@ -132,9 +149,8 @@ impl Node {
                 let spare = spare.min_by_key(|node| self.can_vote(*node)).ok_or_else(refusal)?;
                 after.remove(&spare);
             } else {
-                let is_ready = |node: &NodeId| self.can_vote(*node) && is_caught_up(&status, *node);
-                let mut learners = status.learners.iter().copied().filter(is_ready);
-                let partner = learners.find(|node| !is_there(node) && !after.contains(node));
+                let partner =
+                    self.ready_learner(group, |node| !is_there(node) && !after.contains(node));
                 after.insert(partner.ok_or_else(refusal)?);
             }
         }

@@ -72,6 +72,9 @@ pub enum ControlRequest {
     Started {
         node: u64,
         start: u64,
+        /// The start that produced the value. Older releases neither send nor read it.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        id: Option<u64>,
         /// Unlike that of any other report.
         tag: u64,
     },

@@ -6,10 +6,11 @@ use crate::cluster_tests::harness::testing::{
 };
 use crate::node::Node;
 use meridian_api::backend::{Backend, ChangeError, ReplicaChange};
-use meridian_base::PartitionId;
+use meridian_base::{NodeId, PartitionId};
 use meridian_control::feature_level::FeatureLevel;
 use meridian_control::global::Refusal;
 use meridian_replica::messages::control::{GroupChange, GroupStep};
+use meridian_replica::partitions::strong::is_caught_up;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 pub(super) async fn undo(node: &Node) {
@@ -201,5 +202,26 @@ async fn a_reversal_does_not_wait_for_a_node_that_is_short_of_disk() {
     undo(keeper).await;
     eventually("the table is regional", async || keeper.table("t").unwrap().strong().is_none())
         .await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_single_voter_waits_for_two_others() {
+    let cluster = start(&[1, 2, 3], |_| ()).await;
+    let (home, late) = (cluster.node(1), cluster.node(3));
+    late.planner_suspended.store(true, Ordering::Relaxed);
+    let observe = async {
+        let joining = || leaders(&cluster.nodes).unwrap_or_default().into_iter().map(|(_, it)| it);
+        eventually("region 2 has caught up", async || {
+            joining().filter(|status| is_caught_up(status, NodeId(2))).count() == 2
+        })
+        .await;
+        // Its planner asks for the promotion meanwhile.
+        meridian_raft::rt::sleep(std::time::Duration::from_secs(2)).await;
+        assert_eq!(joining().map(|status| status.voters).collect::<Vec<_>>(), [[home.id()]; 2]);
+        late.planner_suspended.store(false, Ordering::Relaxed);
+    };
+    tokio::join!(convert(&cluster, home, &[2, 3], None), observe);
+    await_voters(&cluster.nodes, [1, 1, 1]).await;
     cluster.stop().await;
 }
