@@ -1,17 +1,19 @@
 //! The simulated scheduler: one thread, one seed, processes that can be killed and paused.
 //!
-//! Every task of a simulation runs inside a gate. A woken task only reports that it is ready; the
-//! conductor waits until no task has anything to report, picks one of the ready ones as the seed
-//! says, lets it run to its next await, and begins again. So the order in which tasks run depends
-//! on the seed alone, not on the order in which a channel or a timer woke them, and every order is
-//! possible. Virtual time, tokio's paused clock, moves only when nothing is ready.
+//! Every task of a simulation runs inside a gate, with a waker that only marks it ready. After each
+//! turn, the seed picks one of the ready tasks, which runs to its next await. So the order in which
+//! tasks run depends on the seed alone, not on the order in which a channel or a timer woke them, and
+//! every order is possible. Virtual time, tokio's paused clock, moves only when nothing is ready.
+//!
+//! A gate usually picks the next task itself, so that a turn costs tokio one poll. The conductor does
+//! so when tokio must first start or drop tasks, or fire timers.
 //!
 //! Tasks belong to a process, by default to that of the task that spawned them. The tasks of a
 //! killed process are dropped where they stand; those of a paused one stay ready and do not run.
 //!
 //! # Invariants
 //!
-//! - At most one task runs between two decisions of the conductor.
+//! - At most one task runs between two decisions.
 //! - The set of ready tasks at a decision does not depend on the order in which they were woken.
 //!
 //! Tested below and by the simulation's replay test: one seed, one history.
@@ -23,11 +25,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::pin::Pin;
-use std::task::{Context, Poll, Waker};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
+use std::task::{Context, Poll, Wake, Waker};
 use tokio::time::Instant;
 
 /// Task turns at one virtual instant above which the tasks are taken to be in a busy loop, and panic.
 const TURNS_PER_INSTANT_MAX: u64 = 500_000;
+/// Turns between two readings of the clock for that check.
+const TURNS_PER_CLOCK_READING: u64 = 1024;
 
 thread_local! {
     static SIMULATION: RefCell<Option<Simulation>> = const { RefCell::new(None) };
@@ -50,32 +56,81 @@ struct Simulation {
     next_task: u64,
     /// The process of the task that runs.
     current: Process,
-    /// Tasks that may run, by number.
-    ready: BTreeMap<u64, Ready>,
-    /// The task that runs next.
+    inbox: Arc<Inbox>,
+    /// Tasks that may run, in an order that depends only on the seed.
+    ready: Vec<Arc<Task>>,
+    /// The task that runs, or runs next.
     granted: Option<u64>,
-    /// A task has reported since the conductor last checked.
-    news: bool,
+    /// A task was spawned or dropped since the conductor last checked.
+    is_unsettled: bool,
     conductor: Option<Waker>,
-    /// The wakers of all tasks, so that those of a killed process can be dropped.
-    tasks: BTreeMap<Process, BTreeMap<u64, Waker>>,
+    /// All started tasks, so that those of a killed process can be dropped.
+    tasks: BTreeMap<Process, BTreeMap<u64, Arc<Task>>>,
     killed: BTreeSet<Process>,
-    paused: BTreeSet<Process>,
+    /// The paused processes, each with its tasks that were picked meanwhile.
+    paused: BTreeMap<Process, Vec<Arc<Task>>>,
     panics: Vec<Panicked>,
     /// A hash of every decision, and of everything passed to [`trace`].
     trace: u64,
-    /// The virtual instant of the last turn, and the turns taken at it.
-    turns_at: Option<(Instant, u64)>,
+    /// The last reading of the virtual clock, and the turns since it first had that value.
+    instant: Option<Instant>,
+    turns: u64,
 }
 
-struct Ready {
+/// Receives wake-ups. A waker can be called while the simulation is borrowed, or after its end.
+#[derive(Default)]
+struct Inbox(Mutex<Wakeups>);
+
+#[derive(Default)]
+struct Wakeups {
+    tasks: Vec<Arc<Task>>,
+    /// Set while no task is ready.
+    idle_conductor: Option<Waker>,
+}
+
+impl Inbox {
+    fn lock(&self) -> MutexGuard<'_, Wakeups> {
+        self.0.lock().expect("no holder panics")
+    }
+}
+
+struct Task {
+    id: u64,
     process: Process,
-    waker: Waker,
+    /// Makes tokio poll the gate. The first poll sets it.
+    gate: OnceLock<Waker>,
+    /// True from a wake-up until the next turn.
+    is_ready: AtomicBool,
+    has_ended: AtomicBool,
+    inbox: Arc<Inbox>,
+}
+
+impl Task {
+    fn open_gate(&self) {
+        self.gate.get().expect("only a started task is scheduled").wake_by_ref();
+    }
+}
+
+impl Wake for Task {
+    fn wake(self: Arc<Self>) {
+        self.wake_by_ref();
+    }
+
+    fn wake_by_ref(self: &Arc<Self>) {
+        if self.has_ended.load(Relaxed) || self.is_ready.swap(true, Relaxed) {
+            return;
+        }
+        let mut wakeups = self.inbox.lock();
+        wakeups.tasks.push(Arc::clone(self));
+        if let Some(conductor) = wakeups.idle_conductor.take() {
+            conductor.wake();
+        }
+    }
 }
 
 /// Whether a task may run now.
 enum Turn {
-    Run,
+    Run { is_busy_loop: bool },
     Wait,
     Dead,
 }
@@ -92,24 +147,28 @@ pub fn simulate(seed: u64) {
         rng: SmallRng::seed_from_u64(seed),
         next_task: 0,
         current: Process::default(),
-        ready: BTreeMap::new(),
+        inbox: Arc::default(),
+        ready: Vec::new(),
         granted: None,
-        news: false,
+        is_unsettled: false,
         conductor: None,
         tasks: BTreeMap::new(),
         killed: BTreeSet::new(),
-        paused: BTreeSet::new(),
+        paused: BTreeMap::new(),
         panics: Vec::new(),
         trace: 0,
-        turns_at: None,
+        instant: None,
+        turns: 0,
     };
     SIMULATION.with(|s| *s.borrow_mut() = Some(simulation));
 }
 
 /// Ends the simulation of this thread and returns the panics of its tasks.
 pub fn stop_simulation() -> Vec<Panicked> {
-    let ended = SIMULATION.with(|s| s.borrow_mut().take());
-    ended.map(|simulation| simulation.panics).unwrap_or_default()
+    let Some(ended) = SIMULATION.with(|s| s.borrow_mut().take()) else { return Vec::new() };
+    // The tasks and their inbox refer to each other.
+    ended.inbox.lock().tasks.clear();
+    ended.panics
 }
 
 /// True once a task of this thread's simulation has panicked.
@@ -145,37 +204,40 @@ pub(super) fn random() -> Option<u64> {
 /// Drops every task of a process where it stands. It cannot come back: a restarted node is another
 /// process.
 pub fn kill(process: Process) {
-    let tasks = with(|s| {
+    with(|s| {
         s.killed.insert(process);
         s.paused.remove(&process);
-        s.ready.retain(|_, ready| ready.process != process);
-        s.tasks.remove(&process).unwrap_or_default()
+        s.is_unsettled = true;
+        for task in s.tasks.remove(&process).unwrap_or_default().into_values() {
+            task.has_ended.store(true, Relaxed);
+            task.open_gate();
+        }
     });
-    tasks.unwrap_or_default().into_values().for_each(Waker::wake);
 }
 
 /// Lets no task of a process run until [`resume`]; its timers go on.
 pub fn pause(process: Process) {
-    with(|s| s.paused.insert(process));
+    with(|s| _ = s.paused.entry(process).or_default());
 }
 
 /// Lets the tasks of a paused process run again.
 pub fn resume(process: Process) {
-    let conductor = with(|s| {
-        s.paused.remove(&process);
-        s.news = true;
-        s.conductor.take()
+    with(|s| {
+        s.ready.extend(s.paused.remove(&process).unwrap_or_default());
+        s.unsettle();
     });
-    conductor.flatten().into_iter().for_each(Waker::wake);
 }
 
 /// Decides which task runs, until the runtime ends. The first task of a simulated runtime, spawned
 /// past the gate.
 pub async fn conduct() {
     std::future::poll_fn(|cx| {
-        if let Some(waker) = with(|s| s.decide(cx.waker())).flatten() {
-            waker.wake();
-        }
+        with(|s| {
+            s.conductor.get_or_insert_with(|| cx.waker().clone());
+            if s.granted.is_none() {
+                s.decide();
+            }
+        });
         Poll::<()>::Pending
     })
     .await;
@@ -186,108 +248,140 @@ impl Simulation {
         self.trace = (self.trace.rotate_left(23) ^ value).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     }
 
-    /// Picks the next task once nothing is reported any more; returns its waker.
-    fn decide(&mut self, own: &Waker) -> Option<Waker> {
-        if self.granted.is_some() || std::mem::take(&mut self.news) {
-            own.wake_by_ref();
-            return None;
-        }
-        let eligible = |ready: &&Ready| !self.paused.contains(&ready.process);
-        let count = self.ready.values().filter(eligible).count();
-        if count == 0 {
-            self.conductor = Some(own.clone());
-            return None;
-        }
-        let at = usize::try_from(self.rng.next_u64() % count as u64).unwrap_or(0);
-        let picked = self.ready.iter().filter(|(_, ready)| eligible(ready)).nth(at);
-        let id = picked.map(|(id, _)| *id)?;
-        self.granted = Some(id);
-        self.record(id);
-        own.wake_by_ref();
-        self.ready.remove(&id).map(|ready| ready.waker)
+    fn new_task(&mut self, process: Option<Process>) -> Arc<Task> {
+        self.next_task += 1;
+        self.unsettle();
+        Arc::new(Task {
+            id: self.next_task,
+            process: process.unwrap_or(self.current),
+            gate: OnceLock::new(),
+            is_ready: false.into(),
+            has_ended: false.into(),
+            inbox: Arc::clone(&self.inbox),
+        })
     }
 
-    fn turn(&mut self, id: u64, process: Process, waker: &Waker) -> (Turn, Option<Waker>) {
-        if self.killed.contains(&process) {
-            self.forget(id, process);
-            return (Turn::Dead, None);
+    fn wake_conductor(&self) {
+        self.conductor.iter().for_each(Waker::wake_by_ref);
+    }
+
+    /// Defers the next decision until tokio has done the work that it has queued.
+    fn unsettle(&mut self) {
+        self.is_unsettled = true;
+        if self.granted.is_none() {
+            self.wake_conductor();
         }
-        self.tasks.entry(process).or_default().insert(id, waker.clone());
-        if self.granted == Some(id) {
+    }
+
+    /// Picks the next task.
+    fn decide(&mut self) {
+        if std::mem::take(&mut self.is_unsettled) {
+            return self.wake_conductor();
+        }
+        let mut wakeups = self.inbox.lock();
+        wakeups.tasks.sort_unstable_by_key(|task| task.id);
+        self.ready.extend(wakeups.tasks.drain(..).filter(|task| !task.has_ended.load(Relaxed)));
+        while !self.ready.is_empty() {
+            let at = usize::try_from(self.rng.next_u64() % self.ready.len() as u64).unwrap_or(0);
+            let task = self.ready.swap_remove(at);
+            if let Some(waiting) = self.paused.get_mut(&task.process) {
+                waiting.push(task);
+            } else if !task.has_ended.load(Relaxed) {
+                drop(wakeups);
+                self.granted = Some(task.id);
+                self.record(task.id);
+                return task.open_gate();
+            }
+        }
+        wakeups.idle_conductor.clone_from(&self.conductor);
+    }
+
+    fn begin_turn(&mut self, task: &Arc<Task>, gate: &Waker) -> Turn {
+        if self.granted == Some(task.id) && !task.has_ended.load(Relaxed) {
+            task.is_ready.store(false, Relaxed);
+            self.current = task.process;
+            return Turn::Run { is_busy_loop: self.count_turn() > TURNS_PER_INSTANT_MAX };
+        }
+        if self.killed.contains(&task.process) {
+            return Turn::Dead;
+        }
+        if task.gate.set(gate.clone()).is_ok() {
+            self.tasks.entry(task.process).or_default().insert(task.id, Arc::clone(task));
+            task.wake_by_ref();
+        }
+        Turn::Wait
+    }
+
+    /// A task that has finished keeps its turn until it is dropped.
+    fn end_turn(&mut self, is_pending: bool) {
+        self.current = Process::default();
+        if is_pending {
             self.granted = None;
-            self.current = process;
-            return (Turn::Run, None);
+            self.decide();
         }
-        self.ready.insert(id, Ready { process, waker: waker.clone() });
-        self.news = true;
-        (Turn::Wait, self.conductor.take())
     }
 
-    /// Counts a turn, and returns the number of turns since virtual time last advanced.
+    /// Counts a turn, and returns about how many there were since virtual time last advanced.
     fn count_turn(&mut self) -> u64 {
-        let now = Instant::now();
-        let before = self.turns_at.filter(|(at, _)| *at == now).map_or(0, |(_, turns)| turns);
-        self.turns_at = Some((now, before + 1));
-        before + 1
+        self.turns += 1;
+        if self.turns.is_multiple_of(TURNS_PER_CLOCK_READING) || self.turns > TURNS_PER_INSTANT_MAX
+        {
+            let now = Instant::now();
+            if self.instant.replace(now) != Some(now) {
+                self.turns = 0;
+            }
+        }
+        self.turns
     }
 
-    fn forget(&mut self, id: u64, process: Process) {
-        self.ready.remove(&id);
-        if self.granted == Some(id) {
-            self.granted = None;
+    fn forget(&mut self, task: &Task) {
+        self.granted.take_if(|id| *id == task.id);
+        if let Some(tasks) = self.tasks.get_mut(&task.process) {
+            tasks.remove(&task.id);
         }
-        if let Some(tasks) = self.tasks.get_mut(&process) {
-            tasks.remove(&id);
-        }
+        self.unsettle();
     }
 }
 
-/// Holds a task back until the conductor picks it.
+/// Holds a task back until it is picked.
 pub(super) struct Gated<F> {
-    id: u64,
-    process: Process,
-    inner: Option<Pin<Box<F>>>,
+    task: Arc<Task>,
+    /// Marks the task ready.
+    waker: Waker,
+    inner: Option<F>,
 }
 
 impl<F: Future> Gated<F> {
     /// Gates a task of a process, by default of the one that spawns it; gives the future back
     /// outside of a simulation.
     pub(super) fn new(process: Option<Process>, future: F) -> Result<Self, F> {
-        let numbers = with(|s| {
-            s.next_task += 1;
-            (s.next_task, process.unwrap_or(s.current))
-        });
-        match numbers {
-            Some((id, process)) => Ok(Gated { id, process, inner: Some(Box::pin(future)) }),
+        match with(|s| s.new_task(process)) {
+            Some(task) => Ok(Gated { waker: Arc::clone(&task).into(), task, inner: Some(future) }),
             None => Err(future),
         }
     }
 }
 
-impl<F: Future> Future for Gated<F> {
+impl<F: Future + Unpin> Future for Gated<F> {
     type Output = F::Output;
 
-    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<F::Output> {
-        let (id, process) = (self.id, self.process);
-        let Some((turn, conductor)) = with(|s| s.turn(id, process, cx.waker())) else {
-            return Poll::Pending;
-        };
-        conductor.into_iter().for_each(Waker::wake);
-        match turn {
-            Turn::Wait => Poll::Pending,
-            Turn::Dead => {
-                self.drop_inner();
+    fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<F::Output> {
+        let this = self.get_mut();
+        let Some(inner) = this.inner.as_mut() else { return Poll::Pending };
+        match with(|s| s.begin_turn(&this.task, cx.waker())) {
+            None | Some(Turn::Wait) => Poll::Pending,
+            Some(Turn::Dead) => {
+                this.end();
                 Poll::Pending
             }
-            Turn::Run => {
-                let Some(inner) = self.inner.as_mut() else { return Poll::Pending };
+            Some(Turn::Run { is_busy_loop }) => {
                 let polled = catch_unwind(AssertUnwindSafe(|| {
-                    let turns = with(Simulation::count_turn).unwrap_or(0);
-                    assert!(turns <= TURNS_PER_INSTANT_MAX, "a busy loop stops virtual time");
-                    inner.as_mut().poll(cx)
+                    assert!(!is_busy_loop, "a busy loop stops virtual time");
+                    Pin::new(inner).poll(&mut Context::from_waker(&this.waker))
                 }));
-                with(|s| s.current = Process::default());
+                with(|s| s.end_turn(matches!(polled, Ok(Poll::Pending))));
                 polled.unwrap_or_else(|panic| {
+                    let process = this.task.process;
                     with(|s| s.panics.push(Panicked { process, message: message(&*panic) }));
                     resume_unwind(panic)
                 })
@@ -298,8 +392,12 @@ impl<F: Future> Future for Gated<F> {
 
 impl<F> Gated<F> {
     /// A task that a destructor spawns belongs to the process of the dropped task.
-    fn drop_inner(&mut self) {
-        let before = with(|s| std::mem::replace(&mut s.current, self.process));
+    fn end(&mut self) {
+        self.task.has_ended.store(true, Relaxed);
+        let before = with(|s| {
+            s.forget(&self.task);
+            std::mem::replace(&mut s.current, self.task.process)
+        });
         self.inner = None;
         with(|s| s.current = before.unwrap_or_default());
     }
@@ -307,8 +405,7 @@ impl<F> Gated<F> {
 
 impl<F> Drop for Gated<F> {
     fn drop(&mut self) {
-        self.drop_inner();
-        with(|s| s.forget(self.id, self.process));
+        self.end();
     }
 }
 
@@ -321,7 +418,6 @@ fn message(panic: &(dyn std::any::Any + Send)) -> String {
 mod tests {
     use super::*;
     use crate::rt;
-    use std::sync::{Arc, Mutex};
 
     /// Runs a simulation in which ten tasks of one process write down when they run, twice each.
     fn order(seed: u64, around: impl Fn(Process) + Send + 'static) -> Vec<u64> {

@@ -3,11 +3,15 @@
 use crate::violation::Violation;
 use meridian_raft::rt::{self, Panicked};
 
+/// The number of polls of other tasks after which one that has yielded is ready again.
+const YIELD_POLLS_MAX: u32 = 16;
+
 /// Runs `main` on virtual time, with the scheduler of a seed. It must do its work in tasks that it
 /// spawns through [`rt`]. Their panics are returned as violations.
 pub fn simulate<T>(seed: u64, main: impl Future<Output = T>) -> (T, Vec<Violation>) {
     rt::simulate(seed);
     let runtime = tokio::runtime::Builder::new_current_thread()
+        .event_interval(YIELD_POLLS_MAX)
         .enable_time()
         .start_paused(true)
         .build()
