@@ -119,6 +119,7 @@ impl Expiry {
         let received = self.node.received_upto(&self.hosted.spec, &self.hosted.replica.marks());
         let now_s = self.now_s();
         let upto_s = received.map_or(0, |upto| now_s.min(upto.ms() / 1000));
+        let upto_s = if rt::is_planted(rt::Planted::EarlyExpiry) { now_s } else { upto_s };
         if now_s - upto_s > LAG_S_MAX {
             return Ok(Vec::new());
         }

@@ -184,7 +184,7 @@ impl Group {
         let found = log.recovered(group.to_u64());
         let node_log = log.clone();
         let log = GroupLog::open(group, log, found)?;
-        let machine = Machine::new(machine);
+        let machine = Machine::new(group, machine);
         let durable = machine.durable();
         let (position, _) = machine.position()?;
         let (applied, purged) = (position.map(|id| id.index), log.purged().map(|id| id.index));
@@ -343,6 +343,7 @@ impl Group {
     /// Proposes bytes and waits for the state machine's answer.
     #[boxed]
     pub async fn propose(&self, command: Bytes) -> Result<Proposed, ProposeError> {
+        rt::intercept(rt::Point::Proposal(&command)).await;
         let _token = self.begin_proposal().await?;
         let done = self.raft.client_write(Payload(command)).await.map_err(raft_error)?;
         Ok(Proposed { index: LogIndex(done.log_id.index), answer: done.data.0 })
@@ -356,6 +357,9 @@ impl Group {
         command: Bytes,
     ) -> Result<Proposal, ProposeError> {
         rt::preempt().await;
+        if !matches!(self.id, GroupId::Partition(_)) {
+            rt::intercept(rt::Point::Proposal(&command)).await;
+        }
         let token = self.begin_proposal().await?;
         let (responder, done) = ProgressResponder::complete_only();
         let request = self.raft.write(Payload(command));

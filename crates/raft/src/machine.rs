@@ -14,8 +14,8 @@ use crate::snapshot::{Chunks, GroupSnapshot, SnapshotData};
 use crate::types::{Answer, Config, LogId, Payload, SnapshotMeta, StoredMembership, log_id};
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
-use meridian_base::LogIndex;
 use meridian_base::codec::Reader;
+use meridian_base::{GroupId, LogIndex};
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
 use std::io;
@@ -126,6 +126,7 @@ struct Inner {
 /// The adapter: one per replica, shared with its snapshot builder.
 #[derive(Clone)]
 pub struct Machine {
+    group: GroupId,
     inner: Arc<Mutex<Inner>>,
     durable: Arc<watch::Sender<Option<LogIndex>>>,
 }
@@ -136,10 +137,10 @@ fn io_error(error: MachineError) -> io::Error {
 
 impl Machine {
     /// Wraps a state machine.
-    pub fn new(inner: Box<dyn StateMachine>) -> Self {
+    pub fn new(group: GroupId, inner: Box<dyn StateMachine>) -> Self {
         let durable = Arc::new(watch::Sender::new(None));
         let inner = Inner { machine: inner, closed: false };
-        Machine { inner: Arc::new(Mutex::new(inner)), durable }
+        Machine { group, inner: Arc::new(Mutex::new(inner)), durable }
     }
 
     /// The last entry that the engine was made durable with since it was opened. openraft's snapshot
@@ -245,6 +246,7 @@ impl RaftStateMachine<Config> for Machine {
         while let Some(batch) = batches.next().await {
             outcome = Ok(());
             let batch = batch.into_iter().collect::<Result<Vec<_>, _>>()?;
+            rt::intercept(rt::Point::Apply(self.group)).await;
             if self.at_once(&batch) {
                 self.apply_batch(batch)?;
             } else {

@@ -9,10 +9,12 @@
 //! Tested by the simulation's replay test: one seed, one history.
 
 mod background;
+mod interception;
 mod knobs;
 pub mod long_work;
 mod simulation;
 
+pub use interception::{Interceptor, Point, intercept, set_interceptor};
 pub use knobs::{Knobs, Planted, is_planted, knobs, set_knobs};
 pub use simulation::{
     Panicked, Process, conduct, current_process, has_panicked, kill, pause, resume, simulate,

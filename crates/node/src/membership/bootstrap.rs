@@ -11,6 +11,7 @@ use meridian_base::{LogIndex, NodeId};
 use meridian_control::feature_level::FeatureLevel;
 use meridian_control::global::{Claim, Command, GlobalState};
 use meridian_control::planner::{Limits, global_members};
+use meridian_raft::rt;
 use meridian_replica::identity::{Bootstrap, BootstrapNode, Members};
 use meridian_replica::messages::control::{Contact, ControlAnswer, ControlRequest, decode, encode};
 use meridian_transport::{Kind, Peers};
@@ -125,7 +126,7 @@ pub fn plan(nodes: BTreeMap<u64, BootstrapNode>, cluster: u64, at_ms: u64) -> Bo
         at_ms,
         joined: false,
         founds_region: false,
-        feature_level: FeatureLevel::LATEST,
+        feature_level: rt::knobs().feature_level.map_or(FeatureLevel::LATEST, FeatureLevel),
         directories: BTreeMap::new(),
     }
 }

@@ -145,6 +145,7 @@ impl Node {
         };
         if self.rivals.lock().expect("no holder panics").insert(region.clone()) {
             tracing::error!(
+                event = "rival_global_group",
                 region,
                 "this region and another have each created a global group without the other: run \
                  `region fail OTHER --without-majority` in the region whose tables and regions are \

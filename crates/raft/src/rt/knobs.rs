@@ -68,6 +68,8 @@ pub enum Planted {
     ReturnWithoutHandover,
     /// An evacuated region forwards requests without its fencing token.
     ForwardWithoutToken,
+    /// An item expires without waiting for the renewals of other regions.
+    EarlyExpiry,
 }
 
 /// The default changes nothing.
@@ -78,6 +80,8 @@ pub struct Knobs {
     pub idle_before_sleep: Option<Duration>,
     /// Replaces the minimum interval between the batches that a partition sends to a global index.
     pub index_batch_interval: Option<Duration>,
+    /// Replaces the feature level of a new cluster.
+    pub feature_level: Option<u32>,
 }
 
 thread_local! {

@@ -2,7 +2,7 @@
 
 use crate::cluster::outcome::Outcome;
 use crate::cluster::plan::Plan;
-use crate::cluster::record::event::Event;
+use crate::cluster::record::event::{Event, Kind};
 use crate::cluster::workload::tables::{ACCOUNTS, ITEMS, REGISTERS};
 use meridian_raft::rt::Planted;
 
@@ -57,6 +57,9 @@ pub const BUGS: &[Bug] = &[
         .violating("indexes"),
     bug("only-initial-peers", Planted::OnlyInitialPeers, &[Event::AllNodesReplaced])
         .violating("liveness"),
+    bug("early-expiry", Planted::EarlyExpiry, &[Event::TimeToLive, Event::RegionsSeparated])
+        .avoiding(&FAILOVERS)
+        .violating("time-to-live"),
     bug("early-index-handover", Planted::EarlyIndexHandover, &[])
         .splitting(ITEMS)
         .violating("indexes"),
@@ -172,6 +175,10 @@ impl Bug {
             let moves_routers = self.property != Some("counters") || plan.home != 0;
             sleeps
                 && moves_routers
+                && plan
+                    .enabled(Kind::Shape)
+                    .chain(plan.enabled(Kind::Targeted))
+                    .all(|event| self.needs.contains(&event))
                 && (plan.index_batch_interval.is_some() || !needs_lag)
                 && plan.nodes.iter().sum::<usize>() == 5
                 && plan.splits == Default::default()

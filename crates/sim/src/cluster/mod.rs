@@ -1,4 +1,4 @@
-//! A whole cluster under faults: real nodes in three regions, their clients and an operator.
+//! A whole cluster under faults: real nodes in two or three regions, their clients and an operator.
 //!
 //! Tested by `tests.rs`: a planted bug is found, and its seed replays.
 
@@ -14,6 +14,8 @@ mod router;
 pub mod run;
 mod workload;
 mod world;
+
+pub use record::event::Event;
 
 #[cfg(test)]
 mod tests;

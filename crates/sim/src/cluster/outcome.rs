@@ -2,6 +2,7 @@
 
 use crate::cluster::record::event::{Event, Kind};
 use crate::violation::Violation;
+use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::fmt;
 
@@ -36,6 +37,25 @@ impl Coverage {
         Coverage { seeds: 1, virtual_ms, counts }
     }
 
+    pub fn to_json(&self) -> Value {
+        let counts: Value =
+            self.counts.iter().map(|(event, count)| (format!("{event:?}"), *count)).collect();
+        json!({"seeds": self.seeds, "virtual_ms": self.virtual_ms, "counts": counts})
+    }
+
+    /// Ignores the events that this version does not have.
+    pub fn from_json(json: &Value) -> Option<Coverage> {
+        let counts = json["counts"].as_object()?.iter();
+        let counts = counts
+            .filter_map(|(name, count)| Some((Event::named(name)?, count.as_u64()?)))
+            .collect();
+        Some(Coverage {
+            seeds: json["seeds"].as_u64()?,
+            virtual_ms: json["virtual_ms"].as_u64()?,
+            counts,
+        })
+    }
+
     pub fn add(&mut self, other: &Coverage) {
         self.seeds += other.seeds;
         self.virtual_ms += other.virtual_ms;
@@ -59,7 +79,9 @@ impl fmt::Display for Coverage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let of = |kind| Event::ALL.iter().copied().filter(move |event| event.kind() == kind);
         let sections = [
+            ("clusters", Kind::Shape),
             ("faults", Kind::Fault),
+            ("targeted faults", Kind::Targeted),
             ("losses", Kind::Loss),
             ("actions", Kind::Action),
             ("states", Kind::State),
@@ -68,7 +90,11 @@ impl fmt::Display for Coverage {
             let counts = of(kind).map(|event| format!("{event:?} {}", self.count(event)));
             writeln!(f, "{title}: {}", counts.collect::<Vec<_>>().join(", "))?;
         }
-        let faults = of(Kind::Fault).chain(of(Kind::Loss)).map(|event| self.count(event)).sum();
+        let faults = [Kind::Fault, Kind::Targeted, Kind::Loss]
+            .into_iter()
+            .flat_map(of)
+            .map(|event| self.count(event))
+            .sum();
         let [seconds, writes, elections, faults] = [
             self.virtual_ms / 1000,
             self.count(Event::WriteAcknowledged),

@@ -6,18 +6,28 @@
 use crate::cluster::record::event::{Event, Kind};
 use crate::cluster::workload::tables::{ACCOUNTS, COLD, ITEMS, REGISTERS, SCRATCH};
 use crate::random::Dice;
+use meridian_control::feature_level::FeatureLevel;
 use meridian_control::rpo_limit::RpoLimit;
 use meridian_replica::options::SplitLimits;
 use std::collections::BTreeSet;
 use std::fmt;
+use std::ops::Range;
 use std::time::Duration;
 use xxhash_rust::xxh64::xxh64;
 
 pub const REGIONS: [&str; 3] = ["ap-sim-1", "eu-sim-1", "us-sim-1"];
 /// Wall clocks are off by at most this, so that any two are within the documented 250 ms.
 pub const CLOCK_OFFSET_MS_MAX: u64 = 100;
+/// The greatest offset of a clock that is wrong.
+pub const WRONG_CLOCK_MS_MAX: u64 = 60_000;
 /// With those offsets, no region is further from the median than the 500 ms at which it would correct its clocks.
 const REGION_CLOCK_STEP_MS: u64 = 250;
+
+// The random streams of a plan's variants. They leave the fixed seeds of `xtask` the clusters in which they found bugs.
+const TWO_REGIONS_STREAM: u64 = 4_165_828;
+const FEATURE_LEVEL_STREAM: u64 = 5_008_983;
+const TARGETED_STREAM: u64 = 6_000_061;
+const TIME_TO_LIVE_STREAM: u64 = 7_000_018;
 
 /// A region until it is rebuilt without its data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -36,8 +46,8 @@ impl fmt::Display for Site {
 #[derive(Debug, Clone)]
 pub struct Plan {
     pub seed: u64,
-    /// The nodes of each region: nine in all for an even seed, five or seven for an odd one.
-    pub nodes: [usize; 3],
+    /// The nodes of each region: nine in all for an even seed, four to seven for an odd one.
+    pub nodes: Vec<usize>,
     /// The region of the regional tables, and of the stream reader and the restores of `items`. It has three nodes
     /// and never loses its data.
     pub home: usize,
@@ -67,6 +77,10 @@ pub struct Plan {
     pub strong: Option<StrongPlan>,
     /// Makes global indexes lag, so that splits and leader changes find changes undelivered.
     pub index_batch_interval: Option<Duration>,
+    /// The level at which the cluster is bootstrapped.
+    pub feature_level: FeatureLevel,
+    /// The longest time for which a proposal or a step is held.
+    pub hold_ms_max: u64,
     enabled: BTreeSet<Event>,
 }
 
@@ -105,16 +119,17 @@ impl Plan {
     pub fn of(seed: u64) -> Plan {
         let mut dice = Dice::new(seed, 1);
         let home = dice.place(REGIONS.len());
-        let mut nodes = [3; 3];
+        let mut nodes = vec![3; REGIONS.len()];
         if !is_large(seed) {
             nodes[(home + 1) % 3] = 1;
             nodes[(home + 2) % 3] = if dice.chance(300) { 3 } else { 1 };
         }
-        let optional = Event::ALL.iter().filter(|event| event.kind() != Kind::State);
+        let optional =
+            Event::ALL.iter().filter(|event| !matches!(event.kind(), Kind::Shape | Kind::State));
         // By name, so that a new event does not change what else a seed enables.
         let dice_of = |event: &Event| Dice::new(seed, xxh64(format!("{event:?}").as_bytes(), 0));
         let enabled = optional.filter(|event| dice_of(event).chance(500)).copied().collect();
-        Plan {
+        let mut plan = Plan {
             seed,
             nodes,
             home,
@@ -139,8 +154,66 @@ impl Plan {
             index_batch_interval: Dice::new(seed, xxh64(b"index lag", 0))
                 .chance(250)
                 .then_some(Duration::from_secs(2)),
+            feature_level: FeatureLevel::LATEST,
+            hold_ms_max: 0,
             enabled,
+        };
+        plan.draw_regions(Dice::new(seed, TWO_REGIONS_STREAM));
+        plan.draw_feature_level(Dice::new(seed, FEATURE_LEVEL_STREAM));
+        plan.draw_targeted_faults(Dice::new(seed, TARGETED_STREAM));
+        plan.enabled
+            .extend(Dice::new(seed, TIME_TO_LIVE_STREAM).chance(250).then_some(Event::TimeToLive));
+        plan
+    }
+
+    fn draw_regions(&mut self, mut dice: Dice) {
+        if is_large(self.seed) {
+            self.enabled.insert(Event::NineNodes);
+        } else if dice.chance(330) {
+            (self.home, self.nodes, self.strong) = (dice.place(2), vec![3; 2], None);
+            self.nodes[1 - self.home] = if dice.chance(600) { 3 } else { 1 };
+            self.enabled.extend([Event::TwoRegions, Event::FailedWithoutMajority]);
+            self.enabled.remove(&Event::ReplicaReadded);
+            return;
         }
+        self.enabled.remove(&Event::FailedWithoutMajority);
+        self.enabled.remove(&Event::BothRegionsFailed);
+    }
+
+    fn draw_feature_level(&mut self, mut dice: Dice) {
+        if !dice.chance(200) {
+            self.enabled.remove(&Event::UpgradeFinalized);
+        } else if dice.chance(600) {
+            self.feature_level = FeatureLevel(2);
+            self.enabled.insert(Event::FeatureLevel2);
+        } else {
+            self.feature_level = FeatureLevel::BASELINE;
+            self.enabled.insert(Event::FeatureLevel1);
+            (self.auto_join, self.rpo_limit, self.strong) = (false, None, None);
+        }
+    }
+
+    /// They slow the operator down, so half of the seeds have none. A long hold also prolongs the run.
+    fn draw_targeted_faults(&mut self, mut dice: Dice) {
+        if dice.chance(500) {
+            self.hold_ms_max = if dice.chance(300) { 60_000 } else { 15_000 };
+        } else {
+            self.enabled.retain(|event| event.kind() != Kind::Targeted);
+        }
+    }
+
+    /// The positions in [`REGIONS`] of the cluster's regions.
+    pub fn regions(&self) -> Range<usize> {
+        0..self.nodes.len()
+    }
+
+    /// Any region but the home region.
+    pub fn away(&self, dice: &mut Dice) -> usize {
+        (self.home + 1 + dice.place(self.nodes.len() - 1)) % self.nodes.len()
+    }
+
+    pub fn enabled(&self, kind: Kind) -> impl Iterator<Item = Event> {
+        self.enabled.iter().copied().filter(move |event| event.kind() == kind)
     }
 
     /// How far the clocks of a region are ahead. An RPO limit is checked in true time, which excludes that.

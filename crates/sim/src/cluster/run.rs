@@ -3,21 +3,22 @@
 
 use crate::cluster::bugs::Bug;
 use crate::cluster::faults;
+use crate::cluster::faults::targeted::TargetedFaults;
 use crate::cluster::hosts::surroundings::Surroundings;
 use crate::cluster::operator::session::Session;
 use crate::cluster::operator::{
-    failback, nodes, regions, rpo_limit, setup, splits, strong, tables,
+    failback, nodes, regions, rpo_limit, setup, splits, strong, tables, upgrade,
 };
 use crate::cluster::outcome::{Coverage, Outcome};
-use crate::cluster::plan::{Plan, REGIONS};
+use crate::cluster::plan::Plan;
 use crate::cluster::properties::{cleanup, contents, health, monitor, routers};
-use crate::cluster::record::event::Event;
+use crate::cluster::record::event::{Event, Kind};
 use crate::cluster::record::journal::Journal;
 use crate::cluster::record::log_capture::capture;
 use crate::cluster::workload::client::{Client, Route};
 use crate::cluster::workload::stream::Consumer;
-use crate::cluster::workload::tables::{ITEMS, REGISTERS, STRONG};
-use crate::cluster::workload::{accounts, counters, fixed, global, registers};
+use crate::cluster::workload::tables::{ITEMS, REGISTERS, SESSIONS, STRONG};
+use crate::cluster::workload::{accounts, counters, expiry, fixed, global, registers};
 use crate::cluster::world::World;
 use crate::environment::disk;
 use crate::environment::runtime::simulate;
@@ -64,6 +65,7 @@ fn run_here(seed: u64, Settings { bug, log }: Settings) -> Outcome {
         planted: bug.map(|bug| bug.planted),
         idle_before_sleep: plan.idle_before_sleep,
         index_batch_interval: plan.index_batch_interval,
+        feature_level: Some(plan.feature_level.0),
     });
     disk::set_sync_ms_max(plan.sync_ms_max);
     disk::set_stalls(false);
@@ -109,6 +111,8 @@ async fn results<T>(tasks: Vec<JoinHandle<T>>) -> Vec<T> {
 
 async fn scenario(world: Arc<World>) {
     let plan = &world.plan;
+    plan.enabled(Kind::Shape).for_each(|shape| world.journal.count(shape));
+    let targeted = TargetedFaults::install(&world);
     rt::spawn(monitor::run(Arc::clone(&world)));
     let early = if plan.has_early_faults { plan.duration / 2 } else { Duration::ZERO };
     let early_faults = faults::run(&world, rt::now() + early);
@@ -120,10 +124,15 @@ async fn scenario(world: Arc<World>) {
     let client = |route| Client::new(&world, route);
     let at_home = || client(Route::Region(plan.home));
     let mut writers = vec![rt::spawn(global::write_items(client(Route::Router), ITEMS))];
-    for route in (0..REGIONS.len()).map(Route::Region) {
+    for route in world.plan.regions().map(Route::Region) {
         writers.push(rt::spawn(global::write_items(client(route), ITEMS)));
         writers.push(rt::spawn(global::write_rarely(client(route))));
         rt::spawn(global::write_scratch(client(route)));
+    }
+    if plan.enables(Event::TimeToLive) {
+        let clients = plan.regions().map(|region| client(Route::Region(region)));
+        writers.extend(clients.map(|client| rt::spawn(expiry::write(client, ITEMS))));
+        writers.push(rt::spawn(expiry::write(at_home(), SESSIONS)));
     }
     let histories =
         (1..=3).map(|number| rt::spawn(registers::run(at_home(), REGISTERS, number))).collect();
@@ -137,6 +146,7 @@ async fn scenario(world: Arc<World>) {
         rt::spawn(splits::run(Arc::clone(&world))),
         rt::spawn(tables::change(Arc::clone(&world))),
         rt::spawn(tables::restore(Arc::clone(&world), ITEMS, plan.home)),
+        rt::spawn(upgrade::run(Arc::clone(&world))),
     ];
     let mut strong_histories = Vec::new();
     if let Some(table) = plan.strong {
@@ -162,7 +172,7 @@ async fn scenario(world: Arc<World>) {
         rt::sleep(LOAD_AFTER_FAULTS).await;
         world.end_load.send_replace(true);
     };
-    tokio::join!(biased; faults::run(&world, end), phases);
+    tokio::join!(biased; faults::run(&world, end), phases, targeted.run(&world, end));
     world.journal.note("the faults and the load have ended");
 
     let recovery = async {
@@ -172,6 +182,7 @@ async fn scenario(world: Arc<World>) {
         let strong_history = results(strong_histories).await.concat();
         routers::await_convergence(&world).await;
         become_healthy(&world).await;
+        upgrade::finish(&world).await;
         registers::check(&world, at_home(), REGISTERS, history).await;
         if plan.strong.is_some() {
             registers::check(&world, at_home(), STRONG, strong_history).await;
@@ -180,6 +191,9 @@ async fn scenario(world: Arc<World>) {
         (told, consumers)
     };
     let (told, mut consumers) = bounded(&world, "the recovery", recovery).await;
+    if plan.enables(Event::TimeToLive) {
+        expiry::check(&world).await;
+    }
     converge(&world, &mut consumers).await;
     global::check(&world, &told.into_iter().flatten().collect::<Vec<_>>());
     if plan.awaits_cleanup {

@@ -6,6 +6,7 @@ use crate::cluster::plan::{REGIONS, Site};
 use crate::cluster::record::waivers::Waivers;
 use crate::cluster::router::Routers;
 use meridian_base::{NodeId, TableId};
+use meridian_control::feature_level::FeatureLevel;
 use meridian_control::global::{GlobalState, RegionStatus};
 use meridian_control::region::{RegionState, TableRecord};
 use meridian_raft::rt;
@@ -55,11 +56,11 @@ impl World {
     /// Starts the hosts of the plan, each with all of them as seeds.
     pub fn start(surroundings: Surroundings) -> Arc<World> {
         let world = Arc::new(World {
+            routers: Routers::new(surroundings.plan.regions().len()),
             surroundings: Arc::new(surroundings),
             hosts: Mutex::default(),
             regions: Mutex::default(),
             last_number: 0.into(),
-            routers: Routers::new(),
             redundancy: Default::default(),
             calm: Default::default(),
             is_turbulent: false.into(),
@@ -69,7 +70,7 @@ impl World {
             waivers: Waivers::default(),
         });
         let seeds: Vec<NodeId> = (1..).map(NodeId).take(world.plan.nodes.iter().sum()).collect();
-        for (region, count) in world.plan.nodes.into_iter().enumerate() {
+        for (region, count) in world.plan.nodes.iter().copied().enumerate() {
             for _ in 0..count {
                 world.add_host(Site { region, generation: 0 }, seeds.clone());
             }
@@ -136,7 +137,14 @@ impl World {
     /// The newest global state that a running node has.
     pub fn global(&self) -> Option<Arc<GlobalState>> {
         let nodes = self.hosts().into_iter().filter_map(|host| host.node());
-        nodes.map(|node| node.control.global_state()).max_by_key(|state| state.applied())
+        nodes.map(|node| node.control.global_state()).max_by_key(|state| state.revision())
+    }
+
+    /// The level that every node is known to have reached.
+    pub fn feature_level(&self) -> FeatureLevel {
+        let level = |host: &Arc<Host>| Some(host.node()?.control.global_state().feature_level());
+        let lowest = self.hosts().iter().map(level).min().flatten();
+        lowest.unwrap_or_default().max(self.plan.feature_level)
     }
 
     pub fn status(&self, region: usize) -> Option<RegionStatus> {

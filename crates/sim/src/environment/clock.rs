@@ -5,7 +5,7 @@ use meridian_raft::rt;
 use std::sync::atomic::{AtomicI64, Ordering};
 
 /// Wall-clock time at which every simulation begins, ms since the epoch.
-const BEGIN_MS: u64 = 1_750_000_000_000;
+pub const BEGIN_MS: u64 = 1_750_000_000_000;
 
 /// A node's clock; it outlives the node's processes.
 pub struct SimClock {

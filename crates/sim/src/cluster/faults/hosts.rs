@@ -1,7 +1,7 @@
 //! Faults of a host: its process, disks and clock.
 
 use crate::cluster::hosts::host::Host;
-use crate::cluster::plan::CLOCK_OFFSET_MS_MAX;
+use crate::cluster::plan::{CLOCK_OFFSET_MS_MAX, WRONG_CLOCK_MS_MAX};
 use crate::cluster::record::event::Event;
 use crate::cluster::world::World;
 use crate::random::Dice;
@@ -70,7 +70,7 @@ pub async fn inject(world: &World, fault: Event, host: &Arc<Host>, dice: &mut Di
         }
         Event::ClockStep => host.clock.jump(dice.around_zero(CLOCK_OFFSET_MS_MAX)),
         Event::WrongClock => {
-            host.clock.jump(dice.around_zero(60_000));
+            host.clock.jump(dice.around_zero(WRONG_CLOCK_MS_MAX));
             rt::sleep(duration).await;
             host.clock.jump(dice.around_zero(CLOCK_OFFSET_MS_MAX));
         }

@@ -70,7 +70,7 @@ pub async fn inject(world: &Arc<World>, fault: Event, host: &Host, dice: &mut Di
             })
         }
         Event::RegionsSeparated => {
-            let other = (region + 1) % REGIONS.len();
+            let other = (region + 1) % world.plan.regions().len();
             report(format!("{} and {}", REGIONS[region], REGIONS[other]));
             Partition::new(world, |from, to| {
                 [(region, other), (other, region)].contains(&(from.site.region, to.site.region))

@@ -6,6 +6,7 @@ mod hosts;
 mod links;
 mod routers;
 mod slow_disks;
+pub mod targeted;
 
 use crate::cluster::record::event::{Event, Kind};
 use crate::cluster::world::World;

@@ -15,7 +15,8 @@ pub async fn inject(world: &World, fault: Event, dice: &mut Dice) {
         Event::RouterCutOff => {
             // Only the link to its current region makes it fail over.
             let current = routers.current(number);
-            let region = if dice.chance(600) { current } else { dice.place(REGIONS.len()) };
+            let region =
+                if dice.chance(600) { current } else { dice.place(world.plan.regions().len()) };
             let name = REGIONS[region];
             world
                 .journal

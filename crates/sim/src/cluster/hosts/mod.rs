@@ -1,6 +1,7 @@
 //! What the nodes run on: hosts with their disks, the network and the object store.
 
 pub mod host;
+pub mod interruption;
 pub mod network;
 pub mod object_store;
 pub mod pipe;

@@ -14,4 +14,7 @@ pub mod session;
 pub mod setup;
 pub mod splits;
 pub mod strong;
+mod table_races;
 pub mod tables;
+mod two_regions;
+pub mod upgrade;

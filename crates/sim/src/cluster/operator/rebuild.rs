@@ -29,7 +29,8 @@ pub async fn destroy_and_rebuild(operator: &mut Session, region: usize) {
     let _only_loss = world.redundancy.lock().await;
     await_all_active(operator).await;
     let (name, old) = (REGIONS[region].to_owned(), world.hosts_of(region));
-    if !has_global_majority_without(&old) {
+    let without_majority = world.plan.enables(Event::TwoRegions);
+    if !without_majority && !has_global_majority_without(&old) {
         return;
     }
     world.changes.destroy(old[0].site);
@@ -45,7 +46,7 @@ pub async fn destroy_and_rebuild(operator: &mut Session, region: usize) {
 
     let survives = |host: &Host| host.site.region != region;
     operator.pause(1_000, 4_000).await;
-    while let Err(why) = operator.fail_region(region).await {
+    while let Err(why) = operator.mark_lost(region, without_majority).await {
         // If the policy `auto` has left no other region Active, a failback must begin first. It cannot finish.
         let _ = rt::timeout(FAILBACK_TIMEOUT, return_others(operator, region)).await;
         operator.wait(why).await;
@@ -95,7 +96,7 @@ pub async fn destroy_and_rebuild(operator: &mut Session, region: usize) {
 }
 
 /// Waits until all regions are Active and fully redundant.
-async fn await_all_active(operator: &mut Session) {
+pub async fn await_all_active(operator: &mut Session) {
     loop {
         return_all(operator).await;
         let Err(why) = health::redundancy(&operator.world) else { return };

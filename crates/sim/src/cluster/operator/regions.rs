@@ -6,9 +6,9 @@
 use crate::cluster::faults::Partition;
 use crate::cluster::hosts::host::Host;
 use crate::cluster::operator::failback::{abort, return_all};
-use crate::cluster::operator::rebuild::destroy_and_rebuild;
-use crate::cluster::operator::rpo_limit;
+use crate::cluster::operator::rebuild::{await_all_active, destroy_and_rebuild};
 use crate::cluster::operator::session::Session;
+use crate::cluster::operator::{rpo_limit, two_regions};
 use crate::cluster::plan::REGIONS;
 use crate::cluster::record::changes::Change;
 use crate::cluster::record::event::Event;
@@ -25,23 +25,35 @@ use std::time::Duration;
 const ACTIONS: [Event; 4] =
     [Event::Evacuation, Event::RegionOutage, Event::RegionOutage, Event::RegionDestroyed];
 const RPO_ACTIONS: [Event; 2] = [Event::IsolationBeyondRpoLimit, Event::ReachableRegionFailed];
+const TWO_REGION_ACTIONS: [Event; 2] = [Event::FailedWithoutMajority, Event::BothRegionsFailed];
 
 pub async fn run(world: Arc<World>, items: TableId) {
     let mut operator = Session::new(&world, "regions");
-    let mut actions = ACTIONS.to_vec();
+    let mut actions = [&ACTIONS[..], &TWO_REGION_ACTIONS.repeat(2)].concat();
     if world.plan.rpo_limit.is_some() {
         actions.extend(RPO_ACTIONS);
     }
     while let Some(action) = operator.next_action(&actions).await {
-        let away = (world.plan.home + 1 + operator.dice.place(2)) % REGIONS.len();
+        let away = world.plan.away(&mut operator.dice);
         match action {
             Event::Evacuation => evacuate(&mut operator, away, items).await,
             Event::RegionOutage => {
-                let region = operator.dice.place(REGIONS.len());
-                outage(&mut operator, region, items).await;
+                let region = operator.dice.place(world.plan.regions().len());
+                outage(&mut operator, region, items, false).await;
+            }
+            Event::FailedWithoutMajority | Event::BothRegionsFailed => {
+                let _only_loss = world.redundancy.lock().await;
+                await_all_active(&mut operator).await;
+                if action == Event::BothRegionsFailed {
+                    two_regions::fail_both(&mut operator).await;
+                } else {
+                    let region = operator.dice.place(2);
+                    outage(&mut operator, region, items, true).await;
+                }
+                return_all(&mut operator).await;
             }
             Event::IsolationBeyondRpoLimit => {
-                rpo_limit::isolate(&world, operator.dice.place(REGIONS.len())).await;
+                rpo_limit::isolate(&world, operator.dice.place(world.plan.regions().len())).await;
             }
             Event::ReachableRegionFailed => rpo_limit::fail_reachable(&mut operator, away).await,
             _ => destroy_and_rebuild(&mut operator, away).await,
@@ -89,8 +101,15 @@ fn check_evacuated(world: &World, region: usize, table: TableId) {
     let winners = world.changes.winners(table).into_values();
     // The policy `auto` may have taken a region out of the proof by marking it Lost for a while.
     let was_active = |other: &usize| world.plan.auto_fail_ms.is_none() || !lost.contains(other);
+    // So may an earlier `region fail` whose proposal was held.
+    let is_failed_late = |other: &usize| {
+        world.journal.has_occurred(Event::ProposalHeld)
+            && world.status(*other) == Some(RegionStatus::Lost)
+    };
     for write in winners.filter(|write| write.is_local && write.site.region == region) {
-        for other in (0..REGIONS.len()).filter(was_active) {
+        for other in
+            world.plan.regions().filter(|other| was_active(other) && !is_failed_late(other))
+        {
             let mut there = changes.iter().filter(|change| change.site.region == other);
             let has_arrived = if write.value.is_some() {
                 there.any(|change| is_same(change, &write))
@@ -115,7 +134,7 @@ fn is_same(one: &Change, other: &Change) -> bool {
 
 /// Cuts a region off, so that its clients' writes are stranded, and sometimes also cuts its power.
 /// The operator marks it Lost, and fails back when the outage has ended.
-async fn outage(operator: &mut Session, region: usize, items: TableId) {
+async fn outage(operator: &mut Session, region: usize, items: TableId, without_majority: bool) {
     let world = Arc::clone(&operator.world);
     let newest_host = || world.hosts().last().map(|host| host.id);
     let not_calm = world.calm.read().await;
@@ -130,8 +149,12 @@ async fn outage(operator: &mut Session, region: usize, items: TableId) {
         host.hold();
         host.crash(true);
     }
-    // One attempt only: the global group may lack a majority until the outage ends.
-    let is_failed = operator.dice.chance(800) && operator.fail_region(region).await.is_ok();
+    let is_failed = if without_majority {
+        two_regions::fail_without_majority(operator, region).await
+    } else {
+        // One attempt only: the global group may lack a majority until the outage ends.
+        operator.dice.chance(800) && operator.fail_region(region).await.is_ok()
+    };
     operator.pause(2_000, 5_000).await;
     let during = world.changes.of(items).split_off(before);
     world.journal.note(format_args!("the outage of {} ends", REGIONS[region]));
@@ -140,7 +163,11 @@ async fn outage(operator: &mut Session, region: usize, items: TableId) {
     let is_listed = is_failed && newest == newest_host() && world.plan.auto_fail_ms.is_none();
     drop((partition, not_calm));
     operator.pause(0, 3_000).await;
-    if is_listed && let Ok(returned) = operator.fail_back(region).await {
+    // The list of a failback is lost with its handler.
+    if is_listed
+        && let Ok(returned) = operator.fail_back(region).await
+        && !operator.was_interrupted
+    {
         let stranded =
             during.into_iter().filter(|change| change.is_local && change.site.region == region);
         check_listed(&world, items, stranded, &returned);

@@ -50,7 +50,7 @@ pub async fn set(world: &Arc<World>) {
 async fn check_availability(operator: &mut Session, limit: RpoLimit) {
     let world = Arc::clone(&operator.world);
     rt::sleep(Duration::from_millis(limit.ms()) + 2 * CLOCK_TOLERANCE).await;
-    let writing = (0..REGIONS.len()).map(async |region| {
+    let writing = world.plan.regions().map(async |region| {
         let mut client = Client::new(&world, Route::Region(region));
         for _ in 0..15 {
             wake(&mut client).await;

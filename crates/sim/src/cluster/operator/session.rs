@@ -1,6 +1,7 @@
 //! An operator at a terminal, who sends admin calls and waits for conditions.
 
 use crate::cluster::hosts::host::Host;
+use crate::cluster::hosts::interruption::Interruption;
 use crate::cluster::plan::REGIONS;
 use crate::cluster::properties::health;
 use crate::cluster::record::event::Event;
@@ -40,6 +41,8 @@ pub fn decode<R: Body>(response: &Value) -> R {
 pub struct Session {
     pub world: Arc<World>,
     pub dice: Dice,
+    /// Whether the last call was repeated because its handler was dropped.
+    pub was_interrupted: bool,
     name: &'static str,
     /// The failures since the last success. Repeating them would push their cause out of the timeline.
     failures: BTreeSet<String>,
@@ -48,7 +51,13 @@ pub struct Session {
 impl Session {
     pub fn new(world: &Arc<World>, name: &'static str) -> Session {
         let dice = Dice::new(world.plan.seed, 2_000_000 + world.next_number());
-        Session { world: Arc::clone(world), dice, name, failures: BTreeSet::new() }
+        Session {
+            world: Arc::clone(world),
+            dice,
+            was_interrupted: false,
+            name,
+            failures: BTreeSet::new(),
+        }
     }
 
     /// Pauses, and then chooses one of the enabled actions. Returns none once the turbulence is over.
@@ -75,12 +84,28 @@ impl Session {
         }
     }
 
-    /// Sends a call once, to a running node among those that `is_eligible` selects.
+    /// Sends a call to a running node among those that `is_eligible` selects. It is repeated only if its handler is dropped.
     pub async fn call(
+        &mut self,
+        is_eligible: impl Fn(&Host) -> bool + Copy,
+        call: AdminCall,
+    ) -> Result<Value, Failure> {
+        self.was_interrupted = false;
+        loop {
+            if let Some(response) = self.attempt(is_eligible, call.clone()).await? {
+                return Ok(response);
+            }
+            self.was_interrupted = true;
+            self.pause(0, 3_000).await;
+        }
+    }
+
+    /// Returns no response if the handler is dropped.
+    async fn attempt(
         &mut self,
         is_eligible: impl Fn(&Host) -> bool,
         call: AdminCall,
-    ) -> Result<Value, Failure> {
+    ) -> Result<Option<Value>, Failure> {
         let hosts = self.world.hosts_where(|host| is_eligible(host) && host.node().is_some());
         let unanswered = |description| Failure { description, error: None };
         let host = self
@@ -89,9 +114,11 @@ impl Session {
             .ok_or_else(|| unanswered(format!("no node can take {call:?}")))?;
         let (journal, what) = (&self.world.journal, format!("{call:?} on node {}", host.id));
         journal.set_waiting(self.name, Some(what.clone()));
-        let response = host.call(|node| async move { node.call(call).await });
+        let interruption = Interruption::draw(&self.world, &mut self.dice, &what);
+        let response = host.call(|node| async move { interruption.run(node.call(call)).await });
         let result = match response.expect("the node runs").await {
-            Ok(result) => result.map_err(|error| Failure {
+            Ok(None) => return Ok(None),
+            Ok(Some(result)) => result.map(Some).map_err(|error| Failure {
                 description: format!("{what}: {error}"),
                 error: Some(error),
             }),
@@ -110,14 +137,25 @@ impl Session {
 
     /// Marks a region Lost.
     pub async fn fail_region(&mut self, region: usize) -> Result<(), Failure> {
+        self.mark_lost(region, false).await
+    }
+
+    pub async fn mark_lost(
+        &mut self,
+        region: usize,
+        without_majority: bool,
+    ) -> Result<(), Failure> {
         let call = AdminCall::RegionFail {
             region: REGIONS[region].to_owned(),
             override_epoch: None,
-            without_majority: false,
+            without_majority,
             force: true,
         };
         self.call(|host| host.site.region != region, call).await?;
         self.world.journal.count(Event::RegionFailed);
+        if without_majority {
+            self.world.journal.count(Event::FailedWithoutMajority);
+        }
         Ok(())
     }
 

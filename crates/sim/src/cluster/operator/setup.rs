@@ -5,13 +5,16 @@ use crate::cluster::operator::session::Session;
 use crate::cluster::operator::{failback, strong};
 use crate::cluster::plan::REGIONS;
 use crate::cluster::properties::health::health;
+use crate::cluster::record::changes::EXPIRES;
+use crate::cluster::record::event::Event;
 use crate::cluster::workload::client::{Client, Route};
 use crate::cluster::workload::fixed;
-use crate::cluster::workload::tables::{self, ACCOUNTS, COLD, ITEMS, REGISTERS};
+use crate::cluster::workload::tables::{self, ACCOUNTS, COLD, ITEMS, REGISTERS, SESSIONS};
 use crate::cluster::world::World;
 use meridian_admin::backend::AdminCall;
 use meridian_raft::rt;
 use meridian_wire::Operation;
+use serde_json::json;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -27,7 +30,8 @@ pub async fn run(world: &Arc<World>) {
 async fn return_lost_regions(world: &Arc<World>) {
     loop {
         rt::sleep(Duration::from_secs(1)).await;
-        if (0..REGIONS.len()).any(|region| world.status(region).is_some_and(|of| !of.is_active())) {
+        if world.plan.regions().any(|region| world.status(region).is_some_and(|of| !of.is_active()))
+        {
             failback::return_all(&mut Session::new(world, "failback")).await;
         }
     }
@@ -51,12 +55,16 @@ async fn set_up(world: &Arc<World>) {
     operator.await_redundancy().await;
 
     let mut client = Client::new(world, Route::Region(home));
-    for name in [ITEMS, COLD, REGISTERS, ACCOUNTS] {
+    let has_expiry = world.plan.enables(Event::TimeToLive);
+    for name in [ITEMS, COLD, REGISTERS, ACCOUNTS].into_iter().chain(has_expiry.then_some(SESSIONS))
+    {
         let exists = || world.table(home, name).is_some();
         ensure(&operator, &mut client, (Operation::CreateTable, tables::create(name)), exists)
             .await;
     }
-    for region in REGIONS.into_iter().filter(|region| *region != REGIONS[home]) {
+    for region in
+        world.plan.regions().filter(|region| *region != home).map(|region| REGIONS[region])
+    {
         for name in [ITEMS, COLD] {
             let request = (Operation::UpdateTable, tables::change_replica(name, region, true));
             let exists = || {
@@ -68,6 +76,13 @@ async fn set_up(world: &Arc<World>) {
     ensure(&operator, &mut client, (Operation::TransactWriteItems, fixed::create()), || false)
         .await;
     enable_recovery(&operator, home, ITEMS).await;
+    for name in [ITEMS, SESSIONS].into_iter().filter(|_| has_expiry) {
+        let specification = json!({"Enabled": true, "AttributeName": EXPIRES});
+        let body = json!({"TableName": name, "TimeToLiveSpecification": specification});
+        let is_enabled =
+            || world.table(home, name).is_some_and(|table| table.definition.ttl.is_some());
+        ensure(&operator, &mut client, (Operation::UpdateTimeToLive, body), is_enabled).await;
+    }
     if let Some(plan) = world.plan.strong {
         strong::set_up(&operator, plan).await;
     }

@@ -1,5 +1,6 @@
 //! Sets up [`STRONG`], and converts it to a regional table and back while faults go on. The home region always keeps it.
 
+use crate::cluster::hosts::interruption::Interruption;
 use crate::cluster::operator::requests::{enable_recovery, ensure};
 use crate::cluster::operator::session::Session;
 use crate::cluster::plan::{REGIONS, StrongPlan};
@@ -82,15 +83,18 @@ async fn request(operator: &mut Session, plan: StrongPlan, makes_strong: bool) {
     let world = Arc::clone(&operator.world);
     let Some(host) = operator.dice.pick(&world.hosts_of(world.plan.home)) else { return };
     let (replicas, witness) = added(&world, plan);
-    let response = host.call(|node| async move {
-        match makes_strong {
-            true => node.make_strong(STRONG, replicas, witness).await.map(drop),
-            false => node.make_regional(STRONG).await.map(drop),
-        }
+    let what = if makes_strong { "conversion" } else { "reversal" };
+    let interruption = Interruption::draw(&world, &mut operator.dice, what);
+    let response = host.call(|node| {
+        interruption.run(Box::pin(async move {
+            match makes_strong {
+                true => node.make_strong(STRONG, replicas, witness).await.map(drop),
+                false => node.make_regional(STRONG).await.map(drop),
+            }
+        }))
     });
     if let Some(response) = response {
-        let what = if makes_strong { "conversion" } else { "reversal" };
-        let result = response.await.ok();
+        let result = response.await.ok().flatten();
         world.journal.note(format_args!("the {what} of {STRONG} on node {}: {result:?}", host.id));
     }
 }

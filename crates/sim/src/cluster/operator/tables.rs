@@ -3,29 +3,48 @@
 
 use crate::cluster::operator::requests::ensure;
 use crate::cluster::operator::session::{Session, decode};
+use crate::cluster::operator::table_races;
 use crate::cluster::plan::REGIONS;
 use crate::cluster::properties::contents::{Contents, compare};
 use crate::cluster::record::event::Event;
-use crate::cluster::workload::client::{Client, Route, values};
+use crate::cluster::workload::client::{Client, Failure, Route, values};
 use crate::cluster::workload::tables::{self, INDEX, SCRATCH};
 use crate::cluster::world::World;
 use meridian_admin::backend::{AdminCall, ArchivedSource, RestoreKind};
 use meridian_admin::types::RestoreStarted;
 use meridian_base::{Clock, TableId};
+use meridian_control::feature_level::FeatureLevel;
 use meridian_wire::Operation;
 use serde_json::json;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// Changes [`SCRATCH`] at random. Each request is sent once; whatever comes of it, the table must
+/// Changes [`SCRATCH`] at random. A request is repeated at most once; whatever comes of it, the table must
 /// settle in the end.
 pub async fn change(world: Arc<World>) {
     let (mut operator, home) = (Session::new(&world, "tables"), world.plan.home);
     let mut client = Client::new(&world, Route::Region(home));
-    let actions =
-        [Event::TableDeleted, Event::ReplicaAdded, Event::ReplicaRemoved, Event::IndexAdded];
+    let actions = [
+        Event::TableDeleted,
+        Event::ReplicaAdded,
+        Event::ReplicaRemoved,
+        Event::IndexAdded,
+        Event::ReplicaReadded,
+        Event::DeletionRaced,
+    ];
+    let mut ever_added = BTreeSet::new();
     while let Some(action) = operator.next_action(&actions).await {
+        let is_finalized = world.feature_level() == FeatureLevel::LATEST;
+        let action = match action {
+            Event::ReplicaReadded | Event::DeletionRaced if is_finalized => {
+                table_races::run(&mut operator, action).await;
+                continue;
+            }
+            Event::DeletionRaced => Event::TableDeleted,
+            _ => action,
+        };
         let table = world.table(home, SCRATCH);
-        let other = REGIONS[(home + 1 + operator.dice.place(2)) % REGIONS.len()];
+        let other = REGIONS[world.plan.away(&mut operator.dice)];
         let replicas =
             table.iter().flat_map(|table| &table.global).flat_map(|all| all.replicas.keys());
         let replica = replicas.into_iter().find(|region| *region != REGIONS[home]);
@@ -50,13 +69,24 @@ pub async fn change(world: Arc<World>) {
             (Event::TableDeleted | Event::ReplicaRemoved, Some(region)) => {
                 (Event::ReplicaRemoved, update, tables::change_replica(SCRATCH, region, false))
             }
-            _ if count == REGIONS.len() => {
+            _ if count == world.plan.regions().len() => {
                 (Event::ReplicaRemoved, update, tables::change_replica(SCRATCH, other, false))
             }
             _ => (Event::ReplicaAdded, update, tables::change_replica(SCRATCH, other, true)),
         };
+        let is_readded = event == Event::ReplicaAdded
+            && !ever_added.insert((table.as_ref().map(|table| table.id), other));
+        // At the first level, the documentation forbids that unless the third replica's region is reachable.
+        if is_readded && count > 1 && world.feature_level().is_baseline() {
+            continue;
+        }
         let what = body.get("ReplicaUpdates").map_or(String::new(), ToString::to_string);
-        match client.attempt(operation, &body).await {
+        let mut result = client.attempt(operation, &body).await;
+        if result == Err(Failure::Unknown) && operator.dice.chance(600) {
+            operator.pause(0, 2_000).await;
+            result = client.attempt(operation, &body).await;
+        }
+        match result {
             Ok(_) => world.journal.event(event, format_args!("{SCRATCH} {what}")),
             Err(failure) => world.journal.note(format_args!("not {event:?} {what}: {failure:?}")),
         }

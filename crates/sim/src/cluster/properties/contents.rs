@@ -7,8 +7,9 @@
 
 use crate::cluster::operator::session::{Session, decode};
 use crate::cluster::plan::{REGIONS, Site};
+use crate::cluster::record::event::Event;
 use crate::cluster::workload::client::{Client, Route, values};
-use crate::cluster::workload::tables::{COLD, INDEX, ITEMS, SCRATCH, STRONG};
+use crate::cluster::workload::tables::{COLD, INDEX, ITEMS, SCRATCH, SESSIONS, STRONG};
 use crate::cluster::world::World;
 use crate::violation::Violation;
 use meridian_admin::backend::{AdminBackend, AdminCall};
@@ -34,16 +35,21 @@ pub fn compare(
 
 /// Returns the first property that does not hold yet.
 pub async fn check(world: &Arc<World>) -> Result<(), Violation> {
-    for name in [ITEMS, COLD, SCRATCH].into_iter().chain(world.plan.strong.map(|_| STRONG)) {
+    let sessions = world.plan.enables(Event::TimeToLive).then_some(SESSIONS);
+    for name in
+        [ITEMS, COLD, SCRATCH].into_iter().chain(world.plan.strong.map(|_| STRONG)).chain(sessions)
+    {
         let mut first: BTreeMap<TableId, Contents> = BTreeMap::new();
-        for (region, region_name) in REGIONS.into_iter().enumerate() {
+        for (region, region_name) in world.plan.regions().zip(REGIONS) {
             let violated = |property, why| Violation {
                 property,
                 detail: format!("{name} in {region_name}: {why}"),
             };
             let Some(table) = world.table(region, name) else {
                 // `health` has checked which regions have the strong table.
-                if name == SCRATCH || name == STRONG && region != world.plan.home {
+                if name == SCRATCH
+                    || [STRONG, SESSIONS].contains(&name) && region != world.plan.home
+                {
                     continue;
                 }
                 return Err(violated("convergence", "the table is missing".to_owned()));

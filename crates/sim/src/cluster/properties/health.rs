@@ -13,6 +13,7 @@ use meridian_base::{GroupId, NodeId};
 use meridian_control::NodeState;
 use meridian_control::table::{IndexStatus, ReplicaStatus, TableStatus};
 use meridian_node::Node;
+use std::collections::BTreeSet;
 
 /// The voters of a partition, if its region has that many nodes.
 const REPLICAS: usize = 3;
@@ -71,6 +72,9 @@ pub fn redundancy(world: &World) -> Result<(), String> {
             is_settled && group.leader.is_some() && group.voters.iter().all(|id| all.contains(id));
         require(is_settled, || format!("the global group is {group:?}"))
     })?;
+    let nodes = world.hosts().into_iter().filter_map(|host| host.node());
+    let groups: BTreeSet<_> = nodes.map(|node| node.identity_file.global_group().id()).collect();
+    require(groups.len() == 1, || format!("the nodes are in the global groups {groups:?}"))?;
     strong::redundancy(world)
 }
 
@@ -90,6 +94,8 @@ pub fn health(world: &World) -> Result<(), String> {
         }
     }
     on_every_node(world, |host, node| {
+        let (stored, level) = (node.identity_file.feature_level(), newest.feature_level());
+        require(stored >= level, || format!("it has stored feature level {stored}, not {level}"))?;
         let state = node.control.region_state();
         for (name, table, _) in newest.tables_of(REGIONS[host.site.region]) {
             let record =

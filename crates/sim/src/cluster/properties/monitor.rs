@@ -24,6 +24,8 @@ type Term = (Option<Site>, GroupId, u64);
 struct Monitor {
     leaders: BTreeMap<Term, NodeId>,
     snapshots: BTreeSet<(Term, NodeId)>,
+    /// The global groups that have had a leader.
+    global_groups: BTreeSet<GroupId>,
     /// The newest state of each site.
     states: BTreeMap<Site, Arc<RegionState>>,
 }
@@ -38,13 +40,11 @@ pub async fn run(world: Arc<World>) {
             monitor.sample_leaders(&world, host.site, &node);
             monitor.sample_splits(&world, host.site, node.control.region_state());
             sample_closed_timestamps(&world, &node);
+            sample_lost_regions(&world, &node);
         }
         rpo_limit::check(&world);
         majorities.check(&world);
         archive_cursors.check(&world);
-        let lost =
-            (0..REGIONS.len()).filter(|region| world.status(*region) == Some(RegionStatus::Lost));
-        world.ever_lost.lock().expect("no holder panics").extend(lost);
     }
 }
 
@@ -77,6 +77,12 @@ impl Monitor {
         let global = node.hosting.global().map(|group| group.id());
         for group in node.hosting.groups() {
             let Some(number) = group.leading() else { continue };
+            if Some(group.id()) == global
+                && self.global_groups.insert(group.id())
+                && self.global_groups.len() > 1
+            {
+                world.journal.count(Event::GlobalGroupReplaced);
+            }
             let is_shared = matches!(group.id(), GroupId::Partition(id) if id.is_cluster_wide());
             let term =
                 ((!is_shared && Some(group.id()) != global).then_some(site), group.id(), number);
@@ -110,4 +116,13 @@ fn sample_closed_timestamps(world: &World, node: &Node) {
         let closed = Hlc::from_ms(round.closed_ms);
         world.changes.announced_asleep(&sleeping.spec, sleeping.position, closed);
     }
+}
+
+/// The newest state is not enough, because two global groups can decide at the same time.
+fn sample_lost_regions(world: &World, node: &Node) {
+    let global = node.control.global_state();
+    let lost = world.plan.regions().filter(|region| {
+        global.regions().get(REGIONS[*region]).is_some_and(|it| it.status == RegionStatus::Lost)
+    });
+    world.ever_lost.lock().expect("no holder panics").extend(lost);
 }

@@ -26,7 +26,7 @@ pub async fn await_convergence(world: &World) {
 /// The routers' regions, if they differ although they must not. They may during an evacuation, whose target a router
 /// can have missed, and after a rebuild, which the operator ends at each router.
 fn split(world: &World) -> Option<Vec<&'static str>> {
-    let are_active = (0..REGIONS.len()).all(|at| world.status(at) == Some(RegionStatus::Active));
+    let are_active = world.plan.regions().all(|at| world.status(at) == Some(RegionStatus::Active));
     let regions: Vec<_> =
         (0..ROUTERS).map(|router| REGIONS[world.routers.current(router)]).collect();
     let differ = regions.iter().any(|name| *name != regions[0]);

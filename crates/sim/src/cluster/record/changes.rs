@@ -19,6 +19,9 @@ use std::fmt::Display;
 use std::sync::{Arc, Mutex, MutexGuard};
 use xxhash_rust::xxh64::xxh64;
 
+/// The attribute for time to live.
+pub const EXPIRES: &str = "expires";
+
 /// A change of an item in one region.
 #[derive(Debug, Clone)]
 pub struct Change {
@@ -31,6 +34,10 @@ pub struct Change {
     pub is_local: bool,
     /// A restore to this time or a later one includes it, ms since the Unix epoch.
     pub counts_from_ms: u64,
+    /// The attribute [`EXPIRES`], in ms.
+    pub expires_ms: Option<u64>,
+    /// For a delete by time to live, the true time at which it was first applied.
+    pub expired_at_ms: Option<u64>,
 }
 
 #[derive(Default)]
@@ -157,7 +164,7 @@ impl Changes {
             return;
         }
         let record = ChangeRecord::decode(bytes).expect("a replica writes valid change records");
-        let change = change_of(site, &record);
+        let change = change_of(site, &record, self.journal.true_time_ms());
         if first.is_some() {
             let detail = format!("replicas differ at position {}: {change:?}", record.position);
             return self.journal.violation("replicas-agree", detail);
@@ -271,13 +278,17 @@ fn key_of(encoded: &[u8]) -> String {
     }
 }
 
-fn change_of(site: Site, record: &ChangeRecord) -> Change {
-    let value = record.new.as_ref().map(|image| {
-        match item_of(image).expect("a replica writes valid items").get("v") {
-            Some(AttributeValue::S(text)) => text.parse().unwrap_or(0),
-            _ => 0,
-        }
+fn change_of(site: Site, record: &ChangeRecord, now_ms: u64) -> Change {
+    let item =
+        record.new.as_ref().map(|image| item_of(image).expect("a replica writes valid items"));
+    let value = item.as_ref().map(|item| match item.get("v") {
+        Some(AttributeValue::S(text)) => text.parse().unwrap_or(0),
+        _ => 0,
     });
+    let expires_s = match item.as_ref().and_then(|item| item.get(EXPIRES)) {
+        Some(AttributeValue::N(number)) => number.floor_u64(),
+        _ => None,
+    };
     Change {
         site,
         key: key_of(&record.key),
@@ -285,5 +296,7 @@ fn change_of(site: Site, record: &ChangeRecord) -> Change {
         version: record.version,
         is_local: record.cause != Cause::Replicated,
         counts_from_ms: record.counts_from_ms(),
+        expires_ms: expires_s.map(|seconds| seconds * 1000),
+        expired_at_ms: (record.cause == Cause::Ttl).then_some(now_ms),
     }
 }

@@ -6,8 +6,12 @@
 /// The sections of the coverage report.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
+    /// A characteristic of the whole cluster, counted once per seed.
+    Shape,
     /// A fault that ends by itself and destroys no data.
     Fault,
+    /// A fault of a single proposal, step, handler or control replica.
+    Targeted,
     /// A fault that destroys the data of a node or a region.
     Loss,
     Action,
@@ -22,6 +26,10 @@ macro_rules! events {
         impl Event {
             pub const ALL: &[Event] = &[$($(Event::$event,)*)*];
 
+            pub fn named(name: &str) -> Option<Event> {
+                match name { $($(stringify!($event) => Some(Event::$event),)*)* _ => None }
+            }
+
             pub fn kind(self) -> Kind {
                 match self { $($(Event::$event)|* => Kind::$kind,)* }
             }
@@ -30,6 +38,13 @@ macro_rules! events {
 }
 
 events! {
+    Shape {
+        NineNodes
+        TwoRegions
+        FeatureLevel1
+        FeatureLevel2
+        TimeToLive
+    }
     Fault {
         Kill
         PowerLoss
@@ -59,6 +74,12 @@ events! {
         RouterCutOff
         RouterPaused
         RouterRestarted
+    }
+    Targeted {
+        ProposalHeld
+        StepHeld
+        ControlReplicaStalled
+        HandlerDropped
     }
     Loss {
         LogLost
@@ -91,6 +112,11 @@ events! {
         ReachableRegionFailed
         MadeStrong
         MadeRegional
+        FailedWithoutMajority
+        BothRegionsFailed
+        UpgradeFinalized
+        ReplicaReadded
+        DeletionRaced
     }
     State {
         WriteAcknowledged
@@ -130,11 +156,17 @@ events! {
         RpoRefusal
         StrongRequestServedAway
         NoQuorumRefusal
+        HeldOverHalfAMinute
+        GlobalGroupReplaced
+        RivalGroupReported
+        RegionalItemExpired
+        GlobalItemExpired
     }
 }
 
 /// The states that are recognized by a field of a node's log line.
-pub const LOGGED: [(&str, Event); 11] = [
+pub const LOGGED: [(&str, Event); 12] = [
+    ("event=\"rival_global_group\"", Event::RivalGroupReported),
     ("event=\"handover_overridden\"", Event::HandoverOverridden),
     ("cause=\"size\"", Event::SplitBySize),
     ("cause=\"load\"", Event::SplitByLoad),

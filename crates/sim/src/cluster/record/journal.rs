@@ -1,6 +1,7 @@
 //! The timeline of a run, its event counts and its violations.
 
 use crate::cluster::record::event::Event;
+use crate::environment::clock::BEGIN_MS;
 use crate::environment::lifeline::node_of;
 use crate::violation::Violation;
 use meridian_raft::rt::{self, Process};
@@ -46,6 +47,11 @@ impl Journal {
 
     pub fn elapsed_ms(&self) -> u64 {
         u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX)
+    }
+
+    /// What a correct wall clock shows, ms since the Unix epoch.
+    pub fn true_time_ms(&self) -> u64 {
+        BEGIN_MS + self.elapsed_ms()
     }
 
     fn line(&self, text: impl Display) -> String {

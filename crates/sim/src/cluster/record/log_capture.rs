@@ -1,7 +1,7 @@
 //! Passes the nodes' log messages to the journal, and checks the property `no-false-alarm`: an
 //! ERROR tells an operator to act, so a node logs none without an injected reason.
 
-use crate::cluster::record::event::LOGGED;
+use crate::cluster::record::event::{Event, LOGGED};
 use crate::cluster::record::journal::Journal;
 use crate::environment::lifeline::node_of;
 use meridian_raft::rt;
@@ -37,12 +37,13 @@ impl<S: Subscriber> Layer<S> for Capture {
         });
         let (journal, process, level) = (&self.0, rt::current_process(), *event.metadata().level());
         let line = format!("node {} {level} {message}{fields}", node_of(process));
-        if let Some((_, state)) = LOGGED.iter().find(|(part, _)| fields.contains(part)) {
-            journal.count(*state);
-        }
+        let state = LOGGED.iter().find(|(part, _)| fields.contains(part)).map(|(_, state)| *state);
+        state.into_iter().for_each(|state| journal.count(state));
+        let is_expected = state == Some(Event::RivalGroupReported)
+            && journal.has_occurred(Event::BothRegionsFailed);
         journal.log(&line, level <= Level::WARN);
         let is_ours = event.metadata().target().starts_with("meridian");
-        if level == Level::ERROR && is_ours && !journal.is_excused(process) {
+        if level == Level::ERROR && is_ours && !is_expected && !journal.is_excused(process) {
             journal.violation("no-false-alarm", line);
         }
     }

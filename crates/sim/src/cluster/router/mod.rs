@@ -21,8 +21,8 @@ pub const ROUTERS: usize = 2;
 pub struct Routers([Mutex<Router>; ROUTERS]);
 
 impl Routers {
-    pub fn new() -> Routers {
-        Routers(std::array::from_fn(|number| Mutex::new(Router::new(number))))
+    pub fn new(regions: usize) -> Routers {
+        Routers(std::array::from_fn(|number| Mutex::new(Router::new(number, regions))))
     }
 
     fn get(&self, number: usize) -> MutexGuard<'_, Router> {

@@ -31,7 +31,7 @@ pub(super) struct Router {
     /// The hosts that passed their last probe.
     healthy: Vec<Arc<Host>>,
     /// For each region, the number of faults that cut this router's link to it.
-    pub(super) cuts: [u32; REGIONS.len()],
+    pub(super) cuts: Vec<u32>,
     /// The number of faults that pause it. It then forwards requests by what it knew before, as a process does in the
     /// moment after it resumes.
     pub(super) pauses: u32,
@@ -42,14 +42,17 @@ pub(super) struct Router {
 }
 
 impl Router {
-    pub(super) fn new(number: usize) -> Router {
+    pub(super) fn new(number: usize, regions: usize) -> Router {
         Router {
             number,
-            selector: RegionSelector::new(REGIONS.into_iter().map(str::to_owned), POLICY),
+            selector: RegionSelector::new(
+                REGIONS.into_iter().take(regions).map(str::to_owned),
+                POLICY,
+            ),
             started: Duration::ZERO,
             now: Duration::ZERO,
             healthy: Vec::new(),
-            cuts: Default::default(),
+            cuts: vec![0; regions],
             pauses: 0,
             was_paused: false,
             requested: None,
@@ -60,8 +63,12 @@ impl Router {
     /// Replaces the process by one that has only its state file.
     pub(super) fn restart(&mut self, journal: &Journal) {
         let started = Duration::from_millis(journal.elapsed_ms());
-        let mut new =
-            Router { started, cuts: self.cuts, pauses: self.pauses, ..Router::new(self.number) };
+        let mut new = Router {
+            started,
+            cuts: self.cuts.clone(),
+            pauses: self.pauses,
+            ..Router::new(self.number, self.cuts.len())
+        };
         new.selector.restore(self.selector.abandoned(), self.selector.notices());
         self.selector.waiting().into_iter().for_each(|waiting| new.selector.resume(waiting));
         new.checks = std::mem::take(&mut self.checks).after_restart();
@@ -90,7 +97,7 @@ impl Router {
             self.selector.reported(*region, now, health);
         }
         let states = nodes.iter().map(|(_, node)| node.control.global_state());
-        let newest = states.max_by_key(|state| state.applied());
+        let newest = states.max_by_key(|state| state.revision());
         let has_handovers =
             newest.as_ref().is_some_and(|it| it.feature_level().allows(Feature::Handovers));
         for (name, region) in newest.iter().flat_map(|state| state.regions()) {

@@ -1,5 +1,6 @@
 //! A client of the DynamoDB API. Its requests run in the process of a node, from their JSON on.
 
+use crate::cluster::hosts::interruption::Interruption;
 use crate::cluster::plan::Site;
 use crate::cluster::record::event::Event;
 use crate::cluster::router::ROUTERS;
@@ -101,6 +102,16 @@ impl Client {
                 }
             });
         }
+        let interruption = match operation {
+            Operation::CreateTable | Operation::UpdateTable | Operation::DeleteTable => {
+                Interruption::draw(
+                    &self.world,
+                    &mut self.dice,
+                    format_args!("{operation:?} {body}"),
+                )
+            }
+            _ => Interruption::default(),
+        };
         let (target, body) = (operation.target(), body.to_string());
         let world = Arc::clone(&self.world);
         let response = host.call(|node| async move {
@@ -109,31 +120,34 @@ impl Client {
                 RequestContext { region, endpoint: String::new(), require_s3_permissions: false };
             let handled =
                 meridian_api::handle(node.as_ref(), &context, None, &target, body.as_bytes(), None);
-            let (response, hold) = fencing::scope(tokens, Box::pin(handled)).await;
+            let (response, hold) =
+                fencing::scope(tokens, interruption.run(Box::pin(handled))).await;
+            let response = response?;
             if response.is_err() && hold == Some(Hold::Fence) {
                 world.journal.count(Event::RequestFenced);
                 world.routers.fenced(router, &world.journal);
             }
-            response
+            Some(response)
         });
-        let failure = match rt::timeout(TIMEOUT, response.ok_or(Failure::NotApplied)?).await {
-            Ok(Ok(Ok(body))) => {
+        let response = rt::timeout(TIMEOUT, response.ok_or(Failure::NotApplied)?).await;
+        let failure = match response.ok().and_then(Result::ok).flatten() {
+            Some(Ok(body)) => {
                 return Ok(serde_json::from_slice(&body).expect("a response is JSON"));
             }
-            Ok(Ok(Err(ApiError::RpoLimitReached(_)))) => {
+            Some(Err(ApiError::RpoLimitReached(_))) => {
                 self.world.journal.count(Event::RpoRefusal);
                 Failure::NotApplied
             }
-            Ok(Ok(Err(ApiError::NoQuorum(_)))) => {
+            Some(Err(ApiError::NoQuorum(_))) => {
                 self.world.journal.count(Event::NoQuorumRefusal);
                 Failure::NotApplied
             }
-            Ok(Ok(Err(error))) => match error.row().retry {
+            Some(Err(error)) => match error.row().retry {
                 Retry::Never => Failure::Rejected(error),
                 Retry::Later => Failure::NotApplied,
                 Retry::Unknown => Failure::Unknown,
             },
-            Ok(Err(_)) | Err(_) => Failure::Unknown,
+            None => Failure::Unknown,
         };
         if failure == Failure::Unknown {
             self.world.journal.count(Event::OutcomeUnknown);

@@ -5,7 +5,7 @@
 
 use crate::cluster::record::event::Event;
 use crate::cluster::workload::client::{Client, Failure};
-use crate::cluster::workload::tables::{self, COLD, ITEMS, SCRATCH, STRONG, value_of};
+use crate::cluster::workload::tables::{self, COLD, ITEMS, SCRATCH, SESSIONS, STRONG, value_of};
 use crate::cluster::world::World;
 use meridian_wire::{ApiError, Operation};
 use serde_json::{Value, json};
@@ -98,7 +98,7 @@ async fn put_together(client: &mut Client, keys: [String; 2]) -> Vec<Told> {
 }
 
 /// Returns what the client was told about each value, unless the outcome is unknown.
-async fn send_puts(
+pub async fn send_puts(
     client: &mut Client,
     operation: Operation,
     body: &Value,
@@ -121,8 +121,9 @@ async fn send_puts(
 }
 
 pub fn check(world: &World, told: &[Told]) {
-    let ids =
-        [ITEMS, COLD, STRONG].into_iter().filter_map(|name| world.table(world.plan.home, name));
+    let ids = [ITEMS, COLD, SESSIONS, STRONG]
+        .into_iter()
+        .filter_map(|name| world.table(world.plan.home, name));
     let changes: Vec<_> = ids.flat_map(|table| world.changes.of(table.id)).collect();
     let committed: BTreeSet<u64> = changes.iter().filter_map(|change| change.value).collect();
     let is_deleted = |key: &str, old: u64| {

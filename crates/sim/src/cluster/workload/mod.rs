@@ -3,6 +3,7 @@
 pub mod accounts;
 pub mod client;
 pub mod counters;
+pub mod expiry;
 pub mod fixed;
 pub mod global;
 pub mod registers;

@@ -17,6 +17,8 @@ pub const ACCOUNTS: &str = "accounts";
 pub const SCRATCH: &str = "scratch";
 /// In some seeds, a strong table with registers and items, an index, a stream and point-in-time recovery.
 pub const STRONG: &str = "strong";
+/// In some seeds, a regional table whose items expire, as some of [`ITEMS`] then do.
+pub const SESSIONS: &str = "sessions";
 pub const INDEX: &str = "by-g";
 
 pub fn key(key: &str) -> Value {
@@ -65,7 +67,7 @@ pub fn create(table: &str) -> Value {
         body["AttributeDefinitions"] = json!([attribute("pk"), attribute("g")]);
         body["GlobalSecondaryIndexes"] = json!([index()]);
     }
-    if [ITEMS, SCRATCH, STRONG].contains(&table) {
+    if [ITEMS, SCRATCH, SESSIONS, STRONG].contains(&table) {
         body["StreamSpecification"] =
             json!({"StreamEnabled": true, "StreamViewType": "NEW_AND_OLD_IMAGES"});
     }

@@ -2,7 +2,10 @@
 
 use clap::Parser;
 use meridian_sim::Violation;
-use meridian_sim::cluster::plan::is_large;
+use meridian_sim::cluster::Event;
+use meridian_sim::cluster::plan::{Plan, is_large};
+use std::num::NonZeroUsize;
+use std::path::PathBuf;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
@@ -10,6 +13,8 @@ use std::time::{Duration, Instant};
 pub const SHOWN_MAX: usize = 3;
 /// Violations of a seed that are printed.
 const VIOLATIONS_SHOWN_MAX: usize = 8;
+/// The seeds that are searched for each one that `--size` and `--with` accept.
+const CANDIDATES_MAX: usize = 100_000;
 
 /// Simulation seeds.
 #[derive(Parser)]
@@ -21,8 +26,8 @@ pub struct Arguments {
     /// How many seeds [default: 200, or 20 of a cluster].
     #[arg(long)]
     seeds: Option<usize>,
-    /// As many seeds as are begun in this time instead.
-    #[arg(long, conflicts_with = "seeds")]
+    /// Begins no seed after this time. Without `--seeds`, their number is unlimited.
+    #[arg(long)]
     seconds: Option<u64>,
     /// The first one.
     #[arg(long, default_value_t = 1)]
@@ -33,6 +38,15 @@ pub struct Arguments {
     /// Skips the seeds with fewer than nine nodes (`large`), or those with nine (`small`).
     #[arg(long, requires = "cluster", value_parser = ["small", "large"])]
     size: Option<String>,
+    /// Skips the seeds that do not enable all of these clusters, faults and actions of the coverage report.
+    #[arg(long, requires = "cluster", value_delimiter = ',', value_parser = event)]
+    with: Vec<Event>,
+    /// Records each outcome in this file, skips the seeds that it has, and reports on all of them.
+    #[arg(long, requires = "cluster", conflicts_with_all = ["seed", "bug", "find_bugs"])]
+    pub journal: Option<PathBuf>,
+    /// How many seeds run at a time [default: one per core].
+    #[arg(long)]
+    jobs: Option<NonZeroUsize>,
     /// Only this one, twice: it must replay.
     #[arg(long)]
     pub seed: Option<u64>,
@@ -53,23 +67,39 @@ pub struct Arguments {
     pub trace_only: bool,
 }
 
+fn event(name: &str) -> Result<Event, &'static str> {
+    Event::named(name).ok_or("the coverage report has no such name")
+}
+
 impl Arguments {
-    /// Runs the chosen seeds on all cores, and returns their results in order.
+    /// Whether the options exclude some kinds of clusters.
+    pub fn is_filtered(&self) -> bool {
+        self.size.is_some() || !self.with.is_empty()
+    }
+
+    /// The chosen seeds.
+    pub fn seeds(&self, default_count: usize) -> impl Iterator<Item = u64> + Send {
+        let count =
+            self.seeds.unwrap_or(if self.seconds.is_some() { usize::MAX } else { default_count });
+        let is_chosen = |seed: &u64| {
+            self.size.as_ref().is_none_or(|size| (size == "large") == is_large(*seed))
+                && self.with.iter().all(|event| Plan::of(*seed).enables(*event))
+        };
+        let mut all = self.from..;
+        let range = std::iter::from_fn(move || all.by_ref().take(CANDIDATES_MAX).find(is_chosen));
+        self.list.iter().copied().chain(range.take(if self.list.is_empty() { count } else { 0 }))
+    }
+
+    /// Runs seeds until the time is over, and returns their results in order.
     pub fn run_seeds<T: Send>(
         &self,
-        default_count: usize,
+        seeds: impl Iterator<Item = u64> + Send,
         run: impl Fn(u64) -> T + Sync,
     ) -> Vec<T> {
         let started = Instant::now();
         let end = self.seconds.map(|seconds| started + Duration::from_secs(seconds));
-        let count = if end.is_some() { usize::MAX } else { self.seeds.unwrap_or(default_count) };
-        let has_size =
-            |seed: &u64| self.size.as_ref().is_none_or(|size| (size == "large") == is_large(*seed));
-        let range =
-            (self.from..).filter(has_size).take(if self.list.is_empty() { count } else { 0 });
-        let seeds = self.list.iter().copied().chain(range);
         let seeds = seeds.take_while(|_| end.is_none_or(|end| Instant::now() < end));
-        let mut results = on_all_cores(seeds, |seed| (seed, run(seed)));
+        let mut results = self.in_parallel(seeds, |seed| (seed, run(seed)));
         results.sort_by_key(|(seed, _)| *seed);
         let took = started.elapsed().as_secs_f64();
         let first = results.first().map_or(self.from, |(seed, _)| *seed);
@@ -90,24 +120,27 @@ impl Arguments {
             println!("  and {more} more");
         }
     }
-}
 
-/// Returns the results in the order of their completion.
-pub fn on_all_cores<J, T: Send>(
-    jobs: impl Iterator<Item = J> + Send,
-    run: impl Fn(J) -> T + Sync,
-) -> Vec<T> {
-    let (jobs, results) = (Mutex::new(jobs), Mutex::new(Vec::new()));
-    let next = || jobs.lock().expect("no holder panics").next();
-    std::thread::scope(|scope| {
-        for _ in 0..std::thread::available_parallelism().map_or(1, usize::from) {
-            scope.spawn(|| {
-                while let Some(job) = next() {
-                    let result = run(job);
-                    results.lock().expect("no holder panics").push(result);
-                }
-            });
-        }
-    });
-    results.into_inner().expect("no holder panics")
+    /// Returns the results in the order of their completion.
+    pub fn in_parallel<J, T: Send>(
+        &self,
+        jobs: impl Iterator<Item = J> + Send,
+        run: impl Fn(J) -> T + Sync,
+    ) -> Vec<T> {
+        let (jobs, results) = (Mutex::new(jobs), Mutex::new(Vec::new()));
+        let next = || jobs.lock().expect("no holder panics").next();
+        std::thread::scope(|scope| {
+            for _ in
+                0..self.jobs.or(std::thread::available_parallelism().ok()).map_or(1, usize::from)
+            {
+                scope.spawn(|| {
+                    while let Some(job) = next() {
+                        let result = run(job);
+                        results.lock().expect("no holder panics").push(result);
+                    }
+                });
+            }
+        });
+        results.into_inner().expect("no holder panics")
+    }
 }

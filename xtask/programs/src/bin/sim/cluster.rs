@@ -1,10 +1,11 @@
 //! Seeds of a whole cluster.
 
-use crate::arguments::{Arguments, SHOWN_MAX, on_all_cores};
+use crate::arguments::{Arguments, SHOWN_MAX};
+use crate::journal::Journal;
 use anyhow::{Context, Result};
 use meridian_sim::Violation;
 use meridian_sim::cluster::bugs::{BUGS, Bug};
-use meridian_sim::cluster::outcome::{Coverage, Outcome};
+use meridian_sim::cluster::outcome::Outcome;
 use meridian_sim::cluster::run::{Settings, run as run_seed};
 use std::process::Command;
 
@@ -21,8 +22,9 @@ pub fn run(arguments: &Arguments) -> Result<bool> {
     let settings = Settings { bug: bug.transpose()?, log };
     if arguments.find_bugs {
         let bugs = BUGS.iter().copied().filter(|bug| settings.bug.is_none_or(|only| only == *bug));
-        return Ok(!on_all_cores(bugs, find).contains(&false));
+        return Ok(!arguments.in_parallel(bugs, find).contains(&false));
     }
+    let journal = Journal::open(arguments.journal.as_deref())?;
     let run = |seed, replays| {
         let mut outcome = run_seed(seed, &settings);
         // A seed takes several seconds, so a long run shows its progress.
@@ -35,7 +37,7 @@ pub fn run(arguments: &Arguments) -> Result<bool> {
                 .violations
                 .push(Violation { property: "determinism", detail: format!("{error:#}") });
         }
-        outcome
+        journal.record(&outcome).map(|()| outcome)
     };
     let outcomes = match arguments.seed {
         Some(seed) if arguments.trace_only => {
@@ -43,9 +45,13 @@ pub fn run(arguments: &Arguments) -> Result<bool> {
             return Ok(true);
         }
         Some(seed) => vec![run(seed, arguments.log.is_none())],
-        None => arguments.run_seeds(SEEDS, |seed| run(seed, arguments.replay)),
+        None => {
+            anyhow::ensure!(arguments.seeds(SEEDS).next().is_some(), "no seed matches the options");
+            let seeds = arguments.seeds(SEEDS).filter(|seed| !journal.has(*seed));
+            arguments.run_seeds(seeds, |seed| run(seed, arguments.replay))
+        }
     };
-    Ok(report(arguments, &outcomes))
+    Ok(report(arguments, &outcomes.into_iter().collect::<Result<Vec<_>>>()?, &journal))
 }
 
 /// Searches for a seed that fails with a planted bug and passes without it; false if none does, or if it does not replay.
@@ -79,9 +85,9 @@ fn replay(bug: Option<Bug>, first: &Outcome) -> Result<()> {
 }
 
 /// Prints the failures and the coverage; false if the run has failed.
-fn report(arguments: &Arguments, outcomes: &[Outcome]) -> bool {
-    let mut coverage = Coverage::default();
-    outcomes.iter().for_each(|outcome| coverage.add(&outcome.coverage));
+fn report(arguments: &Arguments, outcomes: &[Outcome], journal: &Journal) -> bool {
+    let totals = journal.totals();
+    let coverage = &totals.coverage;
     let failed: Vec<&Outcome> =
         outcomes.iter().filter(|outcome| !outcome.violations.is_empty()).collect();
     for (number, outcome) in failed.iter().enumerate() {
@@ -94,12 +100,18 @@ fn report(arguments: &Arguments, outcomes: &[Outcome]) -> bool {
     if let [only] = outcomes {
         println!("trace {:016x}", only.trace_hash);
     }
-    let missing =
-        if outcomes.len() >= COVERAGE_SEEDS_MIN { coverage.missing() } else { Vec::new() };
+    let missing = if totals.seeds.len() >= COVERAGE_SEEDS_MIN && !arguments.is_filtered() {
+        coverage.missing()
+    } else {
+        Vec::new()
+    };
     if !missing.is_empty() {
         println!("the simulation FAILED to reach: {}", missing.join(", "));
     }
-    let seeds: Vec<u64> = failed.iter().map(|outcome| outcome.seed).collect();
+    if arguments.journal.is_some() {
+        println!("the journal has {} seeds", totals.seeds.len());
+    }
+    let seeds = Vec::from_iter(&totals.failed);
     println!("{} failed: {seeds:?}", seeds.len());
     seeds.is_empty() && missing.is_empty()
 }

@@ -7,6 +7,7 @@
 
 mod arguments;
 mod cluster;
+mod journal;
 mod partition;
 
 use arguments::Arguments;

@@ -17,7 +17,7 @@ pub fn run(arguments: &Arguments) -> Result<bool> {
     if let Some(seed) = arguments.seed {
         return Ok(one(arguments, seed, bug));
     }
-    let mut outcomes = arguments.run_seeds(SEEDS, |seed| world::run(seed, bug));
+    let mut outcomes = arguments.run_seeds(arguments.seeds(SEEDS), |seed| world::run(seed, bug));
     let mut activity = Activity::default();
     outcomes.iter().for_each(|outcome| activity.add(&outcome.activity));
     outcomes.retain(|outcome| !outcome.is_good());
