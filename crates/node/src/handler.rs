@@ -257,6 +257,7 @@ impl Node {
         from: NodeId,
         step: GroupStep,
     ) -> Result<ControlAnswer, String> {
+        rt::intercept(rt::Point::Step(&step)).await;
         let group = self.hosting.wake_group(GroupId::from_u64(step.group)).await;
         let group = group.ok_or("no such group here")?;
         // A leader that has removed itself leads for another moment, in which openraft must get no further change.

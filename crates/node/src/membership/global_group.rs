@@ -128,9 +128,13 @@ impl Node {
         Some("this node belongs to another global group, and asks whether that was replaced")
     }
 
-    async fn consider_global_group(&self, from: NodeId, id: GroupId) {
+    pub(crate) async fn consider_global_group(&self, from: NodeId, id: GroupId) {
         let Some(theirs) = self.find_global_group(from, id).await else { return };
         let own = self.identity_file.global_group();
+        // Another message may have made this node enter that group, or its successor, meanwhile.
+        if own.id() == id || own.replaces(id) {
+            return;
+        }
         let state = self.control.global_state();
         let is_region_peer =
             state.nodes().get(&from).is_some_and(|known| known.region == self.options.region);

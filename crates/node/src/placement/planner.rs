@@ -395,6 +395,7 @@ async fn change_group(
     let counter = counter.filter(|_| matches!(group, GroupId::Partition(_)));
     let leader = leaders.get(&group).copied().unwrap_or(node.id());
     let step = GroupStep { group: group.to_u64(), change };
+    rt::intercept(rt::Point::Step(&step)).await;
     let done = if leader == node.id() {
         rt::timeout(STEP_TIMEOUT, node.step_here(leader, step))
             .await

@@ -199,13 +199,17 @@ impl ControlClient {
         command: Vec<u8>,
     ) -> Result<(LogIndex, Vec<u8>), ControlError> {
         let name = if group == GroupId::Region { "region" } else { "global" };
+        rt::intercept(rt::Point::Proposal(&command)).await;
         let deadline = rt::now() + PROPOSE_TIMEOUT;
         let mut hint = None;
         let mut attempts = 0;
         loop {
             let target = self.target(group, hint.take(), attempts);
             match self.attempt(target, group, &command).await {
-                Ok(done) => return Ok(done),
+                Ok(done) => {
+                    rt::intercept(rt::Point::Proposed).await;
+                    return Ok(done);
+                }
                 Err(ProposeError::NotLeader { hint: news }) => hint = news.filter(|n| *n != target),
                 Err(ProposeError::Unknown | ProposeError::Members(_)) => {
                     return Err(ControlError::Unknown);

@@ -225,7 +225,7 @@ mod tests {
         let engine = Arc::new(MemoryEngine::volatile());
         let (machine, _) =
             ControlMachine::<region::RegionState>::open(GroupId::Region, engine).unwrap();
-        let mut machine = Machine::new(Box::new(machine));
+        let mut machine = Machine::new(GroupId::Region, Box::new(machine));
         assert!(machine.apply(futures_util::stream::empty()).await.is_err());
     }
 

@@ -234,3 +234,13 @@ async fn of_two_regions_that_both_went_on_alone_an_operator_chooses_one() {
     cluster.shows(1, "after", "w").await;
     cluster.stop().await;
 }
+
+/// Each message of an unknown group starts an inquiry, and the first to finish makes the node enter that group.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_late_inquiry_about_the_own_group_reports_no_rival() {
+    let two = Two::start().await;
+    let own = two.node(1).identity_file.global_group().id();
+    two.node(1).consider_global_group(NodeId(3), own).await;
+    assert!(two.node(1).rivals.lock().unwrap().is_empty());
+    two.stop().await;
+}
