@@ -9,8 +9,9 @@
 //! Tested by the admin listener's tests in `server`, which put a scripted backend behind it.
 
 use crate::error::{ErrorCode, ErrorResponse};
-use crate::notice::Notice;
+use crate::notice::Notices;
 use async_trait::async_trait;
+use meridian_control::global::operations::Selection;
 use meridian_control::identities::{AdminPermission, Change, Holder};
 use meridian_control::rpo_limit::RpoLimit;
 use serde_json::Value;
@@ -52,7 +53,7 @@ pub enum AdminCall {
         survivors: bool,
     },
     /// The notices of a router, which the node adds to those that it keeps.
-    Notices(Vec<Notice>),
+    Notices(Notices),
     /// The recorded conflicts of a table.
     Conflicts {
         /// Name of the table.
@@ -186,6 +187,17 @@ pub enum AdminCall {
         /// In place of the lost region of that name, whose data is given up.
         rebuild: bool,
     },
+    /// The same, after which the cluster gives it replicas of these tables.
+    RegionAddAndFill {
+        region: String,
+        rebuild: bool,
+        tables: Selection,
+    },
+    /// The long operations of the cluster and of this node's region.
+    Operations,
+    OperationCancel {
+        id: String,
+    },
     /// Gives a region replicas of tables of the asked node's region.
     RegionFill {
         /// Name of the region.
@@ -286,6 +298,7 @@ impl AdminCall {
             AdminCall::Status
             | AdminCall::Tables
             | AdminCall::Regions { .. }
+            | AdminCall::Operations
             | AdminCall::Lag
             | AdminCall::Tasks
             | AdminCall::Replicas { .. }
@@ -315,6 +328,8 @@ impl AdminCall {
             | AdminCall::RegionRestore { .. }
             | AdminCall::RegionHandover { .. }
             | AdminCall::RegionAdd { .. }
+            | AdminCall::RegionAddAndFill { .. }
+            | AdminCall::OperationCancel { .. }
             | AdminCall::RegionFill { .. }
             | AdminCall::RegionRemove { .. }
             | AdminCall::RegionEvacuate { .. }

@@ -151,6 +151,10 @@ routes! {
     fill_region(region): POST "/admin/region/{region}/fill", FillRequest => Fill;
     /// Removes a Lost region permanently.
     remove_region(region): POST "/admin/region/{region}/remove", RemoveRegionRequest => RegionRemoved;
+    /// The long operations of the cluster and of the node's region, with their progress and outcome.
+    operations(): GET "/admin/operations" => Operations;
+    /// Cancels an operation. One on a node or a table must be cancelled in its region.
+    cancel_operation(): POST "/admin/operations/cancel", CancelRequest => Operation;
     /// Stores a router's notices. Access keys cannot call this.
     post_notices(): POST "/admin/notices", Notices => Empty;
     /// Splits a partition, and returns when its children serve requests.

@@ -13,6 +13,7 @@ pub mod calls;
 pub mod client;
 mod error;
 pub mod fault;
+pub mod fill_progress;
 pub mod health;
 pub mod members;
 pub mod metrics;

@@ -13,6 +13,7 @@
 
 use crate::body::requests;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 
 /// The admin route of a node to which routers post a [`Notices`].
 pub const NOTICES_PATH: &str = "/admin/notices";
@@ -24,6 +25,10 @@ requests!(Notices);
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Notices {
     pub notices: Vec<Notice>,
+    /// The regions that wait for a failback in the posting router, with or without a notice, each with its
+    /// `restored_ms` when it was left.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub abandoned: BTreeMap<String, u64>,
 }
 
 /// States that a group of routers has left a region, or has returned to it without a failback.

@@ -230,6 +230,7 @@ fn by_region(refusal: region::Refusal, table: &str) -> ApiError {
         | Refusal::StalePlacement
         | Refusal::StaleEpoch { .. }
         | Refusal::SplitBusy
+        | Refusal::Stale
         | Refusal::InitialisedOtherwise
         | Refusal::Replayed
         | Refusal::PartitionNotFound
@@ -279,6 +280,8 @@ fn by_global(refusal: global::Refusal, table: &str) -> ApiError {
         | Refusal::NodeElsewhere { .. }
         | Refusal::Unconfirmed { .. }
         | Refusal::StaleHandover
+        | Refusal::StaleOperation
+        | Refusal::Unconditional
         | Refusal::NodeTaken
         | Refusal::NotFinalized
         | Refusal::Identities(_) => unavailable(),

@@ -77,6 +77,8 @@ pub enum Feature {
     RegionRetirement,
     /// The messages and repairs of background comparisons.
     Comparison,
+    /// Conditional commands, generations of table replicas, node lifecycles and operation records.
+    Fencing,
 }
 
 impl Feature {
@@ -94,6 +96,7 @@ impl Feature {
             Feature::ResendLimits => FeatureLevel(2),
             Feature::Comparison => FeatureLevel(3),
             Feature::Handovers => FeatureLevel(3),
+            Feature::Fencing => FeatureLevel(3),
             Feature::ReservedVersions => FeatureLevel(3),
             Feature::RegionRetirement => FeatureLevel(3),
         }
@@ -111,6 +114,7 @@ impl Feature {
             Feature::Comparison => "comparing replicas in the background",
             Feature::Splits => "splitting a partition",
             Feature::RpoLimit => "an RPO limit",
+            Feature::Fencing => "recording an operation",
             Feature::StrongTables => "multi-region strong consistency",
             Feature::ResendLimits => "storing the resend limits of a partition",
             Feature::Handovers => "returning traffic to a region without losing updates",

@@ -80,6 +80,11 @@ pub(crate) fn decode_upto<T: DeserializeOwned>(newest: u8, bytes: &[u8]) -> Resu
     }
 }
 
+/// For fields that are omitted until they are used, so that the bytes of earlier releases do not change.
+pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
+}
+
 /// Ids that JSON holds as a number, and as text where they are keys.
 pub(crate) trait StoredId: Copy + Ord {
     fn to_raw(self) -> u64;

@@ -250,7 +250,7 @@ pub enum ReplicaStatus {
 }
 
 /// The replicas of a global table as one region last saw them.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct GlobalSnapshot {
     /// Version of the global table, to tell whether it is behind.
     pub version: u64,
@@ -261,6 +261,9 @@ pub struct GlobalSnapshot {
     pub rpo_limit: Option<RpoLimit>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub strong: Option<Box<Strong>>,
+    /// See [`GlobalTable::generations`](crate::global::GlobalTable::generations).
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub generations: BTreeMap<u16, u64>,
 }
 
 impl GlobalSnapshot {

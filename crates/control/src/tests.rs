@@ -39,7 +39,7 @@ fn snapshot() -> GlobalSnapshot {
     use ReplicaStatus::{Active, Creating, CreationFailed, Deleting};
     let replicas = [("a", Active), ("b", Creating), ("c", CreationFailed), ("d", Deleting)];
     let replicas = replicas.map(|(region, status)| (region.to_owned(), status));
-    GlobalSnapshot { version: 2, replicas: replicas.into(), rpo_limit: None, strong: None }
+    GlobalSnapshot { version: 2, replicas: replicas.into(), rpo_limit: None, ..Default::default() }
 }
 
 fn full_definition() -> TableDefinition {
@@ -466,8 +466,12 @@ fn rpo_limits_match_their_samples() {
     let set = |limit| global::Command::SetRpoLimit { name: "t".to_owned(), table, limit };
     let sample = include_bytes!("../samples/rpo-limit-commands-1.bin");
     check("rpo-limit-commands-1", sample, &[set(rpo_limit), set(None)]);
-    let global =
-        Some(GlobalSnapshot { version: 3, replicas: BTreeMap::new(), rpo_limit, strong: None });
+    let global = Some(GlobalSnapshot {
+        version: 3,
+        replicas: BTreeMap::new(),
+        rpo_limit,
+        ..Default::default()
+    });
     let sample = include_bytes!("../samples/rpo-limit-snapshot-1.bin");
     check("rpo-limit-snapshot-1", sample, &[region::Command::SetGlobal { table, global }]);
 }

@@ -161,12 +161,18 @@ impl Backend for Node {
         settings: TableSettings,
     ) -> Result<Arc<TableRecord>, ChangeError> {
         let at_ms = self.options.clock.now_ms();
-        let is_global = self.control.global_state().tables().contains_key(name);
+        let table = self.record(name)?;
+        // The name may belong to a global table of other regions.
+        let is_global =
+            self.control.global_state().tables().get(name).is_some_and(|it| {
+                it.table == table.id && it.status_in(&self.options.region).is_some()
+            });
         let is_at_once = settings.is_at_once();
         let (own, shared) = if is_global { settings.divided() } else { (settings, None) };
         if !own.is_empty() {
             let name = name.to_owned();
-            self.change(&Command::UpdateTable { name, settings: Box::new(own), at_ms }).await?;
+            let update = Command::UpdateTable { name, settings: Box::new(own), at_ms };
+            self.change(&self.only_for(&table, update)).await?;
         }
         if let Some(shared) = shared {
             self.change_definition_globally(name, &shared).await?;
@@ -327,19 +333,7 @@ impl Backend for Node {
             self.replication.abandon(&table).await?;
             return Ok(with_status(&table, TableStatus::Deleting));
         }
-        self.replication.check_not_strong(name, &table)?;
-        self.replication.confirm_replicas(name, table.id).await?;
-        if self.replication.has_replicas(name, table.id) {
-            if table.definition.deletion_protection {
-                return Err(Refusal::DeletionProtected.into());
-            }
-            self.replication.leave_replicas(name).await?;
-        } else if self.replication.is_awaited(name, table.id) {
-            return Err(Refusal::InUse { status: TableStatus::Updating }.into());
-        } else {
-            self.replication.forget_failed_replicas(name, table.id).await?;
-            self.delete_regional(&table).await?;
-        }
+        self.replication.delete_table(&table).await?;
         let mut going = TableRecord { status: TableStatus::Deleting, ..TableRecord::clone(&table) };
         going.indexes.iter_mut().for_each(|index| index.status = IndexStatus::Deleting);
         Ok(Arc::new(going))

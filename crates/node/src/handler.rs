@@ -150,6 +150,15 @@ impl Node {
                     self.is_init_unfinished.try_lock()
                 };
                 let _idle = idle.map_err(|_| "another `cluster init` is running on this node")?;
+                let directory =
+                    founding.directories.get(&self.id().0).filter(|_| founding.founds_region);
+                if directory.is_some_and(|it| *it != self.starts.directory())
+                    && self.identity_file.founding().is_none()
+                {
+                    return Err(
+                        "another data directory was chosen to bootstrap the region".to_owned()
+                    );
+                }
                 self.found(&founding).await?;
                 Ok(ControlAnswer::Done)
             }
@@ -270,18 +279,21 @@ impl Node {
             && id.is_cluster_wide()
             && !matches!(step.change, GroupChange::Transfer(_))
         {
-            return step_answer(self.change_region_members((id, &group), from, step.change).await);
+            return step_answer(self.change_region_members((id, &group), from, &step).await);
         }
-        let done = match step.change {
+        let done = match step.change.clone() {
             GroupChange::AddLearner(node) => group.add_learner(NodeId(node)).await,
             GroupChange::ChangeVoters(voters, retain) => {
                 let voters = voters.into_iter().map(NodeId).collect();
                 match group.id() {
                     GroupId::Partition(id) => {
-                        self.change_partition_voters((id, &group), |_| Ok(voters)).await
+                        let update = |before: &_| step.check_voters(before).map(|()| voters);
+                        self.change_partition_voters((id, &group), update).await
                     }
                     GroupId::Region | GroupId::Global(_) => {
-                        group.change_voters(&voters, retain).await
+                        group
+                            .change_voters_if(&|before| step.check_voters(before), &voters, retain)
+                            .await
                     }
                 }
             }

@@ -15,6 +15,7 @@ mod indexes;
 mod membership;
 mod monitors;
 mod node;
+mod operations;
 mod placement;
 mod recovery;
 mod sleep;

@@ -10,6 +10,7 @@
 
 use crate::command::Note;
 use crate::consumer_view::RegionalConsumer;
+use crate::generations::Generations;
 use crate::layout;
 use crate::record::{checked, read_flag, unchecked, unfinished};
 use crate::{PartitionError, PartitionSpec};
@@ -139,6 +140,8 @@ pub struct Marks {
     /// For each origin partition, `stable` is the newest tombstone that has been dropped in its range. The origin has
     /// applied that tombstone, so its later versions are higher even if its clock steps back.
     pub resend_limits: ByOrigin,
+    /// The replicas to which the cursors, announcements and resend limits of regions belong.
+    pub generations: Generations,
 }
 
 const HEADER_FORMAT: u8 = 1;
@@ -153,6 +156,8 @@ const MARKS_FORMAT_FED: u8 = 2;
 const MARKS_FORMAT_SPLIT: u8 = 3;
 /// With the resend limits after that; written only where there are some.
 const MARKS_FORMAT_RESEND_LIMITS: u8 = 4;
+/// With the generations after that; written only once they have been recorded.
+const MARKS_FORMAT_GENERATIONS: u8 = 5;
 
 impl Header {
     pub fn encode(&self) -> Vec<u8> {
@@ -264,7 +269,9 @@ impl Marks {
             | Consumer::Backup
             | Consumer::Foreign(..) => false,
         };
-        !self.received.is_empty() || self.cursors.keys().any(other_region)
+        self.generations.of.len() > 1
+            || !self.received.is_empty()
+            || self.cursors.keys().any(other_region)
     }
 
     /// True when anybody reads the change log, or sends to this partition.
@@ -322,6 +329,18 @@ impl Marks {
         known.stable = known.stable.max(stable);
     }
 
+    /// Forgets everything about the replicas that have been removed or replaced.
+    fn advance_generations(&mut self, next: Generations) {
+        let stays = |region: u16| self.generations.get(region) == next.get(region);
+        self.cursors.retain(|consumer, _| match consumer {
+            Consumer::Region(region) | Consumer::Copy(region) => stays(*region),
+            _ => true,
+        });
+        self.received.retain(|(from, _), _| stays(from.number));
+        self.resend_limits.retain(|(from, _), _| stays(from.number));
+        self.generations = next;
+    }
+
     pub(crate) fn seal_with(&mut self, seal: Seal) {
         self.received.clear();
         self.resend_limits.clear();
@@ -344,6 +363,7 @@ impl Marks {
                 self.received.retain(|(from, _), _| from.number != region);
                 self.resend_limits.retain(|(from, _), _| from.number != region);
             }
+            Note::Generations(next) => self.advance_generations(next),
             Note::ResendLimit(limit) => self.raise_resend_limit(limit),
             Note::Freeze { epoch, target } => {
                 if self.freeze.is_none_or(|old| old.epoch < epoch) {
@@ -404,15 +424,20 @@ impl Marks {
                 .into_iter()
                 .for_each(|part| put_var(&mut body, part));
         }
-        if format == MARKS_FORMAT_RESEND_LIMITS {
+        if format >= MARKS_FORMAT_RESEND_LIMITS {
             put_origins(&mut body, &self.resend_limits);
+        }
+        if format == MARKS_FORMAT_GENERATIONS {
+            self.generations.encode(&mut body);
         }
         checked(format, body)
     }
 
     /// The oldest format that can represent these marks.
     fn oldest_format(&self) -> u8 {
-        if !self.resend_limits.is_empty() {
+        if self.generations.revision > 0 {
+            MARKS_FORMAT_GENERATIONS
+        } else if !self.resend_limits.is_empty() {
             MARKS_FORMAT_RESEND_LIMITS
         } else if self.birth.is_some() || self.seal.is_some() {
             MARKS_FORMAT_SPLIT
@@ -426,7 +451,7 @@ impl Marks {
     /// Reads the stored form.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let format = match bytes.first().copied() {
-            Some(format @ MARKS_FORMAT_FED..=MARKS_FORMAT_RESEND_LIMITS) => format,
+            Some(format @ MARKS_FORMAT_FED..=MARKS_FORMAT_GENERATIONS) => format,
             Some(_) | None => MARKS_FORMAT,
         };
         let mut reader = unchecked(format, bytes)?;
@@ -466,8 +491,11 @@ impl Marks {
                 });
             }
         }
-        if format == MARKS_FORMAT_RESEND_LIMITS {
+        if format >= MARKS_FORMAT_RESEND_LIMITS {
             marks.resend_limits = read_origins(&mut reader)?;
+        }
+        if format == MARKS_FORMAT_GENERATIONS {
+            marks.generations = Generations::decode(&mut reader)?;
         }
         reader.end()?;
         Ok(marks)

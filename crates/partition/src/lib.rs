@@ -21,6 +21,7 @@ pub mod comparison;
 mod consumer_view;
 pub mod error;
 pub mod evaluator;
+mod generations;
 pub mod header;
 pub mod indexes;
 pub mod layout;
@@ -44,6 +45,7 @@ pub use evaluator::{
     ClosedCommitTime, ClosedTimestamp, Due, Evaluated, Evaluator, Replicated, ReplicatedOutcome,
     Sealed,
 };
+pub use generations::{Generations, Link};
 pub use header::{Birth, ByOrigin, Consumer, Freeze, Header, Held, LogPosition, Marks, Seal};
 pub use indexes::index_batch::{IndexBatch, IndexEntry, entries_of_change, entry_of_stored};
 pub use layout::PartitionSpec;

@@ -36,11 +36,13 @@ pub struct NoticeStore {
     own_region: String,
     global: watch::Receiver<Arc<GlobalState>>,
     kept: Mutex<Kept>,
+    /// For each region, its `restored_ms` when a router last reported waiting for its failback.
+    abandoned: Mutex<BTreeMap<String, u64>>,
 }
 
 impl NoticeStore {
     pub fn new(own_region: String, global: watch::Receiver<Arc<GlobalState>>) -> NoticeStore {
-        NoticeStore { own_region, global, kept: Mutex::default() }
+        NoticeStore { own_region, global, kept: Mutex::default(), abandoned: Mutex::default() }
     }
 
     /// Locks the notices, after dropping those that a failback or rebuild has voided.
@@ -83,6 +85,24 @@ impl NoticeStore {
 
     pub fn list(&self) -> Vec<Notice> {
         self.current().values().map(|(notice, _)| notice.clone()).collect()
+    }
+
+    /// Records the regions that a router has left, which one without `follow_routers` does without a notice.
+    pub fn add_abandoned(&self, mut regions: BTreeMap<String, u64>) {
+        regions.retain(|region, restored_ms| {
+            self.restored_ms(region).is_some_and(|known| known <= *restored_ms)
+        });
+        self.abandoned.lock().expect("no holder panics").extend(regions);
+    }
+
+    /// Whether a router has left the region since its last failback.
+    pub fn is_abandoned(&self, region: &str) -> bool {
+        let reported = self.abandoned.lock().expect("no holder panics").get(region).copied();
+        reported.is_some() && reported >= self.restored_ms(region) || self.covers(region)
+    }
+
+    fn restored_ms(&self, region: &str) -> Option<u64> {
+        Some(self.global.borrow().regions().get(region)?.restored_ms.unwrap_or(0))
     }
 
     /// Whether some group of routers has left the region and has not returned.

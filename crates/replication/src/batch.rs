@@ -4,6 +4,7 @@ use bytes::Bytes;
 use meridian_base::codec::{DecodeError, Reader, put_bytes, put_var};
 use meridian_base::{NodeId, Position};
 use meridian_geo::{Ack, ReplicationBatch};
+use meridian_partition::Link;
 use meridian_partition::transact::TokenRecord;
 
 const FORMAT: u8 = 1;
@@ -11,6 +12,8 @@ const FORMAT: u8 = 1;
 const FORMAT_WITH_TOKENS: u8 = 2;
 /// Several batches, or their acknowledgements in the same order. An empty acknowledgement is a rejection.
 const FORMAT_BUNDLE: u8 = 3;
+/// A batch with its link and any number of token records. Requires `Feature::Fencing`.
+const FORMAT_WITH_LINK: u8 = 4;
 /// An acknowledgement to a Lost region, at the feature level of RPO limits.
 const FORMAT_ACK_TO_LOST: u8 = 2;
 
@@ -44,14 +47,21 @@ pub struct SequencedBatch {
     /// Committed before the changes of this batch and of the later ones of its chain.
     pub tokens: Vec<TokenRecord>,
     pub batch: ReplicationBatch,
+    pub link: Option<Link>,
 }
 
 impl SequencedBatch {
     pub fn encode(&self) -> Bytes {
-        let mut out = vec![if self.tokens.is_empty() { FORMAT } else { FORMAT_WITH_TOKENS }];
+        let format = match self.link {
+            Some(_) => FORMAT_WITH_LINK,
+            None if self.tokens.is_empty() => FORMAT,
+            None => FORMAT_WITH_TOKENS,
+        };
+        let mut out = vec![format];
         put_var(&mut out, self.chain);
         put_var(&mut out, self.number);
-        if !self.tokens.is_empty() {
+        self.link.iter().for_each(|link| link.encode(&mut out));
+        if format != FORMAT {
             put_var(&mut out, self.tokens.len() as u64);
             self.tokens.iter().for_each(|record| record.put(&mut out));
         }
@@ -63,15 +73,16 @@ impl SequencedBatch {
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let mut reader = Reader::new(bytes);
         let (format, chain, number) = (reader.u8()?, reader.var()?, reader.var()?);
+        let link = (format == FORMAT_WITH_LINK).then(|| Link::decode(&mut reader)).transpose()?;
         let count = match format {
             FORMAT => 0,
-            FORMAT_WITH_TOKENS => reader.len()?,
+            FORMAT_WITH_TOKENS | FORMAT_WITH_LINK => reader.len()?,
             _ => return Err(DecodeError::Unknown("parcel format")),
         };
         let tokens =
             (0..count).map(|_| TokenRecord::read(&mut reader)).collect::<Result<_, _>>()?;
         let batch = ReplicationBatch::decode(reader.rest())?;
-        Ok(SequencedBatch { chain, number, tokens, batch })
+        Ok(SequencedBatch { chain, number, tokens, batch, link })
     }
 
     /// True for items that are copied: they follow nothing and announce nothing.
@@ -135,7 +146,7 @@ mod tests {
             late: true,
             sent_ms: 70,
         };
-        SequencedBatch { chain: 8, number: 5, tokens, batch }
+        SequencedBatch { chain: 8, number: 5, tokens, batch, link: None }
     }
 
     #[test]
@@ -145,6 +156,14 @@ mod tests {
         assert_eq!(decode_bundle(sample), Some(Ok(parts.to_vec())));
         assert!(decode_bundle(&sample[..3]).unwrap().is_err());
         assert_eq!(decode_bundle(&batch(Vec::new()).encode()), None);
+    }
+
+    #[test]
+    fn a_batch_with_a_link_matches_its_sample() {
+        let link = Some(Link { sender: (2, 0), receiver: (1, 9) });
+        let sent = SequencedBatch { link, ..batch(Vec::new()) };
+        assert_eq!(sent.encode(), [vec![4, 8, 5, 2, 0, 1, 9, 0], sent.batch.encode()].concat());
+        assert_eq!(SequencedBatch::decode(&sent.encode()), Ok(sent));
     }
 
     /// Nodes of different releases exchange these bytes, so a recorded line never changes.

@@ -7,6 +7,7 @@
 //! - Each round is bounded.
 
 use crate::context::Replication;
+use crate::regions::has_generations;
 use meridian_base::{Hlc, Position, Received, Version};
 use meridian_control::feature_level::Feature;
 use meridian_geo::{ReceivedTimestamps, TombstoneRule};
@@ -62,7 +63,12 @@ impl Cleaner {
         }
         self.next = rt::now() + INTERVAL;
         let (header, marks) = self.hosted.replica.state();
-        self.drop_consumers(&marks).await;
+        // The batches of a removed replica must be fenced before the tombstones that supersede them can go.
+        let is_current =
+            has_generations(&self.node.control.global_state(), self.hosted.spec.table, &marks);
+        if is_current {
+            self.drop_consumers(&marks).await;
+        }
         self.trim(marks.slowest().unwrap_or(header.position), rt::now() + ROUND).await;
         let (until, mut confirmed) = (rt::now() + ROUND, None);
         loop {
@@ -155,7 +161,9 @@ impl Cleaner {
             // The cluster's state is not known yet, or the readers are still to be dropped.
             return Ok(false);
         }
-        if self.expects_old_changes() {
+        if self.expects_old_changes()
+            || !has_generations(&self.node.control.global_state(), spec.table, marks)
+        {
             return Ok(false);
         }
         let heard = self.node.regions.received_of(spec.table);

@@ -20,9 +20,11 @@
 mod announcements;
 pub mod batch;
 pub mod context;
+pub mod executions;
 pub mod failover;
 pub mod global_tables;
 pub mod housekeeping;
+pub mod operations;
 pub mod paused;
 pub mod progress;
 pub mod receive;

@@ -447,7 +447,7 @@ mod tests {
             late: false,
             sent_ms: 0,
         };
-        SequencedBatch { chain, number, tokens: Vec::new(), batch }
+        SequencedBatch { chain, number, tokens: Vec::new(), batch, link: None }
     }
 
     async fn arrive(

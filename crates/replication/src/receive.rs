@@ -13,9 +13,9 @@ use futures_util::future::join_all;
 use meridian_base::{Change, Hlc, NodeId, boxed};
 use meridian_control::global::RegionStatus;
 use meridian_geo::{Ack, ReplicationBatch};
-use meridian_partition::Replicated;
 use meridian_partition::evaluator::ReplicatedOutcome;
 use meridian_partition::transact::{TokenRecord, Transact};
+use meridian_partition::{Link, Replicated};
 use meridian_replica::messages::items::{ItemAnswer, ItemRequest};
 use std::time::Duration;
 
@@ -49,10 +49,11 @@ async fn receive_batch(node: &Replication, payload: &[u8]) -> Result<Bytes, Stri
         return Err(format!("table {} is not here", node.table_name(sequenced.batch.table)));
     }
     check_sender(node, &sequenced.batch)?;
+    let link = check_link(node, &sequenced)?;
     let is_late = may_be_stranded(node, &sequenced.batch);
     let closed = if sequenced.is_copy() {
         commit_tokens(node, &sequenced).await?;
-        commit(node, &sequenced.batch, is_late).await?;
+        commit(node, &sequenced.batch, link, is_late).await?;
         Hlc(0)
     } else {
         let replication_progress = &node.regions.replication_progress;
@@ -60,7 +61,7 @@ async fn receive_batch(node: &Replication, payload: &[u8]) -> Result<Bytes, Stri
         let mut arrival = replication_progress.arrive(&sequenced, now_ms, REORDER_TIMEOUT).await?;
         commit_tokens(node, &sequenced).await?;
         arrival.tokens_committed().await?;
-        commit(node, &sequenced.batch, is_late || arrival.late).await?;
+        commit(node, &sequenced.batch, link, is_late || arrival.late).await?;
         let closed = arrival.committed();
         measure(node, &sequenced.batch);
         closed
@@ -86,6 +87,21 @@ fn check_sender(node: &Replication, batch: &ReplicationBatch) -> Result<(), Stri
         return Err(format!("replication of table {} is paused", node.table_name(batch.table)));
     }
     Ok(())
+}
+
+/// Rejects a batch between replicas of other generations than the catalog's, so that its announcement does not count.
+/// Returns the link that the evaluator checks again. A sender without one has not seen the finalization yet.
+fn check_link(node: &Replication, sequenced: &SequencedBatch) -> Result<Option<Link>, String> {
+    let (state, batch) = (node.control.region_state(), &sequenced.batch);
+    let table = state.table_by_id(batch.table).filter(|table| table.sharing.revision > 0);
+    let (Some(table), Some(own)) = (table, state.region()) else { return Ok(sequenced.link) };
+    let link = sequenced
+        .link
+        .unwrap_or(Link { sender: (batch.region.number, 0), receiver: (own.number, 0) });
+    match link.holds(|region| table.global.as_ref()?.generations.get(&region).copied()) {
+        true => Ok(Some(link)),
+        false => Err(format!("the replicas of table {} have other generations here", table.name)),
+    }
 }
 
 /// Who leads the partition here that most of the origin's changes go to.
@@ -129,13 +145,18 @@ fn change_key(change: &Change) -> &[u8] {
     &change.key
 }
 
-async fn commit(node: &Replication, batch: &ReplicationBatch, late: bool) -> Result<(), String> {
+async fn commit(
+    node: &Replication,
+    batch: &ReplicationBatch,
+    link: Option<Link>,
+    late: bool,
+) -> Result<(), String> {
     if batch.changes.is_empty() {
         return Ok(());
     }
     let replication_progress = &node.regions.replication_progress;
     let _room = replication_progress.room.acquire().await.map_err(|e| e.to_string())?;
-    let merge = |changes| ItemRequest::Replicate(changes, late);
+    let merge = |changes| ItemRequest::Replicate(changes, late, link);
     let answers = node.items.scatter(batch.table, batch.changes.clone(), change_key, merge).await;
     let outcomes = answers.map_err(|e| e.to_string())?.into_iter().map(|answer| match answer {
         ItemAnswer::Replicate(outcomes) => Ok(summed(&outcomes)),

@@ -9,6 +9,7 @@
 //! Tested below and by `cluster_tests`.
 
 use crate::announcements::Announcements;
+use crate::executions::Executions;
 use crate::paused::Pauses;
 use crate::progress::{Heard, ReplicationProgress};
 use crate::sleep::remote_partitions::Rosters;
@@ -18,6 +19,7 @@ use meridian_base::{NodeId, PartitionId, Received, RegionId, TableId};
 use meridian_control::global::{GlobalState, RegionRecord, RegionStatus, Replica};
 use meridian_control::table::ReplicaStatus;
 use meridian_partition::header::{Consumer, Freeze};
+use meridian_partition::{Link, Marks};
 use meridian_raft::rt;
 use meridian_replica::items::RegionGate;
 use meridian_replica::partitions::hosting::Hosting;
@@ -36,6 +38,19 @@ pub fn record<'g>(global: &'g GlobalState, region: &str) -> Result<&'g RegionRec
     global.regions().get(region).ok_or_else(unknown)
 }
 
+/// The current replicas of a table in two regions; `None` if they have no generations.
+fn link(global: &GlobalState, table: TableId, sender: u16, receiver: u16) -> Option<Link> {
+    let generations = &global.table_by_id(table)?.generations;
+    let replica = |region| Some((region, *generations.get(&region)?));
+    Some(Link { sender: replica(sender)?, receiver: replica(receiver)? })
+}
+
+/// Whether a partition has recorded the generations of its table's replicas as `global` has them.
+pub(crate) fn has_generations(global: &GlobalState, table: TableId, marks: &Marks) -> bool {
+    let (known, recorded) = (global.table_by_id(table), &marks.generations);
+    known.map_or(recorded.of.is_empty(), |known| recorded.agrees_with(&known.generations))
+}
+
 /// A region that a table's changes go to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Target {
@@ -44,6 +59,8 @@ pub struct Target {
     /// True while this region's own replica is being filled: of what it holds, only its own writes
     /// are news to others.
     pub own_writes_only: bool,
+    /// `None` below `Feature::Fencing`.
+    pub link: Option<Link>,
 }
 
 /// The regions as this node knows them.
@@ -58,6 +75,7 @@ pub struct Regions {
     /// Which partitions of the others sleep.
     pub rosters: Rosters,
     pub pauses: Pauses,
+    pub executions: Executions,
     pub(crate) announcements: Arc<Announcements>,
 }
 
@@ -77,6 +95,7 @@ impl Regions {
             replication_progress: Arc::default(),
             was_confirmed: AtomicBool::new(false),
             rosters: Rosters::default(),
+            executions: Executions::default(),
         }
     }
 
@@ -141,7 +160,8 @@ impl Regions {
         others
             .filter_map(|(name, _)| {
                 let number = global.regions().get(name)?.id.number;
-                Some(Target { number, name: name.clone(), own_writes_only })
+                let link = link(&global, table, global.regions().get(&self.own)?.id.number, number);
+                Some(Target { number, name: name.clone(), own_writes_only, link })
             })
             .collect()
     }

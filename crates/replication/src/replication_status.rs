@@ -30,6 +30,8 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 const DELAY_PER_PARTITION: Duration = Duration::from_micros(250);
+/// How long one request of a peer keeps adding replicas, so that the response is in time.
+const FILL_BUDGET: Duration = Duration::from_secs(3);
 /// Records in one answer.
 const FINDINGS_MAX: usize = 2_000;
 
@@ -92,6 +94,14 @@ impl RegionReplicationStatus {
         of_table.map(|(_, (received, _))| received.clone()).collect()
     }
 
+    /// Whether the leaders of a table, over its whole key space, have completed the backfill of a region.
+    pub fn has_backfilled(&self, table: TableId, region: u16) -> bool {
+        let mut partitions = self.partitions.iter().filter(|(_, of)| **of == table).peekable();
+        let is_done = |led: &LeaderStatus| !led.is_sealed && led.acked.contains_key(&region);
+        partitions.peek().is_some()
+            && partitions.all(|(id, _)| self.led.get(id).is_some_and(is_done))
+    }
+
     /// The extra delay before the region is polled again, because each response lists all
     /// partitions.
     pub fn extra_delay(&self) -> Duration {
@@ -132,6 +142,15 @@ impl Replication {
                     true => RegionsAnswer::Index(self.control.region_state().applied().0),
                     false => RegionsAnswer::NotHere,
                 })
+            }
+            RegionsRequest::Execution { tag } => Ok(self
+                .regions
+                .executions
+                .progress(tag)
+                .map_or(RegionsAnswer::NotHere, RegionsAnswer::Progress)),
+            RegionsRequest::Fill { region, tables } => {
+                let fill = self.fill(&region, tables, Some(FILL_BUDGET)).await;
+                fill.map(RegionsAnswer::Fill).map_err(|error| error.to_string())
             }
             RegionsRequest::Clock => Ok(RegionsAnswer::Clock(self.clock.wall_ms())),
             RegionsRequest::ReplicationStatus => {
@@ -315,6 +334,7 @@ impl Replication {
             backfilling,
             relayed: self.regions.replication_progress.relays_of(spec.partition),
             is_sealed: marks.seal.is_some(),
+            generations: marks.generations.of.clone(),
         })
     }
 
@@ -350,6 +370,7 @@ impl Replication {
             backfilling: Vec::new(),
             relayed,
             is_sealed: marks.seal.is_some(),
+            generations: marks.generations.of.clone(),
         }
     }
 
@@ -400,7 +421,10 @@ impl Replication {
                 Ok(_) | Err(_) => None,
             }
         });
-        RegionReplicationStatus::of(join_all(asked).await.into_iter().flatten().collect())
+        let mut status =
+            RegionReplicationStatus::of(join_all(asked).await.into_iter().flatten().collect());
+        status.led.values_mut().for_each(|led| led.discard_other_generations(&global));
+        status
     }
 
     /// The names of tables of any region. Only that region knows those that are not global; if none of its nodes

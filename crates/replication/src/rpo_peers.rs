@@ -138,12 +138,8 @@ mod tests {
     fn a_waiver_needs_the_newer_record_and_a_confirmed_global_state() {
         let regions = region_that_saw_the_backfill();
         let waiver = |version| {
-            let cataloged = GlobalSnapshot {
-                version,
-                replicas: replicas(Active),
-                rpo_limit: None,
-                strong: None,
-            };
+            let cataloged =
+                GlobalSnapshot { version, replicas: replicas(Active), ..Default::default() };
             let (peers, is_withheld) = regions.rpo_peers(TABLE, &cataloged);
             (peers.is_waived, is_withheld)
         };

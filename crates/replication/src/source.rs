@@ -16,7 +16,7 @@ use async_trait::async_trait;
 use meridian_base::{Clock, Hlc};
 use meridian_control::global::RegionStatus;
 use meridian_control::table::ReplicaStatus;
-use meridian_partition::{ClosedTimestamp, Consumer};
+use meridian_partition::{ClosedTimestamp, Consumer, Generations};
 use meridian_raft::rt;
 use meridian_replica::partitions::hosting::HostedPartition;
 use meridian_replica::partitions::pipeline::Order;
@@ -86,10 +86,41 @@ impl Source {
         is_withheld && cataloged.rpo_limit.is_some()
     }
 
+    /// Copies the generations of the table's replicas from the catalog, which, unlike the global state, is known to
+    /// concern this partition. Returns false if that must be retried.
+    async fn follow_generations(&mut self) -> bool {
+        let (state, spec) = (self.node.control.region_state(), &self.hosted.spec);
+        let table =
+            state.partitions().get(&spec.partition).and_then(|it| state.table_by_id(it.table));
+        let Some(table) = table else { return true };
+        let marks = self.hosted.replica.marks();
+        let of = table.global.as_ref().map(|it| it.generations.clone()).unwrap_or_default();
+        let (known, next) =
+            (&marks.generations, Generations { revision: table.sharing.revision, of });
+        let has_unfenced = known.revision == 0 && marks.is_global();
+        if next.revision <= known.revision || next.of == known.of && !has_unfenced {
+            return true;
+        }
+        let stays = |region: &u16| {
+            [*region, spec.region.number].iter().all(|it| known.get(*it) == next.get(*it))
+        };
+        let progress = &self.node.regions.replication_progress;
+        self.feeds.retain(|region, _| stays(region));
+        self.relays.retain(|(_, region), _| stays(region));
+        progress.keep_relayed(spec.partition, |(_, region)| stays(region));
+        let replaced = progress.progress_of(spec.partition).into_keys().filter(|it| !stays(it));
+        replaced.for_each(|region| progress.forget_region(spec.partition, region));
+        self.hosted.order(Order::Generations(next)).await.is_ok()
+    }
+
     /// Starts and ends feeds.
     fn adjust(&mut self) {
         let mut targets = self.node.regions.targets(self.hosted.spec.table);
         let marks = self.hosted.replica.marks();
+        targets.retain(|target| match target.link {
+            Some(link) => marks.generations.admits(link),
+            None => marks.generations.get(target.number) == Some(0),
+        });
         let is_sealed = marks.seal.is_some();
         // A sealed partition only drains its log. Its children relay, and close timestamps for its keys.
         targets.retain(|target| {
@@ -242,6 +273,9 @@ impl LeaderTask for Source {
             return Ok(None);
         }
         let needs_confirmation = self.adjust_rpo_gate();
+        if !self.follow_generations().await {
+            return Ok(Some(RETRY_INTERVAL));
+        }
         self.adjust();
         if self.hosted.replica.marks().seal.is_none() && !self.follow_status().await {
             return Ok(Some(RETRY_INTERVAL));

@@ -175,7 +175,7 @@ async fn fail_silent(node: &Replication, policy: &AutoPolicy) {
 /// Stores what was heard with the partitions that it concerns, and shows the lag.
 async fn note_received(node: Arc<Replication>) {
     let (mut region, mut shown) = (node.control.watch_region(), Shown::new());
-    let mut show_at = rt::now();
+    let (mut show_at, mut before) = (rt::now(), node.catalog());
     loop {
         // A table that is gone may come back under its id, and has heard nothing then.
         tokio::select! {
@@ -190,11 +190,27 @@ async fn note_received(node: Arc<Replication>) {
         }
         let catalog = node.catalog();
         let replication_progress = &node.regions.replication_progress;
-        replication_progress.forget_origins(|heard| elsewhere(&node, &catalog, heard));
+        replication_progress.forget_origins(|heard| {
+            // A node that is catching up can skip the states in which the origin had no replica.
+            let is_replaced = generation(&before, heard)
+                .is_some_and(|it| Some(it) != generation(&catalog, heard));
+            if is_replaced { Elsewhere::Gone } else { elsewhere(&node, &catalog, heard) }
+        });
+        before = Arc::clone(&catalog);
         let due = replication_progress.to_store();
         let notes = due.iter().map(|(table, received)| store(&node, &catalog, *table, received));
         futures_util::future::join_all(notes).await;
     }
+}
+
+fn generation(catalog: &Catalog, origin: &Heard) -> Option<u64> {
+    catalog
+        .table_by_id(origin.table)?
+        .global
+        .as_ref()?
+        .generations
+        .get(&origin.received.region.number)
+        .copied()
 }
 
 fn elsewhere(node: &Replication, catalog: &Catalog, heard: &Heard) -> Elsewhere {

@@ -6,8 +6,8 @@ use super::evidence::Evidence;
 use super::report::{NextStep, Report, Runbook};
 use crate::fault::{ActiveFault, Fault};
 use crate::types::{
-    ClusterStatus, GroupStatus, IdentitiesStatus, NodeState, NodeStatus, RegionState,
-    RegionSummary, TrimmedStream,
+    ClusterStatus, GroupStatus, IdentitiesStatus, NodeState, NodeStatus, Operation, OperationState,
+    RegionState, RegionSummary, TrimmedStream,
 };
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -35,6 +35,7 @@ pub fn find(status: &ClusterStatus, evidence: &Evidence, silent: &[&str], report
     status.regions.iter().for_each(|region| of_region(status, region, report));
     let nodes = status.nodes.iter().filter(|node| node.is_member());
     nodes.for_each(|node| of_node(status, node, evidence, silent, report));
+    status.incomplete_regions.iter().for_each(|addition| of_addition(addition, report));
     status.identities.iter().for_each(|known| of_identities(known, report));
     super::differences::find(status, report);
     status.trimmed_streams.iter().for_each(|stream| of_trimmed_stream(stream, report));
@@ -162,6 +163,17 @@ fn of_region(status: &ClusterStatus, region: &RegionSummary, report: &mut Report
     report.problem(runbook, format!("region {name} is {state}"), next);
 }
 
+fn of_addition(addition: &Operation, report: &mut Report) {
+    let Operation { id, region, progress, .. } = addition;
+    if addition.state == OperationState::Running {
+        let what = format!("region {region} does not have all its nodes and tables yet");
+        report.problem(Runbook::NewRegion, what, NextStep::admin("for the progress", "operations"));
+    } else {
+        let next = NextStep::admin("remove the cause, repeat the command, and check", "operations");
+        report.warning(Runbook::NewRegion, format!("{id} has failed: {progress}"), next);
+    }
+}
+
 fn of_node(
     status: &ClusterStatus,
     node: &NodeStatus,
@@ -176,9 +188,11 @@ fn of_node(
     let remove = |advice| NextStep::admin(advice, format!("node remove {id}"));
     match &node.state {
         NodeState::Active => {}
-        NodeState::Draining => {
-            problem(Runbook::LostNode, "is Draining", remove("when it holds no replicas"))
-        }
+        NodeState::Draining => problem(
+            Runbook::LostNode,
+            "is Draining",
+            remove("`admin operations` shows and cancels the drain; to complete it"),
+        ),
         state => problem(
             Runbook::LostNode,
             &format!("is {state}"),

@@ -18,6 +18,7 @@ pub enum Runbook {
     FirstCluster,
     LostNode,
     LostRegion,
+    NewRegion,
     RefusedAccessKeys,
     Routers,
 }
@@ -35,6 +36,7 @@ impl Runbook {
             Runbook::FirstCluster => "first-cluster",
             Runbook::LostNode => "lost-node",
             Runbook::LostRegion => "lost-region",
+            Runbook::NewRegion => "new-region",
             Runbook::RefusedAccessKeys => "refused-access-keys",
             Runbook::Routers => "router-problems",
         }

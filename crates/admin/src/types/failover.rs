@@ -97,11 +97,14 @@ pub struct Failback {
     pub took_ms: u64,
     pub merged: u64,
     pub overwritten: u64,
-    /// No later call lists these writes again.
+    /// Repeating the call lists these writes again, until the region next leaves service.
     pub stranded: Vec<StrandedWrite>,
     /// The tables that were created while the region was away.
     #[serde(default)]
     pub made_meanwhile: Vec<String>,
+    /// The region needed no failback, and this is the outcome of its previous one.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub unchanged: bool,
     /// Absent before 0.4.0.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub handover: Option<HandoverOutcome>,

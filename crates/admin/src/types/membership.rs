@@ -76,6 +76,8 @@ pub struct NodeAdded {
 pub struct NodeChanged {
     pub node: u64,
     pub state: NodeState,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -91,6 +93,12 @@ pub struct AddRegionRequest {
     /// Replace the Lost region of this name, and discard its data.
     #[serde(default)]
     pub rebuild: bool,
+    /// The tables that the cluster copies into the region afterwards. Releases before 0.4.0 ignore this.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub fill: Option<FillRequest>,
+    /// Instead of `fill`: copy the tables that the region had before its removal.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub fill_former: bool,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -99,13 +107,16 @@ pub struct RegionAdded {
     pub region: String,
     pub state: RegionState,
     pub nodes: Vec<u64>,
-    /// The tables of the replaced region; null unless this call removed it.
+    /// The tables of the replaced region. Below feature level 3, null unless this call removed it.
     pub tables: Option<Vec<String>>,
     #[serde(default)]
     pub warnings: Vec<String>,
     /// The nodes that cannot join because their ids were used before.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub used_node_ids: Vec<u64>,
+    /// The id of the operation that copies the tables. Without one, the caller must use the route `fill`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub operation: Option<String>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -34,6 +34,7 @@ impl From<&RegionStatus> for RegionState {
 open_enum! {
     pub enum NodeState {
         Active = "Active",
+        Joining = "Joining",
         Draining = "Draining",
         LostLog = "LostLog",
         Removed = "Removed",
@@ -43,6 +44,7 @@ open_enum! {
 impl From<meridian_control::NodeState> for NodeState {
     fn from(value: meridian_control::NodeState) -> Self {
         match value {
+            meridian_control::NodeState::Joining => Self::Joining,
             meridian_control::NodeState::Active => Self::Active,
             meridian_control::NodeState::Draining => Self::Draining,
             meridian_control::NodeState::LostLog { .. } => Self::LostLog,

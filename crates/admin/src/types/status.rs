@@ -37,6 +37,9 @@ pub struct ClusterStatus {
     pub trimmed_streams: Vec<TrimmedStream>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub identities: Vec<IdentitiesStatus>,
+    /// The additions and rebuilds of regions that are running or have failed.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub incomplete_regions: Vec<super::Operation>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub differing_replicas: Vec<DifferingReplicas>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

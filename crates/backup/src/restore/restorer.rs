@@ -260,7 +260,7 @@ impl Restorer {
         }
         let changes: Vec<Change> = items.into_iter().map(|item| self.change(item)).collect();
         loop {
-            match self.hosted.replicate(changes.clone(), false).await {
+            match self.hosted.replicate(changes.clone(), false, None).await {
                 Ok(outcomes) if !outcomes.iter().any(waits) => break,
                 // It may have been applied: merging it twice is merging it once.
                 Ok(_) | Err(Refused::Retry | Refused::Unknown | Refused::ShortOfDisk) => {

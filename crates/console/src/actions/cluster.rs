@@ -39,8 +39,8 @@ fn node(visit: &Visit) -> Result<String, Refusal> {
 
 pub fn drain(visit: &Visit) -> Result<Plan, Refusal> {
     let id = node(visit)?;
-    let explanation = "Every replica moves from this node to the other nodes of its region. The region must have \
-                       enough nodes left for them.";
+    let explanation = "Every replica moves from this node to the other nodes of its region. The node keeps those \
+                       that no other node can take.";
     let plan = Plan::new(format!("Drain node {id}"), explanation, admin(&["node", "drain", &id]));
     Ok(plan.confirmed_by(&format!("node {id}")))
 }
@@ -51,6 +51,17 @@ pub fn remove(visit: &Visit) -> Result<Plan, Refusal> {
                        drained first.";
     let plan = Plan::new(format!("Remove node {id}"), explanation, admin(&["node", "remove", &id]));
     Ok(plan.confirmed_by(&format!("node {id}")))
+}
+
+pub fn cancel_operation(visit: &Visit) -> Result<Plan, Refusal> {
+    let id = visit.parameters.text("id");
+    if !id.starts_with(|first: char| first.is_ascii_lowercase()) {
+        return Err(Refusal::not_found("There is no such operation."));
+    }
+    let explanation = "An evacuation or a drain is undone, and a table that is being restored is deleted. A failback \
+                       or the copying of tables stops where it is.";
+    Ok(Plan::new(format!("Cancel {id}"), explanation, admin(&["operations", "cancel", id]))
+        .confirmed_by(id))
 }
 
 pub fn split(visit: &Visit) -> Result<Plan, Refusal> {

@@ -34,6 +34,7 @@ pub async fn plan(visit: &Visit<'_>, action: &str) -> Result<Plan, Refusal> {
         "fail-back" => cluster::fail_back(visit),
         "drain" => cluster::drain(visit),
         "remove" => cluster::remove(visit),
+        "cancel-operation" => cluster::cancel_operation(visit),
         "split" => cluster::split(visit),
         "set-rpo" => cluster::set_rpo(visit),
         "stop-fault" => cluster::stop_fault(visit),

@@ -21,10 +21,11 @@ pub enum Section {
     Replication,
     Backups,
     Drills,
+    Operations,
     Other,
 }
 
-const NAVIGATION: [(Section, &str, &str); 7] = [
+const NAVIGATION: [(Section, &str, &str); 8] = [
     (Section::Overview, "Overview", "/"),
     (Section::Nodes, "Nodes", "/nodes"),
     (Section::Tables, "Tables", "/tables"),
@@ -32,6 +33,7 @@ const NAVIGATION: [(Section, &str, &str); 7] = [
     (Section::Replication, "Replication", "/replication"),
     (Section::Backups, "Backups", "/backups"),
     (Section::Drills, "Drills", "/drills"),
+    (Section::Operations, "Operations", "/operations"),
 ];
 
 pub struct Page {

@@ -8,6 +8,7 @@ pub mod items;
 pub mod layout;
 mod listing;
 pub mod nodes;
+pub mod operations;
 pub mod overview;
 pub mod replication;
 pub mod review;

@@ -15,6 +15,7 @@ pub async fn get(visit: &Visit<'_>) -> HttpResponse {
         "/" => pages::overview::page(visit),
         "/badge" => return html(StatusCode::OK, layout::health_badge(visit).into_string()),
         "/nodes" => pages::nodes::page(visit),
+        "/operations" => pages::operations::page(visit).await,
         "/tables" => tables::page(visit).await,
         "/tables/new" => tables::create_form(visit),
         "/table" => tables::detail::page(visit).await,

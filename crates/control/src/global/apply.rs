@@ -27,7 +27,34 @@ impl GlobalState {
         if !begins && (self.cluster.is_none() || self.is_predecessor()) {
             return Err(Refusal::NotInitialised);
         }
+        if self.is_fenced() && command.needs_precondition() {
+            return Err(Refusal::Unconditional);
+        }
+        let (tables, was_fenced) = (self.tables.clone(), self.is_fenced());
+        let done = self.execute(command)?;
+        if self.is_fenced() {
+            let is_new_group = matches!(command, Command::Refound { .. });
+            self.stamp_tables((was_fenced && !is_new_group).then_some(&*tables));
+        }
+        Ok(done)
+    }
+
+    pub(super) fn execute(&mut self, command: &Command) -> CommandResult {
         match command {
+            Command::If { .. }
+            | Command::ReplicaDrained { .. }
+            | Command::Share(_)
+            | Command::Release { .. }
+            | Command::CopyLifecycle { .. }
+            | Command::Operation(_)
+                if !self.is_fenced() =>
+            {
+                Err(Refusal::NotFinalized)
+            }
+            Command::If { expected, commands } => self.execute_if(expected, commands),
+            Command::Share(shares) => self.share(shares),
+            Command::CopyLifecycle { node, lifecycle } => self.copy_lifecycle(*node, *lifecycle),
+            Command::Operation(command) => self.change_operation(command),
             Command::Refound { state } => self.refound(state),
             Command::InitCluster { cluster, regions, at_ms } => {
                 self.init_cluster(cluster, regions, *at_ms)
@@ -77,6 +104,8 @@ impl GlobalState {
             | Command::ReplicaFailed { .. }
             | Command::RemoveReplica { .. }
             | Command::ReplicaRemoved { .. }
+            | Command::ReplicaDrained { .. }
+            | Command::Release { .. }
             | Command::SetRpoLimit { .. }
             | Command::UpdateTableDefinition { .. } => self.apply_to_tables(command),
         }
@@ -153,6 +182,7 @@ impl GlobalState {
         }
         let incarnation = region.id.incarnation.checked_add(1).ok_or(Refusal::LimitExceeded)?;
         let region = self.regions.get_mut(name).ok_or(Refusal::RegionNotFound)?;
+        self.decided_shares.remove(name);
         region.id.incarnation = incarnation;
         region.epoch += 1;
         Ok(Done::Region(region.id))
@@ -189,6 +219,7 @@ impl GlobalState {
         let epoch = region.epoch;
         // What was reported led to this move, or is older than it.
         self.silences.remove(name);
+        self.settle_operations(name, (&before, to), at_ms);
         self.record_move(name, before);
         Ok(Done::Epoch(epoch))
     }
@@ -243,24 +274,25 @@ impl GlobalState {
         if !self.regions.contains_key(region) {
             return Err(Refusal::RegionNotFound);
         }
-        let (state, returned, claim) = match self.nodes.get(&id) {
-            None => (NodeState::Active, None, None),
+        let (state, returned, claim, lifecycle) = match self.nodes.get(&id) {
+            None => (NodeState::Active, None, None, None),
             Some(node) if node.state.is_removed() => return Err(Refusal::NodeRemoved),
             Some(node) if node.region != region => {
                 return Err(Refusal::NodeElsewhere { region: node.region.clone() });
             }
-            Some(node) => (node.state, node.returned, node.claim),
+            Some(node) => (node.state, node.returned, node.claim, node.lifecycle),
         };
         let (region, zone) = (region.to_owned(), zone.to_owned());
         let addresses = addresses.clone();
-        self.nodes.insert(id, NodeRecord { region, zone, addresses, state, returned, claim });
+        self.nodes
+            .insert(id, NodeRecord { region, zone, addresses, state, returned, claim, lifecycle });
         Ok(Done::Changed)
     }
 
     fn drain_node(&mut self, id: NodeId, drain: bool) -> CommandResult {
         let node = self.nodes.get_mut(&id).ok_or(Refusal::NodeNotFound)?;
         match node.state {
-            NodeState::Active | NodeState::Draining => {}
+            NodeState::Joining | NodeState::Active | NodeState::Draining => {}
             NodeState::LostLog { .. } => return Err(Refusal::NodeLostLog),
             NodeState::Removed { .. } => return Err(Refusal::NodeRemoved),
         }
@@ -286,7 +318,7 @@ impl GlobalState {
             return Err(Refusal::NodeRemoved);
         }
         if node.state.loss() == Some(loss) {
-            node.state = NodeState::Active;
+            node.state = node.lifecycle.map_or(NodeState::Active, |it| it.intent.state());
             node.returned = Some(loss);
         }
         Ok(Done::Changed)

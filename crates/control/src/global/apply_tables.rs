@@ -3,11 +3,13 @@
 //! # Invariants
 //!
 //! - No request removes the last Active replica of a global table.
-//! - Each change of a global table raises its version by one.
+//! - Each change of a global table raises its version.
 //!
 //! Tested by `global/tests.rs`.
 
-use super::{Command, CommandResult, Done, GlobalState, GlobalTable, Refusal, Replica};
+use super::{
+    Command, CommandResult, Done, GlobalState, GlobalTable, Refusal, RegionStatus, Replica,
+};
 use crate::feature_level::Feature;
 use crate::rpo_limit::RpoLimit;
 use crate::table::{ReplicaStatus, TableDefinition};
@@ -27,6 +29,8 @@ impl GlobalState {
             | Command::ReplicaFailed { name, .. }
             | Command::RemoveReplica { name, .. }
             | Command::ReplicaRemoved { name, .. }
+            | Command::ReplicaDrained { name, .. }
+            | Command::Release { name, .. }
             | Command::SetRpoLimit { name, .. }
                 if self.tables.get(name).is_some_and(|table| table.strong.is_some()) =>
             {
@@ -53,7 +57,13 @@ impl GlobalState {
                 self.update_definition(name, *expected_version, definition)
             }
             Command::SetRpoLimit { name, table, limit } => self.set_rpo_limit(name, *table, *limit),
+            Command::ReplicaDrained { name, region } => self.replica_drained(name, region),
+            Command::Release { name, region } => self.release(name, region),
             Command::InitCluster { .. }
+            | Command::If { .. }
+            | Command::Share(_)
+            | Command::CopyLifecycle { .. }
+            | Command::Operation(_)
             | Command::Refound { .. }
             | Command::AddRegion { .. }
             | Command::RebuildRegion { .. }
@@ -99,6 +109,8 @@ impl GlobalState {
             definition: shared(definition),
             replicas: BTreeMap::from([(region.to_owned(), home)]),
             former_replicas: BTreeSet::new(),
+            generations: BTreeMap::new(),
+            drained: BTreeSet::new(),
             version: 1,
             rpo_limit: None,
             strong: None,
@@ -159,6 +171,28 @@ impl GlobalState {
         Ok(table.changed())
     }
 
+    /// Whether another region that is in service, or evacuated, has a complete replica of a table.
+    pub(crate) fn has_heir(&self, table: &GlobalTable, leaving: &str) -> bool {
+        table.replicas.iter().any(|(name, replica)| {
+            let status = self.regions.get(name).map(|region| &region.status);
+            name != leaving
+                && replica.status == ReplicaStatus::Active
+                && !matches!(status, None | Some(RegionStatus::Lost | RegionStatus::Recovering))
+        })
+    }
+
+    fn replica_drained(&mut self, name: &str, region: &str) -> CommandResult {
+        if !self.has_heir(self.tables.get(name).ok_or(Refusal::TableNotFound)?, region) {
+            return Err(Refusal::LastReplica);
+        }
+        let table = self.tables.get_mut(name).ok_or(Refusal::TableNotFound)?;
+        match table.status_in(region).ok_or(Refusal::ReplicaNotFound)? {
+            ReplicaStatus::Deleting => table.drained.insert(region.to_owned()),
+            status => return Err(Refusal::ReplicaInUse { status }),
+        };
+        Ok(table.changed())
+    }
+
     /// The command that reports a region's replica of a table as deleted. It identifies the replica only at a feature
     /// level at which no node ignores that.
     pub fn removal_of(&self, name: &str, region: &str) -> Command {
@@ -182,6 +216,7 @@ impl GlobalState {
         id: Option<(TableId, u64)>,
     ) -> CommandResult {
         let is_understood = self.feature_level().allows(Feature::DeletedReplicaRemoval);
+        let is_fenced = self.is_fenced();
         let table =
             self.tables.get_mut(name).filter(|known| id.is_none_or(|id| id.0 == known.table));
         let table = table.ok_or(Refusal::TableNotFound)?;
@@ -196,11 +231,15 @@ impl GlobalState {
             }
         }
         table.replicas.remove(region);
-        if is_understood {
+        table.drained.remove(region);
+        if is_understood && !is_fenced {
             table.former_replicas.insert(region.to_owned());
         }
         table.definition.drop_replica(region);
-        let is_discarding = if status == ReplicaStatus::Active {
+        let is_discarding = if status == ReplicaStatus::Active && is_fenced {
+            table.keep_last_copies();
+            table.is_deleting()
+        } else if status == ReplicaStatus::Active {
             table.discard_replicas_without_source()
         } else {
             is_understood && table.is_deleting()
@@ -257,6 +296,18 @@ impl GlobalTable {
     pub(crate) fn is_deleting(&self) -> bool {
         !self.replicas.is_empty()
             && self.replicas.values().all(|replica| replica.status == ReplicaStatus::Deleting)
+    }
+
+    /// Without an Active replica, those that are incomplete or not yet drained hold all that is left of the table.
+    fn keep_last_copies(&mut self) {
+        if self.has_replica(ReplicaStatus::Active) {
+            return;
+        }
+        for (region, replica) in &mut self.replicas {
+            if replica.status != ReplicaStatus::CreationFailed && !self.drained.contains(region) {
+                replica.status = ReplicaStatus::Active;
+            }
+        }
     }
 
     /// Deletes the replicas that were added concurrently with the deletion of the last Active one, and can therefore

@@ -9,7 +9,7 @@
 use super::{Claim, GlobalState, RegionStatus};
 use crate::feature_level::FeatureLevel;
 use crate::identities;
-use crate::node::NodeAddresses;
+use crate::node::{Lifecycle, NodeAddresses};
 use crate::rpo_limit::RpoLimit;
 use crate::stored;
 use crate::table::{DefinitionError, ReplicaStatus, TableDefinition};
@@ -27,9 +27,14 @@ pub enum Command {
         at_ms: u64,
     },
     /// Takes over the state of the group that this one replaces; its first command then.
-    Refound { state: Box<GlobalState> },
+    Refound {
+        state: Box<GlobalState>,
+    },
     /// Adds a region, Active and without nodes.
-    AddRegion { region: String, at_ms: u64 },
+    AddRegion {
+        region: String,
+        at_ms: u64,
+    },
     /// Starts a new incarnation of a region whose data is abandoned. The region will be backfilled.
     RebuildRegion {
         /// The region; Lost or Recovering.
@@ -86,13 +91,29 @@ pub enum Command {
         at_ms: u64,
     },
     /// Adds a replica, Creating.
-    AddReplica { name: String, region: String, at_ms: u64 },
+    AddReplica {
+        name: String,
+        region: String,
+        at_ms: u64,
+    },
     /// The replica is made and filled.
-    ReplicaActive { name: String, region: String, at_ms: u64 },
+    ReplicaActive {
+        name: String,
+        region: String,
+        at_ms: u64,
+    },
     /// The replica cannot be made: the region has another table of that name.
-    ReplicaFailed { name: String, region: String, at_ms: u64 },
+    ReplicaFailed {
+        name: String,
+        region: String,
+        at_ms: u64,
+    },
     /// Begins to delete a replica.
-    RemoveReplica { name: String, region: String, at_ms: u64 },
+    RemoveReplica {
+        name: String,
+        region: String,
+        at_ms: u64,
+    },
     /// The replica is deleted. A table with one replica left is global no more. A region that knows of
     /// no other replica deletes its own without marking it Deleting.
     ReplicaRemoved {
@@ -171,14 +192,49 @@ pub enum Command {
     /// Requires `Feature::Handovers`.
     CompleteHandover(super::Completion),
     /// Ends an attempt without moving traffic, unless it was completed. Requires `Feature::Handovers`.
-    CancelHandover { region: String, handover_epoch: u64 },
+    CancelHandover {
+        region: String,
+        handover_epoch: u64,
+    },
     /// Advances the epoch of a Draining region, so that its evacuation cannot complete during the handover of an
     /// abort. Requires `Feature::Handovers`.
-    InterruptDrain { region: String, expected_epoch: u64 },
+    InterruptDrain {
+        region: String,
+        expected_epoch: u64,
+    },
     /// Removes the replicas and nodes of a Lost region, and advances its epoch. Requires `Feature::RegionRetirement`.
-    RetireRegion { region: String, expected_epoch: u64, at_ms: u64 },
+    RetireRegion {
+        region: String,
+        expected_epoch: u64,
+        at_ms: u64,
+    },
     /// Requires `Feature::Handovers`.
     StartDrain(super::DrainStart),
+    /// Applies all commands or none, and returns the result of the first. This and the following commands require
+    /// `Feature::Fencing`.
+    If {
+        expected: Vec<super::Expected>,
+        commands: Vec<Command>,
+    },
+    /// The other replicas have every write of this Deleting one, so its region may delete it.
+    ReplicaDrained {
+        name: String,
+        region: String,
+    },
+    /// Decides the pending requests of a region to share its tables.
+    Share(super::Shares),
+    /// Returns a table to the only region whose replica stays.
+    Release {
+        name: String,
+        region: String,
+    },
+    /// Copies a node's lifecycle from its region group.
+    CopyLifecycle {
+        #[serde(with = "stored::id")]
+        node: NodeId,
+        lifecycle: Lifecycle,
+    },
+    Operation(super::operations::OperationCommand),
 }
 
 stored::stored!(Command);
@@ -301,6 +357,11 @@ pub enum Refusal {
     Strong,
     #[error("the handover was cancelled, or another region entered service during it")]
     StaleHandover,
+    #[error("the upgrade was finalized during the command; repeat it")]
+    Unconditional,
+    /// Another operation of that kind is running, or this one has ended or has another executor.
+    #[error("another command is changing the region; see `meridian admin operations`")]
+    StaleOperation,
 }
 
 /// The answer to a command.

@@ -110,7 +110,9 @@ impl GlobalState {
             completed: Some(Completed { epoch, is_proven }),
             ..Handover::default()
         };
-        Ok(Done::Epoch(region.epoch))
+        let done = Done::Epoch(region.epoch);
+        self.settle_handover(completion);
+        Ok(done)
     }
 
     /// A fence can be ahead of the record if the region was added again, or the global group was replaced.

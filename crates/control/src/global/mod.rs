@@ -16,9 +16,13 @@ mod apply;
 mod apply_tables;
 mod claims;
 mod command;
+mod fencing;
 mod handover;
+mod lifecycle;
+pub mod operations;
 mod refound;
 mod retirement;
+mod sharing;
 mod silence;
 mod status;
 mod strong;
@@ -28,15 +32,18 @@ pub(crate) mod tests;
 use crate::strong::Strong;
 pub use claims::Claim;
 pub use command::{Command, CommandResult, Done, Refusal};
+pub use fencing::Expected;
 pub use handover::{Completed, Completion, DrainStart, Handover};
+use operations::Operation;
 use refound::Predecessors;
+pub use sharing::{ShareRequest, Shares};
 pub use silence::{AutoPolicy, Silence};
 pub use status::RegionStatus;
 pub use strong::StrongChange;
 
 use crate::feature_level::FeatureLevel;
 use crate::identities::Identities;
-use crate::node::{NodeAddresses, NodeState};
+use crate::node::{Lifecycle, NodeAddresses, NodeState};
 use crate::rpo_limit::RpoLimit;
 use crate::shared::Shared;
 use crate::shared_map::SharedMap;
@@ -85,6 +92,9 @@ pub struct NodeRecord {
     /// The last claim to its id that was granted; none if it never joined with `auto_join`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub claim: Option<Claim>,
+    /// A copy from its region group.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lifecycle: Option<Lifecycle>,
 }
 
 impl NodeRecord {
@@ -115,12 +125,18 @@ pub struct GlobalTable {
     /// The regions whose replicas were removed. The others may still have replication cursors for them.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub former_replicas: BTreeSet<String>,
-    /// Grows with every change of this record, from 1.
+    /// Grows with every change of this record. With `Feature::Fencing` it is the revision of the last change.
     pub version: u64,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rpo_limit: Option<RpoLimit>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub strong: Option<Strong>,
+    /// By region number, the revision that added each asynchronous replica; 0 if that preceded `Feature::Fencing`.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub generations: BTreeMap<u16, u64>,
+    /// The Deleting replicas whose writes the others have. This decision is final.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub drained: BTreeSet<String>,
 }
 
 impl HasTableId for GlobalTable {
@@ -138,6 +154,7 @@ impl GlobalTable {
             replicas: self.replicas.iter().map(status).collect(),
             rpo_limit: self.rpo_limit,
             strong: self.strong.clone().map(Box::new),
+            generations: self.generations.clone(),
         }
     }
 }
@@ -171,6 +188,12 @@ pub struct GlobalState {
     pub(crate) predecessors: Predecessors,
     #[serde(default, skip_serializing_if = "FeatureLevel::is_baseline")]
     pub(crate) feature_level: FeatureLevel,
+    /// For each region, the last attempt to share a table that was decided.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) decided_shares: BTreeMap<String, u64>,
+    /// The latest operation of each kind on each region, the oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) operations: Vec<Operation>,
 }
 
 fn is_unused(identities: &Identities) -> bool {

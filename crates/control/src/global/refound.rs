@@ -2,19 +2,21 @@
 //!
 //! # Invariants
 //!
-//! - Until its first command, [`Command::Refound`](super::Command::Refound), a replica shows what
+//! - Until its first command, [`Command::Refound`], a replica shows what
 //!   it knew of the previous group, and accepts no other command.
 //! - No epoch, version, region number or revision that the previous group may have assigned is
 //!   reused.
 //!
 //! Tested by `global/tests.rs`.
 
-use super::{CommandResult, Done, GlobalState, Refusal};
+use super::{Command, CommandResult, Done, GlobalState, Refusal};
 use crate::feature_level::Feature;
 use serde::{Deserialize, Serialize};
 
 /// How many changes of one thing the group before may have made that its successor does not know.
 const UNKNOWN_CHANGES_MAX: u64 = 1_000_000;
+/// More entries than a group applies in a millisecond.
+const REVISIONS_PER_MS: u64 = 1_000;
 /// How many regions it may have added.
 const UNKNOWN_REGIONS_MAX: u16 = 16;
 
@@ -22,7 +24,7 @@ const UNKNOWN_REGIONS_MAX: u16 = 16;
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub(crate) struct Predecessors {
     /// The revision that they reached at most.
-    revision: u64,
+    pub(super) revision: u64,
     /// The region numbers up to this one may be taken.
     pub(super) region_number: u16,
     /// True until the group has its own state.
@@ -48,6 +50,17 @@ impl GlobalState {
         next.predecessors.is_shown = true;
         next.applied = Default::default();
         next
+    }
+
+    /// The first command of the next group. Its revision also depends on the time, so that it passes that of a rival,
+    /// however often the rival was replaced. Regions refuse the steps of a lower revision.
+    pub fn refound_command(&self, now_ms: u64) -> Command {
+        let mut state = Box::new(self.clone());
+        if self.is_fenced() {
+            let revision = &mut state.predecessors.revision;
+            *revision = now_ms.saturating_mul(REVISIONS_PER_MS).max(*revision);
+        }
+        Command::Refound { state }
     }
 
     /// Whether this is the state of the group before.

@@ -16,6 +16,15 @@ impl GlobalTable {
         self.status_in(region) != Some(ReplicaStatus::Deleting)
             && self.other_replica(region, ReplicaStatus::Active).is_none()
             && self.other_replica(region, ReplicaStatus::Creating).is_none()
+            && !self.has_undrained_replica(region)
+    }
+
+    /// Whether another region is certain to have the replica that it is removing. Requires `Feature::Fencing`.
+    fn has_undrained_replica(&self, region: &str) -> bool {
+        !self.generations.is_empty()
+            && self
+                .other_replicas(region, ReplicaStatus::Deleting)
+                .any(|other| !self.drained.contains(other))
     }
 
     fn other_replica(&self, region: &str, status: ReplicaStatus) -> Option<&String> {
@@ -37,6 +46,10 @@ impl GlobalState {
         else {
             return Vec::new();
         };
+        if self.is_fenced() && table.status_in(region) == Some(ReplicaStatus::Active) {
+            // This also keeps the replicas that hold all that is left of the table.
+            return vec![self.removal_of(name, region)];
+        }
         let mut steps = Vec::new();
         if table.other_replica(region, ReplicaStatus::Active).is_none() {
             // They hold all that is left of the table, and would be discarded once the rebuilt region reports it missing.
@@ -66,6 +79,7 @@ impl GlobalState {
             return Err(Refusal::IllegalMove { from: status.clone() });
         }
         let mut next = self.clone();
+        next.record_removal(region, at_ms);
         for (name, _, _) in self.tables_of(region) {
             while let steps @ [_, ..] = next.retirement_steps(name, region, at_ms).as_slice() {
                 steps.iter().try_for_each(|step| next.apply_to_tables(step).map(drop))?;
@@ -94,8 +108,6 @@ mod tests {
     /// Region "a" is Lost at epoch 2. "shared" has complete replicas elsewhere, "copying" incomplete ones, and "alone" none.
     fn with_lost_region(level: FeatureLevel) -> Cluster {
         let mut cluster = Cluster::of(&["a", "b", "c"], 2);
-        let confirmed = cluster.state.members().collect();
-        cluster.done(Command::RaiseFeatureLevel { level, confirmed });
         for (id, name) in (1..).zip(["shared", "copying", "alone"]) {
             let (name, table, region) = (name.into(), TableId(id), "a".into());
             cluster.done(Command::CreateGlobalTable {
@@ -120,6 +132,7 @@ mod tests {
                 at_ms: 3,
             });
         }
+        cluster.finalize(level);
         cluster.moved("a", RegionStatus::Lost).unwrap();
         cluster
     }

@@ -79,6 +79,8 @@ impl GlobalState {
                 definition: shared(definition),
                 replicas: replicas.iter().map(replica).collect(),
                 former_replicas: BTreeSet::new(),
+                generations: BTreeMap::new(),
+                drained: BTreeSet::new(),
                 version: 0,
                 rpo_limit: None,
                 strong: Some(Strong::clone(strong)),

@@ -46,6 +46,10 @@ impl Cluster {
         refusal
     }
 
+    pub(crate) fn finalize(&mut self, level: FeatureLevel) {
+        self.done(Command::RaiseFeatureLevel { level, confirmed: self.state.members().collect() });
+    }
+
     pub(crate) fn moved(&mut self, region: &str, to: RegionStatus) -> CommandResult {
         let expected_epoch = self.state.regions()[region].epoch;
         let region = region.to_owned();

@@ -12,12 +12,14 @@
 
 use super::{Health, Limits, Observed, Step, has_quorum};
 use crate::global::{GlobalState, RegionStatus};
+use crate::node::is_only_draining;
 use crate::region::RegionState;
 use meridian_base::{GroupId, NodeId};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Most voters of a control group.
 pub const CONTROL_VOTERS_MAX: usize = 5;
+const FAULT_TOLERANT_VOTERS_MIN: usize = 3;
 
 /// Who should be in a control group.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -57,7 +59,9 @@ pub fn region_members(
         votes_now: current.contains(node),
     });
     let candidates: Vec<Candidate<'_>> = candidates.filter(Candidate::may_vote).collect();
+    let draining = state.nodes().iter().filter(|(_, it)| is_only_draining(it.state, it.lifecycle));
     let voters = elect(&candidates, voter_count(candidates.len()));
+    let voters = with_draining(voters, draining.map(|(node, _)| *node), current);
     let present = state.nodes().iter().filter(|(_, known)| known.state.is_member());
     with_learners(voters, present.map(|(node, _)| *node))
 }
@@ -86,9 +90,22 @@ pub fn global_members(
     let sizes: Vec<usize> = by_region.values().map(Vec::len).collect();
     let shares = region_shares(&sizes);
     let chosen = by_region.values().zip(shares).map(|(candidates, share)| elect(candidates, share));
-    let voters = chosen.flatten().collect();
+    let draining = state.nodes().iter().filter(|(_, it)| is_only_draining(it.state, it.lifecycle));
+    let voters =
+        with_draining(chosen.flatten().collect(), draining.map(|(node, _)| *node), current);
     let present = state.nodes().iter().filter(|(_, known)| known.state.is_member());
     with_learners(voters, present.map(|(node, _)| *node))
+}
+
+/// Lets draining nodes keep their votes while the group would otherwise tolerate no failure.
+fn with_draining(
+    mut voters: BTreeSet<NodeId>,
+    draining: impl Iterator<Item = NodeId>,
+    current: &BTreeSet<NodeId>,
+) -> BTreeSet<NodeId> {
+    let missing = FAULT_TOLERANT_VOTERS_MIN.saturating_sub(voters.len());
+    voters.extend(draining.filter(|node| current.contains(node)).take(missing));
+    voters
 }
 
 fn with_learners(voters: BTreeSet<NodeId>, present: impl Iterator<Item = NodeId>) -> Members {
@@ -160,7 +177,12 @@ pub fn member_step(
     };
     if observed.configs.len() > 1 {
         let retain = true;
-        return safe(&voters).then_some(Step::ChangeVoters { group, voters, retain });
+        return safe(&voters).then_some(Step::ChangeVoters {
+            group,
+            before: voters.clone(),
+            voters,
+            retain,
+        });
     }
     let is_member = |node: &NodeId| voters.contains(node) || observed.learners.contains(node);
     let wanted = desired.voters.iter().chain(&desired.learners);
@@ -174,9 +196,12 @@ pub fn member_step(
         let heir = voters.intersection(&desired.voters).find(leads_on).copied();
         return Some(match heir {
             Some(to) if !desired.voters.contains(&from) => Step::TransferLeader { group, from, to },
-            Some(_) | None => {
-                Step::ChangeVoters { group, voters: desired.voters.clone(), retain: true }
-            }
+            Some(_) | None => Step::ChangeVoters {
+                group,
+                before: voters,
+                voters: desired.voters.clone(),
+                retain: true,
+            },
         });
     }
     let is_wanted =

@@ -48,7 +48,7 @@ pub use replicas::{Proofs, ReplicaStep, Ripe, replica_steps};
 pub use stalls::{Progress, Stalls};
 pub use usage::{PartitionUsage, Usage, UsageHistory};
 
-use crate::node::NodeState;
+use crate::node::{NodeState, is_only_draining};
 use crate::region::{Command, PartitionRecord, RegionState, TableRecord};
 use crate::table::{IndexStatus, TableStatus};
 use meridian_base::{GroupId, NodeId, PartitionId, TableId};
@@ -151,6 +151,8 @@ pub enum Step {
     /// Make these the voters, by a joint change.
     ChangeVoters {
         group: GroupId,
+        /// The voters from which the step was derived. The leader refuses it if it has others.
+        before: BTreeSet<NodeId>,
         /// All voters afterwards.
         voters: BTreeSet<NodeId>,
         /// Whether voters that go stay as learners.
@@ -236,6 +238,10 @@ impl View<'_> {
 
     pub(crate) fn is_draining(&self, node: NodeId) -> bool {
         self.state.nodes().get(&node).is_some_and(|known| known.state == NodeState::Draining)
+    }
+
+    pub(crate) fn is_only_draining(&self, node: NodeId) -> bool {
+        self.state.nodes().get(&node).is_some_and(|it| is_only_draining(it.state, it.lifecycle))
     }
 
     /// True for a node that may get more than it has.

@@ -4,8 +4,8 @@
 //!
 //! - As in the planner as a whole, there is one step per partition, and quorums are live before and
 //!   after a change of voters.
-//! - A replica that an operator drained or removed is dropped even without a replacement, as long
-//!   as one replica remains. A replica on a dead node is kept until its replacement is ready.
+//! - The replica of a node that is being removed is dropped even without a replacement, as long as one replica
+//!   remains. That of a dead or merely drained node is kept until its replacement is ready.
 //! - A stalled move blocks no other partition. It is abandoned, and is not counted until then.
 //!
 //! Tested by `planner/tests.rs` and `planner/stall_tests.rs`.
@@ -244,7 +244,12 @@ impl Repair<'_, '_> {
         if leaves && let Some(step) = self.transfer(partition, &voters) {
             return Some(step);
         }
-        Some(Step::ChangeVoters { group: partition.group(), voters, retain: false })
+        Some(Step::ChangeVoters {
+            group: partition.group(),
+            before: partition.voters.clone(),
+            voters,
+            retain: false,
+        })
     }
 
     /// Begins to replace a voter, to add one, or to take one away.
@@ -268,6 +273,11 @@ impl Repair<'_, '_> {
             return self.begin_move(partition, node, replaces);
         }
         let leaving = leaving.filter(|node| !self.view.takes_replicas(*node))?;
+        if self.view.is_only_draining(leaving)
+            && voters.len() + partition.foreign_voters().len() <= self.view.limits.replicas
+        {
+            return None;
+        }
         // A draining node still serves: it keeps its replica until the stalled move is retried.
         let will_retry = self.view.fit_nodes().any(|node| self.is_stalled(partition, node));
         if will_retry && self.view.is_draining(leaving) {
@@ -299,9 +309,9 @@ impl Repair<'_, '_> {
     /// Nodes that will not serve again come before dead ones, and those before draining ones.
     fn urgency(&self, node: NodeId) -> u8 {
         match self.view.state.nodes().get(&node).map(|known| known.state) {
-            None | Some(NodeState::Removed { .. } | NodeState::LostLog { .. }) => 2,
-            Some(NodeState::Active) => 1,
-            Some(NodeState::Draining) => 0,
+            None | Some(NodeState::Removed { .. } | NodeState::LostLog { .. }) => 3,
+            Some(NodeState::Joining | NodeState::Active) => 2,
+            Some(NodeState::Draining) => u8::from(!self.view.is_only_draining(node)),
         }
     }
 
@@ -320,8 +330,7 @@ impl Repair<'_, '_> {
         let heir = leaving.and_then(|node| {
             match self.view.state.nodes().get(&node).map(|known| known.state) {
                 Some(NodeState::Removed { replaced_by }) => replaced_by,
-                Some(NodeState::Active | NodeState::Draining | NodeState::LostLog { .. })
-                | None => None,
+                Some(_) | None => None,
             }
         });
         let (suspect, others): (Vec<NodeId>, Vec<NodeId>) =

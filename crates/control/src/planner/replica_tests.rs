@@ -1,4 +1,4 @@
-//! A global table's life over two regions, driven only by [`replica_steps`].
+//! A global table's life over two regions, driven only by [`replica_steps`], below feature level 3.
 
 use super::*;
 use crate::global::tests::{Cluster, REGIONS};
@@ -212,9 +212,7 @@ fn a_delayed_removal_does_not_detach_a_replica_that_was_added_again() {
 }
 
 fn finalize(pair: &mut Pair) {
-    let confirmed = pair.global.state.members().collect();
-    let level = crate::feature_level::FeatureLevel::LATEST;
-    pair.global.done(global::Command::RaiseFeatureLevel { level, confirmed });
+    pair.global.finalize(crate::feature_level::FeatureLevel(2));
 }
 
 #[test]

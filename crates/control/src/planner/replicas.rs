@@ -1,9 +1,8 @@
 //! Plans a region's steps for the global tables of which it has, or should have, a replica.
 //!
-//! The leader of each region group compares the global state with its own catalog. It acts on a
-//! global state confirmed by a linearizable read, because a stale state could resurrect a removed
-//! replica. It reports a replica as removed only on a region state that was confirmed after that, because
-//! a stale one could lack a new table.
+//! The leader of each region group compares the global state with its own catalog. With `Feature::Fencing`, the steps
+//! for asynchronous replicas are safe however stale either state is. Below it, and for strong tables, the leader must
+//! confirm the global state and then the region state.
 //!
 //! # Invariants
 //!
@@ -11,10 +10,10 @@
 //! - Nothing is deleted unless the global group says Deleting for this table id in this region, and the
 //!   other regions have what was written here.
 //!
-//! Tested by `planner/replica_tests.rs`.
+//! Tested by `planner/replica_tests.rs` and `planner/fencing_tests.rs`.
 
 use crate::feature_level::Feature;
-use crate::global::{self, GlobalState, GlobalTable, Replica};
+use crate::global::{self, GlobalState, GlobalTable, Replica, Shares};
 use crate::region::{self, RegionState, TableRecord, TableSettings};
 use crate::table::{GlobalSnapshot, ReplicaStatus, TableDefinition, TableStatus};
 use meridian_base::TableId;
@@ -32,7 +31,7 @@ pub enum ReplicaStep {
         /// What the catalog keeps of the global table.
         global: GlobalSnapshot,
     },
-    /// Propose to the region group.
+    /// Propose to the region group, [as derived](region::Command::derived_from) from the global state.
     Region(region::Command),
     /// Propose to the global group.
     Global(global::Command),
@@ -60,15 +59,33 @@ pub fn replica_steps(
     ripe: &Ripe,
     now_ms: u64,
 ) -> Vec<ReplicaStep> {
-    let mut steps = super::strong::steps(global, state, ripe, now_ms);
+    let is_own = global.regions().get(state.name()).map(|it| it.id) == state.region();
+    if global.revision() < state.followed
+        || global.is_fenced() && (!is_own || global.is_predecessor())
+    {
+        return Vec::new();
+    }
+    if global.is_fenced() && !global.is_own_revision(state.followed) {
+        return vec![FENCE];
+    }
+    let mut steps = share_steps(global, state);
+    steps.extend(super::strong::steps(global, state, ripe, now_ms));
     for (name, table, replica) in global.tables_of(state.name()) {
         if state.table_by_id(table.table).is_some_and(|local| local.strong().is_some()) {
             continue;
         }
         let local = state.tables().get(name).map(|table| &**table);
-        let here = Here { global, name, region: state.name(), table, local, now_ms };
-        // DeleteTable does not involve the global group if the region knows of no other replica. One may be added
-        // concurrently.
+        let here = Here {
+            global,
+            name,
+            region: state.name(),
+            followed: state.followed,
+            table,
+            local,
+            now_ms,
+        };
+        // The region was rebuilt, a new global group has forgotten the removal, or the table was deleted below
+        // `Feature::Fencing` while its first replica was being added.
         let is_orphan = replica.status == ReplicaStatus::Active
             && state.table_by_id(table.table).is_none()
             && global.feature_level().allows(Feature::DeletedReplicaRemoval);
@@ -80,6 +97,33 @@ pub fn replica_steps(
             && !is_replica(global, state.name(), local)
     });
     steps.extend(left.map(|local| set_global(local.id, None)));
+    steps
+}
+
+const FENCE: ReplicaStep = ReplicaStep::Region(region::Command::Fence);
+
+/// Submits the region's pending requests to share tables, and records the outcomes of those that are decided.
+fn share_steps(global: &GlobalState, state: &RegionState) -> Vec<ReplicaStep> {
+    let (mut steps, mut requests) = (Vec::new(), Vec::new());
+    for local in state.tables().values() {
+        let Some(request) = &local.sharing.request else { continue };
+        if request.attempt > global.decided_share(state.name()) {
+            requests.push(request.clone());
+            continue;
+        }
+        let record =
+            global.tables().get(&local.name).filter(|_| is_replica(global, state.name(), local));
+        steps.push(ReplicaStep::Region(region::Command::ShareDecided {
+            table: local.id,
+            attempt: request.attempt,
+            global: record.map(GlobalTable::snapshot),
+        }));
+    }
+    requests.sort_by_key(|request| request.attempt);
+    if let Some(region) = state.region().filter(|_| !requests.is_empty()) {
+        let shares = Shares { region, followed: state.followed, requests };
+        steps.push(ReplicaStep::Global(global::Command::Share(shares)));
+    }
     steps
 }
 
@@ -123,6 +167,8 @@ struct Here<'s> {
     global: &'s GlobalState,
     name: &'s str,
     region: &'s str,
+    /// The revision below which the region refuses commands.
+    followed: u64,
     table: &'s GlobalTable,
     local: Option<&'s TableRecord>,
     now_ms: u64,
@@ -134,6 +180,8 @@ impl Here<'_> {
         let is_proved =
             |proofs: &Proofs| proofs.get(&self.table.table) == Some(&self.table.version);
         match (replica.status, own, self.local) {
+            // Its partitions must not be taken for those of a later generation.
+            (_, Some(local), _) if local.status == TableStatus::Deleting => None,
             (ReplicaStatus::Creating, None, None) => Some(self.create()),
             (ReplicaStatus::Creating, None, Some(_)) => Some(self.failed()),
             (ReplicaStatus::Creating, Some(local), _) => {
@@ -145,9 +193,7 @@ impl Here<'_> {
             (ReplicaStatus::Active, None, _) | (ReplicaStatus::CreationFailed, _, _) => None,
             (ReplicaStatus::Deleting, None, _) => Some(self.removed()),
             (ReplicaStatus::Deleting, Some(local), _) => {
-                // If no replica stays, there is no region to hand over to.
-                let is_drained = is_proved(&ripe.drained) || self.table.is_deleting();
-                self.show(local).or_else(|| is_drained.then(|| self.delete(local)).flatten())
+                self.show(local).or_else(|| self.leave(is_proved(&ripe.drained)))
             }
         }
     }
@@ -162,14 +208,23 @@ impl Here<'_> {
         follow(self.table, &self.table.definition, local, self.now_ms)
     }
 
-    fn delete(&self, local: &TableRecord) -> Option<ReplicaStep> {
-        let pending = match local.status {
-            TableStatus::Creating | TableStatus::Active | TableStatus::Updating => true,
-            TableStatus::Deleting => false,
-        };
-        let command =
-            region::Command::DeleteTable { name: self.name.to_owned(), force: true, backup: None };
-        pending.then_some(ReplicaStep::Region(command))
+    fn leave(&self, is_drained: bool) -> Option<ReplicaStep> {
+        let (name, region) = (self.name.to_owned(), self.region.to_owned());
+        // If no replica stays, there is no region to hand over to.
+        let is_decided = self.table.drained.contains(self.region) || self.table.is_deleting();
+        if is_decided || is_drained && !self.global.is_fenced() {
+            return Some(ReplicaStep::Region(region::Command::DeleteTable {
+                name,
+                force: true,
+                backup: None,
+            }));
+        }
+        let may_leave = is_drained && self.global.has_heir(self.table, self.region);
+        may_leave.then(|| self.report(global::Command::ReplicaDrained { name, region }))
+    }
+
+    fn report(&self, command: global::Command) -> ReplicaStep {
+        ReplicaStep::Global(self.global.if_unchanged(self.name, command))
     }
 
     fn create(&self) -> ReplicaStep {
@@ -184,16 +239,20 @@ impl Here<'_> {
     fn active(&self) -> ReplicaStep {
         let (name, region) = (self.name.to_owned(), self.region.to_owned());
         let command = global::Command::ReplicaActive { name, region, at_ms: self.now_ms };
-        ReplicaStep::Global(command)
+        self.report(command)
     }
 
     fn failed(&self) -> ReplicaStep {
         let (name, region) = (self.name.to_owned(), self.region.to_owned());
         let command = global::Command::ReplicaFailed { name, region, at_ms: self.now_ms };
-        ReplicaStep::Global(command)
+        self.report(command)
     }
 
+    /// The absence of a table proves its deletion only in a region state that is newer than the global record.
     fn removed(&self) -> ReplicaStep {
-        ReplicaStep::Global(self.global.removal_of(self.name, self.region))
+        if self.global.is_fenced() && self.followed < self.table.version {
+            return FENCE;
+        }
+        self.report(self.global.removal_of(self.name, self.region))
     }
 }

@@ -22,7 +22,7 @@ struct Joiner {
 fn cluster() -> Cluster {
     let mut global = Cluster::of(&REGIONS, 1);
     let confirmed = global.state.members().collect();
-    global.done(global::Command::RaiseFeatureLevel { level: FeatureLevel::LATEST, confirmed });
+    global.done(global::Command::RaiseFeatureLevel { level: FeatureLevel(2), confirmed });
     global
 }
 

@@ -13,7 +13,7 @@ use super::command::{Command, CommandResult, Done, PartitionPlacement, Refusal};
 use super::local_settings::{LocalChange, LocalSettings};
 use super::settings::TableSettings;
 use super::{
-    PartitionRecord, RegionState, Replicas, Restore, RestoreSource, STREAM_KEPT_MS, Stage,
+    PartitionRecord, RegionState, Replicas, Restore, RestoreSource, STREAM_KEPT_MS, Sharing, Stage,
     StreamRecord, TableRecord,
 };
 use crate::change_history;
@@ -65,7 +65,28 @@ impl RegionState {
         if self.region.is_none() && !matches!(command, Command::InitRegion { .. }) {
             return Err(Refusal::NotInitialised);
         }
+        self.check_unconditional(command)?;
+        self.execute(command)
+    }
+
+    pub(super) fn execute(&mut self, command: &Command) -> CommandResult {
         match command {
+            Command::AtRevision { revision, command } => self.execute_at(*revision, command),
+            Command::Fence => Ok(Done::Changed),
+            Command::IfTable { name, table, command } => {
+                self.tables.get(name).filter(|it| it.id == *table).ok_or(Refusal::TableNotFound)?;
+                self.execute(command)
+            }
+            Command::Share { table, decided, commands } => self.share(*table, *decided, commands),
+            Command::ShareDecided { table, attempt, global } => {
+                self.share_decided(*table, *attempt, global.as_ref())
+            }
+            Command::AddNode { node, zone, addresses, at_ms } => {
+                self.add_node(*node, zone, addresses, *at_ms)
+            }
+            Command::SetIntent { node, expected_version, intent, at_ms } => {
+                self.set_intent(*node, *expected_version, *intent, *at_ms)
+            }
             Command::InitRegion { region, name } => self.init(*region, name),
             Command::CreateTable {
                 name,
@@ -211,6 +232,7 @@ impl RegionState {
             index_of: None,
             restore,
             import: None,
+            sharing: Sharing { revision: new.global.map_or(0, |_| self.followed), request: None },
         };
         record.follow_stream(new.created_ms);
         self.tables.insert(record.name.clone(), Shared::new(record));
@@ -312,6 +334,10 @@ impl RegionState {
                 return Err(Refusal::InUse { status: table.status });
             }
         }
+        if table.sharing.request.is_some() {
+            // The global record is about to be created from the earlier definition.
+            return Err(Refusal::InUse { status: TableStatus::Updating });
+        }
         check_index_changes(table, &change.indexes)?;
         let definition = change.applied_to(&table.definition);
         definition.check().map_err(Refusal::Definition)?;
@@ -330,11 +356,16 @@ impl RegionState {
         Ok(Done::Table(id))
     }
 
-    fn set_global(&mut self, id: TableId, global: Option<&GlobalSnapshot>) -> CommandResult {
-        let own = self.name.clone();
+    pub(super) fn set_global(
+        &mut self,
+        id: TableId,
+        global: Option<&GlobalSnapshot>,
+    ) -> CommandResult {
+        let (own, followed) = (self.name.clone(), self.followed);
         let table = self.table_mut(id)?;
         table.check_mode(global, &own)?;
         table.global = global.cloned();
+        table.sharing.revision = followed;
         if global.is_none() {
             table.leave_replicas(&own);
         }
@@ -362,6 +393,9 @@ impl RegionState {
         }
         if table.definition.deletion_protection && !force {
             return Err(Refusal::DeletionProtected);
+        }
+        if self.followed > 0 && table.is_shared() && !force {
+            return Err(Refusal::InUse { status: TableStatus::Updating });
         }
         table.status = TableStatus::Deleting;
         let id = table.id;

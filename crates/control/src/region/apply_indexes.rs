@@ -98,6 +98,7 @@ impl RegionState {
             index_of: Some(id),
             restore: None,
             import: None,
+            sharing: super::Sharing::default(),
             ..table.clone()
         };
         let index = self.claim_table_id(region, None)?;

@@ -10,7 +10,7 @@
 
 use super::command::{CommandResult, Done, Refusal};
 use super::{RegionNode, RegionState, Replicas};
-use crate::node::{NodeAddresses, NodeState};
+use crate::node::{Intent, Lifecycle, NodeAddresses, NodeState};
 use meridian_base::{NodeId, PartitionId};
 use std::collections::BTreeSet;
 
@@ -65,14 +65,53 @@ impl RegionState {
         zone: &str,
         addresses: &NodeAddresses,
     ) -> CommandResult {
-        let known = self.nodes.get(&id).map(|node| (node.state, node.returned));
-        let (state, returned) = known.unwrap_or((NodeState::Active, None));
+        let known = self.nodes.get(&id).map(|node| (node.state, node.returned, node.lifecycle));
+        let (state, returned, lifecycle) = known.unwrap_or((NodeState::Active, None, None));
         if state.is_removed() {
             return Err(Refusal::NodeRemoved);
         }
         let (zone, addresses) = (zone.to_owned(), addresses.clone());
-        let node = RegionNode { zone, addresses, state, returned };
+        let node = RegionNode { zone, addresses, state, returned, lifecycle };
         self.nodes.insert(id, node);
+        Ok(Done::Changed)
+    }
+
+    pub(super) fn add_node(
+        &mut self,
+        id: NodeId,
+        zone: &str,
+        addresses: &NodeAddresses,
+        at_ms: u64,
+    ) -> CommandResult {
+        let node = self.nodes.entry(id).or_insert_with(|| RegionNode {
+            zone: zone.to_owned(),
+            addresses: addresses.clone(),
+            state: NodeState::Joining,
+            returned: None,
+            lifecycle: Some(Lifecycle { intent: Intent::Joining, version: 1, since_ms: at_ms }),
+        });
+        if node.state.is_removed() { Err(Refusal::NodeRemoved) } else { Ok(Done::Changed) }
+    }
+
+    pub(super) fn set_intent(
+        &mut self,
+        id: NodeId,
+        expected_version: u64,
+        intent: Intent,
+        at_ms: u64,
+    ) -> CommandResult {
+        if self.present(id)?.is_removed() {
+            return Err(Refusal::NodeRemoved);
+        }
+        if intent != Intent::Active {
+            self.another_takes_replicas(id)?;
+        }
+        let node = self.nodes.get_mut(&id).ok_or(Refusal::NodeNotFound)?;
+        if node.lifecycle().version != expected_version {
+            return Err(Refusal::Stale);
+        }
+        let lifecycle = Lifecycle { intent, version: expected_version + 1, since_ms: at_ms };
+        (node.state, node.lifecycle) = (lifecycle.applied_to(node.state), Some(lifecycle));
         Ok(Done::Changed)
     }
 
@@ -105,7 +144,7 @@ impl RegionState {
         }
         let node = self.nodes.get_mut(&id).ok_or(Refusal::NodeNotFound)?;
         if node.state.loss() == Some(loss) {
-            node.state = NodeState::Active;
+            node.state = node.lifecycle().intent.state();
             node.returned = Some(loss);
         }
         Ok(Done::Changed)
@@ -130,7 +169,7 @@ impl RegionState {
 
     fn member(&self, id: NodeId) -> Result<(), Refusal> {
         match self.present(id)? {
-            NodeState::Active | NodeState::Draining => Ok(()),
+            NodeState::Joining | NodeState::Active | NodeState::Draining => Ok(()),
             NodeState::LostLog { .. } => Err(Refusal::NodeLostLog),
             NodeState::Removed { .. } => Err(Refusal::NodeRemoved),
         }

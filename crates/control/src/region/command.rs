@@ -12,7 +12,7 @@ use super::jobs::{ExportCommand, ImportCommand, JobId};
 use super::local_settings::LocalChange;
 use super::settings::TableSettings;
 use super::{Replicas, RestoreSource, Restored};
-use crate::node::NodeAddresses;
+use crate::node::{Intent, NodeAddresses};
 use crate::stored;
 use crate::table::{DefinitionError, GlobalSnapshot, TableDefinition, TableStatus};
 use meridian_base::{BackupId, NodeId, PartitionId, RegionId, TableId};
@@ -228,6 +228,53 @@ pub enum Command {
         #[serde(with = "stored::id_option", default)]
         replaced_by: Option<NodeId>,
     },
+    /// A command that was derived from this revision of the global state. It is refused once one of a later revision
+    /// has been applied. This and the following commands require `Feature::Fencing`.
+    AtRevision {
+        revision: u64,
+        command: Box<Command>,
+    },
+    /// Changes nothing. Within `AtRevision`, it fences the commands of earlier revisions.
+    Fence,
+    /// Applies a command only while the name belongs to this table.
+    IfTable {
+        name: String,
+        #[serde(with = "stored::id")]
+        table: TableId,
+        command: Box<Command>,
+    },
+    /// Gives up the ownership of a table, and records the commands that the global group is to apply. Returns the
+    /// attempt as an epoch.
+    Share {
+        #[serde(with = "stored::id")]
+        table: TableId,
+        /// The last attempt that the global group has decided, in case the region was restored to an earlier state.
+        decided: u64,
+        commands: Vec<crate::global::Command>,
+    },
+    /// Ends an attempt with the record that the global group has; without one, the region owns the table again.
+    ShareDecided {
+        #[serde(with = "stored::id")]
+        table: TableId,
+        attempt: u64,
+        global: Option<GlobalSnapshot>,
+    },
+    /// Adds a node as Joining. A known node is left as it is.
+    AddNode {
+        #[serde(with = "stored::id")]
+        node: NodeId,
+        zone: String,
+        addresses: NodeAddresses,
+        at_ms: u64,
+    },
+    SetIntent {
+        #[serde(with = "stored::id")]
+        node: NodeId,
+        /// The version of its lifecycle that the proposer has seen.
+        expected_version: u64,
+        intent: Intent,
+        at_ms: u64,
+    },
 }
 
 stored::stored!(Command);
@@ -336,6 +383,9 @@ pub enum Refusal {
     LastNode,
     #[error("the partition is being split or moved, or its table is being filled or backed up")]
     SplitBusy,
+    /// The command was derived from an outdated state, or lacks a precondition.
+    #[error("the state changed during the command; repeat it")]
+    Stale,
 }
 
 /// The answer to a command.

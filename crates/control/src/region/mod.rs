@@ -20,6 +20,7 @@ mod backup_tests;
 mod backups;
 mod catalog;
 mod command;
+mod fencing;
 #[cfg(test)]
 mod index_tests;
 mod jobs;
@@ -46,6 +47,7 @@ pub use backups::{
 };
 pub use catalog::Catalog;
 pub use command::{Command, CommandResult, Done, PartitionPlacement, Refusal};
+pub use fencing::Sharing;
 pub use jobs::{
     BucketPlace, EXPORTS_MAX, ExportCommand, ExportOutcome, ExportRecord, ExportRequest,
     ExportScope, Failure, IMPORTS_MAX, ImportCommand, ImportCompression, ImportCounts,
@@ -63,7 +65,7 @@ pub use settings::{IndexChange, OnDemandChange, Setting, TableSettings};
 pub use splits::{FINDINGS_KEPT_MS, Sealed, Split, SplitCommand, Stage};
 pub use strong::StrongCommand;
 
-use crate::node::{NodeAddresses, NodeState};
+use crate::node::{Lifecycle, NodeAddresses, NodeState};
 use crate::rpo_limit::RpoLimit;
 use crate::shared::Shared;
 use crate::shared_map::SharedMap;
@@ -109,7 +111,7 @@ pub struct TableRecord {
     /// When throughput was last lowered.
     pub throughput_lowered_ms: Option<u64>,
     /// How often that was done on the UTC day of the last time.
-    #[serde(default, skip_serializing_if = "is_none_yet")]
+    #[serde(default, skip_serializing_if = "stored::is_default")]
     pub throughput_decreases: u32,
     /// When the class was changed, as long as that counts.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -147,6 +149,8 @@ pub struct TableRecord {
     /// The import that still fills it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub import: Option<JobId>,
+    #[serde(default, skip_serializing_if = "stored::is_default")]
+    pub sharing: Sharing,
 }
 
 impl HasTableId for Shared<TableRecord> {
@@ -202,7 +206,7 @@ pub struct IndexRecord {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub throughput_lowered_ms: Option<u64>,
     /// How often that was done on the UTC day of the last time.
-    #[serde(default, skip_serializing_if = "is_none_yet")]
+    #[serde(default, skip_serializing_if = "stored::is_default")]
     pub throughput_decreases: u32,
 }
 
@@ -370,6 +374,14 @@ pub struct RegionNode {
     /// The last loss of its log from which it came back.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub returned: Option<u64>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) lifecycle: Option<Lifecycle>,
+}
+
+impl RegionNode {
+    pub fn lifecycle(&self) -> Lifecycle {
+        self.lifecycle.unwrap_or(Lifecycle::implied_by(self.state))
+    }
 }
 
 /// The region group's state.
@@ -391,20 +403,18 @@ pub struct RegionState {
     #[serde(with = "stored::id_map", default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) backups: BTreeMap<BackupId, BackupRecord>,
     /// The id of the last backup.
-    #[serde(default, skip_serializing_if = "is_zero")]
+    #[serde(default, skip_serializing_if = "stored::is_default")]
     pub(crate) last_backup: u64,
     #[serde(default, skip_serializing_if = "Jobs::is_empty")]
     pub(crate) jobs: Jobs,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) handover_fences: BTreeMap<String, u64>,
-}
-
-fn is_none_yet(count: &u32) -> bool {
-    *count == 0
-}
-
-fn is_zero(number: &u64) -> bool {
-    *number == 0
+    /// The highest revision of the global state from which an applied command was derived.
+    #[serde(default, skip_serializing_if = "stored::is_default")]
+    pub(crate) followed: u64,
+    /// The last attempt to share a table.
+    #[serde(default, skip_serializing_if = "stored::is_default")]
+    pub(crate) last_share: u64,
 }
 
 stored::stored!(RegionState);

@@ -54,7 +54,7 @@ impl RegionState {
         if table.indexes.iter().any(|index| index.status != IndexStatus::Active) {
             return Err(Refusal::IndexBusy);
         }
-        if table.global.is_some() {
+        if table.is_shared() {
             return Err(Refusal::Replicated);
         }
         Ok(table)

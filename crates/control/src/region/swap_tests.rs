@@ -40,8 +40,12 @@ fn what_is_in_use_keeps_its_name() {
     region.done(create("new", placed(1, &[1])));
     let creating = Refusal::InUse { status: TableStatus::Creating };
     assert_eq!(region.refused(swap("new", "t")), creating);
-    let global =
-        GlobalSnapshot { version: 1, replicas: BTreeMap::new(), rpo_limit: None, strong: None };
+    let global = GlobalSnapshot {
+        version: 1,
+        replicas: BTreeMap::new(),
+        rpo_limit: None,
+        ..Default::default()
+    };
     region.done(Command::SetGlobal { table: other, global: Some(global) });
     assert_eq!(region.refused(swap("t", "other")), Refusal::Replicated);
     region.done(Command::SetGlobal { table: other, global: None });

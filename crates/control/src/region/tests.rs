@@ -269,7 +269,8 @@ fn a_replica_takes_the_id_that_it_is_given() {
     }
     assert_eq!(region.done(create("new", placed(1, &[1]))), Done::Table(TableId((2 << 48) | 41)));
     let replicas = BTreeMap::from([("eu-west-1".to_owned(), ReplicaStatus::Active)]);
-    let global = Some(GlobalSnapshot { version: 3, replicas, rpo_limit: None, strong: None });
+    let global =
+        Some(GlobalSnapshot { version: 3, replicas, rpo_limit: None, ..Default::default() });
     region.done(Command::SetGlobal { table: foreign, global: global.clone() });
     assert_eq!(region.state.tables()["foreign"].global, global);
 }

@@ -146,6 +146,8 @@ impl Operator {
                 let done =
                     node.send(&calls::fail_back_region(name, &FailbackRequest::default())).await?;
                 self.confirm(name, done.epoch, &done.state)?;
+                // The writes of an earlier failback do not belong to this outage.
+                let done = if done.unchanged { Failback::default() } else { done };
                 // First, so that a router that cannot be reached never causes a second failback.
                 self.edit_claim(name, |claim| claim.had_outage = false)?;
                 self.keep_failback(name, &done);

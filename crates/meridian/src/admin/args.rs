@@ -76,6 +76,12 @@ pub enum AdminCommand {
     Lag,
     /// Show the background tasks of nodes and partitions, and their errors.
     Tasks,
+    /// Show long operations with their progress and outcome, or cancel one.
+    Operations {
+        /// Lists them if absent.
+        #[command(subcommand)]
+        command: Option<OperationsCommand>,
+    },
     /// Print the cluster file for the cluster's current nodes.
     ClusterFile,
     /// Bootstrap the cluster.
@@ -142,7 +148,7 @@ impl AdminCommand {
             Archive(_) | Restore(_) | Backup(_) | Table(_) | Partition(_) | DebugBundle { .. } => {
                 true
             }
-            Compare(_) => true,
+            Compare(_) | Operations { .. } => true,
             Node(command) => !matches!(command, NodeCommand::Start { .. }),
             ClusterFile | Cluster(_) | Upgrade(_) | Region(_) | Fault(_) => false,
             User(_) | Group(_) | Role(_) | Policy(_) | Key(_) => false,
@@ -165,6 +171,16 @@ pub enum PartitionCommand {
         /// Split only this partition.
         #[arg(long, value_name = "ID")]
         partition: Option<u64>,
+    },
+}
+
+/// Long operations.
+#[derive(Debug, Subcommand)]
+pub enum OperationsCommand {
+    /// Cancel an operation that is listed as cancellable.
+    Cancel {
+        /// Its id, such as drain/4.
+        id: String,
     },
 }
 
@@ -273,10 +289,13 @@ pub enum NodeCommand {
         /// Id of the node.
         node: u64,
     },
-    /// Move every replica off a node.
+    /// Move every replica off a node that another node can take.
     Drain {
         /// Id of the node.
         node: u64,
+        /// End the drain, so that the node takes replicas again.
+        #[arg(long)]
+        cancel: bool,
     },
     /// Remove a node permanently; a live node is drained first.
     Remove {

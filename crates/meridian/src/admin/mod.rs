@@ -20,6 +20,7 @@ mod faults;
 mod identities;
 mod identity_args;
 mod init;
+mod operations;
 mod partitions;
 mod regions;
 mod restore;
@@ -35,7 +36,7 @@ use crate::cluster_extras::ClusterExtras;
 use crate::output;
 use anyhow::bail;
 use archive_args::BackupCommand;
-use args::{AdminCommand, ClusterCommand, NodeCommand, UpgradeCommand};
+use args::{AdminCommand, ClusterCommand, NodeCommand, OperationsCommand, UpgradeCommand};
 use ask::Cluster;
 use meridian_admin::types::{
     NodeRequest, Regions, RegionsQuery, RemoveNodeRequest, TaskCounts, Tasks,
@@ -59,6 +60,10 @@ pub async fn run(args: &AdminArgs, shell: &Shell) -> anyhow::Result<()> {
             return debug_bundle::run(&cluster, out.as_deref(), shell).await;
         }
         AdminCommand::Tables => cluster.listing(calls::tables()).await?,
+        AdminCommand::Operations { command: None } => operations::list(&cluster).await?,
+        AdminCommand::Operations { command: Some(OperationsCommand::Cancel { id }) } => {
+            operations::cancel(&cluster, id.clone()).await?
+        }
         AdminCommand::Lag => cluster.listing(calls::lag()).await?,
         AdminCommand::Tasks => tasks(&cluster).await?,
         AdminCommand::Regions => {
@@ -169,7 +174,12 @@ async fn node(cluster: &Cluster, command: &NodeCommand) -> anyhow::Result<Value>
     let call = match *command {
         NodeCommand::Start { node } => return Ok(cluster.start_node(node).await?.to_json()),
         NodeCommand::Add { node } => calls::add_node(&NodeRequest { node }).verbatim(),
-        NodeCommand::Drain { node } => calls::drain_node(&NodeRequest { node }).verbatim(),
+        NodeCommand::Drain { node, cancel: true } => {
+            return operations::cancel(cluster, format!("drain/{node}")).await;
+        }
+        NodeCommand::Drain { node, cancel: false } => {
+            calls::drain_node(&NodeRequest { node }).verbatim()
+        }
         NodeCommand::Remove { node, force } => {
             calls::remove_node(&RemoveNodeRequest { node, force }).verbatim()
         }

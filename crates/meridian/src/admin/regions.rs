@@ -2,14 +2,16 @@
 
 use super::args::RegionCommand;
 use super::ask::{Cluster, is_denied};
+use super::operations;
 use anyhow::{Context, bail};
+use meridian_admin::fill_progress::FillProgress;
 use meridian_admin::types::{
-    AddRegionRequest, EvacuateRequest, FailRequest, FailbackRequest, Fill, FillRequest,
-    RegionAdded, RegionsQuery, RemoveRegionRequest, ReplicaState, TableFill,
+    AddRegionRequest, EvacuateRequest, FailRequest, FailbackRequest, FillRequest, RegionAdded,
+    RegionsQuery, RemoveRegionRequest,
 };
 use meridian_admin::{Body, calls};
 use serde_json::{Value, json};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 /// Interval between polls of a region's backfill progress.
@@ -43,19 +45,20 @@ pub(super) async fn run(cluster: &Cluster, command: &RegionCommand) -> anyhow::R
             Ok(answer.to_json())
         }
         RegionCommand::Add { region, tables } => {
-            let answer = add(cluster, region, false).await?;
+            let answer = add(cluster, region, false, tables.as_deref()).await?;
             let tables = match tables {
-                Some(tables) => fill(cluster, region, wanted(tables)).await?,
+                Some(tables) => fill(cluster, region, wanted(tables), true).await?,
                 None => json!([]),
             };
-            Ok(json!({"region": region, "nodes": answer.nodes, "tables": tables}))
+            added(&answer, &tables)
         }
         RegionCommand::Rebuild { region, tables } => {
-            let answer = add(cluster, region, true).await?;
-            let tables = match (tables, answer.tables) {
+            let answer = add(cluster, region, true, tables.as_deref()).await?;
+            let are_named = tables.is_some();
+            let tables = match (tables, answer.tables.clone()) {
                 (Some(tables), _) => wanted(tables),
                 (None, Some(had)) => {
-                    if had.is_empty() {
+                    if had.is_empty() && answer.operation.is_none() {
                         eprintln!(
                             "warning: {region} had no replicas, so it gets none. If an earlier rebuild was \
                              interrupted, repeat this command with --tables"
@@ -65,14 +68,14 @@ pub(super) async fn run(cluster: &Cluster, command: &RegionCommand) -> anyhow::R
                 }
                 (None, None) => bail!(
                     "{region} was given up before, and its list of tables with it: name them by --tables \
-                     music,orders or --tables all. A node's log has them: \"a lost region is being given up\""
+                     music,orders. A node's log has them: \"a lost region is being given up\""
                 ),
             };
-            let tables = fill(cluster, region, tables).await?;
+            let tables = fill(cluster, region, tables, are_named).await?;
             cluster.return_at_router(region).await.with_context(|| {
                 format!("{region} is rebuilt, but the router was not told to return to it")
             })?;
-            Ok(json!({"region": region, "nodes": answer.nodes, "tables": tables}))
+            added(&answer, &tables)
         }
         RegionCommand::Remove { region, force } => {
             let body = RemoveRegionRequest { force: *force };
@@ -114,12 +117,32 @@ fn wanted(tables: &str) -> Option<Vec<String>> {
     (tables != "all").then(|| names().filter(|name| !name.is_empty()).collect())
 }
 
-async fn add(cluster: &Cluster, region: &str, rebuild: bool) -> anyhow::Result<RegionAdded> {
-    let call = calls::add_region(region, &AddRegionRequest { rebuild });
-    let answer = cluster.change_where_known(&call).await?;
+/// Also waits for the tables, if the cluster copies them by itself.
+async fn add(
+    cluster: &Cluster,
+    region: &str,
+    rebuild: bool,
+    tables: Option<&str>,
+) -> anyhow::Result<RegionAdded> {
+    let fill = tables.map(|tables| FillRequest { tables: wanted(tables) });
+    let request = AddRegionRequest { rebuild, fill_former: rebuild && fill.is_none(), fill };
+    let answer = cluster.change_where_known(&calls::add_region(region, &request)).await?;
     print_warnings(&answer.warnings);
     await_votes(cluster).await?;
+    if let Some(id) = &answer.operation {
+        operations::follow(cluster, id).await?;
+    }
     Ok(answer)
+}
+
+fn added(answer: &RegionAdded, tables: &Value) -> anyhow::Result<Value> {
+    let RegionAdded { region, nodes, used_node_ids, .. } = answer;
+    if !used_node_ids.is_empty() {
+        bail!(
+            "{region} has the nodes {nodes:?}, but {used_node_ids:?} did not join: see the warnings above"
+        );
+    }
+    Ok(json!({"region": region, "nodes": nodes, "tables": tables}))
 }
 
 /// Waits until the votes of the global group are spread over the regions as they should be: before that, the loss of
@@ -149,11 +172,13 @@ async fn await_votes(cluster: &Cluster) -> anyhow::Result<()> {
     }
 }
 
-/// Has the other regions give a region replicas of these tables, and waits until all are filled.
+/// Has the other regions give a region replicas of these tables, and waits until all are filled. Unless the operator
+/// has named them, those that were deleted meanwhile are skipped.
 async fn fill(
     cluster: &Cluster,
     region: &str,
     wanted: Option<Vec<String>>,
+    are_named: bool,
 ) -> anyhow::Result<Value> {
     let call = calls::fill_region(region, &FillRequest { tables: wanted.clone() });
     let (began, mut told, mut warned) = (Instant::now(), None, BTreeSet::new());
@@ -164,7 +189,14 @@ async fn fill(
                 "warning: {other} is unreachable, so tables that exist only there are not copied"
             );
         }
-        let progress = FillProgress::of(&responses, wanted.as_deref())?;
+        let mut progress = FillProgress::of(&responses, wanted.as_deref());
+        // A table of an unreachable region is missing too.
+        progress.missing.retain(|_| are_named || !warned.is_empty());
+        if let Some(failure) =
+            progress.failure().filter(|_| progress.is_complete() || !progress.missing.is_empty())
+        {
+            bail!(failure);
+        }
         if progress.is_complete() {
             return Ok(progress.tables.into_values().map(Body::to_json).collect());
         }
@@ -179,7 +211,7 @@ async fn fill(
                      Check `admin status` and run the command again, or name only reachable tables with --tables"
                 );
             }
-            let problem = progress.tables.values().find_map(|table| table.problem.as_deref());
+            let problem = progress.problem();
             bail!(
                 "{region} has {finished} of {total} tables so far{}: they go on being filled. The same command waits \
                  for them, with --tables {}",
@@ -188,69 +220,5 @@ async fn fill(
             );
         }
         tokio::time::sleep(POLL_INTERVAL).await;
-    }
-}
-
-/// The combined responses of all regions to a fill request.
-struct FillProgress<'a> {
-    /// For each table, the first report that shows a replica.
-    tables: BTreeMap<&'a str, &'a TableFill>,
-    /// Why a requested table may be missing from `tables`.
-    incomplete_list: Option<&'a str>,
-}
-
-impl<'a> FillProgress<'a> {
-    /// Fails if a requested table exists in none of the regions.
-    fn of(responses: &'a [Fill], wanted: Option<&[String]>) -> anyhow::Result<Self> {
-        let mut tables: BTreeMap<&str, &TableFill> = BTreeMap::new();
-        for table in responses.iter().flat_map(|it| &it.tables) {
-            let name = table.name.as_str();
-            if tables.get(name).is_none_or(|known| known.replica.is_none()) {
-                tables.insert(name, table);
-            }
-        }
-        let missing = wanted.into_iter().flatten().find(|name| !tables.contains_key(name.as_str()));
-        let stale = responses.iter().find_map(|response| response.problem.as_deref());
-        if let (Some(name), None) = (missing, stale) {
-            bail!("no other region has a table {name}");
-        }
-        let incomplete_list = stale.filter(|_| wanted.is_none() || missing.is_some());
-        Ok(FillProgress { tables, incomplete_list })
-    }
-
-    fn finished(&self) -> usize {
-        let states = self.tables.values().map(|table| &table.replica);
-        states
-            .filter(|state| {
-                matches!(state, Some(ReplicaState::Active | ReplicaState::CreationFailed))
-            })
-            .count()
-    }
-
-    fn is_complete(&self) -> bool {
-        self.incomplete_list.is_none() && self.finished() == self.tables.len()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_stale_catalog_proves_neither_completion_nor_absence() {
-        let table =
-            TableFill { name: "a".into(), replica: Some(ReplicaState::Active), problem: None };
-        let responses = [
-            Fill { tables: vec![table], ..Fill::default() },
-            Fill { problem: Some("no quorum".into()), ..Fill::default() },
-        ];
-        let is_complete = |responses: &[Fill], tables| {
-            FillProgress::of(responses, wanted(tables).as_deref()).ok().map(|it| it.is_complete())
-        };
-        assert_eq!(is_complete(&responses, "all"), Some(false));
-        assert_eq!(is_complete(&responses, "a,b"), Some(false));
-        assert_eq!(is_complete(&responses, "a"), Some(true));
-        assert_eq!(is_complete(&responses[..1], "all"), Some(true));
-        assert_eq!(is_complete(&responses[..1], "a,b"), None);
     }
 }

@@ -111,6 +111,7 @@ impl Node {
             table: table.name.clone(),
         });
         ClusterStatus {
+            incomplete_regions: self.incomplete_regions(),
             cluster_id: global.cluster().map(|cluster| cluster.id.clone()),
             feature_level: Some(global.feature_level().0),
             node: self.id().0,

@@ -7,10 +7,13 @@ mod health;
 mod identities;
 mod init;
 mod inspect;
+mod node_removal;
 mod nodes;
+mod operations;
 mod partitions;
 mod refound;
-mod region_members;
+mod region_addition;
+mod region_removal;
 mod regions;
 mod restores;
 mod rpo_limit;
@@ -59,7 +62,15 @@ impl AdminBackend for Node {
             AdminCall::Status => self.status().await.to_json(),
             AdminCall::Tables => self.list_tables().await.to_json(),
             AdminCall::Regions { survivors } => self.list_regions(survivors).await.to_json(),
-            AdminCall::Notices(notices) => self.notices.add(notices).map(|()| Empty {})?.to_json(),
+            AdminCall::Notices(posted) => {
+                self.notices.add_abandoned(posted.abandoned);
+                self.notices.add(posted.notices).map(|()| Empty {})?.to_json()
+            }
+            AdminCall::Operations => self.list_operations().await.to_json(),
+            AdminCall::OperationCancel { id } => self.cancel_operation(&id).await?.to_json(),
+            AdminCall::RegionAddAndFill { region, rebuild, tables } => {
+                self.region_add_and_fill(&region, rebuild, tables).await?.to_json()
+            }
             AdminCall::Conflicts { table } => self.list_conflicts(&table).await?.to_json(),
             AdminCall::Lag => self.lags().await.to_json(),
             AdminCall::Tasks => self.list_tasks().to_json(),
@@ -124,7 +135,7 @@ impl AdminBackend for Node {
                 self.region_add(&region, rebuild).await?.to_json()
             }
             AdminCall::RegionFill { region, tables } => {
-                self.region_fill(&region, tables).await?.to_json()
+                self.replication.fill(&region, tables, None).await?.to_json()
             }
             AdminCall::RegionRemove { region, force } => {
                 self.region_remove(&region, force).await?.to_json()

@@ -1,17 +1,17 @@
-//! Adding and removing nodes.
+//! Adding nodes.
 
 use crate::membership::bootstrap::{self, Heard};
 use crate::membership::members;
 use crate::node::Node;
 use bytes::Bytes;
 use meridian_admin::backend::AdminError;
-use meridian_admin::types::{self, NodeAdded, NodeChanged};
-use meridian_base::{GroupId, NodeId};
+use meridian_admin::types::NodeAdded;
+use meridian_base::NodeId;
 use meridian_control::NodeState;
 use meridian_control::feature_level::Feature;
-use meridian_control::global::{Claim, Command as GlobalCommand, Refusal, RegionRecord};
-use meridian_control::region::Command as RegionCommand;
-use meridian_raft::{Group, rt};
+use meridian_control::global::operations::Founder;
+use meridian_control::global::{Claim, Refusal, RegionRecord};
+use meridian_raft::rt;
 use meridian_replica::errors::{refused, unavailable};
 use meridian_replica::identity::{Bootstrap, BootstrapNode};
 use meridian_replica::messages::control::{ControlAnswer, ControlRequest, decode, encode};
@@ -20,8 +20,6 @@ use std::time::Duration;
 
 /// How long a new node may take to answer.
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a node that is to be removed may take to give its replicas away.
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(300);
 /// Polling interval.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -38,9 +36,7 @@ impl Node {
                  address among its seeds? Its log shows whether it was refused, for example for its version"
             )));
         };
-        let Some(founded) = self.identity_file.founding() else {
-            return Err(AdminError::Refused("this node belongs to no cluster".into()));
-        };
+        let founded = self.own_founding()?;
         if founder.region != self.options.region {
             return Err(AdminError::NotFound(format!(
                 "node {id} is of region {}: ask a node of that region",
@@ -48,6 +44,12 @@ impl Node {
             )));
         }
         self.add(NodeId(id), &founder, &founded).await?;
+        let mut states = self.control.watch_region();
+        let has_joined = states.wait_for(|it| {
+            it.nodes().get(&NodeId(id)).is_some_and(|it| it.state != NodeState::Joining)
+        });
+        // The node has accepted its invitation, and becomes Active by itself.
+        drop(rt::timeout(CALL_TIMEOUT, has_joined).await);
         Ok(NodeAdded { node: id, region: founder.region, added: true })
     }
 
@@ -59,8 +61,7 @@ impl Node {
         founded: &Bootstrap,
     ) -> Result<(), AdminError> {
         self.register(node, founder, founded, false).await?;
-        let (zone, addresses) = (founder.zone.clone(), founder.addresses.clone());
-        refused(self.control.region(&RegionCommand::JoinNode { node, zone, addresses }).await)?;
+        refused(self.control.region(&self.admission_command(node, founder)).await)?;
         self.invite(founder, founded, None).await
     }
 
@@ -157,16 +158,19 @@ impl Node {
         &self,
         founder: &BootstrapNode,
         founded: &Bootstrap,
-        founds_region: Option<u64>,
+        founds_region: Option<Founder>,
     ) -> Bootstrap {
         let global = self.control.global_state();
         let staying = global.nodes().iter().filter(|(_, known)| !known.state.is_removed());
         let nodes = staying.map(|(id, known)| (id.0, members::member(known)));
         let mut region_voters = founded.region_voters.clone();
-        region_voters.extend(founds_region.map(|id| (founder.region.clone(), vec![id])));
+        region_voters.extend(founds_region.map(|it| (founder.region.clone(), vec![it.node])));
+        let mut directories = founded.directories.clone();
+        directories.extend(founds_region.and_then(|it| Some((it.node, it.directory?))));
         Bootstrap {
             nodes: nodes.collect(),
             region_voters,
+            directories,
             joined: true,
             founds_region: founds_region.is_some(),
             feature_level: global.feature_level(),
@@ -179,7 +183,7 @@ impl Node {
         &self,
         founder: &BootstrapNode,
         founded: &Bootstrap,
-        founds_region: Option<u64>,
+        founds_region: Option<Founder>,
     ) -> Result<(), AdminError> {
         let invitation = self.invitation(founder, founded, founds_region);
         let message = Bytes::from(encode(&ControlRequest::Found(Box::new(invitation))));
@@ -192,104 +196,9 @@ impl Node {
         }
     }
 
-    /// Moves every replica off a node.
-    pub(crate) async fn node_drain(&self, id: u64) -> Result<NodeChanged, AdminError> {
-        let node = NodeId(id);
-        self.must_be_here(node)?;
-        refused(self.control.region(&RegionCommand::DrainNode { node }).await)?;
-        refused(self.control.global(&GlobalCommand::DrainNode { node, drain: true }).await)?;
-        Ok(NodeChanged { node: id, state: types::NodeState::Draining })
-    }
-
-    /// Forgets a node for good; one that lives gives its replicas away first, unless it is forced out.
-    pub(crate) async fn node_remove(
-        &self,
-        id: u64,
-        force: bool,
-    ) -> Result<NodeChanged, AdminError> {
-        let node = NodeId(id);
-        self.must_be_here(node)?;
-        if !force && self.answers(node) {
-            self.empty(node).await?;
-        }
-        let command = RegionCommand::RemoveNode { node, replaced_by: None };
-        refused(self.control.region(&command).await)?;
-        let command = GlobalCommand::RemoveNode { node, replaced_by: None };
-        refused(self.control.global(&command).await)?;
-        Ok(NodeChanged { node: id, state: types::NodeState::Removed })
-    }
-
-    /// Drains a node and waits until it holds nothing; undoes that when it takes too long.
-    async fn empty(&self, node: NodeId) -> Result<(), AdminError> {
-        let state = self.control.region_state();
-        let Some(known) = state.nodes().get(&node).map(|known| known.state) else { return Ok(()) };
-        match known {
-            NodeState::Active => {
-                if let Err(error) = self.node_drain(node.0).await {
-                    // Perhaps one group took it, and the other did not.
-                    let _ = self.take_back(node).await;
-                    return Err(error);
-                }
-            }
-            // An interrupted drain may not have reached the global group.
-            NodeState::Draining => {
-                let command = GlobalCommand::DrainNode { node, drain: true };
-                refused(self.control.global(&command).await)?;
-            }
-            NodeState::LostLog { .. } | NodeState::Removed { .. } => return Ok(()),
-        }
-        let deadline = rt::now() + DRAIN_TIMEOUT;
-        while let Some(holds) = self.holds(node) {
-            if rt::now() < deadline {
-                rt::sleep(POLL_INTERVAL).await;
-                continue;
-            }
-            let mut text = format!("node {node} still holds {holds}");
-            if known == NodeState::Active {
-                self.take_back(node).await?;
-                text.push_str(", and takes part as before");
-            }
-            text.push_str(": drain it and wait, or remove it at once with --force");
-            return Err(AdminError::Unavailable(text));
-        }
-        Ok(())
-    }
-
-    /// Has a node that was drained take part again.
-    async fn take_back(&self, node: NodeId) -> Result<(), AdminError> {
-        refused(self.control.region(&RegionCommand::ActivateNode { node }).await)?;
-        refused(self.control.global(&GlobalCommand::DrainNode { node, drain: false }).await)?;
-        Ok(())
-    }
-
-    /// What still needs a node, as far as this one knows.
-    fn holds(&self, node: NodeId) -> Option<String> {
-        let state = self.control.region_state();
-        let held = state.partitions().values().filter(|p| p.replicas.holds(node)).count();
-        if held > 0 {
-            return Some(format!("replicas of {held} partitions"));
-        }
-        self.voted_group(node).map(|group| format!("a vote in the {group} group"))
-    }
-
-    /// A control group in which a node votes.
-    fn voted_group(&self, node: NodeId) -> Option<GroupId> {
-        let votes = |group: &Group| group.status().configs.iter().any(|c| c.contains(&node));
-        let groups = [self.hosting.group(GroupId::Region), self.hosting.global()].into_iter();
-        groups.flatten().find(votes).map(|group| group.id())
-    }
-
-    fn must_be_here(&self, node: NodeId) -> Result<(), AdminError> {
-        if self.control.region_state().nodes().contains_key(&node) {
-            return Ok(());
-        }
-        let global = self.control.global_state();
-        Err(match global.nodes().get(&node) {
-            Some(known) => AdminError::NotFound(format!(
-                "node {node} is of region {}: ask a node of that region",
-                known.region
-            )),
-            None => AdminError::NotFound(format!("there is no node {node}")),
-        })
+    pub(crate) fn own_founding(&self) -> Result<Bootstrap, AdminError> {
+        self.identity_file
+            .founding()
+            .ok_or_else(|| AdminError::Refused("this node belongs to no cluster".into()))
     }
 }

@@ -337,7 +337,7 @@ impl Node {
             TableStatus::Creating => Command::DropRestoring { table: table.id },
             _ if is_scratch => {
                 let name = name.to_owned();
-                Command::DeleteTable { name, force: false, backup: None }
+                self.only_for(&table, Command::DeleteTable { name, force: false, backup: None })
             }
             TableStatus::Active | TableStatus::Updating | TableStatus::Deleting => {
                 let why = format!("table {name} is restored: delete it with DeleteTable");

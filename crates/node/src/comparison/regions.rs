@@ -257,7 +257,7 @@ impl Comparison<'_> {
         // If the item has just been deleted, replication delivers that.
         if let Some(Hex(bytes)) = repair {
             let change = Change::decode(&mut Reader::new(&bytes)).map_err(|e| e.to_string())?;
-            let merge = |changes| ItemRequest::Replicate(changes, false);
+            let merge = |changes| ItemRequest::Replicate(changes, false, None);
             let merged = self.node.items.scatter(self.table, vec![change], change_key, merge).await;
             merged.map_err(|e| e.to_string())?;
         }

@@ -9,6 +9,7 @@ pub(crate) mod duplicate;
 pub(crate) mod feature_level;
 pub(crate) mod global_group;
 pub(crate) mod incarnations;
+pub(crate) mod lifecycle;
 pub(crate) mod members;
 pub(crate) mod registrar;
 pub(crate) mod seeds;

@@ -3,7 +3,7 @@
 use crate::membership::{addresses, bootstrap, feature_level, incarnations, members};
 use crate::node::Node;
 use meridian_base::{GroupId, NodeId};
-use meridian_control::global::{Command, GlobalState};
+use meridian_control::node::Intent;
 use meridian_control::region::Command as RegionCommand;
 use meridian_raft::rt;
 use meridian_replica::identity::Bootstrap;
@@ -56,8 +56,7 @@ async fn register_globally(node: &Node, founded: &Bootstrap) -> bool {
     let leads = node.hosting.global().is_some_and(|g| g.leading().is_some());
     if state.is_predecessor() {
         if leads {
-            let state = Box::new(GlobalState::clone(&state));
-            let _ = node.control.global(&Command::Refound { state }).await;
+            let _ = node.control.global(&state.refound_command(node.options.clock.now_ms())).await;
         }
         return false;
     }
@@ -130,6 +129,10 @@ async fn register_in_region(node: &Node) -> bool {
     }
     let own = node.founder();
     match node.control.region_state().nodes().get(&node.id()) {
+        Some(known) if known.lifecycle().intent == Intent::Joining => {
+            let _ = node.set_intent(node.id(), known.lifecycle(), Intent::Active).await;
+            false
+        }
         Some(known) if known.addresses == own.addresses && known.zone == own.zone => true,
         Some(known) if known.state.is_removed() => true,
         None => false,
@@ -153,11 +156,7 @@ async fn register_region_peers(node: &Node) -> bool {
         .filter(|(id, known)| !known.state.is_removed() && !state.nodes().contains_key(id));
     let mut complete = true;
     for (id, known) in missing {
-        let command = RegionCommand::JoinNode {
-            node: *id,
-            zone: known.zone.clone(),
-            addresses: known.addresses.clone(),
-        };
+        let command = node.admission_command(*id, &members::member(known));
         complete &= matches!(node.control.region(&command).await, Ok(Ok(_)));
     }
     complete

@@ -317,10 +317,12 @@ impl Node {
 }
 
 pub(crate) async fn carry_out(node: &Node, step: Step, leaders: &BTreeMap<GroupId, NodeId>) {
+    let mut expected = None;
     let (group, change) = match step {
         Step::Propose(command) => return propose(node, &command, leaders).await,
         Step::AddLearner { group, node } => (group, GroupChange::AddLearner(node.0)),
-        Step::ChangeVoters { group, voters, retain } => {
+        Step::ChangeVoters { group, before, voters, retain } => {
+            expected = Some(before.iter().map(|node| node.0).collect());
             (group, GroupChange::ChangeVoters(voters.iter().map(|n| n.0).collect(), retain))
         }
         Step::RemoveLearner { group, node } => (group, GroupChange::RemoveLearner(node.0)),
@@ -328,7 +330,7 @@ pub(crate) async fn carry_out(node: &Node, step: Step, leaders: &BTreeMap<GroupI
     };
     let may_promote =
         matches!((group, &change), (GroupId::Partition(_), GroupChange::ChangeVoters(..)));
-    if !change_group(node, group, change, leaders).await && may_promote {
+    if !change_group(node, group, change, expected, leaders).await && may_promote {
         // A failed promotion can have advanced the record's epoch, which would start the next pass without a backoff.
         rt::sleep(STEP_INTERVAL).await;
     }
@@ -350,7 +352,9 @@ async fn propose(node: &Node, command: &RegionCommand, leaders: &BTreeMap<GroupI
     } else {
         let Some(term) = term else { return };
         for (group, learner) in withdrawn {
-            if !change_group(node, group, GroupChange::RemoveLearner(learner.0), leaders).await {
+            if !change_group(node, group, GroupChange::RemoveLearner(learner.0), None, leaders)
+                .await
+            {
                 return;
             }
         }
@@ -380,6 +384,7 @@ async fn change_group(
     node: &Node,
     group: GroupId,
     change: GroupChange,
+    before: Option<BTreeSet<u64>>,
     leaders: &BTreeMap<GroupId, NodeId>,
 ) -> bool {
     let table = match group {
@@ -394,7 +399,7 @@ async fn change_group(
     };
     let counter = counter.filter(|_| matches!(group, GroupId::Partition(_)));
     let leader = leaders.get(&group).copied().unwrap_or(node.id());
-    let step = GroupStep { group: group.to_u64(), change };
+    let step = GroupStep { group: group.to_u64(), change, before };
     rt::intercept(rt::Point::Step(&step)).await;
     let done = if leader == node.id() {
         rt::timeout(STEP_TIMEOUT, node.step_here(leader, step))

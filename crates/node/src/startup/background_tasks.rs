@@ -4,7 +4,7 @@
 
 use crate::auth::identities;
 use crate::encryption::rewrite;
-use crate::membership::{addresses, auto_join, discovery, duplicate, registrar};
+use crate::membership::{addresses, auto_join, discovery, duplicate, lifecycle, registrar};
 use crate::monitors::{
     clocks, disk_watch, eviction, health_watch, hot_partitions, log_limit, performance,
 };
@@ -31,6 +31,8 @@ pub fn start(node: &Arc<Node>) {
     node.spawn_restartable("registration", node, registrar::run);
     node.spawn_restartable("peer addresses", node, |node, _| addresses::discover_moved_nodes(node));
     node.spawn_restartable("start report", node, |node, _| rollback::report_periodically(node));
+    node.spawn_restartable("node lifecycles", node, |node, _| lifecycle::run(node));
+    node.spawn_restartable("operations", node, |node, _| crate::operations::run(node));
     // Replicas.
     node.spawn_critical("state changes", context, |node, _| notifications::follow(node));
     node.spawn_critical("replicas", node, partitions::reconcile);

@@ -71,7 +71,7 @@ impl Node {
         &self,
         (id, group): (PartitionId, &Group),
         from: NodeId,
-        change: GroupChange,
+        step: &meridian_replica::messages::control::GroupStep,
     ) -> Result<(), ProposeError> {
         let refused = |why: &str| ProposeError::Members(why.to_owned());
         let global = self.control.global_state();
@@ -88,7 +88,7 @@ impl Node {
             }
         }
         let is_own = |node: &u64| region_of(&global, NodeId(*node)) == Some(region);
-        let wanted = match change {
+        let wanted = match step.change.clone() {
             GroupChange::AddLearner(node) if is_own(&node) => {
                 return group.add_learner(NodeId(node)).await;
             }
@@ -109,6 +109,7 @@ impl Node {
                 return Ok(wanted);
             }
             let replaced = self.voters_near(from, before).ok_or("a voter is unknown")?;
+            step.check_voters(&replaced)?;
             let mut after = &(before - &replaced) | &wanted;
             if is_shared && has_all_regions && before.len() == 1 && after.len() == 2 {
                 // The loss of either of two voters' disks would stop the group.

@@ -64,6 +64,7 @@ async fn tables_deleted_in_one_millisecond_leave_backups_that_are_told_apart() {
     let backup = Some(LastBackup { at_ms: served.node().now_ms(), items: 1, bytes: 7 });
     for name in ["first", "second"] {
         let delete = Command::DeleteTable { name: name.to_owned(), force: false, backup };
+        let delete = delete.only_for(&served.node().record(name).unwrap());
         served.node().control.region(&delete).await.expect("an answer").expect("it is deleted");
     }
     eventually("both are gone", async || served.node().table_names(None, 1).is_empty()).await;

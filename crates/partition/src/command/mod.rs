@@ -164,6 +164,8 @@ pub enum Note {
     },
     /// Raises one of [`crate::Marks::resend_limits`]. Requires feature level 2.
     ResendLimit(Received),
+    /// Replaces [`crate::Marks::generations`]. Requires feature level 3.
+    Generations(crate::generations::Generations),
 }
 
 /// An item's new state.

@@ -10,6 +10,7 @@
 use super::Evaluator;
 use crate::PartitionError;
 use crate::command::{Mutation, Note};
+use crate::generations::{Generations, Link};
 use crate::header::{Consumer, Header};
 use crate::layout;
 use crate::record::Tombstone;
@@ -49,6 +50,17 @@ impl Evaluator {
         });
         let is_obsolete = self.marks.seal.is_some() || self.marks.has_superseded(&received);
         (news && !is_obsolete).then(|| self.note(Note::Received(received)))
+    }
+
+    /// Records the generations of the table's replicas. Returns `None` unless they are newer.
+    pub fn advance_generations(&mut self, next: Generations) -> Option<Sequence> {
+        (self.marks.generations.revision < next.revision)
+            .then(|| self.note(Note::Generations(next)))
+    }
+
+    /// Whether both ends of a link have their recorded generations.
+    pub fn admits(&self, link: Link) -> bool {
+        self.marks.generations.admits(link)
     }
 
     /// Forgets what the partitions of a region announced.

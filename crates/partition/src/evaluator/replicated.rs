@@ -13,6 +13,7 @@
 use super::{Evaluated, Evaluator};
 use crate::PartitionError;
 use crate::command::{ItemMutation, Mutation};
+use crate::generations::Link;
 use crate::layout;
 use crate::record::{
     ConflictRecord, Image, ItemState, ParkedChange, StrandedOutcome, StrandedRecord, item_of,
@@ -65,14 +66,25 @@ impl Evaluator {
         late: bool,
         now_ms: u64,
     ) -> Result<Evaluated<Replicated>, PartitionError> {
+        self.replicated_over(None, change, late, now_ms)
+    }
+
+    /// The same for a change whose sender is known. It is refused while either replica has another generation here.
+    pub fn replicated_over(
+        &mut self,
+        link: Option<Link>,
+        change: Change,
+        late: bool,
+        now_ms: u64,
+    ) -> Result<Evaluated<Replicated>, PartitionError> {
         if let Some(refusal) = self.foreign(&change.key) {
             return Ok(refusal);
         }
-        if self.transactions.holds(&change.key) {
+        if self.transactions.holds(&change.key) || link.is_some_and(|link| !self.admits(link)) {
             return Ok(Evaluated::Busy);
         }
         let bytes = self.check(&change)?;
-        if (self.is_resent(&change) || crate::comparison::is_repair(&change))
+        if (self.is_resent(&change, link) || crate::comparison::is_repair(&change))
             && let (None, after) = self.current_or_tombstone(&change.key)?
         {
             let stranded = late.then_some(StrandedOutcome::Present);
@@ -86,10 +98,14 @@ impl Evaluator {
     }
 
     /// Whether a change has been delivered before. A deposed leader or a stalled node can deliver it again
-    /// after the tombstone that superseded it has been dropped.
-    fn is_resent(&self, change: &Change) -> bool {
+    /// after the tombstone that superseded it has been dropped. The origin of a relayed or backfilled change may
+    /// have left the table, so the limit of its sender applies too.
+    fn is_resent(&self, change: &Change, link: Option<Link>) -> bool {
         let covers = |received: &Received| {
-            change.version.hlc <= received.stable && received.concerns(&change.key, change.version)
+            let is_sender = link.is_some_and(|link| link.sender.0 == received.region.number);
+            change.version.hlc <= received.stable
+                && (received.concerns(&change.key, change.version)
+                    || is_sender && received.holds(&change.key))
         };
         self.marks.resend_limits.values().any(covers)
     }

@@ -109,7 +109,17 @@ fn marks() -> Marks {
         }),
         fed: BTreeMap::new(),
         resend_limits: BTreeMap::new(),
+        generations: Default::default(),
     }
+}
+
+#[test]
+fn marks_with_generations_match_their_sample() {
+    let generations = crate::Generations { revision: 9, of: [(1, 0), (2, 7)].into() };
+    let marks = Marks { resend_limits: marks().received, generations, ..marks() };
+    let sample = include_bytes!("../../samples/marks.v5.bin");
+    assert_eq!(marks.encode(), sample);
+    assert_eq!(Marks::decode(sample), Ok(marks));
 }
 
 #[test]

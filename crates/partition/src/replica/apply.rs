@@ -444,6 +444,7 @@ impl Staged {
             | Note::DropCursor { .. }
             | Note::Received(_)
             | Note::ResendLimit(_)
+            | Note::Generations(_)
             | Note::ForgetRegion { .. }
             | Note::Freeze { .. }
             | Note::Indexed { .. }

@@ -68,6 +68,7 @@ pub(crate) fn inherit(
         received: overlapping(&marks.received),
         resend_limits: overlapping(&marks.resend_limits),
         fed: marks.fed.clone(),
+        generations: marks.generations.clone(),
         birth: Some(birth),
         ..Marks::default()
     };

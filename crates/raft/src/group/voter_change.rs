@@ -43,7 +43,7 @@ impl Group {
     #[boxed]
     pub async fn commit_voters(&self, change: VoterChange) -> Result<(), ProposeError> {
         let voters = change.after.iter().map(|node| node.0).collect();
-        self.replace_voters_if(voters, change.membership).await
+        self.replace_voters_if(voters, false, change.membership).await
     }
 
     /// Completes a joint change that its leader did not finish.
@@ -51,14 +51,31 @@ impl Group {
     pub async fn leave_joint_change(&self) -> Result<(), ProposeError> {
         let known = self.raft.server_metrics().borrow_watched().membership_config.clone();
         match known.get_joint_config().as_slice() {
-            [_, voters] => self.replace_voters_if(voters.clone(), *known.log_id()).await,
+            [_, voters] => self.replace_voters_if(voters.clone(), false, *known.log_id()).await,
             _ => Ok(()),
         }
+    }
+
+    /// Replaces the voters if `check` accepts the current ones, or those of the joint change in progress. With
+    /// `retain`, the voters that it drops stay as learners.
+    pub async fn change_voters_if(
+        &self,
+        check: &(dyn Fn(&BTreeSet<NodeId>) -> Result<(), String> + Sync),
+        voters: &BTreeSet<NodeId>,
+        retain: bool,
+    ) -> Result<(), ProposeError> {
+        let known = self.raft.server_metrics().borrow_watched().membership_config.clone();
+        let current =
+            known.get_joint_config().last().into_iter().flatten().copied().map(NodeId).collect();
+        check(&current).map_err(ProposeError::Members)?;
+        let voters = voters.iter().map(|node| node.0).collect();
+        self.replace_voters_if(voters, retain, *known.log_id()).await
     }
 
     async fn replace_voters_if(
         &self,
         voters: BTreeSet<u64>,
+        retain: bool,
         last_membership_log_id: Option<LogId>,
     ) -> Result<(), ProposeError> {
         self.has_proposed_voters.store(true, Ordering::SeqCst);
@@ -66,7 +83,7 @@ impl Group {
         let unchanged = Precondition::<Config>::LastMembershipLogId { last_membership_log_id };
         let change = ChangeMembers::ReplaceAllVoters(voters);
         self.raft
-            .change_membership_if(change, false, [unchanged])
+            .change_membership_if(change, retain, [unchanged])
             .await
             .map(drop)
             .map_err(raft_error)

@@ -26,6 +26,8 @@ const COMMIT_TIMEOUT: Duration = Duration::from_secs(20);
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a node may take to respond about regions: twice the longest round trip, and a lost packet.
 const REGIONS_TIMEOUT: Duration = Duration::from_secs(2);
+/// The same for a request that adds replicas, each of which takes several round trips.
+const FILL_TIMEOUT: Duration = Duration::from_secs(30);
 /// Backoff before a retry.
 const BACKOFF: Duration = Duration::from_millis(40);
 /// How long to wait for this node's replica after the leader's.
@@ -117,7 +119,7 @@ impl ControlClient {
             let proposal = group.propose_in_term(term, Bytes::from(command.encode())).await?;
             proposal.wait().await
         };
-        match proposed.await {
+        match rt::timeout(COMMIT_TIMEOUT, proposed).await.unwrap_or(Err(ProposeError::Unknown)) {
             Ok(proposed) => read_answer(&proposed.answer),
             Err(ProposeError::NotLeader { .. }) => Err(none),
             Err(ProposeError::Unknown | ProposeError::Members(_)) => Err(ControlError::Unknown),
@@ -171,7 +173,12 @@ impl ControlClient {
         request: &RegionsRequest,
     ) -> Result<RegionsAnswer, String> {
         let message = Bytes::from(encode(&ControlRequest::Regions(request.clone())));
-        let answer = self.peers.call(to, Kind::Control, message, REGIONS_TIMEOUT).await;
+        let timeout = if matches!(request, RegionsRequest::Fill { .. }) {
+            FILL_TIMEOUT
+        } else {
+            REGIONS_TIMEOUT
+        };
+        let answer = self.peers.call(to, Kind::Control, message, timeout).await;
         match decode(&answer.map_err(|e| e.to_string())?) {
             Ok(ControlAnswer::Regions(answer)) => Ok(answer),
             Ok(_) => Err("the response does not match the request".into()),

@@ -6,7 +6,7 @@ use crate::errors::control_error;
 use crate::health::observe::{Scope, observe_region, planner_limits, silent_ms};
 use meridian_api::backend::{BackendError, ChangeError, Size, TableSize};
 use meridian_base::{CLOCK_APART_MS_MAX, TableId, boxed};
-use meridian_control::global::Command as GlobalCommand;
+use meridian_control::global::{Command as GlobalCommand, GlobalState};
 use meridian_control::partition_count::for_throughput;
 use meridian_control::planner::{View, place_table};
 use meridian_control::region::{
@@ -27,8 +27,8 @@ pub const STALE_ATTEMPTS: usize = 8;
 pub enum TableOrigin {
     /// A user makes it, with what belongs to this region's copy alone.
     New(Vec<LocalChange>),
-    /// It is this region's copy of a global table.
-    Replica(TableId, GlobalSnapshot),
+    /// It is this region's copy of a global table, according to this global state.
+    Replica(TableId, GlobalSnapshot, Arc<GlobalState>),
     /// It is restored, into partitions with these ranges.
     Restore(RestoreSource, Vec<LocalChange>, Vec<KeyRange>),
 }
@@ -49,9 +49,12 @@ impl NodeContext {
     ) -> Result<CommandResult, ChangeError> {
         let (mut forced, mut global, mut own, mut restore) = (None, None, Vec::new(), None);
         let mut ranges = KeyRange::full().split_evenly(self.partitions_min(&definition));
+        let mut source_state = None;
         match origin {
             TableOrigin::New(settings) => own = settings,
-            TableOrigin::Replica(id, replicas) => (forced, global) = (Some(id), Some(replicas)),
+            TableOrigin::Replica(id, replicas, state) => {
+                (forced, global, source_state) = (Some(id), Some(replicas), Some(state))
+            }
             TableOrigin::Restore(source, settings, sized) => {
                 (restore, own, ranges) = (Some(source), settings, sized)
             }
@@ -70,6 +73,10 @@ impl NodeContext {
                 own: own.clone(),
                 restore: restore.clone().map(Box::new),
                 created_ms: self.options.clock.now_ms(),
+            };
+            let command = match &source_state {
+                Some(state) => command.derived_from(state),
+                None => command,
             };
             match self.control.region(&command).await.map_err(control_error)? {
                 Err(Refusal::StalePlacement) => {}
@@ -146,13 +153,28 @@ impl NodeContext {
 
     /// Deletes this region's replica of a global table, whatever its status and protection, provided that this node still
     /// leads the region in `term`. A later leader may have completed the deletion and released the name.
-    pub async fn delete_replica(&self, table: &TableRecord, term: u64) -> Result<(), ChangeError> {
-        let command = self.deletion_of(table, true).await?;
+    pub async fn delete_replica(
+        &self,
+        table: &TableRecord,
+        global: &GlobalState,
+        term: u64,
+    ) -> Result<(), ChangeError> {
+        let command = self.deletion_of(table, true).await?.derived_from(global);
         self.control.region_in_term(term, &command).await.map_err(control_error)??;
         Ok(())
     }
 
-    /// The command identifies a table only by its name, so this fails if another table has that name by now.
+    /// Whether the cluster has `Feature::Fencing`. Either control state can be the first to show it.
+    pub fn is_fenced(&self) -> bool {
+        self.control.region_state().is_fenced() || self.control.global_state().is_fenced()
+    }
+
+    /// Makes a command that names a table spare a later table of that name, if the feature level allows it.
+    pub fn only_for(&self, table: &TableRecord, command: Command) -> Command {
+        if self.is_fenced() { command.only_for(table) } else { command }
+    }
+
+    /// Fails if another table has that name by now.
     async fn deletion_of(&self, table: &TableRecord, force: bool) -> Result<Command, Refusal> {
         let Size { items, bytes } = self.table_size(table).await.table;
         let state = self.control.region_state();
@@ -161,6 +183,6 @@ impl NodeContext {
         }
         let at_ms = self.options.clock.now_ms() + CLOCK_APART_MS_MAX;
         let backup = Some(LastBackup { at_ms, items, bytes });
-        Ok(Command::DeleteTable { name: table.name.clone(), force, backup })
+        Ok(self.only_for(table, Command::DeleteTable { name: table.name.clone(), force, backup }))
     }
 }

@@ -346,8 +346,10 @@ async fn on_replica(
         ItemRequest::Page(page, strong) => {
             checked(hosted.page(page, *strong).await.map(ItemAnswer::Page))
         }
-        ItemRequest::Replicate(changes, late) => {
-            Box::pin(hosted.replicate(changes.clone(), *late)).await.map(ItemAnswer::Replicate)
+        ItemRequest::Replicate(changes, late, link) => {
+            Box::pin(hosted.replicate(changes.clone(), *late, *link))
+                .await
+                .map(ItemAnswer::Replicate)
         }
         ItemRequest::IndexBatch(feed) => {
             Box::pin(hosted.feed(feed.clone())).await.map(|()| ItemAnswer::Indexed)

@@ -185,6 +185,21 @@ pub struct GroupStep {
     /// The group's sent form.
     pub group: u64,
     pub change: GroupChange,
+    /// The voters in the planner's region from which a change of voters was derived. Releases before 0.4.0 neither
+    /// send nor check them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub before: Option<BTreeSet<u64>>,
+}
+
+impl GroupStep {
+    /// Fails if the step was derived from other voters, and might therefore drop one that was added since.
+    pub fn check_voters(&self, current: &BTreeSet<meridian_base::NodeId>) -> Result<(), String> {
+        let is_current = |before: &BTreeSet<u64>| current.iter().map(|it| &it.0).eq(before);
+        match self.before.as_ref().is_none_or(is_current) {
+            true => Ok(()),
+            false => Err("the voters have changed since the step was planned".to_owned()),
+        }
+    }
 }
 
 /// What a [`GroupStep`] does.

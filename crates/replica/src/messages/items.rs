@@ -42,8 +42,9 @@ pub enum ItemRequest {
     Get(Get, bool),
     /// Read a page; `true` for a strong read.
     Page(Box<PageRequest>, bool),
-    /// Merge changes of another region; `true` when they come late from a lost region.
-    Replicate(Vec<Change>, bool),
+    /// Merge changes of another region; `true` when they come late from a lost region. The link requires
+    /// `Feature::Fencing`.
+    Replicate(Vec<Change>, bool, Option<meridian_partition::Link>),
     /// Take entries of a global index.
     IndexBatch(IndexBatch),
     /// Take a step of a transaction.
@@ -192,8 +193,9 @@ pub fn encode_request(to: Destination, request: &ItemRequest) -> Vec<u8> {
             out.extend([2, u8::from(*strong)]);
             out.extend(page.encode());
         }
-        ItemRequest::Replicate(changes, late) => {
-            out.extend([3, u8::from(*late)]);
+        ItemRequest::Replicate(changes, late, link) => {
+            out.extend([if link.is_some() { 10 } else { 3 }, u8::from(*late)]);
+            link.iter().for_each(|link| link.encode(&mut out));
             put_var(&mut out, changes.len() as u64);
             changes.iter().for_each(|change| change.encode(&mut out));
         }
@@ -275,11 +277,13 @@ pub fn decode_request(bytes: &[u8]) -> Result<(Destination, ItemRequest), Decode
             let strong = reader.u8()? == 1;
             ItemRequest::Page(Box::new(PageRequest::decode(reader.rest())?), strong)
         }
-        3 => {
+        tag @ (3 | 10) => {
             let late = reader.u8()? == 1;
+            let link =
+                (tag == 10).then(|| meridian_partition::Link::decode(&mut reader)).transpose()?;
             let count = reader.len()?;
             let changes = (0..count).map(|_| Change::decode(&mut reader)).collect::<Result<_, _>>();
-            ItemRequest::Replicate(changes?, late)
+            ItemRequest::Replicate(changes?, late, link)
         }
         4 => ItemRequest::IndexBatch(IndexBatch::decode(reader.rest())?),
         5 => ItemRequest::Transact(Box::new(Transact::decode(reader.rest())?)),

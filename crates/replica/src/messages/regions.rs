@@ -1,6 +1,7 @@
 //! Requests between nodes about regions.
 
 use meridian_base::{PartitionId, Position, TableId};
+use meridian_control::global::GlobalState;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -48,6 +49,10 @@ pub enum RegionsRequest {
     Fence { region: String, epoch: u64 },
     /// Requests the status of the leaders that have no parked changes. Requires `Feature::Handovers`.
     Merged,
+    /// Requests the progress of the receiver's execution of an operation. Requires `Feature::Fencing`.
+    Execution { tag: u64 },
+    /// Gives a region replicas of these tables of the receiver's region, or of all. Requires `Feature::Fencing`.
+    Fill { region: String, tables: Option<Vec<String>> },
 }
 
 /// A replica that sleeps: its partition, its term and its last log index.
@@ -96,7 +101,9 @@ pub enum RegionsAnswer {
     ReplicationStatus(Box<ReplicationStatus>),
     /// To `Roster`: its timestamp counts towards RPO limits, except those of the paused tables. Sent from
     /// `HANDOVERS` on. `Done` accepts the update without renewing any limit.
-    RosterAcknowledged { paused: Vec<u64> },
+    RosterAcknowledged {
+        paused: Vec<u64>,
+    },
     /// Done, or nothing to do.
     Done,
     /// To `Findings`: number and encoded record, and the next number; none at the end.
@@ -110,9 +117,15 @@ pub enum RegionsAnswer {
     /// To `Contents`.
     Contents(Contents),
     /// To `Sleepers`: in order, each with whether all members were seen asleep so; none where the caller has that edition.
-    Sleepers { edition: u64, sleepers: Option<Vec<(Sleeper, bool)>> },
+    Sleepers {
+        edition: u64,
+        sleepers: Option<Vec<(Sleeper, bool)>>,
+    },
     /// To `SealedMarks`, in their stored form.
     Marks(Vec<u8>),
+    /// To `Execution`.
+    Progress(String),
+    Fill(meridian_admin::types::Fill),
     /// To `WasRemoved`.
     Removed(bool),
     /// The node does not lead the group, or does not hold the partition.
@@ -191,6 +204,9 @@ pub struct LeaderStatus {
     /// A sealed partition proves nothing about its keys, which its children may have written since.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_sealed: bool,
+    /// The generations of the replicas to which `acked` refers; 0 for those that are absent.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub generations: BTreeMap<u16, u64>,
 }
 
 /// What came from an origin partition.
@@ -210,6 +226,17 @@ impl LeaderStatus {
 
     pub fn partition(&self) -> PartitionId {
         PartitionId(self.partition)
+    }
+
+    /// Drops what was acknowledged by other replicas than those in `global`.
+    pub fn discard_other_generations(&mut self, global: &GlobalState) {
+        let Some(table) = global.table_by_id(self.table()) else { return };
+        let is_current = |region: &u16| {
+            self.generations.get(region).unwrap_or(&0)
+                == table.generations.get(region).unwrap_or(&0)
+        };
+        self.acked.retain(|region, _| is_current(region));
+        self.relayed.retain(|(_, region)| is_current(region));
     }
 
     /// The positions that regions have acknowledged.

@@ -135,8 +135,9 @@ impl HostedPartition {
         &self,
         changes: Vec<meridian_base::Change>,
         late: bool,
+        link: Option<meridian_partition::Link>,
     ) -> Result<Vec<Replicated>, Refused> {
-        self.ask(|reply| Work::Replicated(changes, late, reply)).await
+        self.ask(|reply| Work::Replicated(changes, late, link, reply)).await
     }
 
     /// Takes a step of a transaction, if this replica leads.

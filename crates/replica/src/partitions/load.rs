@@ -24,7 +24,7 @@ impl Load {
             ItemRequest::Write(write) => self.count([write], |one| one.key.encode().into_bytes()),
             ItemRequest::Get(get, _) => self.count([get], |one| one.key.encode().into_bytes()),
             ItemRequest::Stamped(keys) => self.count(keys, |key| key.encode().into_bytes()),
-            ItemRequest::Replicate(changes, _) => self.count(changes, |one| one.key.clone()),
+            ItemRequest::Replicate(changes, ..) => self.count(changes, |one| one.key.clone()),
             ItemRequest::IndexBatch(batch) => self.count(&batch.entries, |one| one.key.clone()),
             ItemRequest::Page(page, _) => {
                 if let Bound::Included(key) | Bound::Excluded(key) = &page.start {

@@ -394,8 +394,8 @@ impl Pipeline {
                 let evaluated = self.options.evaluator.write(&write, now_ms);
                 self.settle(evaluated, reply);
             }
-            Work::Replicated(changes, late, reply) => {
-                let evaluated = self.replicated(changes, late, now_ms);
+            Work::Replicated(changes, late, link, reply) => {
+                let evaluated = self.replicated(changes, late, link, now_ms);
                 self.settle(evaluated, reply);
             }
             Work::Transact(step, reply) => {
@@ -468,12 +468,13 @@ impl Pipeline {
         &mut self,
         changes: Vec<meridian_base::Change>,
         late: bool,
+        link: Option<meridian_partition::Link>,
         now_ms: u64,
     ) -> Result<Evaluated<Vec<meridian_partition::Replicated>>, PartitionError> {
         let mut outcomes = Vec::with_capacity(changes.len());
         let mut after: Option<Sequence> = None;
         for change in changes {
-            match self.options.evaluator.replicated(change, late, now_ms)? {
+            match self.options.evaluator.replicated_over(link, change, late, now_ms)? {
                 Evaluated::Write { outcome, sequence } => {
                     outcomes.push(outcome);
                     after = after.max(Some(sequence));
@@ -498,6 +499,9 @@ impl Pipeline {
             Order::Cursor(reader, position) => evaluator.cursor(reader, position),
             Order::DropConsumer(reader) => evaluator.drop_consumer(reader),
             Order::Received(received) => evaluator.received(received),
+            Order::Generations(next) => evaluator.advance_generations(next),
+            Order::OverLink(it) if evaluator.admits(it.0) => return self.order(it.1, now_ms),
+            Order::OverLink(_) => return Ok(Evaluated::Busy),
             Order::ForgetRegion(region) => evaluator.forget_region(region),
             Order::Freeze { epoch, target } => {
                 evaluator.refuse_transactions(now_ms + FREEZE_TIMEOUT_MS);

@@ -8,10 +8,12 @@
 //! Tested by `cluster_tests/regions/handover.rs` of `meridian-node`.
 
 use crate::context::Replication;
+use crate::executions::Execution;
 use crate::failover::handover::{count, new_epoch};
 use crate::failover::handover_proof::Proof;
 use crate::regions::record;
 use meridian_admin::backend::AdminError;
+use meridian_control::global::operations::{Evacuate, Work};
 use meridian_control::global::{Command, DrainStart, GlobalState, Refusal, RegionStatus};
 use meridian_raft::rt;
 use meridian_replica::errors::refused;
@@ -28,8 +30,18 @@ impl Replication {
         &self,
         region: &str,
         epoch: u64,
-        target: &str,
+        work: &Evacuate,
+        execution: &Execution,
     ) -> Result<(u64, Option<String>), AdminError> {
+        let target = work.target.as_str();
+        let recorded = |start, warning| {
+            let begin = self.begin_command(
+                execution,
+                region,
+                Work::Evacuate(Evacuate { warning, ..work.clone() }),
+            );
+            Command::If { expected: Vec::new(), commands: vec![start, begin] }
+        };
         let draining = RegionStatus::Draining { target: target.to_owned() };
         let deadline = rt::now() + CATCH_UP_TIMEOUT;
         let reason = loop {
@@ -51,7 +63,7 @@ impl Replication {
                         completed: known.handover.completed,
                         at_ms: self.options.clock.now_ms(),
                     });
-                    match self.control.global(&start).await {
+                    match self.control.global(&recorded(start, None)).await {
                         Ok(Err(Refusal::StaleHandover)) => {
                             format!("traffic is still moving to {region}")
                         }
@@ -71,7 +83,8 @@ impl Replication {
             "{target} had not caught up with the other regions, so updates from before the traffic moved to {region} \
              may be lost: {reason}"
         );
-        Ok((self.move_region(region, draining, epoch).await?, Some(warning)))
+        let start = recorded(self.move_command(region, draining, epoch), Some(warning.clone()));
+        Ok((new_epoch(refused(self.control.global(&start).await)?, epoch), Some(warning)))
     }
 
     async fn await_third_regions(

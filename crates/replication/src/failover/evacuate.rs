@@ -8,14 +8,17 @@
 //! - A drain that is undone ends with a handover. It ends even without a proof, because Draining can block writes.
 
 use crate::context::Replication;
+use crate::executions::Execution;
 use crate::failover::handover::{Attempt, HandoverError, new_epoch, outcome_of, report_unproven};
+use crate::operations::take_over;
 use crate::paused::ReplicationPause;
 use crate::regions::record;
 use crate::replication_status::RegionReplicationStatus;
 use meridian_admin::backend::AdminError;
-use meridian_admin::types::{Evacuation, PartitionProof, RegionState};
+use meridian_admin::types::{Evacuation, HandoverOutcome, PartitionProof, RegionState};
 use meridian_base::{PartitionId, Position, TableId, boxed};
 use meridian_control::feature_level::Feature;
+use meridian_control::global::operations::{Evacuate, Kind, Operation, Outcome, Work};
 use meridian_control::global::{Command, GlobalState, GlobalTable, RegionStatus};
 use meridian_control::table::ReplicaStatus;
 use meridian_geo::{FrozenPartition, evacuated};
@@ -51,6 +54,11 @@ pub fn active_others(global: &GlobalState, region: &str) -> BTreeMap<TableId, BT
 }
 
 impl Replication {
+    pub fn move_command(&self, region: &str, to: RegionStatus, expected_epoch: u64) -> Command {
+        let at_ms = self.options.clock.now_ms();
+        Command::SetRegionState { region: region.to_owned(), to, expected_epoch, at_ms }
+    }
+
     /// Moves a region to a status; gives its new epoch.
     pub async fn move_region(
         &self,
@@ -58,9 +66,7 @@ impl Replication {
         to: RegionStatus,
         expected_epoch: u64,
     ) -> Result<u64, AdminError> {
-        let at_ms = self.options.clock.now_ms();
-        let command =
-            Command::SetRegionState { region: region.to_owned(), to, expected_epoch, at_ms };
+        let command = self.move_command(region, to, expected_epoch);
         Ok(new_epoch(refused(self.control.global(&command).await)?, expected_epoch))
     }
 
@@ -73,7 +79,7 @@ impl Replication {
         })
     }
 
-    /// Drains a region, or continues its drain.
+    /// Drains a region, waits for its drain, or reports the evacuation that it is in.
     #[boxed]
     pub async fn evacuate(
         &self,
@@ -81,21 +87,32 @@ impl Replication {
         target: Option<String>,
         keep_regional: bool,
     ) -> Result<Evacuation, AdminError> {
-        self.confirm_global().await;
+        let is_confirmed = self.confirm_global().await;
         let global = self.control.global_state();
         let known = record(&global, region)?.clone();
+        if let Some(operation @ Operation { work: Work::Evacuate(work), .. }) =
+            global.operation(region, Kind::Evacuate)
+            && target.as_ref().is_none_or(|target| *target == work.target)
+            && (operation.is_running()
+                || is_confirmed
+                    && operation.is_completed()
+                    && known.status == RegionStatus::Evacuated)
+        {
+            return self.report_evacuation(&self.await_completion(operation).await?, work).await;
+        }
         if let Some(pause) = self.pause_blocking(region) {
             return Err(AdminError::Refused(format!("{region} cannot be evacuated: {pause}")));
         }
-        let (began, mut warnings) = (rt::now(), Vec::new());
-        let (epoch, target) = match &known.status {
+        let (began, execution) = (rt::now(), self.start_execution());
+        let work = |target| Evacuate { target, keep_regional, warning: None, is_aborted: false };
+        let (epoch, work) = match &known.status {
             RegionStatus::Draining { target: under_way } => {
                 if target.is_some_and(|wanted| wanted != *under_way) {
                     return Err(AdminError::Refused(format!(
                         "{region} is being drained to {under_way} already"
                     )));
                 }
-                (known.epoch, under_way.clone())
+                (known.epoch, work(under_way.clone()))
             }
             RegionStatus::Active
             | RegionStatus::Evacuated
@@ -104,16 +121,43 @@ impl Replication {
                 let target = self.evacuation_target(&global, region, target)?;
                 self.check_answers(&global, region, &target)?;
                 self.check_movable(region, &target, keep_regional).await?;
-                let (epoch, warning) = self.start_drain(region, known.epoch, &target).await?;
-                warnings.extend(warning);
-                (epoch, target)
+                let work = work(target);
+                let (epoch, warning) =
+                    self.start_drain(region, known.epoch, &work, &execution).await?;
+                (epoch, Evacuate { warning, ..work })
             }
         };
-        let drain = Drain { region, epoch, target: &target, keep_regional };
-        let (proof, kept) = match self.await_evacuated(&drain).await {
+        let begun = self.operation_of(&execution);
+        let evacuation = match self.finish_evacuation(region, epoch, &work, &execution).await {
+            Ok(evacuation) => evacuation,
+            Err(failure) => {
+                self.report_evacuation(&self.await_successor(begun, failure).await?, &work).await?
+            }
+        };
+        let took_ms = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
+        Ok(Evacuation { took_ms: Some(took_ms), ..evacuation })
+    }
+
+    /// Completes or undoes the drain of a region that is Draining at `epoch`.
+    #[boxed]
+    pub async fn finish_evacuation(
+        &self,
+        region: &str,
+        epoch: u64,
+        work: &Evacuate,
+        execution: &Execution,
+    ) -> Result<Evacuation, AdminError> {
+        if work.is_aborted {
+            execution.report("undoing the drain");
+            return self.undo_drain(region, epoch).await;
+        }
+        let (began, drain) = (rt::now(), Drain::of(region, epoch, work));
+        let (proof, kept) = match self.await_evacuated(&drain, execution).await {
             Ok(evacuated) => evacuated,
             // Its writes wait meanwhile.
             Err(AdminError::Unavailable(why)) => {
+                tracing::warn!(region, why, "an evacuation is being undone");
+                execution.report("undoing the drain");
                 let undone = self.undo_drain(region, epoch).await?;
                 let warning = undone.warnings.first().map(|warning| format!("; {warning}"));
                 return Err(unavailable(format!(
@@ -126,43 +170,86 @@ impl Replication {
         let epoch = self.move_region(region, RegionStatus::Evacuated, epoch).await?;
         let took_ms = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
         tracing::info!(region, took_ms, "a region is evacuated");
-        let kept = if kept.is_empty() { Vec::new() } else { self.table_names(region, &kept).await };
+        Ok(Evacuation { proof: Some(proof), ..self.evacuated(region, epoch, work, &kept).await })
+    }
+
+    /// Describes an evacuation that another command completed. The proof is included if the region still provides it.
+    async fn report_evacuation(
+        &self,
+        operation: &Operation,
+        work: &Evacuate,
+    ) -> Result<Evacuation, AdminError> {
+        let (global, region) = (self.control.global_state(), operation.region.as_str());
+        let (epoch, status) = (record(&global, region)?.epoch, self.standing_of(region).await);
+        let drain = Drain::of(region, epoch - 1, work);
+        let kept = drain.kept(&global, &status);
+        let proof = proof(self, &status, &global, &drain, &kept).ok();
+        let evacuated = self.evacuated(region, epoch, work, &Vec::from_iter(kept)).await;
+        Ok(Evacuation { proof, took_ms: Some(operation.took_ms()), ..evacuated })
+    }
+
+    async fn evacuated(
+        &self,
+        region: &str,
+        epoch: u64,
+        work: &Evacuate,
+        kept: &[TableId],
+    ) -> Evacuation {
+        let (target, mut warnings) = (&work.target, Vec::from_iter(work.warning.clone()));
+        let kept = if kept.is_empty() { Vec::new() } else { self.table_names(region, kept).await };
         warnings.extend((!kept.is_empty()).then(|| {
             format!(
                 "do not stop the nodes of {region}, which still serve the tables that {target} lacks: {}",
                 kept.join(", ")
             )
         }));
-        Ok(Evacuation {
+        Evacuation {
             region: region.to_owned(),
             state: RegionState::Evacuated,
             epoch,
-            took_ms: Some(took_ms),
-            proof: Some(proof),
             kept_tables: Some(kept),
             warnings,
-            handover: None,
-        })
+            ..Evacuation::default()
+        }
     }
 
     #[boxed]
     pub async fn abort_evacuation(&self, region: &str) -> Result<Evacuation, AdminError> {
-        self.confirm_global().await;
-        let known = record(&self.control.global_state(), region)?.clone();
-        match known.status {
-            RegionStatus::Draining { .. } => {}
-            RegionStatus::Active
-            | RegionStatus::Evacuated
-            | RegionStatus::Lost
-            | RegionStatus::Recovering => {
-                let text = format!("{region} is {}, not being drained", known.status.name());
-                return Err(AdminError::Refused(text));
-            }
+        let is_confirmed = self.confirm_global().await;
+        let global = self.control.global_state();
+        let (known, last) = (record(&global, region)?, global.operation(region, Kind::Evacuate));
+        if let Some(aborted) =
+            last.filter(|it| is_confirmed && it.ended == Some((known.since_ms, Outcome::Cancelled)))
+        {
+            return Ok(Evacuation {
+                region: region.to_owned(),
+                state: RegionState::from(&known.status),
+                epoch: known.epoch,
+                handover: Some(recorded_handover(aborted)),
+                warnings: vec![format!(
+                    "nothing was changed: the last drain of {region} is already undone"
+                )],
+                ..Evacuation::default()
+            });
         }
-        let mut epoch = known.epoch;
-        if self.without_handovers().is_none() {
-            let interrupt =
-                Command::InterruptDrain { region: region.to_owned(), expected_epoch: epoch };
+        if !matches!(known.status, RegionStatus::Draining { .. }) {
+            return Err(AdminError::Refused(format!(
+                "{region} is {}, not being drained",
+                known.status.name()
+            )));
+        }
+        let (mut epoch, execution) = (known.epoch, self.start_execution());
+        execution.report("undoing the drain");
+        if global.is_fenced() {
+            let mut commands =
+                vec![Command::InterruptDrain { region: region.to_owned(), expected_epoch: epoch }];
+            if let Some(operation @ Operation { work: Work::Evacuate(work), ended: None, .. }) =
+                last
+            {
+                let aborted = Work::Evacuate(Evacuate { is_aborted: true, ..work.clone() });
+                commands.push(take_over(operation, &execution, Some(aborted)));
+            }
+            let interrupt = Command::If { expected: Vec::new(), commands };
             epoch = new_epoch(refused(self.control.global(&interrupt).await)?, epoch);
         }
         self.undo_drain(region, epoch).await
@@ -288,8 +375,9 @@ impl Replication {
     async fn await_evacuated(
         &self,
         drain: &Drain<'_>,
+        execution: &Execution,
     ) -> Result<(Vec<PartitionProof>, Vec<TableId>), AdminError> {
-        let Drain { region, epoch, target, keep_regional } = *drain;
+        let Drain { region, epoch, target, .. } = *drain;
         let (began, mut partitions) = (rt::now(), 0);
         loop {
             let global = self.control.global_state();
@@ -297,10 +385,17 @@ impl Replication {
                 return Err(AdminError::Refused(format!("the drain of {region} was ended")));
             }
             let replication_status = self.confirmed_standing_of(region).await.unwrap_or_default();
-            let kept = match keep_regional {
-                true => unmovable(&global, &replication_status, region, target),
-                false => BTreeSet::new(),
-            };
+            let kept = drain.kept(&global, &replication_status);
+            let moved =
+                replication_status.partitions.iter().filter(|(_, table)| !kept.contains(table));
+            let frozen = moved
+                .clone()
+                .filter_map(|(id, _)| frozen_partition(*id, &replication_status, epoch).frozen_at);
+            execution.report(format!(
+                "{} of {} partitions are frozen",
+                frozen.count(),
+                moved.count()
+            ));
             let missing = match proof(self, &replication_status, &global, drain, &kept) {
                 Ok(proof) => return Ok((proof, Vec::from_iter(kept))),
                 Err(_) if rt::is_planted(rt::Planted::EvacuationWithoutProof) => {
@@ -330,7 +425,7 @@ impl Replication {
     }
 }
 
-/// Ends an abandoned drain of this region, which its initiator would have ended by now.
+/// Ends a drain of this region that has outlasted its timeout, because it has no record or keeps losing its executor.
 pub async fn end_abandoned(node: &Replication) {
     let (global, own) = (node.control.global_state(), node.regions.own());
     let Some(known) = global.regions().get(own) else { return };
@@ -351,6 +446,25 @@ struct Drain<'a> {
     epoch: u64,
     target: &'a str,
     keep_regional: bool,
+}
+
+impl<'a> Drain<'a> {
+    fn of(region: &'a str, epoch: u64, work: &'a Evacuate) -> Self {
+        Drain { region, epoch, target: &work.target, keep_regional: work.keep_regional }
+    }
+
+    /// The tables that stay in service in the region.
+    fn kept(&self, global: &GlobalState, status: &RegionReplicationStatus) -> BTreeSet<TableId> {
+        if self.keep_regional {
+            unmovable(global, status, self.region, self.target)
+        } else {
+            BTreeSet::new()
+        }
+    }
+}
+
+pub(super) fn recorded_handover(operation: &Operation) -> HandoverOutcome {
+    if operation.is_proven { HandoverOutcome::Proven } else { HandoverOutcome::Unproven }
 }
 
 /// The tables of a region that have no Active replica in the target.

@@ -11,22 +11,22 @@
 //!   the region lacks.
 
 use crate::context::Replication;
-use crate::failover::evacuate::active_others;
-use crate::failover::handover::{Attempt, HandoverError, outcome_of, report_unproven};
+use crate::executions::Execution;
+use crate::failover::evacuate::{active_others, recorded_handover};
+use crate::failover::handover::{Attempt, HandoverError, new_epoch, outcome_of, report_unproven};
+use crate::operations::take_over;
 use crate::regions::record;
 use crate::replication_status::RegionReplicationStatus;
-use futures_util::future::join_all;
-use futures_util::{StreamExt, stream};
 use meridian_admin::backend::AdminError;
-use meridian_admin::types::{self, Failback, RegionState, StrandedWrite};
-use meridian_base::{Hlc, NodeId, PartitionId, Position, TableId, Version, boxed};
-use meridian_control::global::{GlobalState, RegionRecord, RegionStatus};
+use meridian_admin::types::{Failback, RegionState};
+use meridian_base::{Hlc, PartitionId, Position, TableId, boxed};
+use meridian_control::global::operations::{self, Kind, Operation, Outcome, Work};
+use meridian_control::global::{Command, Expected, GlobalState, RegionStatus};
 use meridian_control::table::ReplicaStatus;
-use meridian_geo::{ReceivedTimestamps, ReturningPartition, StrandedSummary, returned};
-use meridian_partition::{StrandedOutcome, StrandedRecord};
+use meridian_geo::{ReceivedTimestamps, ReturningPartition, returned};
 use meridian_raft::rt;
-use meridian_replica::errors::unavailable;
-use meridian_replica::messages::regions::{Findings, RegionsRequest};
+use meridian_replica::errors::{refused, unavailable};
+use meridian_replica::messages::regions::RegionsRequest;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -42,26 +42,18 @@ const HANDOVER_ATTEMPTS_MAX: u32 = 3;
 const HANDOVER_BACKOFF: Duration = Duration::from_secs(1);
 /// How long nodes that were just started may take to answer.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long the list of stranded writes waits for a survivor's partitions to elect leaders.
-const ELECTION_TIMEOUT: Duration = Duration::from_secs(5);
 /// Polling interval.
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
-/// Partitions that are asked for their stranded writes at a time.
-const ASKED_AT_ONCE: usize = 256;
-/// By how much clocks of nodes may differ when stranded writes are counted to this return, ms.
-const CLOCKS_APART_MS: u64 = 1_000;
 
 impl Replication {
     /// Brings a region back; returns when it is Active and caught up.
     #[boxed]
     pub async fn fail_back(&self, region: &str, force: bool) -> Result<Failback, AdminError> {
-        self.confirm_global().await;
-        let known = record(&self.control.global_state(), region)?.clone();
         if let Some(pause) = self.pause_blocking(region) {
             return Err(AdminError::Refused(format!("{region} cannot be restored: {pause}")));
         }
-        // What was stranded before the last return was listed then.
-        let since_ms = known.restored_ms.unwrap_or(0);
+        self.confirm_global().await;
+        record(&self.control.global_state(), region)?;
         let deadline = rt::now() + START_TIMEOUT;
         while self.standing_of(region).await.answered == 0 {
             if rt::now() >= deadline {
@@ -72,30 +64,145 @@ impl Replication {
             }
             rt::sleep(POLL_INTERVAL).await;
         }
+        let (global, execution) = (self.control.global_state(), self.start_execution());
+        let known = record(&global, region)?;
+        let last = last_failback(&global, region);
+        if let Some((operation, work)) =
+            last.filter(|(it, work)| it.is_running() && (work.force || !force))
+        {
+            return self.report_failback(&self.await_completion(operation).await?, work).await;
+        }
+        let away_since_ms = match known.status {
+            RegionStatus::Lost | RegionStatus::Evacuated => Some(known.since_ms),
+            RegionStatus::Recovering => last.and_then(|(_, work)| work.away_since_ms),
+            RegionStatus::Active | RegionStatus::Draining { .. } => None,
+        };
+        // What was stranded before the last return was listed then.
+        let work = operations::Failback {
+            force,
+            stranded_since_ms: known.restored_ms.unwrap_or(0),
+            away_since_ms,
+        };
+        if let Some(previous) = self.unless_needed(&global, region, work, &execution).await? {
+            return Ok(previous);
+        }
         let began = rt::now();
-        let epoch = self.begin_recovery(region, &known).await?;
-        let tables = self.await_returned(region, epoch, force).await?;
-        let (stranded, summary) = self.stranded_of(region, &tables, since_ms).await?;
-        let (epoch, warning) = self.return_traffic(region, epoch, force).await?;
-        let took_ms = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
-        tracing::info!(
-            region,
-            took_ms,
-            merged = summary.merged,
-            overwritten = summary.overwritten,
-            "region failback complete"
-        );
+        let epoch = self.begin_recovery(&global, region, work, &execution).await?;
+        let begun = self.operation_of(&execution);
+        let failback = match self.finish_failback(region, epoch, work, &execution).await {
+            Ok(failback) => failback,
+            Err(failure) => {
+                self.report_failback(&self.await_successor(begun, failure).await?, work).await?
+            }
+        };
+        Ok(Failback {
+            took_ms: u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX),
+            ..failback
+        })
+    }
+
+    /// The outcome of the previous failback, if the region is in service and no write has been stranded since.
+    async fn unless_needed(
+        &self,
+        global: &GlobalState,
+        region: &str,
+        work: operations::Failback,
+        execution: &Execution,
+    ) -> Result<Option<Failback>, AdminError> {
+        let known = record(global, region)?;
+        if work.force
+            || !global.is_fenced()
+            || !known.status.is_active()
+            || self.notices.is_abandoned(region)
+        {
+            return Ok(None);
+        }
+        self.await_returned(region, known.epoch, false, execution).await?;
+        let mut report = match last_failback(global, region).filter(|(it, _)| it.is_completed()) {
+            Some((operation, previous)) => self.report_failback(operation, previous).await?,
+            None => self.list_stranded(region, work).await?,
+        };
+        let is_current = self.confirm_global().await
+            && record(&self.control.global_state(), region)?.epoch == known.epoch;
+        let has_news = report.stranded.iter().any(|write| write.found_ms > known.restored_ms);
+        report.unchanged = true;
+        report.warnings.push(format!(
+            "nothing was changed, because {region} is Active and no router reports having left it; this is the outcome \
+             of its previous failback, if any. Routers before 0.4.0 do not report that, and return with --force"
+        ));
+        Ok((is_current && !has_news && !self.notices.is_abandoned(region)).then_some(report))
+    }
+
+    /// Completes a failback that has begun at `epoch`, or records its failure.
+    #[boxed]
+    pub async fn finish_failback(
+        &self,
+        region: &str,
+        epoch: u64,
+        work: operations::Failback,
+        execution: &Execution,
+    ) -> Result<Failback, AdminError> {
+        let began = rt::now();
+        let finished = async {
+            self.await_returned(region, epoch, work.force, execution).await?;
+            execution.report("listing the stranded writes");
+            let listed = self.list_stranded(region, work).await?;
+            execution.report("handing the traffic over");
+            let (epoch, warning) = self.return_traffic(region, epoch, work.force).await?;
+            let handover = Some(outcome_of(warning.as_deref()));
+            Ok::<_, AdminError>(Failback {
+                epoch,
+                handover,
+                warnings: Vec::from_iter(warning),
+                ..listed
+            })
+        };
+        let finished = finished.await;
+        match &finished {
+            Ok(Failback { merged, overwritten, .. }) => {
+                let took_ms = began.elapsed().as_millis();
+                tracing::info!(region, %took_ms, merged, overwritten, "region failback complete");
+            }
+            Err(error) => self.end_operation(execution, Outcome::Failed(error.to_string())).await,
+        }
+        finished
+    }
+
+    /// Describes a failback that another command completed.
+    async fn report_failback(
+        &self,
+        operation: &Operation,
+        work: operations::Failback,
+    ) -> Result<Failback, AdminError> {
+        let listed = self.list_stranded(&operation.region, work).await?;
+        Ok(Failback {
+            took_ms: operation.took_ms(),
+            handover: Some(recorded_handover(operation)),
+            ..listed
+        })
+    }
+
+    /// A response without the outcome of the handover.
+    async fn list_stranded(
+        &self,
+        region: &str,
+        work: operations::Failback,
+    ) -> Result<Failback, AdminError> {
+        let global = self.control.global_state();
+        let tables = shared_tables(&global, region).into_keys().collect();
+        let (stranded, summary) = self.stranded_of(region, &tables, work.stranded_since_ms).await?;
         Ok(Failback {
             region: region.to_owned(),
             state: RegionState::Active,
-            epoch,
-            took_ms,
+            epoch: record(&global, region)?.epoch,
             merged: summary.merged,
             overwritten: summary.overwritten,
             stranded,
-            made_meanwhile: self.made_meanwhile(region, &known),
-            handover: Some(outcome_of(warning.as_deref())),
-            warnings: Vec::from_iter(warning),
+            made_meanwhile: work
+                .away_since_ms
+                .map(|since| self.made_meanwhile(region, since))
+                .unwrap_or_default(),
+            ..Failback::default()
         })
     }
 
@@ -139,44 +246,63 @@ impl Replication {
     }
 
     /// The tables of this region that were made while another was away, and have no replica there.
-    fn made_meanwhile(&self, region: &str, known: &RegionRecord) -> Vec<String> {
-        if !matches!(known.status, RegionStatus::Lost | RegionStatus::Evacuated) {
-            return Vec::new();
-        }
+    fn made_meanwhile(&self, region: &str, since_ms: u64) -> Vec<String> {
         let state = self.control.region_state();
         let tables = state.tables().values().filter(|table| {
             let is_there =
                 table.global.as_ref().is_some_and(|all| all.statuses().any(|(it, _)| it == region));
-            table.is_visible() && table.created_ms >= known.since_ms && !is_there
+            table.is_visible() && table.created_ms >= since_ms && !is_there
         });
         tables.map(|table| table.name.clone()).collect()
     }
 
-    async fn begin_recovery(&self, region: &str, known: &RegionRecord) -> Result<u64, AdminError> {
-        let lost = match known.status {
-            RegionStatus::Recovering => return Ok(known.epoch),
+    /// Returns the region's epoch for the rest of the failback.
+    async fn begin_recovery(
+        &self,
+        global: &GlobalState,
+        region: &str,
+        work: operations::Failback,
+        execution: &Execution,
+    ) -> Result<u64, AdminError> {
+        let known = record(global, region)?;
+        let statuses = match known.status {
+            RegionStatus::Recovering => vec![],
             RegionStatus::Draining { .. } => {
                 let text = format!("{region} is being drained: abort that, or wait for its end");
                 return Err(AdminError::Refused(text));
             }
             // Marking it Lost would move its remaining routers without a proof.
-            RegionStatus::Active if self.without_handovers().is_none() => return Ok(known.epoch),
+            RegionStatus::Active if global.is_fenced() => vec![],
             // Only Recovering advances `restored_ms`, for which the routers that abandoned it wait.
-            RegionStatus::Active => {
-                self.move_region(region, RegionStatus::Lost, known.epoch).await?
-            }
-            RegionStatus::Lost | RegionStatus::Evacuated => known.epoch,
+            RegionStatus::Active => vec![RegionStatus::Lost, RegionStatus::Recovering],
+            RegionStatus::Lost | RegionStatus::Evacuated => vec![RegionStatus::Recovering],
         };
-        self.move_region(region, RegionStatus::Recovering, lost).await
+        let moves = statuses.into_iter().zip(known.epoch..);
+        let mut commands: Vec<_> =
+            moves.map(|(to, epoch)| self.move_command(region, to, epoch)).collect();
+        let mut epoch = known.epoch;
+        if global.is_fenced() {
+            commands.push(match global.running_operation(region, Kind::Failback) {
+                Some(unforced) => take_over(unforced, execution, Some(Work::Failback(work))),
+                None => self.begin_command(execution, region, Work::Failback(work)),
+            });
+            let expected = vec![Expected::Region { name: region.to_owned(), epoch }];
+            commands = vec![Command::If { expected, commands }];
+        }
+        for command in commands {
+            epoch = new_epoch(refused(self.control.global(&command).await)?, epoch);
+        }
+        Ok(epoch)
     }
 
-    /// Waits until both directions are caught up; gives the tables that the region shares.
+    /// Waits until both directions are caught up.
     async fn await_returned(
         &self,
         region: &str,
         epoch: u64,
         force: bool,
-    ) -> Result<BTreeSet<TableId>, AdminError> {
+        execution: &Execution,
+    ) -> Result<(), AdminError> {
         let mut since = Hlc::from_ms(self.options.clock.now_ms());
         let deadline = rt::now() + TIMEOUT;
         // The ends of the change logs as first seen: what may be stranded lies before.
@@ -188,27 +314,22 @@ impl Replication {
             if known.epoch > epoch {
                 let status = known.status.name();
                 return Err(AdminError::Refused(format!(
-                    "{region} became {status} during its failback"
+                    "the failback was cancelled or overtaken by another change: {region} is {status}"
                 )));
             }
             let replication_status = self.standing_of(region).await;
             for (id, led) in &replication_status.led {
                 ends.entry(*id).or_insert(Position(led.position));
             }
-            let mut active = active_others(&global, region);
-            // What was never made there is not missed.
-            for (_, table, own) in global.tables_of(region) {
-                if own.status == ReplicaStatus::CreationFailed {
-                    active.remove(&table.table);
-                }
-            }
+            let active = shared_tables(&global, region);
             let missing = missing(self, &replication_status, &active, &ends, since);
             let missing = match missing
                 .or_else(|| self.strong_lag(region, &replication_status, &strong_ends))
             {
-                None => return Ok(active.into_keys().collect()),
+                None => return Ok(()),
                 Some(missing) => missing,
             };
+            execution.report(format!("catching up: {missing}"));
             if rt::now() >= deadline {
                 return Err(unavailable(format!("{region} is still recovering: {missing}")));
             }
@@ -267,156 +388,26 @@ impl Replication {
             self.table_name(TableId(lags.table))
         ))
     }
-
-    /// The stranded writes of a region that its return brought to the others.
-    async fn stranded_of(
-        &self,
-        region: &str,
-        tables: &BTreeSet<TableId>,
-        since_ms: u64,
-    ) -> Result<(Vec<StrandedWrite>, StrandedSummary), AdminError> {
-        let global = self.control.global_state();
-        let origin = record(&global, region)?.id.number;
-        let survivors = survivors(&global, region);
-        let mut found: BTreeMap<(TableId, Vec<u8>, Version), StrandedRecord> = BTreeMap::new();
-        for survivor in &survivors {
-            let replication_status = self.await_survivor(survivor, tables).await?;
-            let nodes: Vec<NodeId> = global
-                .nodes_of(survivor)
-                .map(|(id, _)| id)
-                .filter(|id| self.answers(*id))
-                .collect();
-            let ours = replication_status
-                .partitions
-                .iter()
-                .chain(&replication_status.retired)
-                .filter(|(_, table)| tables.contains(table));
-            let asked = ours.map(|(partition, table)| {
-                let leader = replication_status.led.get(partition).map(|led| NodeId(led.node));
-                let records = self.stranded_records(*partition, leader, &nodes);
-                async move { (*table, records.await) }
-            });
-            let mut asked = stream::iter(asked.collect::<Vec<_>>()).buffer_unordered(ASKED_AT_ONCE);
-            while let Some((table, records)) = asked.next().await {
-                for bytes in records.map_err(unavailable)? {
-                    let record = StrandedRecord::decode(&bytes).map_err(unavailable)?;
-                    let is_of_this_return = record.origin.region.number == origin
-                        && is_after_failback(record.version.hlc.ms(), record.found_ms, since_ms);
-                    if is_of_this_return {
-                        note(&mut found, table, record);
-                    }
-                }
-            }
-        }
-        let mut summary = StrandedSummary::default();
-        let listed = found.into_iter().map(|((table, ..), record)| {
-            let outcome = match record.outcome {
-                StrandedOutcome::Overwritten => {
-                    summary.overwritten += 1;
-                    types::StrandedOutcome::Overwritten
-                }
-                StrandedOutcome::Merged | StrandedOutcome::Present => {
-                    summary.merged += 1;
-                    types::StrandedOutcome::Merged
-                }
-            };
-            StrandedWrite {
-                table: self.table_name(table),
-                key: self.key_json(table, &record.key),
-                version: record.version.to_string(),
-                deleted: record.deleted,
-                outcome,
-                kept: record.kept.to_string(),
-                found_ms: Some(record.found_ms),
-            }
-        });
-        let listed = listed.collect();
-        Ok((listed, summary))
-    }
-
-    /// The status of a survivor with all of its partitions, so that no stranded write is omitted. It waits for their
-    /// leaders for a time, because a follower may not have applied what a former leader acknowledged.
-    async fn await_survivor(
-        &self,
-        survivor: &str,
-        tables: &BTreeSet<TableId>,
-    ) -> Result<RegionReplicationStatus, AdminError> {
-        let began = rt::now();
-        let has_leaders = |status: &RegionReplicationStatus| {
-            let mut listed = status.partitions.iter().filter(|(_, table)| tables.contains(table));
-            listed.all(|(partition, _)| status.led.contains_key(partition))
-        };
-        loop {
-            match self.confirmed_standing_of(survivor).await {
-                Some(status) if has_leaders(&status) || began.elapsed() >= ELECTION_TIMEOUT => {
-                    return Ok(status);
-                }
-                Some(status) => rt::sleep(POLL_INTERVAL + status.extra_delay()).await,
-                None if began.elapsed() < START_TIMEOUT => rt::sleep(POLL_INTERVAL).await,
-                None => {
-                    return Err(unavailable(format!(
-                        "the stranded writes cannot be listed, because {survivor} has no quorum: start its nodes or \
-                         fail that region, and repeat the command"
-                    )));
-                }
-            }
-        }
-    }
-
-    /// The encoded stranded writes of a partition, possibly with duplicates. Without a leader it reads every replica.
-    async fn stranded_records(
-        &self,
-        partition: PartitionId,
-        leader: Option<NodeId>,
-        nodes: &[NodeId],
-    ) -> Result<Vec<Vec<u8>>, String> {
-        let read =
-            |node| async move { self.findings(partition, &[node], Findings::Stranded).await };
-        if let Some(leader) = leader
-            && let Ok(records) = read(leader).await
-        {
-            return Ok(records);
-        }
-        let answers = join_all(nodes.iter().copied().map(read)).await;
-        if !answers.iter().any(Result::is_ok) {
-            return Err(format!("no replica of partition {partition} responds"));
-        }
-        Ok(answers.into_iter().flatten().flatten().collect())
-    }
 }
 
-/// Whether a write was stranded after the failback at `since_ms`. That failback's own writes arrived just before it
-/// ended, within the tolerance for clocks, but were written before the outage.
-fn is_after_failback(written_ms: u64, found_ms: u64, since_ms: u64) -> bool {
-    found_ms >= since_ms || written_ms.min(found_ms).saturating_add(CLOCKS_APART_MS) >= since_ms
+fn last_failback<'g>(
+    global: &'g GlobalState,
+    region: &str,
+) -> Option<(&'g Operation, operations::Failback)> {
+    let operation = global.operation(region, Kind::Failback)?;
+    let Work::Failback(work) = operation.work else { return None };
+    Some((operation, work))
 }
 
-/// Of the reports of several regions about one write the worst counts: where a newer write had
-/// arrived already, it was overwritten.
-fn note(
-    found: &mut BTreeMap<(TableId, Vec<u8>, Version), StrandedRecord>,
-    table: TableId,
-    record: StrandedRecord,
-) {
-    let id = (table, record.key.clone(), record.version);
-    let known = found.get(&id);
-    if known.is_none_or(|known| known.outcome < record.outcome) {
-        found.insert(id, record);
-    }
-}
-
-fn survivors(global: &GlobalState, region: &str) -> BTreeSet<String> {
-    let mut names = BTreeSet::new();
-    for (_, table, _) in global.tables_of(region) {
-        for (name, replica) in &table.replicas {
-            let known = global.regions().get(name);
-            let serves = known.is_some_and(|known| known.status.takes_traffic());
-            if name != region && replica.status == ReplicaStatus::Active && serves {
-                names.insert(name.clone());
-            }
+/// The tables with which a region must catch up, each with the other Active regions that have it.
+fn shared_tables(global: &GlobalState, region: &str) -> BTreeMap<TableId, BTreeSet<u16>> {
+    let mut shared = active_others(global, region);
+    for (_, table, own) in global.tables_of(region) {
+        if own.status == ReplicaStatus::CreationFailed {
+            shared.remove(&table.table);
         }
     }
-    names
+    shared
 }
 
 /// What a return still lacks; none when it is proved.
@@ -465,16 +456,4 @@ fn missing(
         }
     }
     None
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_failback_does_not_list_the_writes_of_the_previous_one() {
-        assert!(!is_after_failback(45_000, 59_700, 60_000));
-        assert!(is_after_failback(70_000, 85_000, 60_000));
-        assert!(is_after_failback(59_900, 59_950, 60_000), "found by a node whose clock is behind");
-    }
 }

@@ -152,7 +152,8 @@ impl<'a> Proof<'a> {
             let Ok(Some((node, response))) = rt::timeout(left, responses.next()).await else {
                 return Err(missing);
             };
-            if let Ok(RegionsAnswer::ReplicationStatus(status)) = response {
+            if let Ok(RegionsAnswer::ReplicationStatus(mut status)) = response {
+                status.led.iter_mut().for_each(|led| led.discard_other_generations(self.global));
                 evidence.add(*status);
             }
             let mut interval = POLL_INTERVAL;

@@ -8,3 +8,4 @@ pub(crate) mod fences;
 pub mod handover;
 mod handover_proof;
 pub mod relay;
+mod stranded;

@@ -1,5 +1,7 @@
 //! Adding and removing the replicas of global tables.
 
+mod fill;
+mod ownership;
 pub mod replicas;
 mod strong;
 pub mod table_replicas;

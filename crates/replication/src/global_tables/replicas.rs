@@ -3,15 +3,16 @@
 //!
 //! # Invariants
 //!
-//! - Nothing is created or deleted, and no RPO limit is changed, based on a global state that was not confirmed as
-//!   current.
-//! - A replica is reported as removed only on a region state that was confirmed after the global state.
+//! - Below `Feature::Fencing`, and for strong tables, nothing is created or deleted, and no RPO limit is changed, unless
+//!   the global state and then the region state were confirmed as current.
 //! - A command that changes or deletes a table is proposed only in the term in which it was planned.
 
 use crate::context::Replication;
 use crate::failover::evacuate::frozen_partition;
 use meridian_base::{TableId, boxed};
-use meridian_control::global::{Command as GlobalCommand, GlobalState, RegionStatus};
+use meridian_control::global::{
+    Command as GlobalCommand, GlobalState, GlobalTable, RegionRecord, RegionStatus,
+};
 use meridian_control::planner::{Proofs, ReplicaStep, Ripe, replica_steps};
 use meridian_control::region::{Command, RegionState};
 use meridian_control::table::{ReplicaStatus, TableStatus};
@@ -19,8 +20,9 @@ use meridian_geo::{ReceivedTimestamps, evacuated};
 use meridian_raft::rt;
 use meridian_replica::control::tables::TableOrigin;
 use meridian_replica::messages::regions::{RegionsAnswer, RegionsRequest};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -30,7 +32,7 @@ const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 /// Takes the next steps as the region's leader in `term`. Returns whether there were any.
 #[boxed]
 pub async fn step(node: &Replication, term: u64) -> bool {
-    let (global, mut state) = (node.control.global_state(), node.control.region_state());
+    let (mut global, mut state) = (node.control.global_state(), node.control.region_state());
     if state.region().is_none() || global.cluster().is_none() {
         return false;
     }
@@ -41,11 +43,11 @@ pub async fn step(node: &Replication, term: u64) -> bool {
     };
     let now_ms = node.options.clock.now_ms();
     let mut steps = replica_steps(&global, &state, &ripe, now_ms);
-    if steps.iter().any(|step| needs_confirmation(step, &state)) {
+    if steps.iter().any(|step| needs_confirmation(step, &global, &state)) {
         if !node.confirm_global().await {
             return false;
         }
-        let global = node.control.global_state();
+        global = node.control.global_state();
         let Some(confirmed) = node.region_as_of_now().await else { return false };
         // The proof must not be applied to a later conversion.
         let conversion = |state: &RegionState, id| state.table_by_id(id)?.strong().cloned();
@@ -55,41 +57,49 @@ pub async fn step(node: &Replication, term: u64) -> bool {
     }
     let any = !steps.is_empty();
     for step in steps {
-        carry_out(node, step, &state, term).await;
+        carry_out(node, step, (&global, &state), term).await;
     }
     any
 }
 
-fn needs_confirmation(step: &ReplicaStep, state: &RegionState) -> bool {
+fn needs_confirmation(step: &ReplicaStep, global: &GlobalState, state: &RegionState) -> bool {
     match step {
+        ReplicaStep::Region(Command::Strong(_))
+        | ReplicaStep::Global(GlobalCommand::Strong { .. }) => true,
+        ReplicaStep::Region(Command::SetGlobal { global: Some(next), .. })
+            if next.strong.is_some() =>
+        {
+            true
+        }
+        _ if global.is_fenced() => false,
         ReplicaStep::Create { .. } => true,
         // A previous leader of the region may have known a newer global state.
         ReplicaStep::Region(Command::SetGlobal { table, global: Some(next) }) => {
             let known = state.table_by_id(*table).and_then(|table| table.global.as_ref());
             known.is_some_and(|known| next.version < known.version)
                 || next.rpo_limit != known.and_then(|known| known.rpo_limit)
-                || next.strong.is_some()
         }
         ReplicaStep::Region(command) => {
-            matches!(
-                command,
-                Command::DeleteTable { .. }
-                    | Command::Strong(_)
-                    | Command::SetGlobal { global: None, .. }
-            )
+            matches!(command, Command::DeleteTable { .. } | Command::SetGlobal { global: None, .. })
         }
         ReplicaStep::Global(command) => {
-            matches!(command, GlobalCommand::ReplicaRemoved { .. } | GlobalCommand::Strong { .. })
+            matches!(command, GlobalCommand::ReplicaRemoved { .. })
         }
     }
 }
 
-/// Executes a step that was planned on `state` in `term`.
-async fn carry_out(node: &Replication, step: ReplicaStep, state: &RegionState, term: u64) {
+/// Executes a step that was planned on these states in `term`.
+async fn carry_out(
+    node: &Replication,
+    step: ReplicaStep,
+    (global, state): (&Arc<GlobalState>, &RegionState),
+    term: u64,
+) {
     match step {
-        ReplicaStep::Create { name, table, definition, global } => {
+        ReplicaStep::Create { name, table, definition, global: snapshot } => {
             tracing::info!(table = name, "a replica of a global table is made here");
-            match node.make_table(&name, definition, TableOrigin::Replica(table, global)).await {
+            let origin = TableOrigin::Replica(table, snapshot, Arc::clone(global));
+            match node.make_table(&name, definition, origin).await {
                 Ok(Ok(_)) => {}
                 Ok(Err(refusal)) => tracing::debug!(table = name, %refusal, "it was not made"),
                 Err(error) => tracing::debug!(table = name, %error, "it was not made"),
@@ -97,11 +107,12 @@ async fn carry_out(node: &Replication, step: ReplicaStep, state: &RegionState, t
         }
         ReplicaStep::Region(Command::DeleteTable { name, .. }) => {
             let Some(table) = state.tables().get(&name) else { return };
-            if let Err(error) = node.delete_replica(table, term).await {
+            if let Err(error) = node.delete_replica(table, global, term).await {
                 tracing::debug!(table = name, %error, "a replica is not deleted yet");
             }
         }
         ReplicaStep::Region(command) => {
+            let command = command.derived_from(global);
             if let Ok(Err(refusal)) = node.control.region_in_term(term, &command).await {
                 tracing::debug!(%refusal, ?command, "a step of a global table was refused");
             }
@@ -131,24 +142,43 @@ async fn filled(node: &Replication, global: &GlobalState) -> Proofs {
     let Some(tables) = span(creating.iter().map(|(_, one, _)| one.table).collect()) else {
         return Proofs::new();
     };
-    let replication_status = node.standing_in(own, tables).await;
-    let is_filled = |table: &meridian_control::global::GlobalTable| {
-        let heard = replication_status.received_of(table.table);
-        let heard = ReceivedTimestamps::new(&heard);
-        let mut sources = table.replicas.iter().filter_map(|(name, replica)| {
-            let region = global.regions().get(name)?;
-            let is_source = name != own
-                && replica.status == ReplicaStatus::Active
-                && region.status.takes_traffic();
-            is_source.then_some(region.id.number)
-        });
-        sources.all(|number| heard.closed(number, &[], None).is_some())
-    };
-    creating
+    let replication_status = node.standing_in(own, tables.clone()).await;
+    let own_number = state.region().unwrap_or_default().number;
+    let (mut proofs, mut senders) = (Proofs::new(), BTreeMap::new());
+    'tables: for (_, table, _) in creating {
+        let (heard, sources) =
+            (replication_status.received_of(table.table), sources(global, table));
+        if !sources.iter().all(|(_, it)| {
+            ReceivedTimestamps::new(&heard).closed(it.id.number, &[], None).is_some()
+        }) {
+            continue;
+        }
+        // A node may still remember an announcement to an earlier generation, so the senders must confirm it.
+        for (name, _) in sources.into_iter().filter(|_| global.is_fenced()) {
+            if !senders.contains_key(name) {
+                senders.insert(name, node.standing_in(name, tables.clone()).await);
+            }
+            if !senders[name].has_backfilled(table.table, own_number) {
+                continue 'tables;
+            }
+        }
+        proofs.insert(table.table, table.version);
+    }
+    proofs
+}
+
+/// The regions whose backfills a new replica awaits: those with a complete replica that take traffic. If none does,
+/// it awaits all, until one returns or they are removed.
+fn sources<'g>(
+    global: &'g GlobalState,
+    table: &GlobalTable,
+) -> Vec<(&'g String, &'g RegionRecord)> {
+    let complete = global
+        .regions()
         .iter()
-        .filter(|(_, table, _)| is_filled(table))
-        .map(|(_, t, _)| (t.table, t.version))
-        .collect()
+        .filter(|(name, _)| table.status_in(name) == Some(ReplicaStatus::Active));
+    let (serving, away): (Vec<_>, Vec<_>) = complete.partition(|(_, it)| it.status.takes_traffic());
+    if serving.is_empty() { away } else { serving }
 }
 
 /// The replicas here that are being taken away and hold nothing that the other regions lack.
@@ -166,8 +196,9 @@ async fn drained(node: &Replication, global: &GlobalState, state: &RegionState) 
     let is_drained = |table: &TableId| {
         let Some(local) = state.table_by_id(*table) else { return false };
         if local.status == TableStatus::Creating {
-            // It never took a write.
-            return true;
+            // It never took a write, and takes none once the catalog shows its removal.
+            let shown = local.global.as_ref().and_then(|it| it.replicas.get(own));
+            return shown == Some(&ReplicaStatus::Deleting);
         }
         // Also those that are away now: nobody else would send them what was written here.
         let others = staying_others(global, own, *table);

@@ -74,8 +74,7 @@ impl Replication {
             strong: Box::new(strong),
         };
         let command = Command::Strong { name: name.to_owned(), table: table.id, since_ms, change };
-        self.change_globally(&command).await?;
-        self.note_global(name).await
+        self.share(&table, vec![command]).await
     }
 
     /// Makes this region the only one that has a strong table.
@@ -94,7 +93,7 @@ impl Replication {
             }
         }
         self.advance(&table, strong, Phase::Ending { keeper }).await?;
-        self.note_global(name).await
+        self.note_global(&table).await
     }
 
     /// Whether so many voters of a strong table's partition were removed that it can never commit again.

@@ -16,7 +16,7 @@ use meridian_api::backend::{BackendError, ChangeError, ReplicaChange};
 use meridian_base::{TableId, boxed};
 use meridian_control::global;
 use meridian_control::global::{Command as GlobalCommand, GlobalTable};
-use meridian_control::region::{Command, Refusal};
+use meridian_control::region::{Refusal, TableRecord};
 use meridian_control::table::{ReplicaStatus, StreamView, TableStatus};
 use meridian_raft::rt;
 use meridian_replica::messages::control::{ControlAnswer, ControlRequest, decode, encode};
@@ -29,8 +29,6 @@ use std::time::Duration;
 
 /// How long a node of another region may take to answer.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a new replica waits for the global group to have a leader.
-const ELECTION_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a region that had a replica may take to be forgotten, and the polling interval.
 const FORGET_TIMEOUT: Duration = Duration::from_secs(15);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -60,41 +58,65 @@ impl Replication {
             self.check_there(name, table.id, change).await?;
         }
         // The name may belong to another table, which must not get the new replica. The global group refuses then.
-        let known = self.control.global_state().tables().get(name).map(|known| known.table);
+        let global = self.control.global_state();
+        let known = global.tables().get(name).map(|known| known.table);
         let adds = changes.iter().any(|change| matches!(change, ReplicaChange::Create(_)));
+        let mut commands = Vec::new();
         if known.is_none_or(|known| adds && known != table.id) {
             // Replicas come with a stream (AWS), from the first one on.
             let mut definition = table.definition.clone();
             definition.stream.get_or_insert(StreamView::NewAndOldImages);
-            let command = GlobalCommand::CreateGlobalTable {
+            commands.push(GlobalCommand::CreateGlobalTable {
                 name: name.to_owned(),
                 table: table.id,
                 definition,
                 region: self.options.region.clone(),
                 at_ms,
-            };
-            match self.change_globally(&command).await {
-                // Another request was first with the same table.
-                Err(ChangeError::Global(global::Refusal::TableExists { table: id }))
-                    if id == table.id => {}
-                done => done?,
-            }
+            });
         }
-        for change in changes {
+        let is_first = !commands.is_empty();
+        commands.extend(changes.into_iter().map(|change| {
             let name = name.to_owned();
-            let command = match change {
+            match change {
                 ReplicaChange::Create(region) => GlobalCommand::AddReplica { name, region, at_ms },
                 ReplicaChange::Delete(region) => {
                     GlobalCommand::RemoveReplica { name, region, at_ms }
                 }
-            };
-            self.change_globally(&command).await?;
+            }
+        }));
+        if is_first {
+            self.share(&table, commands).await
+        } else {
+            self.change_record(&table, commands).await
         }
-        self.note_global(name).await
+    }
+
+    /// Deletes this region's table. If other regions keep it, that happens once they have its writes.
+    #[boxed]
+    pub async fn delete_table(&self, table: &TableRecord) -> Result<(), ChangeError> {
+        let name = &table.name;
+        self.check_not_strong(name, table)?;
+        self.confirm_replicas(name, table.id).await?;
+        let is_global = self.control.global_state().table_by_id(table.id).is_some();
+        if is_global && table.definition.deletion_protection {
+            return Err(Refusal::DeletionProtected.into());
+        }
+        if self.has_replicas(name, table.id) {
+            return self.leave_replicas(table).await;
+        }
+        if self.is_awaited(name, table.id) {
+            return Err(Refusal::InUse { status: TableStatus::Updating }.into());
+        }
+        if self.is_fenced() {
+            self.release(table).await?;
+        } else {
+            self.forget_failed_replicas(name, table.id).await?;
+        }
+        self.delete_regional(table).await
     }
 
     /// Whether other regions have replicas of this region's table, or are getting them.
-    pub fn has_replicas(&self, name: &str, table: TableId) -> bool {
+    fn has_replicas(&self, name: &str, table: TableId) -> bool {
         let global = self.control.global_state();
         let known = global.tables().get(name).filter(|known| known.table == table);
         let own = &self.options.region;
@@ -105,7 +127,7 @@ impl Replication {
 
     /// Waits until this node's global state shows the replicas of a table that the region knows of. A deletion that
     /// overlooked one would not hand over the last writes.
-    pub async fn confirm_replicas(&self, name: &str, table: TableId) -> Result<(), ChangeError> {
+    async fn confirm_replicas(&self, name: &str, table: TableId) -> Result<(), ChangeError> {
         let unavailable = || BackendError::Unavailable { maybe_applied: false };
         let state = self.region_as_of_now().await.ok_or_else(unavailable)?;
         let shown = state.table_by_id(table).and_then(|table| table.global.as_ref());
@@ -120,7 +142,7 @@ impl Replication {
 
     /// Whether a region that serves still has to hand over what was written in its replica, which is being
     /// taken away.
-    pub fn is_awaited(&self, name: &str, table: TableId) -> bool {
+    fn is_awaited(&self, name: &str, table: TableId) -> bool {
         let global = self.control.global_state();
         let known = global.tables().get(name).filter(|known| known.table == table);
         known.into_iter().flat_map(|known| &known.replicas).any(|(region, replica)| {
@@ -150,11 +172,7 @@ impl Replication {
     }
 
     /// Lets go of replicas that were never made, so that the name can have others later.
-    pub async fn forget_failed_replicas(
-        &self,
-        name: &str,
-        table: TableId,
-    ) -> Result<(), ChangeError> {
+    async fn forget_failed_replicas(&self, name: &str, table: TableId) -> Result<(), ChangeError> {
         let global = self.control.global_state();
         let Some(known) = global.tables().get(name).filter(|known| known.table == table) else {
             return Ok(());
@@ -170,20 +188,19 @@ impl Replication {
 
     /// Begins to take this region's replica away: it is deleted when the others have what was written
     /// here.
-    #[boxed]
-    pub async fn leave_replicas(&self, name: &str) -> Result<(), ChangeError> {
+    async fn leave_replicas(&self, table: &TableRecord) -> Result<(), ChangeError> {
+        let name = &table.name;
         self.check_not_paused(name, &self.options.region)?;
         self.check_heirs(name, &self.options.region)?;
         let (region, at_ms) = (self.options.region.clone(), self.options.clock.now_ms());
         let command = GlobalCommand::RemoveReplica { name: name.to_owned(), region, at_ms };
-        match self.change_globally(&command).await {
-            // The others are still on their way in or out.
+        match self.change_record(table, vec![command]).await {
+            // The other replicas are still being added or removed.
             Err(ChangeError::Global(global::Refusal::LastReplica)) => {
-                return Err(Refusal::InUse { status: TableStatus::Updating }.into());
+                Err(Refusal::InUse { status: TableStatus::Updating }.into())
             }
-            done => done?,
+            done => done,
         }
-        self.note_global(name).await
     }
 
     /// Refuses a replica that its region cannot make or must not lose.
@@ -231,12 +248,9 @@ impl Replication {
         table: TableId,
         region: &str,
     ) -> Result<(), ChangeError> {
-        let began = rt::now();
-        while !self.confirm_global().await {
-            if began.elapsed() >= ELECTION_TIMEOUT {
-                return Err(BackendError::Unavailable { maybe_applied: false }.into());
-            }
-            rt::sleep(POLL_INTERVAL).await;
+        if self.await_global_quorum().await?.is_fenced() {
+            // The cursors of an earlier generation are never used.
+            return Ok(());
         }
         let deadline = rt::now() + FORGET_TIMEOUT;
         loop {
@@ -309,13 +323,5 @@ impl Replication {
             }
         }
         answer
-    }
-
-    /// Shows the replicas of a global table in this region's catalog.
-    pub(super) async fn note_global(&self, name: &str) -> Result<(), ChangeError> {
-        let global = self.control.global_state();
-        let Some(table) = global.tables().get(name) else { return Ok(()) };
-        let snapshot = Some(table.snapshot());
-        self.change(&Command::SetGlobal { table: table.table, global: snapshot }).await.map(drop)
     }
 }

@@ -68,7 +68,8 @@ pub async fn send_with_retries(
     tokens: Vec<TokenRecord>,
 ) -> Ack {
     let batch = feed.batch((Position(0), Position(0)), changes, None, Hlc(0));
-    let payload = SequencedBatch { chain: 0, number: 0, tokens, batch }.encode();
+    let payload =
+        SequencedBatch { chain: 0, number: 0, tokens, batch, link: feed.target.link }.encode();
     let mut route = Route::default();
     loop {
         feed.wait_while_paused().await;

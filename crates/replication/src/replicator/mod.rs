@@ -113,7 +113,7 @@ impl Replicator {
             let is_whole = !self.target.own_writes_only;
             copy::copy(self, |change| is_whole || change.version.region.number == own).await?;
             let done = Order::DropConsumer(Consumer::Copy(self.target.number));
-            self.hosted.order(done).await.map_err(|e| e.to_string())?;
+            self.order(done).await?;
             tracing::info!(partition = %self.hosted.spec.partition, region = self.target.name,
                 event = "backfill_finished", "a partition is copied to another region");
         }
@@ -122,16 +122,25 @@ impl Replicator {
             Broken::Drained(end) => {
                 // Token records that were received after the last change are logged behind it.
                 idempotency_tokens::deliver_between(self, end, end.next()).await?;
-                self.hosted.order(Order::DropConsumer(region)).await.map_err(|e| e.to_string())?;
+                self.order(Order::DropConsumer(region)).await?;
                 std::future::pending().await
             }
             Broken::Gap(first) => {
                 // Never trimmed before it was read; but if it was, everything is copied again.
                 let again = Order::DropConsumer(region);
-                self.hosted.order(again).await.map_err(|e| e.to_string())?;
+                self.order(again).await?;
                 Err(format!("the change log after {cursor} begins only at {first}"))
             }
         }
+    }
+
+    /// Changes the target's cursors, unless they belong to another generation by now.
+    async fn order(&self, order: Order) -> Result<(), String> {
+        let order = match self.target.link {
+            Some(link) => Order::OverLink(Box::new((link, order))),
+            None => order,
+        };
+        self.hosted.order(order).await.map(drop).map_err(|error| error.to_string())
     }
 
     /// Makes sure that the region reads the change log; gives its cursor.
@@ -141,7 +150,7 @@ impl Replicator {
             return Ok(cursor);
         }
         for reader in [Consumer::Copy(self.target.number), region] {
-            self.hosted.order(Order::StartConsumer(reader)).await.map_err(|e| e.to_string())?;
+            self.order(Order::StartConsumer(reader)).await?;
         }
         self.hosted.cursor(region).ok_or_else(|| "the reader is not started yet".to_owned())
     }
@@ -442,8 +451,14 @@ impl<'f> Stream<'f> {
             && feed.node.peers.protocol(to) >= Some(NODE_BATCHES);
         let stable = feed.node.stable(&feed.hosted.spec);
         let batch = feed.batch((after, upto), changes, closed, stable);
-        let payload =
-            SequencedBatch { chain: self.chain, number: self.next, tokens, batch }.encode();
+        let payload = SequencedBatch {
+            chain: self.chain,
+            number: self.next,
+            tokens,
+            batch,
+            link: feed.target.link,
+        }
+        .encode();
         self.next += 1;
         self.send_at = rt::now() + BATCH_INTERVAL_MIN;
         self.sender.sent(upto, payload.len(), closed);
@@ -466,9 +481,9 @@ impl<'f> Stream<'f> {
         }
         let Some(position) = self.sender.unsaved() else { return };
         self.save_at = rt::now() + SAVE_INTERVAL;
-        let (hosted, reader) = (&self.feed.hosted, Consumer::Region(self.feed.target.number));
+        let (feed, reader) = (self.feed, Consumer::Region(self.feed.target.number));
         self.saving.push(Box::pin(async move {
-            hosted.order(Order::Cursor(reader, position)).await.ok().map(|_| position)
+            feed.order(Order::Cursor(reader, position)).await.ok().map(|()| position)
         }));
     }
 

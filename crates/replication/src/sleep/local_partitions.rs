@@ -63,6 +63,7 @@ impl Replication {
             }
         }
         marks.cursors.keys().filter(|one| matches!(one, Consumer::Region(_))).count() == others
+            && crate::regions::has_generations(global, spec.table, marks)
     }
 
     /// Whether the status of the region asks for a partition to be frozen or thawed.

@@ -6,6 +6,7 @@ use super::faults::FaultCall;
 use http::{Method, Uri};
 use meridian_admin::backend::{AdminCall, ArchivedSource, IdentityCall, RestoreKind};
 use meridian_admin::notice::Notices;
+use meridian_admin::types::CancelRequest;
 use meridian_admin::types::{
     AddRegionRequest, BlackholeRequest, CompareRequest, DropRequest, EvacuateRequest, FailRequest,
     FailbackRequest, FillRequest, HandoverRequest, InitRequest, NodeRequest, RemoveNodeRequest,
@@ -13,6 +14,7 @@ use meridian_admin::types::{
     UntimedFaults,
 };
 use meridian_admin::{Body, InvalidBody};
+use meridian_control::global::operations::Selection;
 use meridian_control::identities::AdminPermission;
 use meridian_control::rpo_limit::RpoLimit;
 use serde_json::Value;
@@ -79,6 +81,7 @@ fn reading(path: &[&str], query: &Query<'_>) -> Result<AdminCall, Unroutable> {
         ["admin", "tables"] => AdminCall::Tables,
         ["admin", "regions"] => AdminCall::Regions { survivors: query.flag("survivors")? },
         ["admin", "comparisons"] => AdminCall::Comparisons { keys: query.flag("keys")? },
+        ["admin", "operations"] => AdminCall::Operations,
         ["admin", "lag"] => AdminCall::Lag,
         ["admin", "tasks"] => AdminCall::Tasks,
         ["admin", "replicas", table] => AdminCall::Replicas { table: table.to_owned() },
@@ -121,9 +124,12 @@ fn doing(path: &[&str], body: &Value) -> Result<AdminCall, Unroutable> {
             let InitRequest { nodes } = Body::from_json(body)?;
             AdminCall::ClusterInit { nodes }
         }
-        ["admin", "notices"] => AdminCall::Notices(Notices::from_json(body)?.notices),
+        ["admin", "notices"] => AdminCall::Notices(Notices::from_json(body)?),
         ["admin", "upgrade", "finalize"] => AdminCall::FinalizeUpgrade,
         ["admin", "region", region, verb] => of_region(region.to_owned(), verb, body)?,
+        ["admin", "operations", "cancel"] => {
+            AdminCall::OperationCancel { id: CancelRequest::from_json(body)?.id }
+        }
         ["admin", "rewrap"] => {
             let RewrapRequest { cluster, region } = Body::from_json(body)?;
             AdminCall::Rewrap { cluster, region }
@@ -190,7 +196,16 @@ fn of_region(region: String, verb: &str, body: &Value) -> Result<AdminCall, Unro
             AdminCall::RegionEvacuate { region, target, abort, keep_regional }
         }
         "add" => {
-            AdminCall::RegionAdd { region, rebuild: AddRegionRequest::from_json(body)?.rebuild }
+            let AddRegionRequest { rebuild, fill, fill_former } = Body::from_json(body)?;
+            let tables = match (fill, fill_former) {
+                (None, false) => return Ok(AdminCall::RegionAdd { region, rebuild }),
+                (None, true) => Selection::Former,
+                (Some(fill), false) => fill.tables.map_or(Selection::All, Selection::Named),
+                (Some(_), true) => {
+                    return Err(invalid("only one of `fill` and `fill_former` may be given"));
+                }
+            };
+            AdminCall::RegionAddAndFill { region, rebuild, tables }
         }
         "fill" => AdminCall::RegionFill { region, tables: FillRequest::from_json(body)?.tables },
         "remove" => {

@@ -368,7 +368,10 @@ async fn notices_are_validated_and_need_the_cluster_secret() {
     const SECRET: &str = "a-secret-of-the-cluster";
     let running = start(Some(Secret::new(SECRET))).await;
     let (router, none) = (running.client(Some(SECRET)), json!({"notices": []}));
-    assert_eq!(router.post(NOTICES_PATH, &none).await.unwrap(), "Notices([])");
+    assert_eq!(
+        router.post(NOTICES_PATH, &none).await.unwrap(),
+        "Notices(Notices { notices: [], abandoned: {} })"
+    );
     let (status, text) = refusal(router.post(NOTICES_PATH, &json!({"notices": [{}]})).await);
     assert_eq!((status, text.as_str()), (400, "`notices[0]`: missing field `group`"));
     assert_eq!(refusal(running.client(None).post(NOTICES_PATH, &none).await).0, 403);

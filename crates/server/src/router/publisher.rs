@@ -27,10 +27,14 @@ pub(super) async fn publish(shared: Arc<Shared>) {
             }
         }
         let notices = shared.choice().notices();
-        let regions = (0..config.regions.len()).filter(|_| !notices.is_empty());
+        let abandoned = shared.choice().abandoned().into_iter();
+        let abandoned: BTreeMap<_, _> =
+            abandoned.filter_map(|it| Some((it.region, it.restored_ms?))).collect();
+        let regions =
+            (0..config.regions.len()).filter(|_| !notices.is_empty() || !abandoned.is_empty());
         let addresses: Vec<Address> = regions.flat_map(|at| shared.admin_endpoints(at)).collect();
         clients.retain(|known, _| addresses.iter().any(|address| address.as_str() == known));
-        let body = json!(Notices { notices });
+        let body = json!(Notices { notices, abandoned });
         for address in addresses {
             let new = || Arc::new(NodeAdmin::new(config, &address, POST_TIMEOUT + config.latency));
             let client = Arc::clone(clients.entry(address.to_string()).or_insert_with(new));

@@ -165,6 +165,7 @@ async fn a_table_that_went_before_its_first_base_comes_back() {
     tokio::time::sleep(Duration::from_millis(50)).await;
     set_recovery(node, Some(1)).await;
     let delete = Command::DeleteTable { name: "t".to_owned(), force: false, backup: Some(last) };
+    let delete = delete.only_for(&node.table("t").unwrap());
     let is_gone = || node.table("t").is_none();
     change(async || node.control.region(&delete).await, is_gone).await;
     eventually("the table is gone", async || is_gone()).await;

@@ -97,14 +97,14 @@ async fn a_node_that_lags_in_the_global_group_does_not_delete_a_global_table_as_
     futures_util::future::join(cluster.node(2).stop(), cluster.node(3).stop()).await;
     // What another node of the region records once it has added a replica.
     let replicas = ["region-1", "region-2"].map(|name| (name.to_owned(), ReplicaStatus::Active));
-    let global = Some(GlobalSnapshot {
-        version: 3,
-        replicas: replicas.into(),
-        rpo_limit: None,
-        strong: None,
-    });
+    let global =
+        Some(GlobalSnapshot { version: 3, replicas: replicas.into(), ..Default::default() });
     let node = cluster.node(1);
     let shown = Command::SetGlobal { table: node.table("t").unwrap().id, global };
+    let shown = Command::AtRevision {
+        revision: node.control.global_state().revision() + 10,
+        command: Box::new(shown),
+    };
     answered(async || node.control.region(&shown).await).await.unwrap();
     assert!(node.delete_table("t").await.is_err());
     cluster.put(1, "k", "kept").await;

@@ -151,7 +151,16 @@ async fn a_withdrawn_learner_cannot_be_promoted() {
             run(1, Step::TransferLeader { group, from: NodeId(3), to: NodeId(1) }).await;
             return false;
         }
-        run(1, Step::ChangeVoters { group, voters: voters.clone(), retain: false }).await;
+        run(
+            1,
+            Step::ChangeVoters {
+                group,
+                before: (1..=3).map(NodeId).collect(),
+                voters: voters.clone(),
+                retain: false,
+            },
+        )
+        .await;
         run(1, Step::AddLearner { group, node: NodeId(3) }).await;
         leader_of(group).await != 3 && status().await.learners.contains(&NodeId(3))
     })
@@ -183,7 +192,7 @@ async fn a_withdrawn_learner_cannot_be_promoted() {
     .await;
     assert!(leader.commit_voters(promotion).await.is_err());
     let started = std::time::Instant::now();
-    run(1, Step::ChangeVoters { group, voters: all, retain: false }).await;
+    run(1, Step::ChangeVoters { group, before: voters.clone(), voters: all, retain: false }).await;
     assert!(started.elapsed().as_millis() >= 200, "a failed promotion has no backoff");
     assert_eq!(BTreeSet::from_iter(status().await.voters), voters);
     region.stop().await;
@@ -206,7 +215,8 @@ async fn a_leader_that_has_removed_itself_accepts_no_change_of_members() {
         !group.status().voters.contains(&removed)
     })
     .await;
-    let step = GroupStep { group: id.to_u64(), change: GroupChange::AddLearner(removed.0) };
+    let step =
+        GroupStep { group: id.to_u64(), change: GroupChange::AddLearner(removed.0), before: None };
     let response = node.step_here(removed, step).await;
     assert!(matches!(response, Ok(ControlAnswer::NotLeader { .. })), "{response:?}");
     drop(group);

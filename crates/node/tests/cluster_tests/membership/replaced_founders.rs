@@ -110,7 +110,12 @@ async fn the_leader_of_another_region_does_not_make_a_node_give_up_the_only_copy
 async fn a_node_is_removed_if_only_the_region_group_has_recorded_its_drain() {
     let mut fleet = Fleet::bootstrap(&[1, 2, 3]).await;
     fleet.add(4).await;
-    let drain = meridian_control::region::Command::DrainNode { node: NodeId(1) };
+    let drain = meridian_control::region::Command::SetIntent {
+        node: NodeId(1),
+        expected_version: 0,
+        intent: meridian_control::node::Intent::Draining,
+        at_ms: 1,
+    };
     answered(async || fleet.node(2).control.region(&drain).await).await.unwrap();
     answered(async || fleet.node(2).node_remove(1, false).await).await;
     assert!(!fleet.node(2).global_voters().0.contains(&NodeId(1)));

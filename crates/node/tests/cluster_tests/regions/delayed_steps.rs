@@ -1,15 +1,16 @@
 //! Steps that remove a replica or a region, taken late or on a stale state.
 
 use crate::cluster_tests::harness::testing::{
-    Cluster, answered, change, eventually, pause_replication,
+    Cluster, answered, change, eventually, pause_replication, region_fault,
 };
 use crate::node::Node;
 use meridian_admin::backend::AdminError;
-use meridian_api::backend::Backend;
+use meridian_admin::fault::{FaultKind, Traffic};
+use meridian_api::backend::{Backend, ReplicaChange};
 use meridian_base::GroupId;
 use meridian_control::feature_level::FeatureLevel;
 use meridian_control::global::{Command, RegionStatus};
-use meridian_control::table::TableStatus;
+use meridian_control::table::{ReplicaStatus, TableStatus};
 use meridian_raft::rt;
 use std::time::Duration;
 
@@ -21,6 +22,11 @@ fn is_frozen_in(node: &Node, epoch: Option<u64>) -> bool {
 
 /// The result is ignored, because a retry after an unknown outcome is refused.
 async fn propose(node: &Node, command: Command) {
+    let command = if node.is_fenced() {
+        Command::If { expected: Vec::new(), commands: vec![command] }
+    } else {
+        command
+    };
     let _ = answered(async || node.control.global(&command).await).await;
 }
 
@@ -77,9 +83,10 @@ async fn a_late_deletion_spares_a_later_table_and_requires_its_term() {
     let leading = || node.hosting.group(GroupId::Region)?.leading();
     let term = answered(async || leading().ok_or("no leader")).await;
 
-    assert!(node.delete_replica(&earlier, term).await.is_err());
+    let global = node.control.global_state();
+    assert!(node.delete_replica(&earlier, &global, term).await.is_err());
     assert!(node.delete_regional(&earlier).await.is_err());
-    assert!(node.delete_replica(&node.table("t").unwrap(), term - 1).await.is_err());
+    assert!(node.delete_replica(&node.table("t").unwrap(), &global, term - 1).await.is_err());
     assert_eq!(node.control.region_state().tables()["t"].status, TableStatus::Active);
     cluster.stop().await;
 }
@@ -112,4 +119,80 @@ async fn a_removal_that_was_checked_before_a_failback_removes_nothing() {
         eventually("the region is removed", async || counts() == (0, 0)).await;
         cluster.stop().await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_replica_that_is_added_again_gets_the_writes_of_a_region_that_missed_its_removal() {
+    let cluster = Cluster::global_table(3).await;
+    let node = cluster.node(1);
+    let status = || node.control.global_state().tables()["t"].status_in("region-2");
+    let update = async |change| node.update_replicas("t", vec![change]).await;
+    // Only the first replica in region 2 acknowledges this write, and region 3 does not learn of its removal.
+    let isolated = region_fault(FaultKind::Isolate { traffic: Traffic::Control }, 3);
+    cluster.node(3).set_network_faults(&[isolated, pause_replication(1)]);
+    cluster.put(3, "k", "from 3").await;
+    cluster.shows(2, "k", "from 3").await;
+    change(async || update(ReplicaChange::Delete("region-2".into())).await, || status().is_none())
+        .await;
+    eventually("the replica is removed", async || status().is_none()).await;
+    change(async || update(ReplicaChange::Create("region-2".into())).await, || status().is_some())
+        .await;
+    rt::sleep(Duration::from_secs(2)).await;
+    assert_eq!(status(), Some(ReplicaStatus::Creating));
+
+    cluster.node(3).set_network_faults(&[pause_replication(1)]);
+    eventually("it is backfilled", async || status() == Some(ReplicaStatus::Active)).await;
+    assert_eq!(cluster.get(2, "k").await.as_deref(), Some("from 3"));
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_replica_whose_only_source_is_lost_stays_incomplete_until_that_returns() {
+    let cluster = Cluster::start(3).await;
+    cluster.make_table().await;
+    cluster.put(1, "k", "v").await;
+    cluster.node(1).set_network_faults(&[pause_replication(2)]);
+    let status = || cluster.node(2).control.global_state().tables().get("t")?.status_in("region-2");
+    let create = vec![ReplicaChange::Create("region-2".into())];
+    change(
+        async || cluster.node(1).update_replicas("t", create.clone()).await,
+        || status().is_some(),
+    )
+    .await;
+    answered(async || cluster.node(2).region_fail("region-1", None, true).await).await;
+    eventually("the table exists", async || {
+        cluster.node(2).table("t").is_some_and(|it| it.serves())
+    })
+    .await;
+    rt::sleep(Duration::from_secs(2)).await;
+    assert_eq!(status(), Some(ReplicaStatus::Creating));
+
+    cluster.node(1).set_network_faults(&[]);
+    eventually("it is backfilled", async || status() == Some(ReplicaStatus::Active)).await;
+    assert_eq!(cluster.get(2, "k").await.as_deref(), Some("v"));
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_table_is_either_deleted_or_gets_its_first_replica() {
+    let cluster = Cluster::start(2).await;
+    let node = cluster.node(1);
+    for delay_ms in (0..).map(|round: u64| round * round) {
+        cluster.make_table().await;
+        let (table, create) =
+            (node.table("t").unwrap(), vec![ReplicaChange::Create("region-2".into())]);
+        // The last step of a deletion that has seen no replica.
+        let deletion = async {
+            rt::sleep(Duration::from_millis(delay_ms)).await;
+            node.delete_regional(&table).await
+        };
+        let (added, deleted) = tokio::join!(node.update_replicas("t", create), deletion);
+        if added.is_ok() || deleted.is_err() {
+            assert!(deleted.is_err(), "both succeeded");
+            break;
+        }
+        eventually("the name is released", async || node.table("t").is_none()).await;
+        assert!(node.control.global_state().tables().is_empty());
+    }
+    cluster.stop().await;
 }

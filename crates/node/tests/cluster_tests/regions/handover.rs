@@ -46,7 +46,12 @@ fn evacuate_second(target: Option<&str>) -> AdminCall {
     AdminCall::RegionEvacuate { region, target, abort: false, keep_regional: false }
 }
 
-fn fail_back(force: bool) -> AdminCall {
+/// Also reports that a router has left the region, without which the failback of an Active one changes nothing.
+fn fail_back(cluster: &Cluster, force: bool) -> AdminCall {
+    cluster
+        .nodes
+        .iter()
+        .for_each(|node| node.notices.add_abandoned([(TARGET.into(), u64::MAX)].into()));
     AdminCall::RegionRestore { region: TARGET.into(), force }
 }
 
@@ -133,8 +138,9 @@ async fn a_failback_loses_no_forwarded_increment() {
     slow_down(&cluster);
     for _ in 0..2 {
         admin(&cluster, evacuate(false, false)).await;
-        let failback =
-            async { assert_eq!(admin(&cluster, fail_back(false)).await["handover"], "proven") };
+        let failback = async {
+            assert_eq!(admin(&cluster, fail_back(&cluster, false)).await["handover"], "proven")
+        };
         assert_eq!(lost_during(&cluster, failback).await, 0);
     }
     cluster.stop().await;
@@ -150,7 +156,7 @@ async fn an_evacuation_waits_for_the_writes_that_preceded_the_last_failback() {
         cluster.node(2).set_network_faults(&[pause_replication(3)]);
         succeeds(&cluster, 2, &increment()).await;
         let written = balance(&cluster, 2, TABLES[0], "a").await;
-        admin(fail_back(false)).await;
+        admin(fail_back(&cluster, false)).await;
         let evacuation = async {
             let began = Instant::now();
             let (region, target) = (TARGET.into(), Some("region-3".into()));
@@ -259,7 +265,7 @@ async fn an_unproven_failback_leaves_the_traffic_unless_it_is_forced() {
     };
     hold("checked", Action::Check).await;
 
-    let error = node.call(fail_back(false)).await.unwrap_err();
+    let error = node.call(fail_back(&cluster, false)).await.unwrap_err();
     assert!(matches!(&error, AdminError::Unavailable(why) if why.contains("--force")), "{error}");
     eventually("the traffic continues", async || {
         held(&cluster, 2, &token(record(&cluster).handover.epoch), &increment()).await.is_none()
@@ -272,7 +278,7 @@ async fn an_unproven_failback_leaves_the_traffic_unless_it_is_forced() {
     // Unlike a check, a write also holds back the closed timestamp, which is in the past after this delay.
     hold("written", Action::Delete).await;
     meridian_raft::rt::sleep(Duration::from_secs(1)).await;
-    assert_eq!(admin(&cluster, fail_back(true)).await["handover"], "unproven");
+    assert_eq!(admin(&cluster, fail_back(&cluster, true)).await["handover"], "unproven");
     assert!(record(&cluster).handover.completed.is_some_and(|it| !it.is_proven));
     cluster.stop().await;
 }
@@ -293,7 +299,7 @@ async fn park_deletion(cluster: &Cluster, ahead_ms: u64) {
         cause: Cause::Write,
         commit_ms,
     };
-    let replicate = ItemRequest::Replicate(vec![change], false);
+    let replicate = ItemRequest::Replicate(vec![change], false, None);
     answered(async || node.items.at_key(table, &key, &replicate).await).await;
 }
 
@@ -313,7 +319,7 @@ async fn evacuated_traffic_waits_for_its_parked_changes_but_not_indefinitely() {
 async fn a_recovered_region_refuses_a_router_that_missed_its_evacuation() {
     let cluster = two_regions().await;
     admin(&cluster, evacuate(false, false)).await;
-    admin(&cluster, fail_back(false)).await;
+    admin(&cluster, fail_back(&cluster, false)).await;
     assert_eq!(held(&cluster, 1, &token(0), &increment()).await, Some(Hold::Fence));
     assert_eq!(
         held(&cluster, 1, &token(record(&cluster).handover.epoch), &increment()).await,
@@ -370,7 +376,7 @@ async fn a_fence_without_a_coordinator_is_cancelled() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_failback_warns_below_feature_level_3() {
     let cluster = start(FeatureLevel(2), 2, 2, &TABLES[..1]).await;
-    let response = admin(&cluster, fail_back(false)).await;
+    let response = admin(&cluster, fail_back(&cluster, false)).await;
     assert!(response["warnings"][0].as_str().unwrap().contains("upgrade finalize"), "{response}");
     let restored = record(&cluster);
     assert!(restored.restored_ms.is_some() && restored.handover == Default::default());
@@ -397,7 +403,7 @@ async fn an_evacuation_can_keep_regional_tables_and_asks_routers_to_hold_transac
     assert_eq!(strong_get(cluster.node(1), "t", "k").await.as_deref(), Some("served at home"));
     let transaction = deposit("moved", &KEYS);
     assert_eq!(held(&cluster, 1, &Tokens::default(), &transaction).await, Some(Hold::Drain));
-    assert_eq!(admin(&cluster, fail_back(false)).await["handover"], "proven");
+    assert_eq!(admin(&cluster, fail_back(&cluster, false)).await["handover"], "proven");
     cluster.stop().await;
 }
 
@@ -414,12 +420,13 @@ async fn an_interrupted_request_for_a_first_replica_does_not_block_a_failback() 
         region: TARGET.to_owned(),
         at_ms: 1,
     };
+    let first_step = Command::If { expected: Vec::new(), commands: vec![first_step] };
     eventually("the table has a global record", async || {
         let _ = control.global(&first_step).await;
         cluster.node(2).control.global_state().tables().contains_key("t")
     })
     .await;
-    assert_eq!(admin(&cluster, fail_back(false)).await["handover"], "proven");
+    assert_eq!(admin(&cluster, fail_back(&cluster, false)).await["handover"], "proven");
     cluster.stop().await;
 }
 

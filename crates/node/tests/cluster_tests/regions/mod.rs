@@ -7,6 +7,7 @@ pub(crate) mod idempotency_tokens;
 pub(crate) mod interrupted_transactions;
 pub(crate) mod lost_quorum;
 pub(crate) mod notices;
+mod operations;
 pub(crate) mod region_members;
 pub(crate) mod rpo_limit;
 pub(crate) mod silence;

@@ -28,7 +28,9 @@ async fn post_notice(cluster: &Cluster) -> Notice {
         reason: "degraded".to_owned(),
     };
     for node in &cluster.nodes {
-        node.call(AdminCall::Notices(vec![notice.clone()])).await.unwrap();
+        let posted =
+            meridian_admin::notice::Notices { notices: vec![notice.clone()], ..Default::default() };
+        node.call(AdminCall::Notices(posted)).await.unwrap();
     }
     notice
 }

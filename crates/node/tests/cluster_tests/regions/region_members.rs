@@ -228,7 +228,7 @@ async fn an_incomplete_replica_becomes_regional_when_its_only_source_is_removed(
     let cluster = Cluster::start(3).await;
     cluster.make_table().await;
     let (survivor, table) = (cluster.node(2), cluster.node(1).table("t").unwrap());
-    // Otherwise the replica would activate itself as soon as its source is Lost.
+    // Otherwise the replica would be backfilled.
     cluster.node(3).options.switch.set(true);
     let share = Command::CreateGlobalTable {
         name: "t".to_owned(),
@@ -238,9 +238,8 @@ async fn an_incomplete_replica_becomes_regional_when_its_only_source_is_removed(
         at_ms: 1,
     };
     let add = Command::AddReplica { name: "t".to_owned(), region: "region-3".to_owned(), at_ms: 2 };
-    for command in [share, add] {
-        let _ = answered(async || survivor.control.global(&command).await).await;
-    }
+    let command = Command::If { expected: Vec::new(), commands: vec![share, add] };
+    let _ = answered(async || survivor.control.global(&command).await).await;
     let record = || survivor.control.global_state().tables().get("t").map(|it| it.replicas.len());
     eventually("the replica is recorded", async || record() == Some(2)).await;
 
@@ -256,10 +255,11 @@ async fn a_region_is_not_reported_as_filled_on_an_unconfirmed_state() {
     filled(node, "region-1").await;
     node.options.switch.set(true);
     eventually("it cannot be confirmed", async || !node.replication.confirm_global().await).await;
-    let response = node.region_fill("region-1", None).await.unwrap();
+    let response = node.replication.fill("region-1", None, None).await.unwrap();
     let table = &response.tables[0];
     assert!(table.replica.is_none() && table.problem.is_some(), "{response:?}");
-    let response = node.region_fill("new-region", Some(vec!["newer".into()])).await.unwrap();
+    let response =
+        node.replication.fill("new-region", Some(vec!["newer".into()]), None).await.unwrap();
     assert!(response.problem.is_some(), "the list may be incomplete: {response:?}");
     node.options.switch.set(false);
     filled(node, "region-1").await;

@@ -316,7 +316,7 @@ fn isolate_control(cluster: &Cluster, region: u64) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_region_leader_with_a_stale_global_state_keeps_the_limit() {
-    let cluster = start(FeatureLevel::LATEST, 3, 2, &[BOUNDED]).await;
+    let cluster = start(FeatureLevel(2), 3, 2, &[BOUNDED]).await;
     let (node, table) = (cluster.node(1), cluster.node(1).table(BOUNDED).unwrap());
     isolate_control(&cluster, 1);
     // What a previous leader of the region has recorded.

@@ -240,8 +240,12 @@ async fn a_region_is_not_evacuated_on_an_unconfirmed_catalog() {
 
 /// The silent region may still have the old replica's cursor, and would then skip its backfill.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_removed_replica_is_not_added_again_while_a_third_region_is_silent() {
-    let cluster = Cluster::global_table(3).await;
+async fn a_removed_replica_without_generations_is_not_added_again_while_a_third_region_is_silent() {
+    let cluster =
+        Cluster::start_at(meridian_control::feature_level::FeatureLevel(2), 3, |_| ()).await;
+    cluster.make_table().await;
+    cluster.add_replica(2).await;
+    cluster.add_replica(3).await;
     let node = cluster.node(1);
     cluster.put(3, "k", "from 3").await;
     let status = || node.control.global_state().tables()["t"].status_in("region-2");

@@ -172,7 +172,7 @@ async fn a_large_region_gets_no_majority_and_changes_no_foreign_member() {
         eventually(text, async || {
             let mut refused = false;
             for node in &cluster.nodes {
-                let step = GroupStep { group, change: change.clone() };
+                let step = GroupStep { group, change: change.clone(), before: None };
                 refused |= node
                     .step_here(cluster.node(1).id(), step)
                     .await

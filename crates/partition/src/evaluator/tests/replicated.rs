@@ -398,3 +398,39 @@ fn a_copy_includes_parked_changes() {
     }
     assert_eq!(all, [future]);
 }
+
+fn generations(revision: u64, of_second: u64) -> crate::Generations {
+    crate::Generations { revision, of: [(1, 0), (2, of_second)].into() }
+}
+
+/// Delivers a deleted item of `origin` again, from a replica in region 2. Returns `None` if it is refused.
+fn resend(leader: &mut Leader, generation: u64, origin: u16) -> Option<Outcome> {
+    let link = Some(crate::Link { sender: (2, generation), receiver: (1, 0) });
+    let resent = change(1, Some("old"), version(899, origin), &[]);
+    match leader.evaluator.replicated_over(link, resent, false, leader.now_ms).unwrap() {
+        Evaluated::Answer { outcome, .. } | Evaluated::Write { outcome, .. } => {
+            Some(outcome.outcome)
+        }
+        _ => None,
+    }
+}
+
+#[test]
+fn a_replaced_replica_loses_its_cursor_and_cannot_resurrect_an_item() {
+    let (mut leader, cursor) = (with_a_dropped_tombstone(true), crate::Consumer::Region(2));
+    leader.evaluator.start_consumer(cursor);
+    leader.evaluator.advance_generations(generations(5, 0)).unwrap();
+    assert_eq!(leader.evaluator.start_consumer(cursor), None, "finalizing restarts no backfill");
+    assert_eq!(resend(&mut leader, 9, 2), None, "the partition does not know that generation yet");
+
+    leader.evaluator.advance_generations(generations(9, 9)).unwrap();
+    assert_eq!(leader.evaluator.advance_generations(generations(5, 0)), None);
+    assert!(leader.evaluator.start_consumer(cursor).is_some());
+    assert_eq!(resend(&mut leader, 0, 2), None);
+    assert_eq!(resend(&mut leader, 9, 2), Some(Outcome::Applied));
+}
+
+#[test]
+fn a_relayed_change_of_a_removed_region_is_judged_by_its_sender() {
+    assert_eq!(resend(&mut with_a_dropped_tombstone(true), 0, 7), Some(Outcome::Same));
+}

@@ -92,6 +92,8 @@ fn control_requests_match_their_samples() {
         RegionsRequest::Contents { .. },
         RegionsRequest::WasRemoved { .. },
         RegionsRequest::SealedMarks { .. },
+        RegionsRequest::Execution { .. },
+        RegionsRequest::Fill { .. },
         RegionsRequest::IsRegional { .. },
         RegionsRequest::Fence { .. },
         RegionsRequest::Merged,
@@ -148,6 +150,8 @@ fn control_responses_match_their_samples() {
         RegionsAnswer::Contents(_),
         RegionsAnswer::Sleepers { .. },
         RegionsAnswer::Removed(_),
+        RegionsAnswer::Progress(_),
+        RegionsAnswer::Fill(_),
         RegionsAnswer::Marks(_),
         RegionsAnswer::NotHere,
     );

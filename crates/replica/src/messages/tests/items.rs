@@ -160,7 +160,7 @@ fn requests() -> Vec<ItemRequest> {
         ItemRequest::Get(Get { key: key() }, true),
         ItemRequest::Page(Box::new(scan), false),
         ItemRequest::Page(Box::new(query), true),
-        ItemRequest::Replicate(changes, true),
+        ItemRequest::Replicate(changes, true, None),
         ItemRequest::IndexBatch(IndexBatch { source, upto, copy: true, entries }),
         ItemRequest::Stamped(vec![key(), Key { partition: text("k"), sort: None }]),
         ItemRequest::Changes(Position(9), 100),
@@ -225,7 +225,7 @@ fn every_item_request_has_a_sample() {
         ItemRequest::Lease(Lease { access: Access::Write, .. }),
     );
     let requests = requests();
-    let changes = select!(requests, ItemRequest::Replicate(changes, _) => changes).flatten();
+    let changes = select!(requests, ItemRequest::Replicate(changes, ..) => changes).flatten();
     assert_every_variant!(changes.map(|c| c.cause), Cause::Write, Cause::Ttl, Cause::Replicated);
     assert_every_variant!(
         writes().into_iter().map(|write| write.action),

@@ -13,7 +13,8 @@ use meridian_partition::header::Consumer;
 use meridian_partition::split::boundary::Boundary;
 use meridian_partition::transact::{Abandoned, Transact, TransactAnswer, TransactId};
 use meridian_partition::{
-    ClosedCommitTime, ClosedTimestamp, Due, Evaluator, IndexBatch, Replicated, Write, WriteOutcome,
+    ClosedCommitTime, ClosedTimestamp, Due, Evaluator, Generations, IndexBatch, Link, Replicated,
+    Write, WriteOutcome,
 };
 use std::sync::Arc;
 use tokio::sync::oneshot;
@@ -68,6 +69,10 @@ pub enum Order {
     Received(Received),
     /// Forgets what the partitions of a region announced.
     ForgetRegion(u16),
+    /// Records the generations of the table's replicas.
+    Generations(Generations),
+    /// An order of a replicator, which is refused once either of its replicas has another generation.
+    OverLink(Box<(Link, Order)>),
     /// Takes no more writes.
     Freeze {
         epoch: u64,
@@ -100,7 +105,7 @@ pub enum Order {
 pub enum Work {
     Write(Arc<Write>, Reply<WriteOutcome>),
     /// Changes of another region; `true` when its region was lost and sends late.
-    Replicated(Vec<Change>, bool, Reply<Vec<Replicated>>),
+    Replicated(Vec<Change>, bool, Option<Link>, Reply<Vec<Replicated>>),
     /// A step of a transaction.
     Transact(Box<Transact>, Reply<TransactAnswer>),
     /// What transactions have left behind since before a time, ms.
@@ -137,7 +142,7 @@ impl Work {
     pub fn is_abandoned(&self) -> bool {
         match self {
             Work::Write(_, reply) => reply.is_closed(),
-            Work::Replicated(_, _, reply) => reply.is_closed(),
+            Work::Replicated(.., reply) => reply.is_closed(),
             Work::Transact(_, reply) => reply.is_closed(),
             Work::Abandoned(_, reply) => reply.is_closed(),
             Work::IndexBatch(_, reply) => reply.is_closed(),
@@ -174,7 +179,7 @@ impl Work {
     pub fn refuse(self, refused: Refused) {
         match self {
             Work::Write(_, reply) => drop(reply.send(Err(refused))),
-            Work::Replicated(_, _, reply) => drop(reply.send(Err(refused))),
+            Work::Replicated(.., reply) => drop(reply.send(Err(refused))),
             Work::Transact(_, reply) => drop(reply.send(Err(refused))),
             Work::Abandoned(_, reply) => drop(reply.send(Err(refused))),
             Work::IndexBatch(_, reply) => drop(reply.send(Err(refused))),

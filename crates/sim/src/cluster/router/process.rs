@@ -138,6 +138,10 @@ impl Router {
         self.request_handover(journal);
         self.checks.review(&self.selector);
         for (_, node) in &nodes {
+            let abandoned = self.selector.abandoned().into_iter();
+            node.notices.add_abandoned(
+                abandoned.filter_map(|it| Some((it.region, it.restored_ms?))).collect(),
+            );
             node.notices.add(self.selector.notices()).expect("one group has few notices");
         }
     }

@@ -1,0 +1,63 @@
+//! Long operations, which continue without the command that began them.
+
+use crate::body::{requests, responses};
+use crate::open_enum::open_enum;
+use serde::{Deserialize, Serialize};
+
+requests!(CancelRequest);
+responses!(Operations, Operation);
+
+open_enum! {
+    pub enum OperationState {
+        Running = "Running",
+        Completed = "Completed",
+        Cancelled = "Cancelled",
+        Failed = "Failed",
+    }
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct Operations {
+    pub operations: Vec<Operation>,
+    /// The revision of the responding node's global state. Of two reports of an operation, the higher one is current.
+    pub revision: u64,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct Operation {
+    /// Its kind and its subject, such as `evacuate/eu-west-1` or `drain/4`.
+    pub id: String,
+    pub region: String,
+    pub state: OperationState,
+    /// What it has done or waits for, or why it failed.
+    pub progress: String,
+    pub started_ms: Option<u64>,
+    pub ended_ms: Option<u64>,
+    /// The node that executes an operation on a region.
+    pub executor: Option<u64>,
+    pub cancellable: bool,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct CancelRequest {
+    pub id: String,
+}
+
+impl Operations {
+    /// Combines the responses of several nodes. Running operations come first, and then the most recent ones.
+    pub fn merged(mut responses: Vec<Operations>) -> Operations {
+        responses.sort_by_key(|response| std::cmp::Reverse(response.revision));
+        let revision = responses.first().map_or(0, |response| response.revision);
+        let mut operations: Vec<_> =
+            responses.into_iter().flat_map(|response| response.operations).collect();
+        operations.sort_by(|one, other| one.id.cmp(&other.id));
+        operations.dedup_by(|later, first| later.id == first.id);
+        operations.sort_by_key(|it| {
+            (it.state != OperationState::Running, std::cmp::Reverse(it.ended_ms))
+        });
+        Operations { operations, revision }
+    }
+}

@@ -1,0 +1,111 @@
+//! Orders a region's commands against the global group's decisions.
+//!
+//! The revision of the global state serves as a fencing token. Each command that is derived from that state carries it.
+//!
+//! # Invariants
+//!
+//! - The region's copies of global records only advance, and no delayed command creates a replica again.
+//! - From `Share` until the global group has refused or released it, only that group can have a table deleted.
+//!
+//! Tested by `planner/fencing_tests.rs`.
+
+use super::{Command, CommandResult, Done, Refusal, RegionState, TableRecord};
+use crate::global::{self, GlobalState, ShareRequest};
+use crate::table::{GlobalSnapshot, TableStatus};
+use meridian_base::TableId;
+use serde::{Deserialize, Serialize};
+
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct Sharing {
+    /// The revision from which [`TableRecord::global`] was last set or cleared.
+    pub revision: u64,
+    /// A request whose outcome the region has not recorded yet.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub request: Option<ShareRequest>,
+}
+
+impl TableRecord {
+    /// Whether the global group owns the table, or may be about to.
+    pub fn is_shared(&self) -> bool {
+        self.global.is_some() || self.sharing.request.is_some()
+    }
+}
+
+impl Command {
+    /// The form in which a command that was derived from `global` is proposed.
+    pub fn derived_from(self, global: &GlobalState) -> Command {
+        if !global.is_fenced() {
+            return self;
+        }
+        Command::AtRevision { revision: global.revision(), command: Box::new(self) }
+    }
+
+    /// The form of a command that spares a later table of the same name. Requires `Feature::Fencing`.
+    pub fn only_for(self, table: &TableRecord) -> Command {
+        Command::IfTable { name: table.name.clone(), table: table.id, command: Box::new(self) }
+    }
+}
+
+impl RegionState {
+    /// Whether the region has applied a command of `Feature::Fencing`, and therefore refuses the unconditional forms.
+    pub fn is_fenced(&self) -> bool {
+        self.followed > 0
+    }
+
+    pub(super) fn check_unconditional(&self, command: &Command) -> Result<(), Refusal> {
+        let needs_precondition = matches!(
+            command,
+            Command::CreateTable { global: Some(_), .. }
+                | Command::SetGlobal { .. }
+                | Command::DeleteTable { .. }
+                | Command::Strong(_)
+                | Command::Share { .. }
+                | Command::ShareDecided { .. }
+                | Command::DrainNode { .. }
+                | Command::ActivateNode { .. }
+                | Command::RemoveNode { .. }
+        );
+        if needs_precondition && self.is_fenced() { Err(Refusal::Stale) } else { Ok(()) }
+    }
+
+    pub(super) fn execute_at(&mut self, revision: u64, command: &Command) -> CommandResult {
+        let before = self.followed;
+        if revision < before {
+            return Err(Refusal::Stale);
+        }
+        self.followed = revision;
+        self.execute(command).inspect_err(|_| self.followed = before)
+    }
+
+    pub(super) fn share(
+        &mut self,
+        id: TableId,
+        decided: u64,
+        commands: &[global::Command],
+    ) -> CommandResult {
+        let attempt = self.last_share.max(decided).saturating_add(1);
+        let table = self.table_mut(id)?;
+        if !table.serves() {
+            return Err(Refusal::InUse { status: table.status });
+        }
+        if table.is_shared() {
+            return Err(Refusal::InUse { status: TableStatus::Updating });
+        }
+        table.sharing.request = Some(ShareRequest { attempt, commands: commands.to_vec() });
+        self.last_share = attempt;
+        Ok(Done::Epoch(attempt))
+    }
+
+    pub(super) fn share_decided(
+        &mut self,
+        id: TableId,
+        attempt: u64,
+        global: Option<&GlobalSnapshot>,
+    ) -> CommandResult {
+        let request = self.table_mut(id)?.sharing.request.as_ref();
+        request.filter(|request| request.attempt == attempt).ok_or(Refusal::Stale)?;
+        let done = self.set_global(id, global)?;
+        self.table_mut(id)?.sharing.request = None;
+        Ok(done)
+    }
+}

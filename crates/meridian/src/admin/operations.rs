@@ -1,0 +1,70 @@
+//! `admin operations`: lists, follows and cancels long operations.
+
+use super::ask::Cluster;
+use anyhow::{Context, bail};
+use meridian_admin::client::CallError;
+use meridian_admin::types::{CancelRequest, OperationState, Operations};
+use meridian_admin::{Body, calls};
+use serde_json::Value;
+use std::time::{Duration, Instant};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The operations, and a warning for each region that did not respond.
+async fn collect(cluster: &Cluster) -> anyhow::Result<(Operations, Vec<String>)> {
+    let (mut responses, mut failures) = (Vec::new(), Vec::new());
+    for (region, response) in cluster.each_region(&calls::operations()).await {
+        match response {
+            Ok(response) => responses.push(response),
+            Err(error) => failures.push((region.unwrap_or("a node".to_owned()), error)),
+        }
+    }
+    if responses.is_empty()
+        && let Some((_, error)) = failures.pop()
+    {
+        let is_old = matches!(error.downcast_ref(), Some(CallError::Refused { status: 404, .. }));
+        return Err(if is_old {
+            error.context("listing operations requires release 0.4.0 on the nodes")
+        } else {
+            error
+        });
+    }
+    let warning = |(region, error)| format!("the operations of {region} are not listed: {error}");
+    Ok((Operations::merged(responses), failures.into_iter().map(warning).collect()))
+}
+
+pub(super) async fn list(cluster: &Cluster) -> anyhow::Result<Value> {
+    let (operations, warnings) = collect(cluster).await?;
+    warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));
+    Ok(operations.to_json())
+}
+
+pub(super) async fn cancel(cluster: &Cluster, id: String) -> anyhow::Result<Value> {
+    cluster.change_where_known(&calls::cancel_operation(&CancelRequest { id }).verbatim()).await
+}
+
+/// Prints the progress of an operation until it has ended, and fails unless it completes.
+pub(super) async fn follow(cluster: &Cluster, id: &str) -> anyhow::Result<()> {
+    let (began, mut shown) = (Instant::now(), String::new());
+    let continues = || {
+        format!(
+            "{id} continues without this command: repeat it to wait again, or see `admin operations`"
+        )
+    };
+    while began.elapsed() < cluster.time() {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let (listed, _) = collect(cluster).await.with_context(continues)?;
+        let Some(operation) = listed.operations.into_iter().find(|it| it.id == id) else {
+            continue;
+        };
+        match operation.state {
+            OperationState::Completed => return Ok(()),
+            OperationState::Running if operation.progress == shown => {}
+            OperationState::Running => eprintln!("{}", operation.progress),
+            OperationState::Cancelled => bail!("{id} was cancelled"),
+            _ => bail!("{id} failed: {}", operation.progress),
+        }
+        shown = operation.progress;
+    }
+    bail!("{shown}; {}", continues())
+}

@@ -1,0 +1,264 @@
+//! Lists and cancels long operations. Those on regions have records; the others are derived from the region's catalog.
+//!
+//! Tested by `cluster_tests/regions/operations.rs` and `cluster_tests/membership/lifecycle.rs`.
+
+use crate::node::Node;
+use futures_util::future::join_all;
+use meridian_admin::backend::AdminError;
+use meridian_admin::types::{Operation, OperationState, Operations};
+use meridian_base::NodeId;
+use meridian_control::global::operations::{self as recorded, Executor, Kind, Outcome, Work};
+use meridian_control::node::Intent;
+use meridian_control::region::{ExportOutcome, Failure, RegionState, TableRecord};
+use meridian_control::table::{IndexStatus, ReplicaStatus, TableStatus};
+use meridian_replica::errors::refused;
+
+/// How long an operation on a node or table stays listed after its end.
+const LISTED_MS: u64 = 24 * 3_600_000;
+
+/// How an operation is cancelled.
+enum Cancellation {
+    AbortEvacuation,
+    End(Executor),
+    CancelDrain(NodeId),
+    DropTable(String),
+}
+
+type Entry = (Operation, Option<Cancellation>);
+
+pub(super) fn operation_id(region: &str, work: &Work) -> String {
+    let verb = match work {
+        Work::Evacuate(_) => "evacuate",
+        Work::Failback(_) => "failback",
+        Work::Add(work) if work.is_rebuild => "rebuild",
+        Work::Add(_) => "add-region",
+        Work::Remove(_) => "remove-region",
+    };
+    format!("{verb}/{region}")
+}
+
+impl Node {
+    pub(crate) async fn list_operations(&self) -> Operations {
+        let revision = self.control.global_state().revision();
+        let entries = self.entries().await.into_iter();
+        let operations = entries
+            .map(|(it, cancellation)| Operation { cancellable: cancellation.is_some(), ..it });
+        Operations { operations: operations.collect(), revision }
+    }
+
+    pub(crate) async fn cancel_operation(&self, id: &str) -> Result<Operation, AdminError> {
+        futures_util::join!(self.replication.confirm_global(), self.region_as_of_now());
+        let Some((operation, cancellation)) =
+            self.entries().await.into_iter().find(|(it, _)| it.id == id)
+        else {
+            return Err(AdminError::NotFound(format!(
+                "there is no operation {id}: `meridian admin operations` lists them"
+            )));
+        };
+        let mut progress = String::new();
+        match cancellation {
+            Some(Cancellation::AbortEvacuation) => {
+                progress =
+                    self.replication.abort_evacuation(&operation.region).await?.warnings.join("; ");
+            }
+            Some(Cancellation::End(executor)) => {
+                refused(
+                    self.control
+                        .global(&self.replication.end_command(executor, Outcome::Cancelled))
+                        .await,
+                )?;
+            }
+            Some(Cancellation::CancelDrain(node)) => self.cancel_drain(node).await?,
+            Some(Cancellation::DropTable(name)) => drop(self.table_drop(&name).await?),
+            None if operation.state == OperationState::Cancelled => return Ok(operation),
+            None => {
+                return Err(AdminError::Refused(format!(
+                    "{id} is {}, and cannot be cancelled",
+                    operation.state
+                )));
+            }
+        }
+        tracing::info!(id, "an operation was cancelled");
+        let ended_ms = Some(self.options.clock.now_ms());
+        Ok(Operation { state: OperationState::Cancelled, progress, ended_ms, ..operation })
+    }
+
+    pub(super) fn incomplete_regions(&self) -> Vec<Operation> {
+        let global = self.control.global_state();
+        let additions =
+            global.operations().iter().filter(|it| it.work.kind() == Kind::Add).map(of_record);
+        additions
+            .filter(|it| matches!(it.state, OperationState::Running | OperationState::Failed))
+            .collect()
+    }
+
+    async fn entries(&self) -> Vec<Entry> {
+        let (global, state) = (self.control.global_state(), self.control.region_state());
+        let mut entries = self.of_nodes(&state);
+        entries.extend(state.tables().values().flat_map(|table| of_table(&state, table)));
+        entries.extend(of_jobs(&state).into_iter().map(|job| (job, None)));
+        let now_ms = self.options.clock.now_ms();
+        entries.retain(|(it, _)| {
+            it.ended_ms.is_none_or(|ended| now_ms.saturating_sub(ended) < LISTED_MS)
+        });
+        entries.extend(join_all(global.operations().iter().map(|it| self.of_region(it))).await);
+        entries
+    }
+
+    async fn of_region(&self, record: &recorded::Operation) -> Entry {
+        if !record.is_running() {
+            return (of_record(record), None);
+        }
+        let cancellation = match &record.work {
+            Work::Evacuate(_) => Some(Cancellation::AbortEvacuation),
+            Work::Add(work) if !work.has_joined => None,
+            Work::Add(_) | Work::Failback(_) | Work::Remove(_) => {
+                Some(Cancellation::End(record.executor))
+            }
+        };
+        let progress = self.progress_of(record).await;
+        let progress = progress
+            .unwrap_or_else(|| "waiting for the leader of the global group to continue it".into());
+        (Operation { progress, ..of_record(record) }, cancellation)
+    }
+
+    fn of_nodes(&self, state: &RegionState) -> Vec<Entry> {
+        let entries = state.nodes().iter().filter_map(|(id, known)| {
+            let (lifecycle, held) =
+                (known.lifecycle(), self.holds(*id).map(|held| format!("it holds {held}")));
+            let (verb, progress) = match lifecycle.intent {
+                Intent::Active => return None,
+                Intent::Joining => ("add-node", Some("waiting for the node to join".to_owned())),
+                Intent::Draining => {
+                    ("drain", held.map(|held| self.lack_of_spare(*id).unwrap_or(held)))
+                }
+                Intent::Removing => {
+                    ("remove-node", held.or(Some("recording the removal".to_owned())))
+                }
+                Intent::Removed => ("remove-node", held),
+            };
+            let is_leaving = matches!(lifecycle.intent, Intent::Draining | Intent::Removing);
+            let operation = Operation {
+                id: format!("{verb}/{id}"),
+                region: state.name().to_owned(),
+                state: if progress.is_some() {
+                    OperationState::Running
+                } else {
+                    OperationState::Completed
+                },
+                started_ms: Some(lifecycle.since_ms).filter(|since| *since > 0),
+                ended_ms: (progress.is_none() && !is_leaving).then_some(lifecycle.since_ms),
+                progress: progress.unwrap_or_default(),
+                ..Operation::default()
+            };
+            Some((operation, is_leaving.then_some(Cancellation::CancelDrain(*id))))
+        });
+        entries.collect()
+    }
+}
+
+fn of_record(record: &recorded::Operation) -> Operation {
+    let (state, progress) = match &record.ended {
+        None => (OperationState::Running, String::new()),
+        Some((_, Outcome::Completed)) => (OperationState::Completed, String::new()),
+        Some((_, Outcome::Cancelled)) => (OperationState::Cancelled, String::new()),
+        Some((_, Outcome::Failed(reason))) => (OperationState::Failed, reason.clone()),
+    };
+    Operation {
+        id: operation_id(&record.region, &record.work),
+        region: record.region.clone(),
+        state,
+        progress,
+        started_ms: Some(record.started_ms),
+        ended_ms: record.ended.as_ref().map(|(at_ms, _)| *at_ms),
+        executor: record.is_running().then_some(record.executor.node),
+        cancellable: false,
+    }
+}
+
+fn running(state: &RegionState, verb: &str, subject: &str, progress: String) -> Operation {
+    let region = state.name().to_owned();
+    Operation { id: format!("{verb}/{region}/{subject}"), region, progress, ..Operation::default() }
+}
+
+fn of_table(state: &RegionState, table: &TableRecord) -> Vec<Entry> {
+    let (name, total, mut found) = (&table.name, table.partitions.len(), Vec::new());
+    let filled = |pending: usize| {
+        format!("{} of {total} partitions are done", total.saturating_sub(pending))
+    };
+    let change =
+        table.global.as_ref().and_then(|global| match global.replicas.get(state.name())? {
+            _ if global.is_changing_mode() => {
+                Some(("convert", "changing the members of its partitions"))
+            }
+            ReplicaStatus::Creating => Some(("add-replica", "waiting for the backfill")),
+            ReplicaStatus::Deleting => Some(("remove-replica", "delivering its last writes")),
+            ReplicaStatus::Active | ReplicaStatus::CreationFailed => None,
+        });
+    found.extend(change.map(|(verb, progress)| running(state, verb, name, progress.to_owned())));
+    if table.has_split_in_progress() {
+        found.push(running(state, "split", name, "splitting a partition".to_owned()));
+    }
+    for index in table.indexes.iter().filter(|index| index.status == IndexStatus::Creating) {
+        found.push(running(
+            state,
+            "add-index",
+            &format!("{name}/{}", index.name()),
+            filled(index.unfilled.len()),
+        ));
+    }
+    let mut entries: Vec<Entry> = found.into_iter().map(|operation| (operation, None)).collect();
+    if let Some(restore) = table.restore.as_ref().filter(|_| table.status != TableStatus::Deleting)
+    {
+        let progress = restore
+            .failures
+            .values()
+            .next()
+            .cloned()
+            .unwrap_or_else(|| filled(restore.pending.len()));
+        let is_running = table.status == TableStatus::Creating;
+        let end = (!is_running).then(|| (restore.done_ms.unwrap_or(table.created_ms), None));
+        let operation = timed(running(state, "restore", name, progress), table.created_ms, end);
+        entries.push((operation, is_running.then(|| Cancellation::DropTable(name.clone()))));
+    }
+    entries
+}
+
+/// The backups that are being taken, and the exports and imports.
+fn of_jobs(state: &RegionState) -> Vec<Operation> {
+    let job = |verb, id: String, table: &str| running(state, verb, &id, format!("table {table}"));
+    let backups = state.backups().filter(|backup| !backup.is_available());
+    let backups =
+        backups.map(|it| timed(job("backup", it.label(), &it.table_name), it.created_ms, None));
+    let exports = state.jobs().exports.values().map(|it| {
+        let end = it.ended.as_ref().map(|(at_ms, outcome)| match outcome {
+            ExportOutcome::Completed { .. } => (*at_ms, None),
+            ExportOutcome::Failed(failure) => (*at_ms, Some(failure.clone())),
+        });
+        timed(job("export", it.id.to_string(), &it.table_name), it.id.at_ms, end)
+    });
+    let imports = state.jobs().imports.values();
+    let imports = imports.map(|it| {
+        timed(
+            job("import", it.id.to_string(), &it.request.table_name),
+            it.id.at_ms,
+            it.ended.clone(),
+        )
+    });
+    backups.chain(exports).chain(imports).collect()
+}
+
+fn timed(operation: Operation, started_ms: u64, end: Option<(u64, Option<Failure>)>) -> Operation {
+    let (state, progress) = match &end {
+        None => (OperationState::Running, operation.progress),
+        Some((_, None)) => (OperationState::Completed, operation.progress),
+        Some((_, Some(failure))) => (OperationState::Failed, failure.message.clone()),
+    };
+    Operation {
+        state,
+        progress,
+        started_ms: Some(started_ms),
+        ended_ms: end.map(|(at_ms, _)| at_ms),
+        ..operation
+    }
+}

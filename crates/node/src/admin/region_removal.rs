@@ -1,0 +1,174 @@
+//! Removes a region permanently.
+//!
+//! # Invariants
+//!
+//! - A region is removed only once the remaining regions all have every change that any of them
+//!   received from it, unless the operator forces the removal.
+//!
+//! Tested by `cluster_tests/regions/region_members.rs`.
+
+use crate::node::Node;
+use meridian_admin::backend::AdminError;
+use meridian_admin::types::{RegionRemoved, RegionState};
+use meridian_control::global::operations::Removal;
+use meridian_control::global::{Command, GlobalState, Refusal, RegionStatus};
+use meridian_replica::errors::{refused, unavailable};
+use meridian_replication::failover::relay::absent_from_relay;
+use meridian_replication::regions::record;
+
+impl Node {
+    /// Removes the replicas and nodes of a lost region, or reports what its removal took away.
+    pub(crate) async fn region_remove(
+        &self,
+        region: &str,
+        force: bool,
+    ) -> Result<RegionRemoved, AdminError> {
+        let global = self.confirmed_global().await.map_err(unavailable)?;
+        let previous =
+            global.last_removal(region).filter(|_| global.nodes_of(region).next().is_none());
+        if previous.is_none() {
+            let epoch = self.check_removal(&global, region, force).await?;
+            self.retire(&global, region, epoch).await?;
+            tracing::info!(region, "a lost region is given up");
+        }
+        let Removal { nodes, tables, gone } =
+            previous.cloned().unwrap_or_else(|| global.removal(region));
+        Ok(RegionRemoved {
+            region: region.to_owned(),
+            state: RegionState::Removed,
+            nodes: nodes.iter().map(|node| node.0).collect(),
+            tables: Vec::from_iter(tables),
+            gone: Vec::from_iter(gone),
+        })
+    }
+
+    /// Returns the epoch at which the region may be removed.
+    pub(super) async fn check_removal(
+        &self,
+        global: &GlobalState,
+        region: &str,
+        force: bool,
+    ) -> Result<u64, AdminError> {
+        let known = record(global, region)?;
+        if !matches!(known.status, RegionStatus::Lost | RegionStatus::Recovering) {
+            return Err(AdminError::Refused(format!(
+                "{region} is {}: only a lost region is given up. Evacuate it, stop its nodes, and mark it \
+                 Lost by `region fail {region}`",
+                known.status.name()
+            )));
+        }
+        if !force && self.replication.region_answers(region) {
+            return Err(AdminError::Refused(format!(
+                "{region} answers: bring it back by `region failback {region}`, or stop its nodes; --force \
+                 gives up what only it has"
+            )));
+        }
+        if !force && let Some(other) = absent_from_relay(global, region) {
+            return Err(AdminError::Refused(format!(
+                "{other} is Lost too, and may lack the last writes of {region}: run `region failback {other}` \
+                 first. If it will not return with its data, wait until `admin regions` shows that the survivors \
+                 are equal, and run `region remove {other} --force`"
+            )));
+        }
+        let mut epoch = known.epoch;
+        if known.status == RegionStatus::Recovering {
+            // Its disks were lost during a failback. The survivors relay only the changes of a Lost region.
+            epoch = self.replication.move_region(region, RegionStatus::Lost, epoch).await?;
+        }
+        if !force && !self.replication.survivors_are_equal(global, region).await {
+            return Err(AdminError::Unavailable(format!(
+                "the other regions still give each other what they had of {region}: try again in some \
+                 seconds, or once no replica of its tables is CREATING. `admin regions` shows when they are equal, and \
+                 `admin tasks` what fails; --force does not wait"
+            )));
+        }
+        let had: Vec<&str> = global.tables_of(region).map(|(name, _, _)| name.as_str()).collect();
+        tracing::info!(region, tables = had.join(","), "a lost region is being given up");
+        Ok(epoch)
+    }
+
+    /// The removal of a region, provided that its tables have the replicas for which the survivors were compared.
+    pub(super) fn retirement(&self, global: &GlobalState, region: &str, epoch: u64) -> Command {
+        let at_ms = self.options.clock.now_ms();
+        Command::If {
+            expected: global
+                .tables_of(region)
+                .map(|(name, ..)| global.table_unchanged(name))
+                .collect(),
+            commands: vec![Command::RetireRegion {
+                region: region.to_owned(),
+                expected_epoch: epoch,
+                at_ms,
+            }],
+        }
+    }
+
+    /// Removes the replicas and nodes of a region that is Lost at `epoch`.
+    pub(crate) async fn retire(
+        &self,
+        global: &GlobalState,
+        region: &str,
+        epoch: u64,
+    ) -> Result<(), AdminError> {
+        let at_ms = self.options.clock.now_ms();
+        if global.is_fenced() {
+            return match self.control.global(&self.retirement(global, region, epoch)).await {
+                Ok(Err(Refusal::StaleVersion { .. })) => Err(tables_changed(region)),
+                Ok(Err(Refusal::StaleEpoch { .. })) => {
+                    Err(removal_stopped(region, "nothing was removed"))
+                }
+                result => refused(result).map(drop),
+            };
+        }
+        for (name, _, _) in global.tables_of(region) {
+            let next_steps = || self.control.global_state().retirement_steps(name, region, at_ms);
+            while let steps @ [_, ..] = next_steps().as_slice() {
+                for step in steps {
+                    self.propose_while_lost(region, epoch, step).await?;
+                }
+            }
+        }
+        for (node, _) in global.nodes_of(region) {
+            let command = Command::RemoveNode { node, replaced_by: None };
+            self.propose_while_lost(region, epoch, &command).await?;
+        }
+        Ok(())
+    }
+
+    /// Proposes one step of a removal below feature level 3. This is no fence: the step can take effect just after a
+    /// failback has begun.
+    async fn propose_while_lost(
+        &self,
+        region: &str,
+        epoch: u64,
+        command: &Command,
+    ) -> Result<(), AdminError> {
+        let global = self.confirmed_global().await.map_err(unavailable)?;
+        if record(&global, region)?.epoch != epoch {
+            return Err(removal_stopped(
+                region,
+                "some of its replicas and nodes may have been removed",
+            ));
+        }
+        match self.control.global(command).await {
+            // The table changed concurrently, and its steps are planned again.
+            Ok(Err(Refusal::TableNotFound | Refusal::ReplicaNotFound | Refusal::LastReplica)) => {
+                Ok(())
+            }
+            result => refused(result).map(drop),
+        }
+    }
+}
+
+fn removal_stopped(region: &str, effect: &str) -> AdminError {
+    AdminError::Refused(format!(
+        "the state of {region} changed during its removal, for example by a failback, and {effect}: check \
+         `admin regions`, and repeat the command if the region is still to be removed"
+    ))
+}
+
+pub(super) fn tables_changed(region: &str) -> AdminError {
+    unavailable(format!(
+        "nothing was removed, because a table of {region} changed meanwhile: repeat the command"
+    ))
+}

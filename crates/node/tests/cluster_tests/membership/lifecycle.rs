@@ -1,0 +1,87 @@
+//! Additions, drains and removals of nodes that are interrupted, cancelled or delayed.
+
+use crate::cluster_tests::harness::fleet::Fleet;
+use crate::cluster_tests::harness::testing::{answered, change, eventually, make_table};
+use crate::membership::bootstrap;
+use meridian_base::{GroupId, NodeId};
+use meridian_control::NodeState;
+use meridian_control::node::Intent;
+use meridian_raft::rt;
+use meridian_replica::messages::control::{ControlAnswer, GroupChange, GroupStep};
+use std::time::Duration;
+
+/// Waits until both control groups show a node in a state.
+async fn await_state(fleet: &Fleet, id: u64, state: NodeState) {
+    let control = &fleet.node(1).control;
+    answered(async || {
+        let in_region = control.region_state().nodes().get(&NodeId(id)).map(|it| it.state);
+        let both = [in_region, control.global_state().nodes().get(&NodeId(id)).map(|it| it.state)];
+        if both == [Some(state); 2] { Ok(()) } else { Err(both) }
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_drain_without_a_spare_node_keeps_the_third_replica_until_it_is_removed() {
+    let fleet = Fleet::bootstrap(&[1, 2, 3]).await;
+    let (node, drained) = (fleet.node(1), NodeId(3));
+    make_table(node).await;
+    fleet.has_three_voters().await;
+    assert!(
+        answered(async || node.node_drain(3).await).await.warnings[0].contains("it keeps them")
+    );
+    await_state(&fleet, 3, NodeState::Draining).await;
+    rt::sleep(Duration::from_secs(3)).await;
+    fleet.has_three_voters().await;
+    assert!(node.global_voters().0.contains(&drained));
+
+    let lifecycle = || node.control.region_state().nodes()[&drained].lifecycle();
+    let stale = lifecycle();
+    change(async || node.cancel_operation("drain/3").await, || lifecycle() != stale).await;
+    await_state(&fleet, 3, NodeState::Active).await;
+    assert!(node.set_intent(drained, stale, Intent::Removed).await.is_err());
+
+    // All that a removal does before it is interrupted.
+    answered(async || node.set_intent(drained, lifecycle(), Intent::Removing).await).await;
+    await_state(&fleet, 3, NodeState::Removed { replaced_by: None }).await;
+    answered(async || node.node_remove(3, false).await).await;
+    assert_eq!(node.holds(drained), None);
+    fleet.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_was_registered_but_not_invited_gets_no_replica_and_joins_later() {
+    let mut fleet = Fleet::bootstrap(&[1, 2]).await;
+    fleet.start(3, &[1]).await;
+    let register = bootstrap::upsert_command(NodeId(3), &fleet.node(3).founder());
+    fleet.stop_node(3).await;
+    answered(async || fleet.node(1).control.global(&register).await).await.unwrap();
+    eventually("the region knows it", async || {
+        fleet.node(1).control.region_state().nodes().len() == 3
+    })
+    .await;
+    make_table(fleet.node(1)).await;
+    assert_eq!(fleet.node(1).holds(NodeId(3)), None);
+    fleet.start(3, &[1]).await;
+    await_state(&fleet, 3, NodeState::Active).await;
+    fleet.has_three_voters().await;
+    fleet.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_delayed_change_of_voters_does_not_drop_a_newer_voter() {
+    let fleet = Fleet::bootstrap(&[1, 2, 3]).await;
+    make_table(fleet.node(1)).await;
+    fleet.has_three_voters().await;
+    let partition = GroupId::Partition(fleet.node(1).record("t").unwrap().partitions[0]);
+    for group in [GroupId::Region, partition] {
+        // Planned when the group grew from one voter to two.
+        let change = GroupChange::ChangeVoters(vec![1, 2], false);
+        let step = GroupStep { group: group.to_u64(), change, before: Some([1].into()) };
+        for node in fleet.nodes.values() {
+            let response = node.step_here(NodeId(1), step.clone()).await;
+            assert!(!matches!(response, Ok(ControlAnswer::Done)), "{group}");
+        }
+    }
+    fleet.stop().await;
+}

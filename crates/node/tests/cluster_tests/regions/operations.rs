@@ -1,0 +1,160 @@
+//! Operations on regions whose command or executor stops.
+
+use super::region_members::empty_node;
+use crate::cluster_tests::harness::testing::{
+    Cluster, answered, definition, eventually, get, pause_replication,
+};
+use crate::node::Node;
+use meridian_admin::backend::AdminError;
+use meridian_admin::types::{OperationState, RegionState};
+use meridian_api::backend::Backend;
+use meridian_base::GroupId;
+use meridian_control::global::RegionStatus;
+use meridian_control::global::operations::{Kind, Selection};
+use std::sync::Arc;
+
+const REGION: &str = "region-1";
+
+/// Runs a command until its operation is recorded, and then drops it as a crash would.
+async fn interrupt<T>(
+    node: &Node,
+    kind: Kind,
+    command: impl AsyncFnMut() -> Result<T, AdminError>,
+) {
+    let mut states = node.control.watch_global();
+    tokio::select! {
+        biased;
+        _ = states.wait_for(|state| state.running_operation(REGION, kind).is_some()) => {}
+        _ = answered(command) => panic!("the operation was not recorded"),
+    }
+}
+
+async fn await_state(node: &Node, id: &str, state: OperationState) {
+    answered(async || {
+        let listed = node.list_operations().await.operations;
+        if listed.iter().any(|it| it.id == id && it.state == state) { Ok(()) } else { Err(listed) }
+    })
+    .await;
+}
+
+fn record(node: &Node) -> (RegionStatus, u64) {
+    let known = node.control.global_state().regions()[REGION].clone();
+    (known.status, known.epoch)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_evacuation_outlives_its_executor_and_is_reported_again() {
+    let mut cluster = Cluster::start(3).await;
+    cluster.make_table().await;
+    cluster.add_replica(2).await;
+    let (executor, node) = (cluster.nodes.pop().unwrap(), cluster.node(2));
+    interrupt(&executor, Kind::Evacuate, async || {
+        executor.replication.evacuate(REGION, None, false).await
+    })
+    .await;
+    executor.stop().await;
+    await_state(node, "evacuate/region-1", OperationState::Completed).await;
+    let again = answered(async || node.replication.evacuate(REGION, None, false).await).await;
+    assert_eq!((again.state, again.epoch), (RegionState::Evacuated, 3));
+    assert!(matches!(
+        node.cancel_operation("evacuate/region-1").await,
+        Err(AdminError::Refused(_))
+    ));
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_interrupted_failback_completes_and_keeps_its_stranded_writes() {
+    let cluster = Cluster::global_table(2).await;
+    let node = cluster.node(2);
+    cluster.node(1).set_network_faults(&[pause_replication(1)]);
+    cluster.put(1, "k", "stranded").await;
+    answered(async || node.region_fail(REGION, None, true).await).await;
+    cluster.node(1).set_network_faults(&[]);
+    let failback = async || node.replication.fail_back(REGION, false).await;
+    interrupt(node, Kind::Failback, failback).await;
+    await_state(node, "failback/region-1", OperationState::Completed).await;
+
+    let again = answered(failback).await;
+    assert_eq!(
+        (again.unchanged, again.stranded.len(), record(node)),
+        (true, 1, (RegionStatus::Active, 4))
+    );
+
+    // A router without `follow_routers` leaves the region.
+    let restored_ms = node.control.global_state().regions()[REGION].restored_ms.unwrap();
+    node.notices.add_abandoned([(REGION.into(), restored_ms)].into());
+    assert_eq!(answered(failback).await.epoch, 5);
+    assert!(answered(failback).await.unchanged);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_cancelled_failback_leaves_the_region_recovering() {
+    let cluster = Cluster::global_table(2).await;
+    let node = cluster.node(2);
+    answered(async || node.region_fail(REGION, None, true).await).await;
+    // The executor does not know of the pause, and waits.
+    cluster.node(1).set_network_faults(&[pause_replication(1)]);
+    cluster.put(1, "k", "stranded").await;
+    interrupt(node, Kind::Failback, async || node.replication.fail_back(REGION, false).await).await;
+    answered(async || node.cancel_operation("failback/region-1").await).await;
+    await_state(node, "failback/region-1", OperationState::Cancelled).await;
+    assert_eq!(record(node), (RegionStatus::Recovering, 4));
+    cluster.node(1).set_network_faults(&[]);
+    assert_eq!(
+        answered(async || node.replication.fail_back(REGION, false).await).await.stranded.len(),
+        1
+    );
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_interrupted_rebuild_restores_exactly_the_former_tables() {
+    let mut cluster = Cluster::global_table(3).await;
+    let node = Arc::clone(cluster.node(2));
+    cluster.put(2, "k", "kept").await;
+    let _ = node.create_table("regional", definition(), Vec::new()).await;
+    cluster.nodes.remove(0).stop().await;
+    answered(async || node.region_fail(REGION, None, true).await).await;
+    let new = empty_node(11, REGION, &node).await;
+    let rebuild = async || node.region_add_and_fill(REGION, true, Selection::Former).await;
+    interrupt(&node, Kind::Add, rebuild).await;
+    await_state(&node, "rebuild/region-1", OperationState::Completed).await;
+    assert_eq!(get(&new, "k").await.as_deref(), Some("kept"));
+    assert_eq!(new.table_names(None, 9), ["t"]);
+    assert_eq!(answered(rebuild).await.tables.unwrap(), ["t"]);
+
+    let misspelled = || Selection::Named(vec!["none".into()]);
+    answered(async || node.region_add_and_fill(REGION, true, misspelled()).await).await;
+    await_state(&node, "rebuild/region-1", OperationState::Failed).await;
+    assert_eq!(
+        node.status().await.incomplete_regions[0].progress,
+        "no other region has a table none"
+    );
+    cluster.nodes.push(new);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn concurrent_additions_of_a_region_choose_one_founder() {
+    let mut cluster = Cluster::start(3).await;
+    let new = [
+        empty_node(11, "new", cluster.node(1)).await,
+        empty_node(12, "new", cluster.node(2)).await,
+    ];
+    let has_caller = |region, id| cluster.node(region).callers.lock().unwrap().contains_key(&id);
+    eventually("both have called", async || has_caller(1, 11) && has_caller(2, 12)).await;
+    let add =
+        async |region| answered(async || cluster.node(region).region_add("new", false).await).await;
+    tokio::join!(add(1), add(2));
+    assert_eq!(
+        new.iter().filter(|it| it.identity_file.founding().unwrap().founds_region).count(),
+        1
+    );
+    let voters =
+        |node: &Arc<Node>| node.hosting.group(GroupId::Region).map(|it| it.status().voters.len());
+    eventually("they form one group", async || new.iter().all(|it| voters(it) == Some(2))).await;
+    cluster.nodes.extend(new);
+    cluster.stop().await;
+}

@@ -1,0 +1,195 @@
+//! Lists the stranded writes of a region from the records of the regions that received them.
+//!
+//! Tested below, and by `cluster_tests/regions/survivors.rs` of `meridian-node`.
+
+use crate::context::Replication;
+use crate::regions::record;
+use crate::replication_status::RegionReplicationStatus;
+use futures_util::future::join_all;
+use futures_util::{StreamExt, stream};
+use meridian_admin::backend::AdminError;
+use meridian_admin::types::{self, StrandedWrite};
+use meridian_base::{NodeId, PartitionId, TableId, Version};
+use meridian_control::global::GlobalState;
+use meridian_control::table::ReplicaStatus;
+use meridian_geo::StrandedSummary;
+use meridian_partition::{StrandedOutcome, StrandedRecord};
+use meridian_raft::rt;
+use meridian_replica::errors::unavailable;
+use meridian_replica::messages::regions::Findings;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// How long the list waits for a survivor's region group.
+const QUORUM_TIMEOUT: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(25);
+/// How long the list of stranded writes waits for a survivor's partitions to elect leaders.
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(5);
+/// Partitions that are asked for their stranded writes at a time.
+const ASKED_AT_ONCE: usize = 256;
+/// By how much clocks of nodes may differ when stranded writes are counted to this return, ms.
+const CLOCKS_APART_MS: u64 = 1_000;
+
+impl Replication {
+    /// The stranded writes of a region that its return brought to the others.
+    pub(super) async fn stranded_of(
+        &self,
+        region: &str,
+        tables: &BTreeSet<TableId>,
+        since_ms: u64,
+    ) -> Result<(Vec<StrandedWrite>, StrandedSummary), AdminError> {
+        let global = self.control.global_state();
+        let origin = record(&global, region)?.id.number;
+        let survivors = survivors(&global, region);
+        let mut found: BTreeMap<(TableId, Vec<u8>, Version), StrandedRecord> = BTreeMap::new();
+        for survivor in &survivors {
+            let replication_status = self.await_survivor(survivor, tables).await?;
+            let nodes: Vec<NodeId> = global
+                .nodes_of(survivor)
+                .map(|(id, _)| id)
+                .filter(|id| self.answers(*id))
+                .collect();
+            let ours = replication_status
+                .partitions
+                .iter()
+                .chain(&replication_status.retired)
+                .filter(|(_, table)| tables.contains(table));
+            let asked = ours.map(|(partition, table)| {
+                let leader = replication_status.led.get(partition).map(|led| NodeId(led.node));
+                let records = self.stranded_records(*partition, leader, &nodes);
+                async move { (*table, records.await) }
+            });
+            let mut asked = stream::iter(asked.collect::<Vec<_>>()).buffer_unordered(ASKED_AT_ONCE);
+            while let Some((table, records)) = asked.next().await {
+                for bytes in records.map_err(unavailable)? {
+                    let record = StrandedRecord::decode(&bytes).map_err(unavailable)?;
+                    let is_of_this_return = record.origin.region.number == origin
+                        && is_after_failback(record.version.hlc.ms(), record.found_ms, since_ms);
+                    if is_of_this_return {
+                        note(&mut found, table, record);
+                    }
+                }
+            }
+        }
+        let mut summary = StrandedSummary::default();
+        let listed = found.into_iter().map(|((table, ..), record)| {
+            let outcome = match record.outcome {
+                StrandedOutcome::Overwritten => {
+                    summary.overwritten += 1;
+                    types::StrandedOutcome::Overwritten
+                }
+                StrandedOutcome::Merged | StrandedOutcome::Present => {
+                    summary.merged += 1;
+                    types::StrandedOutcome::Merged
+                }
+            };
+            StrandedWrite {
+                table: self.table_name(table),
+                key: self.key_json(table, &record.key),
+                version: record.version.to_string(),
+                deleted: record.deleted,
+                outcome,
+                kept: record.kept.to_string(),
+                found_ms: Some(record.found_ms),
+            }
+        });
+        let listed = listed.collect();
+        Ok((listed, summary))
+    }
+
+    /// The status of a survivor with all of its partitions, so that no stranded write is omitted. It waits for their
+    /// leaders for a time, because a follower may not have applied what a former leader acknowledged.
+    async fn await_survivor(
+        &self,
+        survivor: &str,
+        tables: &BTreeSet<TableId>,
+    ) -> Result<RegionReplicationStatus, AdminError> {
+        let began = rt::now();
+        let has_leaders = |status: &RegionReplicationStatus| {
+            let mut listed = status.partitions.iter().filter(|(_, table)| tables.contains(table));
+            listed.all(|(partition, _)| status.led.contains_key(partition))
+        };
+        loop {
+            match self.confirmed_standing_of(survivor).await {
+                Some(status) if has_leaders(&status) || began.elapsed() >= ELECTION_TIMEOUT => {
+                    return Ok(status);
+                }
+                Some(status) => rt::sleep(POLL_INTERVAL + status.extra_delay()).await,
+                None if began.elapsed() < QUORUM_TIMEOUT => rt::sleep(POLL_INTERVAL).await,
+                None => {
+                    return Err(unavailable(format!(
+                        "the stranded writes cannot be listed, because {survivor} has no quorum: start its nodes or \
+                         fail that region, and repeat the command"
+                    )));
+                }
+            }
+        }
+    }
+
+    /// The encoded stranded writes of a partition, possibly with duplicates. Without a leader it reads every replica.
+    async fn stranded_records(
+        &self,
+        partition: PartitionId,
+        leader: Option<NodeId>,
+        nodes: &[NodeId],
+    ) -> Result<Vec<Vec<u8>>, String> {
+        let read =
+            |node| async move { self.findings(partition, &[node], Findings::Stranded).await };
+        if let Some(leader) = leader
+            && let Ok(records) = read(leader).await
+        {
+            return Ok(records);
+        }
+        let answers = join_all(nodes.iter().copied().map(read)).await;
+        if !answers.iter().any(Result::is_ok) {
+            return Err(format!("no replica of partition {partition} responds"));
+        }
+        Ok(answers.into_iter().flatten().flatten().collect())
+    }
+}
+
+/// Whether a write was stranded after the failback at `since_ms`. That failback's own writes arrived just before it
+/// ended, within the tolerance for clocks, but were written before the outage.
+fn is_after_failback(written_ms: u64, found_ms: u64, since_ms: u64) -> bool {
+    found_ms >= since_ms || written_ms.min(found_ms).saturating_add(CLOCKS_APART_MS) >= since_ms
+}
+
+/// Of the reports of several regions about one write the worst counts: where a newer write had
+/// arrived already, it was overwritten.
+fn note(
+    found: &mut BTreeMap<(TableId, Vec<u8>, Version), StrandedRecord>,
+    table: TableId,
+    record: StrandedRecord,
+) {
+    let id = (table, record.key.clone(), record.version);
+    let known = found.get(&id);
+    if known.is_none_or(|known| known.outcome < record.outcome) {
+        found.insert(id, record);
+    }
+}
+
+fn survivors(global: &GlobalState, region: &str) -> BTreeSet<String> {
+    let mut names = BTreeSet::new();
+    for (_, table, _) in global.tables_of(region) {
+        for (name, replica) in &table.replicas {
+            let known = global.regions().get(name);
+            let serves = known.is_some_and(|known| known.status.takes_traffic());
+            if name != region && replica.status == ReplicaStatus::Active && serves {
+                names.insert(name.clone());
+            }
+        }
+    }
+    names
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failback_does_not_list_the_writes_of_the_previous_one() {
+        assert!(!is_after_failback(45_000, 59_700, 60_000));
+        assert!(is_after_failback(70_000, 85_000, 60_000));
+        assert!(is_after_failback(59_900, 59_950, 60_000), "found by a node whose clock is behind");
+    }
+}
