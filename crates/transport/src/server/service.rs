@@ -123,7 +123,7 @@ impl peer_server::Peer for Service {
 
 /// What a session met next.
 enum Event {
-    Frame(Frame),
+    Messages(Vec<Message>),
     Gone(String),
     Drain,
 }
@@ -183,9 +183,9 @@ impl Shared {
         let mut draining = false;
         loop {
             match next_event(&mut ear, &mut stage, draining).await {
-                Event::Frame(frame) => {
-                    self.meter.received(&frame.messages);
-                    for message in frame.messages {
+                Event::Messages(messages) => {
+                    self.meter.received(&messages);
+                    for message in messages {
                         self.dispatch(&peer, message, &outbox, &busy).await;
                     }
                 }
@@ -282,7 +282,7 @@ async fn next_event(
         // The order to drain must not wait for a gap between frames.
         biased;
         _ = stage.wait_for(|stage| *stage != Stage::Serving), if !draining => Event::Drain,
-        next = ear.next() => next.map_or_else(Event::Gone, Event::Frame),
+        next = ear.next() => next.map_or_else(Event::Gone, |frame| Event::Messages(frame.messages)),
     }
 }
 
