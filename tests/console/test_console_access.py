@@ -134,6 +134,7 @@ def test_a_key_can_do_only_what_it_may(program, folder, monkeypatch):
                 "stop-drill": {"id": "1"},
                 "split": music | {"partition": "16"},
                 "set-rpo": music | {"limit": "10s"},
+                "cancel-operation": {"id": "drain/1", "confirm": "drain/1"},
                 "drain": {"node": "1", "confirm": "node 1"},
                 "remove": {"node": "1", "confirm": "node 1"},
             }.items():
@@ -146,7 +147,7 @@ def test_a_key_can_do_only_what_it_may(program, folder, monkeypatch):
 
             # A key without operator permissions sees items, but nothing that was polled for others.
             application = signed_in(console.url, writer)
-            for path in "/nodes", "/replication", "/drills", "/report":
+            for path in "/nodes", "/replication", "/drills", "/report", "/operations":
                 assert application.get(path).status == 403, path
             assert "Partitions" not in application.get("/table", table="music").text
             saved = application.post("/do/save-item", **music, item='{"id": {"S": "private"}}')

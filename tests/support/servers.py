@@ -70,9 +70,10 @@ class Load:
     """Writes at a steady rate, and reads again what was acknowledged. `ask` calls as clients do, and again
     where the server failed."""
 
-    def __init__(self, endpoint, name, ask=insist):
+    def __init__(self, endpoint, name, ask=insist, tables=()):
         self.endpoint, self.acknowledged, self.faults, self.slowest_s = endpoint, [], [], 0
-        self.ask = ask
+        # Each of the other `tables` gets every tenth item too.
+        self.ask, self.others = ask, {table: [] for table in tables}
         self.over = threading.Event()
         names = [f"{name}-{n}" for n in range(WRITERS)]
         self.writers = [threading.Thread(target=self.run, args=(n,), daemon=True) for n in names]
@@ -106,6 +107,9 @@ class Load:
             token = {"ClientRequestToken": identities[0]}
             self.ask(self.endpoint, "TransactWriteItems", actions | token)
         self.acknowledged += identities
+        for table, acknowledged in self.others.items() if number % 10 == 5 else ():
+            self.ask(self.endpoint, "PutItem", put | {"TableName": table})
+            acknowledged += identities
 
     def read(self):
         identity = random.choice(self.acknowledged)
@@ -170,11 +174,29 @@ admin_endpoints = {json.dumps(admins[own])}
     return servers, f"http://{listen}"
 
 
-def all_items(endpoint, ask=insist):
+def new_nodes(program, folder, region, ids, seeds):
+    """Starts empty nodes of a region."""
+    nodes = []
+    for node in ids:
+        client, operators, peers = free_ports(3)
+        config = f"{folder}/node-{node}.toml"
+        with open(config, "w") as file:
+            file.write(
+                f'node_id = {node}\nregion = "{region}"\nzone = "z{node}"\n'
+                f'data_dir = "{folder}/node-{node}"\nseeds = {json.dumps(seeds)}\n'
+                f'listen_client = "127.0.0.1:{client}"\nlisten_admin = "127.0.0.1:{operators}"\n'
+                f'listen_peer = "127.0.0.1:{peers}"\nlog_level = "warn"\n'
+            )
+        nodes.append(subprocess.Popen([program, "serve", "--config", config]))
+        until(f"node {node} lives", lambda at=operators: get(f"http://127.0.0.1:{at}/health/live"))
+    return nodes
+
+
+def all_items(endpoint, ask=insist, table=TABLE):
     found, page = set(), {}
     while page is not None:
         start = {"ExclusiveStartKey": page} if page else {}
-        answer = ask(endpoint, "Scan", {"TableName": TABLE, "ConsistentRead": True, **start})
+        answer = ask(endpoint, "Scan", {"TableName": table, "ConsistentRead": True, **start})
         found |= {item["id"]["S"] for item in answer["Items"]}
         page = answer.get("LastEvaluatedKey")
     return found
@@ -182,9 +204,11 @@ def all_items(endpoint, ask=insist):
 
 def check_content(program, endpoint, load, tools):
     lost = set(load.acknowledged) - all_items(endpoint, load.ask)
+    for table, acknowledged in load.others.items():
+        lost |= set(acknowledged) - all_items(endpoint, load.ask, table)
     if lost:
         raise AssertionError(f"{len(lost)} acknowledged writes are lost: {sorted(lost)[:5]}")
-    for what in ([TABLE], ["indexes", TABLE]):
+    for what in ([TABLE], ["indexes", TABLE], *([table] for table in load.others)):
         verified = subprocess.run([program, "verify", *what, *tools], text=True, capture_output=True)
         if verified.returncode != 0:
             raise AssertionError(f"not equal: {verified.stdout}{verified.stderr}")
@@ -209,12 +233,12 @@ def founded(program, folder, held, secret_file=None, regions=REGIONS[:1]):
     return servers, endpoint, tools
 
 
-def add_replica(endpoint, region):
-    update = {"TableName": TABLE, "ReplicaUpdates": [{"Create": {"RegionName": region}}]}
+def add_replica(endpoint, region, table=TABLE):
+    update = {"TableName": table, "ReplicaUpdates": [{"Create": {"RegionName": region}}]}
     until(f"{region} gets a replica", lambda: call(endpoint, "UpdateTable", update))
 
     def is_active():
-        replicas = call(endpoint, "DescribeTable", {"TableName": TABLE})["Table"].get("Replicas", [])
+        replicas = call(endpoint, "DescribeTable", {"TableName": table})["Table"].get("Replicas", [])
         return any((one["RegionName"], one["ReplicaStatus"]) == (region, "ACTIVE") for one in replicas)
 
     until(f"the replica in {region} is active", is_active)

@@ -1,7 +1,8 @@
 """Three regions of three nodes and their router are upgraded one by one under 100 writes a second, rolled
 back, upgraded again and finalized. Clients that retry like the AWS SDKs see no failure, no acknowledged write
 is lost, and all replicas are equal. Finalizing is refused while a node runs the old binary, and afterwards
-the old binary is refused. The binary of `--released` must support a lower feature level.
+the old binary is refused. The binary of `--released` must support a lower feature level. If it supports
+tables with an RPO limit and strong tables, the load includes one of each.
 """
 
 import contextlib
@@ -11,8 +12,8 @@ import subprocess
 
 import pytest
 
-from support.meridian import until
-from support.servers import REGIONS, Load, Server, check_content, founded
+from support.meridian import call, create_table, insist, until
+from support.servers import REGIONS, Load, Server, add_replica, check_content, founded
 
 
 def expect(is_true, what):
@@ -56,16 +57,30 @@ def check_old_is_refused(old, new, server):
     server.replace(new)
 
 
+def create_level_2_tables(old, endpoint, tools):
+    if json.loads(admin(old, tools, "status").stdout).get("feature_level", 1) < 2:
+        return []
+    create_table(endpoint, "bounded")
+    add_replica(endpoint, REGIONS[1], "bounded")
+    expect(admin(old, tools, "table", "set-rpo", "bounded", "30s").returncode == 0, "the limit is set")
+    create_table(endpoint, "strong")
+    strong, updates = {"TableName": "strong"}, [{"Create": {"RegionName": name}} for name in REGIONS[1:]]
+    insist(endpoint, "UpdateTable", strong | {"MultiRegionConsistency": "STRONG", "ReplicaUpdates": updates})
+    status = lambda: call(endpoint, "DescribeTable", strong)["Table"]["TableStatus"]
+    until("the table is strong", lambda: status() == "ACTIVE", 120)
+    return ["bounded", "strong"]
+
+
 @pytest.mark.soak(minutes=6)
 def test_rolling_upgrade(released, program, folder):
     old, new = released, program
     with contextlib.ExitStack() as held:
         servers, endpoint, tools = founded(old, folder, held, regions=REGIONS)
-        last_node = len(servers) - 1
+        last_node, tables = len(servers) - 1, create_level_2_tables(old, endpoint, tools)
 
         @contextlib.contextmanager
         def under_load(what):
-            load = Load(endpoint, what)
+            load = Load(endpoint, what, tables=tables)
             load.go_on()
             yield load
             load.end()
@@ -86,5 +101,8 @@ def test_rolling_upgrade(released, program, folder):
             finalized = admin(new, tools, "upgrade", "finalize")
             expect(finalized.returncode == 0 and json.loads(finalized.stdout)["raised"], finalized)
             load.go_on()
+            if tables:
+                # Its other replicas have no generation of their own.
+                add_replica(endpoint, REGIONS[2], "bounded")
             check_old_is_refused(old, new, servers[1])
             load.go_on()

@@ -14,7 +14,8 @@ import time
 
 import pytest
 
-from support.meridian import Failed, create_table, free_ports, get, insist, playground, until
+from support.meridian import Failed, create_table, insist, playground, until
+from support.servers import new_nodes
 
 REGIONS = "us-east-1,eu-west-1,ap-northeast-1"
 
@@ -54,24 +55,6 @@ def admin(program, cluster, *words, check=True):
     if check and done.returncode != 0:
         raise AssertionError(f"{' '.join(words)}: {done.stderr}")
     return done
-
-
-def new_nodes(program, folder, region, ids, seeds):
-    """Starts empty nodes of a region."""
-    nodes = []
-    for node in ids:
-        client, operators, peers = free_ports(3)
-        config = os.path.join(folder, f"node-{node}.toml")
-        with open(config, "w") as file:
-            file.write(
-                f'node_id = {node}\nregion = "{region}"\nzone = "z{node}"\n'
-                f'data_dir = "{folder}/node-{node}"\nseeds = {json.dumps(seeds)}\n'
-                f'listen_client = "127.0.0.1:{client}"\nlisten_admin = "127.0.0.1:{operators}"\n'
-                f'listen_peer = "127.0.0.1:{peers}"\nlog_level = "warn"\n'
-            )
-        nodes.append(subprocess.Popen([program, "serve", "--config", config]))
-        until(f"node {node} lives", lambda at=operators: get(f"http://127.0.0.1:{at}/health/live"))
-    return nodes
 
 
 @pytest.mark.soak(minutes=2)
