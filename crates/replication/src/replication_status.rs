@@ -11,6 +11,7 @@ use futures_util::future::join_all;
 use meridian_base::codec::Reader as Decoder;
 use meridian_base::{GroupId, NodeId, PartitionId, Received, RegionId, TableId, boxed};
 use meridian_control::region::Stage;
+use meridian_control::table::TableStatus;
 use meridian_partition::logs::findings;
 use meridian_partition::{Consumer, Marks, PartitionError, PartitionSpec};
 use meridian_replica::messages::regions::StrongStatus;
@@ -42,6 +43,9 @@ pub struct RegionReplicationStatus {
     pub answered: usize,
     /// The index of the region group's log that `partitions` reflects.
     applied: u64,
+    /// The revision of the global state that the catalog had followed then, and the tables that it was deleting.
+    pub followed: u64,
+    pub deleting: Vec<TableId>,
     /// The region's partitions, with their tables.
     pub partitions: BTreeMap<PartitionId, TableId>,
     /// The retired parents, with their tables.
@@ -59,6 +63,8 @@ impl RegionReplicationStatus {
         let newest = answers.iter().max_by_key(|replication_status| replication_status.applied);
         if let Some(newest) = newest {
             whole.applied = newest.applied;
+            whole.followed = newest.followed.unwrap_or(0);
+            whole.deleting = newest.deleting.iter().copied().map(TableId).collect();
             let ids = |list: &[(u64, u64)]| {
                 list.iter().map(|(p, t)| (PartitionId(*p), TableId(*t))).collect()
             };
@@ -292,8 +298,11 @@ impl Replication {
                 .map(|p| (p.id.0, p.table.0))
                 .collect()
         };
+        let deleting = state.tables().values().filter(|it| it.status == TableStatus::Deleting);
         ReplicationStatus {
             applied: state.applied().0,
+            followed: state.is_fenced().then(|| state.followed()),
+            deleting: deleting.filter(|_| state.is_fenced()).map(|it| it.id.0).collect(),
             partitions: at_stage(&[Stage::Active, Stage::Splitting]),
             retired: at_stage(&[Stage::Retired]),
             led: partitions().filter_map(|one| led(one.id)).collect(),

@@ -1,7 +1,7 @@
 //! The differences that background comparisons have found. They are concerns, so that they do not block the
 //! upgrade that fixes their cause.
 
-use super::report::{Report, Runbook};
+use super::report::{NextStep, Report, Runbook};
 use crate::types::{ClusterStatus, DifferingItems, DifferingReplicas};
 use std::collections::BTreeSet;
 
@@ -17,13 +17,14 @@ pub(super) fn find(status: &ClusterStatus, report: &mut Report) {
 fn of_replicas(found: &DifferingReplicas, report: &mut Report) {
     let DifferingReplicas { region, table, partition, majority, minority } = found;
     let name = format!("partition {partition} of table {table}");
-    let replace = format!("meridian admin compare replace --partition {partition} --node");
+    let replace = format!("compare replace --partition {partition} --node");
     if majority.is_empty() {
         return report.concern(
             Runbook::Differences,
             format!("the replicas of {name} in {region} differ, and no majority of them is equal"),
-            format!(
-                "find the correct one, and copy it to each of the others: {replace} ID --from ID"
+            NextStep::admin(
+                "find the correct one, and copy it to each of the others",
+                format!("{replace} ID --from ID"),
             ),
         );
     }
@@ -31,7 +32,10 @@ fn of_replicas(found: &DifferingReplicas, report: &mut Report) {
         report.concern(
             Runbook::Differences,
             format!("the replica of {name} on node {node} differs from the majority"),
-            format!("check that node's hardware, and replace the replica: {replace} {node}"),
+            NextStep::admin(
+                "check that node's hardware, and replace the replica",
+                format!("{replace} {node}"),
+            ),
         );
     }
 }
@@ -43,12 +47,12 @@ fn of_items(found: &DifferingItems, report: &mut Report) {
         0 => report.warning(
             Runbook::Differences,
             format!("{name} had outdated items, and {repaired} were repaired from {other_region}"),
-            "this indicates a defect, so collect the details: meridian admin debug-bundle",
+            NextStep::admin("this indicates a defect, so collect the details", "debug-bundle"),
         ),
         count => report.concern(
             Runbook::Differences,
             format!("{name} differs from {other_region} in {count} of its items"),
-            "write or delete them again; to list them: meridian admin compare show --keys",
+            NextStep::admin("write or delete them again; to list them", "compare show --keys"),
         ),
     }
 }

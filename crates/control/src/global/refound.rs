@@ -11,6 +11,7 @@
 
 use super::{Command, CommandResult, Done, GlobalState, Refusal};
 use crate::feature_level::Feature;
+use crate::table::ReplicaStatus;
 use serde::{Deserialize, Serialize};
 
 /// How many changes of one thing the group before may have made that its successor does not know.
@@ -89,9 +90,16 @@ impl GlobalState {
                 region.handover.epoch = region.handover.epoch.saturating_add(UNKNOWN_CHANGES_MAX);
             }
         }
+        let revision = self.revision();
         for name in self.tables.keys().cloned().collect::<Vec<_>>() {
             if let Some(table) = self.tables.get_mut(&name) {
                 table.version = table.version.saturating_add(UNKNOWN_CHANGES_MAX);
+                // If its removal was forgotten, a replica is created again, and must be backfilled again.
+                for (name, region) in &self.regions {
+                    if table.status_in(name) == Some(ReplicaStatus::Creating) {
+                        table.generations.entry(region.id.number).and_modify(|it| *it = revision);
+                    }
+                }
             }
         }
         Ok(Done::Changed)

@@ -36,7 +36,7 @@ impl GlobalState {
     }
 
     /// Whether a revision is not one of an earlier global group, whose last decisions this one may lack.
-    pub(crate) fn is_own_revision(&self, revision: u64) -> bool {
+    pub fn is_own_revision(&self, revision: u64) -> bool {
         revision > self.predecessors.revision
     }
 

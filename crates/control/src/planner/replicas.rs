@@ -75,15 +75,7 @@ pub fn replica_steps(
             continue;
         }
         let local = state.tables().get(name).map(|table| &**table);
-        let here = Here {
-            global,
-            name,
-            region: state.name(),
-            followed: state.followed,
-            table,
-            local,
-            now_ms,
-        };
+        let here = Here { global, state, name, region: state.name(), table, local, now_ms };
         // The region was rebuilt, a new global group has forgotten the removal, or the table was deleted below
         // `Feature::Fencing` while its first replica was being added.
         let is_orphan = replica.status == ReplicaStatus::Active
@@ -165,10 +157,9 @@ pub(super) fn follow(
 /// A global table as seen from one region.
 struct Here<'s> {
     global: &'s GlobalState,
+    state: &'s RegionState,
     name: &'s str,
     region: &'s str,
-    /// The revision below which the region refuses commands.
-    followed: u64,
     table: &'s GlobalTable,
     local: Option<&'s TableRecord>,
     now_ms: u64,
@@ -179,11 +170,13 @@ impl Here<'_> {
         let own = self.local.filter(|local| local.id == self.table.table);
         let is_proved =
             |proofs: &Proofs| proofs.get(&self.table.table) == Some(&self.table.version);
+        let is_declined = self.state.has_declined(self.table.table, &self.table.generations);
         match (replica.status, own, self.local) {
             // Its partitions must not be taken for those of a later generation.
             (_, Some(local), _) if local.status == TableStatus::Deleting => None,
+            (ReplicaStatus::Creating, None, _) if is_declined => Some(self.failed()),
             (ReplicaStatus::Creating, None, None) => Some(self.create()),
-            (ReplicaStatus::Creating, None, Some(_)) => Some(self.failed()),
+            (ReplicaStatus::Creating, None, Some(_)) => Some(self.decline()),
             (ReplicaStatus::Creating, Some(local), _) => {
                 let is_filled = is_proved(&ripe.filled);
                 let ready = local.status == TableStatus::Active && is_filled;
@@ -242,6 +235,15 @@ impl Here<'_> {
         self.report(command)
     }
 
+    /// The region decides before it reports, because the name may become free while the report is delayed.
+    fn decline(&self) -> ReplicaStep {
+        let Some(generation) = self.state.own_generation(&self.table.generations) else {
+            return self.failed();
+        };
+        let (name, table) = (self.name.to_owned(), self.table.table);
+        ReplicaStep::Region(region::Command::DeclineReplica { name, table, generation })
+    }
+
     fn failed(&self) -> ReplicaStep {
         let (name, region) = (self.name.to_owned(), self.region.to_owned());
         let command = global::Command::ReplicaFailed { name, region, at_ms: self.now_ms };
@@ -250,7 +252,7 @@ impl Here<'_> {
 
     /// The absence of a table proves its deletion only in a region state that is newer than the global record.
     fn removed(&self) -> ReplicaStep {
-        if self.global.is_fenced() && self.followed < self.table.version {
+        if self.global.is_fenced() && self.state.followed < self.table.version {
             return FENCE;
         }
         self.report(self.global.removal_of(self.name, self.region))

@@ -73,6 +73,9 @@ impl RegionState {
         match command {
             Command::AtRevision { revision, command } => self.execute_at(*revision, command),
             Command::Fence => Ok(Done::Changed),
+            Command::DeclineReplica { name, table, generation } => {
+                self.decline_replica(name, *table, *generation)
+            }
             Command::IfTable { name, table, command } => {
                 self.tables.get(name).filter(|it| it.id == *table).ok_or(Refusal::TableNotFound)?;
                 self.execute(command)
@@ -182,6 +185,10 @@ impl RegionState {
         }
         if let Some(table) = new.forced.filter(|id| self.table_by_id(*id).is_some()) {
             return Err(Refusal::TableExists { table });
+        }
+        if new.forced.zip(new.global).is_some_and(|(id, it)| self.has_declined(id, &it.generations))
+        {
+            return Err(Refusal::Stale);
         }
         let known = || self.tables.values().filter(|table| table.index_of.is_none()).count();
         let is_full = self.tables.len() >= TABLES_MAX && known() >= TABLES_MAX;
@@ -394,7 +401,8 @@ impl RegionState {
         if table.definition.deletion_protection && !force {
             return Err(Refusal::DeletionProtected);
         }
-        if self.followed > 0 && table.is_shared() && !force {
+        // A request to share can precede the region's first fence.
+        if !force && (table.sharing.request.is_some() || self.followed > 0 && table.is_shared()) {
             return Err(Refusal::InUse { status: TableStatus::Updating });
         }
         table.status = TableStatus::Deleting;

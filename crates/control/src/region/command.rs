@@ -236,6 +236,13 @@ pub enum Command {
     },
     /// Changes nothing. Within `AtRevision`, it fences the commands of earlier revisions.
     Fence,
+    /// Decides that this generation of a replica is never created, provided that another table has its name.
+    DeclineReplica {
+        name: String,
+        #[serde(with = "stored::id")]
+        table: TableId,
+        generation: u64,
+    },
     /// Applies a command only while the name belongs to this table.
     IfTable {
         name: String,

@@ -14,6 +14,7 @@ use crate::global::{self, GlobalState, ShareRequest};
 use crate::table::{GlobalSnapshot, TableStatus};
 use meridian_base::TableId;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Sharing {
@@ -52,6 +53,11 @@ impl RegionState {
         self.followed > 0
     }
 
+    /// The revision of the global state below which the region refuses commands.
+    pub fn followed(&self) -> u64 {
+        self.followed
+    }
+
     pub(super) fn check_unconditional(&self, command: &Command) -> Result<(), Refusal> {
         let needs_precondition = matches!(
             command,
@@ -75,6 +81,27 @@ impl RegionState {
         }
         self.followed = revision;
         self.execute(command).inspect_err(|_| self.followed = before)
+    }
+
+    /// This region's entry among the generations of a table's replicas.
+    pub(crate) fn own_generation(&self, generations: &BTreeMap<u16, u64>) -> Option<u64> {
+        generations.get(&self.region?.number).copied()
+    }
+
+    pub(crate) fn has_declined(&self, table: TableId, generations: &BTreeMap<u16, u64>) -> bool {
+        let both = self.own_generation(generations).zip(self.declined.get(&table));
+        both.is_some_and(|(own, declined)| own <= *declined)
+    }
+
+    pub(super) fn decline_replica(
+        &mut self,
+        name: &str,
+        table: TableId,
+        generation: u64,
+    ) -> CommandResult {
+        self.tables.get(name).filter(|other| other.id != table).ok_or(Refusal::Stale)?;
+        self.declined.insert(table, generation);
+        Ok(Done::Changed)
     }
 
     pub(super) fn share(

@@ -415,6 +415,9 @@ pub struct RegionState {
     /// The last attempt to share a table.
     #[serde(default, skip_serializing_if = "stored::is_default")]
     pub(crate) last_share: u64,
+    /// For each global table whose name was taken here, the last generation that was declined.
+    #[serde(with = "stored::id_map", default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) declined: BTreeMap<TableId, u64>,
 }
 
 stored::stored!(RegionState);

@@ -98,7 +98,7 @@ async fn status_suggests(node: &Node, command: &str) {
         report
             .concerns
             .iter()
-            .any(|it| it.runbook == Runbook::Differences && it.next.ends_with(command))
+            .any(|it| it.runbook == Runbook::Differences && it.next.to_string().ends_with(command))
     })
     .await;
 }

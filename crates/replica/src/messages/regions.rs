@@ -166,6 +166,12 @@ pub struct ReplicationStatus {
     /// Its replicas of strong partitions, which appear in no other field.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub strong: Vec<StrongStatus>,
+    /// The revision of the global state that the catalog has followed. Requires `Feature::Fencing`, as does `deleting`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub followed: Option<u64>,
+    /// The tables that the catalog is deleting.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub deleting: Vec<u64>,
 }
 
 /// A replica of a strong partition.

@@ -324,6 +324,7 @@ impl Replication {
             let active = shared_tables(&global, region);
             let missing = missing(self, &replication_status, &active, &ends, since);
             let missing = match missing
+                .or_else(|| forgotten_deletion(&global, region, &replication_status))
                 .or_else(|| self.strong_lag(region, &replication_status, &strong_ends))
             {
                 None => return Ok(()),
@@ -408,6 +409,22 @@ fn shared_tables(global: &GlobalState, region: &str) -> BTreeMap<TableId, BTreeS
         }
     }
     shared
+}
+
+/// Why the region may still delete a replica whose removal a new global group has forgotten. In service, that replica
+/// would permit the removal of all others.
+fn forgotten_deletion(
+    global: &GlobalState,
+    region: &str,
+    status: &RegionReplicationStatus,
+) -> Option<String> {
+    if global.is_fenced() && !global.is_own_revision(status.followed) {
+        return Some("its catalog does not follow the current global group yet".to_owned());
+    }
+    let (name, ..) = global.tables_of(region).find(|(_, table, own)| {
+        own.status == ReplicaStatus::Active && status.deleting.contains(&table.table)
+    })?;
+    Some(format!("table {name} is being deleted there"))
 }
 
 /// What a return still lacks; none when it is proved.

@@ -11,6 +11,7 @@ use crate::replicator::{Replicator, Route, call, idempotency_tokens};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use meridian_base::{Change, Hlc, Position};
+use meridian_control::table::ReplicaStatus;
 use meridian_geo::Ack;
 use meridian_partition::transact::TokenRecord;
 use meridian_partition::{CopyFrom, Header, ReadLimits, copy_page};
@@ -23,6 +24,20 @@ const PAGE: ReadLimits = ReadLimits { records: 512, bytes: 512 * 1024 };
 const IN_FLIGHT_MAX: usize = 4;
 /// Backoff between attempts to send a batch.
 const BACKOFF: Duration = Duration::from_millis(100);
+
+/// Returns whether a backfill covers all items, rather than this region's own writes. It waits while both replicas are
+/// Creating: if this one became Active first, the other would take a partial backfill for a whole one.
+pub async fn await_scope(feed: &Replicator) -> bool {
+    loop {
+        let global = feed.node.control.global_state();
+        let status = |region: &str| global.table_by_id(feed.hosted.spec.table)?.status_in(region);
+        let statuses = [status(feed.node.regions.own()), status(&feed.target.name)];
+        if statuses != [Some(ReplicaStatus::Creating); 2] {
+            return statuses[0] == Some(ReplicaStatus::Active);
+        }
+        rt::sleep(BACKOFF).await;
+    }
+}
 
 /// Sends those items and tombstones of the partition that are wanted, after the token records that they depend on.
 pub async fn copy(feed: &Replicator, is_wanted: impl Fn(&Change) -> bool) -> Result<(), String> {

@@ -110,7 +110,7 @@ impl Replicator {
         let is_new = self.hosted.cursor(Consumer::Copy(self.target.number)).is_some();
         if is_new {
             let own = self.hosted.spec.region.number;
-            let is_whole = !self.target.own_writes_only;
+            let is_whole = copy::await_scope(self).await;
             copy::copy(self, |change| is_whole || change.version.region.number == own).await?;
             let done = Order::DropConsumer(Consumer::Copy(self.target.number));
             self.order(done).await?;

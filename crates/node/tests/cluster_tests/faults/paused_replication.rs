@@ -63,7 +63,7 @@ async fn operations_that_would_wait_for_a_pause_are_refused() {
     let removal = vec![ReplicaChange::Delete("region-2".into())];
     let error = node.update_replicas("t", removal).await.unwrap_err();
     assert!(is_refused(error.to_string()), "{error}");
-    let error = node.replication.leave_replicas("t").await.unwrap_err();
+    let error = node.delete_table("t").await.map(drop).unwrap_err();
     assert!(is_refused(error.to_string()), "{error}");
     assert!(node.control.global_state().regions().values().all(|it| it.status.is_active()));
     cluster.stop().await;

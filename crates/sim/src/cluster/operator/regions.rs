@@ -17,6 +17,7 @@ use crate::cluster::world::World;
 use meridian_admin::backend::AdminCall;
 use meridian_admin::types::{Failback, StrandedWrite};
 use meridian_base::TableId;
+use meridian_control::feature_level::Feature;
 use meridian_control::global::RegionStatus;
 use meridian_raft::rt;
 use std::sync::Arc;
@@ -163,10 +164,10 @@ async fn outage(operator: &mut Session, region: usize, items: TableId, without_m
     let is_listed = is_failed && newest == newest_host() && world.plan.auto_fail_ms.is_none();
     drop((partition, not_calm));
     operator.pause(0, 3_000).await;
-    // The list of a failback is lost with its handler.
+    // Without operation records, the list of a failback is lost with its handler.
     if is_listed
         && let Ok(returned) = operator.fail_back(region).await
-        && !operator.was_interrupted
+        && (world.plan.feature_level.allows(Feature::Fencing) || !operator.was_interrupted)
     {
         let stranded =
             during.into_iter().filter(|change| change.is_local && change.site.region == region);

@@ -82,6 +82,8 @@ pub fn redundancy(world: &World) -> Result<(), String> {
 pub fn health(world: &World) -> Result<(), String> {
     redundancy(world)?;
     let newest = world.global().ok_or("no node runs")?;
+    let running = newest.operations().iter().find(|operation| operation.is_running());
+    require(running.is_none(), || format!("an operation has not ended: {running:?}"))?;
     for (name, region) in newest.regions() {
         require(region.status.is_active(), || format!("{name} is {:?}", region.status))?;
     }
