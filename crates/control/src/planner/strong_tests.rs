@@ -4,6 +4,7 @@ use super::*;
 use crate::feature_level::FeatureLevel;
 use crate::global::tests::{Cluster, REGIONS};
 use crate::global::{self, StrongChange};
+use crate::node::{Intent, Lifecycle};
 use crate::region::tests::{Region, definition};
 use crate::region::{self, Refusal, StrongCommand};
 use crate::strong::{Phase, Strong, StrongPartition, Witness};
@@ -19,10 +20,9 @@ struct Joiner {
     region: Region,
 }
 
-fn cluster() -> Cluster {
+fn cluster(level: FeatureLevel) -> Cluster {
     let mut global = Cluster::of(&REGIONS, 1);
-    let confirmed = global.state.members().collect();
-    global.done(global::Command::RaiseFeatureLevel { level: FeatureLevel(2), confirmed });
+    global.finalize(level);
     global
 }
 
@@ -51,7 +51,11 @@ fn record() -> StrongChange {
 
 impl Joiner {
     fn new() -> Self {
-        let mut joiner = Joiner { global: cluster(), region: Region::with_nodes(1) };
+        Joiner::at(FeatureLevel::LATEST)
+    }
+
+    fn at(level: FeatureLevel) -> Self {
+        let mut joiner = Joiner { global: cluster(level), region: Region::with_nodes(1) };
         joiner.global.done(command(record()));
         joiner.run(&Ripe::default());
         joiner
@@ -60,7 +64,9 @@ impl Joiner {
     fn run(&mut self, ripe: &Ripe) {
         for _ in 0..20 {
             match replica_steps(&self.global.state, &self.region.state, ripe, 5).pop() {
-                Some(ReplicaStep::Region(command)) => drop(self.region.done(command)),
+                Some(ReplicaStep::Region(command)) => {
+                    self.region.done(command.derived_from(&self.global.state));
+                }
                 Some(ReplicaStep::Global(command)) => drop(self.global.done(command)),
                 Some(step) => panic!("{step:?}"),
                 None => return,
@@ -75,7 +81,14 @@ impl Joiner {
 
     fn remove(&mut self, region: usize) {
         let (node, _) = self.global.state.nodes_of(REGIONS[region]).next().unwrap();
-        self.global.done(global::Command::RemoveNode { node, replaced_by: None });
+        let lifecycle = Lifecycle { intent: Intent::Removed, version: 1, since_ms: 1 };
+        self.global.done(global::Command::CopyLifecycle { node, lifecycle });
+    }
+
+    /// Replaces the global group with one that has never heard of the table.
+    fn refound(&mut self, now_ms: u64) {
+        self.global.state = cluster(FeatureLevel::LATEST).state.for_successor();
+        self.global.done(self.global.state.refound_command(now_ms));
     }
 
     fn phase(&self) -> Option<&Phase> {
@@ -96,15 +109,16 @@ fn a_region_joins_without_replicas_and_is_not_replicated_to() {
 #[test]
 fn a_catalog_restores_what_a_replaced_global_group_has_forgotten() {
     let mut joiner = Joiner::new();
-    let regional = region::Command::SetGlobal { table: ORDERS, global: None };
+    let regional = region::Command::SetGlobal { table: ORDERS, global: None }
+        .derived_from(&joiner.global.state);
     assert_eq!(joiner.region.refused(regional), Refusal::Replicated);
-    joiner.global = cluster();
+    joiner.refound(10);
     joiner.run(&Ripe::default());
     assert_eq!(joiner.phase(), Some(&Phase::Shared));
 
     joiner.global.done(command(ending(0)));
     joiner.run(&Ripe::default());
-    joiner.global = cluster();
+    joiner.refound(20);
     joiner.global.done(command(record()));
     joiner.run(&Ripe::default());
     assert_eq!(joiner.phase().and_then(Phase::keeper), Some(REGIONS[0]));
@@ -182,7 +196,7 @@ fn the_commands_match_their_samples() {
         StrongChange::Left { region: region() },
     ];
     let sample = include_bytes!("../../samples/strong-global-commands-1.bin");
-    let mut global = Joiner::new().local().global.clone().unwrap();
+    let mut global = Joiner::at(FeatureLevel(2)).local().global.clone().unwrap();
     global.strong.as_mut().unwrap().witness =
         Some(Witness { region: "w".to_owned(), status: ReplicaStatus::Active });
     let (name, definition, global) =
