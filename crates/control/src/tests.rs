@@ -3,6 +3,9 @@
 //! A sample file holds one value a line, each as its versioned bytes. Files of version 1 never
 //! change: a changed format gets a version, a reader for the old one and files of its own.
 
+mod fencing_samples;
+mod model;
+
 use crate::feature_level::FeatureLevel;
 use crate::global::{self, GlobalState, RegionStatus};
 use crate::identities::{AccessKey, AdminPermission, Change, Holder, Kind, Sealed};

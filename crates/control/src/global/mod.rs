@@ -19,6 +19,8 @@ mod command;
 mod fencing;
 mod handover;
 mod lifecycle;
+#[cfg(test)]
+mod operation_tests;
 pub mod operations;
 mod refound;
 mod retirement;

@@ -21,6 +21,8 @@
 mod balance;
 #[cfg(test)]
 mod balance_tests;
+#[cfg(test)]
+mod fencing_tests;
 mod leaders;
 mod loads;
 mod members;

@@ -66,6 +66,8 @@ async fn admin_tasks_lists_all_tasks_and_a_stop_ends_them() {
         "log trimming",
         "peer addresses",
         "performance",
+        "node lifecycles",
+        "operations",
         "planner",
         "region catch-up",
         "region failure detection",
