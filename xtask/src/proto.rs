@@ -19,6 +19,8 @@ const CODE: &str = "crates/transport/src/proto.rs";
 const MARK: &str = "// fingerprint ";
 const HEAD: &str = "\
 //! Messages between nodes: made of `proto/peer.proto` by `cargo xtask proto`, not to be edited.
+//!
+//! Size: generated from one file.
 #![allow(clippy::all, clippy::pedantic, missing_docs, reason = \"generated code\")]
 
 ";
