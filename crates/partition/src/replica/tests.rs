@@ -6,7 +6,7 @@ use crate::command::{Batch, Command, Mutation};
 use crate::snapshot::CHUNK_BYTES;
 use crate::testing::{Leader, delete, put, spec_in};
 use meridian_base::{Hlc, Incarnation, LogIndex, PartitionId, RegionId, Sequence};
-use meridian_storage::{MemoryEngine, Range};
+use meridian_storage::{Control, MemoryEngine, Range};
 use proptest::prelude::*;
 
 fn replica() -> (Arc<MemoryEngine>, PartitionReplica) {

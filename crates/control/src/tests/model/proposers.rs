@@ -191,12 +191,12 @@ impl Node {
             return;
         }
         self.delete_table(local);
-        for other in 0..3 {
+        for (other, region) in REGIONS.into_iter().enumerate() {
             if other != self.own && taken & (1 << other) == 0 {
                 self.add_replica(local, other);
             }
             if view.record.table == Some(local.id) && view.record.status[other].is_some() {
-                let (name, region) = (NAME.to_owned(), REGIONS[other].to_owned());
+                let (name, region) = (NAME.to_owned(), region.to_owned());
                 let remove = global::Command::RemoveReplica { name, region, at_ms: 0 };
                 self.change_record(Some(Request::Remove(other)), remove);
             }
