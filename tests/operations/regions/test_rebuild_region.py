@@ -14,7 +14,7 @@ import time
 
 import pytest
 
-from support.meridian import Failed, create_table, insist, playground, until
+from support.meridian import Failed, create_table, get, insist, playground, until
 from support.servers import new_nodes
 
 REGIONS = "us-east-1,eu-west-1,ap-northeast-1"
