@@ -117,7 +117,8 @@ mod tests {
     fn a_removed_id_and_one_of_another_region_are_refused() {
         let mut cluster = finalized();
         cluster.done(claim(3, 10, 1));
-        cluster.done(Command::RemoveNode { node: NodeId(3), replaced_by: None });
+        let remove = Command::RemoveNode { node: NodeId(3), replaced_by: None };
+        cluster.done(Command::If { expected: Vec::new(), commands: vec![remove] });
         assert_eq!(cluster.refused(claim(3, 10, 1)), Refusal::NodeRemoved);
         assert_eq!(cluster.refused(claim(3, 11, 2)), Refusal::NodeRemoved);
         let elsewhere = Refusal::NodeElsewhere { region: "b".to_owned() };
