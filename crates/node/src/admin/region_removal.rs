@@ -10,11 +10,19 @@
 use crate::node::Node;
 use meridian_admin::backend::AdminError;
 use meridian_admin::types::{RegionRemoved, RegionState};
+use meridian_control::feature_level::Feature;
 use meridian_control::global::operations::Removal;
 use meridian_control::global::{Command, GlobalState, Refusal, RegionStatus};
+use meridian_raft::rt;
 use meridian_replica::errors::{refused, unavailable};
 use meridian_replication::failover::relay::absent_from_relay;
 use meridian_replication::regions::record;
+use std::time::Duration;
+
+/// How long a removal waits for the survivors to become equal.
+const RELAY_TIMEOUT: Duration = Duration::from_secs(3);
+/// Interval between comparisons of the survivors.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 impl Node {
     /// Removes the replicas and nodes of a lost region, or reports what its removal took away.
@@ -75,7 +83,7 @@ impl Node {
             // Its disks were lost during a failback. The survivors relay only the changes of a Lost region.
             epoch = self.replication.move_region(region, RegionStatus::Lost, epoch).await?;
         }
-        if !force && !self.replication.survivors_are_equal(global, region).await {
+        if !force && !self.await_equal_survivors(global, region).await {
             return Err(AdminError::Unavailable(format!(
                 "the other regions still give each other what they had of {region}: try again in some \
                  seconds, or once no replica of its tables is CREATING. `admin regions` shows when they are equal, and \
@@ -85,6 +93,19 @@ impl Node {
         let had: Vec<&str> = global.tables_of(region).map(|(name, _, _)| name.as_str()).collect();
         tracing::info!(region, tables = had.join(","), "a lost region is being given up");
         Ok(epoch)
+    }
+
+    /// Waits briefly, because the proof is unavailable while a partition changes its leader. Only a conditional
+    /// removal may wait: `global` can become stale meanwhile.
+    async fn await_equal_survivors(&self, global: &GlobalState, region: &str) -> bool {
+        let (began, may_wait) = (rt::now(), global.feature_level().allows(Feature::Fencing));
+        while !self.replication.survivors_are_equal(global, region).await {
+            if !may_wait || began.elapsed() >= RELAY_TIMEOUT {
+                return false;
+            }
+            rt::sleep(POLL_INTERVAL).await;
+        }
+        true
     }
 
     /// The removal of a region, provided that its tables have the replicas for which the survivors were compared.
