@@ -144,6 +144,7 @@ def test_interrupted_node_removal(program, folder):
         assert "it keeps them" in cluster.admin("node", "drain", 3)["warnings"][0]
         visitor = Visitor(cluster.url)
         until("the console lists the drain", lambda: "drain/3" in visitor.get("/operations").text)
+        assert visitor.get("/review/cancel-operation", id="drain/3").status == 200
         assert visitor.post("/do/cancel-operation", id="drain/3", confirm="drain/3").status == 303
         until("the drain is cancelled", lambda: cluster.admin("operations")["operations"] == [])
 
