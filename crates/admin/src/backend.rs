@@ -10,6 +10,7 @@
 
 use crate::error::{ErrorCode, ErrorResponse};
 use crate::notice::Notices;
+use crate::types::{MoveRequest, ShareReadsRequest};
 use async_trait::async_trait;
 use meridian_control::global::operations::Selection;
 use meridian_control::identities::{AdminPermission, Change, Holder};
@@ -149,6 +150,8 @@ pub enum AdminCall {
         table: String,
         limit: Option<RpoLimit>,
     },
+    TableMove(MoveRequest),
+    TableShareReads(ShareReadsRequest),
     /// Bootstraps the cluster from the nodes that have discovered each other.
     ClusterInit {
         /// Refuses unless exactly this many nodes are known.
@@ -321,6 +324,8 @@ impl AdminCall {
             | AdminCall::TableSwap { .. }
             | AdminCall::TableDrop { .. }
             | AdminCall::TableSetRpo { .. }
+            | AdminCall::TableMove(_)
+            | AdminCall::TableShareReads(_)
             | AdminCall::PartitionSplit { .. }
             | AdminCall::ClusterInit { .. }
             | AdminCall::FinalizeUpgrade

@@ -167,6 +167,10 @@ routes! {
     replace_replica(): POST "/admin/comparisons/replace", ReplaceReplicaRequest => ReplicaReplaced;
     /// Sets or removes the RPO limit of a global table.
     set_rpo_limit(): POST "/admin/table/set-rpo", SetRpoRequest => RpoLimitSet;
+    /// Gives global tables a write region, or removes it, without losing an update.
+    move_tables(): POST "/admin/table/move", MoveRequest => TablesMoved;
+    /// Has routers send a percentage of the eventually consistent reads of global tables to a region.
+    share_reads(): POST "/admin/table/share-reads", ShareReadsRequest => ReadsShared;
     /// Exchanges the names of two tables.
     swap_tables(): POST "/admin/table/swap", SwapRequest => Swapped;
     /// Deletes a scratch table, or a table that is being restored.

@@ -100,6 +100,14 @@ pub enum BackendError {
     /// This region reaches no majority of the voters of a strong table's partition; surely not applied.
     #[error("no majority of the table's regions is reachable")]
     NoQuorum,
+    /// A transaction names a table that another region serves; surely not applied.
+    #[error("the table has another write region")]
+    WriteRegion {
+        table: String,
+        region: String,
+        /// Whether that region does not serve the transaction's other tables either.
+        is_divided: bool,
+    },
     /// The table is gone.
     #[error("no such table")]
     ResourceNotFound,

@@ -114,6 +114,16 @@ pub fn backend(error: BackendError) -> ApiError {
              applied: try again, or use another region."
                 .to_owned(),
         ),
+        BackendError::WriteRegion { table, region, is_divided: false } => {
+            ApiError::ServiceUnavailable(format!(
+                "The write region of table {table} is {region}, and transactions are not forwarded. Nothing was \
+                 applied: send the request to that region, or through a router."
+            ))
+        }
+        BackendError::WriteRegion { table, region, is_divided: true } => invalid(format!(
+            "The write region of table {table} is {region}, and another table of the transaction is served \
+             elsewhere. Give them one write region with `meridian admin table move`."
+        )),
         BackendError::RpoLimit => ApiError::RpoLimitReached(
             "The table's RPO limit is reached: no other region has acknowledged this region's writes recently \
              enough. Nothing was written: try again, or write in another region."
@@ -262,7 +272,9 @@ fn by_global(refusal: global::Refusal, table: &str) -> ApiError {
         )),
         Refusal::LastReplica => invalid_parameter("The last replica cannot be deleted"),
         Refusal::LimitExceeded => too_many(),
-        Refusal::Definition(_) | Refusal::KeysChanged => invalid_parameter(refusal),
+        Refusal::Definition(_) | Refusal::KeysChanged | Refusal::Route(_) => {
+            invalid_parameter(refusal)
+        }
         // These are between the node and its group: the client can only try again.
         Refusal::NotInitialised
         | Refusal::InitialisedOtherwise

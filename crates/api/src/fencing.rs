@@ -16,13 +16,26 @@ use std::future::Future;
 use std::str::FromStr;
 use std::sync::Arc;
 
-/// Handover epochs by region name. The text form is `us-east-1=7,eu-west-1=3`.
+/// Distinguishes the token of a table from that of a region.
+const TABLE_PREFIX: &str = "table/";
+
+/// Handover epochs by region name, and the epochs of the write regions to which a request was sent. The text form is
+/// `us-east-1=7,table/orders=3`.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Tokens(Arc<BTreeMap<String, u64>>);
 
 impl Tokens {
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
+    }
+
+    /// Whether a handover to a region could fence the request.
+    pub fn name_a_region(&self) -> bool {
+        self.0.keys().any(|name| !name.starts_with(TABLE_PREFIX))
+    }
+
+    pub fn with_table(self, table: &str, epoch: u64) -> Tokens {
+        self.with(&format!("{TABLE_PREFIX}{table}"), epoch)
     }
 
     /// Adds a token. Of two for one region, the lower is kept, because it is fenced first.
@@ -69,6 +82,8 @@ pub enum Hold {
     Fence,
     /// It is a transaction, which a region that is being evacuated cannot forward.
     Drain,
+    /// It was not sent to the current write region of its tables, and cannot be forwarded.
+    Table,
 }
 
 impl Hold {
@@ -76,11 +91,14 @@ impl Hold {
         match self {
             Hold::Fence => "fence",
             Hold::Drain => "drain",
+            Hold::Table => "table",
         }
     }
 
     pub fn from_name(name: &[u8]) -> Option<Hold> {
-        [Hold::Fence, Hold::Drain].into_iter().find(|hold| hold.name().as_bytes() == name)
+        [Hold::Fence, Hold::Drain, Hold::Table]
+            .into_iter()
+            .find(|hold| hold.name().as_bytes() == name)
     }
 }
 
@@ -103,6 +121,12 @@ pub async fn scope<F: Future>(tokens: Option<Tokens>, request: F) -> (F::Output,
 /// The tokens of the current request; none if its sender cannot hold requests.
 pub fn current() -> Option<Tokens> {
     SCOPE.try_with(|scope| scope.tokens.clone()).ok()
+}
+
+/// The current request's token for a table, if it was sent to that table's write region.
+pub fn table_token(table: &str) -> Option<u64> {
+    let is_meant = |(name, _): &(&String, &u64)| name.strip_prefix(TABLE_PREFIX) == Some(table);
+    SCOPE.try_with(|scope| Some(*scope.tokens.0.iter().find(is_meant)?.1)).ok().flatten()
 }
 
 /// Records that a part of the current request was refused for a move.

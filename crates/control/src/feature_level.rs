@@ -79,6 +79,8 @@ pub enum Feature {
     Comparison,
     /// Conditional commands, generations of table replicas, node lifecycles and operation records.
     Fencing,
+    /// The write regions and read shares of tables, and the requests that are forwarded to a write region.
+    TableRoutes,
 }
 
 impl Feature {
@@ -97,6 +99,7 @@ impl Feature {
             Feature::Comparison => FeatureLevel(3),
             Feature::Handovers => FeatureLevel(3),
             Feature::Fencing => FeatureLevel(3),
+            Feature::TableRoutes => FeatureLevel(3),
             Feature::ReservedVersions => FeatureLevel(3),
             Feature::RegionRetirement => FeatureLevel(3),
         }
@@ -115,6 +118,7 @@ impl Feature {
             Feature::Splits => "splitting a partition",
             Feature::RpoLimit => "an RPO limit",
             Feature::Fencing => "recording an operation",
+            Feature::TableRoutes => "moving the traffic of a table",
             Feature::StrongTables => "multi-region strong consistency",
             Feature::ResendLimits => "storing the resend limits of a partition",
             Feature::Handovers => "returning traffic to a region without losing updates",

@@ -33,6 +33,7 @@ pub mod stored;
 pub mod strong;
 pub mod table;
 pub mod table_map;
+pub mod table_route;
 pub mod time;
 
 pub use node::{NodeAddresses, NodeState};

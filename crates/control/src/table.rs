@@ -14,6 +14,7 @@ use crate::replica_settings::{Dimension, ReplicaOverrides, Scaling};
 use crate::rpo_limit::RpoLimit;
 use crate::stored;
 use crate::strong::{Phase, Strong};
+use crate::table_route::WriteRegion;
 use meridian_model::{GlobalIndex, KeyAttribute, KeyKind, KeySchema, LocalIndex};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -264,6 +265,8 @@ pub struct GlobalSnapshot {
     /// See [`GlobalTable::generations`](crate::global::GlobalTable::generations).
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub generations: BTreeMap<u16, u64>,
+    #[serde(default, skip_serializing_if = "WriteRegion::is_unused")]
+    pub write_region: WriteRegion,
 }
 
 impl GlobalSnapshot {

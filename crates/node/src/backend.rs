@@ -345,9 +345,8 @@ impl Backend for Node {
         write: Write,
     ) -> Result<WriteOutcome, BackendError> {
         self.admit_write(table).await?;
-        let key = write.key.encode().into_bytes();
         let request = ItemRequest::Write(Arc::new(write));
-        match self.items.at_key(table.id, &key, &request).await.map_err(item_error)? {
+        match self.items.in_write_region(table, &request).await.map_err(item_error)? {
             ItemAnswer::Write(outcome) => {
                 self.charge(table, Access::Write, || Consumed::of_outcome(table, &outcome));
                 Ok(outcome)
@@ -363,13 +362,14 @@ impl Backend for Node {
         consistency: Consistency,
     ) -> Result<GetOutcome, BackendError> {
         self.admit(table, None, Access::Read).await?;
-        let encoded = key.encode().into_bytes();
         let get = Get { key };
         let answer = match consistency {
             Consistency::Strong => {
-                self.items.at_key(table.id, &encoded, &ItemRequest::Get(get, true)).await
+                self.items.in_write_region(table, &ItemRequest::Get(get, true)).await
             }
-            Consistency::Eventual => self.items.read_anywhere(table.id, &encoded, get).await,
+            Consistency::Eventual => {
+                self.items.read_anywhere(table.id, &get.key.encode().into_bytes(), get).await
+            }
         };
         match answer.map_err(item_error)? {
             ItemAnswer::Get(outcome) => {
@@ -397,8 +397,16 @@ impl Backend for Node {
         if let Some(index) = index {
             await_writes(self, table, index).await;
         }
-        let from = index.map_or(table.id, |index| index.id);
-        let page = self.items.page(from, request, strong).await.map_err(item_error)?;
+        let page = if strong && index.is_none() {
+            let request = ItemRequest::Page(Box::new(request), true);
+            match self.items.in_write_region(table, &request).await.map_err(item_error)? {
+                ItemAnswer::Page(page) => page,
+                _ => return Err(BackendError::Internal),
+            }
+        } else {
+            let from = index.map_or(table.id, |index| index.id);
+            self.items.page(from, request, strong).await.map_err(item_error)?
+        };
         let used = || Consumed::of_page(index.map(IndexRecord::name), &page, consistency);
         self.charge(table, Access::Read, used);
         Ok(page)
@@ -441,7 +449,7 @@ impl Backend for Node {
             return Ok(TransactGetOutcome::Cancelled(reasons));
         }
         let keys = reads.into_iter().map(|(table, key)| (table.id, key)).collect();
-        let outcome = self.read_together(keys).await?;
+        let outcome = self.read_together(&tables, keys).await?;
         if let TransactGetOutcome::Items(found) = &outcome {
             for (table, found) in tables.iter().zip(found) {
                 let units = 2.0 * read_units(found.bytes, Consistency::Strong);

@@ -4,7 +4,7 @@
 //!
 //! - Only the leader scans, and only while the table has a TTL attribute.
 //! - In a global table, the region that last wrote an item deletes it. The other regions delete it
-//!   if that has not happened within [`FOREIGN_GRACE_S`].
+//!   if that has not happened within [`FOREIGN_GRACE_S`]. If the table has a write region, only that deletes.
 //! - An item is deleted only once the writes that other regions made before its expiry have arrived. The delete gets a
 //!   new version, so it would win against a renewal that is still in a backlog.
 //!
@@ -16,6 +16,7 @@ use meridian_partition::{layout, record};
 use meridian_raft::rt;
 use meridian_replica::partitions::hosting::HostedPartition;
 use meridian_replica::partitions::pipeline::Order;
+use meridian_replica::refused::Refused;
 use meridian_replica::tasks::leader_tasks::{LeaderTask, Next};
 use meridian_replication::context::Replication;
 use std::sync::Arc;
@@ -103,7 +104,10 @@ impl Expiry {
         }
         let mine: Vec<Due> = due.into_iter().filter(|due| self.is_ours(due)).collect();
         if !mine.is_empty() {
-            self.hosted.order(Order::Expire(mine)).await.map_err(|e| e.to_string())?;
+            match self.hosted.expire(&self.node.control, mine).await {
+                Ok(_) | Err(Refused::Moving(_)) => {}
+                Err(refused) => return Err(refused.to_string()),
+            }
         }
         let next = next_expiry_s(self.hosted.engine.as_ref(), self.hosted.spec.partition);
         let next = next.map_err(|e| e.to_string())?;
@@ -131,6 +135,12 @@ impl Expiry {
     /// Whether this region is the one to take an item away.
     fn is_ours(&self, (due, key): &Due) -> bool {
         let spec = &self.hosted.spec;
+        let catalog = self.node.catalog();
+        let writer =
+            catalog.table_by_id(spec.table).and_then(|it| it.write_region()?.region.as_ref());
+        if let Some(writer) = writer {
+            return writer == catalog.region_name();
+        }
         if self.node.regions.targets(spec.table).is_empty()
             || due.saturating_add(FOREIGN_GRACE_S) <= self.now_s()
         {

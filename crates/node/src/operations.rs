@@ -73,8 +73,11 @@ async fn resume(node: &Node, execution: Execution) {
     let Some(Operation { region, work, .. }) = executed_by(&global, execution.executor) else {
         return;
     };
-    let Ok(epoch) = record(&global, region).map(|known| known.epoch) else { return };
     tracing::info!(region, kind = ?work.kind(), event = "operation_resumed", "this node continues an operation");
+    if let Work::Move(work) = work {
+        return node.replication.finish_move(work, &execution).await;
+    }
+    let Ok(epoch) = record(&global, region).map(|known| known.epoch) else { return };
     let result = match work {
         Work::Evacuate(work) => {
             node.replication.finish_evacuation(region, epoch, work, &execution).await.map(drop)
@@ -90,7 +93,7 @@ async fn resume(node: &Node, execution: Execution) {
             node.replication.end_operation(&execution, outcome).await;
             result
         }
-        Work::Remove(_) => Ok(()),
+        Work::Remove(_) | Work::Move(_) => Ok(()),
     };
     if let Err(error) = result {
         tracing::warn!(region, kind = ?work.kind(), %error, "an operation did not complete");

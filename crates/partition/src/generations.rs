@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Generations {
     /// The revision of the global state that they were copied from. Until there is one, every region has generation 0.
+    /// It also advances with each move of the table, and a leader whose catalog is older serves no client's write.
     pub revision: u64,
     /// By region number, including the partition's own region.
     pub of: BTreeMap<u16, u64>,

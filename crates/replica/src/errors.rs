@@ -8,7 +8,7 @@ use meridian_api::backend::{BackendError, ChangeError};
 /// Words an item request that failed.
 pub fn item_error(error: ItemError) -> BackendError {
     match error {
-        ItemError::Unavailable | ItemError::Moved => {
+        ItemError::Unavailable | ItemError::Moved | ItemError::WriteRegion => {
             BackendError::Unavailable { maybe_applied: false }
         }
         ItemError::Unknown => BackendError::Timeout,

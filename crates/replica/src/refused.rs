@@ -66,6 +66,9 @@ pub enum ItemError {
     /// This region reaches no majority of the voters of a strong partition; it was surely not applied.
     #[error("no majority of the voters is reachable")]
     NoQuorum,
+    /// This region does not serve the table's writes now; it was surely not applied.
+    #[error("the table has another write region, or is being moved")]
+    WriteRegion,
     /// A replica is broken.
     #[error("{0}")]
     Broken(String),

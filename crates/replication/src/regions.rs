@@ -51,6 +51,11 @@ pub(crate) fn has_generations(global: &GlobalState, table: TableId, marks: &Mark
     known.map_or(recorded.of.is_empty(), |known| recorded.agrees_with(&known.generations))
 }
 
+/// Whether a partition's marks precede the latest move of its table, so that a leader with a stale catalog would ignore it.
+pub fn misses_move(global: &GlobalState, table: TableId, marks: &Marks) -> bool {
+    global.table_by_id(table).is_some_and(|it| it.write_region.epoch > marks.generations.revision)
+}
+
 /// A region that a table's changes go to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Target {

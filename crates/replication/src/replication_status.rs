@@ -170,6 +170,10 @@ impl Replication {
                 let status = Box::pin(self.fence(&region, epoch)).await?;
                 Ok(RegionsAnswer::ReplicationStatus(Box::new(status)))
             }
+            RegionsRequest::FenceTables { tables, epoch, target } => {
+                let status = Box::pin(self.fence_tables(&tables, epoch, &target)).await?;
+                Ok(RegionsAnswer::ReplicationStatus(Box::new(status)))
+            }
             RegionsRequest::Merged => {
                 Ok(RegionsAnswer::ReplicationStatus(Box::new(Box::pin(self.merged()).await?)))
             }

@@ -10,7 +10,7 @@
 use crate::context::Replication;
 use crate::failover::relay::Relay;
 use crate::housekeeping;
-use crate::regions::Target;
+use crate::regions::{Target, misses_move};
 use crate::replicator::Replicator;
 use async_trait::async_trait;
 use meridian_base::{Clock, Hlc};
@@ -97,7 +97,8 @@ impl Source {
         let of = table.global.as_ref().map(|it| it.generations.clone()).unwrap_or_default();
         let (known, next) =
             (&marks.generations, Generations { revision: table.sharing.revision, of });
-        let has_unfenced = known.revision == 0 && marks.is_global();
+        let has_unfenced = known.revision == 0 && marks.is_global()
+            || table.write_region().is_some_and(|it| it.epoch > known.revision);
         if next.revision <= known.revision || next.of == known.of && !has_unfenced {
             return true;
         }
@@ -195,7 +196,8 @@ impl Source {
     async fn follow_status(&self) -> bool {
         let global = self.node.control.global_state();
         let Some(own) = global.regions().get(self.node.regions.own()) else { return true };
-        let frozen = self.hosted.replica.marks().freeze;
+        let marks = self.hosted.replica.marks();
+        let frozen = marks.freeze;
         if let Some(target) = self.node.regions.successor(self.hosted.spec.table) {
             let freeze = Order::Freeze { epoch: own.epoch, target };
             return frozen.is_some_and(|frozen| frozen.epoch >= own.epoch)
@@ -212,6 +214,12 @@ impl Source {
             }
             (RegionStatus::Active, Some(freeze)) if freeze.epoch == own.epoch => {
                 return self.thaw_if_removal_ended(freeze.epoch).await;
+            }
+            // The proof of a move omits an Evacuated region, because it is frozen.
+            (RegionStatus::Active, Some(_))
+                if misses_move(&global, self.hosted.spec.table, &marks) =>
+            {
+                return false;
             }
             (RegionStatus::Active, Some(_)) => Some(Order::Thaw { epoch: own.epoch }),
             (RegionStatus::Active, None)

@@ -59,7 +59,9 @@ pub fn merged_regions(responses: Vec<Regions>) -> Regions {
     let newness = |region: &Region| (region.epoch, region.silent_ms.map(Reverse));
     let add = |mut whole: Regions, other: Regions| {
         whole.version = whole.version.or(other.version);
-        whole.applied = whole.applied.or(other.applied);
+        if other.applied > whole.applied {
+            (whole.applied, whole.table_routes) = (other.applied, other.table_routes);
+        }
         whole.tables_digest = whole.tables_digest.or(other.tables_digest);
         whole.votes_settled = whole.votes_settled.or(other.votes_settled);
         whole.region_failure_policy = whole.region_failure_policy.or(other.region_failure_policy);

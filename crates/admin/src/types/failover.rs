@@ -60,6 +60,9 @@ pub struct Evacuation {
     /// The tables that the region still serves.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub kept_tables: Option<Vec<String>>,
+    /// The tables whose write region was moved to the target first. A failback does not move them back.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub moved_tables: Vec<String>,
     /// How the traffic returned after an abort.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub handover: Option<HandoverOutcome>,

@@ -2,7 +2,7 @@
 //!
 //! Tested by `samples.rs`.
 
-use super::{FailurePolicy, RegionState};
+use super::{FailurePolicy, RegionState, TableRoute};
 use crate::body::{requests, responses};
 use crate::notice::Notice;
 use meridian_control::global;
@@ -37,6 +37,8 @@ pub struct Regions {
     pub regions: Vec<Region>,
     #[serde(default)]
     pub notices: Vec<Notice>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub table_routes: Vec<TableRoute>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]

@@ -188,6 +188,7 @@ impl Answer {
                     | BackendError::ShortOfDisk
                     | BackendError::RpoLimit
                     | BackendError::NoQuorum
+                    | BackendError::WriteRegion { .. }
                     | BackendError::Unavailable { .. }),
                 ) => {
                     self.failed = Some(error);

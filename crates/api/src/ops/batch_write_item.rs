@@ -205,6 +205,7 @@ impl Answer {
                     | BackendError::ShortOfDisk
                     | BackendError::RpoLimit
                     | BackendError::NoQuorum
+                    | BackendError::WriteRegion { .. }
                     | BackendError::Unavailable { maybe_applied: false }),
                 ) => {
                     self.refused = Some(error);

@@ -13,6 +13,7 @@ use super::{
 };
 use crate::feature_level::FeatureLevel;
 use crate::node::{NodeAddresses, NodeState};
+use crate::table_route::RouteRefusal;
 use meridian_base::{LogIndex, NodeId, RegionId};
 use std::collections::BTreeSet;
 
@@ -33,6 +34,7 @@ impl GlobalState {
         let (tables, was_fenced) = (self.tables.clone(), self.is_fenced());
         let done = self.execute(command)?;
         if self.is_fenced() {
+            self.settle_routes();
             let is_new_group = matches!(command, Command::Refound { .. });
             self.stamp_tables((was_fenced && !is_new_group).then_some(&*tables));
         }
@@ -47,6 +49,8 @@ impl GlobalState {
             | Command::Release { .. }
             | Command::CopyLifecycle { .. }
             | Command::Operation(_)
+            | Command::CompleteMove { .. }
+            | Command::ShareReads { .. }
                 if !self.is_fenced() =>
             {
                 Err(Refusal::NotFinalized)
@@ -55,6 +59,8 @@ impl GlobalState {
             Command::Share(shares) => self.share(shares),
             Command::CopyLifecycle { node, lifecycle } => self.copy_lifecycle(*node, *lifecycle),
             Command::Operation(command) => self.change_operation(command),
+            Command::CompleteMove { executor, at_ms } => self.complete_move(*executor, *at_ms),
+            Command::ShareReads { name, share } => self.share_reads(name, share.as_ref()),
             Command::Refound { state } => self.refound(state),
             Command::InitCluster { cluster, regions, at_ms } => {
                 self.init_cluster(cluster, regions, *at_ms)
@@ -226,7 +232,11 @@ impl GlobalState {
 
     fn target_fits(&self, name: &str, target: &str) -> Result<(), Refusal> {
         let active = self.regions.get(target).is_some_and(|region| region.status.is_active());
-        if active && target != name { Ok(()) } else { Err(Refusal::BadTarget) }
+        if !active || target == name {
+            return Err(Refusal::BadTarget);
+        }
+        let refusal = |table| RouteRefusal::IsWriteRegion { table, region: name.to_owned() };
+        self.written_in(name, target).pop_first().map_or(Ok(()), |table| Err(refusal(table).into()))
     }
 
     /// True when a region other than `name` takes traffic.

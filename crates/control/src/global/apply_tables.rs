@@ -13,6 +13,7 @@ use super::{
 use crate::feature_level::Feature;
 use crate::rpo_limit::RpoLimit;
 use crate::table::{ReplicaStatus, TableDefinition};
+use crate::table_route::{RouteRefusal, WriteRegion};
 use meridian_base::TableId;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -64,6 +65,8 @@ impl GlobalState {
             | Command::Share(_)
             | Command::CopyLifecycle { .. }
             | Command::Operation(_)
+            | Command::CompleteMove { .. }
+            | Command::ShareReads { .. }
             | Command::Refound { .. }
             | Command::AddRegion { .. }
             | Command::RebuildRegion { .. }
@@ -114,6 +117,8 @@ impl GlobalState {
             version: 1,
             rpo_limit: None,
             strong: None,
+            write_region: WriteRegion::default(),
+            read_share: None,
         };
         self.tables.insert(name.to_owned(), table);
         Ok(Done::Version(1))
@@ -165,6 +170,10 @@ impl GlobalState {
         let mut others = table.replicas.iter().filter(|(other, _)| *other != region);
         if !others.any(|(_, other)| other.status == ReplicaStatus::Active) {
             return Err(Refusal::LastReplica);
+        }
+        if table.write_region.is(region) {
+            let (table, region) = (name.to_owned(), region.to_owned());
+            return Err(RouteRefusal::IsWriteRegion { table, region }.into());
         }
         let replica = Replica { status: ReplicaStatus::Deleting, since_ms: at_ms };
         table.replicas.insert(region.to_owned(), replica);

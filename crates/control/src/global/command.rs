@@ -13,6 +13,7 @@ use crate::node::{Lifecycle, NodeAddresses};
 use crate::rpo_limit::RpoLimit;
 use crate::stored;
 use crate::table::{DefinitionError, ReplicaStatus, TableDefinition};
+use crate::table_route::{ReadShare, RouteRefusal};
 use meridian_base::{NodeId, RegionId, TableId};
 use serde::{Deserialize, Serialize};
 
@@ -235,6 +236,15 @@ pub enum Command {
         lifecycle: Lifecycle,
     },
     Operation(super::operations::OperationCommand),
+    /// Gives the tables of an executor's move their new write region.
+    CompleteMove {
+        executor: super::operations::Executor,
+        at_ms: u64,
+    },
+    ShareReads {
+        name: String,
+        share: Option<ReadShare>,
+    },
 }
 
 stored::stored!(Command);
@@ -362,6 +372,8 @@ pub enum Refusal {
     /// Another operation of that kind is running, or this one has ended or has another executor.
     #[error("another command is changing the region; see `meridian admin operations`")]
     StaleOperation,
+    #[error(transparent)]
+    Route(#[from] RouteRefusal),
 }
 
 /// The answer to a command.

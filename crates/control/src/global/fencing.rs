@@ -33,6 +33,8 @@ impl Command {
                 | Command::ReplicaDrained { .. }
                 | Command::ReplicaRemoved { .. }
                 | Command::Release { .. }
+                | Command::CompleteMove { .. }
+                | Command::ShareReads { .. }
                 | Command::DrainNode { .. }
                 | Command::RemoveNode { .. }
         )

@@ -29,6 +29,9 @@ mod silence;
 mod status;
 mod strong;
 #[cfg(test)]
+mod table_move_tests;
+mod table_moves;
+#[cfg(test)]
 pub(crate) mod tests;
 
 use crate::strong::Strong;
@@ -52,6 +55,7 @@ use crate::shared_map::SharedMap;
 use crate::stored::{self, Stored};
 use crate::table::{GlobalSnapshot, ReplicaStatus, TableDefinition};
 use crate::table_map::{HasTableId, TableMap};
+use crate::table_route::{ReadShare, WriteRegion};
 use meridian_base::codec::DecodeError;
 use meridian_base::{LogIndex, NodeId, RegionId, TableId};
 use serde::{Deserialize, Serialize};
@@ -139,6 +143,10 @@ pub struct GlobalTable {
     /// The Deleting replicas whose writes the others have. This decision is final.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub drained: BTreeSet<String>,
+    #[serde(default, skip_serializing_if = "WriteRegion::is_unused")]
+    pub write_region: WriteRegion,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub read_share: Option<ReadShare>,
 }
 
 impl HasTableId for GlobalTable {
@@ -157,6 +165,7 @@ impl GlobalTable {
             rpo_limit: self.rpo_limit,
             strong: self.strong.clone().map(Box::new),
             generations: self.generations.clone(),
+            write_region: self.write_region.clone(),
         }
     }
 }

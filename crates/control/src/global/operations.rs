@@ -1,4 +1,4 @@
-//! The records of long operations on regions, from which another node can resume them.
+//! The records of long operations on regions and write regions, from which another node can resume them.
 //!
 //! # Invariants
 //!
@@ -43,6 +43,7 @@ pub enum Kind {
     Failback,
     Add,
     Remove,
+    Move,
 }
 
 /// The arguments and the phase of an operation.
@@ -52,6 +53,21 @@ pub enum Work {
     Failback(Failback),
     Add(Add),
     Remove(Removal),
+    Move(TableMove),
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TableMove {
+    pub tables: BTreeSet<String>,
+    /// The new write region; `None` if every region is to write.
+    pub to: Option<String>,
+}
+
+impl TableMove {
+    /// The region under which the operation is recorded; empty if it has no target.
+    pub fn subject(&self) -> &str {
+        self.to.as_deref().unwrap_or_default()
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -148,6 +164,7 @@ impl Work {
             Work::Failback(_) => Kind::Failback,
             Work::Add(_) => Kind::Add,
             Work::Remove(_) => Kind::Remove,
+            Work::Move(_) => Kind::Move,
         }
     }
 }
@@ -218,6 +235,9 @@ impl GlobalState {
                 if self.running_operation(region, work.kind()).is_some() {
                     return Err(Refusal::StaleOperation);
                 }
+                if let Work::Move(work) = work {
+                    self.begin_move(work)?;
+                }
                 self.begin_operation(region, work.clone(), *executor, *at_ms);
             }
             OperationCommand::Update { from, to, work } => {
@@ -256,7 +276,7 @@ impl GlobalState {
         });
     }
 
-    fn executed_by(&mut self, executor: Executor) -> Result<&mut Operation, Refusal> {
+    pub(super) fn executed_by(&mut self, executor: Executor) -> Result<&mut Operation, Refusal> {
         let found =
             self.operations.iter_mut().find(|it| it.is_running() && it.executor == executor);
         found.ok_or(Refusal::StaleOperation)

@@ -75,6 +75,8 @@ impl GlobalState {
                 (region.clone(), Replica { status: *status, since_ms })
             };
             let table = GlobalTable {
+                write_region: Default::default(),
+                read_share: None,
                 table: id,
                 definition: shared(definition),
                 replicas: replicas.iter().map(replica).collect(),

@@ -74,6 +74,7 @@ use crate::table::{
     GlobalIndexDefinition, GlobalSnapshot, IndexStatus, StreamView, TableDefinition, TableStatus,
 };
 use crate::table_map::{HasTableId, TableMap};
+use crate::table_route::WriteRegion;
 use crate::time::iso_label;
 use meridian_base::{
     BackupId, CLOCK_APART_MS_MAX, GroupId, LogIndex, NodeId, PartitionId, RegionId, TableId,
@@ -225,6 +226,11 @@ impl TableRecord {
     /// Only a global table can have one.
     pub fn rpo_limit(&self) -> Option<RpoLimit> {
         self.global.as_ref()?.rpo_limit
+    }
+
+    /// Only a global table has this record.
+    pub fn write_region(&self) -> Option<&WriteRegion> {
+        Some(&self.global.as_ref()?.write_region)
     }
 
     /// `LatestStreamLabel`: when the latest stream was turned on, in ISO 8601.

@@ -1,7 +1,7 @@
 //! The command line of what `meridian admin` does with the archive and with tables.
 
 use crate::cli::span;
-use clap::{Args, Subcommand};
+use clap::{ArgGroup, Args, Subcommand};
 use meridian_control::rpo_limit::RpoLimit;
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -117,6 +117,40 @@ pub enum TableCommand {
         #[arg(value_parser = rpo_setting)]
         limit: RpoSetting,
     },
+    /// Give global tables one write region, without losing an update.
+    ///
+    /// The other regions forward writes and strong reads to it, so no conflicts occur. If it fails, the tables accept no
+    /// writes until it is marked Lost.
+    #[command(group = ArgGroup::new("target").required(true))]
+    Move {
+        /// Names of the tables, separated by commas. They move together.
+        #[arg(required = true, value_delimiter = ',')]
+        tables: Vec<String>,
+        /// The new write region.
+        #[arg(long, value_name = "REGION", group = "target")]
+        to: Option<String>,
+        /// Let every region write again.
+        #[arg(long, group = "target")]
+        anywhere: bool,
+    },
+    /// Have routers send a percentage of eventually consistent reads to a region.
+    #[command(group = ArgGroup::new("target").required(true))]
+    ShareReads {
+        /// Names of the global tables, separated by commas.
+        #[arg(required = true, value_delimiter = ',')]
+        tables: Vec<String>,
+        /// The region that gets the reads while it lags by at most 2 s.
+        #[arg(long, value_name = "REGION", group = "target", requires = "percent")]
+        to: Option<String>,
+        /// From 1 to 100.
+        #[arg(long, value_name = "N", conflicts_with = "off", value_parser = clap::value_parser!(u8).range(1..=100))]
+        percent: Option<u8>,
+        /// Remove the share.
+        #[arg(long, group = "target")]
+        off: bool,
+    },
+    /// List the tables that have a write region or a read share.
+    Routes,
 }
 
 /// An RPO limit, or none for `off`.

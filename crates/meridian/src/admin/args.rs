@@ -107,7 +107,7 @@ pub enum AdminCommand {
     /// Verify that a backup or a table's archive can be restored.
     #[command(subcommand)]
     Backup(BackupCommand),
-    /// Set a table's RPO limit, swap two tables, or drop an unfinished restore.
+    /// Move a table's traffic, set its RPO limit, swap two tables, or drop an unfinished restore.
     #[command(subcommand)]
     Table(TableCommand),
     /// List or split the partitions of a table.

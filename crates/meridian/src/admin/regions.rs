@@ -42,6 +42,12 @@ pub(super) async fn run(cluster: &Cluster, command: &RegionCommand) -> anyhow::R
             let answer =
                 cluster.change(&calls::evacuate_region(region, &body), Some(region)).await?;
             print_warnings(&answer.warnings);
+            if !answer.moved_tables.is_empty() {
+                eprintln!(
+                    "these tables have a new write region. To return them after the failback: admin table move {} --to {region}",
+                    answer.moved_tables.join(",")
+                );
+            }
             Ok(answer.to_json())
         }
         RegionCommand::Add { region, tables } => {

@@ -1,8 +1,11 @@
-//! `admin table`: sets RPO limits, renames tables and discards unwanted restored ones.
+//! `admin table`: moves traffic, sets RPO limits, renames tables and discards unwanted restored ones.
 
 use super::archive_args::TableCommand;
 use super::ask::Cluster;
-use meridian_admin::types::{DropRequest, SetRpoRequest, SwapRequest, Tables};
+use meridian_admin::types::{
+    DropRequest, MoveRequest, ReadShare, RegionsQuery, SetRpoRequest, ShareReadsRequest,
+    SwapRequest, Tables,
+};
 use meridian_admin::{Body, calls};
 use meridian_control::rpo_limit::RpoLimit;
 use serde_json::{Value, json};
@@ -20,6 +23,23 @@ pub(super) async fn run(cluster: &Cluster, command: &TableCommand) -> anyhow::Re
             cluster.only()?.change(&call.verbatim(), None).await
         }
         TableCommand::SetRpo { table, limit } => set_rpo(cluster, table, limit.0).await,
+        TableCommand::Move { tables, to, anywhere: _ } => {
+            let body = MoveRequest { tables: tables.clone(), write_region: to.clone() };
+            let moved = cluster.change(&calls::move_tables(&body), None).await?;
+            if moved.took_ms.is_none() {
+                eprintln!("nothing was changed: the tables already have this write region");
+            }
+            Ok(moved.to_json())
+        }
+        TableCommand::ShareReads { tables, to, percent, off: _ } => {
+            let share = to.clone().zip(*percent);
+            let read_share = share.map(|(region, percent)| ReadShare { region, percent });
+            let body = ShareReadsRequest { tables: tables.clone(), read_share };
+            cluster.change(&calls::share_reads(&body).verbatim(), None).await
+        }
+        TableCommand::Routes => Ok(
+            json!({"table_routes": cluster.regions(&RegionsQuery::default()).await?.table_routes}),
+        ),
     }
 }
 

@@ -100,7 +100,10 @@ impl<'a> TableItems<'a> {
                 count_only: false,
                 index: None,
             };
-            let page = self.node.items.page(self.table.id, request, true).await;
+            // The archive is that of this region, where a table with another write region has no strong reads.
+            let own = &self.node.options.region;
+            let is_strong = self.table.write_region().is_none_or(|it| it.admits(own, None));
+            let page = self.node.items.page(self.table.id, request, is_strong).await;
             let page = page.map_err(unavailable)?;
             let key = &self.table.definition.key;
             let keyed = page.items.into_iter().map(|item| {

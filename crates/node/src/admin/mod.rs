@@ -17,6 +17,7 @@ mod region_removal;
 mod regions;
 mod restores;
 mod rpo_limit;
+mod table_routes;
 mod tasks;
 
 use crate::node::Node;
@@ -110,6 +111,12 @@ impl AdminBackend for Node {
             AdminCall::TableDrop { table } => self.table_drop(&table).await?.to_json(),
             AdminCall::TableSetRpo { table, limit } => {
                 self.table_set_rpo(&table, limit).await?.to_json()
+            }
+            AdminCall::TableMove(request) => {
+                self.replication.move_tables(request.tables, request.write_region).await?.to_json()
+            }
+            AdminCall::TableShareReads(request) => {
+                table_routes::share_reads(self, request).await?.to_json()
             }
             AdminCall::ClusterInit { nodes } => self.cluster_init(nodes).await?.to_json(),
             AdminCall::FinalizeUpgrade => self.finalize_upgrade().await?.to_json(),

@@ -33,6 +33,9 @@ pub(super) fn operation_id(region: &str, work: &Work) -> String {
         Work::Add(work) if work.is_rebuild => "rebuild",
         Work::Add(_) => "add-region",
         Work::Remove(_) => "remove-region",
+        Work::Move(work) => {
+            return format!("move-tables/{}", work.to.as_deref().unwrap_or("anywhere"));
+        }
     };
     format!("{verb}/{region}")
 }
@@ -112,7 +115,7 @@ impl Node {
         let cancellation = match &record.work {
             Work::Evacuate(_) => Some(Cancellation::AbortEvacuation),
             Work::Add(work) if !work.has_joined => None,
-            Work::Add(_) | Work::Failback(_) | Work::Remove(_) => {
+            Work::Add(_) | Work::Failback(_) | Work::Remove(_) | Work::Move(_) => {
                 Some(Cancellation::End(record.executor))
             }
         };
@@ -163,6 +166,10 @@ fn of_record(record: &recorded::Operation) -> Operation {
         Some((_, Outcome::Completed)) => (OperationState::Completed, String::new()),
         Some((_, Outcome::Cancelled)) => (OperationState::Cancelled, String::new()),
         Some((_, Outcome::Failed(reason))) => (OperationState::Failed, reason.clone()),
+    };
+    let progress = match &record.work {
+        Work::Move(work) if progress.is_empty() => Vec::from_iter(work.tables.clone()).join(", "),
+        _ => progress,
     };
     Operation {
         id: operation_id(&record.region, &record.work),

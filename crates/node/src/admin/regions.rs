@@ -77,6 +77,7 @@ impl Node {
             }),
             regions: join_all(regions).await,
             notices: self.notices.list(),
+            table_routes: super::table_routes::list(&global),
         }
     }
 

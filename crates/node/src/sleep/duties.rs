@@ -1,6 +1,7 @@
 //! The work that the region state, the cluster state and timers require of a partition's leader. A
 //! partition sleeps only while there is none.
 
+use super::freezes;
 use crate::node::Node;
 use meridian_base::{Hlc, NodeId, TableId};
 use meridian_control::global::GlobalState;
@@ -38,7 +39,7 @@ impl<'n> Duties<'n> {
     /// Whether the states ask nothing of a partition; `newest` is at least every version that it holds.
     pub fn let_sleep(&self, spec: &PartitionSpec, marks: &Marks, newest: Hlc) -> bool {
         self.table_lets_sleep(spec, marks, newest)
-            && !self.node.replication.freeze_is_due(&self.global, marks)
+            && !freezes::is_due(self.node, &self.global, spec.table, marks)
     }
 
     fn table_lets_sleep(&self, spec: &PartitionSpec, marks: &Marks, newest: Hlc) -> bool {

@@ -1,5 +1,5 @@
-//! Wakes sleeping partitions to freeze or thaw them. That affects every partition of a region, and the nodes may be
-//! unable to run them all at once, so each node moves a window over the partitions that it publishes.
+//! Wakes sleeping partitions to freeze or thaw them, or for a move of their table. That can affect every partition of a
+//! region, and the nodes may be unable to run them all at once, so each node moves a window over the partitions that it publishes.
 //!
 //! # Invariants
 //!
@@ -8,9 +8,11 @@
 //! Tested below, and by `cluster_tests/sleep/followed.rs`.
 
 use crate::node::Node;
-use meridian_base::PartitionId;
+use meridian_base::{PartitionId, TableId};
+use meridian_control::global::GlobalState;
 use meridian_partition::Marks;
 use meridian_raft::rt;
+use meridian_replication::regions::misses_move;
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -64,6 +66,11 @@ impl Window {
     }
 }
 
+/// Whether a partition must be frozen, be thawed, or record a move of its table.
+pub(super) fn is_due(node: &Node, global: &GlobalState, table: TableId, marks: &Marks) -> bool {
+    node.replication.freeze_is_due(global, marks) || misses_move(global, table, marks)
+}
+
 /// Publishes in `expedited` the partitions that should sleep at once to make room for others. The last ones stay awake
 /// as usual, because a partition that falls asleep is missing from an evacuation's proof until the next liveness round.
 pub async fn run(node: &Node, expedited: watch::Sender<BTreeSet<PartitionId>>) -> Infallible {
@@ -72,9 +79,9 @@ pub async fn run(node: &Node, expedited: watch::Sender<BTreeSet<PartitionId>>) -
     loop {
         let global = Arc::clone(&states.borrow_and_update());
         let round = Arc::clone(&rounds.borrow_and_update());
-        let is_due = |marks: Arc<Marks>| node.replication.freeze_is_due(&global, &marks);
         let state = |id| State {
-            is_due: node.hosting.marks(id).is_some_and(is_due),
+            is_due: (node.hosting.spec(id).zip(node.hosting.marks(id)))
+                .is_some_and(|(spec, marks)| is_due(node, &global, spec.table, &marks)),
             is_open: node.hosting.partition(id).is_some(),
         };
         let published = round.partitions.iter().map(|one| one.spec.partition);

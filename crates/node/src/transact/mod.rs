@@ -30,6 +30,7 @@ use meridian_api::transactions::transact::{
 };
 use meridian_base::TableId;
 use meridian_control::feature_level::Feature;
+use meridian_control::region::TableRecord;
 use meridian_model::{AttributeValue, partition_prefix};
 use meridian_partition::transact::{
     Blame, Place, Token, Transact, TransactAnswer, TransactId, TransactRef,
@@ -42,6 +43,7 @@ use meridian_replica::items::Rerouting;
 use meridian_replica::messages::items::{ItemAnswer, ItemRequest};
 use meridian_replica::refused::ItemError;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// How long a transaction may take in all.
@@ -60,6 +62,8 @@ type Parts = BTreeMap<Place, Vec<(usize, Write)>>;
 enum Failure {
     /// A partition was split. Nothing was applied, and the actions must be grouped again.
     Moved,
+    /// A table is being moved, or has another write region. Nothing was applied.
+    WriteRegion,
     Final(BackendError),
 }
 
@@ -71,20 +75,10 @@ impl From<BackendError> for Failure {
 
 impl From<ItemError> for Failure {
     fn from(error: ItemError) -> Self {
-        if error == ItemError::Moved { Failure::Moved } else { Failure::Final(item_error(error)) }
-    }
-}
-
-/// Repeats an attempt for as long as it meets a split.
-async fn across_splits<T, F: Future<Output = Result<T, Failure>>>(
-    attempt: impl Fn() -> F,
-) -> Result<T, BackendError> {
-    let mut rerouting = Rerouting::default();
-    loop {
-        match attempt().await {
-            Ok(outcome) => return Ok(outcome),
-            Err(Failure::Final(error)) => return Err(error),
-            Err(Failure::Moved) => rerouting.wait().await.map_err(item_error)?,
+        match error {
+            ItemError::Moved => Failure::Moved,
+            ItemError::WriteRegion => Failure::WriteRegion,
+            error => Failure::Final(item_error(error)),
         }
     }
 }
@@ -115,13 +109,35 @@ impl Node {
                 BackendError::Unavailable { maybe_applied: false }
                 | BackendError::ShortOfDisk
                 | BackendError::RpoLimit
-                | BackendError::NoQuorum,
+                | BackendError::NoQuorum
+                | BackendError::WriteRegion { .. },
             ) => TokenPhase::Failed,
             Ok(_) | Err(_) => TokenPhase::Done,
         };
         // What is not noted ages by itself.
         let _ = rt::timeout(RELEASE_TIMEOUT, self.note_token(keeper, &token, phase)).await;
         outcome
+    }
+
+    /// Repeats an attempt for as long as it meets a split, or a move of one of its tables.
+    async fn across_moves<T, F: Future<Output = Result<T, Failure>>>(
+        &self,
+        tables: &[Arc<TableRecord>],
+        attempt: impl Fn() -> F,
+    ) -> Result<T, BackendError> {
+        let (mut rerouting, arrived) = (Rerouting::default(), rt::now());
+        loop {
+            let is_served = self.items.serves_all(tables)?;
+            let waited = match if is_served { attempt().await } else { Err(Failure::WriteRegion) } {
+                Ok(outcome) => return Ok(outcome),
+                Err(Failure::Final(error)) => return Err(error),
+                Err(Failure::Moved) => rerouting.wait().await,
+                Err(Failure::WriteRegion) => {
+                    self.items.await_route(tables, &mut rerouting, arrived).await
+                }
+            };
+            waited.map_err(item_error)?;
+        }
     }
 
     fn place_of(&self, table: TableId, key: &[u8]) -> Option<Place> {
@@ -150,7 +166,8 @@ impl Node {
         writes: Vec<TransactWrite>,
         token: Option<Token>,
     ) -> Result<TransactWriteOutcome, BackendError> {
-        across_splits(|| self.attempt_transaction(&writes, token.clone())).await
+        let tables: Vec<_> = writes.iter().map(|one| Arc::clone(&one.table)).collect();
+        self.across_moves(&tables, || self.attempt_transaction(&writes, token.clone())).await
     }
 
     async fn attempt_transaction(
@@ -289,8 +306,11 @@ impl Transaction<'_> {
             (numbers, has_writes, answer.unwrap_or(Err(ItemError::Unavailable)))
         });
         let answers = join_all(asked).await;
-        if answers.iter().any(|(.., answer)| matches!(answer, Err(ItemError::Moved))) {
-            return Err(Err(Failure::Moved));
+        let mut errors = answers.iter().filter_map(|(.., answer)| answer.as_ref().err());
+        if let Some(error) =
+            errors.find(|it| matches!(it, ItemError::Moved | ItemError::WriteRegion))
+        {
+            return Err(Err(error.clone().into()));
         }
         let responses = answers.iter().map(|(_, writes, answer)| (*writes, answer.as_ref().ok()));
         if let Some(outcome) = outcome_of_retry(&responses.collect::<Vec<_>>()) {

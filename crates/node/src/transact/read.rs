@@ -9,18 +9,20 @@
 //!
 //! Tested by `cluster_tests/tables/transact.rs`.
 
-use super::{Failure, across_splits};
+use super::Failure;
 use crate::node::Node;
 use futures_util::future::join_all;
 use meridian_api::backend::BackendError;
 use meridian_api::transactions::transact::{CancelReason, TransactGetOutcome};
 use meridian_base::TableId;
+use meridian_control::region::TableRecord;
 use meridian_model::Key;
 use meridian_partition::read::Stamped;
 use meridian_partition::transact::Place;
 use meridian_raft::rt;
 use meridian_replica::messages::items::{ItemAnswer, ItemRequest};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// How often both rounds are made at most.
@@ -35,10 +37,11 @@ impl Node {
     /// Reads items as they were at one moment.
     pub(crate) async fn read_together(
         &self,
+        tables: &[Arc<TableRecord>],
         reads: Vec<(TableId, Key)>,
     ) -> Result<TransactGetOutcome, BackendError> {
         // Stamps of different partitions are not comparable, so both rounds are repeated after a split.
-        across_splits(|| self.read_in_rounds(&reads)).await
+        self.across_moves(tables, || self.read_in_rounds(&reads)).await
     }
 
     async fn read_in_rounds(

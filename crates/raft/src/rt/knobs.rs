@@ -68,6 +68,8 @@ pub enum Planted {
     ReturnWithoutHandover,
     /// An evacuated region forwards requests without its fencing token.
     ForwardWithoutToken,
+    /// A table gets its new write region as soon as the move has begun.
+    MoveWithoutProof,
     /// An item expires without waiting for the renewals of other regions.
     EarlyExpiry,
 }

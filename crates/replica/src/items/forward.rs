@@ -104,13 +104,14 @@ impl Items {
             return Err(Refused::Retry);
         }
         let senders = senders.filter(|tokens| !tokens.is_empty());
-        let sender_is_fenceable = senders.is_some();
+        let sender_is_fenceable = senders.as_ref().is_some_and(Tokens::name_a_region);
         let tokens = match own_token.filter(|own| !self.fenced_forwarding.is_overridden(*own)) {
             Some(own) => Some(senders.unwrap_or_default().with(self.catalog().region_name(), own)),
             None => senders,
         };
-        match self.send_to_target(&freeze, Bytes::from(message), tokens, request.reads()).await {
-            Err(Refused::Moving(_)) if !sender_is_fenceable => {
+        let nodes = self.gate.nodes_of(&freeze);
+        match self.send_to_region(nodes, Bytes::from(message), tokens, request.reads()).await {
+            Err(Refused::Moving(Hold::Fence | Hold::Drain)) if !sender_is_fenceable => {
                 own_token.into_iter().for_each(|own| self.fenced_forwarding.record(own));
                 Err(Refused::Retry)
             }
@@ -125,14 +126,15 @@ impl Items {
         global.feature_level().allows(Feature::Handovers).then_some(own.handover.epoch)
     }
 
-    async fn send_to_target(
+    /// Sends a request to the first of another region's nodes that receives it.
+    pub(super) async fn send_to_region(
         &self,
-        freeze: &Freeze,
+        nodes: Vec<NodeId>,
         message: Bytes,
         tokens: Option<Tokens>,
         is_read: bool,
     ) -> Result<ItemAnswer, Refused> {
-        for node in self.gate.nodes_of(freeze) {
+        for node in nodes {
             match self.call(node, message.clone(), tokens.as_ref()).await {
                 Ok(bytes) => {
                     return decode_answer(&bytes).map_or(Err(Refused::Unknown), |a| a.answer);

@@ -16,6 +16,7 @@ mod pages;
 mod routing;
 mod serve;
 mod strong;
+mod write_region;
 pub mod written;
 
 use crate::control::control_client::ControlClient;
@@ -32,7 +33,7 @@ use crate::partitions::hosting::{HostedPartition, Hosting};
 use crate::refused::{ItemError, Refused};
 use crate::throughput_buckets::Buckets;
 use bytes::Bytes;
-use meridian_api::fencing;
+use meridian_api::fencing::{self, Hold};
 use meridian_base::codec::DecodeError;
 use meridian_base::limits::is_long_work;
 use meridian_base::{GroupId, NodeId, PartitionId, Position, TableId, boxed};
@@ -314,6 +315,7 @@ fn attempt_of(answer: Result<ItemAnswer, Refused>) -> Attempt {
         Err(Refused::ShortOfDisk) => Attempt::Failed(ItemError::ShortOfDisk),
         Err(Refused::RpoLimit) => Attempt::Failed(ItemError::RpoLimit),
         Err(Refused::NoQuorum) => Attempt::Failed(ItemError::NoQuorum),
+        Err(Refused::Moving(Hold::Table)) => Attempt::Failed(ItemError::WriteRegion),
         Err(Refused::Moving(hold)) => {
             fencing::set_hold(hold);
             Attempt::Failed(ItemError::Unavailable)

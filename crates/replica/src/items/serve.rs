@@ -9,9 +9,8 @@ use crate::partitions::hosting::HostedPartition;
 use crate::partitions::rpo_gate;
 use crate::refused::{ItemError, Refused};
 use bytes::Bytes;
-use meridian_api::fencing;
+use meridian_api::fencing::{self, Hold};
 use meridian_base::{PartitionId, Position, boxed};
-use meridian_partition::PageRequest;
 use meridian_raft::rt;
 use std::sync::Arc;
 
@@ -74,29 +73,15 @@ impl Items {
         table: meridian_base::TableId,
         request: ItemRequest,
     ) -> Result<ItemAnswer, Refused> {
-        let done = match &request {
-            ItemRequest::Write(write) => {
-                let key = write.key.encode().into_bytes();
-                self.at_key(table, &key, &request).await
-            }
-            ItemRequest::Get(get, _) => {
-                let key = get.key.encode().into_bytes();
-                self.at_key(table, &key, &request).await
-            }
-            ItemRequest::Page(page, strong) => {
-                self.page(table, PageRequest::clone(page), *strong).await.map(ItemAnswer::Page)
-            }
-            ItemRequest::Replicate(..)
-            | ItemRequest::IndexBatch(_)
-            | ItemRequest::Transact(_)
-            | ItemRequest::Stamped(_)
-            | ItemRequest::Token(_)
-            | ItemRequest::Lease(_)
-            | ItemRequest::Changes(..) => return Err(Refused::Elsewhere),
-        };
+        if !matches!(request, ItemRequest::Write(_) | ItemRequest::Get(..) | ItemRequest::Page(..))
+        {
+            return Err(Refused::Elsewhere);
+        }
+        let done = self.attempt_routed(table, &request).await;
         done.map_err(|error| match error {
             ItemError::Unavailable => fencing::hold().map_or(Refused::Retry, Refused::Moving),
             ItemError::NoTable | ItemError::Moved => Refused::Retry,
+            ItemError::WriteRegion => Refused::Moving(Hold::Table),
             ItemError::ShortOfDisk => Refused::ShortOfDisk,
             ItemError::RpoLimit => Refused::RpoLimit,
             ItemError::NoQuorum => Refused::NoQuorum,
@@ -155,7 +140,7 @@ impl Items {
         Refused::RpoLimit
     }
 
-    /// Handover fences and notices concern only global tables.
+    /// Handover fences, write regions and notices concern only global tables.
     async fn guard(
         &self,
         hosted: &HostedPartition,
@@ -165,9 +150,10 @@ impl Items {
             return Ok(None);
         }
         let is_global = hosted.replica.marks().is_global();
+        let route = hosted.route_guard(&self.control)?;
         let queued = (is_global && request.is_client_write())
             .then(|| (Arc::clone(&self.notices), rt::now()));
-        let fence = match tokens_of(request).filter(|tokens| is_global && !tokens.is_empty()) {
+        let fence = match tokens_of(request).filter(|tokens| is_global && tokens.name_a_region()) {
             Some(tokens) => Some(hosted.guard(&self.control, tokens).await?),
             None => None,
         };
@@ -179,7 +165,7 @@ impl Items {
         {
             Box::pin(hosted.check_parked(request)).await?;
         }
-        Ok(is_global.then_some(Guard { fence, queued }))
+        Ok(route.is_some().then_some(Guard { fence, route, queued }))
     }
 }
 

@@ -114,7 +114,7 @@ impl ItemRequest {
 pub enum Destination {
     /// To a partition of the receiver's region.
     Partition(PartitionId),
-    /// To wherever the receiver's region holds the key: sent by a region that is being left.
+    /// To wherever the receiver's region holds the key: sent by a region that is being left, or to a write region.
     Table(TableId),
     /// To the leader of a strong partition, from a replica in the region with this number. It is not forwarded again.
     Leader(PartitionId, u16),
@@ -425,6 +425,7 @@ pub fn encode_answer(answer: &Result<ItemAnswer, Refused>, position: Position) -
         Err(Refused::NoQuorum) => out.push(23),
         Err(Refused::Moving(Hold::Fence)) => out.push(24),
         Err(Refused::Moving(Hold::Drain)) => out.push(25),
+        Err(Refused::Moving(Hold::Table)) => out.push(26),
         Err(Refused::Unknown) => out.push(19),
         Err(Refused::Broken(why)) => {
             out.push(20);
@@ -479,6 +480,7 @@ fn read_answer(reader: &mut Reader<'_>) -> Result<Result<ItemAnswer, Refused>, D
         23 => Err(Refused::NoQuorum),
         24 => Err(Refused::Moving(Hold::Fence)),
         25 => Err(Refused::Moving(Hold::Drain)),
+        26 => Err(Refused::Moving(Hold::Table)),
         19 => Err(Refused::Unknown),
         20 => Err(Refused::Broken(reader.str()?.to_owned())),
         _ => return Err(DecodeError::Unknown("answer")),

@@ -47,6 +47,9 @@ pub enum RegionsRequest {
     /// Fences a handover epoch of a region, and requests the status of the leaders that have stopped the fenced
     /// traffic. Requires `Feature::Handovers`.
     Fence { region: String, epoch: u64 },
+    /// Requests the status of the leaders of these tables that have stopped writing for the move that began at `epoch`.
+    /// Requires `Feature::TableRoutes`.
+    FenceTables { tables: Vec<u64>, epoch: u64, target: String },
     /// Requests the status of the leaders that have no parked changes. Requires `Feature::Handovers`.
     Merged,
     /// Requests the progress of the receiver's execution of an operation. Requires `Feature::Fencing`.

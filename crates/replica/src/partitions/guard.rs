@@ -3,6 +3,7 @@
 use crate::notices::NoticeStore;
 use crate::refused::Refused;
 use meridian_api::fencing::{Hold, Tokens};
+use meridian_base::TableId;
 use meridian_control::region::Catalog;
 use meridian_raft::rt;
 use std::sync::Arc;
@@ -18,6 +19,8 @@ pub(crate) const REFUSAL_GAP_MAX: Duration = Duration::from_secs(1);
 pub struct Guard {
     /// For a request with fencing tokens.
     pub fence: Option<FenceGuard>,
+    /// For a request to a global table.
+    pub route: Option<RouteGuard>,
     /// For a write: the notices, and when it reached this node.
     pub queued: Option<(Arc<NoticeStore>, rt::Instant)>,
 }
@@ -29,7 +32,33 @@ impl Guard {
             // The node that has the client's request knows its age, and retries it only if it is recent.
             return Err(Refused::Retry);
         }
+        self.route.as_ref().map_or(Ok(()), RouteGuard::check)?;
         self.fence.as_ref().map_or(Ok(()), |fence| fence.check(leading))
+    }
+}
+
+/// The condition that a table's write region has not changed since it admitted a request.
+pub struct RouteGuard {
+    pub(super) table: TableId,
+    pub(super) epoch: u64,
+    /// Reads the revision of the catalog that the partition's marks require.
+    pub(super) floor: Box<dyn Fn() -> u64 + Send + Sync>,
+    pub(super) catalog: watch::Receiver<Arc<Catalog>>,
+}
+
+impl RouteGuard {
+    fn check(&self) -> Result<(), Refused> {
+        let floor = (self.floor)();
+        let catalog = self.catalog.borrow();
+        let Some(table) = catalog.table_by_id(self.table) else { return Ok(()) };
+        // An earlier leader may have stopped for a move that this node's catalog does not show yet.
+        if table.sharing.revision < floor {
+            return Err(Refused::Retry);
+        }
+        match table.write_region().map_or(0, |it| it.epoch) == self.epoch {
+            true => Ok(()),
+            false => Err(Refused::Moving(Hold::Table)),
+        }
     }
 }
 

@@ -1,4 +1,4 @@
-//! Enforces the handover fences of the catalog on a partition's leader.
+//! Enforces the handover fences and write regions of the catalog on a partition's leader.
 //!
 //! # Invariants
 //!
@@ -11,14 +11,16 @@
 
 use crate::control::control_client::ControlClient;
 use crate::messages::items::ItemRequest;
-use crate::partitions::guard::{FenceGuard, HOLD_MAX};
+use crate::partitions::guard::{FenceGuard, Guard, HOLD_MAX, RouteGuard};
 use crate::partitions::hosting::HostedPartition;
 use crate::partitions::parked_hold::Keys;
-use crate::partitions::pipeline::{Unfinished, Work};
+use crate::partitions::pipeline::{Order, Unfinished, Work};
 use crate::refused::Refused;
-use meridian_api::fencing::Tokens;
+use meridian_api::fencing::{self, Hold, Tokens};
 use meridian_base::Position;
+use meridian_partition::Due;
 use meridian_raft::rt;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -45,6 +47,31 @@ impl HostedPartition {
             Box::pin(confirmed).await.map_err(|_| Refused::Retry)??;
         }
         Ok(FenceGuard { term, tokens, catalog: control.watch_catalog() })
+    }
+
+    /// The guard of a write or strong read of a global table, unless this region does not serve it.
+    pub fn route_guard(&self, control: &ControlClient) -> Result<Option<RouteGuard>, Refused> {
+        let (catalog, id) = (control.watch_catalog(), self.spec.table);
+        let known = Arc::clone(&catalog.borrow());
+        let epoch = match known.table_by_id(id).and_then(|it| Some((it, it.write_region()?))) {
+            Some((table, writer)) => {
+                if !writer.admits(known.region_name(), fencing::table_token(&table.name)) {
+                    return Err(Refused::Moving(Hold::Table));
+                }
+                writer.epoch
+            }
+            None if self.replica.marks().is_global() => 0,
+            None => return Ok(None),
+        };
+        let replica = self.replica.clone();
+        let floor = Box::new(move || replica.marks().generations.revision);
+        Ok(Some(RouteGuard { table: id, epoch, floor, catalog }))
+    }
+
+    /// Deletes expired items, unless the table's writes belong to another region.
+    pub async fn expire(&self, control: &ControlClient, due: Vec<Due>) -> Result<bool, Refused> {
+        let guard = Guard { fence: None, route: self.route_guard(control)?, queued: None };
+        self.ask(|reply| Work::Order(Order::Expire(due), reply).guarded(Some(guard))).await
     }
 
     async fn confirm_catalog(&self, control: &ControlClient, term: u64) -> Result<(), Refused> {

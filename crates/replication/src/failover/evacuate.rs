@@ -105,6 +105,7 @@ impl Replication {
         }
         let (began, execution) = (rt::now(), self.start_execution());
         let work = |target| Evacuate { target, keep_regional, warning: None, is_aborted: false };
+        let mut moved_tables = Vec::new();
         let (epoch, work) = match &known.status {
             RegionStatus::Draining { target: under_way } => {
                 if target.is_some_and(|wanted| wanted != *under_way) {
@@ -121,6 +122,12 @@ impl Replication {
                 let target = self.evacuation_target(&global, region, target)?;
                 self.check_answers(&global, region, &target)?;
                 self.check_movable(region, &target, keep_regional).await?;
+                if known.status.is_active() && region != target {
+                    moved_tables.extend(self.control.global_state().written_in(region, &target));
+                }
+                if !moved_tables.is_empty() {
+                    self.move_tables(moved_tables.clone(), Some(target.clone())).await?;
+                }
                 let work = work(target);
                 let (epoch, warning) =
                     self.start_drain(region, known.epoch, &work, &execution).await?;
@@ -135,7 +142,7 @@ impl Replication {
             }
         };
         let took_ms = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
-        Ok(Evacuation { took_ms: Some(took_ms), ..evacuation })
+        Ok(Evacuation { took_ms: Some(took_ms), moved_tables, ..evacuation })
     }
 
     /// Completes or undoes the drain of a region that is Draining at `epoch`.

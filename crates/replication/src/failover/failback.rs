@@ -412,7 +412,7 @@ fn shared_tables(global: &GlobalState, region: &str) -> BTreeMap<TableId, BTreeS
 }
 
 /// Why the region may still delete a replica whose removal a new global group has forgotten. In service, that replica
-/// would permit the removal of all others.
+/// would permit the removal of all others. Likewise, it must not return with an earlier write region.
 fn forgotten_deletion(
     global: &GlobalState,
     region: &str,
@@ -420,6 +420,11 @@ fn forgotten_deletion(
 ) -> Option<String> {
     if global.is_fenced() && !global.is_own_revision(status.followed) {
         return Some("its catalog does not follow the current global group yet".to_owned());
+    }
+    if let Some((name, ..)) = global.tables_of(region).find(|(_, table, own)| {
+        own.status == ReplicaStatus::Active && table.write_region.epoch > status.followed
+    }) {
+        return Some(format!("it does not know the write region of table {name} yet"));
     }
     let (name, ..) = global.tables_of(region).find(|(_, table, own)| {
         own.status == ReplicaStatus::Active && status.deleting.contains(&table.table)

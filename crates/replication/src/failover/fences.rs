@@ -1,4 +1,4 @@
-//! A node's part in a handover that another node coordinates.
+//! A node's part in a handover or a table move that another node coordinates.
 //!
 //! # Invariants
 //!
@@ -10,8 +10,9 @@
 use crate::context::Replication;
 use crate::progress::ALL_TABLES;
 use futures_util::future::join_all;
-use meridian_base::{GroupId, Position};
+use meridian_base::{GroupId, Position, TableId};
 use meridian_control::region::Command;
+use meridian_partition::Marks;
 use meridian_raft::rt;
 use meridian_replica::messages::regions::{LeaderStatus, ReplicationStatus};
 use meridian_replica::partitions::hosting::HostedPartition;
@@ -45,15 +46,50 @@ impl Replication {
         if !is_fenced() {
             return Err("the catalog does not show the fence yet".to_owned());
         }
+        Ok(self.status_with(|hosted| self.stopped(hosted, target), |_, _| true).await)
+    }
+
+    /// Responds to `RegionsRequest::FenceTables`. The fence is the move's record in the catalog, and a partition enforces
+    /// it under every later leader once its marks have that revision.
+    pub(crate) async fn fence_tables(
+        &self,
+        tables: &[u64],
+        epoch: u64,
+        target: &str,
+    ) -> Result<ReplicationStatus, String> {
+        let global = self.control.global_state();
+        let target = global.regions().get(target).ok_or("the region is unknown")?.id.number;
+        let mut catalog = self.control.watch_catalog();
+        let shown = catalog.wait_for(|catalog| {
+            let writer = |id: &u64| catalog.table_by_id(TableId(*id))?.write_region();
+            tables.iter().all(|id| writer(id).is_some_and(|it| it.epoch >= epoch))
+        });
+        if !matches!(rt::timeout(FLUSH_TIMEOUT, shown).await, Ok(Ok(_))) {
+            return Err("the catalog does not show the move yet".to_owned());
+        }
+        let is_fenced = |marks: &Marks| marks.generations.revision >= epoch;
         let report = |hosted: Arc<HostedPartition>| async move {
-            let position = rt::timeout(FLUSH_TIMEOUT, hosted.fenced_position()).await.ok()?.ok()?;
-            if region != self.regions.own() && self.regions.is_replica(hosted.spec.table, target) {
-                let acknowledged = self.acknowledged(&hosted, target, position);
-                let _ = rt::timeout(ACKNOWLEDGEMENT_TIMEOUT, acknowledged).await;
-            }
-            Some(LeaderStatus { position: position.0, ..self.led(&hosted)? })
+            tables.contains(&hosted.spec.table.0).then_some(())?;
+            let fenced = async {
+                while !is_fenced(&hosted.replica.marks()) {
+                    rt::sleep(POLL_INTERVAL).await;
+                }
+            };
+            rt::timeout(ACKNOWLEDGEMENT_TIMEOUT, fenced).await.ok()?;
+            self.stopped(hosted, target).await
         };
-        Ok(self.status_with(report).await)
+        Ok(self.status_with(report, |_, marks| is_fenced(marks)).await)
+    }
+
+    /// The status of a leader, with the position at which the fenced traffic has stopped.
+    async fn stopped(&self, hosted: Arc<HostedPartition>, target: u16) -> Option<LeaderStatus> {
+        let position = rt::timeout(FLUSH_TIMEOUT, hosted.fenced_position()).await.ok()?.ok()?;
+        if hosted.spec.region.number != target && self.regions.is_replica(hosted.spec.table, target)
+        {
+            let acknowledged = self.acknowledged(&hosted, target, position);
+            let _ = rt::timeout(ACKNOWLEDGEMENT_TIMEOUT, acknowledged).await;
+        }
+        Some(LeaderStatus { position: position.0, ..self.led(&hosted)? })
     }
 
     async fn acknowledged(&self, hosted: &HostedPartition, target: u16, position: Position) {
@@ -68,11 +104,18 @@ impl Replication {
         if !self.control.confirm_catalog().await {
             return Err("the region group has no quorum".to_owned());
         }
+        // A region that was out of service must not return with the write regions of that time.
+        let is_current = |table, marks: &Marks| {
+            let catalog = self.catalog();
+            let writer = catalog.table_by_id(table).and_then(|it| it.write_region());
+            writer.is_none_or(|it| it.epoch <= marks.generations.revision)
+        };
         let report = |hosted: Arc<HostedPartition>| async move {
             let unfinished = rt::timeout(FLUSH_TIMEOUT, hosted.flush()).await.ok()?.ok()?;
-            self.led(&hosted).filter(|_| !unfinished.has_parked)
+            let is_current = is_current(hosted.spec.table, &hosted.replica.marks());
+            self.led(&hosted).filter(|_| is_current && !unfinished.has_parked)
         };
-        Ok(self.status_with(report).await)
+        Ok(self.status_with(report, is_current).await)
     }
 
     /// The status of the global tables, with `report` for each open leader. A sleeping partition has no unfinished
@@ -80,12 +123,15 @@ impl Replication {
     async fn status_with<F: Future<Output = Option<LeaderStatus>>>(
         &self,
         report: impl Fn(Arc<HostedPartition>) -> F,
+        reports_sleeper: impl Fn(TableId, &Marks) -> bool,
     ) -> ReplicationStatus {
         let mut leaders = self.hosting.partitions();
         leaders.retain(|one| one.group.leading().is_some() && one.replica.marks().is_global());
         let awake = join_all(leaders.into_iter().map(report));
         let (awake, round) = tokio::join!(biased; awake, liveness_round::run_once(self));
-        let asleep = round.partitions.iter().map(|sleeping| self.sleeper_status(sleeping));
+        let asleep =
+            round.partitions.iter().filter(|it| reports_sleeper(it.spec.table, &it.marks()));
+        let asleep = asleep.map(|sleeping| self.sleeper_status(sleeping));
         let reports = awake.into_iter().flatten().chain(asleep);
         let mut reports: BTreeMap<_, _> = reports.map(|led| (led.partition(), led)).collect();
         self.partition_status(&ALL_TABLES, |id| reports.remove(&id))

@@ -57,6 +57,8 @@ pub(super) struct Proof<'a> {
     target: &'a str,
     target_number: u16,
     deadline: rt::Instant,
+    /// `None` if it covers all tables.
+    tables: Option<BTreeSet<TableId>>,
 }
 
 fn has_replica(table: &GlobalTable, region: &str) -> bool {
@@ -71,7 +73,19 @@ impl<'a> Proof<'a> {
         timeout: Duration,
     ) -> Result<Self, String> {
         let target_number = record(global, target).map_err(|error| error.to_string())?.id.number;
-        Ok(Proof { node, global, target, target_number, deadline: rt::now() + timeout })
+        Ok(Proof {
+            node,
+            global,
+            target,
+            target_number,
+            deadline: rt::now() + timeout,
+            tables: None,
+        })
+    }
+
+    /// The part of the proof that concerns some tables.
+    pub(super) fn only(&self, tables: &BTreeSet<TableId>) -> Self {
+        Proof { tables: Some(tables.clone()), ..*self }
     }
 
     /// Proves that the target has acknowledged the positions that the leaders of `sources` report for `request`, and
@@ -86,7 +100,11 @@ impl<'a> Proof<'a> {
         try_join_all(delivered).await.map(drop)
     }
 
-    async fn delivered_from(&self, source: &str, request: &RegionsRequest) -> Result<(), String> {
+    pub(super) async fn delivered_from(
+        &self,
+        source: &str,
+        request: &RegionsRequest,
+    ) -> Result<(), String> {
         let target = BTreeSet::from([self.target_number]);
         let check = |table: &GlobalTable, position: Position, led: &LeaderStatus| {
             let name = self.node.table_name(table.table);
@@ -182,7 +200,8 @@ impl<'a> Proof<'a> {
         let tables = self.global.tables_of(self.target).map(|(_, table, _)| table);
         let shared = tables.filter(|table| {
             let status = table.status_in(region);
-            has_replica(table, self.target)
+            self.tables.as_ref().is_none_or(|only| only.contains(&table.table))
+                && has_replica(table, self.target)
                 && status.is_some_and(|status| status != ReplicaStatus::CreationFailed)
                 && table.replicas.keys().any(|other| other != region && has_replica(table, other))
         });

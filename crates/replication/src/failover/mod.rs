@@ -1,5 +1,5 @@
-//! Leaving a region and returning to it: evacuation, the relay of a lost region's changes, failback, and the handover
-//! of returning traffic.
+//! Leaving a region and returning to it: evacuation, the relay of a lost region's changes, failback, the handover
+//! of returning traffic, and the move of single tables.
 
 mod drain_start;
 pub mod evacuate;
@@ -9,3 +9,4 @@ pub mod handover;
 mod handover_proof;
 pub mod relay;
 mod stranded;
+pub mod table_move;

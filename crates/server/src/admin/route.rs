@@ -155,6 +155,12 @@ fn doing(path: &[&str], body: &Value) -> Result<AdminCall, Unroutable> {
             AdminCall::TableDrop { table }
         }
         ["admin", "table", "set-rpo"] => set_rpo(body)?,
+        ["admin", "table", "move"] => {
+            AdminCall::TableMove(with_field(body, "write_region", "lets every region write")?)
+        }
+        ["admin", "table", "share-reads"] => {
+            AdminCall::TableShareReads(with_field(body, "read_share", "removes the share")?)
+        }
         ["admin", "partition", "split"] => {
             let SplitRequest { table, partition } = Body::from_json(body)?;
             AdminCall::PartitionSplit { table, partition }
@@ -230,12 +236,16 @@ fn restore(request: RestoreRequest) -> Result<AdminCall, Unroutable> {
     Ok(AdminCall::Restore { from, to, at_ms, kind })
 }
 
+/// Reads a request in which a nullable field must be present, so that a misspelled name does not remove a setting.
+fn with_field<R: Body>(body: &Value, field: &str, if_null: &str) -> Result<R, Unroutable> {
+    let request = R::from_json(body)?;
+    body.get(field).ok_or_else(|| invalid(&format!("`{field}` is needed; null {if_null}")))?;
+    Ok(request)
+}
+
 fn set_rpo(body: &Value) -> Result<AdminCall, Unroutable> {
-    let SetRpoRequest { table, rpo_limit_ms } = Body::from_json(body)?;
-    // The field must be present, so that a misspelled name does not remove the limit.
-    if body.get("rpo_limit_ms").is_none() {
-        return Err(invalid("`rpo_limit_ms` is needed; null removes the limit"));
-    }
+    let SetRpoRequest { table, rpo_limit_ms } =
+        with_field(body, "rpo_limit_ms", "removes the limit")?;
     let limit = rpo_limit_ms.map(RpoLimit::from_ms).transpose();
     Ok(AdminCall::TableSetRpo { table, limit: limit.map_err(|error| invalid(&error.to_string()))? })
 }

@@ -14,7 +14,7 @@ use super::node::Node;
 use super::reads::{is_eventual_read, is_read};
 use super::regional::{self, Route};
 use super::tables::{self, Elsewhere, TableUnavailable};
-use super::{Course, Shared, handover};
+use super::{Course, Shared, handover, table_routes};
 use crate::http::{FENCING, Protocol, RESEND_TO, target};
 use crate::write_expiry::EXPIRED;
 use bytes::Bytes;
@@ -66,7 +66,7 @@ enum Attempt {
 /// region that responded, and its response.
 pub(super) async fn forward(
     shared: &Shared,
-    mut route: Route,
+    mut chosen: Route,
     protocol: Protocol,
     head: &mut Parts,
     body: Bytes,
@@ -81,7 +81,13 @@ pub(super) async fn forward(
     let mut sent = false;
     loop {
         let Course { region: current, held_for, tokens, .. } = course.borrow_and_update().clone();
-        match tokens.filter(|_| route == Route::Current) {
+        let detour =
+            table_routes::detour(shared, operation.filter(|_| chosen == Route::Current), &body);
+        let (route, tokens) = match &detour {
+            Some(detour) => (Route::Owner(detour.region), detour.tokens.clone()),
+            None => (chosen, tokens.filter(|_| chosen == Route::Current)),
+        };
+        match tokens {
             Some(tokens) => head.headers.insert(FENCING.clone(), tokens),
             None => head.headers.remove(&FENCING),
         };
@@ -91,7 +97,9 @@ pub(super) async fn forward(
                 regional::check_in_service(shared, region).map_err(NoAnswer::Region)?;
                 region
             }
-            Route::Owner(region) if shared.choice().is_healthy(region, shared.since_begin()) => {
+            Route::Owner(region)
+                if detour.is_some() || shared.choice().is_healthy(region, shared.since_begin()) =>
+            {
                 region
             }
             Route::Owner(region) => {
@@ -119,7 +127,7 @@ pub(super) async fn forward(
         // A pinned request is about its own region, so the tables of other regions do not matter.
         let guarded = operation.filter(|_| route == Route::Current);
         if let Err(elsewhere) = tables::check_request(shared, region, guarded, &body) {
-            route = home(elsewhere)?;
+            chosen = home(elsewhere)?;
             continue;
         }
         match attempt(shared, &node, route, head, body.clone(), (read, deadline)).await {
@@ -135,7 +143,8 @@ pub(super) async fn forward(
                 .await;
             }
             Attempt::Answer(answer) if handover::holds(shared, &answer) => {
-                let until = deadline.min(Instant::now() + handover::resend_interval(shared));
+                let until =
+                    deadline.min(Instant::now() + handover::resend_interval(shared, &answer));
                 if timeout_at(until, course.changed()).await.is_err() && until == deadline {
                     return Ok((region, answer));
                 }
@@ -146,7 +155,7 @@ pub(super) async fn forward(
                 tables::record(shared, region, operation, &body, answer.status());
                 match tables::check_response(shared, region, guarded, &body, &mut answer) {
                     Ok(()) => return Ok((region, answer)),
-                    Err(elsewhere) => route = home(elsewhere)?,
+                    Err(elsewhere) => chosen = home(elsewhere)?,
                 }
             }
             Attempt::NotSent => {}

@@ -23,6 +23,8 @@ use tokio::time::Instant;
 const RESEND_INTERVAL: Duration = Duration::from_millis(500);
 /// The shortest such interval.
 const RESEND_INTERVAL_MIN: Duration = Duration::from_millis(10);
+/// The interval for a request whose table has another route than this router assumed.
+const TABLE_RESEND_INTERVAL: Duration = Duration::from_millis(50);
 /// Interval between polls of a region's records while requests are held.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Timeout of such a poll, beyond the delay.
@@ -48,12 +50,14 @@ pub(super) fn reads_records(config: &RouterConfig) -> bool {
     config.regions.iter().any(|region| !region.admin_endpoints.is_empty())
 }
 
+fn hold_of(response: &Response<Bytes>) -> Option<Hold> {
+    let hold = Hold::from_name(response.headers().get(&HOLD)?.as_bytes());
+    hold.filter(|_| response.status() == StatusCode::SERVICE_UNAVAILABLE)
+}
+
 /// Returns true if a response asks the router to hold its request.
 pub(super) fn holds(shared: &Shared, response: &Response<Bytes>) -> bool {
-    let hold = response.headers().get(&HOLD).and_then(|name| Hold::from_name(name.as_bytes()));
-    let Some(hold) = hold.filter(|_| response.status() == StatusCode::SERVICE_UNAVAILABLE) else {
-        return false;
-    };
+    let Some(hold) = hold_of(response) else { return false };
     shared.last_held.send_replace(Some(Instant::now()));
     if hold == Hold::Fence && shared.choice().fenced(shared.since_begin()) {
         overrides().increment(1);
@@ -66,7 +70,10 @@ pub(super) fn holds(shared: &Shared, response: &Response<Bytes>) -> bool {
 
 /// When a held request is resent. Just after a move, the target's nodes may not have applied the record that this
 /// router has read. No further change would release the request then, so the interval grows with the move's age.
-pub(super) fn resend_interval(shared: &Shared) -> Duration {
+pub(super) fn resend_interval(shared: &Shared, response: &Response<Bytes>) -> Duration {
+    if hold_of(response) == Some(Hold::Table) {
+        return TABLE_RESEND_INTERVAL;
+    }
     let moved_at = shared.choice().last_move_at();
     let age = moved_at.map_or(Duration::MAX, |at| shared.since_begin().saturating_sub(at));
     (age / 2).clamp(RESEND_INTERVAL_MIN, RESEND_INTERVAL)

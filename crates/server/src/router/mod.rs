@@ -34,6 +34,7 @@ mod slow_nodes;
 mod standby;
 mod state_file;
 mod streams;
+mod table_routes;
 mod tables;
 #[cfg(test)]
 mod tests;
@@ -94,6 +95,7 @@ struct Shared {
     /// Prompts a decision without waiting for the next regular one.
     records_read: Notify,
     tables: Mutex<Inventory>,
+    table_routes: Mutex<table_routes::TableRoutes>,
     /// Held while the state file is written, so that the newest state is written last.
     saving: Mutex<()>,
     course: watch::Sender<Course>,
@@ -139,6 +141,7 @@ impl Shared {
             notices_changed: Notify::new(),
             records_read: Notify::new(),
             tables: Mutex::new(tables),
+            table_routes: Mutex::default(),
             saving: Mutex::default(),
             course: watch::channel(Course { region, gone: None, held_for: None, tokens }).0,
             risen: watch::channel(0).0,
@@ -172,6 +175,10 @@ impl Shared {
         self.config.regions.get(region).map_or("", |region| &region.name)
     }
 
+    fn position(&self, name: &str) -> Option<usize> {
+        self.config.regions.iter().position(|region| region.name == name)
+    }
+
     /// Where a region is asked for what the cluster knows.
     fn admin_endpoints(&self, region: usize) -> Vec<Address> {
         let configured = self.config.regions.get(region).into_iter();
@@ -189,11 +196,14 @@ impl Shared {
         self.nodes.read().unwrap_or_else(PoisonError::into_inner)
     }
 
+    fn has_healthy_node(&self, region: usize) -> bool {
+        self.nodes().iter().any(|node| node.region == region && node.is_healthy())
+    }
+
     /// A healthy node of the region, other than those in `tried`; each in turn, and an ejected one only if no other
     /// remains. If the region has no healthy node, one that is shutting down but still serves.
     fn pick(&self, region: usize, tried: &[Arc<Node>]) -> Option<Arc<Node>> {
-        let nodes = self.nodes();
-        let has_healthy = nodes.iter().any(|node| node.region == region && node.is_healthy());
+        let (has_healthy, nodes) = (self.has_healthy_node(region), self.nodes());
         let serves = |node: &&Arc<Node>| {
             node.region == region
                 && (node.is_healthy() || (!has_healthy && node.is_draining(self.since_begin())))

@@ -5,7 +5,7 @@ use super::membership::Membership;
 use super::node::Node;
 use super::node_admin::NodeAdmin;
 use super::region_selector::{Record, Status};
-use super::{Course, Shared, handover};
+use super::{Course, Shared, handover, table_routes};
 use crate::config::RouterConfig;
 use crate::shutdown_notice;
 use crate::write_expiry::ProbedClock;
@@ -201,6 +201,7 @@ pub(super) async fn learn(shared: Arc<Shared>) {
 
 /// Passes the records and notices in a response of `/admin/regions` to the selector.
 pub(super) fn absorb(shared: &Shared, response: &Value) {
+    table_routes::absorb(shared, response);
     let records = records(response);
     shared.cluster_regions().extend(records.iter().map(|(name, _)| name.clone()));
     // A node of an earlier release lists no notices.

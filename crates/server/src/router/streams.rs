@@ -23,6 +23,6 @@ pub(super) fn route(shared: &Shared, head: &Parts, body: &[u8]) -> Option<Route>
     };
     let request: Value = serde_json::from_slice(body).ok()?;
     let name = arn_region(request.get(member)?.as_str()?)?;
-    let region = shared.config.regions.iter().position(|region| region.name == name)?;
+    let region = shared.position(name)?;
     (!shared.removed().contains(&region)).then_some(Route::Owner(region))
 }

@@ -6,6 +6,7 @@ mod handover;
 mod owners;
 mod regional;
 mod resend;
+mod table_routes;
 mod unavailable_tables;
 
 use super::*;
@@ -35,6 +36,8 @@ struct Script {
     resend_to: Mutex<Option<&'static str>>,
     /// Responds with this kind of hold to requests whose fencing tokens are `a=7`.
     hold: Mutex<Option<&'static str>>,
+    /// The fencing tokens of the last request.
+    tokens: Mutex<String>,
     handover_requests: AtomicU64,
     /// Probes and requests wait while a test holds these.
     probe_gate: tokio::sync::Mutex<()>,
@@ -101,6 +104,7 @@ impl Answer for Script {
             std::future::pending::<()>().await;
         }
         let tokens = request.headers().get(&crate::http::FENCING);
+        *self.tokens.lock().unwrap() = tokens.map_or("", |it| it.to_str().unwrap()).to_owned();
         if let Some(hold) =
             self.hold.lock().unwrap().filter(|_| tokens.is_some_and(|it| it == "a=7"))
         {

@@ -73,14 +73,14 @@ async fn drain(cluster: &Cluster) {
     .await;
 }
 
-fn increment() -> Request {
+pub(super) fn increment() -> Request {
     let mut update = add(TABLES[0], "a");
     update["ReturnValues"] = json!("ALL_NEW");
     (Operation::UpdateItem, update)
 }
 
 /// Sends a request as a router does, until it succeeds or must be held.
-async fn held(
+pub(super) async fn held(
     cluster: &Cluster,
     region: usize,
     tokens: &Tokens,
@@ -102,11 +102,20 @@ fn token(epoch: u64) -> Tokens {
 
 /// Runs `operation` while direct clients of region 1 increment a counter. Returns how many increments were lost.
 async fn lost_during(cluster: &Cluster, operation: impl Future<Output = ()>) -> usize {
+    lost_among(cluster, &[1], operation).await
+}
+
+/// The same with clients in each of `regions`.
+pub(super) async fn lost_among(
+    cluster: &Cluster,
+    regions: &[usize],
+    operation: impl Future<Output = ()>,
+) -> usize {
     let (is_over, acknowledged) = (AtomicBool::new(false), AtomicUsize::new(0));
-    let client = async || {
+    let client = async |region: usize| {
         let mut values = Vec::new();
         while !is_over.load(Relaxed) {
-            if let Ok(response) = send(cluster, 1, &increment()).await {
+            if let Ok(response) = send(cluster, region, &increment()).await {
                 values.push(response["Attributes"]["n"]["N"].to_string());
                 acknowledged.fetch_add(1, Relaxed);
             }
@@ -123,7 +132,8 @@ async fn lost_during(cluster: &Cluster, operation: impl Future<Output = ()>) -> 
         more_increments().await;
         is_over.store(true, Relaxed);
     };
-    let (values, ()) = tokio::join!(join_all((0..8).map(|_| client())), operator);
+    let (values, ()) =
+        tokio::join!(join_all(regions.iter().copied().cycle().take(8).map(client)), operator);
     let values = values.concat();
     values.len() - BTreeSet::from_iter(&values).len()
 }

@@ -12,4 +12,5 @@ pub(crate) mod region_members;
 pub(crate) mod rpo_limit;
 pub(crate) mod silence;
 pub(crate) mod survivors;
+mod table_moves;
 pub(crate) mod two_regions;

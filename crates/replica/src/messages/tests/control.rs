@@ -96,6 +96,7 @@ fn control_requests_match_their_samples() {
         RegionsRequest::Fill { .. },
         RegionsRequest::IsRegional { .. },
         RegionsRequest::Fence { .. },
+        RegionsRequest::FenceTables { .. },
         RegionsRequest::Merged,
     );
 }

@@ -380,6 +380,7 @@ fn refusals() -> Vec<Refused> {
         Refused::NoQuorum,
         Refused::Moving(Hold::Fence),
         Refused::Moving(Hold::Drain),
+        Refused::Moving(Hold::Table),
     ]
 }
 
@@ -472,6 +473,7 @@ fn every_refusal_has_a_sample() {
         Refused::NoQuorum,
         Refused::Moving(Hold::Fence),
         Refused::Moving(Hold::Drain),
+        Refused::Moving(Hold::Table),
     );
     let outcomes = write_outcomes();
     assert_every_variant!(

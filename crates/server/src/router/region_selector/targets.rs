@@ -12,6 +12,9 @@ use super::{Abandoned, RegionSelector};
 use meridian_control::health::{ProbeHealth, TARGET_LAG_MS_MAX};
 use std::time::Duration;
 
+/// The replication lag above which a region gets no share of reads.
+const READ_SHARE_LAG_MS_MAX: u64 = 2_000;
+
 impl RegionSelector {
     /// A ready node of `region` has reported `health` in response to a probe that was sent at `sent`.
     pub fn reported(&mut self, region: usize, sent: Duration, health: ProbeHealth) {
@@ -26,6 +29,16 @@ impl RegionSelector {
     fn report(&self, at: usize, now: Duration) -> Option<&(Duration, ProbeHealth)> {
         let report = self.regions.get(at)?.report.as_ref();
         report.filter(|(sent, _)| now < *sent + self.policy.leave_after)
+    }
+
+    /// Whether a region may serve a share of reads: it is usable, and has caught up with every region that takes traffic.
+    pub fn can_share_reads(&self, at: usize, now: Duration) -> bool {
+        let Some((_, health)) = self.report(at, now) else { return false };
+        let lag_ms = |origin: usize| health.lag_ms.get(&self.regions[origin].name);
+        let mut origins =
+            (0..self.regions.len()).filter(|it| *it != at && self.refuses(*it).is_none());
+        self.is_usable(at, now)
+            && origins.all(|origin| lag_ms(origin).is_some_and(|ms| *ms <= READ_SHARE_LAG_MS_MAX))
     }
 
     pub(super) fn is_degraded(&self, at: usize, now: Duration) -> bool {

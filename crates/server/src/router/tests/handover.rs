@@ -57,7 +57,7 @@ async fn a_fence_without_an_outcome_causes_no_outage() {
 #[tokio::test]
 async fn a_held_request_is_resent_sooner_just_after_a_move() {
     let shared = Shared::new(World::start(|_| ()).await.config);
-    let interval = || crate::router::handover::resend_interval(&shared);
+    let interval = || crate::router::handover::resend_interval(&shared, &http::Response::default());
     assert_eq!(interval(), Duration::from_millis(500));
     tokio::time::pause();
     // Only `b` responds, so the traffic moves there.

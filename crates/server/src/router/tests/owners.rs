@@ -19,7 +19,7 @@ async fn left_as(state: &str) -> World {
 }
 
 /// The status, and the region that responded unless the router did.
-async fn call(world: &World, operation: Operation, body: Value) -> String {
+pub(super) async fn call(world: &World, operation: Operation, body: Value) -> String {
     let response = respond_to(world.router.local(), &operation.target(), &body.to_string()).await;
     let region = response.headers().get(REGION_HEADER).map_or("router", |it| it.to_str().unwrap());
     format!("{} {region}", response.status().as_u16())

@@ -1,0 +1,173 @@
+//! Moves the write regions of tables, and sets their read shares.
+//!
+//! # Invariants
+//!
+//! - A table is moving exactly while the operation whose id is its epoch runs.
+//! - A write region changes only by a completed move, unless it is Lost or has lost its replica.
+//! - A region does not begin to drain while it is the write region of a table that would be frozen.
+//!
+//! Tested by `table_move_tests.rs`.
+
+use super::operations::{Executor, Kind, Outcome, TableMove, Work};
+use super::{CommandResult, Done, GlobalState, GlobalTable, Refusal, RegionStatus};
+use crate::table::ReplicaStatus;
+use crate::table_route::{ReadShare, RouteRefusal};
+use std::collections::BTreeSet;
+
+impl GlobalState {
+    /// The record of a table that can have a route, if `region` can take its requests.
+    pub fn routable(&self, name: &str, region: Option<&str>) -> Result<&GlobalTable, RouteRefusal> {
+        let table = name.to_owned();
+        let Some(record) = self.tables.get(name) else {
+            return Err(RouteRefusal::NotGlobal { table });
+        };
+        if record.strong.is_some() {
+            return Err(RouteRefusal::Strong { table });
+        }
+        let Some(region) = region.map(str::to_owned) else { return Ok(record) };
+        if !self.regions.get(&region).is_some_and(|it| it.status.is_active()) {
+            return Err(RouteRefusal::NotActive { region });
+        }
+        if record.status_in(&region) != Some(ReplicaStatus::Active) {
+            return Err(RouteRefusal::NoReplica { table, region });
+        }
+        Ok(record)
+    }
+
+    /// The tables that must get another write region before `region` is drained to `target`.
+    pub fn written_in(&self, region: &str, target: &str) -> BTreeSet<String> {
+        let tables = self.tables_of(target).filter(|(_, table, replica)| {
+            table.write_region.is(region) && replica.status == ReplicaStatus::Active
+        });
+        tables.map(|(name, ..)| name.clone()).collect()
+    }
+
+    /// The regions that must be fenced, and whose writes `target` must have, before it serves a table. An Evacuated
+    /// region is frozen and has delivered its writes, unless it kept the table or `target` was out of service then.
+    pub fn move_sources(&self, table: &GlobalTable, target: &str) -> BTreeSet<String> {
+        let unproven = self.handover_sources(target);
+        let sources = self.regions.iter().filter(|(name, region)| {
+            let may_write = match region.status {
+                RegionStatus::Lost => false,
+                RegionStatus::Evacuated => {
+                    unproven.contains(*name) || !self.was_frozen(table, name)
+                }
+                _ => true,
+            };
+            let has_replica = table.status_in(name).is_some_and(|status| {
+                status != ReplicaStatus::CreationFailed && !table.drained.contains(*name)
+            });
+            may_write && has_replica
+        });
+        sources.map(|(name, _)| name.clone()).collect()
+    }
+
+    /// Whether the evacuation of a region froze a table, because its target had a replica before it began.
+    fn was_frozen(&self, table: &GlobalTable, region: &str) -> bool {
+        let began = self.operation(region, Kind::Evacuate).map_or(0, |it| it.id);
+        let heir = self.regions.get(region).and_then(|it| it.handover.evacuated_to.as_ref());
+        let heir = heir.and_then(|heir| self.regions.get(heir));
+        let added = heir.and_then(|heir| table.generations.get(&heir.id.number));
+        !table.write_region.is(region) && added.is_some_and(|added| *added <= began)
+    }
+
+    pub(super) fn begin_move(&mut self, work: &TableMove) -> Result<(), RouteRefusal> {
+        for name in &work.tables {
+            if self.routable(name, work.to.as_deref())?.write_region.is_moving {
+                return Err(RouteRefusal::Moving { table: name.clone() });
+            }
+        }
+        let epoch = self.revision();
+        for name in &work.tables {
+            if let Some(table) = self.tables.get_mut(name) {
+                (table.write_region.is_moving, table.write_region.epoch) = (true, epoch);
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn complete_move(&mut self, executor: Executor, at_ms: u64) -> CommandResult {
+        let operation = self.executed_by(executor)?.clone();
+        let Work::Move(work) = &operation.work else { return Err(Refusal::StaleOperation) };
+        for name in &work.tables {
+            if self.routable(name, work.to.as_deref())?.write_region.epoch != operation.id {
+                return Err(RouteRefusal::NotGlobal { table: name.clone() }.into());
+            }
+        }
+        for name in &work.tables {
+            if let Some(table) = self.tables.get_mut(name) {
+                table.write_region.region.clone_from(&work.to);
+            }
+        }
+        let operation = self.executed_by(executor)?;
+        (operation.is_proven, operation.ended) = (true, Some((at_ms, Outcome::Completed)));
+        Ok(Done::Changed)
+    }
+
+    pub(super) fn share_reads(&mut self, name: &str, share: Option<&ReadShare>) -> CommandResult {
+        if share.is_some_and(|share| !(1..=100).contains(&share.percent)) {
+            return Err(RouteRefusal::Percent.into());
+        }
+        self.routable(name, share.map(|share| share.region.as_str()))?;
+        self.tables.get_mut(name).ok_or(Refusal::TableNotFound)?.read_share = share.cloned();
+        Ok(Done::Changed)
+    }
+
+    /// Restores the invariants of routes after any command.
+    pub(super) fn settle_routes(&mut self) {
+        let routed = self.tables.iter().filter(|(_, table)| table.has_route());
+        let settled: Vec<_> = routed.filter_map(|(_, table)| self.settled(table)).collect();
+        for table in settled {
+            if let Some(record) = self.tables.by_id_mut(table.table) {
+                *record = table;
+            }
+        }
+    }
+
+    /// `None` if the record needs no change.
+    fn settled(&self, table: &GlobalTable) -> Option<GlobalTable> {
+        let has_replica = |region: &str| table.status_in(region) == Some(ReplicaStatus::Active);
+        let mut writer = table.write_region.clone();
+        writer.is_moving &= self
+            .operations
+            .iter()
+            .any(|it| it.id == writer.epoch && it.is_running() && matches!(it.work, Work::Move(_)));
+        if let Some(current) = table.write_region.region.as_deref() {
+            let is_lost =
+                self.regions.get(current).is_none_or(|it| it.status == RegionStatus::Lost);
+            if is_lost || !has_replica(current) {
+                // If no region can take over, the table waits for the Lost one.
+                let fallback = has_replica(current).then(|| current.to_owned());
+                writer.region = self.successor(table).or(fallback);
+            }
+        }
+        // During a move, no request has been served in its epoch.
+        if writer.region != table.write_region.region && !table.write_region.is_moving {
+            writer.epoch = self.revision();
+        }
+        let read_share = table.read_share.clone().filter(|share| has_replica(&share.region));
+        (writer != table.write_region || read_share != table.read_share).then(|| GlobalTable {
+            write_region: writer,
+            read_share,
+            ..table.clone()
+        })
+    }
+
+    /// The first region that takes traffic and has the whole table, preferring those that are not being drained.
+    fn successor(&self, table: &GlobalTable) -> Option<String> {
+        let candidates = self.regions.iter().filter(|(name, region)| {
+            region.status.takes_traffic() && table.status_in(name) == Some(ReplicaStatus::Active)
+        });
+        let first = candidates.min_by_key(|(_, it)| (!it.status.is_active(), it.id.number));
+        first.map(|(name, _)| name.clone())
+    }
+}
+
+impl GlobalTable {
+    /// Whether its requests are, or are about to be, served differently from those of other tables.
+    pub fn has_route(&self) -> bool {
+        self.write_region.region.is_some()
+            || self.write_region.is_moving
+            || self.read_share.is_some()
+    }
+}

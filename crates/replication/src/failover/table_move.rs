@@ -1,0 +1,224 @@
+//! Moves the write region of tables with the proof of a handover.
+//!
+//! # Invariants
+//!
+//! - A move completes only if no region accepts writes any more, and each region that will has merged them all.
+//! - Nothing is held until a rehearsal of the proof has succeeded.
+//! - A move that cannot be proven is cancelled in the global group. No region resumes on a timeout of its own.
+//!
+//! Tested by `cluster_tests/regions/table_moves.rs` of `meridian-node`, and by the simulation's `moves`.
+
+use crate::context::Replication;
+use crate::executions::Execution;
+use crate::failover::handover::count;
+use crate::failover::handover_proof::Proof;
+use futures_util::future::try_join_all;
+use meridian_admin::backend::AdminError;
+use meridian_admin::types::TablesMoved;
+use meridian_base::boxed;
+use meridian_control::feature_level::Feature;
+use meridian_control::global::operations::{Kind, Operation, Outcome, TableMove, Work};
+use meridian_control::global::{Command, Expected, GlobalState, GlobalTable, Refusal};
+use meridian_control::table::ReplicaStatus;
+use meridian_control::table_route::RouteRefusal;
+use meridian_raft::rt;
+use meridian_replica::errors::{refused, unavailable};
+use meridian_replica::messages::regions::RegionsRequest;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// How long the targets may take to catch up before anything is held.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long the proof may hold the tables: less than a request waits.
+const PROOF_TIMEOUT: Duration = Duration::from_secs(3);
+/// How much longer for each partition, because those that sleep are woken some at a time.
+const TIMEOUT_PER_PARTITION: Duration = Duration::from_millis(50);
+/// How often a move is planned again because another operation or a change of its tables intervened.
+const ATTEMPTS_MAX: usize = 8;
+
+/// The error for an operator who has named a table or a region that cannot be used.
+pub fn route_error(refusal: RouteRefusal) -> AdminError {
+    match refusal {
+        RouteRefusal::NotGlobal { .. } => AdminError::TableNotFound(refusal.to_string()),
+        _ => AdminError::Refused(refusal.to_string()),
+    }
+}
+
+impl Replication {
+    /// The current global state, if the cluster can change the routes of `tables`.
+    pub async fn state_for_routes(
+        &self,
+        tables: &[String],
+    ) -> Result<std::sync::Arc<GlobalState>, AdminError> {
+        if tables.is_empty() {
+            return Err(AdminError::Invalid("`tables` must name at least one table".to_owned()));
+        }
+        if !self.confirm_global().await {
+            return Err(unavailable(
+                "nothing was changed, because this node cannot reach a majority of the global group; \
+                 see `meridian admin status`",
+            ));
+        }
+        let global = self.control.global_state();
+        let allowed = global.feature_level().require(Feature::TableRoutes);
+        allowed.map_err(|error| AdminError::Refused(error.to_string()))?;
+        Ok(global)
+    }
+
+    /// Moves the tables, waits for a move that is in progress, or reports that they are already there.
+    #[boxed]
+    pub async fn move_tables(
+        &self,
+        tables: Vec<String>,
+        to: Option<String>,
+    ) -> Result<TablesMoved, AdminError> {
+        let mut took_ms = None;
+        for _ in 0..ATTEMPTS_MAX {
+            let global = self.state_for_routes(&tables).await?;
+            let mut work = TableMove { tables: BTreeSet::new(), to: to.clone() };
+            for name in &tables {
+                let table = global.routable(name, to.as_deref()).map_err(route_error)?;
+                if table.write_region.is_moving || table.write_region.region != to {
+                    work.tables.insert(name.clone());
+                }
+            }
+            if work.tables.is_empty() {
+                return Ok(TablesMoved { tables, write_region: to, took_ms });
+            }
+            let ended = match global.running_operation(work.subject(), Kind::Move) {
+                Some(running @ Operation { work: Work::Move(theirs), .. })
+                    if !theirs.tables.is_disjoint(&work.tables) =>
+                {
+                    Some(self.await_completion(running).await?)
+                }
+                Some(unrelated) => self.await_completion(unrelated).await.ok().and(None),
+                None => self.attempt_move(&global, &work).await?,
+            };
+            took_ms = ended.as_ref().map(Operation::took_ms).or(took_ms);
+            let is_done = |it: &Operation| matches!(&it.work, Work::Move(done) if *done == work);
+            if ended.as_ref().is_some_and(is_done) {
+                return Ok(TablesMoved { tables, write_region: to, took_ms });
+            }
+        }
+        Err(unavailable("other commands keep changing these tables; repeat the command"))
+    }
+
+    /// Returns the completed operation, or `None` if nothing began because `global` is no longer current.
+    async fn attempt_move(
+        &self,
+        global: &GlobalState,
+        work: &TableMove,
+    ) -> Result<Option<Operation>, AdminError> {
+        let execution = self.start_execution();
+        let begin = self.begin_command(&execution, work.subject(), Work::Move(work.clone()));
+        refused(Ok(global.rehearse(std::slice::from_ref(&begin))))?;
+        if let Err(reason) = self.prove_move(global, work, None, CATCH_UP_TIMEOUT).await {
+            return Err(AdminError::Refused(format!("nothing was moved: {reason}")));
+        }
+        let expected = work.tables.iter().map(|name| global.table_unchanged(name)).collect();
+        match self.control.global(&Command::If { expected, commands: vec![begin] }).await {
+            Ok(Err(Refusal::StaleVersion { .. } | Refusal::StaleOperation)) => return Ok(None),
+            begun => refused(begun)?,
+        };
+        let Some(begun) = self.operation_of(&execution) else { return Ok(None) };
+        self.finish_move(work, &execution).await;
+        // If its outcome could not be recorded, the leader of the global group continues the operation.
+        drop(execution);
+        self.await_completion(&begun).await.map(Some)
+    }
+
+    /// Completes or cancels the move that an execution is responsible for.
+    #[boxed]
+    pub async fn finish_move(&self, work: &TableMove, execution: &Execution) {
+        execution.report("waiting for the last writes to arrive");
+        match self.complete_move(work, execution).await {
+            Ok(()) => {
+                count("proven").increment(1);
+                tracing::info!(tables = ?work.tables, to = work.subject(), "tables were moved");
+            }
+            Err(reason) => {
+                count("cancelled").increment(1);
+                tracing::warn!(tables = ?work.tables, reason, "a move of tables is being cancelled");
+                let outcome = Outcome::Failed(format!("the tables stay where they were: {reason}"));
+                self.end_operation(execution, outcome).await;
+            }
+        }
+    }
+
+    async fn complete_move(&self, work: &TableMove, execution: &Execution) -> Result<(), String> {
+        for _ in 0..ATTEMPTS_MAX {
+            let operation = self.operation_of(execution).ok_or("the operation has ended")?;
+            let global = self.control.global_state();
+            if !rt::is_planted(rt::Planted::MoveWithoutProof) {
+                self.prove_move(&global, work, Some(operation.id), self.proof_timeout(work))
+                    .await?;
+            }
+            let regions = global.regions().iter();
+            let regions =
+                regions.map(|(name, it)| Expected::Region { name: name.clone(), epoch: it.epoch });
+            let tables = work.tables.iter().map(|name| global.table_unchanged(name));
+            let (executor, at_ms) = (execution.executor, self.options.clock.now_ms());
+            let commands = vec![Command::CompleteMove { executor, at_ms }];
+            let complete = Command::If { expected: regions.chain(tables).collect(), commands };
+            match self.control.global(&complete).await {
+                Ok(Err(Refusal::StaleVersion { .. } | Refusal::StaleEpoch { .. })) => {}
+                done => return refused(done).map(drop).map_err(|error| error.to_string()),
+            }
+        }
+        Err("other commands kept changing the tables or the regions".to_owned())
+    }
+
+    fn proof_timeout(&self, work: &TableMove) -> Duration {
+        let catalog = self.catalog();
+        let partitions = |name: &String| catalog.table(name).map_or(4, |it| it.partitions.len());
+        let partitions: usize = work.tables.iter().map(partitions).sum();
+        PROOF_TIMEOUT + TIMEOUT_PER_PARTITION * u32::try_from(partitions).unwrap_or(u32::MAX)
+    }
+
+    /// Proves the move that began at `epoch`, or rehearses the proof without one.
+    async fn prove_move(
+        &self,
+        global: &GlobalState,
+        work: &TableMove,
+        epoch: Option<u64>,
+        timeout: Duration,
+    ) -> Result<(), String> {
+        let mut by_target: BTreeMap<&str, Vec<&GlobalTable>> = BTreeMap::new();
+        for name in &work.tables {
+            let table = global.routable(name, work.to.as_deref()).map_err(|it| it.to_string())?;
+            let targets = global.regions().iter().filter(|(region, record)| {
+                work.to.as_ref().is_none_or(|to| to == *region)
+                    && record.status.takes_traffic()
+                    && table.status_in(region) == Some(ReplicaStatus::Active)
+            });
+            targets.for_each(|(target, _)| by_target.entry(target).or_default().push(table));
+        }
+        let proofs = by_target.into_iter().map(async |(target, tables)| {
+            let mut by_source: BTreeMap<String, BTreeSet<_>> = BTreeMap::new();
+            for table in &tables {
+                for source in global.move_sources(table, target) {
+                    by_source.entry(source).or_default().insert(table.table);
+                }
+            }
+            let proof = Proof::new(self, global, target, timeout)?;
+            let delivered = by_source.iter().map(async |(source, tables)| {
+                let (proof, ids) = (proof.only(tables), tables.iter().map(|id| id.0).collect());
+                let request = match epoch {
+                    Some(epoch) => RegionsRequest::FenceTables {
+                        tables: ids,
+                        epoch,
+                        target: target.to_owned(),
+                    },
+                    None => RegionsRequest::ReplicationStatus,
+                };
+                match source == target {
+                    true => proof.fenced(&request).await,
+                    false => proof.delivered_from(source, &request).await,
+                }
+            });
+            try_join_all(delivered.collect::<Vec<_>>()).await?;
+            proof.only(&tables.iter().map(|table| table.table).collect()).merged().await
+        });
+        try_join_all(proofs.collect::<Vec<_>>()).await.map(drop)
+    }
+}
