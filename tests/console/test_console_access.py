@@ -134,6 +134,8 @@ def test_a_key_can_do_only_what_it_may(program, folder, monkeypatch):
                 "stop-drill": {"id": "1"},
                 "split": music | {"partition": "16"},
                 "set-rpo": music | {"limit": "10s"},
+                "move-table": music | {"anywhere": "true"},
+                "share-reads": music | {"off": "true"},
                 "cancel-operation": {"id": "drain/1", "confirm": "drain/1"},
                 "drain": {"node": "1", "confirm": "node 1"},
                 "remove": {"node": "1", "confirm": "node 1"},

@@ -167,6 +167,23 @@ def test_set_and_remove_an_rpo_limit(program, folder, page):
         confirm(page, "music", "Remove the RPO limit of music")
         until("the limit is gone", lambda: shows("Eventual, without an RPO limit"))
 
+        assert shows("Every region accepts writes")
+        page.get_by_label("Write region").select_option("eu-west-1")
+        click(page, "Move table")
+        confirm(page, "music", "Move music to eu-west-1")
+        until("the write region is shown", lambda: shows("The write region is eu-west-1"))
+        page.get_by_label("Read region").select_option("us-east-1")
+        page.get_by_label("Percentage of reads").fill("25")
+        click(page, "Share reads")
+        click(page, "Send 25% of the reads of music to us-east-1")
+        until("the share is shown", lambda: shows("25% of eventually consistent reads to us-east-1"))
+        click(page, "Remove read share")
+        click(page, "Remove the read share of music")
+        until("the share is gone", lambda: shows("The table has no read share"))
+        click(page, "Remove write region")
+        confirm(page, "music", "Remove the write region of music")
+        until("the write region is gone", lambda: shows("Every region accepts writes"))
+
 
 @pytest.mark.soak
 def test_make_a_table_strong_and_regional_again(program, folder, page):

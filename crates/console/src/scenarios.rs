@@ -13,7 +13,7 @@ macro_rules! shipped {
     };
 }
 
-const SHIPPED: [(&str, &str); 18] = shipped!(
+const SHIPPED: [(&str, &str); 19] = shipped!(
     "clock-skew",
     "control-groups-lost",
     "disk-full",
@@ -31,6 +31,7 @@ const SHIPPED: [(&str, &str); 18] = shipped!(
     "replication-paused",
     "slow-node",
     "slow-region",
+    "table-move",
     "zone-blackhole"
 );
 

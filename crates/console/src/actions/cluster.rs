@@ -1,5 +1,5 @@
-//! Plans the actions on regions, nodes, partitions, RPO limits and faults. Every argument is one that the cluster itself
-//! has reported, or a duration that has been parsed.
+//! Plans the actions on regions, nodes, partitions, RPO limits, table routes and faults. Every argument is one that the
+//! cluster itself has reported, or a duration or number that has been parsed.
 
 use super::plan::{Plan, Work};
 use crate::scenarios::REGION_LOSS;
@@ -91,13 +91,19 @@ fn check_is_no_flag(table: &str, command: &str) -> Result<(), String> {
     Ok(())
 }
 
-pub fn set_rpo(visit: &Visit) -> Result<Plan, Refusal> {
+/// The table that the form names, as an argument of `command`.
+fn table<'a>(visit: &'a Visit, command: &str) -> Result<&'a str, Refusal> {
     visit.require_read()?;
     let (region, table) = (visit.region("region")?, visit.parameters.text("table"));
     if !visit.snapshot.latest_region(region).is_some_and(|view| view.tables.contains_key(table)) {
         return Err(Refusal::not_found("The region has no such table."));
     }
-    check_is_no_flag(table, "table set-rpo")?;
+    check_is_no_flag(table, command)?;
+    Ok(table)
+}
+
+pub fn set_rpo(visit: &Visit) -> Result<Plan, Refusal> {
+    let table = table(visit, "table set-rpo")?;
     let (title, limit, explanation) = match visit.parameters.text("limit").trim() {
         "off" => (
             format!("Remove the RPO limit of {table}"),
@@ -116,6 +122,47 @@ pub fn set_rpo(visit: &Visit) -> Result<Plan, Refusal> {
     };
     let work = admin(&["table", "set-rpo", table, &limit]);
     Ok(Plan::new(title, explanation, work).confirmed_by(table))
+}
+
+pub fn move_table(visit: &Visit) -> Result<Plan, Refusal> {
+    let table = table(visit, "table move")?;
+    let plan = if visit.parameters.get("anywhere").is_some() {
+        Plan::new(
+            format!("Remove the write region of {table}"),
+            "Every region then accepts writes to the table. Of concurrent writes to an item, the last one wins.",
+            admin(&["table", "move", table, "--anywhere"]),
+        )
+    } else {
+        let to = visit.region("to")?;
+        Plan::new(
+            format!("Move {table} to {to}"),
+            "Writes and strong reads are held for about half a second, and are then served only by that region. No \
+             update is lost. If the region fails, writes stop until it is marked Lost.",
+            admin(&["table", "move", table, "--to", to]),
+        )
+    };
+    Ok(plan.confirmed_by(table))
+}
+
+pub fn share_reads(visit: &Visit) -> Result<Plan, Refusal> {
+    let table = table(visit, "table share-reads")?;
+    if visit.parameters.get("off").is_some() {
+        return Ok(Plan::new(
+            format!("Remove the read share of {table}"),
+            "Routers then send the table's eventually consistent reads where they send its writes.",
+            admin(&["table", "share-reads", table, "--off"]),
+        ));
+    }
+    let (to, percent) = (visit.region("to")?, visit.parameters.text("percent").trim());
+    let percent = percent.parse::<u8>().ok().filter(|percent| (1..=100).contains(percent));
+    let percent =
+        percent.ok_or_else(|| "The percentage must be a whole number from 1 to 100.".to_owned())?;
+    Ok(Plan::new(
+        format!("Send {percent}% of the reads of {table} to {to}"),
+        "Routers send this share of the table's eventually consistent reads to that region, where they can miss \
+         the latest writes. Writes and strong reads are not affected.",
+        admin(&["table", "share-reads", table, "--to", to, "--percent", &percent.to_string()]),
+    ))
 }
 
 pub fn stop_fault(visit: &Visit) -> Result<Plan, Refusal> {

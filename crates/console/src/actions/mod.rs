@@ -37,6 +37,8 @@ pub async fn plan(visit: &Visit<'_>, action: &str) -> Result<Plan, Refusal> {
         "cancel-operation" => cluster::cancel_operation(visit),
         "split" => cluster::split(visit),
         "set-rpo" => cluster::set_rpo(visit),
+        "move-table" => cluster::move_table(visit),
+        "share-reads" => cluster::share_reads(visit),
         "stop-fault" => cluster::stop_fault(visit),
         "drill" => cluster::drill(visit),
         "create-table" => tables::create_table(visit),

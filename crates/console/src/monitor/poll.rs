@@ -12,7 +12,7 @@ use meridian_admin::calls::{self, Call};
 use meridian_admin::client::{AdminClient, CallError};
 use meridian_admin::health::{replicas, replication, routers};
 use meridian_admin::metrics::series;
-use meridian_admin::types::{ClusterStatus, Consistency, Lags, PartitionState, Tables};
+use meridian_admin::types::{ClusterStatus, Consistency, Lags, PartitionState, TableRoute, Tables};
 use std::time::Duration;
 
 /// A node or router that takes longer is unreachable.
@@ -113,10 +113,23 @@ pub async fn region(credentials: &Credentials, urls: &[String]) -> Result<Region
     for url in urls {
         let client = credentials.admin(url);
         let (status, tables, lag) = (calls::status(), calls::tables(), calls::lag());
-        match tokio::try_join!(client.send(&status), client.send(&tables), client.send(&lag)) {
-            Ok((status, tables, lag)) => {
+        let routes = async {
+            match client.send(&calls::regions()).await {
+                // The node is too old for the route.
+                Err(CallError::Refused { status: 404, .. }) => Ok(Vec::new()),
+                other => other.map(|regions| regions.table_routes),
+            }
+        };
+        match tokio::try_join!(
+            client.send(&status),
+            client.send(&tables),
+            client.send(&lag),
+            routes
+        ) {
+            Ok((status, tables, lag, routes)) => {
                 // With thousands of tables this takes long enough to delay pages.
-                let digested = tokio::task::spawn_blocking(move || digest(status, &tables, &lag));
+                let digested =
+                    tokio::task::spawn_blocking(move || digest(status, &tables, &lag, routes));
                 return digested.await.map_err(|error| error.to_string().into());
             }
             Err(error) => failure = error.into(),
@@ -125,7 +138,12 @@ pub async fn region(credentials: &Credentials, urls: &[String]) -> Result<Region
     Err(failure)
 }
 
-fn digest(mut status: ClusterStatus, tables: &Tables, lag: &Lags) -> RegionView {
+fn digest(
+    mut status: ClusterStatus,
+    tables: &Tables,
+    lag: &Lags,
+    routes: Vec<TableRoute>,
+) -> RegionView {
     let mut view = RegionView::default();
     replicas::find(&status, &mut view.findings);
     for listed in tables.tables.iter().filter(|listed| !listed.is_witness) {
@@ -134,6 +152,11 @@ fn digest(mut status: ClusterStatus, tables: &Tables, lag: &Lags) -> RegionView 
         table.is_strong = listed.consistency == Consistency::Strong;
         table.rpo_limit_ms = listed.rpo_limit_ms.map(|ms| ms as f64);
         table.replicas = listed.replicas.iter().map(|one| one.region.clone()).collect();
+    }
+    for route in routes {
+        if let Some(table) = view.tables.get_mut(&route.table) {
+            table.route = route;
+        }
     }
     view.moves = replicas::moves(&status.partitions);
     for listed in &status.partitions {

@@ -10,7 +10,7 @@ use super::rates::Requests;
 use meridian_admin::fault::ActiveFault;
 use meridian_admin::health::Report;
 use meridian_admin::health::replicas::ReplicaMove;
-use meridian_admin::types::{ClusterStatus, Lag, RouterStatus, Tasks};
+use meridian_admin::types::{ClusterStatus, Lag, RouterStatus, TableRoute, Tasks};
 use meridian_client::cluster_file::{Cluster, Node};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -127,6 +127,8 @@ pub struct TableView {
     pub replicas: Vec<String>,
     pub rpo_limit_ms: Option<f64>,
     pub is_strong: bool,
+    /// The default if the table has neither a write region nor a read share.
+    pub route: TableRoute,
     /// Those that serve requests, in the order of their ranges.
     pub partitions: Vec<Partition>,
     /// By origin region.

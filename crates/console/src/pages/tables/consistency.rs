@@ -2,6 +2,7 @@
 //!
 //! Tested by `tests/console`.
 
+use crate::monitor::snapshot::TableView;
 use crate::pages::format;
 use crate::pages::widgets::{self, status_badge};
 use crate::visit::Visit;
@@ -75,6 +76,42 @@ fn asynchronous(visit: &Visit, region: &str, name: &str, fields: Markup) -> Opti
                 label { "RPO limit, such as 10s, or off" input name="limit" required autocomplete="off" spellcheck="false"; }
                 button { "Set RPO limit" }
             }
+            (route(table, &fields))
         }
     })
+}
+
+/// The write region and the read share.
+fn route(table: &TableView, fields: &Markup) -> Markup {
+    let (write_region, share) =
+        (table.route.write_region.as_ref(), table.route.read_share.as_ref());
+    let choice = |label: &str, chosen: Option<&String>| {
+        html! { label { (label) select name="to" { @for one in &table.replicas { option selected[Some(one) == chosen] { (one) } } } } }
+    };
+    let removal = |action: &str, field: &str, label: &str| {
+        html! { form.row method="get" action=(action) { (fields) (widgets::hidden(&[(field, "true")])) button { (label) } } }
+    };
+    html! {
+        p #write-region data-live {
+            @if let Some(region) = write_region { "The write region is " (region) "." }
+            @else { "Every region accepts writes." }
+            @if table.route.is_moving { " A move is holding writes and strong reads." }
+        }
+        form.row method="get" action="/review/move-table" {
+            (fields) (choice("Write region", write_region))
+            button { "Move table" }
+        }
+        @if write_region.is_some() { (removal("/review/move-table", "anywhere", "Remove write region")) }
+        p #read-share data-live {
+            @if let Some(share) = share {
+                "Routers send " (share.percent) "% of eventually consistent reads to " (share.region) "."
+            } @else { "The table has no read share." }
+        }
+        form.row method="get" action="/review/share-reads" {
+            (fields) (choice("Read region", share.map(|share| &share.region)))
+            label { "Percentage of reads" input name="percent" type="number" min="1" max="100" required; }
+            button { "Share reads" }
+        }
+        @if share.is_some() { (removal("/review/share-reads", "off", "Remove read share")) }
+    }
 }
