@@ -9,4 +9,5 @@ pub mod journal;
 pub mod operator;
 pub mod preflight;
 mod regions;
+mod routes;
 pub mod session;

@@ -22,7 +22,7 @@ use meridian_admin::health::routers::status_of_metrics;
 use meridian_admin::types::{
     self, BlackholeRequest, ClusterStatus, FailurePolicy, NodeHealth, NodeState, NodeStatus,
     Partition, PartitionStatus, Region, RegionSummary, ReplicaState, ReturnRequest,
-    StrandedOutcome, Table, UntimedFaults,
+    StrandedOutcome, Table, TableRoute, UntimedFaults,
 };
 use meridian_client::Secret;
 use meridian_client::cluster_file::Cluster;
@@ -58,6 +58,8 @@ pub struct RegionsView {
     pub regions: Vec<RegionSummary>,
     /// The cluster may mark a silent region Lost by itself.
     pub auto_fail: bool,
+    /// From the node that has applied the most.
+    pub table_routes: Vec<TableRoute>,
 }
 
 /// A node that has not been removed, as another node sees it.
@@ -258,10 +260,14 @@ pub async fn regions(cluster: &Cluster) -> anyhow::Result<RegionsView> {
     let responses = join_all(cluster.nodes().map(|(_, node)| ask(node.id))).await;
     let (mut newest, mut auto_fail, mut failure) =
         (BTreeMap::<String, RegionSummary>::new(), false, None);
+    let (mut applied, mut table_routes) = (None, Vec::new());
     for response in responses {
         let Ok(response) = response.map_err(|error| failure = Some(error)) else { continue };
         // Earlier versions do not report their policy.
         auto_fail |= response.region_failure_policy != Some(FailurePolicy::Manual);
+        if response.applied >= applied {
+            (applied, table_routes) = (response.applied, response.table_routes);
+        }
         for Region { name, state, epoch, .. } in response.regions {
             let region = RegionSummary { name, state, epoch };
             if newest.get(&region.name).is_none_or(|known| known.epoch < region.epoch) {
@@ -271,7 +277,7 @@ pub async fn regions(cluster: &Cluster) -> anyhow::Result<RegionsView> {
     }
     match failure {
         Some(error) if newest.is_empty() => Err(error),
-        _ => Ok(RegionsView { regions: newest.into_values().collect(), auto_fail }),
+        _ => Ok(RegionsView { regions: newest.into_values().collect(), auto_fail, table_routes }),
     }
 }
 

@@ -45,6 +45,15 @@ pub async fn check(stage: &Stage) -> anyhow::Result<Plan> {
                 check_evacuation(stage, &region, *operation).await?;
                 format!("{operation} of {region}")
             }
+            Action::Route(routing) => {
+                let label = routing.label(&region);
+                ensure!(cluster.regions.len() > 1, "the {label} needs a second region");
+                ensure!(
+                    !stage.common.consistency.is_strong(),
+                    "the {label} is not possible for a strong table; use --consistency eventual or bounded"
+                );
+                label
+            }
             Action::Fault { duration, .. } => {
                 let injections =
                     injections(stage, step, cluster.region(&region)?.nodes.len()).await?;
@@ -70,10 +79,14 @@ pub async fn check(stage: &Stage) -> anyhow::Result<Plan> {
             plan.warnings.push(format!("these tables are not replicated to every other region, and are unavailable while {region} is down: {named}"));
         }
     }
+    plan.warnings.extend(write_region_warnings(stage, &unavailable).await?);
     let hits = |region: &String| {
         stage.scenario.steps().any(|step| stage.region_of(step).is_ok_and(|hit| hit == *region))
     };
-    if let Some(routed) = stage.survey.routed.as_ref().filter(|routed| !hits(routed)) {
+    // A table step reaches the clients in any region.
+    if let Some(routed) = stage.survey.routed.as_ref().filter(|routed| !hits(routed))
+        && !stage.scenario.routes_table()
+    {
         let warning =
             format!("the router sends the drill's clients to {routed}, which no step disrupts");
         let measures_failover =
@@ -134,6 +147,27 @@ async fn unreplicated_tables(stage: &Stage, region: &str) -> anyhow::Result<Vec<
         .filter(|(_, replicas)| replicas.len() < others.max(1))
         .map(|(name, _)| name)
         .collect())
+}
+
+/// A warning for each of the regions that is the write region of a table.
+async fn write_region_warnings(
+    stage: &Stage,
+    unavailable: &BTreeSet<String>,
+) -> anyhow::Result<Vec<String>> {
+    let routes = admin::regions(&stage.cluster()?).await?.table_routes;
+    let warning = |region: &String| {
+        let written = routes.iter().filter(|route| route.write_region.as_ref() == Some(region));
+        let tables: Vec<String> = written.map(|route| route.table.clone()).collect();
+        (!tables.is_empty()).then(|| {
+            format!(
+                "{region} is the write region of these tables, whose writes and strong reads stop while it is \
+                 down and not marked Lost; if an evacuation or a failover moves them, the drill moves them \
+                 back: {}",
+                named(&tables)
+            )
+        })
+    };
+    Ok(unavailable.iter().filter_map(warning).collect())
 }
 
 fn named(tables: &[String]) -> String {

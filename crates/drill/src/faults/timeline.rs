@@ -20,7 +20,7 @@ use crate::cluster::admin::{self, StrandedWrite};
 use crate::cluster::client::CALL_TIMEOUT;
 use crate::faults::inject::Injection;
 use crate::measure::rpo_rto::{MS, Rule, SECOND, first_disturbance, worst_recovery};
-use crate::scenario::{Action, Operation, Step};
+use crate::scenario::{Action, Operation, Routing, Step};
 use crate::trials::stage::Stage;
 use crate::workload::counters::Periods;
 use crate::workload::load::retry;
@@ -44,16 +44,24 @@ pub struct Event {
     pub done: Option<Nanos>,
     /// When the fault ended, or the failback of the region began.
     pub ended: Option<Nanos>,
-    /// Absent for a fault.
-    pub operation: Option<Operation>,
+    pub kind: EventKind,
     /// Clients must leave the region.
     pub is_outage: bool,
     pub cuts_replication: bool,
 }
 
-/// An evacuation or a failback, whether it is a step or part of the healing.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum EventKind {
+    Fault,
+    Operation(Operation),
+    /// A change to the write region or the read share of the drill's table. It disrupts no region.
+    Routing,
+}
+
+/// An evacuation, a failback or a table move, whether it is a step or part of the healing.
 #[derive(Debug, Clone)]
 pub struct PlannedMove {
+    /// A table move counts as an evacuation.
     pub operation: Operation,
     pub region: String,
     pub began: Nanos,
@@ -80,6 +88,8 @@ pub struct Course {
     pub failbacks: Vec<Failback>,
     /// The longest failback.
     pub failback: Option<Nanos>,
+    /// The longest time for which a table move held writes, as the cluster reports it.
+    pub table_move_ms: Option<u64>,
     /// When healing began, and when it was complete.
     pub returning: Nanos,
     pub returned: Nanos,
@@ -100,7 +110,8 @@ impl Course {
     pub fn rto(&self, records: &[Record], until: Nanos, rule: &Rule) -> Option<Nanos> {
         // Clients are served elsewhere while a region catches up, however long that takes.
         let t0 = |event: &Event| {
-            let done = event.done.filter(|_| event.operation == Some(Operation::Failback));
+            let done =
+                event.done.filter(|_| event.kind == EventKind::Operation(Operation::Failback));
             done.and_then(|done| first_disturbance(records, (event.began, done), rule))
                 .unwrap_or(event.began)
         };
@@ -155,6 +166,7 @@ impl<'a> Timeline<'a> {
 
     /// Performs the steps of a trial. `turn` is that of [`crate::scenario::Scope::targets`].
     pub async fn play(&self, trial: u32, turn: usize) -> anyhow::Result<()> {
+        self.stage.operator.record_write_regions().await?;
         let variants = &self.stage.scenario.variants;
         let (steps, start) = (&variants[usize::try_from(trial)? % variants.len()], Instant::now());
         let perform = async |step: &Step| {
@@ -166,6 +178,7 @@ impl<'a> Timeline<'a> {
                 Action::Operate(operation) => {
                     self.operate(&self.stage.region_of(step)?, *operation).await
                 }
+                Action::Route(routing) => self.route(&self.stage.region_of(step)?, *routing).await,
             }
         };
         try_join_all(steps.iter().map(perform)).await.map(drop)
@@ -186,7 +199,7 @@ impl<'a> Timeline<'a> {
             began,
             done: None,
             ended: None,
-            operation: None,
+            kind: EventKind::Fault,
             is_outage: false,
             cuts_replication: false,
         }
@@ -251,7 +264,8 @@ impl<'a> Timeline<'a> {
             return Ok(());
         }
         let is_outage = operation != Operation::Failback;
-        let event = Event { operation: Some(operation), is_outage, ..self.event(region) };
+        let event =
+            Event { kind: EventKind::Operation(operation), is_outage, ..self.event(region) };
         let (began, label) = (event.began, format!("{operation} of {region}"));
         let event = self.begin(label.clone(), event);
         let attempt = async || self.stage.operator.operate(region, operation).await;
@@ -271,6 +285,24 @@ impl<'a> Timeline<'a> {
             Err(error) if is_chaos => self.refused(&label, event, &error),
             Err(error) => return Err(error.context(format!("the {label} failed"))),
         }
+        Ok(())
+    }
+
+    async fn route(&self, region: &str, routing: Routing) -> anyhow::Result<()> {
+        let Stage { operator, table, clock, .. } = self.stage;
+        let _one_at_a_time = self.operating.lock().await;
+        let event = Event { kind: EventKind::Routing, ..self.event(region) };
+        let (began, label) = (event.began, routing.label(region));
+        let event = self.begin(label.clone(), event);
+        let change = operator.route(vec![table.clone()], region, routing);
+        let held_ms = match routing {
+            Routing::ShareReads { .. } => change.await,
+            _ => self.planned(Operation::Evacuate, region, began, change).await,
+        };
+        let held_ms = held_ms.with_context(|| format!("the {label} failed"))?;
+        let course = &mut *self.course.borrow_mut();
+        course.table_move_ms = course.table_move_ms.max(held_ms);
+        course.events[event].done = Some(clock.now());
         Ok(())
     }
 
@@ -316,7 +348,11 @@ impl<'a> Timeline<'a> {
         self.mark(now, format!("{region} is back in service"));
         let course = &mut *self.course.borrow_mut();
         let previous = self.failed_back.borrow_mut().insert(region.to_owned(), began);
-        let is_cause = |event: &&Event| event.region == region && Some(event.began) > previous;
+        let is_cause = |event: &&Event| {
+            event.kind != EventKind::Routing
+                && event.region == region
+                && Some(event.began) > previous
+        };
         let left = course.events.iter().find(is_cause).map_or(began, |event| event.began);
         let left_ms = self.stage.clock.unix_ms(left);
         course.failbacks.push(Failback { region: region.to_owned(), left_ms, stranded });
@@ -324,7 +360,7 @@ impl<'a> Timeline<'a> {
         for event in course
             .events
             .iter_mut()
-            .filter(|event| event.region == region && event.operation.is_some())
+            .filter(|event| event.region == region && matches!(event.kind, EventKind::Operation(_)))
         {
             event.ended.get_or_insert(began);
         }
@@ -344,9 +380,10 @@ impl<'a> Timeline<'a> {
         }
     }
 
-    /// Ends the remaining faults, waits for every node, and fails back the regions that clients have left.
+    /// Ends the remaining faults, waits for every node, fails back the regions that clients have left, and lets every
+    /// region serve the drill's table again.
     pub async fn heal(self) -> anyhow::Result<Course> {
-        let Stage { operator, clock, progress, survey, .. } = self.stage;
+        let Stage { operator, clock, progress, survey, scenario, table, home, .. } = self.stage;
         progress.step("healing the cluster");
         self.course.borrow_mut().returning = clock.now();
         for (injection, event) in &self.held.take() {
@@ -368,6 +405,13 @@ impl<'a> Timeline<'a> {
             }
         }
         operator.await_ready(&survey.nodes.iter().map(|at| at.node).collect::<Vec<_>>()).await?;
+        // With a write region, the comparison would read that region's items through every other one.
+        if scenario.routes_table() {
+            let (began, clear) = (clock.now(), operator.clear_route(table));
+            if self.planned(Operation::Evacuate, home, began, clear).await? {
+                self.mark(began, "every region serves the table again".to_owned());
+            }
+        }
         Ok(Course { returned: clock.now(), ..self.course.into_inner() })
     }
 }

@@ -15,7 +15,7 @@ use anyhow::Context as _;
 use meridian_client::cluster_file::Cluster;
 
 use crate::cluster::client::Client;
-use crate::faults::timeline::{Event, Timeline};
+use crate::faults::timeline::{Event, EventKind, Timeline};
 use crate::measure::rpo_rto::{Contents, Exposure, MS, SECOND};
 use crate::trials::stage::Stage;
 use crate::workload::items;
@@ -149,8 +149,8 @@ impl<'a, 'stage> Observer<'a, 'stage> {
     async fn follow(&mut self, to: u8, at: Nanos, until: Nanos) -> anyhow::Result<()> {
         self.timeline.mark(at, format!("router moved to {}", self.name(to)));
         let is_recent = |event: &Event| event.ended.is_none_or(|ended| ended + CAUSE_AGE_MAX >= at);
-        let cause =
-            self.cause(|event| is_recent(event) && (event.operation.is_none() || event.is_outage));
+        let cause = self
+            .cause(|event| is_recent(event) && (event.kind == EventKind::Fault || event.is_outage));
         let (region, since) = std::mem::replace(&mut self.serving, (to, at));
         let Some(Event { began, .. }) = cause else { return Ok(()) };
         self.observed.failover = self.observed.failover.max(Some(at.saturating_sub(began)));

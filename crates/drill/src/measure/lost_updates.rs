@@ -9,7 +9,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::faults::timeline::{Course, Event};
+use crate::faults::timeline::{Course, Event, EventKind};
 use crate::measure::rpo_rto::SECOND;
 use crate::scenario::Operation;
 use crate::workload::counters::{Counter, Update};
@@ -22,6 +22,7 @@ const FAULT_AFTERMATH: Nanos = 3 * SECOND;
 pub struct LostUpdates {
     /// In periods with a fault or a forced failover.
     pub failover: u64,
+    /// Includes table moves.
     pub evacuation: u64,
     /// Includes the abort of an evacuation.
     pub failback: u64,
@@ -73,7 +74,7 @@ fn planned_move(course: &Course, began: Nanos, ended: Nanos) -> Option<Operation
         // A failback begins by waiting until its region has recovered.
         let is_repaired = moved.operation == Operation::Failback && moved.region == event.region;
         let aftermath = if is_repaired { 0 } else { FAULT_AFTERMATH };
-        event.operation.is_none_or(|operation| operation == Operation::Fail)
+        matches!(event.kind, EventKind::Fault | EventKind::Operation(Operation::Fail))
             && event.began <= ended
             && event.ended.is_none_or(|end| end + aftermath > began)
     };
@@ -136,11 +137,12 @@ mod tests {
             began: began * SECOND,
             done: None,
             ended: Some(ended * SECOND),
-            operation: None,
+            kind: EventKind::Fault,
             is_outage: true,
             cuts_replication: false,
         };
-        let forced = Event { operation: Some(Operation::Fail), ..fault("a", 11, 20) };
+        let forced = Event { kind: EventKind::Operation(Operation::Fail), ..fault("a", 11, 20) };
+        let table_move = Event { kind: EventKind::Routing, ..fault("a", 10, 11) };
         let moved = |operation, began: u64| PlannedMove {
             operation,
             region: "a".to_owned(),
@@ -153,6 +155,7 @@ mod tests {
         for (events, expected) in [
             (vec![], (0, 1, 2)),
             (vec![fault("a", 11, 20)], (1, 0, 2)),
+            (vec![table_move], (0, 1, 2)),
             (vec![forced], (1, 0, 2)),
             (vec![fault("a", 15, 21)], (2, 1, 0)),
             (vec![fault("b", 15, 19)], (2, 1, 0)),

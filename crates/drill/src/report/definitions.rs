@@ -14,7 +14,7 @@ overwritten: Acknowledged writes that a concurrent write to the same key superse
 lost: Acknowledged writes that are neither visible nor superseded at the end. Must be 0.
 lost_updates: Acknowledged updates of counters whose effect is missing once the regions have converged, because a later request was evaluated on an older item. A transaction counts once for each item. Updates with an unknown outcome can hide losses, but never add any.
 lost_updates_failover: Updates that were lost while a fault or a forced failover could move the traffic. They do not fail the drill.
-lost_updates_evacuation: Updates that an evacuation lost. Must be 0.
+lost_updates_evacuation: Updates that an evacuation or a table move lost. Must be 0.
 lost_updates_failback: Updates that a failback or the abort of an evacuation lost. Must be 0.
 updates_acknowledged: Updates of counters that were acknowledged: increments, conditional writes and items of transactions.
 updates_not_served: Updates of counters that failed or timed out, other than by a condition or a transaction conflict. They are not part of failed and unknown.
@@ -39,6 +39,7 @@ failover_ms: From T0 until the router sent requests to another region.
 failback_ms: From the start of the failback until the region was active again.
 failback_not_served: Requests that failed or timed out from the start of the region's return.
 departure_ms: From the first action of the fault or evacuation until its last had taken effect.
+table_move_ms: The longest time for which a move-table step held writes and strong reads, as the cluster reports it.
 return_ms: From the start of the return of the region or node until it was in service again.
 partition_write_gap_ms: The longest time without an acknowledged write in the partition that the affected node led.
 index_entries: Entries of global indexes that were compared with the items.

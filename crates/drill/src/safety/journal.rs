@@ -34,6 +34,9 @@ pub struct Changes {
     /// By the id of the fault.
     pub faults: BTreeMap<String, Undo>,
     pub regions: BTreeMap<String, RegionClaim>,
+    /// The write regions that application tables had before the steps of the trial, by table.
+    #[serde(default)]
+    pub write_regions: BTreeMap<String, String>,
 }
 
 /// How a fault is ended.

@@ -196,10 +196,15 @@ impl Operator {
                 .extend(ended.err().map(|error| format!("cannot end fault {id}: {error:#}")));
         }
         for (region, _) in changes.regions.iter().filter(|(_, claim)| claim.disrupted) {
-            match self.restore_region(region).await {
-                Ok(_) => {}
+            let restore = async {
+                self.restore_region(region).await?;
+                self.restore_write_regions(region).await
+            };
+            match restore.await {
+                Ok(()) => {}
                 Err(error) if error.is::<super::regions::ChangedByOthers>() => {
                     remainder.warnings.push(error.to_string());
+                    remainder.warnings.extend(self.unrestored_write_regions(region));
                 }
                 Err(error) => remainder.errors.push(format!("{error:#}")),
             }
@@ -224,6 +229,10 @@ impl Operator {
     }
 
     async fn delete_table(&self, name: &str) -> anyhow::Result<()> {
+        // The deletion reports the error if a remaining route prevents it.
+        if let Err(error) = self.clear_route(name).await {
+            tracing::debug!(table = name, %error, "cannot remove the table's route");
+        }
         table::delete(&self.access.cluster()?, name).await?;
         self.journal.record(|changes| changes.tables.retain(|table| table != name))
     }

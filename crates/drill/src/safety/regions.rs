@@ -180,11 +180,13 @@ impl Operator {
         });
     }
 
-    /// Gives up the claim on the regions that are back in service: what happens to them next is not the drill's doing.
+    /// Moves tables back to the regions that are in service again, and gives up the claim on those regions: what
+    /// happens to them next is not the drill's doing.
     pub async fn release_regions(&self) -> anyhow::Result<()> {
         for (name, _) in self.journal.changes().regions.iter().filter(|(_, claim)| claim.disrupted)
         {
             if !self.needs_failback(name).await? {
+                self.restore_write_regions(name).await?;
                 self.edit_claim(name, |claim| claim.disrupted = false)?;
             }
         }

@@ -13,7 +13,7 @@ use anyhow::{Context as _, anyhow, bail, ensure};
 use meridian_admin::fault::{DURATION_MS_MAX, FaultKind, Traffic};
 use serde::Deserialize;
 
-use super::{Action, Disruption, Operation, Scenario, Scope, Step};
+use super::{Action, Disruption, Operation, Routing, Scenario, Scope, Step};
 use crate::cli::args::LoadArgs;
 use crate::cli::durations::span;
 use crate::report::Objectives;
@@ -55,7 +55,7 @@ struct FileObjectives {
 struct FileStep {
     at: Option<Span>,
     fault: Option<String>,
-    action: Option<Operation>,
+    action: Option<FileAction>,
     #[serde(rename = "for")]
     duration: Option<Span>,
     region: Option<String>,
@@ -66,6 +66,18 @@ struct FileStep {
     hang: Option<bool>,
     offset: Option<String>,
     tables: Option<Vec<String>>,
+    anywhere: Option<bool>,
+    percent: Option<i64>,
+}
+
+#[derive(Deserialize, Clone, Copy)]
+#[serde(rename_all = "kebab-case")]
+enum FileAction {
+    Evacuate,
+    Fail,
+    Failback,
+    MoveTable,
+    ShareReads,
 }
 
 #[derive(Deserialize, Clone, Copy)]
@@ -106,6 +118,8 @@ fn parse(text: &str, default_name: &str) -> anyhow::Result<Scenario> {
         let label = match &step.action {
             Action::Fault { disruption, .. } => disruption.to_string(),
             Action::Operate(operation) => operation.to_string(),
+            Action::Route(Routing::Move | Routing::Anywhere) => "table move".to_owned(),
+            Action::Route(Routing::ShareReads { .. }) => "read share".to_owned(),
         };
         if !labels.contains(&label) {
             labels.push(label);
@@ -135,7 +149,7 @@ impl FileStep {
     fn checked(mut self) -> anyhow::Result<Step> {
         let (action, what) = match (self.fault.take(), self.action) {
             (Some(fault), None) => (self.take_fault(&fault)?, format!("the fault {fault}")),
-            (None, Some(operation)) => (Action::Operate(operation), "an action".to_owned()),
+            (None, Some(action)) => (self.take_action(action)?, "this action".to_owned()),
             _ => bail!("give either `fault` or `action`"),
         };
         let remaining = [
@@ -147,6 +161,8 @@ impl FileStep {
             ("hang", self.hang.is_some()),
             ("offset", self.offset.is_some()),
             ("tables", self.tables.is_some()),
+            ("anywhere", self.anywhere.is_some()),
+            ("percent", self.percent.is_some()),
         ];
         if let Some((key, _)) = remaining.iter().find(|(_, is_set)| *is_set) {
             bail!("`{key}` does not apply to {what}; remove it");
@@ -154,6 +170,29 @@ impl FileStep {
         let at = self.at.map_or(Duration::ZERO, |span| span.0);
         ensure!(at <= DURATION_MAX, "`at` must be at most 12h");
         Ok(Step { at, action, region: self.region })
+    }
+
+    fn take_action(&mut self, action: FileAction) -> anyhow::Result<Action> {
+        Ok(match action {
+            FileAction::Evacuate => Action::Operate(Operation::Evacuate),
+            FileAction::Fail => Action::Operate(Operation::Fail),
+            FileAction::Failback => Action::Operate(Operation::Failback),
+            FileAction::MoveTable => {
+                let anywhere = self.anywhere.take().unwrap_or(false);
+                ensure!(
+                    !anywhere || self.region.is_none(),
+                    "give `region` or `anywhere`, not both"
+                );
+                Action::Route(if anywhere { Routing::Anywhere } else { Routing::Move })
+            }
+            FileAction::ShareReads => {
+                let percent =
+                    self.percent.take().context("give the share of reads, such as percent = 25")?;
+                let percent = u8::try_from(percent).ok().filter(|percent| *percent <= 100);
+                let percent = percent.context("`percent` must be between 0 and 100")?;
+                Action::Route(Routing::ShareReads { percent })
+            }
+        })
     }
 
     fn take_fault(&mut self, name: &str) -> anyhow::Result<Action> {
@@ -236,7 +275,7 @@ mod tests {
         let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../deploy/drills");
         let files: Vec<_> =
             std::fs::read_dir(folder).unwrap().map(|file| file.unwrap().path()).collect();
-        assert!(files.len() >= 18, "{files:?}");
+        assert!(files.len() >= 19, "{files:?}");
         for file in files {
             let scenario = read(&file).unwrap();
             assert!(
@@ -267,6 +306,29 @@ mod tests {
     }
 
     #[test]
+    fn table_steps_are_parsed() {
+        for (step, routing, label) in [
+            ("action = 'move-table'\nregion = 'a'", Routing::Move, "table move"),
+            ("action = 'move-table'\nanywhere = false", Routing::Move, "table move"),
+            ("action = 'move-table'\nanywhere = true", Routing::Anywhere, "table move"),
+            (
+                "action = 'share-reads'\npercent = 100",
+                Routing::ShareReads { percent: 100 },
+                "read share",
+            ),
+            (
+                "action = 'share-reads'\npercent = 0",
+                Routing::ShareReads { percent: 0 },
+                "read share",
+            ),
+        ] {
+            let scenario = parse(&format!("[[step]]\n{step}"), "x").unwrap();
+            assert_eq!(scenario.variants[0][0].action, Action::Route(routing), "{step}");
+            assert_eq!(scenario.fault, label);
+        }
+    }
+
+    #[test]
     fn mistakes_are_named() {
         for (step, expected) in [
             ("fault = 'crash'", "step 1: a fault needs a duration"),
@@ -283,7 +345,14 @@ mod tests {
             ("fault = 'slow-disk'\nfor = '9s'\nhang = true\ndelay = '1s'", "give either"),
             ("fault = 'crash'\nfor = '9s'\nhang = true", "`hang` does not apply"),
             ("fault = 'kill'\nfor = '9s'", "unknown fault kill"),
-            ("action = 'evacuate'\nzone = 'a'", "`zone` does not apply to an action"),
+            ("action = 'evacuate'\nzone = 'a'", "`zone` does not apply to this action"),
+            ("action = 'evacuate'\nanywhere = true", "`anywhere` does not apply"),
+            ("action = 'move-table'\npercent = 5", "`percent` does not apply"),
+            ("action = 'move-table'\ntables = ['music']", "`tables` does not apply"),
+            ("action = 'move-table'\nanywhere = true\nregion = 'a'", "not both"),
+            ("action = 'share-reads'", "such as percent = 25"),
+            ("action = 'share-reads'\npercent = 101", "between 0 and 100"),
+            ("action = 'share-reads'\npercent = -1", "between 0 and 100"),
             ("action = 'fail'\n[load]\nupdate_rate = -1", "[load]: `update_rate`"),
             ("action = 'fail'\nworkload = 'true'", "unknown field `workload`"),
             ("action = 'fail'\n[load]\nworkload = 'true'", "unknown field `workload`"),

@@ -19,6 +19,9 @@ use meridian_admin::fault::{FaultKind, Location, Target, Traffic};
 use crate::cli::args::LoadArgs;
 use crate::report::Objectives;
 
+/// In a step, names a region that the router does not use.
+pub const OTHER_REGION: &str = "other";
+
 #[derive(Debug, Clone, Default)]
 pub struct Scenario {
     pub name: String,
@@ -55,7 +58,7 @@ pub struct Step {
     /// Time after the warm-up.
     pub at: Duration,
     pub action: Action,
-    /// The default region of the drill if absent.
+    /// The default region of the drill if absent. It can be [`OTHER_REGION`].
     pub region: Option<String>,
 }
 
@@ -68,11 +71,22 @@ pub enum Action {
         duration: Option<Duration>,
     },
     Operate(Operation),
+    Route(Routing),
+}
+
+/// A change to where the drill's own table is served.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Routing {
+    /// Makes the step's region the write region.
+    Move,
+    /// Removes the write region.
+    Anywhere,
+    /// Sends eventually consistent reads to the step's region. Zero removes the share.
+    ShareReads { percent: u8 },
 }
 
 /// An operator's action on a region.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Deserialize)]
-#[serde(rename_all = "lowercase")]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Operation {
     Evacuate,
     /// Marks the region Lost.
@@ -117,7 +131,7 @@ impl Scenario {
     pub fn disruptions(&self) -> impl Iterator<Item = &Disruption> {
         self.steps().filter_map(|step| match &step.action {
             Action::Fault { disruption, .. } => Some(disruption),
-            Action::Operate(_) => None,
+            Action::Operate(_) | Action::Route(_) => None,
         })
     }
 
@@ -130,6 +144,10 @@ impl Scenario {
             }
             _ => false,
         })
+    }
+
+    pub fn routes_table(&self) -> bool {
+        self.steps().any(|step| matches!(step.action, Action::Route(_)))
     }
 
     pub fn has_clock_fault(&self) -> bool {
@@ -180,6 +198,18 @@ impl fmt::Display for Operation {
             Operation::Fail => "failover",
             Operation::Failback => "failback",
         })
+    }
+}
+
+impl Routing {
+    /// Describes a step in `region`.
+    pub fn label(self, region: &str) -> String {
+        match self {
+            Routing::Move => format!("table move to {region}"),
+            Routing::Anywhere => "removal of the write region".to_owned(),
+            Routing::ShareReads { percent: 0 } => "removal of the read share".to_owned(),
+            Routing::ShareReads { percent } => format!("read share of {percent}% in {region}"),
+        }
     }
 }
 

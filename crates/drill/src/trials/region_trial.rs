@@ -16,7 +16,7 @@ use futures_util::future::OptionFuture;
 
 use crate::cluster::admin;
 use crate::cluster::client::Client;
-use crate::faults::timeline::{Course, Timeline};
+use crate::faults::timeline::{Course, EventKind, Timeline};
 use crate::measure::exposure::{Observed, Observer};
 use crate::measure::lag::{self, LagProbe};
 use crate::measure::rpo_rto::{
@@ -117,9 +117,11 @@ async fn conclude(stage: &mut Stage, recorded: &Recorded) -> anyhow::Result<Tria
     });
     // The cluster lists what a silent region stranded. Writes that were only in flight when the router moved, as
     // they can be under overlapping faults or while the region still replicates, arrive unlisted.
-    let mut faults = course.events.iter().filter(|event| event.operation.is_none());
+    let mut faults = course.events.iter().filter(|event| event.kind == EventKind::Fault);
     let is_listed = match (faults.next(), faults.next()) {
-        (None, _) => course.events.iter().all(|event| event.operation != Some(Operation::Fail)),
+        (None, _) => {
+            course.events.iter().all(|event| event.kind != EventKind::Operation(Operation::Fail))
+        }
         (Some(first), second) => first.is_outage && second.is_none(),
     };
     if !is_listed {
@@ -174,7 +176,7 @@ fn measures(Recorded { records, course, observed, lags }: &Recorded) -> BTreeMap
     let back = (course.returning, Nanos::MAX);
     let not_served = count(records, Fate::Failed, back) + count(records, Fate::Unknown, back);
     let departure = course.events.first().and_then(|first| Some(first.done? - first.began));
-    let faults = course.events.iter().filter(|event| event.operation.is_none()).count();
+    let faults = course.events.iter().filter(|event| event.kind == EventKind::Fault).count();
     let median_ms = |of_writes: bool| {
         let steady = records.iter().filter(|one| one.served() && one.ended < course.began());
         let calls = steady.filter(|one| one.write().is_some() == of_writes);
@@ -190,6 +192,7 @@ fn measures(Recorded { records, course, observed, lags }: &Recorded) -> BTreeMap
         ("return_ms", Some(ms(course.returned - course.returning))),
         ("failover_ms", observed.failover.map(ms)),
         ("failback_ms", course.failback.map(ms)),
+        ("table_move_ms", course.table_move_ms.map(|held| held as f64)),
         (
             "acknowledged_writes",
             Some(records.iter().filter_map(Record::acknowledged).count() as f64),

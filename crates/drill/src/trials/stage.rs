@@ -22,7 +22,7 @@ use crate::cluster::admin::{self, Admin};
 use crate::measure::rpo_rto::{Past, Rule};
 use crate::safety::operator::Operator;
 use crate::safety::preflight::Survey;
-use crate::scenario::{Action, Scenario, Scope, Step};
+use crate::scenario::{Action, OTHER_REGION, Scenario, Scope, Step};
 use crate::workload::load::{Load, Mix, Profile, Writers, eventually, retry};
 use crate::workload::record::{Clock, Key, Record, nanos};
 
@@ -75,7 +75,14 @@ impl Stage {
                 .region
                 .clone());
         }
-        Ok(self.cluster()?.region(step.region.as_ref().unwrap_or(&self.home))?.name.clone())
+        let (cluster, name) = (self.cluster()?, step.region.as_ref().unwrap_or(&self.home));
+        if name == OTHER_REGION && cluster.region(name).is_err() {
+            let routed = self.survey.routed.as_ref().unwrap_or(&self.home);
+            let others = cluster.regions.iter().map(|one| &one.name).filter(|one| *one != routed);
+            let other = others.min_by_key(|one| **one == self.home).cloned();
+            return other.with_context(|| format!("region = \"{name}\" needs a second region"));
+        }
+        Ok(cluster.region(name)?.name.clone())
     }
 
     pub fn next_fault_id(&self) -> String {

@@ -80,7 +80,9 @@ pub fn judge(
         ("updates_stranded", stranded.count() as u64),
     ];
     report.measures.extend(measures.map(|(name, value)| (name.to_owned(), value as f64)));
-    for (lost, name) in [(evacuation, "evacuation"), (failback, "failback")] {
+    let departure =
+        if stage.scenario.routes_table() { "table move or evacuation" } else { "evacuation" };
+    for (lost, name) in [(evacuation, departure), (failback, "failback")] {
         if lost > 0 {
             report.findings.push(format!(
                 "the {name} lost {}, although a planned move must lose none; \

@@ -1,7 +1,7 @@
 //! Histories written by hand, with the answers that a person would give.
 
 use super::*;
-use crate::faults::timeline::{Course, Event};
+use crate::faults::timeline::{Course, Event, EventKind};
 use crate::scenario::Operation;
 use crate::workload::record::{Asked, Key, Seen, Write};
 use std::collections::BTreeSet;
@@ -56,23 +56,23 @@ fn without_an_outage_the_rto_is_the_interval_between_calls() {
 
 #[test]
 fn the_catch_up_of_a_failback_is_no_outage() {
-    let rto_ms = |operation, bad: &[(u64, u64)]| {
+    let rto_ms = |kind, bad: &[(u64, u64)]| {
         let event = Event {
             region: "a".to_owned(),
             began: 5 * SECOND,
             done: Some(9 * SECOND),
             ended: None,
-            operation,
+            kind,
             is_outage: false,
             cuts_replication: false,
         };
         let course = Course { events: vec![event], ..Course::default() };
         course.rto(&load(30_000, bad), 30 * SECOND, &RULE).unwrap() / MS
     };
-    let (failback, handover) = (Some(Operation::Failback), (8_000, 8_700));
+    let (failback, handover) = (EventKind::Operation(Operation::Failback), (8_000, 8_700));
     assert_eq!(rto_ms(failback, &[handover]), 705);
     assert_eq!(rto_ms(failback, &[(6_000, 6_100), handover]), 2_705);
-    assert_eq!(rto_ms(None, &[handover]), 3_705);
+    assert_eq!(rto_ms(EventKind::Fault, &[handover]), 3_705);
 }
 
 #[test]
