@@ -4,7 +4,7 @@
 //! that an even mix of all faults would rarely produce.
 
 use crate::cluster::record::event::{Event, Kind};
-use crate::cluster::workload::tables::{ACCOUNTS, COLD, ITEMS, REGISTERS, SCRATCH};
+use crate::cluster::workload::tables::{ACCOUNTS, COLD, ITEMS, MOVED, REGISTERS, SCRATCH};
 use crate::random::Dice;
 use meridian_control::feature_level::FeatureLevel;
 use meridian_control::rpo_limit::RpoLimit;
@@ -200,6 +200,11 @@ impl Plan {
         } else {
             self.enabled.retain(|event| event.kind() != Kind::Targeted);
         }
+    }
+
+    /// The tables that have a replica in every region.
+    pub fn global_tables(&self) -> impl Iterator<Item = &'static str> + use<> {
+        [ITEMS, COLD].into_iter().chain(self.enables(Event::TableMoved).then_some(MOVED))
     }
 
     /// The positions in [`REGIONS`] of the cluster's regions.

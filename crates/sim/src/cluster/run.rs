@@ -18,7 +18,7 @@ use crate::cluster::record::log_capture::capture;
 use crate::cluster::workload::client::{Client, Route};
 use crate::cluster::workload::stream::Consumer;
 use crate::cluster::workload::tables::{ITEMS, REGISTERS, SESSIONS, STRONG};
-use crate::cluster::workload::{accounts, counters, expiry, fixed, global, registers};
+use crate::cluster::workload::{accounts, counters, expiry, fixed, global, moves, registers};
 use crate::cluster::world::World;
 use crate::environment::disk;
 use crate::environment::runtime::simulate;
@@ -142,6 +142,7 @@ async fn scenario(world: Arc<World>) {
     let mut operators = vec![
         rt::spawn(regions::run(Arc::clone(&world), items)),
         rt::spawn(counters::run(Arc::clone(&world))),
+        rt::spawn(moves::run(Arc::clone(&world))),
         rt::spawn(nodes::run(Arc::clone(&world))),
         rt::spawn(splits::run(Arc::clone(&world))),
         rt::spawn(tables::change(Arc::clone(&world))),

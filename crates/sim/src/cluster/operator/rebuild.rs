@@ -13,7 +13,7 @@ use crate::cluster::plan::{REGIONS, Site};
 use crate::cluster::properties::health;
 use crate::cluster::record::event::Event;
 use crate::cluster::workload::client::{Client, Route};
-use crate::cluster::workload::tables::{COLD, ITEMS};
+use crate::cluster::workload::tables::ITEMS;
 use meridian_admin::backend::{AdminCall, AdminError};
 use meridian_admin::types::{Fill, RegionAdded, ReplicaState};
 use meridian_base::NodeId;
@@ -78,13 +78,15 @@ pub async fn destroy_and_rebuild(operator: &mut Session, region: usize) {
         }
         operator.wait(output).await;
     }
-    let tables = Some(vec![ITEMS.to_owned(), COLD.to_owned()]);
+    let wanted: Vec<_> = world.plan.global_tables().map(str::to_owned).collect();
     loop {
         return_if_lost(operator, region, &new).await;
-        let fill = AdminCall::RegionFill { region: name.clone(), tables: tables.clone() };
+        let fill = AdminCall::RegionFill { region: name.clone(), tables: Some(wanted.clone()) };
         let filled = operator.insist(survives, fill).await;
         let tables = decode::<Fill>(&filled).tables.into_iter();
-        if tables.filter(|table| table.replica == Some(ReplicaState::Active)).count() == 2 {
+        if tables.filter(|table| table.replica == Some(ReplicaState::Active)).count()
+            == wanted.len()
+        {
             break;
         }
         operator.wait(filled).await;

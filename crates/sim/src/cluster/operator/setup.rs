@@ -9,7 +9,7 @@ use crate::cluster::record::changes::EXPIRES;
 use crate::cluster::record::event::Event;
 use crate::cluster::workload::client::{Client, Route};
 use crate::cluster::workload::fixed;
-use crate::cluster::workload::tables::{self, ACCOUNTS, COLD, ITEMS, REGISTERS, SESSIONS};
+use crate::cluster::workload::tables::{self, ACCOUNTS, ITEMS, REGISTERS, SESSIONS};
 use crate::cluster::world::World;
 use meridian_admin::backend::AdminCall;
 use meridian_raft::rt;
@@ -56,7 +56,11 @@ async fn set_up(world: &Arc<World>) {
 
     let mut client = Client::new(world, Route::Region(home));
     let has_expiry = world.plan.enables(Event::TimeToLive);
-    for name in [ITEMS, COLD, REGISTERS, ACCOUNTS].into_iter().chain(has_expiry.then_some(SESSIONS))
+    for name in world
+        .plan
+        .global_tables()
+        .chain([REGISTERS, ACCOUNTS])
+        .chain(has_expiry.then_some(SESSIONS))
     {
         let exists = || world.table(home, name).is_some();
         ensure(&operator, &mut client, (Operation::CreateTable, tables::create(name)), exists)
@@ -65,7 +69,7 @@ async fn set_up(world: &Arc<World>) {
     for region in
         world.plan.regions().filter(|region| *region != home).map(|region| REGIONS[region])
     {
-        for name in [ITEMS, COLD] {
+        for name in world.plan.global_tables() {
             let request = (Operation::UpdateTable, tables::change_replica(name, region, true));
             let exists = || {
                 world.global().is_some_and(|all| all.tables_of(region).any(|(of, ..)| of == name))

@@ -9,7 +9,7 @@ use crate::cluster::operator::session::{Session, decode};
 use crate::cluster::plan::{REGIONS, Site};
 use crate::cluster::record::event::Event;
 use crate::cluster::workload::client::{Client, Route, values};
-use crate::cluster::workload::tables::{COLD, INDEX, ITEMS, SCRATCH, SESSIONS, STRONG};
+use crate::cluster::workload::tables::{INDEX, MOVED, SCRATCH, SESSIONS, STRONG};
 use crate::cluster::world::World;
 use crate::violation::Violation;
 use meridian_admin::backend::{AdminBackend, AdminCall};
@@ -36,8 +36,12 @@ pub fn compare(
 /// Returns the first property that does not hold yet.
 pub async fn check(world: &Arc<World>) -> Result<(), Violation> {
     let sessions = world.plan.enables(Event::TimeToLive).then_some(SESSIONS);
-    for name in
-        [ITEMS, COLD, SCRATCH].into_iter().chain(world.plan.strong.map(|_| STRONG)).chain(sessions)
+    for name in world
+        .plan
+        .global_tables()
+        .chain([SCRATCH])
+        .chain(world.plan.strong.map(|_| STRONG))
+        .chain(sessions)
     {
         let mut first: BTreeMap<TableId, Contents> = BTreeMap::new();
         for (region, region_name) in world.plan.regions().zip(REGIONS) {
@@ -56,7 +60,8 @@ pub async fn check(world: &Arc<World>) -> Result<(), Violation> {
             };
             let mut client = Client::new(world, Route::Region(region));
             let unreadable = |failure| violated("liveness", format!("Scan fails: {failure:?}"));
-            let items = client.scan(name, None).await.map_err(unreadable)?;
+            // A strong read of a table with a write region would not show this region's replica.
+            let items = client.scan_as(name, None, name != MOVED).await.map_err(unreadable)?;
             let found = values(&items);
             let is_correct = if name == SCRATCH {
                 check_scratch(world, table.id, &found)

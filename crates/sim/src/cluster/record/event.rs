@@ -117,6 +117,7 @@ events! {
         UpgradeFinalized
         ReplicaReadded
         DeletionRaced
+        TableMoved
     }
     State {
         WriteAcknowledged

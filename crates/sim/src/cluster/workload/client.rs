@@ -181,9 +181,18 @@ impl Client {
 
     /// All items of a table, read with strong consistency, or all entries of one of its indexes.
     pub async fn scan(&mut self, table: &str, index: Option<&str>) -> Result<Vec<Value>, Failure> {
+        self.scan_as(table, index, true).await
+    }
+
+    pub async fn scan_as(
+        &mut self,
+        table: &str,
+        index: Option<&str>,
+        is_strong: bool,
+    ) -> Result<Vec<Value>, Failure> {
         let mut body = match index {
             Some(index) => json!({"TableName": table, "IndexName": index}),
-            None => json!({"TableName": table, "ConsistentRead": true}),
+            None => json!({"TableName": table, "ConsistentRead": is_strong}),
         };
         let mut items = Vec::new();
         loop {

@@ -28,10 +28,10 @@ const UNPLANNED: [Event; 7] = [
     Event::HandoverOverridden,
 ];
 
-struct Counter {
-    key: String,
-    /// The number of unplanned events before it began.
-    unplanned: u64,
+pub struct Counter {
+    table: &'static str,
+    pub key: String,
+    property: &'static str,
     /// The values that increments have returned.
     values: Mutex<BTreeSet<u64>>,
 }
@@ -54,51 +54,61 @@ pub async fn run(world: Arc<World>) {
             continue;
         }
         let Some(region) = world.routers.common_region().filter(is_active) else { continue };
-        let key = format!("c{}", world.next_number());
-        world.journal.note(format_args!("counter {key} begins in {}", REGIONS[region]));
-        let counter = Counter { key, unplanned: unplanned(&world), values: Mutex::default() };
+        let (counter, before) = (Counter::new(&world, ITEMS, "counters"), unplanned(&world));
+        world.journal.note(format_args!("counter {} begins in {}", counter.key, REGIONS[region]));
+        let is_valid = || unplanned(&world) == before;
         // The direct clients of another region would stay there when the routers return.
         let direct = (region == 0).then_some(Route::Region(region));
         let routes = [Route::Router, Route::Router].into_iter().chain(direct);
-        join_all(routes.map(|route| use_counter(Client::new(&world, route), &counter))).await;
+        join_all(routes.map(|route| counter.exercise(Client::new(&world, route), is_valid))).await;
     }
 }
 
-async fn use_counter(mut client: Client, counter: &Counter) {
-    let world = Arc::clone(&client.world);
-    let values = || counter.values.lock().expect("no holder panics");
-    while client.think(200).await && unplanned(&world) == counter.unplanned {
-        client.delay = client.dice.chance(50).then(|| client.dice.millis(0, 2_000));
-        let before = values().last().copied().unwrap_or(0);
-        let (is_read, mut body) = (
-            client.dice.chance(200),
-            json!({"TableName": ITEMS, "Key": tables::key(&counter.key)}),
-        );
-        let response = if is_read {
-            body["ConsistentRead"] = json!(true);
-            client.attempt(Operation::GetItem, &body).await
-        } else {
-            body["UpdateExpression"] = json!("SET v = :v ADD n :one");
-            let unique = world.next_number().to_string();
-            body["ExpressionAttributeValues"] = json!({":v": {"S": unique}, ":one": {"N": "1"}});
-            body["ReturnValues"] = json!("ALL_NEW");
-            client.attempt(Operation::UpdateItem, &body).await
-        };
-        let Some(response) = response.ok().filter(|_| unplanned(&world) == counter.unplanned)
-        else {
-            continue;
-        };
-        let value = count_of(&response[if is_read { "Item" } else { "Attributes" }]);
-        let is_linearizable =
-            if is_read { value >= before } else { value > before && values().insert(value) };
-        if !is_linearizable {
-            let what = if is_read { "a strong read" } else { "an increment" };
-            let detail =
-                format!("{what} of {} returned {value}; it began after {before}", counter.key);
-            world.journal.violation("counters", detail);
-        }
-        world.journal.count(Event::CounterChecked);
+impl Counter {
+    pub fn new(world: &World, table: &'static str, property: &'static str) -> Counter {
+        let key = format!("c{}", world.next_number());
+        Counter { table, key, property, values: Mutex::default() }
     }
+
+    /// Increments and reads the counter for as long as it must be linearizable.
+    pub async fn exercise(&self, mut client: Client, is_valid: impl Fn() -> bool) {
+        let world = Arc::clone(&client.world);
+        let values = || self.values.lock().expect("no holder panics");
+        while client.think(200).await && is_valid() {
+            client.delay = client.dice.chance(50).then(|| client.dice.millis(0, 2_000));
+            let before = values().last().copied().unwrap_or(0);
+            let is_read = client.dice.chance(200);
+            let response = if is_read {
+                let key = tables::key(&self.key);
+                let body = json!({"TableName": self.table, "Key": key, "ConsistentRead": true});
+                client.attempt(Operation::GetItem, &body).await
+            } else {
+                let mut body = increment(&world, self.table, &self.key);
+                body["ReturnValues"] = json!("ALL_NEW");
+                client.attempt(Operation::UpdateItem, &body).await
+            };
+            let Some(response) = response.ok().filter(|_| is_valid()) else { continue };
+            let value = count_of(&response[if is_read { "Item" } else { "Attributes" }]);
+            let is_linearizable =
+                if is_read { value >= before } else { value > before && values().insert(value) };
+            if !is_linearizable {
+                let what = if is_read { "a strong read" } else { "an increment" };
+                let detail =
+                    format!("{what} of {} returned {value}; it began after {before}", self.key);
+                world.journal.violation(self.property, detail);
+            }
+            world.journal.count(Event::CounterChecked);
+        }
+    }
+}
+
+pub fn increment(world: &World, table: &str, key: &str) -> Value {
+    json!({
+        "TableName": table,
+        "Key": tables::key(key),
+        "UpdateExpression": "SET v = :v ADD n :one",
+        "ExpressionAttributeValues": {":v": {"S": world.next_number().to_string()}, ":one": {"N": "1"}},
+    })
 }
 
 fn count_of(item: &Value) -> u64 {

@@ -6,6 +6,7 @@ pub mod counters;
 pub mod expiry;
 pub mod fixed;
 pub mod global;
+pub mod moves;
 pub mod registers;
 pub mod stream;
 pub mod tables;

@@ -19,6 +19,8 @@ pub const SCRATCH: &str = "scratch";
 pub const STRONG: &str = "strong";
 /// In some seeds, a regional table whose items expire, as some of [`ITEMS`] then do.
 pub const SESSIONS: &str = "sessions";
+/// In some seeds, a global table of counters whose write region the operator moves.
+pub const MOVED: &str = "moved";
 pub const INDEX: &str = "by-g";
 
 pub fn key(key: &str) -> Value {

@@ -1,0 +1,83 @@
+//! Moves the write region of a table, and checks the property `moves`: its counters stay linearizable unless a region
+//! is Lost. The clients of every region share one counter while the table has a write region. Those of the home
+//! region use another, which also spans the times without one.
+
+use crate::cluster::operator::session::Session;
+use crate::cluster::plan::REGIONS;
+use crate::cluster::record::event::Event;
+use crate::cluster::workload::client::{Client, Route};
+use crate::cluster::workload::counters::{Counter, increment};
+use crate::cluster::workload::tables::MOVED;
+use crate::cluster::world::World;
+use futures_util::future::join_all;
+use meridian_admin::backend::AdminCall;
+use meridian_admin::types::MoveRequest;
+use meridian_control::global::{GlobalState, RegionStatus};
+use meridian_wire::Operation;
+use serde_json::json;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+pub async fn run(world: Arc<World>) {
+    if world.plan.enables(Event::TableMoved) {
+        tokio::join!(biased; operate(&world), count(&world, true), count(&world, false));
+    }
+}
+
+async fn operate(world: &Arc<World>) {
+    let mut operator = Session::new(world, "moves");
+    while operator.next_action(&[Event::TableMoved]).await.is_some() {
+        let region = REGIONS[operator.dice.place(world.plan.regions().len())];
+        let write_region = operator.dice.chance(800).then(|| region.to_owned());
+        let request = MoveRequest { tables: vec![MOVED.to_owned()], write_region };
+        if operator.call(|_| true, AdminCall::TableMove(request)).await.is_ok() {
+            world.journal.count(Event::TableMoved);
+        }
+    }
+}
+
+async fn count(world: &Arc<World>, is_shared: bool) {
+    let is_protected = |global: &GlobalState| {
+        let writer = global.tables().get(MOVED).and_then(|it| it.write_region.region.as_ref());
+        global.regions().values().all(|it| it.status != RegionStatus::Lost)
+            && (writer.is_some() || !is_shared)
+    };
+    let losses = || {
+        let counts = world.journal.counts();
+        [Event::RegionDestroyed, Event::MajorityOfLogsLost, Event::RegionRolledBack]
+            .map(|event| counts.get(&event).copied())
+    };
+    let mut waiting = Client::new(world, Route::Router);
+    while waiting.think(500).await {
+        let is_active = |region| world.status(region) == Some(RegionStatus::Active);
+        // The lock is held from a loss of data until its repair.
+        if !world.plan.regions().all(is_active) || world.redundancy.try_lock().is_err() {
+            continue;
+        }
+        let (before, has_ended) = (losses(), AtomicBool::new(false));
+        let is_valid = || {
+            let holds = losses() == before && world.global().is_some_and(|it| is_protected(&it));
+            !has_ended.fetch_or(!holds, Relaxed) && holds
+        };
+        let counter = Counter::new(world, MOVED, "moves");
+        let regions = world.plan.regions().filter(|it| is_shared || *it == world.plan.home);
+        let routes = regions.map(Route::Region).chain(is_shared.then_some(Route::Router));
+        let clients = routes.map(|route| counter.exercise(Client::new(world, route), &is_valid));
+        let transactions =
+            transact(Client::new(world, Route::Region(world.plan.home)), &counter, &is_valid);
+        // The clients may all be waiting while a region is Lost.
+        let watch = async { while is_valid() && waiting.think(100).await {} };
+        tokio::join!(biased; join_all(clients), transactions, watch);
+    }
+}
+
+/// A transaction that commits after a move would overwrite later increments, whose values then recur.
+async fn transact(mut client: Client, counter: &Counter, is_valid: impl Fn() -> bool) {
+    while client.think(1_500).await && is_valid() {
+        let keys = [counter.key.clone(), format!("{}-{}", counter.key, client.dice.place(3))];
+        let updates = keys.map(|key| json!({"Update": increment(&client.world, MOVED, &key)}));
+        // It is refused while another region has the table.
+        let _ =
+            client.attempt(Operation::TransactWriteItems, &json!({"TransactItems": updates})).await;
+    }
+}
