@@ -111,6 +111,24 @@ def test_interrupted_evacuation_and_failback(cluster):
     assert cluster.admin(*evacuate, "--abort")["state"] == "Active"
 
 
+@pytest.mark.soak(minutes=1)
+def test_interrupted_table_move(cluster):
+    node, name = cluster.cluster["regions"][2]["nodes"][2], f"move-tables/{REGION}"
+    move = ("table", "move", TABLE, "--to", REGION)
+    with killed(cluster, node, name, "", start(cluster, node, *move)):
+        until("the move ends", lambda: not any(one["is_moving"] for one in routes(cluster)))
+        put(cluster.endpoint(1), TABLE, "after", ask=insist)
+    # The killed node may have led a partition, in which case the move can be rolled back.
+    until("its outcome is listed", lambda: operation(node, name).get("ended_ms"))
+    outcome = operation(node, name)
+    assert (cluster.admin(*move)["took_ms"] is None) == (outcome["state"] == "Completed"), outcome
+    assert [one["write_region"] for one in routes(cluster)] == [REGION]
+
+
+def routes(cluster):
+    return cluster.admin("table", "routes")["table_routes"]
+
+
 @pytest.mark.soak(minutes=3)
 def test_interrupted_rebuild(cluster, folder):
     regions = cluster.cluster["regions"]
