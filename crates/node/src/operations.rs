@@ -74,18 +74,16 @@ async fn resume(node: &Node, execution: Execution) {
         return;
     };
     tracing::info!(region, kind = ?work.kind(), event = "operation_resumed", "this node continues an operation");
-    if let Work::Move(work) = work {
-        return node.replication.finish_move(work, &execution).await;
-    }
-    let Ok(epoch) = record(&global, region).map(|known| known.epoch) else { return };
-    let result = match work {
-        Work::Evacuate(work) => {
+    let result = match (work, record(&global, region).map(|known| known.epoch)) {
+        (Work::Move(work), _) => return node.replication.finish_move(work, &execution).await,
+        (Work::Remove(_), _) | (_, Err(_)) => return,
+        (Work::Evacuate(work), Ok(epoch)) => {
             node.replication.finish_evacuation(region, epoch, work, &execution).await.map(drop)
         }
-        Work::Failback(work) => {
+        (Work::Failback(work), Ok(epoch)) => {
             node.replication.finish_failback(region, epoch, *work, &execution).await.map(drop)
         }
-        Work::Add(work) => {
+        (Work::Add(work), Ok(_)) => {
             let result = node.finish_addition(region, work, &execution).await;
             let outcome = result
                 .as_ref()
@@ -93,7 +91,6 @@ async fn resume(node: &Node, execution: Execution) {
             node.replication.end_operation(&execution, outcome).await;
             result
         }
-        Work::Remove(_) | Work::Move(_) => Ok(()),
     };
     if let Err(error) = result {
         tracing::warn!(region, kind = ?work.kind(), %error, "an operation did not complete");

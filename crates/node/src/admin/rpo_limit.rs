@@ -8,7 +8,7 @@ use meridian_control::global::{Command, RegionStatus};
 use meridian_control::region::RegionState;
 use meridian_control::rpo_limit::RpoLimit;
 use meridian_control::table::ReplicaStatus;
-use meridian_replica::errors::{refused, unavailable};
+use meridian_replica::errors::refused;
 
 impl Node {
     /// Returns once the global group has the limit. Each region then copies it into its catalog; the response names the
@@ -19,15 +19,7 @@ impl Node {
         limit: Option<RpoLimit>,
     ) -> Result<RpoLimitSet, AdminError> {
         // A stale state would refuse a table that has just become global.
-        if !self.replication.confirm_global().await {
-            return Err(unavailable(
-                "nothing was changed, because this node cannot reach a majority of the global group; \
-                 see `meridian admin status`",
-            ));
-        }
-        let global = self.control.global_state();
-        let allowed = global.feature_level().require(Feature::RpoLimit);
-        allowed.map_err(|error| AdminError::Refused(error.to_string()))?;
+        let global = self.replication.confirmed_state_with(Feature::RpoLimit).await?;
         let Some(table) = global.tables().get(name) else { return Err(self.not_global(name)) };
         let command = Command::SetRpoLimit { name: name.to_owned(), table: table.table, limit };
         refused(self.control.global(&command).await)?;

@@ -334,7 +334,7 @@ async fn on_replica(
     let checked = |answer: Result<ItemAnswer, Refused>| match (&guard, &answer) {
         // A held read is forwarded to a region that may lack this region's fences.
         (Some(guard), Ok(_) | Err(Refused::Held(_))) => {
-            guard.check(hosted.group.leading()).and(answer)
+            guard.check(hosted.group.leading(), &hosted.replica.marks()).and(answer)
         }
         _ => answer,
     };

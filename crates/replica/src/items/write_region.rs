@@ -9,7 +9,7 @@
 //!
 //! Tested by `cluster_tests/regions/table_moves.rs` of `meridian-node`, and by the simulation's `moves`.
 
-use super::{Items, Rerouting};
+use super::{Attempt, Items, Rerouting, attempt_of};
 use crate::messages::items::{Destination, ItemAnswer, ItemRequest, encode_request};
 use crate::refused::{ItemError, Refused};
 use bytes::Bytes;
@@ -158,17 +158,14 @@ impl Items {
         if answer.is_ok() {
             metrics::counter!("meridian_write_region_forwards_total").increment(1);
         }
-        answer.map_err(|refused| match refused {
-            Refused::ShortOfDisk => ItemError::ShortOfDisk,
-            Refused::RpoLimit => ItemError::RpoLimit,
-            Refused::NoQuorum => ItemError::NoQuorum,
-            Refused::Unknown => ItemError::Unknown,
-            Refused::Broken(reason) => ItemError::Broken(reason),
-            Refused::NotLeader { .. }
-            | Refused::Retry
-            | Refused::Held(_)
-            | Refused::Elsewhere
-            | Refused::Moving(_) => ItemError::WriteRegion,
-        })
+        match answer {
+            // The hold is the write region's, and must not make a router leave this region.
+            Err(Refused::Moving(_)) => Err(ItemError::WriteRegion),
+            answer => match attempt_of(answer) {
+                Attempt::Answered(answer) => Ok(answer),
+                Attempt::Failed(error) => Err(error),
+                Attempt::Again(_) | Attempt::Moved => Err(ItemError::WriteRegion),
+            },
+        }
     }
 }

@@ -5,6 +5,7 @@ use crate::refused::Refused;
 use meridian_api::fencing::{Hold, Tokens};
 use meridian_base::TableId;
 use meridian_control::region::Catalog;
+use meridian_partition::header::Marks;
 use meridian_raft::rt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -26,13 +27,13 @@ pub struct Guard {
 }
 
 impl Guard {
-    /// `leading` is the term in which the replica leads now.
-    pub fn check(&self, leading: Option<u64>) -> Result<(), Refused> {
+    /// `leading` is the term in which the replica leads now, and `marks` are its partition's.
+    pub fn check(&self, leading: Option<u64>, marks: &Marks) -> Result<(), Refused> {
         if self.queued.as_ref().is_some_and(|(notices, arrived)| notices.may_be_overdue(*arrived)) {
             // The node that has the client's request knows its age, and retries it only if it is recent.
             return Err(Refused::Retry);
         }
-        self.route.as_ref().map_or(Ok(()), RouteGuard::check)?;
+        self.route.as_ref().map_or(Ok(()), |route| route.check(marks))?;
         self.fence.as_ref().map_or(Ok(()), |fence| fence.check(leading))
     }
 }
@@ -41,18 +42,15 @@ impl Guard {
 pub struct RouteGuard {
     pub(super) table: TableId,
     pub(super) epoch: u64,
-    /// Reads the revision of the catalog that the partition's marks require.
-    pub(super) floor: Box<dyn Fn() -> u64 + Send + Sync>,
     pub(super) catalog: watch::Receiver<Arc<Catalog>>,
 }
 
 impl RouteGuard {
-    fn check(&self) -> Result<(), Refused> {
-        let floor = (self.floor)();
+    fn check(&self, marks: &Marks) -> Result<(), Refused> {
         let catalog = self.catalog.borrow();
         let Some(table) = catalog.table_by_id(self.table) else { return Ok(()) };
         // An earlier leader may have stopped for a move that this node's catalog does not show yet.
-        if table.sharing.revision < floor {
+        if table.sharing.revision < marks.generations.revision {
             return Err(Refused::Retry);
         }
         match table.write_region().map_or(0, |it| it.epoch) == self.epoch {

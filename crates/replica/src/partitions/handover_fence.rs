@@ -63,9 +63,7 @@ impl HostedPartition {
             None if self.replica.marks().is_global() => 0,
             None => return Ok(None),
         };
-        let replica = self.replica.clone();
-        let floor = Box::new(move || replica.marks().generations.revision);
-        Ok(Some(RouteGuard { table: id, epoch, floor, catalog }))
+        Ok(Some(RouteGuard { table: id, epoch, catalog }))
     }
 
     /// Deletes expired items, unless the table's writes belong to another region.

@@ -456,7 +456,7 @@ impl Pipeline {
                     State::Leading { term } => Some(term),
                     State::Following | State::Beginning { .. } => None,
                 };
-                match guard.check(leading) {
+                match guard.check(leading, self.options.evaluator.marks()) {
                     Ok(()) => self.evaluate(work),
                     Err(refused) => work.refuse(refused),
                 }

@@ -324,7 +324,7 @@ impl Replication {
             let active = shared_tables(&global, region);
             let missing = missing(self, &replication_status, &active, &ends, since);
             let missing = match missing
-                .or_else(|| forgotten_deletion(&global, region, &replication_status))
+                .or_else(|| stale_catalog(&global, region, &replication_status))
                 .or_else(|| self.strong_lag(region, &replication_status, &strong_ends))
             {
                 None => return Ok(()),
@@ -411,9 +411,9 @@ fn shared_tables(global: &GlobalState, region: &str) -> BTreeMap<TableId, BTreeS
     shared
 }
 
-/// Why the region may still delete a replica whose removal a new global group has forgotten. In service, that replica
-/// would permit the removal of all others. Likewise, it must not return with an earlier write region.
-fn forgotten_deletion(
+/// Why the region's catalog is too old for its return. It may name an earlier write region, or delete a replica whose
+/// removal a new global group has forgotten; in service, that replica would permit the removal of all others.
+fn stale_catalog(
     global: &GlobalState,
     region: &str,
     status: &RegionReplicationStatus,

@@ -53,6 +53,14 @@ impl Replication {
         if tables.is_empty() {
             return Err(AdminError::Invalid("`tables` must name at least one table".to_owned()));
         }
+        self.confirmed_state_with(Feature::TableRoutes).await
+    }
+
+    /// The current global state, for a command that needs a feature.
+    pub async fn confirmed_state_with(
+        &self,
+        feature: Feature,
+    ) -> Result<std::sync::Arc<GlobalState>, AdminError> {
         if !self.confirm_global().await {
             return Err(unavailable(
                 "nothing was changed, because this node cannot reach a majority of the global group; \
@@ -60,7 +68,7 @@ impl Replication {
             ));
         }
         let global = self.control.global_state();
-        let allowed = global.feature_level().require(Feature::TableRoutes);
+        let allowed = global.feature_level().require(feature);
         allowed.map_err(|error| AdminError::Refused(error.to_string()))?;
         Ok(global)
     }

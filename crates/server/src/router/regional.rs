@@ -54,7 +54,7 @@ pub(super) fn route(shared: &Shared, head: &Parts, protocol: Protocol) -> Result
 
 fn position(shared: &Shared, signed: &str) -> Result<usize, ApiError> {
     let names = || shared.config.regions.iter().map(|region| region.name.as_str());
-    names().position(|name| name == signed).ok_or_else(|| {
+    shared.position(signed).ok_or_else(|| {
         let why = if shared.cluster_regions().contains(signed) {
             "That region is a witness, or is missing from `regions` in the router's configuration. "
         } else {

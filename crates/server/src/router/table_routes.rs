@@ -61,10 +61,10 @@ pub(super) fn detour(shared: &Shared, operation: Option<Operation>, body: &[u8])
     let routes: Vec<_> = names.iter().map(|name| known.get(name)).collect::<Option<_>>()?;
     let (first, reads) = routes.first()?;
     let position = |name: &str| shared.position(name).filter(|it| shared.has_healthy_node(*it));
-    let now = shared.since_begin();
+    let (now, is_eventual) = (shared.since_begin(), is_eventual_read(operation, body));
     if let Some(share) = &first.read_share
         && routes.iter().all(|(route, _)| route.read_share == first.read_share)
-        && is_eventual_read(operation, body)
+        && is_eventual
         && reads.fetch_add(1, Ordering::Relaxed) % 100 * STRIDE % 100 < u64::from(share.percent)
         && let Some(region) = position(&share.region)
         && shared.choice().can_share_reads(region, now)
@@ -78,7 +78,7 @@ pub(super) fn detour(shared: &Shared, operation: Option<Operation>, body: &[u8])
         return None;
     }
     // A region that was left serves the table until it is moved or marked Lost, but others are better for reads.
-    let is_reachable = match is_eventual_read(operation, body) {
+    let is_reachable = match is_eventual {
         true => shared.choice().is_usable(region, now),
         false => shared.choice().serves_own_tables(region, now),
     };
