@@ -29,8 +29,10 @@ impl Node {
         let called = self.callers.lock().expect("no holder panics").get(&id).cloned();
         // A node that joined by itself may never have called this one, or may have moved since.
         let record = self.control.global_state().nodes().get(&NodeId(id)).cloned();
-        let joined = record.filter(|known| known.claim.is_some() && !known.state.is_removed());
-        let Some(founder) = joined.as_ref().map(members::member).or(called) else {
+        let record = record.filter(|known| !known.state.is_removed());
+        let joined = record.as_ref().filter(|known| known.claim.is_some()).map(members::member);
+        // A node stops calling once it is invited, so a repeated command may find only its record.
+        let Some(founder) = joined.or(called).or(record.as_ref().map(members::member)) else {
             return Err(AdminError::NotFound(format!(
                 "node {id} has not called this node: is it running, and is this node's peer \
                  address among its seeds? Its log shows whether it was refused, for example for its version"

@@ -51,6 +51,17 @@ async fn table_and_key(node: &Node) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_addition_can_be_repeated_after_the_node_has_stopped_calling() {
+    let mut fleet = Fleet::bootstrap(&[1]).await;
+    fleet.add(2).await;
+    fleet.is_ready().await;
+    // A restart has this effect.
+    fleet.node(1).callers.lock().unwrap().clear();
+    assert!(answered(async || fleet.node(1).node_add(2).await).await.added);
+    fleet.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_node_is_unavailable_until_it_knows_tables_and_access_keys() {
     let mut fleet = Fleet::bootstrap(&[1]).await;
     let key = table_and_key(fleet.node(1)).await;
