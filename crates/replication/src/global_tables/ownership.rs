@@ -49,10 +49,14 @@ impl Replication {
     ) -> Result<(), ChangeError> {
         // Without a quorum, the table could not be deleted until there is one again.
         let global = self.await_global_quorum().await?;
-        if !global.is_fenced() || record_of(&global, table).is_some() {
+        if record_of(&global, table).is_some() {
             return self.change_record(table, commands).await;
         }
+        // Without fencing the commands commit one by one, and a refusal would leave a record without other replicas.
         global.rehearse(&commands)?;
+        if !global.is_fenced() {
+            return self.change_record(table, commands).await;
+        }
         self.await_release(table, &global).await?;
         let decided = global.decided_share(&self.options.region);
         let share = Command::Share { table: table.id, decided, commands: commands.clone() };

@@ -92,6 +92,18 @@ async fn a_late_deletion_spares_a_later_table_and_requires_its_term() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_first_replica_that_is_refused_leaves_no_global_record() {
+    let cluster = Cluster::start_at(FeatureLevel::BASELINE, 3, |_| ()).await;
+    cluster.make_table().await;
+    let (node, region) = (cluster.node(1), "region-3".to_owned());
+    let (create, to) = (vec![ReplicaChange::Create(region.clone())], RegionStatus::Lost);
+    propose(node, Command::SetRegionState { region, to, expected_epoch: 1, at_ms: 2 }).await;
+    assert!(node.update_replicas("t", create).await.is_err());
+    assert!(node.control.global_state().tables().is_empty());
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_removal_that_was_checked_before_a_failback_removes_nothing() {
     for level in [FeatureLevel::BASELINE, FeatureLevel::LATEST] {
         let cluster = Cluster::start_at(level, 3, |_| ()).await;
