@@ -142,11 +142,16 @@ impl SimEngine {
     fn work(&self) -> Result<(), StorageError> {
         let mut dice = self.dice.lock().expect("no holder panics");
         while dice.chance(self.work_permille) {
-            let done = match dice.below(18) {
+            let done = match dice.below(20) {
                 0..6 => self.tree.flush().map(drop),
                 6..13 => self.tree.compact().map(drop),
                 13..16 => self.tree.remove_obsolete_file().map(drop),
                 16 => self.tree.scrub().map(drop),
+                17 => self.tree.survey().map(drop),
+                18 => {
+                    self.tree.purge_skipped();
+                    Ok(())
+                }
                 _ => self.check_view(),
             };
             match done {

@@ -39,6 +39,12 @@ const RUNS_MANY: usize = 32;
 const THROTTLE_FACTOR_MAX: u32 = 4;
 /// Interval between the 1 MB reads of the scrubber.
 const SCRUB_INTERVAL: Duration = Duration::from_secs(2);
+/// The least time between purges for scans, each of which may flush a memtable early.
+const PURGE_INTERVAL: Duration = Duration::from_secs(1);
+/// The least time between two surveys for deleted values.
+const SURVEY_INTERVAL: Duration = Duration::from_secs(5);
+/// The pause after a survey is at least this multiple of the time that it took.
+const SURVEY_PAUSE_FACTOR: u32 = 100;
 
 /// Ordered bytes on a disk.
 pub(super) struct LsmEngine {
@@ -68,6 +74,14 @@ struct State {
     /// Grows whenever there may be work.
     calls: u64,
     stopped: bool,
+}
+
+/// Paces the search for deleted keys.
+#[derive(Default)]
+struct DeletionSchedule {
+    purge_at: Duration,
+    survey_at: Duration,
+    survey_took: Duration,
 }
 
 /// The sizes of a tree that may use so much memory.
@@ -200,12 +214,40 @@ impl Shared {
         Ok(())
     }
 
+    /// Continues a compaction, or else a survey. Returns false if neither is due.
+    fn compact_step(&self, schedule: &mut DeletionSchedule) -> Result<bool, StorageError> {
+        let began = (self.now)();
+        if began >= schedule.purge_at && self.tree.purge_skipped() {
+            schedule.purge_at = began + PURGE_INTERVAL;
+            self.call();
+        }
+        if self.tree.compact()? {
+            return Ok(true);
+        }
+        if began < schedule.survey_at || self.tree.is_purging() {
+            return Ok(false);
+        }
+        let continues = self.tree.survey()?;
+        schedule.survey_took += (self.now)() - began;
+        if !continues {
+            let pause = std::mem::take(&mut schedule.survey_took) * SURVEY_PAUSE_FACTOR;
+            schedule.survey_at = began + pause.max(SURVEY_INTERVAL);
+        } else if self.tree.is_purging() {
+            self.call();
+        }
+        Ok(continues)
+    }
+
     /// Compacts files, deletes obsolete ones, and scrubs the others for damage.
     fn compact(&self) {
         let (mut known, mut scrubbed) = (0, (self.now)());
+        let mut schedule = DeletionSchedule {
+            survey_at: scrubbed + SURVEY_INTERVAL,
+            ..DeletionSchedule::default()
+        };
         loop {
             let began = (self.now)();
-            let done = self.remove_obsolete_files().and_then(|()| self.tree.compact());
+            let done = self.remove_obsolete_files().and_then(|()| self.compact_step(&mut schedule));
             match done {
                 Ok(true) => {
                     let (_, runs) = self.tree.backlog();
@@ -215,7 +257,7 @@ impl Shared {
                     );
                 }
                 Ok(false) => {
-                    if !self.wait(&mut known, SCRUB_INTERVAL) {
+                    if !self.wait(&mut known, PURGE_INTERVAL / 2) {
                         return;
                     }
                 }

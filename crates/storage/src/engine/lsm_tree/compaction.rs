@@ -3,13 +3,14 @@
 //! A compaction proceeds in ascending key order. Each output file replaces its key span in all
 //! input runs and is placed in the oldest of them, in one atomic edit. An interrupted compaction
 //! therefore loses nothing, and needs only one file's worth of extra space. A file that overlaps no
-//! other input is not rewritten.
+//! other input is not rewritten. A *purge* compacts one key range, and may share its runs with other
+//! compactions, because only one file is written at a time.
 //!
 //! # Invariants
 //!
 //! - A file replaces exactly the inputs that it was made from. If those have changed in the
 //!   meantime, the file is rebuilt.
-//! - A tombstone is dropped only if there is no older run.
+//! - A tombstone is dropped only if no older run overlaps the range of its file.
 //! - Once encryption is enabled, every file that is unencrypted or does not use the chosen keys is
 //!   rewritten.
 
@@ -19,7 +20,7 @@ use super::run_set::{Cut, Edit, Piece, Run, RunSet};
 use super::span::{Span, are_of_one_kind};
 use super::table::Table;
 use super::writer::TableWriter;
-use super::{FAILURES_MAX, Planted, Tree, lock};
+use super::{FAILURES_MAX, Planted, Sizes, Tree, lock};
 use crate::StorageError;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -30,6 +31,8 @@ const STEP_ROWS: usize = 16 * 1024;
 const CANDIDATE_PIECES_MAX: usize = 16;
 /// The maximum number of files that a compaction leaves unchanged, not counting large ones.
 const SMALL_PIECES_MAX: u64 = 512;
+/// Each cut in a file counts as this many blocks of obsolete data, which bounds the number of pieces.
+const CUT_BLOCKS: u64 = 16;
 
 type Tables = RunSet<Arc<Table>>;
 /// A piece, with the number of its run.
@@ -38,8 +41,9 @@ type PieceOfRun = (u64, Piece<Arc<Table>>);
 /// The compactions in progress.
 #[derive(Default)]
 pub struct Compactions {
-    /// None of them have runs in common.
+    /// Only purges have runs in common with others.
     compactions: Vec<Compaction>,
+    last_id: u64,
     /// The file that is written.
     job: Option<Box<Job>>,
     /// How many files in a row could not be made.
@@ -48,15 +52,62 @@ pub struct Compactions {
 
 /// A compaction of adjacent runs.
 struct Compaction {
+    id: u64,
     oldest: u64,
     newest: u64,
     /// The first key that is not compacted yet.
     next: Vec<u8>,
+    /// The end of a purge's range.
+    end: Option<Vec<u8>>,
+    is_purge: bool,
     /// True once damage was found in it: its runs stay as they are.
     is_stuck: bool,
 }
 
+impl Compactions {
+    /// Adds a compaction of whole runs, or a purge of a span.
+    fn add(&mut self, oldest: u64, newest: u64, purged: Option<Span>) {
+        self.last_id += 1;
+        let (id, is_purge) = (self.last_id, purged.is_some());
+        let Span { start: next, end } = purged.unwrap_or_default();
+        self.compactions.push(Compaction {
+            id,
+            oldest,
+            newest,
+            next,
+            end,
+            is_purge,
+            is_stuck: false,
+        });
+    }
+
+    /// Adds the compactions that are due.
+    fn plan(&mut self, run_set: &Tables, sizes: &Sizes) {
+        let run = |run: &Arc<Run<Arc<Table>>>| {
+            let (bytes, waste) = known(run, CUT_BLOCKS * sizes.block as u64);
+            let is_plain = run.pieces.iter().any(|piece| piece.table.is_plain());
+            Known { number: run.number, bytes, waste, is_busy: false, is_plain }
+        };
+        let mut runs: Vec<Known> = run_set.runs.iter().map(run).collect();
+        loop {
+            for run in &mut runs {
+                let is_in =
+                    |it: &Compaction| !it.is_purge && (it.oldest..=it.newest).contains(&run.number);
+                run.is_busy = self.compactions.iter().any(is_in);
+            }
+            let Some((oldest, newest)) = plan::next(&runs, sizes.memory_table as u64 / 4) else {
+                return;
+            };
+            self.add(oldest, newest, None);
+        }
+    }
+}
+
 impl Compaction {
+    fn rest(&self) -> Span {
+        Span { start: self.next.clone(), end: self.end.clone() }
+    }
+
     fn runs<'a>(&self, run_set: &'a Tables) -> impl Iterator<Item = &'a Arc<Run<Arc<Table>>>> {
         let numbers = self.oldest..=self.newest;
         run_set.runs.iter().filter(move |run| numbers.contains(&run.number))
@@ -76,8 +127,7 @@ impl Compaction {
 
 /// One output file of a compaction.
 struct Job {
-    /// The compaction that it belongs to.
-    oldest: u64,
+    compaction: u64,
     start: Vec<u8>,
     /// Where a file begins that stays as it is.
     stop: Option<Vec<u8>>,
@@ -87,6 +137,7 @@ struct Job {
     writer: Option<TableWriter>,
     /// No run is older.
     is_last: bool,
+    drops_tombstones: bool,
 }
 
 /// What one call came to.
@@ -96,8 +147,8 @@ enum Step {
     Done,
 }
 
-/// What counts of a run and what stands in its files beside that, bytes.
-fn known(run: &Run<Arc<Table>>) -> (u64, u64) {
+/// The live and the obsolete bytes in the files of a run. Each further piece of a file adds `cut_bytes` to the latter.
+fn known(run: &Run<Arc<Table>>, cut_bytes: u64) -> (u64, u64) {
     let mut tables = BTreeMap::new();
     for piece in &run.pieces {
         let (_, counts) =
@@ -105,27 +156,8 @@ fn known(run: &Run<Arc<Table>>) -> (u64, u64) {
         *counts += piece.table.bytes_in(&piece.span);
     }
     let bytes = tables.values().map(|(_, counts)| counts).sum();
-    (bytes, tables.values().map(|(len, counts)| len.saturating_sub(*counts)).sum())
-}
-
-/// Adds the compactions that are due.
-fn plan_more(compactions: &mut Vec<Compaction>, run_set: &Tables, small: u64) {
-    let run = |run: &Arc<Run<Arc<Table>>>| {
-        let (bytes, waste) = known(run);
-        let is_plain = run.pieces.iter().any(|piece| piece.table.is_plain());
-        Known { number: run.number, bytes, waste, is_busy: false, is_plain }
-    };
-    let mut runs: Vec<Known> = run_set.runs.iter().map(run).collect();
-    loop {
-        for run in &mut runs {
-            let is_in = |compaction: &Compaction| {
-                (compaction.oldest..=compaction.newest).contains(&run.number)
-            };
-            run.is_busy = compactions.iter().any(is_in);
-        }
-        let Some((oldest, newest)) = plan::next(&runs, small) else { return };
-        compactions.push(Compaction { oldest, newest, next: Vec::new(), is_stuck: false });
-    }
+    let waste: u64 = tables.values().map(|(len, counts)| len.saturating_sub(*counts)).sum();
+    (bytes, waste + (run.pieces.len() - tables.len()) as u64 * cut_bytes)
 }
 
 impl Tree {
@@ -137,8 +169,11 @@ impl Tree {
     pub fn compact(&self) -> Result<bool, StorageError> {
         self.usable()?;
         let mut compacting = lock(&self.compacting);
-        let Compactions { compactions, job, failures } = &mut *compacting;
-        let at = job.as_ref().map(|job| job.oldest);
+        if compacting.job.is_none() {
+            compacting.plan(&self.shown().run_set, &self.sizes);
+        }
+        let Compactions { compactions, job, failures, .. } = &mut *compacting;
+        let at = job.as_ref().map(|job| job.compaction);
         let done = match job.take() {
             Some(begun) => self.continue_compaction(compactions, begun),
             None => self.begin_file(compactions),
@@ -150,8 +185,9 @@ impl Tree {
                 // What is damaged goes on being read as far as it can be.
                 let stuck = compactions
                     .iter_mut()
-                    .filter(|compaction| at.is_none_or(|at| compaction.oldest == at));
+                    .filter(|compaction| at.is_none_or(|at| compaction.id == at));
                 stuck.for_each(|compaction| compaction.is_stuck = true);
+                compactions.retain(|compaction| !(compaction.is_stuck && compaction.is_purge));
             }
             Err(error) => {
                 *failures += 1;
@@ -168,24 +204,44 @@ impl Tree {
         Ok(true)
     }
 
+    /// Schedules the compaction of a span in a run and all newer ones, including those of full memtables.
+    pub(super) fn schedule_purge(&self, oldest: u64, span: Span) {
+        let newest = self.active_memtable() - 1;
+        lock(&self.compacting).add(oldest, newest, Some(span));
+    }
+
+    /// Whether a purge is in progress, or waits for a flush.
+    pub fn is_purging(&self) -> bool {
+        lock(&self.compacting).compactions.iter().any(|compaction| compaction.is_purge)
+    }
+
     /// Starts the next file of the smallest compaction; `None` if there is no compaction.
     fn begin_file(&self, compactions: &mut Vec<Compaction>) -> Result<Option<Step>, StorageError> {
-        let run_set = Arc::clone(&self.shown().run_set);
-        plan_more(compactions, &run_set, self.sizes.memory_table as u64 / 4);
+        let shown = self.shown();
+        let run_set = Arc::clone(&shown.run_set);
         // What is read most is what was written last.
-        let bytes = |compaction: &usize| {
-            compactions[*compaction].runs(&run_set).map(|run| known(run).0).sum::<u64>()
+        let bytes = |at: &usize| {
+            let compaction = &compactions[*at];
+            let span = if compaction.is_purge { compaction.rest() } else { Span::default() };
+            let pieces = compaction.runs(&run_set).flat_map(|run| run.pieces_in(&span));
+            pieces.map(|piece| piece.table.bytes_in(&piece.span.common(&span))).sum::<u64>()
         };
-        let able = (0..compactions.len()).filter(|compaction| !compactions[*compaction].is_stuck);
+        let is_ready = |it: &Compaction| {
+            let has_older_tables = shown.tables.iter().any(|table| table.number() <= it.newest);
+            !(it.is_stuck || (it.is_purge && has_older_tables))
+        };
+        let able = (0..compactions.len()).filter(|at| is_ready(&compactions[*at]));
         let Some(at) = able.min_by_key(bytes) else { return Ok(None) };
         let compaction = &compactions[at];
-        let rest = Span { start: compaction.next.clone(), end: None };
-        if compaction.pieces(&run_set, &rest).is_empty() {
+        let rest = compaction.rest();
+        if rest.is_empty() || compaction.pieces(&run_set, &rest).is_empty() {
             compactions.swap_remove(at);
             return Ok(Some(Step::Done));
         }
         let mut runs: Vec<_> = compaction.runs(&run_set).collect();
-        let stop = match self.alone(compaction, &run_set, &rest)? {
+        let unchanged =
+            if compaction.is_purge { None } else { self.alone(compaction, &run_set, &rest)? };
+        let stop = match unchanged {
             Some((run, piece)) if piece.span.start <= rest.start => {
                 let end = piece.span.end.clone();
                 if run > compaction.oldest {
@@ -197,7 +253,7 @@ impl Tree {
                 pass(compactions, at, end);
                 return Ok(Some(Step::Done));
             }
-            found => found.map(|(_, piece)| piece.span.start),
+            found => found.map(|(_, piece)| piece.span.start).or(rest.end),
         };
         if self.planted == Some(Planted::OldestWins) {
             runs.reverse();
@@ -208,13 +264,15 @@ impl Tree {
             let cursor = RunCursor::new(Arc::clone(run), span.clone(), false, false)?;
             sources.push(Source::Run(cursor));
         }
+        let older = || run_set.runs.iter().filter(|run| run.number < compaction.oldest);
         Ok(Some(Step::More(Box::new(Job {
-            oldest: compaction.oldest,
+            compaction: compaction.id,
+            is_last: older().next().is_none(),
+            drops_tombstones: older().all(|run| run.pieces_in(&span).is_empty()),
             start: span.start,
             stop,
             merged: Merged::new(sources, false),
             writer: None,
-            is_last: run_set.runs.last().is_none_or(|run| run.number >= compaction.oldest),
             from: run_set,
         }))))
     }
@@ -228,7 +286,7 @@ impl Tree {
         rest: &Span,
     ) -> Result<Option<PieceOfRun>, StorageError> {
         let mut first: Option<PieceOfRun> = None;
-        let all: u64 = compaction.runs(run_set).map(|run| known(run).0).sum();
+        let all: u64 = compaction.runs(run_set).map(|run| known(run, 0).0).sum();
         let enough = self.sizes.part().max(all / SMALL_PIECES_MAX).min(self.sizes.table / 4);
         let is_last = run_set.runs.last().is_none_or(|run| run.number >= compaction.oldest);
         for run in compaction.runs(run_set) {
@@ -261,7 +319,7 @@ impl Tree {
         mut job: Box<Job>,
     ) -> Result<Option<Step>, StorageError> {
         let Some(end) = self.write_rows(&mut job)? else { return Ok(Some(Step::More(job))) };
-        let at = compactions.iter().position(|compaction| compaction.oldest == job.oldest);
+        let at = compactions.iter().position(|compaction| compaction.id == job.compaction);
         if let Some(at) = at
             && self.replace(&compactions[at], job, end.clone())?
         {
@@ -288,7 +346,7 @@ impl Tree {
                     return Ok(None);
                 }
             }
-            if value.is_some() || !job.is_last {
+            if value.is_some() || !job.drops_tombstones {
                 let writer = match &mut job.writer {
                     Some(writer) => writer,
                     none => none.insert(self.new_table(job.is_last)?),

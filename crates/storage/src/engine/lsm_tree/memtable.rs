@@ -17,6 +17,8 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 /// What an entry costs beside its key and its value, bytes, about.
 const ENTRY_BYTES: usize = 144;
+/// After skipping this many versions, a cursor seeks past the rest, of which a hot key has thousands.
+const VERSION_STEPS_MAX: usize = 8;
 
 /// The change of a key by a batch; of a key the newest change stands first.
 struct Slot {
@@ -170,15 +172,23 @@ pub struct MemoryCursor<'a> {
     found: Option<Found<'a>>,
 }
 
-/// The first change from a place on that is no later than a sequence number, of another key than `passed`.
+/// The first change at or after `found` that is no later than a sequence number, of another key than `passed`.
 fn first_from<'a>(
+    table: &'a Memtable,
     mut found: Found<'a>,
     passed: Option<&Found<'a>>,
     upto: u64,
 ) -> Option<Found<'a>> {
     let is_passed = |key: &Vec<u8>| passed.is_some_and(|passed| passed.key().key == *key);
+    let mut steps = 0;
     while found.key().sequence > upto || is_passed(&found.key().key) {
-        if !found.move_next() {
+        steps += 1;
+        if steps % VERSION_STEPS_MAX == 0 {
+            // Sequence numbers begin at 1, so 0 follows every version of a key.
+            let key = &found.key().key;
+            let at: &dyn At = &place(key, if is_passed(key) { 0 } else { upto });
+            found = table.map.lower_bound(Bound::Included(at))?;
+        } else if !found.move_next() {
             return None;
         }
     }
@@ -193,7 +203,7 @@ impl<'a> MemoryCursor<'a> {
         } else {
             let at: &dyn At = &place(&span.start, u64::MAX);
             let found = table.map.lower_bound(Bound::Included(at));
-            (found.and_then(|found| first_from(found, None, upto)), span.end.clone())
+            (found.and_then(|found| first_from(table, found, None, upto)), span.end.clone())
         };
         let mut cursor = MemoryCursor { table, upto, is_reverse, limit, found };
         cursor.end_at_limit();
@@ -224,7 +234,7 @@ impl<'a> MemoryCursor<'a> {
         self.found = if self.is_reverse {
             self.table.last_below(Some(found.key().key.clone()), self.upto)
         } else {
-            found.next().and_then(|next| first_from(next, Some(&found), self.upto))
+            found.next().and_then(|next| first_from(self.table, next, Some(&found), self.upto))
         };
         self.end_at_limit();
     }

@@ -16,6 +16,9 @@ mod block;
 mod bloom_filter;
 mod compaction;
 mod cursor;
+#[cfg(test)]
+mod deletion_tests;
+mod deletions;
 mod files;
 mod filter_cache;
 mod flush;
@@ -41,6 +44,7 @@ pub use span::after;
 use super::{Batch, Op};
 use crate::{Cipher, Disk, StorageError};
 use compaction::Compactions;
+use deletions::{SkippedRanges, Survey};
 use files::Files;
 use flush::Flush;
 use manifest::{Change, Manifest};
@@ -50,7 +54,7 @@ use scrub::Scrub;
 use span::Span;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock};
 use table::{Table, TableId, unless_damaged};
 use writer::TableWriter;
@@ -112,6 +116,16 @@ impl Sizes {
     fn part(&self) -> u64 {
         self.memory_table as u64 / 16
     }
+
+    /// The consecutive deleted keys from which a scan reports them: about one block.
+    fn skipped_range_rows_min(&self) -> usize {
+        self.block / 64
+    }
+
+    /// The deleted keys that scans skip in about the time that a purge takes.
+    fn skipped_rows_min(&self) -> usize {
+        self.block * 4
+    }
 }
 
 /// Ordered bytes in one keyspace.
@@ -126,6 +140,10 @@ pub struct Tree {
     flushing: Mutex<Option<Flush>>,
     compacting: Mutex<Compactions>,
     scrubbing: Mutex<Scrub>,
+    skipped: Mutex<SkippedRanges>,
+    surveying: Mutex<Option<Survey>>,
+    /// Whether a key may have been deleted since the last survey began.
+    has_deletions: AtomicBool,
     /// Obsolete table files, which no manifest names but which may still be read.
     obsolete: Mutex<Vec<Arc<Table>>>,
     /// Files of changes that may not have been listed.
@@ -191,6 +209,9 @@ impl Tree {
             flushing: Mutex::default(),
             compacting: Mutex::default(),
             scrubbing: Mutex::default(),
+            skipped: Mutex::default(),
+            surveying: Mutex::default(),
+            has_deletions: AtomicBool::new(true),
             obsolete: Mutex::default(),
             unlisted: Mutex::default(),
             damage: OnceLock::new(),
@@ -241,6 +262,7 @@ impl Tree {
         super::keys::check(&batch)?;
         let mut writing = lock(&self.writing);
         writing.sequence += 1;
+        let deletes = batch.ops.iter().any(|op| matches!(op, Op::Delete(_)));
         for op in batch.ops {
             match op {
                 Op::Put(key, value) => writing.table.set(key, Some(value), writing.sequence),
@@ -248,6 +270,9 @@ impl Tree {
             }
         }
         self.visible.store(writing.sequence, Ordering::Release);
+        if deletes {
+            self.has_deletions.store(true, Ordering::Relaxed);
+        }
         let is_full = writing.table.bytes() >= self.sizes.memory_table;
         if is_full {
             self.begin_table(&mut writing);

@@ -6,13 +6,35 @@
 //!   retains only those that go into the memtable that was active then.
 
 use super::cursor::{Merged, RunCursor, Source};
+use super::deletions::SkipCounter;
 use super::memtable::MemoryCursor;
+use super::run_set::Run;
 use super::span::Span;
+use super::table::Table;
 use super::{Shown, Tree, bloom_filter};
 use crate::StorageError;
 use crate::engine::{Control, Range, View, Visit};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+
+impl Run<Arc<Table>> {
+    /// The row of a key with this hash, if the run has one: a value, or a deletion.
+    #[inline]
+    pub(super) fn get(
+        &self,
+        key: &[u8],
+        hash: u64,
+    ) -> Result<Option<Option<Vec<u8>>>, StorageError> {
+        match self.pieces.get(self.piece_of(key)) {
+            Some(piece)
+                if piece.span.start.as_slice() <= key && piece.table.may_contain(hash)? =>
+            {
+                piece.table.get(key)
+            }
+            Some(_) | None => Ok(None),
+        }
+    }
+}
 
 impl Shown {
     fn get(&self, key: &[u8], upto: u64) -> Result<Option<Vec<u8>>, StorageError> {
@@ -23,18 +45,20 @@ impl Shown {
         }
         let hash = bloom_filter::hash(key);
         for run in &self.run_set.runs {
-            let piece = run.pieces.get(run.piece_of(key));
-            if let Some(piece) = piece.filter(|piece| piece.span.start.as_slice() <= key)
-                && piece.table.may_contain(hash)?
-                && let Some(value) = piece.table.get(key)?
-            {
+            if let Some(value) = run.get(key, hash)? {
                 return Ok(value);
             }
         }
         Ok(None)
     }
 
-    fn scan(&self, range: &Range, upto: u64, visit: Visit<'_>) -> Result<(), StorageError> {
+    fn scan(
+        &self,
+        tree: &Tree,
+        range: &Range,
+        upto: u64,
+        visit: Visit<'_>,
+    ) -> Result<(), StorageError> {
         let span = Span::of(range);
         if span.is_empty() {
             return Ok(());
@@ -48,14 +72,19 @@ impl Shown {
             sources.push(Source::Run(cursor));
         }
         let mut merged = Merged::new(sources, range.reverse);
+        let mut deleted = SkipCounter::new(tree);
         while let Some((key, value)) = merged.row() {
-            if let Some(value) = value
-                && visit(key, value) == Control::Break(())
-            {
-                break;
+            if let Some(value) = value {
+                deleted.end_range();
+                if visit(key, value) == Control::Break(()) {
+                    break;
+                }
+            } else {
+                deleted.skip(key);
             }
             merged.step()?;
         }
+        deleted.end_range();
         Ok(())
     }
 }
@@ -71,7 +100,7 @@ impl Tree {
     /// Visits the keys and values of a range as they are now.
     pub fn scan(&self, range: &Range, visit: Visit<'_>) -> Result<(), StorageError> {
         let shown = self.shown();
-        self.noted(shown.scan(range, self.visible.load(Ordering::Acquire), visit))
+        self.noted(shown.scan(self, range, self.visible.load(Ordering::Acquire), visit))
     }
 
     /// Opens a view of this moment.
@@ -94,6 +123,6 @@ impl View for TreeView {
     }
 
     fn scan(&self, range: Range, visit: Visit<'_>) -> Result<(), StorageError> {
-        self.tree.noted(self.shown.scan(&range, self.upto, visit))
+        self.tree.noted(self.shown.scan(&self.tree, &range, self.upto, visit))
     }
 }

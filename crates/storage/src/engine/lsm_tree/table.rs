@@ -319,7 +319,39 @@ impl Table {
 
     /// About how many bytes of it lie in a span of keys.
     pub fn bytes_in(&self, span: &Span) -> u64 {
-        // Where a section ends: its index stands behind its blocks.
+        let offsets = self.offsets_of(span);
+        offsets.end.saturating_sub(offsets.start)
+    }
+
+    /// The key of the row at the `nth` of `count` evenly spaced offsets of a span, and whether it is a deletion.
+    pub fn sample(
+        &self,
+        span: &Span,
+        nth: u64,
+        count: u64,
+    ) -> Result<Option<(Vec<u8>, bool)>, StorageError> {
+        let offset =
+            self.offsets_of(span).start + self.bytes_in(span) * (2 * nth + 1) / (2 * count);
+        let section = self.sections.partition_point(|section| section.index.offset <= offset);
+        let index = self.index(section.min(self.sections.len().saturating_sub(1)))?;
+        let mut found = None;
+        for row in 0..index.count() {
+            let place = self.place(index.row(row))?;
+            if found.is_some() && place.offset > offset {
+                break;
+            }
+            found = Some(place);
+        }
+        let Some(place) = found else { return Ok(None) };
+        let block = self.block(place, false)?;
+        let rows = (0..block.count()).map(|row| block.row(row)).filter(|row| span.contains(row.0));
+        let largest = rows.max_by_key(|(_, value)| value.map(<[u8]>::len));
+        Ok(largest.map(|(key, value)| (key.to_vec(), value.is_none())))
+    }
+
+    /// The offsets of a span of keys, rounded down to sections.
+    fn offsets_of(&self, span: &Span) -> std::ops::Range<u64> {
+        // A section ends with its index.
         let ends = |key: &[u8]| match self.section_of(key).checked_sub(1) {
             Some(before) => self.sections.get(before).map_or(0, |section| section.index.offset),
             None => 0,
@@ -327,7 +359,7 @@ impl Table {
         let end = span.end.as_ref().map_or(self.id.len, |end| {
             if self.section_of(end) == self.sections.len() { self.id.len } else { ends(end) }
         });
-        end.saturating_sub(ends(&span.start))
+        ends(&span.start)..end
     }
 
     /// Reads a section from the disk, with its index and all blocks. The first section includes the Bloom filter.

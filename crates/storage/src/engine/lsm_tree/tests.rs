@@ -57,6 +57,8 @@ enum Step {
     Work(u8),
     View,
     DropView,
+    /// Scans often enough that the deleted keys are purged.
+    Scans,
     /// Replaces the keys of a kind.
     Load(u8, Vec<u16>),
     /// Loses what was not synced, but for some of it.
@@ -75,9 +77,11 @@ fn step() -> impl Strategy<Value = Step> {
     let change = (0..KEYS, proptest::option::weighted(0.8, 0u16..400));
     prop_oneof![
         12 => proptest::collection::vec(change, 1..60).prop_map(Step::Write),
+        3 => (0..KEYS, 4u16..100).prop_map(|(n, len)| Step::Write((n..n + len).map(|n| (n, None)).collect())),
         2 => Just(Step::Persist),
         8 => (1u8..30).prop_map(Step::Work),
         1 => Just(Step::View),
+        3 => Just(Step::Scans),
         1 => Just(Step::DropView),
         1 => (0u8..3, proptest::collection::vec(0u16..100, 0..60)).prop_map(|(k, n)| Step::Load(k, n)),
         2 => any::<u64>().prop_map(Step::Crash),
@@ -93,6 +97,8 @@ fn step() -> impl Strategy<Value = Step> {
 pub(super) fn work(tree: &Tree, times: u8) {
     for _ in 0..times {
         let done = [
+            Ok(tree.purge_skipped()),
+            tree.survey(),
             tree.flush(),
             tree.compact(),
             tree.remove_obsolete_file(),
@@ -152,6 +158,7 @@ fn run(steps: &[Step]) {
             }
             Step::Work(times) => work(&tree, *times),
             Step::View => views.push((tree.view(), model.now().clone())),
+            Step::Scans => (0..20).for_each(|_| drop(map(&tree))),
             Step::DropView => drop(views.pop()),
             Step::Load(kind, numbers) => {
                 let range = Range::prefix(format!("kind-{kind:04}").as_bytes());
