@@ -18,6 +18,7 @@ MUSIC = {"table": "music"}
 PAGES = {
     "/": {},
     "/nodes": {},
+    "/requests": {},
     "/tables": {},
     "/table": MUSIC,
     "/items": MUSIC,

@@ -214,10 +214,10 @@ def check_content(program, endpoint, load, tools):
             raise AssertionError(f"not equal: {verified.stdout}{verified.stderr}")
 
 
-def founded(program, folder, held, secret_file=None, regions=REGIONS[:1]):
+def founded(program, folder, held, secret_file=None, regions=REGIONS[:1], settings=""):
     """A running cluster with its table: its servers, the router's endpoint, and the options for tools."""
     shared = f'cluster_secret_file = "{secret_file}"' if secret_file else ""
-    servers, endpoint = servers_of(folder, shared, regions)
+    servers, endpoint = servers_of(folder, f"{settings}\n{shared}", regions)
     for server in servers:
         held.callback(server.stop)
         server.start(program)

@@ -13,7 +13,8 @@ TABLE = "notes"
 class SingleNode:
     """The files and the process of a node; leaving the `with` block kills the process."""
 
-    def __init__(self, program, folder, settings=""):
+    def __init__(self, program, folder, settings="", partitions=1):
+        self.partitions = partitions
         self.program, self.folder, self.process = program, pathlib.Path(folder).resolve(), None
         self.folder.mkdir(exist_ok=True)
         self.data, self.log = self.folder / "data", self.folder / "node.log"
@@ -38,7 +39,7 @@ listen_admin = "{self.admin}"
 listen_peer = "{self.peer}"
 data_dir = "{self.data}"
 cluster_secret_file = "{self.secret}"
-partitions = 1
+partitions = {self.partitions}
 disk_free_bytes_min = 1000
 {settings}
 """)

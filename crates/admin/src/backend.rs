@@ -64,6 +64,13 @@ pub enum AdminCall {
     Lag,
     /// What the tasks of this node's leaders do, and which of them fail.
     Tasks,
+    /// The latency of each table at this node, and its slow requests.
+    Top,
+    /// The listener also checks that the caller may scan the table or index.
+    HotKeys {
+        table: String,
+        index: Option<String>,
+    },
     /// The size and the request count of each replica that this node holds of a table.
     Replicas {
         /// Name of the table.
@@ -294,7 +301,7 @@ pub enum IdentityCall {
 }
 
 impl AdminCall {
-    /// The permission that the caller needs. The read permission gives no access to items or item
+    /// The permission that the caller needs. The read permission alone gives no access to items or item
     /// keys.
     pub fn needs(&self) -> AdminPermission {
         match self {
@@ -304,6 +311,8 @@ impl AdminCall {
             | AdminCall::Operations
             | AdminCall::Lag
             | AdminCall::Tasks
+            | AdminCall::Top
+            | AdminCall::HotKeys { .. }
             | AdminCall::Replicas { .. }
             | AdminCall::Partitions { .. }
             | AdminCall::Digest { .. }

@@ -107,6 +107,10 @@ routes! {
     lag(): GET "/admin/lag" => Lags;
     /// The node's background tasks.
     tasks(): GET "/admin/tasks" => Tasks;
+    /// The latency of each table at the node, and its slow requests.
+    top(): GET "/admin/top" => Top;
+    /// The node's most accessed and most throttled keys of a table. An access key must be allowed to scan it.
+    hot_keys(table): GET "/admin/hot-keys/{table}", HotKeysQuery => HotKeys;
     /// The configuration of the node or router, without secrets.
     config(): GET "/admin/config" => Value;
     /// The OpenAPI description of the node's release.

@@ -23,6 +23,7 @@ mod open_enum;
 mod openapi;
 #[cfg(test)]
 mod samples;
+pub mod top;
 pub mod types;
 
 pub use body::{Body, Empty, InvalidBody};

@@ -12,6 +12,8 @@ use std::time::Duration;
 
 use crate::backups::point_in_time::{ArchivedTable, Restorable};
 use crate::streams::{StreamPage, StreamRead};
+use crate::timing::FinishedRequest;
+use crate::trace::Span;
 use crate::transactions::transact::{
     TransactGetOutcome, TransactToken, TransactWrite, TransactWriteOutcome,
 };
@@ -88,6 +90,9 @@ pub enum BackendError {
     /// Refused for now because of load; surely not applied.
     #[error("throttled")]
     Throttled,
+    /// Admission control refused it; surely not applied.
+    #[error("overloaded")]
+    Overloaded,
     /// A limit of throughput is reached; surely not applied.
     #[error("throughput exceeded")]
     Exceeded(Arc<Exceeded>),
@@ -150,6 +155,14 @@ pub enum ChangeError {
     /// It was not answered.
     #[error(transparent)]
     Backend(#[from] BackendError),
+}
+
+/// Work that would block a serving thread. An encoding names the bytes that it holds in memory while it waits.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LongWork {
+    Parse,
+    EncodeItems(usize),
+    EncodePage(usize),
 }
 
 /// Tables and items of one region.
@@ -354,11 +367,13 @@ pub trait Backend: Send + Sync {
         Ok(())
     }
 
-    /// Runs `work` where it delays no small request. Drops it instead if too much other work is waiting, unless
-    /// `held_bytes`, the memory that it occupies meanwhile, is 0.
-    async fn run_long_work<'w>(&self, _held_bytes: usize, work: Box<dyn FnOnce() + Send + 'w>) {
+    /// Runs `work` where it delays no small request. Drops an encoding instead if too much other work is waiting.
+    async fn run_long_work<'w>(&self, _kind: LongWork, work: Box<dyn FnOnce() + Send + 'w>) {
         work();
     }
+
+    /// Accounts for a request in the latency of its table, and in the slow-request log. Completes and exports its span.
+    fn record_request(&self, _request: &FinishedRequest<'_>, _span: Option<Span>) {}
 
     /// Reads the changes of a partition, for a stream of its table.
     async fn stream_page(

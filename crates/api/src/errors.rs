@@ -135,6 +135,11 @@ pub fn backend(error: BackendError) -> ApiError {
                 .to_owned(),
             Vec::new(),
         ),
+        BackendError::Overloaded => ApiError::Throttling(
+            "The database has more requests than it can serve. Nothing was applied: try again with backoff."
+                .to_owned(),
+            Vec::new(),
+        ),
         BackendError::Exceeded(limit) => exceeded(&limit),
         BackendError::ResourceNotFound => not_found(),
     }

@@ -28,9 +28,11 @@ pub mod streams;
 mod tables;
 #[cfg(test)]
 mod tests;
+pub mod timing;
+pub mod trace;
 pub mod transactions;
 
-pub use access::Sender;
+pub use access::{Sender, check_scan};
 pub use backend::{
     Backend, BackendError, ChangeError, Consistency, Exceeded, ReplicaChange, Size, TableSize,
 };

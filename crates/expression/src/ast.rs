@@ -3,6 +3,8 @@
 //! The trees can be built without a text: the legacy parameters are translated into them. They
 //! print as expressions in which every name and value is a placeholder (see `source`).
 
+use std::sync::Arc;
+
 use meridian_model::AttributeValue;
 
 use crate::path::Path;
@@ -66,7 +68,7 @@ pub enum Operand {
     /// The value at a path of the item.
     Path(Path),
     /// A value of the request.
-    Value(AttributeValue),
+    Value(Arc<AttributeValue>),
     /// `size(operand)`
     Size(Box<Operand>),
 }
@@ -168,7 +170,26 @@ impl Predicate {
     }
 }
 
+impl From<AttributeValue> for Operand {
+    fn from(value: AttributeValue) -> Self {
+        Operand::Value(Arc::new(value))
+    }
+}
+
+impl From<AttributeValue> for SetOperand {
+    fn from(value: AttributeValue) -> Self {
+        SetOperand::Value(Arc::new(value))
+    }
+}
+
 impl Operand {
+    /// The content of a string value.
+    pub(crate) fn as_text(&self) -> Option<&str> {
+        let Operand::Value(value) = self else { return None };
+        let AttributeValue::S(text) = &**value else { return None };
+        Some(text)
+    }
+
     fn for_each_path<'a>(&'a self, visit: &mut dyn FnMut(&'a Path)) {
         match self {
             Operand::Path(path) => visit(path),
@@ -203,7 +224,7 @@ pub enum SetOperand {
     /// The value at a path of the item.
     Path(Path),
     /// A value of the request.
-    Value(AttributeValue),
+    Value(Arc<AttributeValue>),
     /// `if_not_exists(path, otherwise)`
     IfNotExists(Path, Box<SetOperand>),
     /// `list_append(first, second)`
@@ -218,9 +239,9 @@ pub enum UpdateAction {
     /// `REMOVE path`
     Remove(Path),
     /// `ADD path value`: to a number, to a set, or (legacy parameters only) to a list.
-    Add(Path, AttributeValue),
+    Add(Path, Arc<AttributeValue>),
     /// `DELETE path value`: from a set.
-    Delete(Path, AttributeValue),
+    Delete(Path, Arc<AttributeValue>),
 }
 
 impl UpdateAction {

@@ -230,6 +230,10 @@ pub enum PlaceholderError {
     /// A name placeholder stands for the empty name.
     #[error("ExpressionAttributeNames contains invalid value: Empty attribute name for key {0}")]
     EmptyName(String),
+    #[error(
+        "ExpressionAttributeNames and ExpressionAttributeValues exceed the maximum size of 2 MB"
+    )]
+    TooLarge,
     /// Placeholders that no expression of the request uses.
     #[error("Value provided in {map} unused in expressions: keys: {{{}}}", .keys.join(", "))]
     Unused { map: &'static str, keys: Vec<String> },
@@ -316,4 +320,7 @@ pub enum UpdateError {
         "Nesting Levels have exceeded supported limits: Attributes in the item have nested levels beyond supported limit"
     )]
     TooDeep,
+    /// The written values alone are larger than an item.
+    #[error("Item size to update has exceeded the maximum allowed size")]
+    TooLarge,
 }

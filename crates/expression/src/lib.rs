@@ -8,6 +8,7 @@
 //!
 //! - No input from a client or a peer causes a panic or a stack overflow.
 //! - Every error uses DynamoDB's message; all messages are defined in `error`.
+//! - A placeholder is stored once, however often it is used.
 //! - Evaluation reads nothing but the item and the compiled expression.
 //!
 //! Tested beside the code, with DynamoDB's messages one by one and with properties over generated
@@ -16,6 +17,8 @@
 pub mod ast;
 mod compile;
 mod condition;
+#[cfg(test)]
+mod cost_tests;
 mod error;
 mod grammar;
 mod key_condition;
@@ -30,7 +33,7 @@ mod testing;
 mod update;
 
 pub use ast::{Comparator, Operand, Predicate, SetOperand, SetValue, UpdateAction};
-pub use condition::Condition;
+pub use condition::{Condition, Steps};
 pub use error::{
     ExpressionError, ExpressionKind, KeyConditionError, KeyUseError, PlaceholderError, Problem,
     UpdateError,

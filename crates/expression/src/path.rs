@@ -1,6 +1,7 @@
 //! Document paths: a top-level attribute, then map entries and list elements.
 
 use std::fmt;
+use std::sync::Arc;
 
 use meridian_model::{AttributeValue, Item};
 
@@ -8,7 +9,7 @@ use meridian_model::{AttributeValue, Item};
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Step {
     /// An entry of a map.
-    Key(String),
+    Key(Arc<str>),
     /// An element of a list.
     Index(u32),
 }
@@ -16,19 +17,19 @@ pub enum Step {
 /// Where a value stands in an item.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Path {
-    pub attribute: String,
+    pub attribute: Arc<str>,
     /// The way down from it.
     pub steps: Vec<Step>,
 }
 
 impl Path {
     /// Makes the path of a top-level attribute.
-    pub fn new(attribute: impl Into<String>) -> Self {
+    pub fn new(attribute: impl Into<Arc<str>>) -> Self {
         Path { attribute: attribute.into(), steps: Vec::new() }
     }
 
     /// Extends the path by a map entry.
-    pub fn key(mut self, key: impl Into<String>) -> Self {
+    pub fn key(mut self, key: impl Into<Arc<str>>) -> Self {
         self.steps.push(Step::Key(key.into()));
         self
     }
@@ -46,10 +47,10 @@ impl Path {
 
     /// The value at this path.
     pub fn resolve<'a>(&self, item: &'a Item) -> Option<&'a AttributeValue> {
-        let mut value = item.get(&self.attribute)?;
+        let mut value = item.get(&*self.attribute)?;
         for step in &self.steps {
             value = match (step, value) {
-                (Step::Key(key), AttributeValue::M(map)) => map.get(key)?,
+                (Step::Key(key), AttributeValue::M(map)) => map.get(&**key)?,
                 (Step::Index(index), AttributeValue::L(list)) => {
                     list.get(usize::try_from(*index).ok()?)?
                 }

@@ -10,6 +10,7 @@
 //! Tested through `projection.rs` and `update/mod.rs`.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use crate::error::Problem;
 use crate::path::{Path, Step};
@@ -20,13 +21,13 @@ pub(crate) enum PathNode<T> {
     /// A path ends here.
     Leaf(T),
     /// Paths go on by key.
-    Map(BTreeMap<String, PathNode<T>>),
+    Map(BTreeMap<Arc<str>, PathNode<T>>),
     /// Paths go on by index, in order of the index.
     List(BTreeMap<u32, PathNode<T>>),
 }
 
 /// The root: top-level attributes.
-pub(crate) type PathTree<T> = BTreeMap<String, PathNode<T>>;
+pub(crate) type PathTree<T> = BTreeMap<Arc<str>, PathNode<T>>;
 
 /// How a new path clashes with one that is in the tree.
 enum Clash<T> {
@@ -51,14 +52,15 @@ pub(crate) fn build_tree(paths: &[&Path]) -> Result<PathTree<usize>, Problem> {
 
 fn insert<T: Copy>(root: &mut PathTree<T>, path: &Path, leaf: T) -> Result<(), Clash<T>> {
     let Some((last, way)) = path.steps.split_last() else {
-        return place(root, path.attribute.clone(), leaf);
+        return place(root, Arc::clone(&path.attribute), leaf);
     };
     let first = path.steps.first().unwrap_or(last);
-    let mut node = root.entry(path.attribute.clone()).or_insert_with(|| PathNode::branch(first));
+    let mut node =
+        root.entry(Arc::clone(&path.attribute)).or_insert_with(|| PathNode::branch(first));
     for (step, next) in way.iter().zip(&path.steps[1..]) {
         node = match (node, step) {
             (PathNode::Map(map), Step::Key(key)) => {
-                map.entry(key.clone()).or_insert_with(|| PathNode::branch(next))
+                map.entry(Arc::clone(key)).or_insert_with(|| PathNode::branch(next))
             }
             (PathNode::List(list), Step::Index(index)) => {
                 list.entry(*index).or_insert_with(|| PathNode::branch(next))
@@ -67,7 +69,7 @@ fn insert<T: Copy>(root: &mut PathTree<T>, path: &Path, leaf: T) -> Result<(), C
         };
     }
     match (node, last) {
-        (PathNode::Map(map), Step::Key(key)) => place(map, key.clone(), leaf),
+        (PathNode::Map(map), Step::Key(key)) => place(map, Arc::clone(key), leaf),
         (PathNode::List(list), Step::Index(index)) => place(list, *index, leaf),
         (node, _) => Err(node.clash()),
     }

@@ -8,13 +8,16 @@
 //! Tested here.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
-use meridian_model::AttributeValue;
+use meridian_model::{AttributeValue, value_bytes};
 
 use crate::error::PlaceholderError;
 
 /// Longest placeholder with its `#` or `:`, bytes (AWS: Constraints, "Expression parameters").
 pub const PLACEHOLDER_BYTES_MAX: usize = 255;
+/// The largest size of all names and values of a request (the same source).
+const SUBSTITUTIONS_BYTES_MAX: usize = 2 << 20;
 
 const NAMES: &str = "ExpressionAttributeNames";
 const VALUES: &str = "ExpressionAttributeValues";
@@ -22,8 +25,8 @@ const VALUES: &str = "ExpressionAttributeValues";
 /// The placeholders of one request, and which of them its expressions have used.
 #[derive(Debug, Clone, Default)]
 pub struct Placeholders {
-    names: BTreeMap<String, String>,
-    values: BTreeMap<String, AttributeValue>,
+    names: BTreeMap<String, Arc<str>>,
+    values: BTreeMap<String, Arc<AttributeValue>>,
     used_names: BTreeSet<String>,
     used_values: BTreeSet<String>,
 }
@@ -43,11 +46,12 @@ impl Placeholders {
         if let Some(values) = &values {
             check_keys(VALUES, ':', values.keys())?;
         }
-        Ok(Placeholders {
-            names: names.unwrap_or_default(),
-            values: values.unwrap_or_default(),
-            ..Placeholders::default()
-        })
+        let (names, values) = (names.unwrap_or_default(), values.unwrap_or_default());
+        let sizes = names.values().map(String::len).chain(values.values().map(value_bytes));
+        if sizes.sum::<usize>() > SUBSTITUTIONS_BYTES_MAX {
+            return Err(PlaceholderError::TooLarge);
+        }
+        Ok(Placeholders::trusted(names, values))
     }
 
     /// Takes maps that a peer printed; their form is not checked.
@@ -55,18 +59,20 @@ impl Placeholders {
         names: BTreeMap<String, String>,
         values: BTreeMap<String, AttributeValue>,
     ) -> Self {
+        let names = names.into_iter().map(|(key, name)| (key, name.into())).collect();
+        let values = values.into_iter().map(|(key, value)| (key, value.into())).collect();
         Placeholders { names, values, ..Placeholders::default() }
     }
 
     /// The name behind a `#` placeholder, from now on used.
-    pub(crate) fn name(&mut self, placeholder: &str) -> Option<&str> {
+    pub(crate) fn name(&mut self, placeholder: &str) -> Option<&Arc<str>> {
         let name = self.names.get(placeholder)?;
         self.used_names.insert(placeholder.to_owned());
         Some(name)
     }
 
     /// The value behind a `:` placeholder, from now on used.
-    pub(crate) fn value(&mut self, placeholder: &str) -> Option<&AttributeValue> {
+    pub(crate) fn value(&mut self, placeholder: &str) -> Option<&Arc<AttributeValue>> {
         let value = self.values.get(placeholder)?;
         self.used_values.insert(placeholder.to_owned());
         Some(value)
@@ -155,6 +161,9 @@ mod tests {
         );
         let long = format!("#{}", "a".repeat(255));
         assert!(refusal(Placeholders::new(names(&[&long]), None)).ends_with("size of key: 256"));
+        let large =
+            BTreeMap::from([(":v".to_owned(), AttributeValue::S("x".repeat((2 << 20) + 1)))]);
+        assert!(refusal(Placeholders::new(None, Some(large))).ends_with("2 MB"));
         assert!(Placeholders::new(names(&["#_", "#0", "#Ab_1"]), None).is_ok());
     }
 
@@ -163,7 +172,7 @@ mod tests {
         let values = Some([(":v".to_owned(), AttributeValue::Null)].into());
         let mut placeholders =
             Placeholders::new(names(&["#a", "#b", "#c"]), values).expect("well formed");
-        assert_eq!(placeholders.name("#b"), Some("x"));
+        assert_eq!(placeholders.name("#b"), Some(&"x".into()));
         assert_eq!(
             placeholders.unused().expect_err("two are unused").to_string(),
             "Value provided in ExpressionAttributeNames unused in expressions: keys: {#c, #a}"

@@ -78,7 +78,7 @@ impl Projection {
             .paths
             .iter()
             .find(|path| !path.steps.is_empty() && schema.contains(&path.attribute));
-        nested.map_or(Ok(()), |path| Err(KeyUseError::Nested(path.attribute.clone()).into()))
+        nested.map_or(Ok(()), |path| Err(KeyUseError::Nested(path.attribute.to_string()).into()))
     }
 }
 
@@ -94,12 +94,15 @@ pub(crate) fn project_item<T>(tree: &PathTree<T>, item: &Item) -> Item {
 }
 
 fn project_map<T>(
-    children: &BTreeMap<String, PathNode<T>>,
+    children: &PathTree<T>,
     map: &BTreeMap<String, AttributeValue>,
 ) -> Option<BTreeMap<String, AttributeValue>> {
     let found: BTreeMap<_, _> = children
         .iter()
-        .filter_map(|(key, node)| Some((key.clone(), project_value(node, map.get(key)?)?)))
+        .filter_map(|(key, node)| {
+            let value = project_value(node, map.get(&**key)?)?;
+            Some((key.to_string(), value))
+        })
         .collect();
     (!found.is_empty()).then_some(found)
 }

@@ -91,6 +91,8 @@ pub fn config(args: &DevArgs) -> anyhow::Result<NodeConfig> {
         region_failure_policy: FailurePolicy::Manual,
         silence: Duration::from_millis(meridian_server::config::SILENCE_MS_DEFAULT),
         comparison: Default::default(),
+        slow_request_ms: meridian_server::config::SLOW_REQUEST_MS_DEFAULT,
+        traces: None,
         repair_delay_ms: meridian_server::config::REPAIR_DELAY_MS_DEFAULT,
         snapshot_bytes_per_s_max: meridian_server::config::SNAPSHOT_BYTES_PER_S_MAX_DEFAULT,
         // Application tests often read an index immediately after a write.

@@ -21,6 +21,7 @@ use crate::launch::{self, Launched};
 use crate::output;
 use admin_port::AdminPort;
 use anyhow::Context;
+use meridian_api::trace::Attribute;
 use meridian_client::open_files::Budget;
 use meridian_console::Source;
 use meridian_node::Node;
@@ -30,6 +31,7 @@ use meridian_server::faults::ConfigCheck;
 use meridian_server::http::{DynamoEdge, EdgeLimits};
 use meridian_server::listener::{HttpServer, ListenLimits};
 use meridian_server::shutdown_notice::ShutdownNotice;
+use meridian_server::traces::Sampler;
 use meridian_server::{load_shedding, process};
 use std::pin::pin;
 use std::sync::Arc;
@@ -172,9 +174,18 @@ impl Running {
             Some(bytes) => usize::try_from(bytes)?,
             None => load_shedding::fitting(),
         };
-        let limits = EdgeLimits { memory_bytes_max, ..EdgeLimits::default() };
+        let slow_request =
+            (config.slow_request_ms > 0).then(|| Duration::from_millis(config.slow_request_ms));
+        let resource = [
+            ("service.name", "meridian-node".to_owned()),
+            ("service.instance.id", config.node_id.to_string()),
+            ("cloud.region", config.region.clone()),
+        ];
+        let resource = resource.map(|(key, text)| (key, Attribute::Text(text))).into();
+        let limits = EdgeLimits { memory_bytes_max, slow_request, ..EdgeLimits::default() };
         let edge = DynamoEdge::new(&config.region, handler, limits)
             .with_signatures(signatures)
+            .with_sampler(config.traces.as_ref().map(|traces| Sampler::start(traces, resource)))
             .with_audit(admin.audit.clone());
         let notice = edge.shutdown_notice();
         let limits = ListenLimits::for_clients(Budget::current().clients);

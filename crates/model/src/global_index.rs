@@ -135,6 +135,17 @@ pub fn entry_prefix(partition: &[AttributeValue]) -> Vec<u8> {
     out
 }
 
+/// The partition key with which an encoded key, an index entry or a bound of a Query begins, and its encoded length.
+pub fn partition_key_of(attributes: &[KeyAttribute], encoded: &[u8]) -> Option<(Item, usize)> {
+    let (mut rest, mut item) = (encoded.get(HASH_BYTES..)?, Item::new());
+    for attribute in attributes {
+        let (value, after) = unescape(rest).ok()?;
+        item.insert(attribute.name.clone(), read_value(attribute.kind, &value).ok()?);
+        rest = after;
+    }
+    Some((item, encoded.len() - rest.len()))
+}
+
 fn put_value(out: &mut Vec<u8>, value: &AttributeValue) {
     escape(&value_bytes(value), out);
     out.extend_from_slice(&[0, 0]);

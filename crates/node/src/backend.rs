@@ -1,15 +1,15 @@
 //! The node's implementation of the API backend.
 
-use crate::indexes::await_writes;
 use crate::node::Node;
 use crate::streams;
 use async_trait::async_trait;
 use meridian_api::backend::{
-    Backend, BackendError, ChangeError, Consistency, ReplicaChange, Size, TableSize,
+    Backend, BackendError, ChangeError, Consistency, LongWork, ReplicaChange, Size, TableSize,
 };
 use meridian_api::backups::point_in_time::{ArchivedTable, Restorable};
-use meridian_api::items::capacity::{Consumed, read_units};
 use meridian_api::streams::{StreamPage, StreamRead};
+use meridian_api::timing::FinishedRequest;
+use meridian_api::trace::Span;
 use meridian_api::transactions::transact::{
     TransactGetOutcome, TransactToken, TransactWrite, TransactWriteOutcome,
 };
@@ -19,17 +19,14 @@ use meridian_control::global;
 use meridian_control::global::Command as GlobalCommand;
 use meridian_control::region::{
     BackupCommand, BackupRecord, Command, Done, ExportRecord, ExportRequest, ImportRecord,
-    ImportRequest, IndexRecord, JobId, LocalChange, Refusal, RestoreSource, TableRecord,
-    TableSettings,
+    ImportRequest, JobId, LocalChange, Refusal, RestoreSource, TableRecord, TableSettings,
 };
 use meridian_control::table::{IndexStatus, ReplicaStatus, TableDefinition, TableStatus};
 use meridian_model::Key;
-use meridian_partition::{Get, GetOutcome, Page, PageRequest, Write, WriteOutcome};
+use meridian_partition::{GetOutcome, Page, PageRequest, Write, WriteOutcome};
 use meridian_raft::rt;
+use meridian_replica::admission::{Class, NO_TABLE};
 use meridian_replica::control::tables::TableOrigin;
-use meridian_replica::errors::item_error;
-use meridian_replica::messages::items::{ItemAnswer, ItemRequest};
-use meridian_replica::throughput_buckets::Access;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -344,15 +341,7 @@ impl Backend for Node {
         table: &Arc<TableRecord>,
         write: Write,
     ) -> Result<WriteOutcome, BackendError> {
-        self.admit_write(table).await?;
-        let request = ItemRequest::Write(Arc::new(write));
-        match self.items.in_write_region(table, &request).await.map_err(item_error)? {
-            ItemAnswer::Write(outcome) => {
-                self.charge(table, Access::Write, || Consumed::of_outcome(table, &outcome));
-                Ok(outcome)
-            }
-            _ => Err(BackendError::Internal),
-        }
+        self.write_item(table, write).await
     }
 
     async fn get(
@@ -361,24 +350,7 @@ impl Backend for Node {
         key: Key,
         consistency: Consistency,
     ) -> Result<GetOutcome, BackendError> {
-        self.admit(table, None, Access::Read).await?;
-        let get = Get { key };
-        let answer = match consistency {
-            Consistency::Strong => {
-                self.items.in_write_region(table, &ItemRequest::Get(get, true)).await
-            }
-            Consistency::Eventual => {
-                self.items.read_anywhere(table.id, &get.key.encode().into_bytes(), get).await
-            }
-        };
-        match answer.map_err(item_error)? {
-            ItemAnswer::Get(outcome) => {
-                let used = || Consumed::from(read_units(outcome.bytes, consistency));
-                self.charge(table, Access::Read, used);
-                Ok(outcome)
-            }
-            _ => Err(BackendError::Internal),
-        }
+        self.get_item(table, key, consistency).await
     }
 
     async fn page(
@@ -388,28 +360,8 @@ impl Backend for Node {
         request: PageRequest,
         consistency: Consistency,
     ) -> Result<Page, BackendError> {
-        let strong = consistency == Consistency::Strong;
-        let index = match index {
-            None => None,
-            Some(name) => Some(table.index(name).ok_or(BackendError::ResourceNotFound)?),
-        };
-        self.admit(table, index, Access::Read).await?;
-        if let Some(index) = index {
-            await_writes(self, table, index).await;
-        }
-        let page = if strong && index.is_none() {
-            let request = ItemRequest::Page(Box::new(request), true);
-            match self.items.in_write_region(table, &request).await.map_err(item_error)? {
-                ItemAnswer::Page(page) => page,
-                _ => return Err(BackendError::Internal),
-            }
-        } else {
-            let from = index.map_or(table.id, |index| index.id);
-            self.items.page(from, request, strong).await.map_err(item_error)?
-        };
-        let used = || Consumed::of_page(index.map(IndexRecord::name), &page, consistency);
-        self.charge(table, Access::Read, used);
-        Ok(page)
+        let index = index.map(|name| table.index(name).ok_or(BackendError::ResourceNotFound));
+        self.read_page(table, index.transpose()?, request, consistency).await
     }
 
     async fn transact_write(
@@ -417,46 +369,14 @@ impl Backend for Node {
         writes: Vec<TransactWrite>,
         token: Option<TransactToken>,
     ) -> Result<TransactWriteOutcome, BackendError> {
-        let tables: Vec<_> = writes.iter().map(|one| Arc::clone(&one.table)).collect();
-        if let Some(reasons) = self.stopped(&tables, Access::Write).await? {
-            return Ok(TransactWriteOutcome::Cancelled(reasons));
-        }
-        let outcome = self.coordinate(writes, token).await?;
-        // Both phases count (AWS: transactions).
-        let used = match &outcome {
-            TransactWriteOutcome::Done(done) => {
-                let parts = tables.iter().zip(done);
-                parts.map(|(table, done)| Consumed::of_write(table, done)).collect()
-            }
-            TransactWriteOutcome::Cancelled(_) => vec![Consumed::from(1.0); tables.len()],
-            TransactWriteOutcome::DoneBefore
-            | TransactWriteOutcome::OtherParameters
-            | TransactWriteOutcome::InProgress => Vec::new(),
-        };
-        for (table, mut used) in tables.iter().zip(used) {
-            used.scale(2.0);
-            self.charge(table, Access::Write, || used);
-        }
-        Ok(outcome)
+        self.write_transaction(writes, token).await
     }
 
     async fn transact_get(
         &self,
         reads: Vec<(Arc<TableRecord>, Key)>,
     ) -> Result<TransactGetOutcome, BackendError> {
-        let tables: Vec<_> = reads.iter().map(|(table, _)| Arc::clone(table)).collect();
-        if let Some(reasons) = self.stopped(&tables, Access::Read).await? {
-            return Ok(TransactGetOutcome::Cancelled(reasons));
-        }
-        let keys = reads.into_iter().map(|(table, key)| (table.id, key)).collect();
-        let outcome = self.read_together(&tables, keys).await?;
-        if let TransactGetOutcome::Items(found) = &outcome {
-            for (table, found) in tables.iter().zip(found) {
-                let units = 2.0 * read_units(found.bytes, Consistency::Strong);
-                self.charge(table, Access::Read, || Consumed::from(units));
-            }
-        }
-        Ok(outcome)
+        self.read_transaction(reads).await
     }
 
     fn now_ms(&self) -> u64 {
@@ -473,9 +393,33 @@ impl Backend for Node {
         caught_up.ok_or(BackendError::Unavailable { maybe_applied: false })
     }
 
-    async fn run_long_work<'w>(&self, held_bytes: usize, work: Box<dyn FnOnce() + Send + 'w>) {
+    async fn run_long_work<'w>(&self, kind: LongWork, work: Box<dyn FnOnce() + Send + 'w>) {
+        let (LongWork::EncodeItems(bytes) | LongWork::EncodePage(bytes)) = kind else {
+            return rt::long_work::run(work).await;
+        };
         // The caller notices that the work was not run.
-        let _ = rt::long_work::run_holding(held_bytes, work).await;
+        let Some(_held) = rt::long_work::hold(bytes) else { return };
+        let _permit = match kind {
+            // Pages that have been read take turns with all waiting reads, so they do not accumulate in memory.
+            LongWork::EncodePage(_) => {
+                match self.hosting.admission.admit(Class::Scan, NO_TABLE, 1).await {
+                    Ok(permit) => Some(permit),
+                    Err(_) => return rt::long_work::count_refusal(),
+                }
+            }
+            LongWork::Parse | LongWork::EncodeItems(_) => None,
+        };
+        rt::long_work::run(work).await;
+    }
+
+    fn record_request(&self, request: &FinishedRequest<'_>, span: Option<Span>) {
+        self.recent_requests.record(self, request);
+        let (Some(span), timing) = (span, request.timing) else { return };
+        span.with_text("db.collection.name", timing.table.map(|id| self.table_name(id)))
+            .with_integer("meridian.partition", timing.slowest.map(|part| part.partition.0))
+            .with_text("error.type", request.error)
+            .with_phases(timing.phases())
+            .export();
     }
 
     async fn stream_page(

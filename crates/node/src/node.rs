@@ -2,6 +2,8 @@
 
 use crate::auth::known_keys::KnownKeys;
 use crate::comparison::state::Comparisons;
+use crate::diagnosis::hot_keys::KeyCounts;
+use crate::diagnosis::requests::RecentRequests;
 use crate::encryption::table_keys::TableKeys;
 use crate::monitors::clocks::ClockHold;
 use crate::recovery::snapshot_arrivals::Rebuilds;
@@ -51,6 +53,8 @@ pub struct Node {
     pub identities: KnownKeys,
     pub(crate) table_keys: TableKeys,
     pub(crate) tokens_ahead: TokensAhead,
+    pub(crate) recent_requests: RecentRequests,
+    pub(crate) key_counts: KeyCounts,
     pub(crate) clock_hold: ClockHold,
     pub(crate) comparisons: Comparisons,
     pub(crate) has_full_disk_fault: AtomicBool,

@@ -102,6 +102,10 @@ fn invalid(error: DecodeError) -> io::Error {
 }
 
 impl GroupLog {
+    pub fn sync_times(&self) -> crate::log::SyncTimes {
+        self.log.sync_times()
+    }
+
     /// Opens a group's log with what recovery found of it.
     ///
     /// # Errors

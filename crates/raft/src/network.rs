@@ -279,6 +279,7 @@ impl RaftNetworkV2<Config> for Link {
         rpc: VoteRequest<Config>,
         option: RPCOption,
     ) -> Result<VoteResponse<Config>, RPCError<Config>> {
+        metrics::counter!("meridian_vote_requests_total").increment(1);
         self.request_vote(Request::Vote, rpc, option.soft_ttl()).await
     }
 

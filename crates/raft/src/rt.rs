@@ -82,6 +82,15 @@ where
     start(None, Box::pin(future), |future| background::runtime().spawn(future))
 }
 
+/// Starts a task that must keep up with the requests, but whose long steps must not block their threads.
+pub fn spawn_isolated<F>(future: F) -> JoinHandle<F::Output>
+where
+    F: Future + Send + 'static,
+    F::Output: Send + 'static,
+{
+    start(None, Box::pin(future), |future| background::isolated_runtime().spawn(future))
+}
+
 /// Starts a task of a simulated process; outside of a simulation there is only one.
 pub fn spawn_in<F>(process: Process, future: F) -> JoinHandle<F::Output>
 where

@@ -189,9 +189,13 @@ impl NodeContext {
         let catalog = self.catalog();
         let schema = catalog.table_by_id(table).map(|record| &record.definition.key);
         let item = schema.and_then(|schema| Some(schema.decode_key(key).ok()?.to_item(schema)));
-        let Some(item) = item else { return Value::Null };
+        item.as_ref().map_or(Value::Null, Self::item_json)
+    }
+
+    /// An item in DynamoDB's JSON.
+    pub fn item_json(item: &meridian_model::Item) -> Value {
         let mut out = Vec::new();
-        meridian_wire::write_item(&mut out, &item);
+        meridian_wire::write_item(&mut out, item);
         serde_json::from_slice(&out).unwrap_or(Value::Null)
     }
 

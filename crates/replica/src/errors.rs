@@ -14,6 +14,7 @@ pub fn item_error(error: ItemError) -> BackendError {
         ItemError::Unknown => BackendError::Timeout,
         ItemError::NoTable => BackendError::ResourceNotFound,
         ItemError::ShortOfDisk => BackendError::ShortOfDisk,
+        ItemError::Overloaded => BackendError::Overloaded,
         ItemError::RpoLimit => BackendError::RpoLimit,
         ItemError::NoQuorum => BackendError::NoQuorum,
         ItemError::Broken(_) => BackendError::Internal,

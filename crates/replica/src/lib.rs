@@ -11,6 +11,7 @@
 //!
 //! Tested by the simulation, and with whole nodes by `meridian-node`.
 
+pub mod admission;
 pub mod clock;
 pub mod context;
 pub mod control;

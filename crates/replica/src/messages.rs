@@ -6,3 +6,4 @@ pub mod items;
 pub mod regions;
 #[cfg(test)]
 mod tests;
+pub mod timing;

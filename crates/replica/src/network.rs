@@ -3,6 +3,7 @@
 //! A message is the group's id (fixed big-endian `u64`) and the Raft message's bytes. A batch of heartbeats
 //! has the id [`HEARTBEATS`].
 
+use crate::admission::{Admission, NO_TABLE};
 use crate::pacer::Pacer;
 use bytes::{BufMut, Bytes, BytesMut};
 use futures_util::{Stream, StreamExt};
@@ -27,15 +28,16 @@ pub struct PeerNetwork {
     peers: Peers,
     /// Shared by all snapshots of partitions that this node sends.
     snapshot_pacer: Option<Arc<Pacer>>,
+    admission: Arc<Admission>,
     delays_campaigns: AtomicBool,
 }
 
 impl PeerNetwork {
     /// A rate of 0 is unlimited.
-    pub fn new(peers: Peers, snapshot_bytes_per_s_max: u64) -> Self {
+    pub fn new(peers: Peers, admission: Arc<Admission>, snapshot_bytes_per_s_max: u64) -> Self {
         let limit = Some(snapshot_bytes_per_s_max).filter(|limit| *limit > 0);
         let snapshot_pacer = limit.map(|limit| Arc::new(Pacer::new(limit)));
-        PeerNetwork { peers, snapshot_pacer, delays_campaigns: AtomicBool::new(false) }
+        PeerNetwork { peers, snapshot_pacer, admission, delays_campaigns: AtomicBool::new(false) }
     }
 
     /// Sets [`Network::delays_campaigns`].
@@ -47,12 +49,16 @@ impl PeerNetwork {
 /// Delays each chunk of a snapshot until its turn.
 fn paced(
     chunks: impl Stream<Item = std::io::Result<Bytes>>,
-    pacer: Option<Arc<Pacer>>,
+    (pacer, admission): (Option<Arc<Pacer>>, Option<Arc<Admission>>),
 ) -> impl Stream<Item = Result<Bytes, String>> {
     chunks.then(move |chunk| {
         let bytes = chunk.as_ref().map_or(0, Bytes::len) as u64;
         let turn = pacer.as_ref().map(|pacer| pacer.reserve(bytes));
+        let admission = admission.clone();
         async move {
+            if let Some(admission) = admission {
+                drop(admission.background(NO_TABLE).await);
+            }
             if let Some(turn) = turn.filter(|turn| *turn > rt::now()) {
                 rt::sleep_until(turn).await;
             }
@@ -130,8 +136,12 @@ impl Network for PeerNetwork {
         Box::pin(async move {
             let header = envelope(group, &head);
             // The snapshots of control groups are small and urgent.
-            let pacer =
-                self.snapshot_pacer.clone().filter(|_| matches!(group, GroupId::Partition(_)));
+            let pacer = match group {
+                GroupId::Partition(_) => {
+                    (self.snapshot_pacer.clone(), Some(Arc::clone(&self.admission)))
+                }
+                GroupId::Region | GroupId::Global(_) => (None, None),
+            };
             if rt::simulating() {
                 let stream = paced(futures_util::stream::iter(chunks), pacer);
                 return self

@@ -24,6 +24,7 @@ pub const WRITE_AGE_MAX: Duration = Duration::from_millis(500);
 /// For this long after a notice, a region may still get writes from routers that are leaving it. Later writes come from
 /// clients that stay: other router groups, and clients without a router.
 const DEPARTURE: Duration = Duration::from_secs(30);
+const NEGLIGIBLE_WAIT: Duration = Duration::from_millis(10);
 /// There is at most one notice for each router group and region.
 const NOTICES_MAX: usize = 256;
 /// The total length of the names and the reason in one notice.
@@ -116,6 +117,12 @@ impl NoticeStore {
         age >= WRITE_AGE_MAX && self.may_have_stranded(&self.own_region, age)
     }
 
+    /// Whether a write that has waited for admission must be refused. Its age is measured only from then on, which is
+    /// sufficient unless a notice has arrived already.
+    pub fn is_overdue_at_admission(&self, waited: Duration) -> bool {
+        waited >= NEGLIGIBLE_WAIT && self.may_have_stranded(&self.own_region, waited)
+    }
+
     /// Whether a write of this age may have reached the region through a router that has left it since.
     pub fn may_have_stranded(&self, region: &str, age: Duration) -> bool {
         self.any_in_force(region, |received| received.elapsed() < age.saturating_add(DEPARTURE))
@@ -185,6 +192,15 @@ mod tests {
         let withdrawn = Notice { sequence: 2, withdrawn: true, ..left.clone() };
         store.add(vec![withdrawn.clone(), left]).unwrap();
         assert_eq!((store.covers("a"), store.list()), (false, vec![withdrawn]));
+    }
+
+    #[test]
+    fn a_write_that_waited_for_admission_is_overdue_under_a_notice() {
+        let ((_state, store), waited) = (cluster(), Duration::from_millis(100));
+        assert!(!store.is_overdue_at_admission(waited));
+        store.add(vec![notice(&store, "a", "b")]).unwrap();
+        assert!(store.is_overdue_at_admission(waited));
+        assert!(!store.is_overdue_at_admission(Duration::ZERO));
     }
 
     #[test]

@@ -1,5 +1,6 @@
 //! The reasons why a request has no result.
 
+use crate::admission::Overloaded;
 use meridian_api::fencing::Hold;
 use meridian_base::NodeId;
 use meridian_partition::header::Freeze;
@@ -25,6 +26,9 @@ pub enum Refused {
     /// The leader is short of disk, and nobody else can lead: nothing was done.
     #[error("short of disk")]
     ShortOfDisk,
+    /// Admission control refused it, or it expired in a queue: nothing was done.
+    #[error("overloaded")]
+    Overloaded,
     /// Replication is behind by more than the table's RPO limit: nothing was done.
     #[error("the RPO limit is reached")]
     RpoLimit,
@@ -60,6 +64,9 @@ pub enum ItemError {
     /// The leader is short of disk; it was surely not applied.
     #[error("the leader is short of disk")]
     ShortOfDisk,
+    /// Admission control refused it, or it expired in a queue; it was surely not applied.
+    #[error("the node is overloaded")]
+    Overloaded,
     /// Replication is behind by more than the table's RPO limit; it was surely not applied.
     #[error("the RPO limit is reached")]
     RpoLimit,
@@ -72,4 +79,10 @@ pub enum ItemError {
     /// A replica is broken.
     #[error("{0}")]
     Broken(String),
+}
+
+impl From<Overloaded> for Refused {
+    fn from(_: Overloaded) -> Self {
+        Refused::Overloaded
+    }
 }

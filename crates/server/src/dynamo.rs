@@ -5,6 +5,8 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use http::HeaderValue;
 use meridian_admin::backend::AdminBackend;
+use meridian_api::timing::FinishedRequest;
+use meridian_api::trace::Span;
 use meridian_api::{Backend, RequestContext, Sender, replica_regions};
 use meridian_control::health::ProbeHealth;
 use meridian_wire::{ApiError, Operation};
@@ -60,6 +62,10 @@ impl RequestHandler for ApiHandler {
             }
             Err(error) => HttpAnswer::of(&error),
         }
+    }
+
+    fn record_request(&self, request: &FinishedRequest<'_>, span: Option<Span>) {
+        self.backend.record_request(request, span);
     }
 
     async fn ready(&self) -> Result<(), String> {

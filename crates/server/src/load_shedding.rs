@@ -27,6 +27,8 @@ const UNASKED_BYTES_MAX: usize = 2 << 30;
 const SMALL_BYTES_MAX: usize = 64 << 10;
 /// How often the body of a request is in memory while it is carried out: as text, as values, in the log.
 const COPIES: usize = 3;
+/// The memory of one decoded attribute value, whose JSON object may be 11 bytes. Maps and sets need the most.
+const VALUE_BYTES: usize = 256;
 
 /// What all requests of a process may use; clones share it.
 #[derive(Clone)]
@@ -115,9 +117,12 @@ impl Share {
     }
 
     /// Takes what it needs to carry out a request that was received whole, from somebody who may make it.
-    pub(crate) fn carry_out(&mut self) -> Result<(), Exhausted> {
+    pub(crate) fn carry_out(&mut self, body: &[u8]) -> Result<(), Exhausted> {
         self.become_known();
-        self.take(self.bytes * (COPIES - 1), self.bytes <= SMALL_BYTES_MAX)
+        let values = memchr::memchr_iter(b'{', body).count() * VALUE_BYTES;
+        // Every request must fit on an otherwise idle node.
+        let values = values.min((self.memory.0.bytes_max / 4 * 3).saturating_sub(self.bytes));
+        self.take(values.max(self.bytes * (COPIES - 1)), self.bytes <= SMALL_BYTES_MAX)
     }
 
     /// The same bytes, which keep this until the last copy of them is dropped.
@@ -167,17 +172,31 @@ mod tests {
         let memory = RequestMemory::new(64 * MB);
         let mut large = memory.begin(None);
         large.grow(16 * MB).unwrap();
-        large.carry_out().unwrap();
+        large.carry_out(b"").unwrap();
         let mut other = memory.begin(None);
         assert_eq!(other.grow(9 * MB), Err(Exhausted));
         assert_eq!(other.grow(8 * MB), Ok(()));
         assert_eq!(memory.begin(None).grow(MB), Err(Exhausted));
         let mut small = memory.begin(None);
-        assert_eq!(small.grow(SMALL_BYTES_MAX).and_then(|()| small.carry_out()), Ok(()));
+        assert_eq!(small.grow(SMALL_BYTES_MAX).and_then(|()| small.carry_out(b"")), Ok(()));
         drop((large, small));
         assert_eq!(other.grow(MB), Ok(()));
         drop(other);
         assert_eq!(memory.used().all, 0);
+    }
+
+    #[test]
+    fn a_body_of_many_small_values_is_charged_for_their_decoded_size() {
+        let memory = RequestMemory::new(64 * MB);
+        let admit = |body: &str| {
+            let mut share = memory.begin(None);
+            share.grow(body.len()).and_then(|()| share.carry_out(body.as_bytes())).map(|()| share)
+        };
+        let nested = r#"{"M":{"a":{"N":"1"}}},"#.repeat(100_000);
+        let first = admit(&nested).unwrap();
+        assert!(admit(&nested).is_err() && admit(&"x".repeat(nested.len())).is_ok());
+        drop(first);
+        assert!(admit(&nested.repeat(7)).is_ok());
     }
 
     #[test]

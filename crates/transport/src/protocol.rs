@@ -43,6 +43,8 @@ pub const NODE_BATCHES: u32 = 4;
 pub const HEALTH_REPORTS: u32 = 5;
 /// From this version on nodes support feature level 3.
 pub const HANDOVERS: u32 = 5;
+/// From this version on item requests carry a trace context, and their responses the time that they took.
+pub const REQUEST_TIMING: u32 = 5;
 
 /// The versions of `proto/peer.proto` that a node speaks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -22,6 +22,7 @@ mod status;
 mod table_routes;
 mod tables;
 mod tasks;
+mod top;
 mod untimed_faults;
 
 pub use archive::*;
@@ -39,4 +40,5 @@ pub use status::*;
 pub use table_routes::*;
 pub use tables::*;
 pub use tasks::*;
+pub use top::*;
 pub use untimed_faults::*;

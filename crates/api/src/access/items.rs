@@ -247,7 +247,7 @@ fn named_in(
     Ok(match member {
         "ProjectionExpression" => {
             let projection = Projection::parse(text, placeholders)?;
-            projection.paths().iter().map(|path| path.attribute.clone()).collect()
+            projection.paths().iter().map(|path| path.attribute.to_string()).collect()
         }
         "UpdateExpression" => {
             Update::parse(text, placeholders)?.attributes().into_iter().map(owned).collect()

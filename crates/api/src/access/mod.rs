@@ -60,6 +60,29 @@ pub fn check(
     if operation == Operation::PutResourcePolicy { check.keeps_access(fields) } else { Ok(()) }
 }
 
+/// Refuses a sender who may not scan a table or one of its indexes, and thus may not see its keys.
+pub fn check_scan(
+    backend: &dyn Backend,
+    region: &str,
+    sender: &Sender,
+    (table, index): (&str, Option<&str>),
+) -> Result<(), ApiError> {
+    let mut body = Vec::new();
+    let mut object = meridian_wire::json::Object::open(&mut body);
+    object.text("TableName", table);
+    if let Some(index) = index {
+        object.text("IndexName", index);
+    }
+    object.close();
+    let fields = meridian_wire::read_request(Operation::Scan, &body)?;
+    let context = RequestContext {
+        region: region.to_owned(),
+        endpoint: String::new(),
+        require_s3_permissions: false,
+    };
+    check(backend, &context, Some(sender), (Operation::Scan, &fields))
+}
+
 struct Check<'a> {
     region: &'a str,
     sender: &'a Sender,

@@ -107,7 +107,7 @@ fn returned(statement: &Statement, old_on_failure: bool) -> Vec<String> {
 
 /// The top-level attributes that a statement names.
 fn attributes(statement: &Statement) -> BTreeSet<String> {
-    let of = |path: &Path| path.attribute.clone();
+    let of = |path: &Path| path.attribute.to_string();
     let (mut named, condition): (BTreeSet<String>, _) = match statement {
         Statement::Select(select) => {
             let order = select.order.iter().map(|order| order.attribute.clone());

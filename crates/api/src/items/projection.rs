@@ -41,7 +41,7 @@ impl Wanted {
     /// The attributes of which the request asks for all or a part; none when it asks for all.
     pub fn names(&self) -> impl Iterator<Item = &str> {
         let paths = self.0.iter().flat_map(Projection::paths);
-        paths.map(|path| path.attribute.as_str())
+        paths.map(|path| &*path.attribute)
     }
 
     /// Refuses paths into key attributes.

@@ -140,7 +140,7 @@ pub async fn run(
     let page = backend.page(table, source.global_name(), request, read.consistency).await;
     let page = page.map_err(backend_error)?;
     let last = last_key(source, &page)?;
-    long_work::encode(backend, (page.items.len(), page.bytes), || {
+    long_work::encode_page(backend, (page.items.len(), page.bytes), || {
         let mut out = Vec::with_capacity(256);
         let mut answer = Object::open(&mut out);
         read.report.write(&mut answer, &read.name, &consumed(source, &page, read.consistency));

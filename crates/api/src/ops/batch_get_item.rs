@@ -183,6 +183,7 @@ impl Answer {
                 }
                 Err(
                     error @ (BackendError::Throttled
+                    | BackendError::Overloaded
                     | BackendError::Exceeded(_)
                     | BackendError::Timeout
                     | BackendError::ShortOfDisk

@@ -201,6 +201,7 @@ impl Answer {
                 }
                 Err(
                     error @ (BackendError::Throttled
+                    | BackendError::Overloaded
                     | BackendError::Exceeded(_)
                     | BackendError::ShortOfDisk
                     | BackendError::RpoLimit

@@ -35,7 +35,7 @@ pub async fn run(backend: &dyn Backend, mut fields: Fields) -> Result<Vec<u8>, A
                 let items = shown.collect::<Result<Vec<Item>, ApiError>>()?;
                 Ok(answer(|object| report.write(object, &name, &found.consumed), &items, next))
             };
-            return long_work::encode(backend, size, encode).await;
+            return long_work::encode_page(backend, size, encode).await;
         }
         // A statement about one item never gives a token.
         Plan::One(_) | Plan::Write(_) if token.is_some() => return Err(partiql::mismatch()),

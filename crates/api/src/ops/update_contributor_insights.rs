@@ -8,7 +8,7 @@ use crate::backend::Backend;
 use crate::errors::change;
 use crate::tables::{insights, table_lookup};
 
-/// Answers UpdateContributorInsights: the switch is kept and shown; nothing is counted.
+/// Answers UpdateContributorInsights: nodes count keys while it is enabled.
 pub async fn run(backend: &dyn Backend, mut fields: Fields) -> Result<Vec<u8>, ApiError> {
     let on = fields.take_text("ContributorInsightsAction").as_deref() == Some("ENABLE");
     let mode = match fields.take_text("ContributorInsightsMode").as_deref() {

@@ -11,6 +11,9 @@ use meridian_wire::ApiError;
 
 use crate::errors::invalid;
 
+/// How many columns may contain one value, which bounds the size of a row.
+const COPIES_MAX: usize = 4;
+
 /// The columns; all attributes when there are none.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Columns(Vec<(String, Path)>);
@@ -33,12 +36,22 @@ impl Columns {
             }
             columns.push((name, path));
         }
+        for (_, path) in &columns {
+            let covers = |other: &Path| {
+                other.attribute == path.attribute && path.steps.starts_with(&other.steps)
+            };
+            if columns.iter().filter(|(_, other)| covers(other)).count() > COPIES_MAX {
+                return Err(invalid(format!(
+                    "More than {COPIES_MAX} columns of the statement contain the document path {path}"
+                )));
+            }
+        }
         Ok(Columns(columns))
     }
 
     /// The attributes of which all or a part is shown; none when all of an item is.
     pub fn attributes(&self) -> impl Iterator<Item = &str> {
-        self.0.iter().map(|(_, path)| path.attribute.as_str())
+        self.0.iter().map(|(_, path)| &*path.attribute)
     }
 
     /// Takes what is shown out of an item.
@@ -55,8 +68,8 @@ impl Columns {
 
 fn name(path: &Path, place: usize) -> String {
     match path.steps.last() {
-        None => path.attribute.clone(),
-        Some(Step::Key(key)) => key.clone(),
+        None => path.attribute.to_string(),
+        Some(Step::Key(key)) => key.to_string(),
         Some(Step::Index(_)) => format!("_{place}"),
     }
 }

@@ -183,7 +183,7 @@ fn sort_conditions(
             return ranges.collect();
         }
         let Some(condition) = terms.take_sort(&attribute.name) else { break };
-        let goes_on = matches!(condition, SortCondition::Equal(_));
+        let goes_on = matches!(&condition, SortCondition::Equal(value) if fits(value));
         found.push((attribute.name.clone(), condition));
         if !goes_on {
             break;

@@ -9,8 +9,9 @@
 //!
 //! Tested by `partiql/tests.rs`.
 
+use meridian_base::limits::PARTITION_KEY_BYTES_MAX;
 use meridian_expression::{Comparator, Condition, Operand, Path, Predicate, SortCondition};
-use meridian_model::{AttributeValue, Item, KeyAttribute, KeySchema};
+use meridian_model::{AttributeValue, Item, KeyAttribute, KeySchema, value_bytes};
 
 /// The parts of a condition that are joined by `AND`.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -127,7 +128,8 @@ impl Terms {
         let mut keys = vec![Vec::new()];
         for attribute in attributes {
             let values = self.take_values(&attribute.name)?;
-            if keys.len().saturating_mul(values.len()) > most {
+            let is_no_key = |value| value_bytes(value) > PARTITION_KEY_BYTES_MAX;
+            if keys.len().saturating_mul(values.len()) > most || values.iter().any(is_no_key) {
                 return None;
             }
             let longer = |key: &Vec<AttributeValue>| {
@@ -157,7 +159,7 @@ impl Terms {
 }
 
 fn is_attribute(path: &Path, name: &str) -> bool {
-    path.steps.is_empty() && path.attribute == name
+    path.steps.is_empty() && *path.attribute == *name
 }
 
 /// Reads `name comparator value`, whichever way round it is written.
@@ -165,10 +167,10 @@ fn compared(part: &Predicate, name: &str) -> Option<(Comparator, AttributeValue)
     let Predicate::Compare { comparator, left, right } = part else { return None };
     match (left, right) {
         (Operand::Path(path), Operand::Value(value)) if is_attribute(path, name) => {
-            Some((*comparator, value.clone()))
+            Some((*comparator, AttributeValue::clone(value)))
         }
         (Operand::Value(value), Operand::Path(path)) if is_attribute(path, name) => {
-            Some((comparator.mirrored(), value.clone()))
+            Some((comparator.mirrored(), AttributeValue::clone(value)))
         }
         _ => None,
     }
@@ -183,7 +185,7 @@ fn any_of(part: &Predicate, name: &str) -> Option<Vec<AttributeValue>> {
     match part {
         Predicate::In { operand: Operand::Path(path), list } if is_attribute(path, name) => {
             let values = list.iter().map(|operand| match operand {
-                Operand::Value(value) => Some(value.clone()),
+                Operand::Value(value) => Some(AttributeValue::clone(value)),
                 Operand::Path(_) | Operand::Size(_) => None,
             });
             values.collect()
@@ -202,11 +204,13 @@ fn range(part: &Predicate, name: &str) -> Option<SortCondition> {
             operand: Operand::Path(path),
             low: Operand::Value(low),
             high: Operand::Value(high),
-        } if is_attribute(path, name) => Some(SortCondition::Between(low.clone(), high.clone())),
+        } if is_attribute(path, name) => {
+            Some(SortCondition::Between(AttributeValue::clone(low), AttributeValue::clone(high)))
+        }
         Predicate::BeginsWith(Operand::Path(path), Operand::Value(prefix))
             if is_attribute(path, name) =>
         {
-            Some(SortCondition::BeginsWith(prefix.clone()))
+            Some(SortCondition::BeginsWith(AttributeValue::clone(prefix)))
         }
         part => {
             let (comparator, value) = compared(part, name)?;

@@ -143,3 +143,10 @@ fn too_many_ranges_are_a_filter() {
         assert_eq!((pages.ranges.len(), pages.filter.is_some()), (ranges, ranges == 3));
     }
 }
+
+#[test]
+fn columns_cannot_multiply_a_value() {
+    assert!(planned("SELECT a, a.b, a.b.c, a.b.c.d, a.e FROM \"t-1\"").is_ok());
+    let refused = planned("SELECT a, a.b, a.b.c, a.b.c.d, a.b.c.d.e FROM \"t-1\"").unwrap_err();
+    assert!(format!("{refused:?}").contains("More than 4 columns"), "{refused:?}");
+}

@@ -4,7 +4,7 @@ use meridian_base::limits::is_long_work;
 use meridian_partition::GetOutcome;
 use meridian_wire::ApiError;
 
-use crate::backend::Backend;
+use crate::backend::{Backend, LongWork};
 
 const OVERLOADED: &str =
     "Too many large reads are in progress on this node. Send the request again later.";
@@ -16,7 +16,7 @@ pub async fn parse<T: Send>(
     work: impl FnOnce() -> Result<T, ApiError> + Send,
 ) -> Result<T, ApiError> {
     // The listener has already charged the body to its memory limit.
-    if is_long_work(0, bytes) { run(backend, 0, work).await } else { work() }
+    if is_long_work(0, bytes) { run(backend, LongWork::Parse, work).await } else { work() }
 }
 
 /// Decodes or encodes items that were read. It may refuse, so it must not follow a write.
@@ -25,7 +25,29 @@ pub async fn encode<T: Send>(
     (items, bytes): (usize, usize),
     work: impl FnOnce() -> Result<T, ApiError> + Send,
 ) -> Result<T, ApiError> {
-    if items > 0 && is_long_work(items, bytes) { run(backend, bytes, work).await } else { work() }
+    encode_as(backend, LongWork::EncodeItems, (items, bytes), work).await
+}
+
+/// The same for a page of a Query or Scan, which yields to point requests.
+pub async fn encode_page<T: Send>(
+    backend: &dyn Backend,
+    size: (usize, usize),
+    work: impl FnOnce() -> Result<T, ApiError> + Send,
+) -> Result<T, ApiError> {
+    encode_as(backend, LongWork::EncodePage, size, work).await
+}
+
+async fn encode_as<T: Send>(
+    backend: &dyn Backend,
+    kind: fn(usize) -> LongWork,
+    (items, bytes): (usize, usize),
+    work: impl FnOnce() -> Result<T, ApiError> + Send,
+) -> Result<T, ApiError> {
+    if items > 0 && is_long_work(items, bytes) {
+        run(backend, kind(bytes), work).await
+    } else {
+        work()
+    }
 }
 
 /// The number and the total size of the items.
@@ -35,10 +57,10 @@ pub fn size_of<'f>(found: impl IntoIterator<Item = &'f GetOutcome>) -> (usize, u
 
 async fn run<T: Send>(
     backend: &dyn Backend,
-    held_bytes: usize,
+    kind: LongWork,
     work: impl FnOnce() -> Result<T, ApiError> + Send,
 ) -> Result<T, ApiError> {
     let mut result = None;
-    backend.run_long_work(held_bytes, Box::new(|| result = Some(work()))).await;
+    backend.run_long_work(kind, Box::new(|| result = Some(work()))).await;
     result.unwrap_or_else(|| Err(ApiError::Throttling(OVERLOADED.to_owned(), Vec::new())))
 }

@@ -29,6 +29,7 @@ fn what_was_not_applied_can_be_sent_again() {
         (BackendError::ShortOfDisk, "ServiceUnavailableException"),
         (BackendError::NoQuorum, "ServiceUnavailableException"),
         (BackendError::RpoLimit, "ServiceUnavailableException"),
+        (BackendError::Overloaded, "ThrottlingException"),
         (BackendError::Throttled, "ProvisionedThroughputExceededException"),
     ] {
         let row = backend(error).row();

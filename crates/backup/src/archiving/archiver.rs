@@ -112,7 +112,7 @@ impl Archiver {
     pub fn start(self) -> Task {
         // Registered first, so that the partition cannot sleep before the task is polled.
         let report = self.hosted.tasks.begin("archive", "");
-        Task::start_background(self.run(report))
+        Task::start_isolated(self.run(report))
     }
 
     async fn run(self, report: Report) {
@@ -383,7 +383,7 @@ impl Archiver {
     async fn has_base(&self, progress: &mut Progress) -> Result<bool, Interrupted> {
         let (objects, base) = (Arc::clone(&self.objects), progress.base);
         let read = async move { read_base(&objects, base).await };
-        let under_way = progress.base_read.get_or_insert_with(|| rt::spawn(read));
+        let under_way = progress.base_read.get_or_insert_with(|| rt::spawn_background(read));
         if !under_way.is_finished() {
             return Ok(false);
         }
@@ -528,7 +528,7 @@ impl Archiver {
                 }
                 Ok(base)
             };
-            *next_base = Some(rt::spawn(taken));
+            *next_base = Some(rt::spawn_background(taken));
         }
         Ok(())
     }

@@ -57,6 +57,7 @@ impl BaseBackupView {
             if !hosted.replica.owns_items() {
                 return Err(Interrupted::Sealed);
             }
+            let permit = hosted.admission.background(hosted.spec.table).await;
             let begin = rt::now();
             let spec = hosted.spec.clone();
             let (back, page) = rt::blocking(move || {
@@ -73,6 +74,7 @@ impl BaseBackupView {
             let name = ObjectName::BaseBackupChunk { partition, position, chunk: end.chunks };
             let encoded = chunk.encode();
             let worked = begin.elapsed();
+            drop(permit);
             objects.put(&name, encoded).await?;
             end.chunks += 1;
             from = page.next.filter(CopyFrom::has_items);

@@ -77,7 +77,7 @@ impl Maintenance {
         if self.under_way.is_none() && rt::now() >= self.at {
             (self.at, self.has_begun) = (rt::now() + INTERVAL, true);
             let (objects, kept) = (Arc::clone(objects), kept());
-            self.under_way = Some(rt::spawn(async move {
+            self.under_way = Some(rt::spawn_background(async move {
                 expire(&objects, of, kept.from_ms).await?;
                 merge(&objects, of, upto, kept.is_read).await?;
                 expire_parents(&objects, &kept.partitions, kept.from_ms).await

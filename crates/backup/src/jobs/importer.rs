@@ -244,7 +244,7 @@ impl Importer {
         let (format, compression) = imports::format(&self.import.request);
         let attributes = &self.import.request.definition.attributes;
         let mut reader = ObjectReader::new(&format, compression, attributes);
-        let mut in_flight = FuturesUnordered::new();
+        let (mut in_flight, mut permit) = (FuturesUnordered::new(), None);
         let ended = loop {
             let bytes = match object.next().await {
                 Ok(bytes) => bytes,
@@ -261,6 +261,10 @@ impl Importer {
                 {
                     let (index, written) = done?;
                     self.count(progress, path, index, written);
+                }
+                if row.index.is_multiple_of(IN_FLIGHT_MAX as u64) {
+                    drop(permit.take());
+                    permit = Some(self.node.hosting.admission.background(self.import.table).await);
                 }
                 in_flight.push(self.write(row));
             }

@@ -21,6 +21,7 @@ use meridian_base::{Cause, Change, Hlc, Incarnation, Origin, Position, Version, 
 use meridian_control::region::{Command, RestoreSource, Restored};
 use meridian_partition::{Consumer, Replicated, ReplicatedOutcome, layout};
 use meridian_raft::rt;
+use meridian_replica::admission::Chunk;
 use meridian_replica::partitions::hosting::HostedPartition;
 use meridian_replica::refused::Refused;
 use meridian_replica::tasks::attempts::Retries;
@@ -245,7 +246,9 @@ impl Restorer {
         let bytes_max = self.node.rate_limit.as_ref().map_or(BATCH_BYTES_MAX, |rate_limit| {
             (rate_limit.limit / HELD_BATCHES_PER_S).clamp(HELD_BATCH_BYTES_MIN, BATCH_BYTES_MAX)
         });
-        for batch in batches(items, bytes_max) {
+        let largest =
+            Chunk { items: BATCH_ITEMS, bytes: usize::try_from(bytes_max).unwrap_or(usize::MAX) };
+        for batch in batches(items, self.hosted.admission.chunk(largest)) {
             // Who writes them has failed: that error is the one that counts.
             if to.send(batch).await.is_err() {
                 return;
@@ -260,6 +263,7 @@ impl Restorer {
         }
         let changes: Vec<Change> = items.into_iter().map(|item| self.change(item)).collect();
         loop {
+            let _permit = self.hosted.admission.background(self.hosted.spec.table).await;
             match self.hosted.replicate(changes.clone(), false, None).await {
                 Ok(outcomes) if !outcomes.iter().any(waits) => break,
                 // It may have been applied: merging it twice is merging it once.
@@ -330,13 +334,13 @@ fn waits(change: &Replicated) -> bool {
 }
 
 /// Items in portions for one request each, of so many bytes at most unless one item has more.
-fn batches(items: Vec<ArchivedItem>, bytes_max: u64) -> Vec<Vec<ArchivedItem>> {
+fn batches(items: Vec<ArchivedItem>, chunk: Chunk) -> Vec<Vec<ArchivedItem>> {
     let mut batches: Vec<Vec<ArchivedItem>> = Vec::new();
     let mut bytes = 0;
     for item in items {
         bytes += item.bytes();
         match batches.last_mut() {
-            Some(last) if last.len() < BATCH_ITEMS && bytes < bytes_max => last.push(item),
+            Some(last) if last.len() < chunk.items && bytes < chunk.bytes as u64 => last.push(item),
             Some(_) | None => {
                 bytes = item.bytes();
                 batches.push(vec![item]);
@@ -360,7 +364,8 @@ mod tests {
                 image: vec![0; *bytes - 1].into(),
                 version,
             };
-            let portions = batches(bytes.iter().map(item).collect(), 100);
+            let portions =
+                batches(bytes.iter().map(item).collect(), Chunk { items: BATCH_ITEMS, bytes: 100 });
             assert_eq!(portions.iter().map(Vec::len).collect::<Vec<_>>(), expected, "{bytes:?}");
         };
         check(&[], &[]);

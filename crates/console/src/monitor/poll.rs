@@ -74,7 +74,16 @@ pub async fn node(
     )?;
     let gauge = |name| series(&page, name).next().map(|one| one.value);
     let counters = Requests::of_node(&page);
+    let cpu_ms = gauge("meridian_process_cpu_milliseconds_total");
+    let cpu_percent = || {
+        let age = previous.age().filter(|age| *age < RATE_INTERVAL_MAX)?;
+        Some((cpu_ms? - previous.latest()?.cpu_ms?) / age.as_secs_f64() / 10.0)
+            .filter(|it| *it >= 0.0)
+    };
     Ok(NodeView {
+        resident_bytes: gauge("meridian_process_resident_bytes"),
+        cpu_ms,
+        cpu_percent: cpu_percent(),
         unready: (!is_ready).then_some(reason),
         disk_free_bytes: gauge("meridian_disk_free_bytes"),
         clock_ahead_ms: gauge("meridian_clock_ahead_ms"),

@@ -85,6 +85,10 @@ pub struct NodeView {
     pub unready: Option<String>,
     pub disk_free_bytes: Option<f64>,
     pub clock_ahead_ms: Option<f64>,
+    pub resident_bytes: Option<f64>,
+    pub cpu_ms: Option<f64>,
+    /// The processor time since the previous poll, as a percentage of one core.
+    pub cpu_percent: Option<f64>,
     pub conflicts: f64,
     pub counters: Requests,
     pub rates: Option<Requests>,

@@ -18,6 +18,7 @@ pub enum Section {
     Nodes,
     Tables,
     Items,
+    Requests,
     Replication,
     Backups,
     Drills,
@@ -25,11 +26,12 @@ pub enum Section {
     Other,
 }
 
-const NAVIGATION: [(Section, &str, &str); 8] = [
+const NAVIGATION: [(Section, &str, &str); 9] = [
     (Section::Overview, "Overview", "/"),
     (Section::Nodes, "Nodes", "/nodes"),
     (Section::Tables, "Tables", "/tables"),
     (Section::Items, "Items", "/items"),
+    (Section::Requests, "Requests", "/requests"),
     (Section::Replication, "Replication", "/replication"),
     (Section::Backups, "Backups", "/backups"),
     (Section::Drills, "Drills", "/drills"),

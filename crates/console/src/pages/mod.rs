@@ -11,6 +11,7 @@ pub mod nodes;
 pub mod operations;
 pub mod overview;
 pub mod replication;
+pub mod requests;
 pub mod review;
 pub mod runbook;
 pub mod sign_in;

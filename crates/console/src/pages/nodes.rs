@@ -12,11 +12,14 @@ use meridian_admin::health::replicas::ReplicaMove;
 use meridian_admin::types::{FailingTask, NodeState, NodeStatus};
 use std::collections::BTreeSet;
 
-const HEADINGS: [&str; 12] = [
+const HEADINGS: [&str; 15] = [
     "Node",
     "State",
+    "Addresses",
     "Zone",
     "Version",
+    "#CPU",
+    "#Memory",
     "#Free disk",
     "#Clock offset",
     "#Replicas",
@@ -70,10 +73,13 @@ fn row(snapshot: &Snapshot, region: &str, id: u64) -> Markup {
     let (fields, name) = (id.to_string(), format!("node {id}"));
     html! {
         tr.stale[current.is_none()] data-node=(id) {
-            th scope="row" title=[record.map(|node| &node.admin)] { (id) }
+            th scope="row" { (id) }
             td { (state(observed, record)) }
+            td { (addresses(record)) }
             td { (record.map_or(UNKNOWN, |node| &node.zone)) }
             td { (record.and_then(|node| node.version.as_deref()).unwrap_or(UNKNOWN)) }
+            td.number { (known(current.and_then(|view| view.cpu_percent), |percent| format!("{percent:.0} %"))) }
+            td.number { (known(current.and_then(|view| view.resident_bytes), format::bytes)) }
             td.number { (known(view.and_then(|view| view.disk_free_bytes), format::bytes)) }
             td.number { (known(view.and_then(|view| view.clock_ahead_ms), format::milliseconds)) }
             td.number { (known(placement, |held| count(held.replicas as f64))) }
@@ -87,6 +93,11 @@ fn row(snapshot: &Snapshot, region: &str, id: u64) -> Markup {
             }
         }
     }
+}
+
+fn addresses(record: Option<&NodeStatus>) -> Markup {
+    let Some(node) = record else { return html! { (UNKNOWN) } };
+    html! { (node.client) br; small { "admin " (node.admin) } }
 }
 
 fn state(observed: Option<&Observed<NodeView>>, record: Option<&NodeStatus>) -> Markup {

@@ -16,6 +16,8 @@ pub async fn get(visit: &Visit<'_>) -> HttpResponse {
         "/badge" => return html(StatusCode::OK, layout::health_badge(visit).into_string()),
         "/nodes" => pages::nodes::page(visit),
         "/operations" => pages::operations::page(visit).await,
+        "/requests" => pages::requests::page(visit).await,
+        "/requests/keys" => pages::requests::keys(visit).await,
         "/tables" => tables::page(visit).await,
         "/tables/new" => tables::create_form(visit),
         "/table" => tables::detail::page(visit).await,

@@ -39,6 +39,8 @@ const LAST_ANSWERS: Duration = Duration::from_secs(5);
 const RECONNECT_BACKOFF: Duration = Duration::from_millis(50);
 /// First size of a receive buffer, in bytes; it grows with the answers.
 const BUFFER_BYTES: usize = 16 * 1024;
+/// The error codes of a request that was refused because of load.
+const THROTTLING: [&str; 2] = ["#ThrottlingException", "#ProvisionedThroughputExceededException"];
 
 type Shared = Rc<RefCell<Measured>>;
 
@@ -48,6 +50,7 @@ pub(super) fn run(args: &BenchArgs) -> anyhow::Result<Measured> {
     let measured = Measured {
         latencies: Histogram::new_with_bounds(1, LATENCY_US_MAX, LATENCY_DIGITS)?,
         errors: 0,
+        throttled: 0,
         first_error: None,
         span: Duration::ZERO,
     };
@@ -56,7 +59,7 @@ pub(super) fn run(args: &BenchArgs) -> anyhow::Result<Measured> {
     let local = LocalSet::new();
     let began = Instant::now();
     for number in 0..args.clients {
-        let client = BenchClient::new(args, &authority, number, shared.clone());
+        let client = BenchClient::new(args, &authority, shared.clone());
         local.spawn_local(client.run(Schedule::new(args, began, number)));
     }
     runtime.block_on(async {
@@ -66,6 +69,7 @@ pub(super) fn run(args: &BenchArgs) -> anyhow::Result<Measured> {
     let mut measured = shared.replace(Measured {
         latencies: Histogram::new(LATENCY_DIGITS)?,
         errors: 0,
+        throttled: 0,
         first_error: None,
         span: Duration::ZERO,
     });
@@ -111,7 +115,7 @@ struct BenchClient {
 }
 
 impl BenchClient {
-    fn new(args: &BenchArgs, authority: &str, number: u32, shared: Shared) -> BenchClient {
+    fn new(args: &BenchArgs, authority: &str, shared: Shared) -> BenchClient {
         let table = table_name(args);
         let host = http::address(authority).to_owned();
         let sender = Sender { host, signer: Signer::of_environment() };
@@ -127,7 +131,8 @@ impl BenchClient {
             authority: authority.to_owned(),
             templates,
             keys: args.keys,
-            random: SmallRng::seed_from_u64(u64::from(number)),
+            // With fixed seeds, a second run would put the stored values again, which needs no write.
+            random: SmallRng::seed_from_u64(rand::random()),
             shared,
             began: Instant::now(),
         }
@@ -161,6 +166,7 @@ impl BenchClient {
             }
             Err(error) => {
                 shared.errors += 1;
+                shared.throttled += u64::from(THROTTLING.iter().any(|code| error.contains(code)));
                 shared.first_error.get_or_insert(error);
             }
         }

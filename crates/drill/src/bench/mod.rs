@@ -92,6 +92,8 @@ pub(crate) struct Measured {
     pub(crate) latencies: Histogram<u64>,
     /// Requests that were not answered with success.
     pub(crate) errors: u64,
+    /// Those of the errors that are throttling.
+    pub(crate) throttled: u64,
     /// The first error, for people.
     pub(crate) first_error: Option<String>,
     /// From the first request to the last answer.
@@ -159,6 +161,7 @@ fn json_of(args: &BenchArgs, measured: &Measured) -> Value {
         "duration_s": measured.span.as_secs_f64(),
         "ok": measured.latencies.len(),
         "errors": measured.errors,
+        "throttled": measured.throttled,
         "first_error": measured.first_error,
         "per_s": throughput(measured),
         "latency_ms": latency,
@@ -167,14 +170,15 @@ fn json_of(args: &BenchArgs, measured: &Measured) -> Value {
 
 fn print(args: &BenchArgs, measured: &Measured) {
     println!(
-        "{}, {} loop, {} clients, {}-byte values: {} answered in {:.1} s, {} errors",
+        "{}, {} loop, {} clients, {}-byte values: {} answered in {:.1} s, {} errors, {} of them throttling",
         op_name(args),
         mode(args),
         args.clients,
         args.item_bytes,
         measured.latencies.len(),
         measured.span.as_secs_f64(),
-        measured.errors
+        measured.errors,
+        measured.throttled
     );
     println!("{:.0} a second", throughput(measured));
     let latency = PERCENTILES

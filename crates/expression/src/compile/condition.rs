@@ -240,12 +240,11 @@ impl Resolver<'_> {
     fn has_type(&mut self, call: &Call) -> Result<Predicate, Problem> {
         let (operand, type_name) = self.pair(Function::Type, call)?;
         let refused = |operand| Problem::OperandType { operator: Function::Type.name(), operand };
-        let type_name = match type_name {
-            Operand::Value(AttributeValue::S(name)) => name,
-            other => return Err(refused(static_type(&other).unwrap_or(ANY_TYPE))),
+        let Some(name) = type_name.as_text() else {
+            return Err(refused(static_type(&type_name).unwrap_or(ANY_TYPE)));
         };
-        let known = TYPE_NAMES.into_iter().find(|known| *known == type_name);
-        let type_name = known.ok_or(Problem::UnknownType(type_name))?;
+        let known = TYPE_NAMES.into_iter().find(|known| *known == name);
+        let type_name = known.ok_or_else(|| Problem::UnknownType(name.to_owned()))?;
         Ok(Predicate::HasType(operand, type_name))
     }
 

@@ -16,6 +16,8 @@
 pub(crate) mod condition;
 pub(crate) mod update;
 
+use std::sync::Arc;
+
 use meridian_base::limits::NESTING_LEVELS_MAX;
 use meridian_model::AttributeValue;
 
@@ -103,17 +105,17 @@ impl Resolver<'_> {
 
     fn step(&mut self, step: &WrittenStep) -> Result<Step, Problem> {
         match step {
-            WrittenStep::Name(name) => Ok(Step::Key(name.clone())),
+            WrittenStep::Name(name) => Ok(Step::Key(name.as_str().into())),
             WrittenStep::Placeholder(placeholder) => self
                 .placeholders
                 .name(placeholder)
-                .map(|name| Step::Key(name.to_owned()))
+                .map(|name| Step::Key(Arc::clone(name)))
                 .ok_or_else(|| Problem::UndefinedName(placeholder.clone())),
             WrittenStep::Index(digits) => index_of(digits).map(Step::Index),
         }
     }
 
-    fn value(&mut self, placeholder: &str) -> Result<AttributeValue, Problem> {
+    fn value(&mut self, placeholder: &str) -> Result<Arc<AttributeValue>, Problem> {
         self.placeholders
             .value(placeholder)
             .cloned()

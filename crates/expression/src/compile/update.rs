@@ -110,7 +110,7 @@ impl Resolver<'_> {
             WrittenAction::Remove(_) => Ok(UpdateAction::Remove(path)),
             WrittenAction::Add(_, value) => {
                 let value = self.value(value)?;
-                let fits = value.is_set() || matches!(value, AttributeValue::N(_));
+                let fits = value.is_set() || matches!(*value, AttributeValue::N(_));
                 self.check_section("ADD", fits, &value)?;
                 Ok(UpdateAction::Add(path, value))
             }

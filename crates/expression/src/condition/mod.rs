@@ -7,15 +7,19 @@
 //!
 //! Tested by `condition/tests.rs`.
 
+mod evaluation;
 #[cfg(test)]
 mod tests;
 
-use std::borrow::Cow;
-use std::cmp::Ordering;
+pub(crate) use evaluation::order;
 
-use meridian_model::{AttributeValue, Item, KeyNames, Number};
+use std::collections::BTreeSet;
 
-use crate::ast::{Comparator, Operand, Predicate};
+use evaluation::Evaluation;
+pub use evaluation::Steps;
+use meridian_model::{Item, KeyNames};
+
+use crate::ast::Predicate;
 use crate::compile::condition::compile_condition;
 use crate::compile::invalid;
 use crate::error::{ExpressionError, ExpressionKind, KeyUseError};
@@ -70,10 +74,10 @@ impl Condition {
 
     /// The attributes that it names, in order of their first use.
     pub fn attributes(&self) -> Vec<String> {
-        let mut names: Vec<String> = Vec::new();
+        let (mut names, mut seen) = (Vec::new(), BTreeSet::new());
         self.predicate.for_each_path(&mut |path| {
-            if !names.contains(&path.attribute) {
-                names.push(path.attribute.clone());
+            if seen.insert(&path.attribute) {
+                names.push(path.attribute.to_string());
             }
         });
         names
@@ -82,6 +86,14 @@ impl Condition {
     /// Tells whether `item` satisfies the condition. An item that does not exist is an empty one.
     pub fn matches(&self, item: &Item) -> bool {
         self.predicate.matches(item)
+    }
+
+    /// As [`Condition::matches`], and adds the work to `steps`. The result is meaningless if that exceeds their limit.
+    pub fn matches_counting(&self, item: &Item, steps: &mut Steps) -> bool {
+        let mut evaluation = Evaluation::new(item, steps.limit.saturating_sub(steps.taken));
+        let matches = evaluation.matches(&self.predicate);
+        steps.taken += evaluation.steps;
+        matches
     }
 
     /// The condition as it is where items lack the attributes that `is_hidden` names.
@@ -100,7 +112,7 @@ impl Condition {
         let mut nested = None;
         self.predicate.for_each_path(&mut |path| {
             if !path.steps.is_empty() && schema.contains(&path.attribute) {
-                nested.get_or_insert_with(|| path.attribute.clone());
+                nested.get_or_insert_with(|| path.attribute.to_string());
             }
         });
         nested.map_or(Ok(()), |name| Err(KeyUseError::Nested(name).into()))
@@ -111,7 +123,7 @@ impl Condition {
         let mut used = None;
         self.predicate.for_each_path(&mut |path| {
             if schema.contains(&path.attribute) {
-                used.get_or_insert_with(|| path.attribute.clone());
+                used.get_or_insert_with(|| path.attribute.to_string());
             }
         });
         used.map_or(Ok(()), |name| Err(KeyUseError::Filtered(name).into()))
@@ -127,119 +139,6 @@ impl std::fmt::Display for Condition {
 impl Predicate {
     /// Tells whether `item` satisfies the predicate.
     pub fn matches(&self, item: &Item) -> bool {
-        match self {
-            Predicate::Compare { comparator, left, right } => {
-                compare(*comparator, left.value(item), right.value(item))
-            }
-            Predicate::Between { operand, low, high } => {
-                let value = operand.value(item);
-                ordered(low.value(item), value.clone()).is_some_and(Ordering::is_le)
-                    && ordered(value, high.value(item)).is_some_and(Ordering::is_le)
-            }
-            Predicate::In { operand, list } => {
-                let value = operand.value(item);
-                value.is_some() && list.iter().any(|other| other.value(item) == value)
-            }
-            Predicate::Exists(path) => path.resolve(item).is_some(),
-            Predicate::NotExists(path) => path.resolve(item).is_none(),
-            Predicate::HasType(operand, type_name) => {
-                operand.value(item).is_some_and(|value| value.type_name() == *type_name)
-            }
-            Predicate::BeginsWith(operand, prefix) => {
-                both(operand.value(item), prefix.value(item), begins_with)
-            }
-            Predicate::Contains(operand, part) => {
-                both(operand.value(item), part.value(item), contains)
-            }
-            Predicate::And(parts) => parts.iter().all(|part| part.matches(item)),
-            Predicate::Or(parts) => parts.iter().any(|part| part.matches(item)),
-            Predicate::Not(inner) => !inner.matches(item),
-        }
-    }
-}
-
-type Value<'a> = Option<Cow<'a, AttributeValue>>;
-
-impl Operand {
-    fn value<'a>(&'a self, item: &'a Item) -> Value<'a> {
-        match self {
-            Operand::Path(path) => path.resolve(item).map(Cow::Borrowed),
-            Operand::Value(value) => Some(Cow::Borrowed(value)),
-            Operand::Size(inner) => {
-                let size = u64::try_from(size(inner.value(item)?.as_ref())?).ok()?;
-                Some(Cow::Owned(AttributeValue::N(Number::from(size))))
-            }
-        }
-    }
-}
-
-fn both(
-    left: Value<'_>,
-    right: Value<'_>,
-    test: fn(&AttributeValue, &AttributeValue) -> bool,
-) -> bool {
-    matches!((left, right), (Some(left), Some(right)) if test(&left, &right))
-}
-
-fn compare(comparator: Comparator, left: Value<'_>, right: Value<'_>) -> bool {
-    match comparator {
-        Comparator::Equal => both(left, right, |left, right| left == right),
-        Comparator::NotEqual => !both(left, right, |left, right| left == right),
-        Comparator::Less => ordered(left, right).is_some_and(Ordering::is_lt),
-        Comparator::LessOrEqual => ordered(left, right).is_some_and(Ordering::is_le),
-        Comparator::Greater => ordered(left, right).is_some_and(Ordering::is_gt),
-        Comparator::GreaterOrEqual => ordered(left, right).is_some_and(Ordering::is_ge),
-    }
-}
-
-fn ordered(left: Value<'_>, right: Value<'_>) -> Option<Ordering> {
-    order(left?.as_ref(), right?.as_ref())
-}
-
-/// The order of two texts, numbers or byte strings; none for other types and for two types.
-pub(crate) fn order(left: &AttributeValue, right: &AttributeValue) -> Option<Ordering> {
-    match (left, right) {
-        (AttributeValue::S(left), AttributeValue::S(right)) => Some(left.cmp(right)),
-        (AttributeValue::N(left), AttributeValue::N(right)) => Some(left.cmp(right)),
-        (AttributeValue::B(left), AttributeValue::B(right)) => Some(left.cmp(right)),
-        _ => None,
-    }
-}
-
-fn begins_with(value: &AttributeValue, prefix: &AttributeValue) -> bool {
-    match (value, prefix) {
-        (AttributeValue::S(value), AttributeValue::S(prefix)) => value.starts_with(prefix),
-        (AttributeValue::B(value), AttributeValue::B(prefix)) => value.starts_with(prefix),
-        _ => false,
-    }
-}
-
-/// A part of a text or byte string, a member of a set, or an element of a list.
-fn contains(value: &AttributeValue, part: &AttributeValue) -> bool {
-    match (value, part) {
-        (AttributeValue::S(value), AttributeValue::S(part)) => value.contains(part),
-        (AttributeValue::B(value), AttributeValue::B(part)) => {
-            part.is_empty() || value.windows(part.len()).any(|window| window == part)
-        }
-        (AttributeValue::Ss(set), AttributeValue::S(member)) => set.contains(member),
-        (AttributeValue::Ns(set), AttributeValue::N(member)) => set.contains(member),
-        (AttributeValue::Bs(set), AttributeValue::B(member)) => set.contains(member),
-        (AttributeValue::L(list), part) => list.contains(part),
-        _ => false,
-    }
-}
-
-/// What `size` counts: UTF-16 units of a text, bytes, members, elements or entries; none for
-/// types without a size.
-fn size(value: &AttributeValue) -> Option<usize> {
-    match value {
-        AttributeValue::S(text) => Some(text.encode_utf16().count()),
-        AttributeValue::B(bytes) => Some(bytes.len()),
-        AttributeValue::Ss(set) => Some(set.len()),
-        AttributeValue::Ns(set) => Some(set.len()),
-        AttributeValue::Bs(set) => Some(set.len()),
-        AttributeValue::L(list) => Some(list.len()),
-        AttributeValue::M(map) => Some(map.len()),
-        AttributeValue::N(_) | AttributeValue::Bool(_) | AttributeValue::Null => None,
+        Evaluation::new(item, usize::MAX).matches(self)
     }
 }

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::testing::{b, item, l, m, n, ns, placeholders, s, ss};
-use meridian_model::KeySchema;
+use meridian_model::{AttributeValue, KeySchema};
 
 fn values() -> Vec<(&'static str, AttributeValue)> {
     vec![

@@ -10,6 +10,7 @@
 mod tests;
 
 use std::ops::Bound;
+use std::sync::Arc;
 
 use meridian_model::global_index::entry_prefix;
 use meridian_model::local_index::{index_end, index_start};
@@ -299,6 +300,7 @@ fn compare(
         (Operand::Value(_), Operand::Size(_)) => return Err(KeyConditionError::NestedOperation),
         (Operand::Value(_), Operand::Value(_)) => return Err(KeyConditionError::NoAttribute),
     };
+    let value = Arc::unwrap_or_clone(value);
     let term = match comparator {
         Comparator::Equal => SortCondition::Equal(value),
         Comparator::NotEqual => return Err(KeyConditionError::Operator("<>")),
@@ -325,7 +327,7 @@ fn attribute_first<const N: usize>(
     let mut values = Vec::with_capacity(N);
     for other in others {
         match other {
-            Operand::Value(value) => values.push(value),
+            Operand::Value(value) => values.push(Arc::unwrap_or_clone(value)),
             Operand::Path(_) => return Err(KeyConditionError::TwoAttributes),
             Operand::Size(_) => return Err(KeyConditionError::NestedOperation),
         }
@@ -334,5 +336,9 @@ fn attribute_first<const N: usize>(
 }
 
 fn top_level(path: Path) -> Result<String, KeyConditionError> {
-    if path.steps.is_empty() { Ok(path.attribute) } else { Err(KeyConditionError::NestedAttribute) }
+    if path.steps.is_empty() {
+        Ok(path.attribute.to_string())
+    } else {
+        Err(KeyConditionError::NestedAttribute)
+    }
 }

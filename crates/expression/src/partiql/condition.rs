@@ -157,16 +157,16 @@ impl Cursor<'_> {
         } else {
             return match self.value()? {
                 AttributeValue::L(list) if !list.is_empty() => {
-                    Ok(list.into_iter().map(Operand::Value).collect())
+                    Ok(list.into_iter().map(Operand::from).collect())
                 }
                 AttributeValue::Ss(set) => {
-                    Ok(set.into_iter().map(|m| Operand::Value(AttributeValue::S(m))).collect())
+                    Ok(set.into_iter().map(|m| Operand::from(AttributeValue::S(m))).collect())
                 }
                 AttributeValue::Ns(set) => {
-                    Ok(set.into_iter().map(|m| Operand::Value(AttributeValue::N(m))).collect())
+                    Ok(set.into_iter().map(|m| Operand::from(AttributeValue::N(m))).collect())
                 }
                 AttributeValue::Bs(set) => {
-                    Ok(set.into_iter().map(|m| Operand::Value(AttributeValue::B(m))).collect())
+                    Ok(set.into_iter().map(|m| Operand::from(AttributeValue::B(m))).collect())
                 }
                 _ => Err(Malformed::Expected("a list of values behind IN").into()),
             };
@@ -200,7 +200,7 @@ impl Cursor<'_> {
             return Ok(inner);
         }
         if self.is_value() {
-            return self.value().map(|value| Part::Operand(Operand::Value(value)));
+            return self.value().map(|value| Part::Operand(value.into()));
         }
         match self.peek(0).clone() {
             Token::Word(word) if *self.peek(1) == Token::Sign("(") => {
@@ -286,12 +286,8 @@ fn path_of(operand: Operand) -> Result<Path, StatementError> {
 
 fn type_named(operand: &Operand) -> Result<&'static str, StatementError> {
     const NAMES: [&str; 10] = ["S", "N", "B", "SS", "NS", "BS", "L", "M", "BOOL", "NULL"];
-    let name = match operand {
-        Operand::Value(AttributeValue::S(name)) => name.as_str(),
-        Operand::Value(_) | Operand::Path(_) | Operand::Size(_) => {
-            return Err(Malformed::Expected("the name of a type in single quotes").into());
-        }
-    };
+    let name =
+        operand.as_text().ok_or(Malformed::Expected("the name of a type in single quotes"))?;
     NAMES
         .into_iter()
         .find(|known| *known == name)

@@ -52,7 +52,7 @@ impl Cursor<'_> {
             ("set_delete", UpdateAction::Delete),
         ] {
             if self.take_call(function) {
-                return self.set_change(function, &path).map(|value| action(path, value));
+                return self.set_change(function, &path).map(|value| action(path, value.into()));
             }
         }
         let left = self.set_operand()?;
@@ -99,7 +99,7 @@ impl Cursor<'_> {
 
     fn set_operand(&mut self) -> Result<SetOperand, StatementError> {
         if self.is_value() {
-            return self.value().map(SetOperand::Value);
+            return self.value().map(SetOperand::from);
         }
         if self.take_call("list_append") {
             return self.deeper(|cursor| {

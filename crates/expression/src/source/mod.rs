@@ -14,6 +14,7 @@
 mod tests;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use meridian_base::codec::{DecodeError, Reader, put_bytes, put_var};
 use meridian_model::{AttributeValue, decode_item, encode_item};
@@ -73,30 +74,35 @@ enum Binding {
 #[derive(Debug, Default)]
 pub(crate) struct Printer {
     text: String,
-    names: BTreeMap<String, String>,
-    values: BTreeMap<String, AttributeValue>,
+    names: BTreeMap<Arc<str>, String>,
+    /// By address, so that a shared value is printed once.
+    values: BTreeMap<*const AttributeValue, (String, Arc<AttributeValue>)>,
 }
 
 impl Printer {
     pub(crate) fn finish(self) -> ExpressionSource {
-        let names = self.names.into_iter().map(|(name, placeholder)| (placeholder, name)).collect();
-        ExpressionSource { text: self.text, names, values: self.values }
+        let names =
+            self.names.into_iter().map(|(name, placeholder)| (placeholder, name.to_string()));
+        let values =
+            self.values.into_values().map(|(key, value)| (key, Arc::unwrap_or_clone(value)));
+        ExpressionSource { text: self.text, names: names.collect(), values: values.collect() }
     }
 
     fn put(&mut self, text: &str) {
         self.text.push_str(text);
     }
 
-    fn name(&mut self, name: &str) {
+    fn name(&mut self, name: &Arc<str>) {
         let next = self.names.len();
-        let placeholder = self.names.entry(name.to_owned()).or_insert_with(|| format!("#n{next}"));
+        let placeholder = self.names.entry(Arc::clone(name)).or_insert_with(|| format!("#n{next}"));
         self.text.push_str(placeholder);
     }
 
-    fn value(&mut self, value: &AttributeValue) {
-        let placeholder = format!(":v{}", self.values.len());
-        self.put(&placeholder);
-        self.values.insert(placeholder, value.clone());
+    fn value(&mut self, value: &Arc<AttributeValue>) {
+        let next = self.values.len();
+        let entry = self.values.entry(Arc::as_ptr(value));
+        let (placeholder, _) = entry.or_insert_with(|| (format!(":v{next}"), Arc::clone(value)));
+        self.text.push_str(placeholder);
     }
 
     fn separated<T>(&mut self, separator: &str, parts: &[T], mut print: impl FnMut(&mut Self, &T)) {
@@ -148,7 +154,7 @@ impl Printer {
             Predicate::Exists(path) => self.path_function("attribute_exists", path),
             Predicate::NotExists(path) => self.path_function("attribute_not_exists", path),
             Predicate::HasType(operand, type_name) => {
-                let type_name = Operand::Value(AttributeValue::S((*type_name).to_owned()));
+                let type_name = Operand::from(AttributeValue::S((*type_name).to_owned()));
                 self.function("attribute_type", operand, &type_name);
             }
             Predicate::BeginsWith(operand, prefix) => self.function("begins_with", operand, prefix),

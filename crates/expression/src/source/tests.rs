@@ -24,13 +24,14 @@ pub(crate) fn any_value() -> impl Strategy<Value = AttributeValue> {
 }
 
 /// A name that may be odd, reserved or written like a placeholder.
-fn any_name() -> impl Strategy<Value = String> {
+fn any_name() -> impl Strategy<Value = std::sync::Arc<str>> {
     prop_oneof![
         "[a-d]".boxed(),
         prop::sample::select(vec!["status", "and", "#n0", ":v0", "a.b", "é []", "_", "SET"])
             .prop_map(str::to_owned)
             .boxed(),
     ]
+    .prop_map(Into::into)
 }
 
 fn any_path() -> impl Strategy<Value = Path> {
@@ -44,7 +45,7 @@ fn any_path() -> impl Strategy<Value = Path> {
 
 fn any_operand() -> impl Strategy<Value = Operand> {
     let leaf =
-        prop_oneof![any_path().prop_map(Operand::Path), any_value().prop_map(Operand::Value),];
+        prop_oneof![any_path().prop_map(Operand::Path), any_value().prop_map(Operand::from),];
     leaf.prop_recursive(2, 4, 1, |inner| inner.prop_map(|o| Operand::Size(Box::new(o))))
 }
 
@@ -75,7 +76,7 @@ fn any_predicate() -> impl Strategy<Value = Predicate> {
 
 fn any_set_value() -> impl Strategy<Value = SetValue> {
     let leaf = || {
-        prop_oneof![any_path().prop_map(SetOperand::Path), any_value().prop_map(SetOperand::Value),]
+        prop_oneof![any_path().prop_map(SetOperand::Path), any_value().prop_map(SetOperand::from),]
     };
     let inner = leaf().prop_recursive(3, 6, 1, |inner| {
         (any_path(), inner).prop_map(|(path, other)| SetOperand::IfNotExists(path, Box::new(other)))
@@ -99,8 +100,8 @@ fn any_actions() -> impl Strategy<Value = Vec<UpdateAction>> {
         |(section, path, set, value)| match section {
             0 => UpdateAction::Set(path, set),
             1 => UpdateAction::Remove(path),
-            2 => UpdateAction::Add(path, value),
-            _ => UpdateAction::Delete(path, value),
+            2 => UpdateAction::Add(path, value.into()),
+            _ => UpdateAction::Delete(path, value.into()),
         },
     );
     prop::collection::vec(action, 0..6).prop_map(|mut actions| {
@@ -160,16 +161,16 @@ fn only_used_names_and_values_travel() {
     )
     .expect("well formed");
     let source = condition.source();
-    assert_eq!(source.text, "#n0 = :v0 AND NOT (#n0.#n1[2] < :v1 OR attribute_exists(#n2))");
+    assert_eq!(source.text, "#n0 = :v0 AND NOT (#n0.#n1[2] < :v0 OR attribute_exists(#n2))");
     let names: Vec<_> = source.names.values().map(String::as_str).collect();
     assert_eq!(names, ["status", "b", "c"]);
-    assert_eq!(source.values.len(), 2);
+    assert_eq!(source.values.len(), 1);
     assert_eq!(condition.to_string(), source.text);
 }
 
 #[test]
 fn a_list_longer_than_a_text_of_a_client_may_have_travels() {
-    let number = |value: u32| crate::ast::Operand::Value(n(&value.to_string()));
+    let number = |value: u32| crate::ast::Operand::from(n(&value.to_string()));
     let operand = crate::ast::Operand::Path(crate::path::Path::new("a"));
     let list = (0..150).map(number).collect();
     let condition = Condition::new(Predicate::In { operand, list });

@@ -2,16 +2,19 @@
 
 use std::collections::BTreeMap;
 
-use meridian_base::limits::NESTING_LEVELS_MAX;
-use meridian_model::{AttributeValue, Item, depth};
+use meridian_base::limits::{ITEM_BYTES_MAX, NESTING_LEVELS_MAX};
+use meridian_model::{AttributeValue, Item, depth, value_bytes};
 
 use crate::ast::{SetOperand, SetValue, UpdateAction};
 use crate::error::{ExpressionError, UpdateError};
+use crate::path::Step;
 use crate::path_tree::{PathNode, PathTree};
 
 /// What an action does at its path.
 enum Write {
     Put(AttributeValue),
+    /// A put that is omitted, because the item is too large already.
+    Excess,
     /// Also where there is nothing.
     Remove,
 }
@@ -22,61 +25,119 @@ pub(super) fn apply(
     item: &Item,
     exists: bool,
 ) -> Result<Item, ExpressionError> {
-    let writes = actions
-        .iter()
-        .map(|action| write_of(action, item).map(Some))
-        .collect::<Result<Vec<_>, _>>()?;
+    let (mut writes, mut bytes) = (Vec::with_capacity(actions.len()), 0);
+    for action in actions {
+        let planned = plan(action, item)?;
+        let is_put = !matches!(planned, Planned::Remove);
+        // Paths do not overlap, so the new item contains every written value and its name.
+        if is_put && bytes <= ITEM_BYTES_MAX {
+            bytes += name_bytes(action) + planned.bytes_min();
+        }
+        // The rest is still checked, because errors in operands and paths take precedence.
+        let is_excess = is_put && bytes > ITEM_BYTES_MAX;
+        writes.push(Some(if is_excess { Write::Excess } else { planned.into_write() }));
+    }
     let mut new = item.clone();
     Writer { writes, exists }.map(&mut new, tree)?;
+    if bytes > ITEM_BYTES_MAX {
+        return Err(UpdateError::TooLarge.into());
+    }
     let too_deep = |value: &AttributeValue| depth(value) + 1 > NESTING_LEVELS_MAX;
-    if tree.keys().filter_map(|attribute| new.get(attribute)).any(too_deep) {
+    if tree.keys().filter_map(|attribute| new.get(&**attribute)).any(too_deep) {
         return Err(UpdateError::TooDeep.into());
     }
     Ok(new)
 }
 
-fn write_of(action: &UpdateAction, item: &Item) -> Result<Write, ExpressionError> {
+fn name_bytes(action: &UpdateAction) -> usize {
+    match action.path().steps.last() {
+        None => action.path().attribute.len(),
+        Some(Step::Key(key)) => key.len(),
+        Some(Step::Index(_)) => 0,
+    }
+}
+
+/// A value that has been type-checked, but not copied yet.
+enum Planned<'a> {
+    Copy(&'a AttributeValue),
+    /// Two lists, or two sets of one type.
+    Join(&'a AttributeValue, &'a AttributeValue),
+    Computed(AttributeValue),
+    Remove,
+}
+
+impl Planned<'_> {
+    /// A lower bound on the size of the value.
+    fn bytes_min(&self) -> usize {
+        match self {
+            Planned::Copy(value) => value_bytes(value),
+            Planned::Join(one, other) => value_bytes(one).max(value_bytes(other)),
+            Planned::Computed(value) => value_bytes(value),
+            Planned::Remove => 0,
+        }
+    }
+
+    fn into_write(self) -> Write {
+        use AttributeValue::{Bs, L, Ns, Ss};
+        Write::Put(match self {
+            Planned::Copy(value) => value.clone(),
+            Planned::Join(Ss(one), Ss(other)) => Ss(one | other),
+            Planned::Join(Ns(one), Ns(other)) => Ns(one | other),
+            Planned::Join(Bs(one), Bs(other)) => Bs(one | other),
+            Planned::Join(L(one), L(other)) => L([one.as_slice(), other].concat()),
+            Planned::Join(..) => unreachable!("the types were checked"),
+            Planned::Computed(value) => value,
+            Planned::Remove => return Write::Remove,
+        })
+    }
+}
+
+fn plan<'a>(action: &'a UpdateAction, item: &'a Item) -> Result<Planned<'a>, ExpressionError> {
     match action {
-        UpdateAction::Set(_, value) => set_value(value, item).map(Write::Put),
-        UpdateAction::Remove(_) => Ok(Write::Remove),
-        UpdateAction::Add(path, value) => add(path.resolve(item), value).map(Write::Put),
+        UpdateAction::Set(_, value) => set_value(value, item),
+        UpdateAction::Remove(_) => Ok(Planned::Remove),
+        UpdateAction::Add(path, value) => add(path.resolve(item), value),
         UpdateAction::Delete(path, value) => match path.resolve(item) {
             Some(stored) => Ok(delete(stored, value)?),
-            None => Ok(Write::Remove),
+            None => Ok(Planned::Remove),
         },
     }
 }
 
-fn set_value(value: &SetValue, item: &Item) -> Result<AttributeValue, ExpressionError> {
+fn set_value<'a>(value: &'a SetValue, item: &'a Item) -> Result<Planned<'a>, ExpressionError> {
     let (left, right, sum) = match value {
         SetValue::Operand(operand) => return set_operand(operand, item),
         SetValue::Plus(left, right) => (left, right, true),
         SetValue::Minus(left, right) => (left, right, false),
     };
     match (set_operand(left, item)?, set_operand(right, item)?) {
-        (AttributeValue::N(left), AttributeValue::N(right)) => {
-            let result = if sum { left.add(&right) } else { left.sub(&right) };
-            Ok(AttributeValue::N(result?))
+        (Planned::Copy(AttributeValue::N(left)), Planned::Copy(AttributeValue::N(right))) => {
+            let result = if sum { left.add(right) } else { left.sub(right) };
+            Ok(Planned::Computed(AttributeValue::N(result?)))
         }
         _ => Err(UpdateError::OperandType.into()),
     }
 }
 
-fn set_operand(operand: &SetOperand, item: &Item) -> Result<AttributeValue, ExpressionError> {
+fn set_operand<'a>(
+    operand: &'a SetOperand,
+    item: &'a Item,
+) -> Result<Planned<'a>, ExpressionError> {
+    use AttributeValue::L;
     match operand {
         SetOperand::Path(path) => {
-            path.resolve(item).cloned().ok_or(UpdateError::MissingAttribute.into())
+            path.resolve(item).map(Planned::Copy).ok_or(UpdateError::MissingAttribute.into())
         }
-        SetOperand::Value(value) => Ok(value.clone()),
+        SetOperand::Value(value) => Ok(Planned::Copy(value)),
         SetOperand::IfNotExists(path, otherwise) => match path.resolve(item) {
-            Some(stored) => Ok(stored.clone()),
+            Some(stored) => Ok(Planned::Copy(stored)),
             None => set_operand(otherwise, item),
         },
+        // Compilation refuses a `list_append` within a function.
         SetOperand::ListAppend(first, second) => {
             match (set_operand(first, item)?, set_operand(second, item)?) {
-                (AttributeValue::L(mut first), AttributeValue::L(second)) => {
-                    first.extend(second);
-                    Ok(AttributeValue::L(first))
+                (Planned::Copy(first @ L(_)), Planned::Copy(second @ L(_))) => {
+                    Ok(Planned::Join(first, second))
                 }
                 _ => Err(UpdateError::OperandType.into()),
             }
@@ -84,26 +145,27 @@ fn set_operand(operand: &SetOperand, item: &Item) -> Result<AttributeValue, Expr
     }
 }
 
-/// Adds a number to a number, members to a set of their type, or elements to a list. What is not
-/// there counts as nothing.
-fn add(
-    stored: Option<&AttributeValue>,
-    value: &AttributeValue,
-) -> Result<AttributeValue, ExpressionError> {
+/// Adds a number to a number, members to a set of their type, or elements to a list. A missing value counts as empty.
+fn add<'a>(
+    stored: Option<&'a AttributeValue>,
+    value: &'a AttributeValue,
+) -> Result<Planned<'a>, ExpressionError> {
     use AttributeValue::{Bs, L, N, Ns, Ss};
-    let Some(stored) = stored else { return Ok(value.clone()) };
-    Ok(match (stored, value) {
-        (N(stored), N(value)) => N(stored.add(value)?),
-        (Ss(stored), Ss(value)) => Ss(stored | value),
-        (Ns(stored), Ns(value)) => Ns(stored | value),
-        (Bs(stored), Bs(value)) => Bs(stored | value),
-        (L(stored), L(value)) => L(stored.iter().chain(value).cloned().collect()),
-        _ => return Err(UpdateError::OperandType.into()),
-    })
+    let Some(stored) = stored else { return Ok(Planned::Copy(value)) };
+    match (stored, value) {
+        (N(stored), N(value)) => Ok(Planned::Computed(N(stored.add(value)?))),
+        (Ss(_), Ss(_)) | (Ns(_), Ns(_)) | (Bs(_), Bs(_)) | (L(_), L(_)) => {
+            Ok(Planned::Join(stored, value))
+        }
+        _ => Err(UpdateError::OperandType.into()),
+    }
 }
 
 /// Takes members out of a set of their type; an attribute does not keep an empty set.
-fn delete(stored: &AttributeValue, value: &AttributeValue) -> Result<Write, UpdateError> {
+fn delete(
+    stored: &AttributeValue,
+    value: &AttributeValue,
+) -> Result<Planned<'static>, UpdateError> {
     use AttributeValue::{Bs, Ns, Ss};
     let (rest, is_empty) = match (stored, value) {
         (Ss(stored), Ss(value)) => (Ss(stored - value), stored.is_subset(value)),
@@ -111,7 +173,7 @@ fn delete(stored: &AttributeValue, value: &AttributeValue) -> Result<Write, Upda
         (Bs(stored), Bs(value)) => (Bs(stored - value), stored.is_subset(value)),
         _ => return Err(UpdateError::OperandType),
     };
-    Ok(if is_empty { Write::Remove } else { Write::Put(rest) })
+    Ok(if is_empty { Planned::Remove } else { Planned::Computed(rest) })
 }
 
 /// Writes along the tree.
@@ -130,19 +192,20 @@ impl Writer {
     fn map(
         &mut self,
         map: &mut BTreeMap<String, AttributeValue>,
-        children: &BTreeMap<String, PathNode<usize>>,
+        children: &PathTree<usize>,
     ) -> Result<(), UpdateError> {
         for (key, node) in children {
             match node {
                 PathNode::Leaf(position) => match self.take(*position) {
                     Write::Put(value) => {
-                        map.insert(key.clone(), value);
+                        map.insert(key.to_string(), value);
                     }
                     Write::Remove => {
-                        map.remove(key);
+                        map.remove(&**key);
                     }
+                    Write::Excess => {}
                 },
-                PathNode::Map(_) | PathNode::List(_) => self.below(map.get_mut(key), node)?,
+                PathNode::Map(_) | PathNode::List(_) => self.below(map.get_mut(&**key), node)?,
             }
         }
         Ok(())
@@ -163,13 +226,17 @@ impl Writer {
                     (Write::Put(value), Some(element)) => *element = value,
                     (Write::Put(value), None) => appended.push(value),
                     (Write::Remove, Some(_)) => removed.push(position),
-                    (Write::Remove, None) => {}
+                    (Write::Remove, None) | (Write::Excess, _) => {}
                 },
                 PathNode::Map(_) | PathNode::List(_) => self.below(element, node)?,
             }
         }
-        for position in removed.into_iter().rev() {
-            list.remove(position);
+        if !removed.is_empty() {
+            let (mut removed, mut positions) = (removed.into_iter().peekable(), 0..);
+            list.retain(|_| {
+                let position = positions.next();
+                removed.next_if(|next| Some(*next) == position).is_none()
+            });
         }
         list.append(&mut appended);
         Ok(())
@@ -195,7 +262,7 @@ impl Writer {
     fn puts(&self, node: &PathNode<usize>) -> bool {
         match node {
             PathNode::Leaf(position) => {
-                matches!(self.writes.get(*position), Some(Some(Write::Put(_))))
+                matches!(self.writes.get(*position), Some(Some(Write::Put(_) | Write::Excess)))
             }
             PathNode::Map(children) => children.values().any(|child| self.puts(child)),
             PathNode::List(children) => children.values().any(|child| self.puts(child)),

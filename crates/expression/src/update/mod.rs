@@ -5,6 +5,7 @@
 //! - Every value is computed from the item as it was before the update; list indexes mean its
 //!   positions, removals close up afterwards and elements past the end are appended by index.
 //! - An update that fails changes nothing.
+//! - No more is copied than fits into an item.
 //!
 //! Tested by `update/tests.rs`, also against a naive model.
 
@@ -113,10 +114,10 @@ impl Update {
                 UpdateAction::Remove(_) | UpdateAction::Add(..) | UpdateAction::Delete(..) => {}
             }
         }
-        paths.into_iter().map(|path| path.attribute.as_str()).collect()
+        paths.into_iter().map(|path| &*path.attribute).collect()
     }
 
-    /// The values of the request that the actions use, whether or not they are written.
+    /// The distinct values of the request that the actions use, whether or not they are written.
     pub fn values(&self) -> Vec<&AttributeValue> {
         let mut values = Vec::new();
         for action in &self.actions {
@@ -133,6 +134,8 @@ impl Update {
                 UpdateAction::Add(_, value) | UpdateAction::Delete(_, value) => values.push(value),
             }
         }
+        let mut seen = BTreeSet::new();
+        values.retain(|value| seen.insert(std::ptr::from_ref(*value)));
         values
     }
 
@@ -148,7 +151,7 @@ impl Update {
     /// Refuses to write key attributes.
     pub fn check_keys(&self, schema: &dyn KeyNames) -> Result<(), ExpressionError> {
         let key = self.paths().find(|path| schema.contains(&path.attribute));
-        key.map_or(Ok(()), |path| Err(KeyUseError::Updated(path.attribute.clone()).into()))
+        key.map_or(Ok(()), |path| Err(KeyUseError::Updated(path.attribute.to_string()).into()))
     }
 
     /// Applies the update to an item that exists.

@@ -286,7 +286,7 @@ fn items_do_not_nest_too_deep() {
     let apply = |levels| {
         let actions = vec![UpdateAction::Set(
             Path::new("tree").key("x"),
-            crate::ast::SetValue::Operand(crate::ast::SetOperand::Value(nested(levels))),
+            crate::ast::SetValue::Operand(crate::ast::SetOperand::from(nested(levels))),
         )];
         Update::new(actions).expect("one path").apply(&stored()).map(|_| ())
     };
@@ -328,7 +328,7 @@ fn touched_parts_are_reported() {
 
 #[test]
 fn legacy_actions_may_add_to_lists() {
-    let add = UpdateAction::Add(Path::new("nums"), l(&[n("6")]));
+    let add = UpdateAction::Add(Path::new("nums"), l(&[n("6")]).into());
     let update = Update::new(vec![add]).expect("one path");
     let update = Update::from_source(&update.source()).expect("peers may say so");
     let list = update.apply(&stored()).expect("applies").item.remove("nums");

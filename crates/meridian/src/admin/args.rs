@@ -76,6 +76,14 @@ pub enum AdminCommand {
     Lag,
     /// Show the background tasks of nodes and partitions, and their errors.
     Tasks,
+    /// Show the latency of each table, the latest slow requests and the hottest keys.
+    ///
+    /// Keys are counted for tables with Contributor Insights, and shown to callers who may scan the table.
+    Top {
+        /// Show only this table.
+        #[arg(long)]
+        table: Option<String>,
+    },
     /// Show long operations with their progress and outcome, or cancel one.
     Operations {
         /// Lists them if absent.
@@ -144,7 +152,7 @@ impl AdminCommand {
     pub fn needs_members(&self) -> bool {
         use AdminCommand::*;
         match self {
-            Status { .. } | Tables | Regions | Conflicts { .. } | Lag | Tasks => true,
+            Status { .. } | Tables | Regions | Conflicts { .. } | Lag | Tasks | Top { .. } => true,
             Archive(_) | Restore(_) | Backup(_) | Table(_) | Partition(_) | DebugBundle { .. } => {
                 true
             }

@@ -27,6 +27,7 @@ mod restore;
 mod show;
 mod status;
 mod tables;
+mod top;
 mod verify;
 
 pub use args::AdminArgs;
@@ -66,6 +67,7 @@ pub async fn run(args: &AdminArgs, shell: &Shell) -> anyhow::Result<()> {
         }
         AdminCommand::Lag => cluster.listing(calls::lag()).await?,
         AdminCommand::Tasks => tasks(&cluster).await?,
+        AdminCommand::Top { table } => return top::run(&cluster, table.as_deref(), shell).await,
         AdminCommand::Regions => {
             let answer = cluster.regions(&RegionsQuery { survivors: true }).await?;
             output::result(shell.output, &answer.to_json(), |_| show::text(&counted(&answer)));

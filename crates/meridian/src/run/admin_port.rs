@@ -112,10 +112,14 @@ impl AdminPort {
         *state = match std::mem::take(&mut *state) {
             Listener::Bound(listener) => {
                 let (backend, keys) = (self.backend.clone(), self.backend.clone());
+                let checking = self.backend.clone();
                 let guard = Guard::new(config.cluster_secret.clone());
                 let edge =
                     AdminEdge::new(backend, guard, self.metrics.clone(), self.switch.clone())
                         .with_signatures(Signatures::of_operators(Arc::new(move |id| keys.key(id))))
+                        .with_scan_check(Arc::new(move |sender, table, index| {
+                            checking.check_scan(sender, table, index)
+                        }))
                         .with_audit(self.audit.clone())
                         .with_config(config.redacted())
                         .with_faults(self.faults.clone());
@@ -209,6 +213,17 @@ impl Backend {
                 "the node is not running and does not know this access key".to_owned()
             }),
         }
+    }
+
+    fn check_scan(
+        &self,
+        sender: &meridian_api::Sender,
+        table: &str,
+        index: Option<&str>,
+    ) -> Result<(), String> {
+        let node = self.node()?;
+        let checked = meridian_api::check_scan(node, &node.options.region, sender, (table, index));
+        checked.map_err(|error| error.message().unwrap_or_default().to_owned())
     }
 
     /// The fault that keeps the node from starting.

@@ -1,7 +1,7 @@
 //! Lists the entries of a global index, both as derived from the items and as stored in the index.
 
 use crate::admin::inspect::broken;
-use crate::indexes::copy_page;
+use crate::indexes::{self, copy_page};
 use crate::node::Node;
 use meridian_admin::backend::AdminError;
 use meridian_admin::types::{EntryPage, IndexEntry};
@@ -57,7 +57,8 @@ fn wanted(
     after: Option<Vec<u8>>,
 ) -> Result<Page, AdminError> {
     let view = hosted.engine.view().map_err(broken)?;
-    let (entries, next) = copy_page(view.as_ref(), &hosted.spec, index, after).map_err(broken)?;
+    let (entries, next) =
+        copy_page(view.as_ref(), &hosted.spec, index, after, indexes::PAGE).map_err(broken)?;
     Ok((entries.into_iter().map(|one| (one.key.clone(), one.hash())).collect(), next))
 }
 

@@ -75,6 +75,10 @@ impl AdminBackend for Node {
             AdminCall::Conflicts { table } => self.list_conflicts(&table).await?.to_json(),
             AdminCall::Lag => self.lags().await.to_json(),
             AdminCall::Tasks => self.list_tasks().to_json(),
+            AdminCall::Top => self.recent_requests.top(self).to_json(),
+            AdminCall::HotKeys { table, index } => {
+                self.key_counts.list(self, &table, index.as_deref())?.to_json()
+            }
             AdminCall::Replicas { table } => self.list_replicas(&table)?.to_json(),
             AdminCall::Partitions { table } => self.list_partitions(&table).await?.to_json(),
             AdminCall::PartitionSplit { table, partition } => {

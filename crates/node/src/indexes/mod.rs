@@ -31,7 +31,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use updater::IndexUpdater;
-pub use updater::copy_page;
+pub use updater::{PAGE, copy_page};
 
 /// Before an order that failed is given again.
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);

@@ -14,6 +14,7 @@ use meridian_partition::{
     entry_of_stored, layout, read_changes,
 };
 use meridian_raft::rt;
+use meridian_replica::admission::Chunk;
 use meridian_replica::context::NodeContext;
 use meridian_replica::messages::items::ItemRequest;
 use meridian_replica::partitions::hosting::HostedPartition;
@@ -27,6 +28,8 @@ use std::time::Duration;
 
 /// How much of the change log, or of the items, is sent at a time.
 const READ: ReadLimits = ReadLimits { records: 512, bytes: 512 * 1024 };
+/// The largest page of a backfill.
+pub const PAGE: Chunk = Chunk { items: READ.records, bytes: READ.bytes };
 /// Initial and maximum backoff after a failure.
 const BACKOFF_MIN: Duration = Duration::from_millis(20);
 const BACKOFF_MAX: Duration = Duration::from_millis(500);
@@ -92,8 +95,10 @@ impl IndexUpdater {
         let mut from = Some(None);
         while let Some(after) = from.take() {
             let (spec, index) = (Arc::clone(&spec), Arc::clone(&index));
+            let _permit = self.hosted.admission.background(spec.table).await;
+            let chunk = self.hosted.admission.chunk(PAGE);
             let (back, page) = rt::blocking(move || {
-                let page = copy_page(view.as_ref(), &spec, &index, after);
+                let page = copy_page(view.as_ref(), &spec, &index, after, chunk);
                 (view, page)
             })
             .await;
@@ -212,6 +217,7 @@ pub fn copy_page(
     spec: &PartitionSpec,
     index: &GlobalIndex,
     after: Option<Vec<u8>>,
+    chunk: Chunk,
 ) -> Result<CopyPage, String> {
     let whole = layout::items(spec.table, &spec.range);
     let range = match after {
@@ -230,7 +236,7 @@ pub fn copy_page(
         }
         read += 1;
         bytes = bytes.saturating_add(value.len());
-        if read < READ.records && bytes < READ.bytes {
+        if read < chunk.items && bytes < chunk.bytes {
             return Control::Continue(());
         }
         last = Some(key.to_vec());

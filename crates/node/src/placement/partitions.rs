@@ -381,6 +381,7 @@ async fn serve(
         uses: AtomicU64::new(0),
         load: Default::default(),
         range_reads: Default::default(),
+        admission: Arc::clone(&node.hosting.admission),
         catalog_confirmation: Default::default(),
         rpo_gate,
         parked_hold,

@@ -126,7 +126,8 @@ impl Splitter {
     /// Returns the children; none if the partition has no boundary.
     pub async fn split(&self, cause: Cause) -> Result<Option<[PartitionId; 2]>, String> {
         self.splittable()?;
-        self.order(Order::PrepareSplit).await?;
+        self.order(Order::PrepareSplit { memory_bytes_max: self.node.options.engine_memory_bytes })
+            .await?;
         let (name, table) = (cause.name(), self.node.table_name(self.hosted.spec.table));
         let sealed = self.seal(cause).await;
         let seal = match (self.conclude().await, sealed) {

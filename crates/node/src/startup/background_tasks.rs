@@ -34,6 +34,14 @@ pub fn start(node: &Arc<Node>) {
     node.spawn_restartable("node lifecycles", node, |node, _| lifecycle::run(node));
     node.spawn_restartable("operations", node, |node, _| crate::operations::run(node));
     // Replicas.
+    node.spawn_critical("admission", context, |node, _| async move {
+        let mut stop = node.stop.subscribe();
+        tokio::select! {
+            biased;
+            _ = stop.wait_for(|stops| *stops) => {}
+            () = node.hosting.admission.run() => {}
+        }
+    });
     node.spawn_critical("state changes", context, |node, _| notifications::follow(node));
     node.spawn_critical("replicas", node, partitions::reconcile);
     node.spawn_critical("split children", node, |node, _| children::open_pending(node));

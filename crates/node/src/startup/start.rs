@@ -201,7 +201,11 @@ impl Node {
             Arc::clone(&disk_space),
             Arc::clone(&replica_health),
         );
-        let network = Arc::new(PeerNetwork::new(peers.clone(), options.snapshot_bytes_per_s_max));
+        let network = Arc::new(PeerNetwork::new(
+            peers.clone(),
+            Arc::clone(&hosting.admission),
+            options.snapshot_bytes_per_s_max,
+        ));
         let context = Arc::new(NodeContext {
             liveness_round: Default::default(),
             request_rates: Default::default(),
@@ -230,6 +234,8 @@ impl Node {
             table_keys: TableKeys::new(key_names, keys.numbers()),
             comparisons: crate::comparison::state::Comparisons::open(&context.options),
             tokens_ahead: TokensAhead::default(),
+            recent_requests: Default::default(),
+            key_counts: Default::default(),
             clock_hold: clocks::ClockHold::default(),
             has_full_disk_fault: AtomicBool::new(false),
             starts,

@@ -108,6 +108,7 @@ impl Node {
             | Err(
                 BackendError::Unavailable { maybe_applied: false }
                 | BackendError::ShortOfDisk
+                | BackendError::Overloaded
                 | BackendError::RpoLimit
                 | BackendError::NoQuorum
                 | BackendError::WriteRegion { .. },
@@ -336,6 +337,7 @@ impl Transaction<'_> {
                 // Nothing is committed: whatever is held is let go, here or by recovery.
                 Err(ItemError::NoTable) => failed = Some(BackendError::ResourceNotFound),
                 Err(ItemError::ShortOfDisk) => failed = Some(BackendError::ShortOfDisk),
+                Err(ItemError::Overloaded) => failed = Some(BackendError::Overloaded),
                 // It invites a retry in another region, so any other failure takes precedence.
                 Err(ItemError::RpoLimit) => failed = failed.or(Some(BackendError::RpoLimit)),
                 Err(_) => failed = Some(unavailable()),

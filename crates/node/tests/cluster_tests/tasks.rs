@@ -46,6 +46,7 @@ async fn row(node: &Node, list: &str, task: &str) -> Value {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn admin_tasks_lists_all_tasks_and_a_stop_ends_them() {
     let of_node = [
+        "admission",
         "backup cleanup",
         "clocks",
         "comparison",

@@ -11,18 +11,18 @@
 use super::{Evaluated, Evaluator};
 use crate::command::{ItemMutation, Mutation};
 use crate::header::Seal;
+use crate::layout::PartitionSpec;
 use crate::split::SealMutation;
 use crate::split::boundary::Boundary;
 use crate::split::counts::Counts;
 use meridian_base::{PartitionId, Position, Sequence};
 
-/// Writes that a preparation records before it gives up.
-const RECORDED_MAX: usize = 1_000_000;
-
 #[derive(Default)]
 pub(super) struct Splitting {
     /// The writes since the preparation, which the view that the boundary was counted in may lack.
     recorded: Option<Vec<Recorded>>,
+    /// The memory that further records may take. A preparation that needs more is given up.
+    room_bytes: usize,
     /// The sequence of the seal, until it is applied.
     sealing: Option<Sequence>,
 }
@@ -30,8 +30,24 @@ pub(super) struct Splitting {
 struct Recorded {
     position: Position,
     key: Vec<u8>,
-    before: Counts,
-    after: Counts,
+    /// The item's size before and after the write.
+    sizes: [Option<u32>; 2],
+    /// Replaces the sizes if the table has local indexes.
+    counts: Option<Box<[Counts; 2]>>,
+}
+
+impl Recorded {
+    fn memory_bytes(&self) -> usize {
+        // The vector that holds it may be half empty.
+        2 * size_of::<Recorded>() + self.key.len() + self.counts.as_deref().map_or(0, size_of_val)
+    }
+
+    fn apply_to(&self, total: Counts, spec: &PartitionSpec) -> Counts {
+        let of_size = |bytes: u32| Counts::of_item(spec, &self.key, bytes.into(), None);
+        let by_size = || self.sizes.map(|size| size.map(of_size).unwrap_or_default());
+        let [before, after] = self.counts.as_deref().copied().unwrap_or_else(by_size);
+        total.plus(after).minus(before)
+    }
 }
 
 impl Splitting {
@@ -43,8 +59,8 @@ impl Splitting {
 impl Evaluator {
     /// Begins to record writes. A boundary must come from a view that is opened after everything that is
     /// pending now has been applied.
-    pub fn prepare_split(&mut self) {
-        self.splitting.recorded = Some(Vec::new());
+    pub fn prepare_split(&mut self, memory_bytes_max: usize) {
+        (self.splitting.recorded, self.splitting.room_bytes) = (Some(Vec::new()), memory_bytes_max);
     }
 
     pub fn cancel_split(&mut self) {
@@ -67,7 +83,7 @@ impl Evaluator {
         let recorded = self.splitting.recorded.take_if(|_| is_possible)?;
         let Boundary { key, left, position } = boundary;
         let missed = recorded.iter().filter(|one| one.position > position && one.key < key);
-        let left = missed.fold(left, |left, one| left.plus(one.after).minus(one.before));
+        let left = missed.fold(left, |left, one| one.apply_to(left, &self.spec));
         let last = self.last;
         self.marks.seal_with(Seal { key: key.clone(), children, last, commit_ms: self.commit_ms });
         let sequence =
@@ -77,15 +93,26 @@ impl Evaluator {
     }
 
     pub(super) fn record_for_split(&mut self, item: &ItemMutation) {
-        self.splitting.recorded.take_if(|recorded| recorded.len() >= RECORDED_MAX);
-        if let Some(recorded) = &mut self.splitting.recorded {
-            let (before, after) = Counts::around(&self.spec, item);
-            recorded.push(Recorded {
-                position: self.position,
-                key: item.key.clone(),
-                before,
-                after,
-            });
+        let Splitting { recorded: Some(recorded), room_bytes, .. } = &mut self.splitting else {
+            return;
+        };
+        let (before, after) = Counts::around(&self.spec, item);
+        if before == after {
+            return;
+        }
+        let sizes = [item.old_bytes, item.image.as_ref().map(|_| item.bytes)];
+        let record = Recorded {
+            position: self.position,
+            key: item.key.clone(),
+            sizes: sizes.map(|size| size.map(|bytes| u32::try_from(bytes).unwrap_or(u32::MAX))),
+            counts: (!self.spec.local.is_empty()).then(|| Box::new([before, after])),
+        };
+        match room_bytes.checked_sub(record.memory_bytes()) {
+            Some(left) => {
+                *room_bytes = left;
+                recorded.push(record);
+            }
+            None => self.splitting.recorded = None,
         }
     }
 

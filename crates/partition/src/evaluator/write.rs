@@ -166,6 +166,7 @@ impl Evaluator {
                 };
                 let refusal = |error| match error {
                     ExpressionError::Update(UpdateError::OperandType) => Refusal::OperandType,
+                    ExpressionError::Update(UpdateError::TooLarge) => Refusal::UpdatedItemTooLarge,
                     other => Refusal::Expression(other.to_string()),
                 };
                 let updated = updated.map_err(refusal)?.item;

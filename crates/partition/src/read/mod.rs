@@ -19,6 +19,7 @@ use crate::request::{Get, GetOutcome, IndexRead, Page, PageRequest};
 use meridian_base::codec::DecodeError;
 use meridian_base::limits::is_long_work;
 use meridian_base::{Position, Version};
+use meridian_expression::Steps;
 use meridian_model::local_index::item_of_entry;
 use meridian_model::{EncodedKey, Item, Key, LazyItem, item_bytes};
 use meridian_storage::{Control, Engine, Range, View};
@@ -27,6 +28,10 @@ use xxhash_rust::xxh64::xxh64;
 
 /// What one unit of a read covers, bytes.
 const READ_BLOCK_BYTES: usize = 4096;
+/// A page ends when its filter has taken this many steps: about 50 ms, and several times what an ordinary filter needs.
+const FILTER_STEPS_MAX: usize = 16 << 20;
+/// A page whose filter takes more steps is long work.
+const SHORT_FILTER_STEPS_MAX: usize = 64 << 10;
 
 /// Reads one item: the newest applied one.
 pub fn get(
@@ -92,7 +97,8 @@ pub fn page(
     spec: &PartitionSpec,
     request: &PageRequest,
 ) -> Result<Page, PartitionError> {
-    page_while(view, spec, request, |_| true)
+    let mut steps = Steps::UNLIMITED;
+    page_while(view, spec, request, &mut steps, |_| true)
 }
 
 /// As [`page`], but gives up and returns `None` as soon as the page proves to be long work.
@@ -102,19 +108,21 @@ pub fn short_page(
     request: &PageRequest,
 ) -> Result<Option<Page>, PartitionError> {
     let mut is_short = true;
-    let page = page_while(view, spec, request, |page| {
+    let mut steps = Steps { taken: 0, limit: SHORT_FILTER_STEPS_MAX };
+    let page = page_while(view, spec, request, &mut steps, |page| {
         let fetched_bytes = (page.fetched as usize).saturating_mul(READ_BLOCK_BYTES);
         is_short = !is_long_work(page.scanned as usize + 1, page.bytes.max(fetched_bytes));
         is_short
     })?;
-    Ok(is_short.then_some(page))
+    Ok((is_short && steps.taken <= steps.limit).then_some(page))
 }
 
-/// `may_continue` is asked before each item.
+/// `may_continue` is asked before each item. The page is invalid if the filter exceeds the limit of `steps`.
 fn page_while(
     view: &dyn View,
     spec: &PartitionSpec,
     request: &PageRequest,
+    steps: &mut Steps,
     mut may_continue: impl FnMut(&Page) -> bool,
 ) -> Result<Page, PartitionError> {
     let mut page = Page::default();
@@ -123,12 +131,12 @@ fn page_while(
     }
     let mut damage = None;
     view.scan(within(spec, request), &mut |key, value| {
-        if !may_continue(&page) {
+        if steps.taken > steps.limit || !may_continue(&page) {
             return Control::Break(());
         }
         let added = match &request.index {
-            None => add(&mut page, request, layout::encoded_of(key), value),
-            Some(index) => add_entry(&mut page, (view, spec), (request, index), key),
+            None => add(&mut page, steps, request, layout::encoded_of(key), value),
+            Some(index) => add_entry(&mut page, steps, (view, spec), (request, index), key),
         };
         added.unwrap_or_else(|error| {
             damage = Some(error);
@@ -141,6 +149,7 @@ fn page_while(
 /// Adds the item of an index entry.
 fn add_entry(
     page: &mut Page,
+    steps: &mut Steps,
     (view, spec): (&dyn View, &PartitionSpec),
     (request, index): (&PageRequest, &IndexRead),
     engine_key: &[u8],
@@ -166,12 +175,13 @@ fn add_entry(
         }
         None => whole,
     };
-    keep_matching(page, request, item);
-    Ok(end_of(page, request, entry))
+    keep_matching(page, steps, request, item);
+    Ok(end_of(page, steps.taken, request, entry))
 }
 
 fn add(
     page: &mut Page,
+    steps: &mut Steps,
     request: &PageRequest,
     key: &[u8],
     value: &[u8],
@@ -181,16 +191,21 @@ fn add(
     page.bytes = page.bytes.saturating_add(usize::try_from(state.bytes).unwrap_or(usize::MAX));
     let image = state.image.unwrap_or_default();
     if request.filter.is_some() {
-        keep_matching(page, request, item_of(&image).map_err(PartitionError::corrupt("item"))?);
+        keep_matching(
+            page,
+            steps,
+            request,
+            item_of(&image).map_err(PartitionError::corrupt("item"))?,
+        );
     } else {
         keep(page, request, LazyItem::Encoded(image.into()));
     }
-    Ok(end_of(page, request, key))
+    Ok(end_of(page, steps.taken, request, key))
 }
 
 /// Answers with an item that the filter lets pass.
-fn keep_matching(page: &mut Page, request: &PageRequest, item: Item) {
-    if request.filter.as_ref().is_none_or(|filter| filter.matches(&item)) {
+fn keep_matching(page: &mut Page, steps: &mut Steps, request: &PageRequest, item: Item) {
+    if request.filter.as_ref().is_none_or(|filter| filter.matches_counting(&item, steps)) {
         keep(page, request, LazyItem::Decoded(item));
     }
 }
@@ -203,9 +218,9 @@ fn keep(page: &mut Page, request: &PageRequest, item: LazyItem) {
 }
 
 /// Ends the page where it has as much as it may.
-fn end_of(page: &mut Page, request: &PageRequest, last: &[u8]) -> Control {
+fn end_of(page: &mut Page, steps: usize, request: &PageRequest, last: &[u8]) -> Control {
     let limited = request.limit.is_some_and(|limit| page.scanned >= limit);
-    if limited || page.bytes >= request.bytes_max {
+    if limited || page.bytes >= request.bytes_max || steps >= FILTER_STEPS_MAX {
         page.resume = Some(last.to_vec());
         return Control::Break(());
     }

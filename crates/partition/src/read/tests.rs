@@ -69,6 +69,19 @@ fn limits_hold_before_the_filter() {
 }
 
 #[test]
+fn a_page_ends_early_if_its_filter_is_expensive() {
+    let leader = leader(200);
+    let filter = Some(condition("contains(:v, v)", &[(":v", text(&"x".repeat(2_000_000)))]));
+    let request = PageRequest { filter, ..whole() };
+    let page = read(&leader, &request);
+    assert!((1..200).contains(&page.scanned), "{}", page.scanned);
+    assert_eq!(page.resume, Some(encoded(i64::from(page.scanned) - 1)));
+    let view = leader.replica.engine().view().unwrap();
+    let request = PageRequest { limit: Some(1), ..request };
+    assert_eq!(short_page(view.as_ref(), leader.replica.spec(), &request).unwrap(), None);
+}
+
+#[test]
 fn a_page_ends_with_the_item_that_passes_the_byte_limit() {
     let leader = leader(10);
     let one = meridian_model::item_bytes(&item(0, "even"));

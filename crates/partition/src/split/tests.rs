@@ -34,7 +34,7 @@ fn filled(mut leader: Leader, writes: impl Iterator<Item = Write>) -> Leader {
 }
 
 pub(crate) fn prepared(leader: &mut Leader) -> Option<Boundary> {
-    leader.evaluator.prepare_split();
+    leader.evaluator.prepare_split(1 << 20);
     boundary::by_bytes(leader.replica.engine().view().unwrap().as_ref(), leader.replica.spec())
         .unwrap()
 }
@@ -109,16 +109,27 @@ fn children_continue_after_everything_that_the_parent_promised() {
 }
 
 #[test]
+fn a_preparation_ends_when_its_records_exceed_the_memory_limit() {
+    let mut parent = filled(Leader::new(1), (0..4).map(|n| put(n, "v")));
+    for (writes, is_sealed) in [(100..200, false), (200..202, true)] {
+        let boundary = prepared(&mut parent).unwrap();
+        parent.evaluator.prepare_split(1 << 10);
+        parent = filled(parent, writes.map(|n| put(n, "v")));
+        assert_eq!(parent.evaluator.seal_for_split(boundary, CHILDREN).is_some(), is_sealed);
+    }
+}
+
+#[test]
 fn a_seal_needs_a_preparation_and_waits_for_intents() {
     let mut parent = filled(Leader::new(1), (0..4).map(|n| put(n, "v")));
     let boundary = prepared(&mut parent).unwrap();
     let seal = |parent: &mut Leader| parent.evaluator.seal_for_split(boundary.clone(), CHILDREN);
     parent.evaluator.cancel_split();
     assert_eq!(seal(&mut parent), None);
-    parent.evaluator.prepare_split();
+    parent.evaluator.prepare_split(1 << 20);
     parent.begin();
     assert_eq!(seal(&mut parent), None);
-    parent.evaluator.prepare_split();
+    parent.evaluator.prepare_split(1 << 20);
     let home = Place { table: spec_in(1).table, partition: PartitionId(16) };
     let head = TransactRef { id: TransactId(1), home, began_ms: 1_000 };
     parent.evaluator.transact(Transact::Prepare(head, vec![put(1, "held")]), 1_000).unwrap();

@@ -33,6 +33,11 @@ pub struct GroupStatus {
 }
 
 impl Group {
+    /// How the disk of the node's Raft log performs.
+    pub fn sync_times(&self) -> crate::log::SyncTimes {
+        self.log.sync_times()
+    }
+
     /// What this replica knows now.
     pub fn status(&self) -> GroupStatus {
         let metrics =

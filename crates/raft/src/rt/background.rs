@@ -1,5 +1,5 @@
-//! A separate runtime for low-priority work. The kernel runs its threads when the serving threads
-//! leave a core idle, and otherwise gives them a tenth of a core.
+//! Separate runtimes for work that would block the serving threads. The kernel runs the threads of the background
+//! runtime when the serving threads leave a core idle, and otherwise gives them a tenth of a core.
 
 use std::sync::OnceLock;
 use tokio::runtime::{Builder, Runtime};
@@ -20,6 +20,15 @@ pub(super) fn runtime() -> &'static Runtime {
     })
 }
 
+/// A runtime with the priority of the serving threads. It must be started from one of them, whose priority it inherits.
+pub(super) fn isolated_runtime() -> &'static Runtime {
+    static ISOLATED: OnceLock<Runtime> = OnceLock::new();
+    ISOLATED.get_or_init(|| {
+        let built = Builder::new_multi_thread().thread_name("isolated").enable_all().build();
+        built.expect("the system has threads for another runtime")
+    })
+}
+
 /// Lowers the priority of this thread. If that is refused, the thread keeps its normal priority.
 fn give_way() {
     // For Linux, "no process" is the calling thread: setpriority(2).
@@ -28,7 +37,7 @@ fn give_way() {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{blocking, spawn, spawn_background};
+    use super::super::{blocking, spawn, spawn_background, spawn_isolated};
 
     #[tokio::test]
     async fn only_background_work_has_a_lower_priority() {
@@ -41,6 +50,7 @@ mod tests {
         .await
         .unwrap();
         assert_eq!([of_task, of_blocking, of_child], [super::NICENESS; 3]);
+        assert_eq!(spawn_isolated(async move { nice() }).await.unwrap(), before);
         assert_eq!(
             [nice(), blocking(nice).await, spawn(async move { nice() }).await.unwrap()],
             [before; 3]

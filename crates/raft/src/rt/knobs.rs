@@ -84,6 +84,8 @@ pub struct Knobs {
     pub index_batch_interval: Option<Duration>,
     /// Replaces the feature level of a new cluster.
     pub feature_level: Option<u32>,
+    /// Fixes the cost of the point requests that a node admits at a time.
+    pub point_cost_max: Option<u64>,
 }
 
 thread_local! {

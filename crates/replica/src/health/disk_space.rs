@@ -2,7 +2,7 @@
 //! space is freed.
 //!
 //! Below `disk_free_bytes_min`, the node transfers every leadership to a voter that has space. If
-//! there is no such voter, it keeps the leadership, rejects writes and serves reads. It continues
+//! there is no such voter, it keeps the leadership, rejects writes except deletes, and serves reads. It continues
 //! to store entries as a follower, using the space below the threshold as a reserve.
 //!
 //! # Invariants
@@ -32,6 +32,8 @@ pub type FreeBytes = Arc<dyn Fn(&Path) -> Result<u64, StorageError> + Send + Syn
 pub struct DiskSpace {
     short: AtomicBool,
     refusing: AtomicBool,
+    /// Less than half of the reserve is left.
+    is_nearly_full: AtomicBool,
     room_bytes: Mutex<Option<u64>>,
     /// The nodes of the region that were short at the last health check, including this one.
     short_nodes: Mutex<BTreeSet<NodeId>>,
@@ -50,6 +52,11 @@ impl DiskSpace {
     /// True while writes are refused where this node leads: it is short, and has tried to hand over.
     pub fn refuses(&self) -> bool {
         self.refusing.load(Ordering::Relaxed)
+    }
+
+    /// Deletes are accepted for as long as half of the reserve is left, because they are how users free space.
+    pub fn refuses_deletes(&self) -> bool {
+        self.refuses() && self.is_nearly_full.load(Ordering::Relaxed)
     }
 
     /// The free space above the minimum; none before the first reading.
@@ -92,6 +99,7 @@ impl DiskSpace {
     /// the threshold does not flap.
     pub fn note(&self, free: u64, least: u64) {
         *self.room_bytes.lock().expect("no holder panics") = Some(free.saturating_sub(least));
+        self.is_nearly_full.store(free < least / 2, Ordering::Relaxed);
         let short = if self.is_short() { free < resume_at(least) } else { free < least };
         if short == self.short.swap(short, Ordering::Relaxed) {
             return;

@@ -26,6 +26,7 @@ use crate::idempotency_tokens::Tokens;
 use crate::messages::items::{
     Answered, Destination, ItemAnswer, ItemRequest, decode_answer, encode_request, with_tokens,
 };
+use crate::messages::timing::{Envelope, split_phases};
 use crate::notices::NoticeStore;
 use crate::options::Options;
 use crate::partitions::guard::Guard;
@@ -34,6 +35,7 @@ use crate::refused::{ItemError, Refused};
 use crate::throughput_buckets::Buckets;
 use bytes::Bytes;
 use meridian_api::fencing::{self, Hold};
+use meridian_api::timing::{self, Part};
 use meridian_base::codec::DecodeError;
 use meridian_base::limits::is_long_work;
 use meridian_base::{GroupId, NodeId, PartitionId, Position, TableId, boxed};
@@ -42,7 +44,7 @@ use meridian_control::region::{Catalog, PartitionRecord};
 use meridian_partition::Get;
 use meridian_partition::transact::Transact;
 use meridian_raft::rt;
-use meridian_transport::{CallError, HANDOVERS, Kind, Peers};
+use meridian_transport::{CallError, HANDOVERS, Kind, Peers, REQUEST_TIMING};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -160,17 +162,25 @@ impl Items {
         self.to_leader(|catalog| record_of(catalog, table, partition), request, rt::now()).await
     }
 
+    /// `waited` is the time that the request has spent in search of a leader.
     async fn attempt(
         &self,
         target: NodeId,
         partition: &PartitionRecord,
         request: &ItemRequest,
+        waited: Duration,
     ) -> Attempt {
-        if target != self.node {
-            // Boxed, as all that is large and not needed for a replica here: each request copies its future.
-            return Box::pin(self.attempt_remote(target, partition.id, request)).await;
-        }
-        attempt_of(self.on_partition(partition.id, request).await.0)
+        let sent = std::pin::pin!(async {
+            if target != self.node {
+                // Boxed, as all that is large and not needed for a replica here: each request copies its future.
+                return Box::pin(self.attempt_remote(target, partition.id, request)).await;
+            }
+            attempt_of(self.on_partition(partition.id, request).await.0)
+        });
+        let (attempt, mut phases) = timing::measure(sent).await;
+        phases.raft += waited;
+        timing::record_part(Part { partition: partition.id, node: target, phases });
+        attempt
     }
 
     async fn attempt_remote(
@@ -205,11 +215,42 @@ impl Items {
         message: Bytes,
         tokens: Option<&fencing::Tokens>,
     ) -> Result<Bytes, CallError> {
-        let message = match tokens.filter(|_| self.supports_tokens(node)) {
-            Some(tokens) => Bytes::from(with_tokens(tokens, &message)),
-            None => message,
-        };
-        self.peers.call(node, Kind::Item, message, CALL_TIMEOUT).await
+        self.call_within(node, message, tokens, CALL_TIMEOUT).await
+    }
+
+    async fn call_within(
+        &self,
+        node: NodeId,
+        mut message: Bytes,
+        tokens: Option<&fencing::Tokens>,
+        timeout: Duration,
+    ) -> Result<Bytes, CallError> {
+        if let Some(tokens) = tokens.filter(|_| self.supports_tokens(node)) {
+            message = Bytes::from(with_tokens(tokens, &message));
+        }
+        if self.peers.protocol(node) >= Some(REQUEST_TIMING) {
+            message = Bytes::from(Envelope { trace: timing::current_trace() }.wrap(&message));
+        }
+        let began = rt::now();
+        let response = self.peers.call(node, Kind::Item, message, timeout).await;
+        // The caller reports a response that cannot be decoded.
+        let split = response.as_ref().ok().and_then(|it| Some((it, split_phases(it).ok()?)));
+        let remote = split.map(|(_, (phases, _))| phases).unwrap_or_default();
+        timing::add(|phases| {
+            phases.add(remote);
+            phases.forwarded += began.elapsed().saturating_sub(remote.total());
+        });
+        match split {
+            Some((whole, (_, rest))) => Ok(whole.slice_ref(rest)),
+            None => response,
+        }
+    }
+
+    /// Whether a leader on this node refuses a request for lack of disk space.
+    fn lacks_disk_for(&self, request: &ItemRequest) -> bool {
+        self.disk_space.refuses()
+            && request.needs_disk_space()
+            && (self.disk_space.refuses_deletes() || !request.only_deletes())
     }
 
     /// The feature level also covers a peer that is not connected yet.
@@ -244,7 +285,7 @@ impl Items {
     ) -> Result<ItemAnswer, ItemError> {
         let deadline = rt::now() + REQUEST_TIMEOUT;
         let here = partition.replicas.voters.iter().position(|node| *node == self.node);
-        let mut at = here.unwrap_or(0);
+        let (mut at, mut overloaded) = (here.unwrap_or(0), 0);
         if here.is_some() && self.replica_health.is_late(GroupId::Partition(partition.id)) {
             at += 1;
         } else if here.is_some() {
@@ -255,10 +296,15 @@ impl Items {
             let Some(target) = voters.get(at % voters.len().max(1)) else {
                 return Err(ItemError::Unavailable);
             };
-            match self.attempt(*target, &partition, request).await {
+            match self.attempt(*target, &partition, request, Duration::ZERO).await {
                 Attempt::Answered(answer) => return Ok(answer),
                 Attempt::Moved => return Err(self.moved(partition.id)),
                 Attempt::Failed(error @ ItemError::NoTable) => return Err(error),
+                // One other replica may have room. Asking all of them would multiply the overload.
+                Attempt::Failed(ItemError::Overloaded) if overloaded > 0 || voters.len() == 1 => {
+                    return Err(ItemError::Overloaded);
+                }
+                Attempt::Failed(ItemError::Overloaded) => overloaded += 1,
                 Attempt::Failed(_) | Attempt::Again(_) => {}
             }
             if rt::now() >= deadline {
@@ -313,6 +359,7 @@ fn attempt_of(answer: Result<ItemAnswer, Refused>) -> Attempt {
         Err(Refused::Retry | Refused::Held(_)) => Attempt::Again(None),
         Err(Refused::Elsewhere) => Attempt::Moved,
         Err(Refused::ShortOfDisk) => Attempt::Failed(ItemError::ShortOfDisk),
+        Err(Refused::Overloaded) => Attempt::Failed(ItemError::Overloaded),
         Err(Refused::RpoLimit) => Attempt::Failed(ItemError::RpoLimit),
         Err(Refused::NoQuorum) => Attempt::Failed(ItemError::NoQuorum),
         Err(Refused::Moving(Hold::Table)) => Attempt::Failed(ItemError::WriteRegion),

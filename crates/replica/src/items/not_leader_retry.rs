@@ -6,10 +6,11 @@
 use super::{Attempt, BACKOFF_MAX, BACKOFF_MIN, Items, REQUEST_TIMEOUT};
 use crate::messages::items::{ItemAnswer, ItemRequest};
 use crate::refused::ItemError;
-use meridian_base::{NodeId, PartitionId};
+use meridian_base::{NodeId, PartitionId, TableId};
 use meridian_control::region::{Catalog, PartitionRecord};
 use meridian_raft::rt;
 use std::sync::Arc;
+use std::time::Duration;
 
 impl Items {
     /// Sends a request to the leader of the partition that `find` names. `arrived` is the time of its first attempt.
@@ -29,7 +30,8 @@ impl Items {
                 return Err(ItemError::Unavailable);
             }
             let target = self.leader_of(&partition, attempts);
-            match self.attempt(target, &partition, request).await {
+            let waited = if attempts == 0 { Duration::ZERO } else { arrived.elapsed() };
+            match self.attempt(target, &partition, request, waited).await {
                 Attempt::Answered(answer) => return Ok(answer),
                 Attempt::Failed(error) => return Err(error),
                 Attempt::Again(hint) => {
@@ -48,11 +50,14 @@ impl Items {
         }
     }
 
-    /// Only the writes of a global table that is not strong can overwrite newer writes of another region.
     fn is_overdue(&self, partition: &PartitionRecord, arrived: rt::Instant) -> bool {
-        self.notices.is_overdue(arrived)
-            && (self.catalog().table_by_id(partition.table))
-                .is_some_and(|table| table.global.is_some() && table.strong().is_none())
+        self.notices.is_overdue(arrived) && self.may_overwrite_newer_writes(partition.table)
+    }
+
+    /// Only the writes of a global table that is not strong can overwrite newer writes of another region.
+    pub(super) fn may_overwrite_newer_writes(&self, table: TableId) -> bool {
+        (self.catalog().table_by_id(table))
+            .is_some_and(|table| table.global.is_some() && table.strong().is_none())
     }
 
     /// Who probably leads; with each failed attempt another replica is asked.

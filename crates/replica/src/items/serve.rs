@@ -1,16 +1,20 @@
 //! Serves item requests on the replicas of this node, including those that other nodes send.
 
+use crate::admission::{Class, NO_TABLE, Overloaded, Permit};
 use crate::items::{Items, on_replica, tokens_of};
 use crate::messages::items::{
-    Destination, ItemAnswer, ItemRequest, decode_request, encode_answer, split_tokens,
+    Destination, ItemAnswer, ItemRequest, decode_request, encode_answer_after, split_tokens,
 };
+use crate::messages::timing::{Envelope, encode_phases};
 use crate::partitions::guard::Guard;
 use crate::partitions::hosting::HostedPartition;
 use crate::partitions::rpo_gate;
 use crate::refused::{ItemError, Refused};
 use bytes::Bytes;
 use meridian_api::fencing::{self, Hold};
-use meridian_base::{PartitionId, Position, boxed};
+use meridian_api::timing;
+use meridian_api::trace::Span;
+use meridian_base::{PartitionId, Position, TableId, boxed};
 use meridian_raft::rt;
 use std::sync::Arc;
 
@@ -18,12 +22,37 @@ impl Items {
     /// Answers an item message of another node.
     #[boxed]
     pub async fn serve(&self, message: &[u8]) -> Result<Bytes, String> {
+        let (envelope, message) = Envelope::split(message).map_err(|e| e.to_string())?;
         let (tokens, message) = split_tokens(message).map_err(|e| e.to_string())?;
         let (to, request) = decode_request(message).map_err(|e| e.to_string())?;
+        let parent = envelope.and_then(|envelope| envelope.trace);
+        let trace = parent.map(|parent| (parent.child(rt::random()), rt::now()));
         let served = std::pin::pin!(self.serve_at(to, request));
-        let ((answer, position), _) = fencing::scope(tokens, served).await;
+        let served = timing::measure(fencing::scope(tokens, served));
+        let ((((mut answer, position), _), mut phases), timing) =
+            timing::request(trace.map(|(context, _)| context), served).await;
+        // A request for a table has been routed again.
+        phases.add(timing.phases());
+        if let Some((context, began)) = trace {
+            let partition = match to {
+                Destination::Partition(id) | Destination::Leader(id, _) => Some(id.0),
+                Destination::Table(_) => None,
+            };
+            let span = Span::ending(
+                context,
+                parent.map(|it| it.span_id),
+                "replica".to_owned(),
+                began.elapsed(),
+            );
+            let span = span.with_integer("meridian.partition", partition).with_phases(phases);
+            span.with_text("meridian.refusal", answer.as_ref().err()).export();
+        }
+        if envelope.is_none() && matches!(answer, Err(Refused::Overloaded)) {
+            answer = Err(Refused::Retry);
+        }
         let is_long = answer.as_ref().is_ok_and(ItemAnswer::is_long_work);
-        let encode = move || Bytes::from(encode_answer(&answer, position));
+        let head = envelope.map(|_| encode_phases(phases)).unwrap_or_default();
+        let encode = move || Bytes::from(encode_answer_after(head, &answer, position));
         Ok(if is_long { Box::pin(rt::long_work::run(encode)).await } else { encode() })
     }
 
@@ -33,13 +62,49 @@ impl Items {
         request: ItemRequest,
     ) -> (Result<ItemAnswer, Refused>, Position) {
         match to {
-            Destination::Partition(id) => self.on_partition(id, &request).await,
+            Destination::Partition(id) => match self.admit_forwarded(id, &request).await {
+                Ok(_permit) => self.on_partition(id, &request).await,
+                Err(overloaded) => (Err(overloaded.into()), Position(0)),
+            },
             Destination::Leader(id, region) => {
                 Box::pin(self.serve_as_leader(id, region, &request)).await
             }
             Destination::Table(table) => {
                 (Box::pin(self.serve_table(table, request)).await, Position(0))
             }
+        }
+    }
+
+    /// Admits a client's write to these tables. It waits in the queue of the first one.
+    pub async fn admit_write(
+        &self,
+        class: Class,
+        tables: &[TableId],
+        cost: u64,
+    ) -> Result<Permit<'_>, Overloaded> {
+        let (first, began) = (tables.first().copied().unwrap_or(NO_TABLE), rt::now());
+        let permit = self.hosting.admission.admit(class, first, cost).await?;
+        let is_overdue = self.notices.is_overdue_at_admission(began.elapsed())
+            && tables.iter().any(|table| self.may_overwrite_newer_writes(*table));
+        if is_overdue { Err(Overloaded) } else { Ok(permit) }
+    }
+
+    async fn admit_forwarded(
+        &self,
+        id: PartitionId,
+        request: &ItemRequest,
+    ) -> Result<Option<Permit<'_>>, Overloaded> {
+        let table = self.catalog.borrow().partition(id).map_or(NO_TABLE, |record| record.table);
+        let admission = &self.hosting.admission;
+        match request.point_cost() {
+            Some(cost) if request.is_client_write() => {
+                self.admit_write(Class::Forwarded, &[table], cost).await.map(Some)
+            }
+            Some(cost) => admission.admit(Class::Forwarded, table, cost).await.map(Some),
+            None if matches!(request, ItemRequest::Page(..)) => {
+                admission.pass(Class::Forwarded, table).await.map(|()| None)
+            }
+            None => Ok(None),
         }
     }
 
@@ -53,7 +118,8 @@ impl Items {
         let mut hosted = self.hosting.partition(id);
         if hosted.is_none() {
             if let Some(sleeping) = self.hosting.sleeping_partition(id)
-                && let Some(answer) = Box::pin(sleeping.answer(request)).await
+                && let Some(answer) =
+                    Box::pin(sleeping.answer(&self.hosting.admission, request)).await
             {
                 let current = || self.hosting.sleeping_partition(id);
                 return (unless_replaced(answer, &sleeping, current), sleeping.position);
@@ -70,7 +136,7 @@ impl Items {
     /// Runs a request that another region forwarded, wherever this region holds the key.
     async fn serve_table(
         &self,
-        table: meridian_base::TableId,
+        table: TableId,
         request: ItemRequest,
     ) -> Result<ItemAnswer, Refused> {
         if !matches!(request, ItemRequest::Write(_) | ItemRequest::Get(..) | ItemRequest::Page(..))
@@ -83,6 +149,7 @@ impl Items {
             ItemError::NoTable | ItemError::Moved => Refused::Retry,
             ItemError::WriteRegion => Refused::Moving(Hold::Table),
             ItemError::ShortOfDisk => Refused::ShortOfDisk,
+            ItemError::Overloaded => Refused::Overloaded,
             ItemError::RpoLimit => Refused::RpoLimit,
             ItemError::NoQuorum => Refused::NoQuorum,
             ItemError::Unknown => Refused::Unknown,
@@ -101,10 +168,7 @@ impl Items {
             return Box::pin(self.serve_strong(hosted, strong, request)).await;
         }
         hosted.load.note(request);
-        if self.disk_space.refuses()
-            && request.needs_disk_space()
-            && hosted.group.leading().is_some()
-        {
+        if self.lacks_disk_for(request) && hosted.group.leading().is_some() {
             return Err(Refused::ShortOfDisk);
         }
         // Of what is kept in memory only the leader's counts.
@@ -165,7 +229,7 @@ impl Items {
         {
             Box::pin(hosted.check_parked(request)).await?;
         }
-        Ok(route.is_some().then_some(Guard { fence, route, queued }))
+        Ok(route.is_some().then_some(Guard { fence, route, queued, ticket: None }))
     }
 }
 

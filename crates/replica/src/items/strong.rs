@@ -5,12 +5,16 @@
 //!
 //! - A write is forwarded at most once, and is not sent to a node that is known to be silent.
 //! - A node that reaches no majority of the voters refuses writes and strong reads before it attempts them.
+//! - The bytes that wait to cross a link are bounded, so that a write that was sent is answered in time.
 //! - A witness evaluates no write, because it does not know the table's indexes.
 //!
 //! Tested by `cluster_tests/strong` of `meridian-node`.
 
 use super::{CALL_TIMEOUT, Items, on_replica};
-use crate::messages::items::{Destination, ItemAnswer, ItemRequest, decode_answer, encode_request};
+use crate::admission::Class;
+use crate::messages::items::{
+    Destination, ItemAnswer, ItemRequest, decode_answer, encode_request, put_bytes_of,
+};
 use crate::partitions::hosting::HostedPartition;
 use crate::partitions::strong::StrongReplica;
 use crate::refused::Refused;
@@ -18,8 +22,11 @@ use bytes::Bytes;
 use meridian_base::{NodeId, PartitionId, Position};
 use meridian_control::region::PartitionRecord;
 use meridian_partition::transact::Transact;
+use meridian_partition::{Action, Write, WriteOutcome};
+use meridian_transport::CallError;
 
-use meridian_transport::{CallError, Kind};
+/// The size of a write in a log entry, without its item.
+const ENTRY_BYTES: usize = 128;
 
 type Answer = Result<ItemAnswer, Refused>;
 
@@ -113,8 +120,22 @@ impl Items {
             return self.serve_as_leader(id, region, request).await.0;
         }
         let message = Bytes::from(encode_request(Destination::Leader(id, region), request));
-        let call =
-            self.peers.call(leader, Kind::Item, message, CALL_TIMEOUT + 2 * strong.round_trip);
+        let global = self.control.global_state();
+        let there = global.nodes().get(&leader).and_then(|node| global.regions().get(&node.region));
+        let _permit = match there.map(|it| it.id.number).filter(|there| *there != region) {
+            Some(there) => {
+                let (class, bytes) = (Class::StrongForward(there), message.len() as u64);
+                Some(
+                    hosted
+                        .admission
+                        .admit(class, hosted.spec.table, bytes)
+                        .await?
+                        .over(strong.round_trip),
+                )
+            }
+            None => None,
+        };
+        let call = self.call_within(leader, message, None, CALL_TIMEOUT + 2 * strong.round_trip);
         match strong.unless(|| !strong.hears(leader), call).await {
             Some(Ok(bytes)) => {
                 let answered = decode_answer(&bytes).map_err(|_| Refused::Unknown)?;
@@ -139,13 +160,32 @@ impl Items {
         else {
             return (Err(Refused::Retry), Position(0));
         };
-        if self.disk_space.refuses() && request.needs_disk_space() {
+        if self.lacks_disk_for(request) {
             return (Err(Refused::ShortOfDisk), Position(0));
         }
+        let is_update =
+            |write: &Write| matches!(write.action, Action::Update(_) | Action::UpdateExisting(_));
+        let (_permit, is_update) = match request {
+            ItemRequest::Write(write) => {
+                let item_bytes =
+                    if is_update(write) { strong.update_bytes() } else { put_bytes_of(write) };
+                let bytes = (ENTRY_BYTES + item_bytes) as u64;
+                match hosted.admission.admit(Class::StrongCommit, hosted.spec.table, bytes).await {
+                    Ok(permit) => (Some(permit.over(strong.round_trip)), is_update(write)),
+                    Err(overloaded) => return (Err(overloaded.into()), Position(0)),
+                }
+            }
+            _ => (None, false),
+        };
         hosted.load.note(request);
         strong.note_write(region);
         let written =
             strong.unless(|| !strong.reaches_quorum(), on_replica(hosted, request, None)).await;
+        if let Some(Ok(ItemAnswer::Write(WriteOutcome::Done(done)))) = &written
+            && is_update
+        {
+            strong.note_update(done.old_bytes + done.new_bytes);
+        }
         (written.unwrap_or(Err(Refused::Unknown)), hosted.replica.end())
     }
 }

@@ -2,6 +2,7 @@
 //!
 //! The first byte is the format, the second the kind.
 
+use crate::admission;
 use crate::idempotency_tokens::{TokenAnswer, TokenUse};
 use crate::refused::{ItemError, Refused};
 use crate::throughput_buckets::{Lease, Milli};
@@ -9,13 +10,13 @@ use meridian_api::fencing::{Hold, Tokens};
 use meridian_base::codec::{DecodeError, Reader, put_bytes, put_var, put_version};
 use meridian_base::limits::is_long_work;
 use meridian_base::{Change, NodeId, PartitionId, Position, TableId};
-use meridian_model::Key;
+use meridian_model::{Key, item_bytes};
 use meridian_partition::evaluator::ReplicatedOutcome;
 use meridian_partition::read::{Stamp, Stamped};
 use meridian_partition::transact::{Transact, TransactAnswer};
 use meridian_partition::{
-    ChangeRecord, Get, GetOutcome, IndexBatch, Page, PageRequest, Replicated, StrandedOutcome,
-    Write, WriteOutcome,
+    Action, ChangeRecord, Get, GetOutcome, IndexBatch, Page, PageRequest, Replicated,
+    StrandedOutcome, Write, WriteOutcome,
 };
 use std::sync::Arc;
 
@@ -107,6 +108,38 @@ impl ItemRequest {
             _ => !self.reads(),
         }
     }
+
+    /// Whether it stores no item, and so lets a full disk recover.
+    pub fn only_deletes(&self) -> bool {
+        let stores_nothing = |write: &Write| matches!(write.action, Action::Delete | Action::Check);
+        match self {
+            ItemRequest::Write(write) => stores_nothing(write),
+            ItemRequest::Transact(step) => {
+                step.writes().is_some_and(|all| all.iter().all(stores_nothing))
+            }
+            ItemRequest::Replicate(changes, ..) => changes.iter().all(|it| it.image.is_none()),
+            ItemRequest::IndexBatch(batch) => batch.entries.iter().all(|it| it.image.is_none()),
+            _ => false,
+        }
+    }
+
+    /// Its cost as a point request; none unless it begins a client's read or write of single items.
+    pub fn point_cost(&self) -> Option<u64> {
+        match self {
+            ItemRequest::Write(write) => Some(admission::cost(1, put_bytes_of(write))),
+            ItemRequest::Get(..) => Some(1),
+            ItemRequest::Stamped(keys) => Some(admission::cost(keys.len(), 0)),
+            ItemRequest::Transact(step) => step
+                .writes()
+                .map(|all| admission::cost(all.len(), all.iter().map(put_bytes_of).sum())),
+            _ => None,
+        }
+    }
+}
+
+/// The size of the item that a write puts; 0 for other actions.
+pub fn put_bytes_of(write: &Write) -> usize {
+    if let Action::Put(item) = &write.action { item_bytes(item) } else { 0 }
 }
 
 /// Where a request goes.
@@ -369,10 +402,13 @@ fn get_stamped(reader: &mut Reader<'_>) -> Result<Stamped, DecodeError> {
     Ok(Stamped { found, stamp, held })
 }
 
-/// The sent form of an answer or a refusal. A freeze is settled by the node that holds it and is
-/// never sent.
-pub fn encode_answer(answer: &Result<ItemAnswer, Refused>, position: Position) -> Vec<u8> {
-    let mut out = vec![FORMAT];
+/// Appends an answer or a refusal to its envelope. A freeze is settled by the node that holds it and is never sent.
+pub fn encode_answer_after(
+    mut out: Vec<u8>,
+    answer: &Result<ItemAnswer, Refused>,
+    position: Position,
+) -> Vec<u8> {
+    out.push(FORMAT);
     put_var(&mut out, position.0);
     match answer {
         Ok(ItemAnswer::Write(outcome)) => {
@@ -426,6 +462,7 @@ pub fn encode_answer(answer: &Result<ItemAnswer, Refused>, position: Position) -
         Err(Refused::Moving(Hold::Fence)) => out.push(24),
         Err(Refused::Moving(Hold::Drain)) => out.push(25),
         Err(Refused::Moving(Hold::Table)) => out.push(26),
+        Err(Refused::Overloaded) => out.push(27),
         Err(Refused::Unknown) => out.push(19),
         Err(Refused::Broken(why)) => {
             out.push(20);
@@ -481,6 +518,7 @@ fn read_answer(reader: &mut Reader<'_>) -> Result<Result<ItemAnswer, Refused>, D
         24 => Err(Refused::Moving(Hold::Fence)),
         25 => Err(Refused::Moving(Hold::Drain)),
         26 => Err(Refused::Moving(Hold::Table)),
+        27 => Err(Refused::Overloaded),
         19 => Err(Refused::Unknown),
         20 => Err(Refused::Broken(reader.str()?.to_owned())),
         _ => return Err(DecodeError::Unknown("answer")),

@@ -7,8 +7,8 @@ use meridian_base::TableId;
 use meridian_control::region::Catalog;
 use meridian_partition::header::Marks;
 use meridian_raft::rt;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::{Mutex, watch};
 
@@ -17,6 +17,7 @@ pub const HOLD_MAX: Duration = Duration::from_secs(3);
 /// Refusals that are further apart belong to different holds.
 pub(crate) const REFUSAL_GAP_MAX: Duration = Duration::from_secs(1);
 
+#[derive(Default)]
 pub struct Guard {
     /// For a request with fencing tokens.
     pub fence: Option<FenceGuard>,
@@ -24,6 +25,14 @@ pub struct Guard {
     pub route: Option<RouteGuard>,
     /// For a write: the notices, and when it reached this node.
     pub queued: Option<(Arc<NoticeStore>, rt::Instant)>,
+    /// For a client's write, which may expire in the pipeline's queue.
+    pub ticket: Option<Arc<Ticket>>,
+}
+
+/// When a write entered a pipeline's queue, and when it left it.
+pub struct Ticket {
+    pub entered: rt::Instant,
+    pub evaluated: OnceLock<rt::Instant>,
 }
 
 impl Guard {

@@ -68,7 +68,7 @@ impl HostedPartition {
 
     /// Deletes expired items, unless the table's writes belong to another region.
     pub async fn expire(&self, control: &ControlClient, due: Vec<Due>) -> Result<bool, Refused> {
-        let guard = Guard { fence: None, route: self.route_guard(control)?, queued: None };
+        let guard = Guard { route: self.route_guard(control)?, ..Guard::default() };
         self.ask(|reply| Work::Order(Order::Expire(due), reply).guarded(Some(guard))).await
     }
 

@@ -5,16 +5,17 @@
 //! - A group is registered here once, and only while it is open.
 //! - A partition is registered as long as this node has a replica of it, open or asleep.
 
+use crate::admission::Admission;
 use crate::messages::control::StewardOrder;
 use crate::messages::items::ChangesAnswer;
 use crate::messages::regions::Contents;
 use crate::partitions::barrier::Barrier;
-use crate::partitions::guard::{CatalogConfirmation, Guard};
+use crate::partitions::guard::CatalogConfirmation;
 use crate::partitions::load::Load;
 use crate::partitions::parked_hold::ParkedHold;
 use crate::partitions::partition_machine::{Access, SharedReplica};
 use crate::partitions::pipeline::{Order, TableSettings, Work};
-use crate::partitions::range_reads::RangeReads;
+use crate::partitions::range_reads::{RangeReads, time_read};
 use crate::partitions::rpo_gate::RpoGate;
 use crate::partitions::strong::StrongReplica;
 use crate::refused::Refused;
@@ -62,6 +63,8 @@ pub struct HostedPartition {
     pub uses: AtomicU64,
     pub load: Load,
     pub range_reads: RangeReads,
+    /// That of the node.
+    pub admission: Arc<Admission>,
     /// Shared with the pipeline.
     pub rpo_gate: Arc<RpoGate>,
     /// Shared with the pipeline.
@@ -118,16 +121,7 @@ impl HostedPartition {
 
     /// Writes one item, if this replica leads.
     pub async fn write(&self, write: Arc<Write>) -> Result<WriteOutcome, Refused> {
-        self.write_guarded(write, None).await
-    }
-
-    /// Writes one item, if this replica leads and the guard allows it.
-    pub async fn write_guarded(
-        &self,
-        write: Arc<Write>,
-        guard: Option<Guard>,
-    ) -> Result<WriteOutcome, Refused> {
-        self.ask(|reply| Work::Write(write, reply).guarded(guard)).await
+        self.ask(|reply| Work::Write(write, reply)).await
     }
 
     /// Merges changes of another region, if this replica leads.
@@ -142,16 +136,15 @@ impl HostedPartition {
 
     /// Takes a step of a transaction, if this replica leads.
     pub async fn transact(&self, step: Transact) -> Result<TransactAnswer, Refused> {
-        self.transact_guarded(step, None).await
+        self.note_transaction_step();
+        let began = rt::now();
+        let answer = self.ask(|reply| Work::Transact(Box::new(step), reply)).await;
+        self.time_commit(began.elapsed());
+        answer
     }
 
-    pub async fn transact_guarded(
-        &self,
-        step: Transact,
-        guard: Option<Guard>,
-    ) -> Result<TransactAnswer, Refused> {
+    pub(super) fn note_transaction_step(&self) {
         self.transactions.send_modify(|steps| *steps = steps.wrapping_add(1));
-        self.ask(|reply| Work::Transact(Box::new(step), reply).guarded(guard)).await
     }
 
     /// What transactions have left behind since before a time, ms, if this replica leads.
@@ -218,8 +211,11 @@ impl HostedPartition {
         if limit == 0 || after >= end || after < kept_after {
             return Ok(ChangesAnswer { kept_after, end, records: Vec::new() });
         }
-        let (engine, id) = (self.engine.as_ref(), self.spec.partition);
-        let records = self.range_reads.changes(engine, id, (after, end), limit).await?;
+        let engine = self.engine.as_ref();
+        let records = self
+            .range_reads
+            .changes(&self.admission, engine, &self.spec, (after, end), limit)
+            .await?;
         // The log may have been trimmed while the read was waiting, which must not look like a gap.
         let kept_after = self.cursor(Consumer::Stream).unwrap_or(end);
         let records = if after < kept_after { Vec::new() } else { records };
@@ -256,7 +252,9 @@ impl HostedPartition {
 
     /// Waits until a strong read may read the engine.
     async fn strong(&self) -> Result<(), Refused> {
+        let began = rt::now();
         self.barrier.pass().await?;
+        meridian_api::timing::add(|phases| phases.raft += began.elapsed());
         let freeze = self.replica.marks().freeze;
         freeze.map_or(Ok(()), |freeze| Err(Refused::Held(freeze)))
     }
@@ -277,7 +275,7 @@ impl HostedPartition {
             self.strong().await?;
         }
         self.check_access()?;
-        let found = read::get(self.engine.as_ref(), &self.spec, get);
+        let (found, _) = time_read(|| read::get(self.engine.as_ref(), &self.spec, get));
         self.check_access()?;
         found.map_err(|e| broken(&e))
     }
@@ -291,7 +289,7 @@ impl HostedPartition {
             let view = self.engine.view().map_err(|e| Refused::Broken(e.to_string()))?;
             self.check_access().map(|()| view)
         };
-        self.range_reads.page(open, &self.spec, request).await
+        self.range_reads.page(&self.admission, open, &self.spec, request).await
     }
 
     /// Follows the end of the change log.
@@ -320,6 +318,7 @@ pub struct Hosting {
     moves: watch::Sender<u64>,
     /// Notified when a replica becomes sealed, so that its children can be opened.
     pub seals: watch::Sender<()>,
+    pub admission: Arc<Admission>,
 }
 
 impl Hosting {

@@ -17,6 +17,7 @@
 
 mod batching_delay;
 mod parked;
+mod queue;
 mod settle;
 mod work;
 
@@ -34,6 +35,7 @@ use meridian_base::{CLOCK_APART_MS_MAX, Clock, Hlc, Incarnation, Sequence, closa
 use meridian_control::feature_level::{Feature, FeatureLevel};
 use meridian_partition::{ApplyOutcome, Command, Evaluated, Evaluator, Header, PartitionError};
 use meridian_raft::{Group, Proposal, ProposeError, Proposed, rt};
+use queue::Queue;
 use settle::{Answers, Settled, settle_later};
 use std::future::Future;
 use std::pin::Pin;
@@ -115,7 +117,7 @@ type InFlight = FuturesOrdered<Pin<Box<dyn Future<Output = Landed> + Send>>>;
 
 struct Pipeline {
     options: PipelineOptions,
-    work: mpsc::Receiver<Work>,
+    work: Queue,
     state: State,
     incarnation: Incarnation,
     in_flight: InFlight,
@@ -144,7 +146,7 @@ impl Pipeline {
     fn new(options: PipelineOptions, work: mpsc::Receiver<Work>) -> Self {
         Pipeline {
             options,
-            work,
+            work: Queue::new(work),
             state: State::Following,
             incarnation: Incarnation(0),
             in_flight: FuturesOrdered::new(),
@@ -180,7 +182,9 @@ impl Pipeline {
                 continue;
             }
             self.options.group.expect_proposal(self.first.as_ref().is_some_and(Work::may_write));
-            let timer = self.timer().into_iter().chain(delay_until).min();
+            let is_blocked = !takes && matches!(self.state, State::Leading { .. });
+            let expire_at = is_blocked.then(|| self.work.expire_at());
+            let timer = self.timer().into_iter().chain(delay_until).chain(expire_at).min();
             let woken = tokio::select! {
                 biased;
                 Some(landed) = self.in_flight.next() => Woken::Landed(landed),
@@ -201,6 +205,9 @@ impl Pipeline {
                 }
                 Woken::Work(first) => self.first = first,
                 Woken::Timer => {
+                    if expire_at.is_some_and(|at| rt::now() >= at) {
+                        self.work.expire(&mut self.first);
+                    }
                     if rt::now() >= self.unpark_at {
                         self.unpark().await;
                     }
@@ -358,7 +365,7 @@ impl Pipeline {
             full = taken >= DRAIN_REQUESTS_MAX
                 || self.options.evaluator.open_bytes() >= DRAIN_BYTES_MAX;
             if !full {
-                next = self.work.try_recv().ok();
+                next = self.work.try_recv();
             }
         }
         let under_way = self.in_flight.len();
@@ -452,6 +459,9 @@ impl Pipeline {
             }
             Work::Guarded(guarded) => {
                 let (guard, work) = *guarded;
+                if let Some(ticket) = &guard.ticket {
+                    ticket.evaluated.get_or_init(rt::now);
+                }
                 let leading = match self.state {
                     State::Leading { term } => Some(term),
                     State::Following | State::Beginning { .. } => None,
@@ -507,8 +517,8 @@ impl Pipeline {
                 evaluator.refuse_transactions(now_ms + FREEZE_TIMEOUT_MS);
                 evaluator.freeze_for(epoch, target)
             }
-            Order::PrepareSplit => {
-                evaluator.prepare_split();
+            Order::PrepareSplit { memory_bytes_max } => {
+                evaluator.prepare_split(memory_bytes_max);
                 None
             }
             Order::Seal(boundary, children) => {

@@ -1,13 +1,15 @@
 //! Decides on which thread a replica reads a range: a page of items, or a page of its change log.
 //!
 //! The size of a page is unknown until it has been read. Each read is therefore tried in place with a small budget,
-//! and is repeated as [long work](rt::long_work) if it exceeds that budget.
+//! and is repeated as [long work](rt::long_work), after its admission as a scan, if it exceeds that budget.
 //!
 //! Tested below, and by `tests/operations/node/test_long_reads.py`.
 
+use crate::admission::{Admission, Class};
 use crate::refused::Refused;
+use meridian_api::timing;
 use meridian_base::limits::{SHORT_WORK_BYTES_MAX, SHORT_WORK_ITEMS_MAX};
-use meridian_base::{PartitionId, Position};
+use meridian_base::{Position, TableId};
 use meridian_partition::{
     ChangeRecord, Page, PageRequest, PartitionSpec, ReadLimits, read, read_changes,
 };
@@ -18,8 +20,6 @@ use std::time::Duration;
 
 /// A read within the budget that takes longer has skipped many deleted keys, or has waited for the disk.
 const SHORT_READ_MAX: Duration = Duration::from_millis(5);
-/// How long a long read waits for its turn. It is refused before a remote caller times out and sends it again.
-const WAIT_MAX: Duration = Duration::from_millis(1500);
 /// The most that one read of a stream returns, in bytes of stored records (AWS: 1 MB).
 const STREAM_BYTES_MAX: usize = 1024 * 1024;
 
@@ -38,55 +38,74 @@ impl RangeReads {
     /// Reads a page from one view. `open` may be called twice; no view stays open while the read waits.
     pub async fn page(
         &self,
+        admission: &Admission,
         open: impl Fn() -> Result<Box<dyn View>, Refused>,
         spec: &PartitionSpec,
         request: &PageRequest,
     ) -> Result<Page, Refused> {
         let short = || read::short_page(open()?.as_ref(), spec, request).map_err(broken);
-        self.read(short, || read::page(open()?.as_ref(), spec, request).map_err(broken)).await
+        let long = || read::page(open()?.as_ref(), spec, request).map_err(broken);
+        self.read((admission, spec.table), short, long).await
     }
 
     /// Reads at most `limit` records of the change log.
     pub async fn changes(
         &self,
+        admission: &Admission,
         engine: &dyn Engine,
-        partition: PartitionId,
+        spec: &PartitionSpec,
         (after, end): (Position, Position),
         limit: usize,
     ) -> Result<Vec<ChangeRecord>, Refused> {
         let read = |records, bytes| {
-            read_changes(engine, partition, after, ReadLimits { records, bytes }).map_err(broken)
+            read_changes(engine, spec.partition, after, ReadLimits { records, bytes })
+                .map_err(broken)
         };
         let short = || {
             let page = read(limit.min(SHORT_WORK_ITEMS_MAX), SHORT_WORK_BYTES_MAX)?;
             Ok((page.upto >= end || page.records.len() == limit).then_some(page.records))
         };
-        self.read(short, || Ok(read(limit, STREAM_BYTES_MAX)?.records)).await
+        self.read((admission, spec.table), short, || Ok(read(limit, STREAM_BYTES_MAX)?.records))
+            .await
     }
 
     async fn read<T>(
         &self,
+        (admission, table): (&Admission, TableId),
         short: impl FnOnce() -> Result<Option<T>, Refused>,
         long: impl FnOnce() -> Result<T, Refused>,
     ) -> Result<T, Refused> {
         let was_slow = self.is_slow.load(Ordering::Relaxed);
         let timed = || {
-            let began = rt::now();
-            let result = short();
-            if (began.elapsed() > SHORT_READ_MAX) != was_slow {
+            let (result, took) = time_read(short);
+            if (took > SHORT_READ_MAX) != was_slow {
                 self.is_slow.store(!was_slow, Ordering::Relaxed);
             }
             result
         };
         // Boxed, because every item request would otherwise carry these futures.
         let found = if was_slow { Box::pin(rt::long_work::run(timed)).await } else { timed() };
-        match found? {
-            Some(found) => Ok(found),
-            None => {
-                Box::pin(rt::long_work::start(WAIT_MAX, long)).await.map_err(|_| Refused::Retry)?
-            }
+        if let Some(found) = found? {
+            admission.note_small_page();
+            return Ok(found);
         }
+        Box::pin(async {
+            let began = rt::now();
+            let permit = admission.admit(Class::Scan, table, 1).await;
+            metrics::histogram!("meridian_long_read_wait_seconds").record(began.elapsed());
+            let _permit = permit.inspect_err(|_| rt::long_work::count_refusal())?;
+            rt::long_work::run(|| time_read(long).0).await
+        })
+        .await
     }
+}
+
+/// Adds the time of a read of the engine to the current request, and returns it.
+pub(super) fn time_read<T>(read: impl FnOnce() -> T) -> (T, Duration) {
+    let began = rt::now();
+    let (result, took) = (read(), began.elapsed());
+    timing::add(|phases| phases.disk += took);
+    (result, took)
 }
 
 #[cfg(test)]
@@ -104,14 +123,15 @@ mod tests {
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
     async fn long_reads_and_those_after_a_slow_one_leave_the_serving_thread() {
         let on_worker = rt::spawn(async {
-            let reads = RangeReads::default();
-            reads.read(|| Ok(None), await_other_task).await?;
+            let (reads, admission) = (RangeReads::default(), Admission::default());
+            let of = (&admission, TableId(1));
+            reads.read(of, || Ok(None), await_other_task).await?;
             let slow = || {
                 std::thread::sleep(2 * SHORT_READ_MAX);
                 Ok(Some(()))
             };
-            reads.read(slow, || Err(Refused::Unknown)).await?;
-            reads.read(|| await_other_task().map(Some), || Err(Refused::Unknown)).await
+            reads.read(of, slow, || Err(Refused::Unknown)).await?;
+            reads.read(of, || await_other_task().map(Some), || Err(Refused::Unknown)).await
         });
         assert_eq!(on_worker.await.unwrap(), Ok(()));
     }

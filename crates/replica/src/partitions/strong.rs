@@ -8,6 +8,7 @@ use meridian_control::strong::Strong;
 use meridian_raft::{Group, GroupStatus, rt};
 use meridian_transport::Peers;
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -31,6 +32,8 @@ pub struct StrongReplica {
     pub(super) peers: Peers,
     group: Group,
     leading: Mutex<Leading>,
+    /// The moving average of the item sizes in the log entries of updates.
+    update_bytes: AtomicUsize,
 }
 
 /// What a leader keeps in memory, by region number.
@@ -57,6 +60,7 @@ impl StrongReplica {
             peers,
             group,
             leading: Mutex::default(),
+            update_bytes: AtomicUsize::new(0),
         }
     }
 
@@ -106,6 +110,15 @@ impl StrongReplica {
                 Err(_) => {}
             }
         }
+    }
+
+    /// The bytes that an update will probably add to the log. Its request says nothing about that.
+    pub(crate) fn update_bytes(&self) -> usize {
+        self.update_bytes.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn note_update(&self, bytes: usize) {
+        self.update_bytes.store((3 * self.update_bytes() + bytes) / 4, Ordering::Relaxed);
     }
 
     pub(crate) fn note_write(&self, region: u16) {

@@ -7,6 +7,7 @@
 //!
 //! Tested by `cluster_tests/sleep/idle.rs`.
 
+use crate::admission::Admission;
 use crate::messages::items::{ItemAnswer, ItemRequest};
 use crate::messages::regions::{Contents, Sleeper};
 use crate::partitions::pipeline::TableSettings;
@@ -211,7 +212,11 @@ impl SleepingPartition {
     }
 
     /// Answers what any replica may answer; none where a leader is asked for.
-    pub async fn answer(&self, request: &ItemRequest) -> Option<Result<ItemAnswer, Refused>> {
+    pub async fn answer(
+        &self,
+        admission: &Admission,
+        request: &ItemRequest,
+    ) -> Option<Result<ItemAnswer, Refused>> {
         let answer = match request {
             ItemRequest::Get(..) | ItemRequest::Page(..) | ItemRequest::Write(_)
                 if self.is_sealed =>
@@ -224,7 +229,10 @@ impl SleepingPartition {
             ItemRequest::Page(page, false) => {
                 let open = || self.engine.view().map_err(|e| Refused::Broken(e.to_string()));
                 return Some(
-                    self.range_reads.page(open, &self.spec, page).await.map(ItemAnswer::Page),
+                    self.range_reads
+                        .page(admission, open, &self.spec, page)
+                        .await
+                        .map(ItemAnswer::Page),
                 );
             }
             _ => return None,

@@ -11,6 +11,11 @@ impl Task {
         Task(rt::spawn(link(work)))
     }
 
+    /// Starts a task that has the priority of request processing, but threads of its own.
+    pub fn start_isolated(work: impl Future<Output = ()> + Send + 'static) -> Self {
+        Task(rt::spawn_isolated(link(work)))
+    }
+
     /// Starts a task that runs at a lower priority than request processing.
     pub fn start_background(work: impl Future<Output = ()> + Send + 'static) -> Self {
         Task(rt::spawn_background(link(work)))

@@ -53,7 +53,7 @@ impl Relay {
         let everywhere =
             self.feed.node.everywhere(&hosted.spec, &hosted.replica.marks(), self.lost);
         let is_news = |change: &Change| self.is_of_lost(change) && change.version.hlc > everywhere;
-        copy(&self.feed, is_news).await?;
+        copy(&self.feed, false, is_news).await?;
         loop {
             after = self.follow(after).await?;
             let progress = &self.feed.node.regions.replication_progress;

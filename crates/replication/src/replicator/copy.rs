@@ -40,7 +40,12 @@ pub async fn await_scope(feed: &Replicator) -> bool {
 }
 
 /// Sends those items and tombstones of the partition that are wanted, after the token records that they depend on.
-pub async fn copy(feed: &Replicator, is_wanted: impl Fn(&Change) -> bool) -> Result<(), String> {
+/// A relay is not background work, because its writes exist in only one region.
+pub async fn copy(
+    feed: &Replicator,
+    is_background: bool,
+    is_wanted: impl Fn(&Change) -> bool,
+) -> Result<(), String> {
     let engine = std::sync::Arc::clone(&feed.hosted.engine);
     let mut view = engine.view().map_err(|e| e.to_string())?;
     if !feed.hosted.replica.owns_items() {
@@ -54,6 +59,11 @@ pub async fn copy(feed: &Replicator, is_wanted: impl Fn(&Change) -> bool) -> Res
     loop {
         if let Some(place) = from.take() {
             let spec = feed.hosted.spec.clone();
+            let _permit = if is_background {
+                Some(feed.hosted.admission.background(spec.table).await)
+            } else {
+                None
+            };
             let (back, page) = rt::blocking(move || {
                 let page = copy_page(view.as_ref(), &spec, &place, PAGE);
                 (view, page)

@@ -111,7 +111,8 @@ impl Replicator {
         if is_new {
             let own = self.hosted.spec.region.number;
             let is_whole = copy::await_scope(self).await;
-            copy::copy(self, |change| is_whole || change.version.region.number == own).await?;
+            copy::copy(self, true, |change| is_whole || change.version.region.number == own)
+                .await?;
             let done = Order::DropConsumer(Consumer::Copy(self.target.number));
             self.order(done).await?;
             tracing::info!(partition = %self.hosted.spec.partition, region = self.target.name,

@@ -26,6 +26,7 @@ use crate::credentials::{Refused, Signatures, Signed};
 use crate::faults::Faults;
 use crate::listener::{Answer, Caller, HttpResponse, Standing, closing};
 use crate::metering::MetricsPage;
+use crate::origin::Origin;
 use bytes::Bytes;
 use http::request::Parts;
 use http::{HeaderMap, Method, Request, StatusCode, header};
@@ -36,6 +37,7 @@ use meridian_admin::fault::FaultKind;
 use meridian_admin::notice::NOTICES_PATH;
 use meridian_admin::types::Blackhole;
 use meridian_admin::{Body, ErrorCode, ErrorResponse};
+use meridian_api::Sender;
 use meridian_api::identities::KnownKey;
 use meridian_client::Secret;
 use meridian_client::tls::Role;
@@ -163,7 +165,12 @@ pub struct AdminEdge {
     faults: Option<Arc<Faults>>,
     /// The redacted configuration; none at the listener of a playground.
     config: Option<Value>,
+    /// Without it, no access key may see hot keys.
+    scan_check: Option<ScanCheck>,
 }
+
+/// Refuses a sender who may not scan a table or one of its indexes, with the reason.
+pub type ScanCheck = Arc<dyn Fn(&Sender, &str, Option<&str>) -> Result<(), String> + Send + Sync>;
 
 /// Whether a request is signed with an access key.
 fn is_signed(headers: &HeaderMap) -> bool {
@@ -207,6 +214,7 @@ impl AdminEdge {
             audit: None,
             faults: None,
             config: None,
+            scan_check: None,
         }
     }
 
@@ -228,6 +236,23 @@ impl AdminEdge {
     /// Serves `/admin/config`. The value must not contain secrets.
     pub fn with_config(self, config: Value) -> Self {
         AdminEdge { config: Some(config), ..self }
+    }
+
+    /// Lets the access keys that pass the check see the hot keys of a table.
+    pub fn with_scan_check(self, check: ScanCheck) -> Self {
+        AdminEdge { scan_check: Some(check), ..self }
+    }
+
+    /// The refusal of a key that asks for user data of a table without the permission to scan it.
+    fn hides_keys(&self, key: &KnownKey, caller: Caller, action: &Action) -> Option<HttpResponse> {
+        let Action::Call(AdminCall::HotKeys { table, index }) = action else { return None };
+        let Origin { address, is_encrypted } = caller.into();
+        let sender = Sender { identity: Arc::clone(&key.identity), address, is_encrypted };
+        let checked = self.scan_check.as_ref().map(|check| check(&sender, table, index.as_deref()));
+        let reason = checked
+            .unwrap_or_else(|| Err("this listener cannot check policies".to_owned()))
+            .err()?;
+        Some(error(StatusCode::FORBIDDEN, &reason))
     }
 
     fn health(&self, check: Result<(), String>) -> HttpResponse {
@@ -252,9 +277,10 @@ impl AdminEdge {
         let mut call = self.audit.as_ref().map(|log| noted(log, shown, &head, caller, admitted));
         let mut response = match admitted {
             Err(refusal) => refusal.response(),
-            Ok(_) => {
-                self.hear(&head, body, signatures, standing, &mut call).await.unwrap_or_else(|e| e)
-            }
+            Ok(_) => self
+                .hear(&head, body, signatures, (caller, standing), &mut call)
+                .await
+                .unwrap_or_else(|e| e),
         };
         if let Some(call) = &mut call {
             let status = response.status();
@@ -273,7 +299,7 @@ impl AdminEdge {
         head: &Parts,
         body: Incoming,
         signatures: Option<&Signatures>,
-        standing: &Standing,
+        (caller, standing): (Caller, &Standing),
         call: &mut Option<Call>,
     ) -> Result<HttpResponse, HttpResponse> {
         let claim =
@@ -301,7 +327,7 @@ impl AdminEdge {
         {
             call.entry.parameters = Some(parameters.clone()).filter(|all| !all.is_null());
         }
-        Ok(self.carry_out(head, &parameters, signed.map(|signed| signed.key)).await)
+        Ok(self.carry_out(head, &parameters, caller, signed.map(|signed| signed.key)).await)
     }
 
     /// Does what is asked, as far as the access key may that signed it. Without one, everything may be done.
@@ -309,11 +335,13 @@ impl AdminEdge {
         &self,
         head: &Parts,
         body: &Value,
+        caller: Caller,
         key: Option<Arc<KnownKey>>,
     ) -> HttpResponse {
         let action = action(&head.method, &head.uri, body);
         if let (Some(key), Ok(action)) = (&key, &action)
-            && let Some(refusal) = not_allowed(key, action)
+            && let Some(refusal) =
+                not_allowed(key, action).or_else(|| self.hides_keys(key, caller, action))
         {
             return refusal;
         }
@@ -389,7 +417,7 @@ fn noted(
     let short: String = path.chars().take(PATH_CHARACTERS_MAX).collect();
     entry.operation = Some(format!("{} {short}", head.method));
     entry.user = admitted.ok().flatten().map(str::to_owned);
-    let shows_items = ["/admin/dump/", "/admin/entries/", "/admin/conflicts/"];
+    let shows_items = ["/admin/dump/", "/admin/entries/", "/admin/conflicts/", "/admin/hot-keys/"];
     let mut call = Call::begin(log, entry);
     call.is_noted = admitted.is_err()
         || head.method == Method::POST && path != NOTICES_PATH

@@ -84,6 +84,10 @@ fn reading(path: &[&str], query: &Query<'_>) -> Result<AdminCall, Unroutable> {
         ["admin", "operations"] => AdminCall::Operations,
         ["admin", "lag"] => AdminCall::Lag,
         ["admin", "tasks"] => AdminCall::Tasks,
+        ["admin", "top"] => AdminCall::Top,
+        ["admin", "hot-keys", table] => {
+            AdminCall::HotKeys { table: table.to_owned(), index: query.text("index") }
+        }
         ["admin", "replicas", table] => AdminCall::Replicas { table: table.to_owned() },
         ["admin", "partitions", table] => AdminCall::Partitions { table: table.to_owned() },
         ["admin", "archive"] => AdminCall::Archived,

@@ -29,6 +29,7 @@ mod tests;
 mod tls;
 #[cfg(test)]
 mod tls_tests;
+mod tracing_export;
 
 use field::{Field, Reading};
 
@@ -38,7 +39,8 @@ pub use master_key::{ARCHIVE, ENCRYPTION, KeySettings, KeySource, MasterKeys};
 pub use node::NodeConfig;
 pub use node::{
     BUSY_DISK_BYTES_PER_S_DEFAULT, DISK_FREE_BYTES_MIN_DEFAULT, PARTITIONS_DEFAULT,
-    REPAIR_DELAY_MS_DEFAULT, SILENCE_MS_DEFAULT, SNAPSHOT_BYTES_PER_S_MAX_DEFAULT,
+    REPAIR_DELAY_MS_DEFAULT, SILENCE_MS_DEFAULT, SLOW_REQUEST_MS_DEFAULT,
+    SNAPSHOT_BYTES_PER_S_MAX_DEFAULT,
 };
 pub use node_fields::NODE_FIELDS;
 pub use overrides::Overrides;
@@ -46,6 +48,7 @@ pub use renewal::at_hangups;
 pub use router::{ROUTER_FIELDS, RouterConfig, RouterRegion};
 pub use stores::{ArchiveConfig, StoreConfig, StoreKinds, UrlStore};
 pub use tls::TlsConfig;
+pub use tracing_export::TraceConfig;
 
 use meridian_client::Secret;
 use std::fmt;

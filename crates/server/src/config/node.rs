@@ -9,7 +9,7 @@ use super::named_keys::{self, RawNamedKey};
 use super::node_fields::NODE_FIELDS;
 use super::stores::{self, ArchiveConfig, RawArchive, StoreConfig, StoreKinds};
 use super::tls::{self, RawTls, TlsConfig};
-use super::{Address, ConfigError, ConfigErrors, Overrides};
+use super::{Address, ConfigError, ConfigErrors, Overrides, TraceConfig};
 use crate::audit::AuditConfig;
 use crate::credentials::Credentials;
 use crate::load_shedding::REQUEST_MEMORY_BYTES_MIN;
@@ -21,6 +21,8 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+
+pub const SLOW_REQUEST_MS_DEFAULT: u64 = 100;
 
 /// `node.toml` as written.
 #[derive(Debug, Default, Deserialize)]
@@ -75,6 +77,9 @@ struct RawNodeConfig {
     bucket_dir: Field<PathBuf>,
     buckets: Field<BTreeMap<String, String>>,
     bucket_options: Field<BTreeMap<String, String>>,
+    slow_request_ms: Field<u64>,
+    trace_endpoint: Field<String>,
+    trace_sample_one_in: Field<u64>,
     log_format: Field<String>,
     log_level: Field<String>,
     tls: Field<RawTls>,
@@ -161,6 +166,9 @@ pub struct NodeConfig {
     pub bucket_dir: Option<PathBuf>,
     /// Buckets that are elsewhere.
     pub buckets: BTreeMap<String, StoreConfig>,
+    /// 0 disables the slow-request log.
+    pub slow_request_ms: u64,
+    pub traces: Option<TraceConfig>,
     /// Form of log lines.
     pub log_format: LogFormat,
     pub log_level: String,
@@ -239,6 +247,10 @@ impl NodeConfig {
             ("request_memory_bytes", self.request_memory_bytes),
             ("backup_memory_bytes", self.backup_memory_bytes),
             // Omitted by default, so that older releases can read the file.
+            (
+                "slow_request_ms",
+                Some(self.slow_request_ms).filter(|set| *set != SLOW_REQUEST_MS_DEFAULT),
+            ),
             ("split_bytes", Some(self.split_bytes).filter(|set| *set != SPLIT_BYTES_DEFAULT)),
             (
                 "split_requests_per_second",
@@ -249,6 +261,7 @@ impl NodeConfig {
         let set = |(name, bytes): (&str, Option<u64>)| Some(format!("{name} = {}", bytes?));
         lines.extend(sizes.into_iter().filter_map(set));
         lines.extend(self.comparison.to_lines());
+        lines.extend(self.traces.iter().flat_map(TraceConfig::to_lines));
         if let Some(file) = &self.cluster_secret_file {
             lines.push(format!("cluster_secret_file = {}", path(file)));
         }
@@ -392,6 +405,9 @@ fn validate(raw: RawNodeConfig, kinds: &dyn StoreKinds) -> Result<NodeConfig, Co
         given => r.parsed("log_format", given),
     };
     let log_level = super::log_level(&mut r, raw.log_level);
+    let slow_request_ms = r.or("slow_request_ms", raw.slow_request_ms, SLOW_REQUEST_MS_DEFAULT);
+    r.within("slow_request_ms", slow_request_ms, 0..=600_000);
+    let traces = TraceConfig::read(&mut r, raw.trace_endpoint, raw.trace_sample_one_in);
     r.within("partitions", partitions, 1..=256);
     let split_bytes = r.or("split_bytes", raw.split_bytes, SPLIT_BYTES_DEFAULT);
     r.within("split_bytes", split_bytes, SPLIT_BYTES);
@@ -488,6 +504,8 @@ fn validate(raw: RawNodeConfig, kinds: &dyn StoreKinds) -> Result<NodeConfig, Co
             silence: Duration::from_millis(silence_ms),
             repair_delay_ms,
             comparison,
+            slow_request_ms,
+            traces,
             snapshot_bytes_per_s_max,
             index_read_wait: Duration::from_millis(index_read_wait_ms),
             archive,

@@ -272,6 +272,14 @@ pub const NODE_FIELDS: &[FieldDoc] = &[
         "none",
         "[Options](#object-stores) for all buckets with a URL. Each store uses the options that it recognizes.",
     ),
+    doc(
+        "slow_request_ms",
+        "an integer from 0 to 600000",
+        "`100`",
+        "An item request that takes this long enters the [slow-request log](../operations/slow-requests.md). 0 disables that log.",
+    ),
+    super::tracing_export::ENDPOINT,
+    super::tracing_export::ONE_IN,
     doc("log_format", "`\"text\"` or `\"json\"`", "`\"text\"`", "Format of the log on stderr."),
     doc(
         "log_level",

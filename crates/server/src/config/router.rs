@@ -2,7 +2,7 @@
 
 use super::field::{Field, FieldDoc, Reading, doc};
 use super::tls::{self, RawTls, TlsConfig};
-use super::{Address, ConfigError, ConfigErrors, LogFormat, Overrides};
+use super::{Address, ConfigError, ConfigErrors, LogFormat, Overrides, TraceConfig};
 use meridian_client::Secret;
 use meridian_client::tls::{Holder, Part, Role};
 use serde::Deserialize;
@@ -94,6 +94,8 @@ pub const ROUTER_FIELDS: &[FieldDoc] = &[
         "none",
         "Secret for admin calls to and from the router. Required unless all addresses are loopback addresses.",
     ),
+    super::tracing_export::ENDPOINT,
+    super::tracing_export::ONE_IN,
     doc("log_format", "`\"text\"` or `\"json\"`", "`\"text\"`", "Format of the log on stderr."),
     doc("log_level", "a level or filter such as `info`", "`\"info\"`", "Log filter."),
     tls::MODE,
@@ -123,6 +125,8 @@ struct RawRouterConfig {
     latency_ms: Field<u64>,
     state_file: Field<PathBuf>,
     cluster_secret_file: Field<PathBuf>,
+    trace_endpoint: Field<String>,
+    trace_sample_one_in: Field<u64>,
     log_format: Field<String>,
     log_level: Field<String>,
     tls: Field<RawTls>,
@@ -177,6 +181,7 @@ pub struct RouterConfig {
     /// The file of the cluster secret.
     pub cluster_secret_file: Option<PathBuf>,
     pub cluster_secret: Option<Secret>,
+    pub traces: Option<TraceConfig>,
     /// Form of log lines.
     pub log_format: LogFormat,
     pub log_level: String,
@@ -230,6 +235,7 @@ impl RouterConfig {
         ];
         lines.extend(self.listen_regional.map(|at| format!("listen_regional = \"{at}\"")));
         lines.extend(self.state_file.iter().map(|f| format!("state_file = {}", path(f))));
+        lines.extend(self.traces.iter().flat_map(TraceConfig::to_lines));
         let secret = self.cluster_secret_file.iter();
         lines.extend(secret.map(|f| format!("cluster_secret_file = {}", path(f))));
         for region in &self.regions {
@@ -292,6 +298,7 @@ fn validate(raw: RawRouterConfig) -> Result<RouterConfig, ConfigErrors> {
         given => r.parsed("log_format", given),
     };
     let log_level = super::log_level(&mut r, raw.log_level);
+    let traces = TraceConfig::read(&mut r, raw.trace_endpoint, raw.trace_sample_one_in);
     let addresses = regions.iter().flat_map(|r| r.endpoints.iter().chain(&r.admin_endpoints));
     let exposed = [listen, listen_regional, listen_admin].into_iter().flatten();
     let exposed = exposed.filter(|l| !l.ip().is_loopback()).map(|l| l.to_string());
@@ -321,6 +328,7 @@ fn validate(raw: RawRouterConfig) -> Result<RouterConfig, ConfigErrors> {
         state_file,
         cluster_secret_file,
         cluster_secret,
+        traces,
         log_format,
         log_level,
         tls,

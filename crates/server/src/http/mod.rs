@@ -27,6 +27,7 @@ use crate::listener::{Answer, Caller, HttpResponse, HttpServer, ListenLimits, St
 use crate::load_shedding::{REQUEST_MEMORY_BYTES_MIN, RequestMemory};
 use crate::origin::Origin;
 use crate::shutdown_notice::ShutdownNotice;
+use crate::traces::Sampler;
 use crate::write_expiry::{EXPIRED, NodeClock};
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -36,6 +37,8 @@ use http::{Method, Request, StatusCode};
 use hyper::body::Incoming;
 use meridian_api::Sender;
 use meridian_api::fencing::{self, Hold};
+use meridian_api::timing::{self, FinishedRequest};
+use meridian_api::trace::Span;
 use meridian_base::limits;
 use meridian_client::tls::Encryption;
 use meridian_control::health::{HEALTH_HEADER, ProbeHealth};
@@ -76,6 +79,9 @@ pub trait RequestHandler: Send + Sync + 'static {
         resources: Option<&mut BTreeSet<String>>,
     ) -> HttpAnswer;
 
+    /// See [`meridian_api::Backend::record_request`].
+    fn record_request(&self, _request: &FinishedRequest<'_>, _span: Option<Span>) {}
+
     /// `Ok` when clients are served; otherwise what is being waited for.
     async fn ready(&self) -> Result<(), String>;
 
@@ -97,11 +103,17 @@ pub struct EdgeLimits {
     pub body: Duration,
     /// What all requests that are under way may use, bytes.
     pub memory_bytes_max: usize,
+    /// A request that takes this long enters the slow-request log.
+    pub slow_request: Option<Duration>,
 }
 
 impl Default for EdgeLimits {
     fn default() -> Self {
-        EdgeLimits { body: Duration::from_secs(10), memory_bytes_max: REQUEST_MEMORY_BYTES_MIN }
+        EdgeLimits {
+            body: Duration::from_secs(10),
+            memory_bytes_max: REQUEST_MEMORY_BYTES_MIN,
+            slow_request: None,
+        }
     }
 }
 
@@ -118,6 +130,7 @@ pub struct DynamoEdge {
     clock: NodeClock,
     ids: RequestIds,
     meters: Meters,
+    sampler: Option<Sampler>,
 }
 
 static CRC32: HeaderName = HeaderName::from_static("x-amz-crc32");
@@ -127,7 +140,7 @@ pub(crate) static RESEND_TO: HeaderName = HeaderName::from_static("x-meridian-re
 pub(crate) static FENCING: HeaderName = HeaderName::from_static("x-meridian-fencing");
 /// Marks a request that had no effect, and that the router must resend once the traffic has moved.
 pub(crate) static HOLD: HeaderName = HeaderName::from_static("x-meridian-hold");
-static TARGET: HeaderName = HeaderName::from_static("x-amz-target");
+pub(crate) static TARGET: HeaderName = HeaderName::from_static("x-amz-target");
 pub(crate) const JSON_1_0: &str = "application/x-amz-json-1.0";
 /// The error for a caller who lacks a required permission.
 const ACCESS_DENIED: &str = "AccessDeniedException";
@@ -155,6 +168,7 @@ impl DynamoEdge {
             clock,
             ids,
             meters,
+            sampler: None,
         }
     }
 
@@ -171,6 +185,11 @@ impl DynamoEdge {
     /// Notes calls in `audit`, if there is one.
     pub fn with_audit(self, audit: Option<AuditLog>) -> Self {
         DynamoEdge { audit, ..self }
+    }
+
+    /// Traces the requests that the sampler chooses, if there is one.
+    pub fn with_sampler(self, sampler: Option<Sampler>) -> Self {
+        DynamoEdge { sampler, ..self }
     }
 
     /// Serves clients, as [`HttpServer::start_with`] does.
@@ -198,7 +217,19 @@ impl DynamoEdge {
         let Some(protocol) = Protocol::of(head) else { return unknown_operation() };
         let target = target(head);
         let mut call = self.audit.as_ref().map(|log| noted(log, id, target, origin));
-        let done = self.carry_out(head, (protocol, id), body, origin, standing, &mut call).await;
+        let span =
+            self.sampler.map(|it| it.span_of(&head.headers)).filter(|it| it.context.is_sampled);
+        let (done, timing) = {
+            let done = std::pin::pin!(self.carry_out(
+                head,
+                (protocol, id),
+                body,
+                origin,
+                standing,
+                &mut call
+            ));
+            timing::request(span.map(|it| it.context), done).await
+        };
         let (answer, is_read) = match done {
             Ok(answer) => (answer, true),
             Err(Unheard::Body(error)) => return protocol.refused(error, id),
@@ -215,9 +246,22 @@ impl DynamoEdge {
             call.is_noted |= answer.error == Some(ACCESS_DENIED);
             call.entry.answered(answer.status, answer.error.unwrap_or("ok"));
         }
+        let (took, id) = (begin.elapsed(), id.to_str().unwrap_or_default());
+        self.handler.record_request(
+            &FinishedRequest {
+                id,
+                operation: target.rsplit_once('.').map_or(target, |(_, operation)| operation),
+                error: answer.error,
+                is_server_error: answer.status >= 500,
+                took,
+                is_slow: self.limits.slow_request.is_some_and(|limit| took >= limit),
+                timing: &timing,
+            },
+            span.map(|span| span.end(target, Some(id), answer.status, took)),
+        );
         let body = self.memory.answer(answer.body);
         let response = protocol.response(HttpAnswer { body, ..answer });
-        self.meters.note(target, response.status(), begin.elapsed());
+        self.meters.note(target, response.status(), took);
         if is_read { response } else { closing(response) }
     }
 
@@ -249,7 +293,7 @@ impl DynamoEdge {
         if arrived_late || self.clock.has_expired(&head.headers, body.len()) {
             return Err(Unheard::Expired);
         }
-        share.carry_out().map_err(|exhausted| Unheard::Body(exhausted.into()))?;
+        share.carry_out(&body).map_err(|exhausted| Unheard::Body(exhausted.into()))?;
         if protocol == Protocol::Sts {
             let caller = signed.as_ref().map(|signed| &signed.key.identity.user);
             let answer = sts::respond(head, &body, caller, id);

@@ -47,6 +47,7 @@ impl MetricsPage {
         let dropped = meridian_client::stderr::dropped_lines();
         metrics::counter!("meridian_stderr_lines_dropped_total").absolute(dropped);
         metrics::counter!("meridian_panics_total").absolute(crate::panics::count());
+        crate::process::record_usage();
         self.0.render()
     }
 }

@@ -2,8 +2,10 @@
 //! the parent process.
 
 mod memory_limit;
+mod usage;
 
 pub use memory_limit::memory_bytes;
+pub use usage::record_usage;
 
 use rustix::net::sockopt::{Timeout, set_socket_timeout, socket_acceptconn};
 use rustix::process::{Pid, Signal, getppid, set_parent_process_death_signal};

@@ -5,15 +5,17 @@ use super::regional::{self, Mismatches, Route};
 use super::tables::TableUnavailable;
 use super::{Shared, streams};
 use crate::answers::{REQUEST_ID, RequestIds, read_body, text};
-use crate::http::{JSON_1_0, Protocol, needs_tls};
+use crate::http::{JSON_1_0, Protocol, TARGET, needs_tls};
 use crate::listener::{Answer, Caller, HttpResponse, Standing, closing};
 use crate::load_shedding::{self, RequestMemory};
 use crate::origin::Origin;
+use crate::traces::Sampler;
 use bytes::Bytes;
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::Full;
 use hyper::body::Incoming;
+use meridian_api::trace::Attribute;
 use meridian_base::limits;
 use meridian_client::http::REGION_HEADER;
 use meridian_wire::ApiError;
@@ -61,12 +63,15 @@ pub(super) struct RouterEdge {
     server_errors: Counter,
     mismatches: Mismatches,
     seconds: Histogram,
+    sampler: Option<Sampler>,
 }
 
 impl RouterEdge {
     pub(super) fn new(shared: Arc<Shared>) -> Self {
         let count = |outcome: &'static str| counter!("meridian_router_requests_total", "outcome" => outcome);
+        let resource = vec![("service.name", Attribute::Text("meridian-router".to_owned()))];
         RouterEdge {
+            sampler: shared.config.traces.as_ref().map(|config| Sampler::start(config, resource)),
             regions: shared.config.regions.iter().map(|r| r.name.parse().ok()).collect(),
             shared,
             ids: RequestIds::new(),
@@ -80,6 +85,28 @@ impl RouterEdge {
             mismatches: Mismatches::new(),
             seconds: histogram!("meridian_router_request_seconds"),
         }
+    }
+
+    /// As [`RouterEdge::pass_on`], within a span.
+    async fn trace(
+        &self,
+        sampler: Sampler,
+        mut request: Request<Incoming>,
+        (caller, standing): (Caller, &Standing),
+        is_regional: bool,
+    ) -> HttpResponse {
+        let (span, began) = (sampler.span_of(request.headers()), Instant::now());
+        span.pass_on(request.headers_mut());
+        let target = request.headers().get(&TARGET).filter(|_| span.context.is_sampled).cloned();
+        let response = self.pass_on(request, caller, standing, is_regional).await;
+        if let Some(target) = target {
+            let text = |name: &HeaderName| response.headers().get(name)?.to_str().ok();
+            let (target, status) =
+                (target.to_str().unwrap_or_default(), response.status().as_u16());
+            let span = span.end(target, text(&REQUEST_ID), status, began.elapsed());
+            span.with_text("meridian.region", text(&REGION)).export();
+        }
+        response
     }
 
     async fn pass_on(
@@ -207,7 +234,14 @@ impl Answer for ClientListener {
                 }
             }
             _ => {
-                let response = self.edge.pass_on(request, caller, standing, self.is_regional).await;
+                let (edge, is_regional) = (&self.edge, self.is_regional);
+                let response = match edge.sampler {
+                    Some(sampler) => {
+                        Box::pin(edge.trace(sampler, request, (caller, standing), is_regional))
+                            .await
+                    }
+                    None => edge.pass_on(request, caller, standing, is_regional).await,
+                };
                 if response.status().is_server_error() {
                     self.edge.server_errors.increment(1);
                 }

@@ -77,6 +77,8 @@ pub struct Plan {
     pub strong: Option<StrongPlan>,
     /// Makes global indexes lag, so that splits and leader changes find changes undelivered.
     pub index_batch_interval: Option<Duration>,
+    /// Makes requests wait for admission, and expire there.
+    pub point_cost_max: Option<u64>,
     /// The level at which the cluster is bootstrapped.
     pub feature_level: FeatureLevel,
     /// The longest time for which a proposal or a step is held.
@@ -154,6 +156,7 @@ impl Plan {
             index_batch_interval: Dice::new(seed, xxh64(b"index lag", 0))
                 .chance(250)
                 .then_some(Duration::from_secs(2)),
+            point_cost_max: Dice::new(seed, xxh64(b"admission", 0)).chance(200).then_some(2),
             feature_level: FeatureLevel::LATEST,
             hold_ms_max: 0,
             enabled,

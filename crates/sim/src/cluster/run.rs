@@ -66,6 +66,7 @@ fn run_here(seed: u64, Settings { bug, log }: Settings) -> Outcome {
         idle_before_sleep: plan.idle_before_sleep,
         index_batch_interval: plan.index_batch_interval,
         feature_level: Some(plan.feature_level.0),
+        point_cost_max: plan.point_cost_max,
     });
     disk::set_sync_ms_max(plan.sync_ms_max);
     disk::set_stalls(false);

@@ -249,6 +249,7 @@ impl Site {
             uses: AtomicU64::new(0),
             load: Default::default(),
             range_reads: Default::default(),
+            admission: Arc::default(),
             rpo_gate: Arc::default(),
             parked_hold: Arc::default(),
         };

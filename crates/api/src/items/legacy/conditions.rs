@@ -255,7 +255,7 @@ impl Comparison {
     fn predicate(self, name: String) -> Predicate {
         let path = Path::new(name);
         let operand = Operand::Path(path.clone());
-        let mut values = self.values.into_iter().map(Operand::Value);
+        let mut values = self.values.into_iter().map(Operand::from);
         let mut next = || values.next().expect("the number of values was checked");
         let compare = |comparator, right| Predicate::Compare {
             comparator,
@@ -310,6 +310,6 @@ impl Comparison {
 
 /// Compares two values of a request as an item's would be.
 fn compared(left: &AttributeValue, comparator: Comparator, right: &AttributeValue) -> bool {
-    let (left, right) = (Operand::Value(left.clone()), Operand::Value(right.clone()));
+    let (left, right) = (Operand::from(left.clone()), Operand::from(right.clone()));
     Predicate::Compare { comparator, left, right }.matches(&Default::default())
 }

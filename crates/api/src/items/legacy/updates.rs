@@ -35,7 +35,7 @@ fn action(
             "Only DELETE action is allowed when no attribute value is specified",
         )),
         (Some("DELETE"), Some(value)) => match value {
-            V::Ss(_) | V::Ns(_) | V::Bs(_) => Ok(UpdateAction::Delete(path, value)),
+            V::Ss(_) | V::Ns(_) | V::Bs(_) => Ok(UpdateAction::Delete(path, value.into())),
             V::S(_) | V::N(_) | V::B(_) | V::Bool(_) | V::Null | V::L(_) | V::M(_) => {
                 Err(invalid_parameter(format!(
                     "DELETE action with value is not supported for the type {}",
@@ -45,16 +45,14 @@ fn action(
         },
         (Some("ADD"), Some(value)) => match value {
             V::N(_) | V::Ss(_) | V::Ns(_) | V::Bs(_) | V::L(_) => {
-                Ok(UpdateAction::Add(path, value))
+                Ok(UpdateAction::Add(path, value.into()))
             }
             V::S(_) | V::B(_) | V::Bool(_) | V::Null | V::M(_) => Err(invalid_parameter(format!(
                 "ADD action is not supported for the type {}",
                 value.type_name()
             ))),
         },
-        (_, Some(value)) => {
-            Ok(UpdateAction::Set(path, SetValue::Operand(SetOperand::Value(value))))
-        }
+        (_, Some(value)) => Ok(UpdateAction::Set(path, SetValue::Operand(SetOperand::from(value)))),
     }
 }
 

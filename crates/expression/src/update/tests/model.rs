@@ -42,14 +42,14 @@ fn close(value: Sparse) -> AttributeValue {
 fn put(at: &mut Sparse, steps: &[Step], value: Option<AttributeValue>) -> Option<()> {
     match (at, steps) {
         (Sparse::Map(map), [Step::Key(key)]) => match value {
-            Some(value) => drop(map.insert(key.clone(), open(&value))),
-            None => drop(map.remove(key)),
+            Some(value) => drop(map.insert(key.to_string(), open(&value))),
+            None => drop(map.remove(&**key)),
         },
         (Sparse::List(list), [Step::Index(index)]) => match value {
             Some(value) => drop(list.insert(*index, open(&value))),
             None => drop(list.remove(index)),
         },
-        (Sparse::Map(map), [Step::Key(key), rest @ ..]) => put(map.get_mut(key)?, rest, value)?,
+        (Sparse::Map(map), [Step::Key(key), rest @ ..]) => put(map.get_mut(&**key)?, rest, value)?,
         (Sparse::List(list), [Step::Index(index), rest @ ..]) => {
             put(list.get_mut(index)?, rest, value)?;
         }
@@ -59,10 +59,10 @@ fn put(at: &mut Sparse, steps: &[Step], value: Option<AttributeValue>) -> Option
 }
 
 fn read(item: &Item, path: &Path) -> Option<AttributeValue> {
-    let mut value = item.get(&path.attribute)?.clone();
+    let mut value = item.get(&*path.attribute)?.clone();
     for step in &path.steps {
         value = match (value, step) {
-            (AttributeValue::M(mut map), Step::Key(key)) => map.remove(key)?,
+            (AttributeValue::M(mut map), Step::Key(key)) => map.remove(&**key)?,
             (AttributeValue::L(list), Step::Index(index)) => {
                 list.into_iter().nth(usize::try_from(*index).ok()?)?
             }
@@ -75,7 +75,7 @@ fn read(item: &Item, path: &Path) -> Option<AttributeValue> {
 fn operand(item: &Item, operand: &SetOperand) -> Option<AttributeValue> {
     match operand {
         SetOperand::Path(path) => read(item, path),
-        SetOperand::Value(value) => Some(value.clone()),
+        SetOperand::Value(value) => Some((**value).clone()),
         SetOperand::IfNotExists(path, other) => {
             read(item, path).or_else(|| self::operand(item, other))
         }
@@ -108,7 +108,7 @@ fn written(item: &Item, action: &UpdateAction) -> Option<Option<AttributeValue>>
         UpdateAction::Set(_, SetValue::Plus(left, right)) => sum(left, right, 1).map(Some),
         UpdateAction::Set(_, SetValue::Minus(left, right)) => sum(left, right, -1).map(Some),
         UpdateAction::Remove(_) => Some(None),
-        UpdateAction::Add(path, value) => match (read(item, path), value) {
+        UpdateAction::Add(path, value) => match (read(item, path), &**value) {
             (None, value) => Some(Some(value.clone())),
             (Some(AttributeValue::N(a)), AttributeValue::N(b)) => {
                 let (a, b) = (a.to_i64()?, b.to_i64()?);
@@ -120,7 +120,7 @@ fn written(item: &Item, action: &UpdateAction) -> Option<Option<AttributeValue>>
             }
             _ => None,
         },
-        UpdateAction::Delete(path, value) => match (read(item, path), value) {
+        UpdateAction::Delete(path, value) => match (read(item, path), &**value) {
             (None, _) => Some(None),
             (Some(AttributeValue::Ns(mut a)), AttributeValue::Ns(b)) => {
                 a.retain(|member| !b.contains(member));
@@ -184,7 +184,8 @@ fn writable(at: &Path, value: &AttributeValue, paths: &mut Vec<Path>) {
             for key in ["a", "b", "c"] {
                 paths.push(at.clone().key(key));
             }
-            map.iter().for_each(|(key, value)| writable(&at.clone().key(key), value, paths));
+            map.iter()
+                .for_each(|(key, value)| writable(&at.clone().key(key.as_str()), value, paths));
         }
         AttributeValue::L(list) => {
             (0..8).for_each(|index| paths.push(at.clone().index(index)));
@@ -198,28 +199,29 @@ fn writable(at: &Path, value: &AttributeValue, paths: &mut Vec<Path>) {
 
 fn any_path(item: &Item) -> impl Strategy<Value = Path> + use<> {
     let mut below = Vec::new();
-    item.iter().for_each(|(name, value)| writable(&Path::new(name), value, &mut below));
+    item.iter().for_each(|(name, value)| writable(&Path::new(name.as_str()), value, &mut below));
     let top: Vec<_> = ["a", "b", "c", "d", "e"].into_iter().map(Path::new).collect();
-    let step = prop_oneof!["[abc]".prop_map(Step::Key), (0u32..5).prop_map(Step::Index)];
+    let step =
+        prop_oneof!["[abc]".prop_map(|key| Step::Key(key.into())), (0u32..5).prop_map(Step::Index)];
     prop_oneof![
         12 => prop::sample::select(below),
         2 => prop::sample::select(top),
         1 => ("[abcd]", prop::collection::vec(step, 0..3))
-            .prop_map(|(attribute, steps)| Path { attribute, steps }),
+            .prop_map(|(attribute, steps)| Path { attribute: attribute.into(), steps }),
     ]
 }
 
 fn any_operand(path: BoxedStrategy<Path>) -> impl Strategy<Value = SetOperand> {
     prop_oneof![
         path.clone().prop_map(SetOperand::Path),
-        any_value().prop_map(SetOperand::Value),
-        any_value().prop_map(SetOperand::Value),
+        any_value().prop_map(SetOperand::from),
+        any_value().prop_map(SetOperand::from),
         (path.clone(), any_value()).prop_map(|(path, value)| {
-            SetOperand::IfNotExists(path, Box::new(SetOperand::Value(value)))
+            SetOperand::IfNotExists(path, Box::new(SetOperand::from(value)))
         }),
         (path, any_value()).prop_map(|(path, value)| {
-            let list = SetOperand::Value(l(&[value]));
-            let stored = SetOperand::IfNotExists(path, Box::new(SetOperand::Value(l(&[]))));
+            let list = SetOperand::from(l(&[value]));
+            let stored = SetOperand::IfNotExists(path, Box::new(SetOperand::from(l(&[]))));
             SetOperand::ListAppend(Box::new(stored), Box::new(list))
         }),
     ]
@@ -234,17 +236,17 @@ fn any_action(item: &Item) -> BoxedStrategy<UpdateAction> {
         6 => (path(), any_operand(path()))
             .prop_map(|(path, value)| UpdateAction::Set(path, SetValue::Operand(value))),
         1 => (path(), path(), amount()).prop_map(|(path, left, right)| {
-            let (left, right) = (SetOperand::Path(left), SetOperand::Value(right));
+            let (left, right) = (SetOperand::Path(left), SetOperand::from(right));
             UpdateAction::Set(path, SetValue::Plus(left, right))
         }),
         1 => (path(), amount(), path()).prop_map(|(path, left, right)| {
-            let (left, right) = (SetOperand::Value(left), SetOperand::Path(right));
+            let (left, right) = (SetOperand::from(left), SetOperand::Path(right));
             UpdateAction::Set(path, SetValue::Minus(left, right))
         }),
         8 => path().prop_map(UpdateAction::Remove),
         1 => (path(), prop_oneof![set(), amount()])
-            .prop_map(|(path, value)| UpdateAction::Add(path, value)),
-        1 => (path(), set()).prop_map(|(path, value)| UpdateAction::Delete(path, value)),
+            .prop_map(|(path, value)| UpdateAction::Add(path, value.into())),
+        1 => (path(), set()).prop_map(|(path, value)| UpdateAction::Delete(path, value.into())),
     ]
     .boxed()
 }

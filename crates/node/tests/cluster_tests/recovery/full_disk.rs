@@ -14,12 +14,16 @@ fn leads(node: &Node) -> usize {
     node.hosting.groups().iter().filter(|group| group.leading().is_some()).count()
 }
 
-/// How a write ends that somebody answers.
 async fn try_put(node: &Node, key: &str) -> Result<WriteOutcome, BackendError> {
-    let key = AttributeValue::S(key.to_owned());
+    let item = Item::from([("pk".to_owned(), AttributeValue::S(key.to_owned()))]);
+    try_write(node, key, Action::Put(item)).await
+}
+
+/// Retries until the outcome is known.
+async fn try_write(node: &Node, key: &str, action: Action) -> Result<WriteOutcome, BackendError> {
     let write = Write {
-        key: Key { partition: key.clone(), sort: None },
-        action: Action::Put(Item::from([("pk".to_owned(), key)])),
+        key: Key { partition: AttributeValue::S(key.to_owned()), sort: None },
+        action,
         condition: None,
         returns: Returns::default(),
     };
@@ -83,6 +87,25 @@ async fn a_region_short_of_disk_refuses_writes_reads_on_and_resumes_by_itself() 
     eventually("it takes writes again", async || try_put(region.node(2), "after").await.is_ok())
         .await;
     assert_eq!(get(region.node(1), "refused").await, None);
+    region.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn deletes_are_accepted_while_half_of_the_reserve_is_left() {
+    let region = Region::start(EngineKind::Memory).await;
+    put(region.node(1), "first", "v").await;
+    put(region.node(1), "second", "v").await;
+    let shrink = async |free, is_refusing: fn(&Node) -> bool| {
+        (1..=3).for_each(|id| region.set_free(id, free));
+        eventually("all refuse", async || region.nodes.values().all(|it| is_refusing(it))).await;
+    };
+    shrink(FREE_MIN / 2, |node| node.disk_space.refuses()).await;
+    assert!(try_write(region.node(2), "first", Action::Delete).await.is_ok());
+    shrink(FREE_MIN / 2 - 1, |node| node.disk_space.refuses_deletes()).await;
+    let refused = try_write(region.node(2), "second", Action::Delete).await;
+    assert_eq!(refused, Err(BackendError::ShortOfDisk));
+    assert_eq!(get(region.node(1), "first").await, None);
+    assert_eq!(get(region.node(1), "second").await.as_deref(), Some("v"));
     region.stop().await;
 }
 

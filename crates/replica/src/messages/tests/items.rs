@@ -4,7 +4,7 @@ use super::read_samples;
 use crate::idempotency_tokens::{TokenAnswer, TokenPhase, TokenUse};
 use crate::messages::items::{
     ChangesAnswer, Destination, ItemAnswer, ItemRequest, decode_answer, decode_request,
-    encode_answer, encode_request, split_tokens, with_tokens,
+    encode_answer_after, encode_request, split_tokens, with_tokens,
 };
 use crate::refused::Refused;
 use crate::throughput_buckets::{Access, Lease, Limit};
@@ -207,6 +207,23 @@ fn fencing_tokens_match_their_sample() {
 }
 
 #[test]
+fn timing_envelopes_match_their_samples() {
+    use crate::messages::timing::{Envelope, encode_phases, split_phases};
+    let trace = "00-0123456789abcdef0123456789abcdef-00000000000000ff-01".parse().ok();
+    let [queued, forwarded, raft, disk] = [1, 2, 3, 4].map(std::time::Duration::from_micros);
+    let phases = meridian_api::timing::Phases { queued, forwarded, raft, disk };
+    let (envelopes, inner) = ([None, trace].map(|trace| Envelope { trace }), &b"\x02inner"[..]);
+    let [plain, traced] = envelopes.map(|envelope| envelope.wrap(inner));
+    let response = [&encode_phases(phases), inner].concat();
+    assert_eq!(Envelope::split(&plain), Ok((Some(envelopes[0]), inner)));
+    assert_eq!(Envelope::split(&traced), Ok((Some(envelopes[1]), inner)));
+    assert_eq!(Envelope::split(inner), Ok((None, inner)));
+    assert_eq!(split_phases(&response), Ok((phases, inner)));
+    assert_eq!(split_phases(inner), Ok((Default::default(), inner)));
+    assert_recorded("item-timing.v4.txt", &[plain, traced, response]);
+}
+
+#[test]
 fn every_item_request_has_a_sample() {
     assert_every_variant!(
         requests(),
@@ -381,6 +398,7 @@ fn refusals() -> Vec<Refused> {
         Refused::Moving(Hold::Fence),
         Refused::Moving(Hold::Drain),
         Refused::Moving(Hold::Table),
+        Refused::Overloaded,
     ]
 }
 
@@ -388,7 +406,8 @@ fn refusals() -> Vec<Refused> {
 fn item_responses_match_their_samples() {
     let sent: Vec<_> =
         refusals().into_iter().map(Err).chain(responses().into_iter().map(Ok)).collect();
-    let messages: Vec<_> = sent.iter().map(|result| encode_answer(result, Position(30))).collect();
+    let messages: Vec<_> =
+        sent.iter().map(|result| encode_answer_after(Vec::new(), result, Position(30))).collect();
     assert_recorded("item-responses.v2.txt", &messages);
     for (bytes, result) in messages.iter().zip(sent) {
         // A freeze never leaves its node: the caller is told to retry.
@@ -474,6 +493,7 @@ fn every_refusal_has_a_sample() {
         Refused::Moving(Hold::Fence),
         Refused::Moving(Hold::Drain),
         Refused::Moving(Hold::Table),
+        Refused::Overloaded,
     );
     let outcomes = write_outcomes();
     assert_every_variant!(

@@ -93,8 +93,10 @@ pub enum Order {
         /// Whether the feature level allows storing the resend limits.
         stores_limits: bool,
     },
-    /// Allows one seal in this incarnation.
-    PrepareSplit,
+    /// Allows one seal in this incarnation, unless recording the writes until then takes more memory than this.
+    PrepareSplit {
+        memory_bytes_max: usize,
+    },
     /// Seals the partition for these children, and refuses new transactions for a while if some are in the way.
     Seal(Box<Boundary>, [PartitionId; 2]),
     /// Once this is answered, a partition that is not sealed stays so until the next preparation.
@@ -154,6 +156,12 @@ impl Work {
             Work::Flush(reply) => reply.is_closed(),
             Work::Guarded(guarded) => guarded.1.is_abandoned(),
         }
+    }
+
+    /// When it entered the queue, if it is a client's write that may be refused for waiting too long.
+    pub(super) fn expirable_since(&self) -> Option<meridian_raft::rt::Instant> {
+        let Work::Guarded(guarded) = self else { return None };
+        guarded.0.ticket.as_ref().map(|ticket| ticket.entered)
     }
 
     /// Whether a command can come of it.

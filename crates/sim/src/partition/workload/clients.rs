@@ -242,7 +242,7 @@ impl Client {
                 Ok(CallOutcome::Answered(Ok(answer))) => return Ended::Answer(answer),
                 Ok(CallOutcome::Answered(Err(refused))) => match refused {
                     Refused::NotLeader { hint } => self.elsewhere(hint),
-                    Refused::Retry => {}
+                    Refused::Retry | Refused::Overloaded => {}
                     Refused::Unknown => return Ended::Unknown,
                     Refused::Held(_)
                     | Refused::Elsewhere

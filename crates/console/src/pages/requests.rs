@@ -1,0 +1,184 @@
+//! The latency of each table, the latest slow requests and the hottest keys, as `admin top` shows them.
+//!
+//! Tested by `tests/console`.
+
+use super::format::{self, count, known, milliseconds};
+use super::layout::{Page, Section};
+use super::widgets::{self, Tone};
+use crate::parameters::link;
+use crate::visit::{Refusal, Visit};
+use futures_util::future::join_all;
+use maud::{Markup, html};
+use meridian_admin::calls::{self, Call};
+use meridian_admin::client::CallError;
+use meridian_admin::types::{HotKeysQuery, InsightsSubject, SlowRequest, Top};
+use meridian_admin::{Body, top};
+use std::time::{Duration, UNIX_EPOCH};
+
+const TIMEOUT: Duration = Duration::from_secs(2);
+const TABLE_ROWS_MAX: usize = 50;
+const TABLE_HEADINGS: [&str; 8] =
+    ["Table", "Region", "Access", "#Requests/s", "#p50", "#p99", "#Throttled", "#Failed"];
+const SLOW_HEADINGS: [&str; 10] = [
+    "Ended",
+    "Operation",
+    "Table",
+    "Partition",
+    "Nodes",
+    "#Total",
+    "#Queued",
+    "#Forwarded",
+    "#Raft",
+    "#Disk",
+];
+
+/// The response of each node by its id; none after a timeout.
+async fn ask_all<R: Body>(
+    visit: &Visit<'_>,
+    call: &Call<R>,
+) -> Vec<(u64, Option<Result<R, CallError>>)> {
+    let mut questions = Vec::new();
+    for region in visit.snapshot.region_names() {
+        for node in visit.snapshot.nodes_of(region) {
+            let (id, client) = (node.id, visit.credentials().admin(&node.admin));
+            questions.push(async move {
+                (id, tokio::time::timeout(TIMEOUT, client.send(call)).await.ok())
+            });
+        }
+    }
+    join_all(questions).await
+}
+
+pub async fn page(visit: &Visit<'_>) -> Result<Page, Refusal> {
+    visit.require_read()?;
+    let (mut nodes, mut missing) = (Vec::new(), Vec::new());
+    for (id, response) in ask_all(visit, &calls::top()).await {
+        match response {
+            Some(Ok(top)) => nodes.push(top),
+            Some(Err(_)) | None => missing.push(id.to_string()),
+        }
+    }
+    let body = html! {
+        section.card #latency data-live {
+            h2 { "Latency by table" }
+            @if !missing.is_empty() {
+                (widgets::notice(Tone::Doubtful, html! { "These nodes are not included, because they did not respond or precede release 0.4.0: " (missing.join(", ")) "." }))
+            }
+            (tables(&nodes))
+        }
+        section.card #slow data-live { h2 { "Slow requests" } (slow_requests(&nodes)) }
+        section.card #keys data-live { h2 { "Hot keys" } (insights(&nodes)) }
+    };
+    Ok(Page::new(Section::Requests, "Requests", body).live(visit, 2, &[]))
+}
+
+fn tables(nodes: &[Top]) -> Markup {
+    let rows = top::tables(nodes);
+    if rows.is_empty() {
+        return widgets::empty("No item request has arrived recently.");
+    }
+    let rows = html! {
+        @for row in rows.iter().take(TABLE_ROWS_MAX) {
+            tr {
+                td.value { (row.table) }
+                td { (row.region) }
+                td { (row.access) }
+                td.number { (count(row.requests_per_s)) }
+                td.number { (milliseconds(row.p50_ms)) }
+                td.number { (milliseconds(row.p99_ms)) }
+                td.number { (count(row.throttled as f64)) }
+                td.number { (count(row.failed as f64)) }
+            }
+        }
+    };
+    html! { p.dim { "The last 30 to 60 seconds, as the nodes measured them." } (widgets::table("Latency by table", &TABLE_HEADINGS, rows)) }
+}
+
+fn slow_requests(nodes: &[Top]) -> Markup {
+    let slow = top::slow_requests(nodes, None);
+    if slow.is_empty() {
+        return widgets::empty("No request has been slow.");
+    }
+    widgets::table(
+        "Slow requests",
+        &SLOW_HEADINGS,
+        html! { @for request in slow { (slow_row(request)) } },
+    )
+}
+
+fn slow_row(slow: &SlowRequest) -> Markup {
+    html! {
+        tr {
+            td { (format::time(UNIX_EPOCH + Duration::from_millis(slow.at_ms))) }
+            td title={ "Request " (slow.request_id) } { (slow.operation) @if let Some(error) = &slow.error { small.reason { (error) } } }
+            td.value { (slow.table) }
+            td { (known(slow.partition, |id| id.to_string())) }
+            td { (slow.node) @if let Some(other) = slow.served_by.filter(|it| *it != slow.node) { " to " (other) } }
+            @for ms in [slow.total_ms, slow.queued_ms, slow.forwarded_ms, slow.raft_ms, slow.disk_ms] { td.number { (milliseconds(ms)) } }
+        }
+    }
+}
+
+fn name_of(subject: &InsightsSubject) -> String {
+    subject.index.iter().fold(subject.table.clone(), |table, index| format!("{table}/{index}"))
+}
+
+/// Only links, because each reading of keys enters the audit log.
+fn insights(nodes: &[Top]) -> Markup {
+    let subjects = top::insights(nodes);
+    if subjects.is_empty() {
+        return widgets::empty(
+            "Keys are counted for tables with Contributor Insights. Enable it with UpdateContributorInsights.",
+        );
+    }
+    html! {
+        ul {
+            @for subject in subjects {
+                @let fields = [("table", subject.table.as_str()), ("index", subject.index.as_deref().unwrap_or_default())];
+                li { a href=(link("/requests/keys", &fields)) { (name_of(subject)) } }
+            }
+        }
+    }
+}
+
+pub async fn keys(visit: &Visit<'_>) -> Result<Page, Refusal> {
+    visit.require_read()?;
+    let index = Some(visit.parameters.text("index").to_owned()).filter(|name| !name.is_empty());
+    let subject =
+        InsightsSubject { table: visit.parameters.text("table").to_owned(), index: index.clone() };
+    let (mut nodes, mut refusal) = (Vec::new(), Refusal::not_found("No node responded."));
+    for (_, response) in
+        ask_all(visit, &calls::hot_keys(&subject.table, &HotKeysQuery { index })).await
+    {
+        match response {
+            Some(Ok(keys)) => nodes.push(keys),
+            Some(Err(CallError::Refused { status: 403, text, .. })) => {
+                return Err(Refusal::new(http::StatusCode::FORBIDDEN, text));
+            }
+            Some(Err(error)) => refusal = Refusal::not_found(error.to_string()),
+            None => {}
+        }
+    }
+    if nodes.is_empty() {
+        return Err(refusal);
+    }
+    let rows = top::keys(&subject, &nodes);
+    let body = html! {
+        section.card #keys {
+            p.dim { "The last 30 to 60 seconds. A row without a sort key counts all items and queries of its partition key." }
+            @if rows.is_empty() { (widgets::empty("No key has been counted recently.")) } @else {
+                (widgets::table("Hot keys", &["Key", "Region", "#Accesses/s", "#Throttled"], html! {
+                    @for row in &rows {
+                        tr {
+                            td.value { (format::key(&row.key)) }
+                            td { (row.region) }
+                            td.number { (count(row.accesses_per_s)) }
+                            td.number { (count(row.throttled as f64)) }
+                        }
+                    }
+                }))
+            }
+        }
+    };
+    Ok(Page::new(Section::Requests, format!("Hot keys of {}", name_of(&subject)), body))
+}

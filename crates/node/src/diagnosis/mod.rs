@@ -1,0 +1,5 @@
+//! What a node remembers of its clients' recent item requests, for `admin top` and the console.
+
+pub mod hot_keys;
+pub mod requests;
+mod window;

@@ -1,0 +1,232 @@
+//! A client's reads and writes of items: throughput limits, admission, execution and accounting, in that order.
+//!
+//! # Invariants
+//!
+//! - A transaction is admitted once, as a whole, before its first step.
+//!
+//! Tested by `api_tests`, and by `cluster_tests/tables/throughput_limits.rs`.
+
+use crate::diagnosis::hot_keys;
+use crate::indexes::await_writes;
+use crate::node::Node;
+use meridian_api::backend::{BackendError, Consistency};
+use meridian_api::items::capacity::{Consumed, read_units};
+use meridian_api::timing;
+use meridian_api::transactions::transact::{
+    CancelReason, TransactGetOutcome, TransactToken, TransactWrite, TransactWriteOutcome,
+};
+use meridian_base::TableId;
+use meridian_control::region::{IndexRecord, TableRecord};
+use meridian_model::Key;
+use meridian_partition::{Get, GetOutcome, Page, PageRequest, Write, WriteOutcome};
+use meridian_raft::rt;
+use meridian_replica::admission::{self, Class, Overloaded, Permit};
+use meridian_replica::errors::item_error;
+use meridian_replica::messages::items::{ItemAnswer, ItemRequest, put_bytes_of};
+use meridian_replica::throughput_buckets::Access;
+use std::sync::Arc;
+
+fn is_throttled<T>(result: &Result<T, BackendError>) -> bool {
+    matches!(result, Err(BackendError::Exceeded(_) | BackendError::Overloaded))
+}
+
+fn has_throttled_action(reasons: &[Option<CancelReason>]) -> bool {
+    reasons.iter().any(|reason| matches!(reason, Some(CancelReason::Exceeded(_))))
+}
+
+/// Adds the wait for admission to the current request.
+async fn timed<T>(
+    admitted: impl Future<Output = Result<T, Overloaded>>,
+) -> Result<T, BackendError> {
+    let began = rt::now();
+    let result = admitted.await;
+    timing::record(|timing| timing.queued = timing.queued.max(began.elapsed()));
+    result.map_err(|_| BackendError::Overloaded)
+}
+
+impl Node {
+    async fn admit_points(&self, table: TableId, cost: u64) -> Result<Permit<'_>, BackendError> {
+        timed(self.hosting.admission.admit(Class::Point, table, cost)).await
+    }
+
+    fn account(
+        &self,
+        (table, access): (TableId, Access),
+        keys: impl IntoIterator<Item = hot_keys::Access>,
+        is_throttled: bool,
+    ) {
+        timing::record(|timing| {
+            timing.table.get_or_insert(table);
+            timing.is_write |= access == Access::Write;
+            timing.is_throttled |= is_throttled;
+        });
+        keys.into_iter().for_each(|key| self.key_counts.record(&key, is_throttled));
+    }
+
+    pub(crate) async fn write_item(
+        &self,
+        table: &Arc<TableRecord>,
+        write: Write,
+    ) -> Result<WriteOutcome, BackendError> {
+        let key = hot_keys::Access::of_item(table, &write.key);
+        let result = async {
+            self.admit_write(table).await?;
+            let cost = admission::cost(1, put_bytes_of(&write));
+            let _permit = timed(self.items.admit_write(Class::Point, &[table.id], cost)).await?;
+            let request = ItemRequest::Write(Arc::new(write));
+            match self.items.in_write_region(table, &request).await.map_err(item_error)? {
+                ItemAnswer::Write(outcome) => {
+                    self.charge(table, Access::Write, || Consumed::of_outcome(table, &outcome));
+                    Ok(outcome)
+                }
+                _ => Err(BackendError::Internal),
+            }
+        }
+        .await;
+        self.account((table.id, Access::Write), key, is_throttled(&result));
+        result
+    }
+
+    pub(crate) async fn get_item(
+        &self,
+        table: &Arc<TableRecord>,
+        key: Key,
+        consistency: Consistency,
+    ) -> Result<GetOutcome, BackendError> {
+        let (counted, get) = (hot_keys::Access::of_item(table, &key), Get { key });
+        let result = async {
+            self.admit(table, None, Access::Read).await?;
+            let _permit = self.admit_points(table.id, 1).await?;
+            let answer = match consistency {
+                Consistency::Strong => {
+                    self.items.in_write_region(table, &ItemRequest::Get(get, true)).await
+                }
+                Consistency::Eventual => {
+                    self.items.read_anywhere(table.id, &get.key.encode().into_bytes(), get).await
+                }
+            };
+            match answer.map_err(item_error)? {
+                ItemAnswer::Get(outcome) => {
+                    let used = || Consumed::from(read_units(outcome.bytes, consistency));
+                    self.charge(table, Access::Read, used);
+                    Ok(outcome)
+                }
+                _ => Err(BackendError::Internal),
+            }
+        }
+        .await;
+        self.account((table.id, Access::Read), counted, is_throttled(&result));
+        result
+    }
+
+    pub(crate) async fn read_page(
+        &self,
+        table: &Arc<TableRecord>,
+        index: Option<&IndexRecord>,
+        request: PageRequest,
+        consistency: Consistency,
+    ) -> Result<Page, BackendError> {
+        let (key, strong) =
+            (hot_keys::Access::of_page(table, index, &request), consistency == Consistency::Strong);
+        let result = async {
+            self.admit(table, index, Access::Read).await?;
+            timed(self.hosting.admission.pass(Class::Point, table.id)).await?;
+            if let Some(index) = index {
+                await_writes(self, table, index).await;
+            }
+            let page = if strong && index.is_none() {
+                let request = ItemRequest::Page(Box::new(request), true);
+                match self.items.in_write_region(table, &request).await.map_err(item_error)? {
+                    ItemAnswer::Page(page) => page,
+                    _ => return Err(BackendError::Internal),
+                }
+            } else {
+                let from = index.map_or(table.id, |index| index.id);
+                self.items.page(from, request, strong).await.map_err(item_error)?
+            };
+            let used = || Consumed::of_page(index.map(IndexRecord::name), &page, consistency);
+            self.charge(table, Access::Read, used);
+            Ok(page)
+        }
+        .await;
+        self.account((table.id, Access::Read), key, is_throttled(&result));
+        result
+    }
+
+    pub(crate) async fn write_transaction(
+        &self,
+        writes: Vec<TransactWrite>,
+        token: Option<TransactToken>,
+    ) -> Result<TransactWriteOutcome, BackendError> {
+        let tables: Vec<_> = writes.iter().map(|one| Arc::clone(&one.table)).collect();
+        let first = tables.first().map_or(admission::NO_TABLE, |table| table.id);
+        let keys: Vec<_> = writes
+            .iter()
+            .filter_map(|it| hot_keys::Access::of_item(&it.table, &it.write.key))
+            .collect();
+        // It has two phases.
+        let cost = 2 * admission::cost(
+            writes.len(),
+            writes.iter().map(|it| put_bytes_of(&it.write)).sum(),
+        );
+        let result = async {
+            if let Some(reasons) = self.stopped(&tables, Access::Write).await? {
+                return Ok(TransactWriteOutcome::Cancelled(reasons));
+            }
+            let ids: Vec<_> = tables.iter().map(|table| table.id).collect();
+            let _permit = timed(self.items.admit_write(Class::Point, &ids, cost)).await?;
+            let outcome = self.coordinate(writes, token).await?;
+            // Both phases count (AWS: transactions).
+            let used = match &outcome {
+                TransactWriteOutcome::Done(done) => {
+                    let parts = tables.iter().zip(done);
+                    parts.map(|(table, done)| Consumed::of_write(table, done)).collect()
+                }
+                TransactWriteOutcome::Cancelled(_) => vec![Consumed::from(1.0); tables.len()],
+                TransactWriteOutcome::DoneBefore
+                | TransactWriteOutcome::OtherParameters
+                | TransactWriteOutcome::InProgress => Vec::new(),
+            };
+            for (table, mut used) in tables.iter().zip(used) {
+                used.scale(2.0);
+                self.charge(table, Access::Write, || used);
+            }
+            Ok(outcome)
+        }
+        .await;
+        let is_stopped =
+            matches!(&result, Ok(TransactWriteOutcome::Cancelled(it)) if has_throttled_action(it));
+        self.account((first, Access::Write), keys, is_stopped || is_throttled(&result));
+        result
+    }
+
+    pub(crate) async fn read_transaction(
+        &self,
+        reads: Vec<(Arc<TableRecord>, Key)>,
+    ) -> Result<TransactGetOutcome, BackendError> {
+        let tables: Vec<_> = reads.iter().map(|(table, _)| Arc::clone(table)).collect();
+        let first = tables.first().map_or(admission::NO_TABLE, |table| table.id);
+        let counted: Vec<_> =
+            reads.iter().filter_map(|(table, key)| hot_keys::Access::of_item(table, key)).collect();
+        let result = async {
+            if let Some(reasons) = self.stopped(&tables, Access::Read).await? {
+                return Ok(TransactGetOutcome::Cancelled(reasons));
+            }
+            let _permit = self.admit_points(first, admission::cost(tables.len(), 0)).await?;
+            let keys = reads.into_iter().map(|(table, key)| (table.id, key)).collect();
+            let outcome = self.read_together(&tables, keys).await?;
+            if let TransactGetOutcome::Items(found) = &outcome {
+                for (table, found) in tables.iter().zip(found) {
+                    let units = 2.0 * read_units(found.bytes, Consistency::Strong);
+                    self.charge(table, Access::Read, || Consumed::from(units));
+                }
+            }
+            Ok(outcome)
+        }
+        .await;
+        let is_stopped =
+            matches!(&result, Ok(TransactGetOutcome::Cancelled(it)) if has_throttled_action(it));
+        self.account((first, Access::Read), counted, is_stopped || is_throttled(&result));
+        result
+    }
+}
