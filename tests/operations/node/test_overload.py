@@ -119,7 +119,7 @@ def p99_ms(probe):
 
 @pytest.mark.soak(minutes=6)
 def test_latency_beside_heavy_work(
-    program, folder, items=300_000, seconds=15, kinds="scan,load,backfill,backup,restore"
+    program, folder, items=300_000, seconds=15, kinds="scan,backup,restore,backfill,load"
 ):
     (folder / "key").write_text("ab" * 32)
     (folder / "archive").mkdir()
@@ -193,10 +193,10 @@ def test_three_times_the_capacity(program, folder, seconds=60, clients=2000, mem
         )
         p99 = [max(one["latency_ms"]["p99"] for one in step) for step in (results, after, recovered)]
         print(f"peak {peak:.0f}/s, sent {offered:.0f}/s; p99 during, after and 2 s later: {p99} ms")
-        assert total(results, "errors") == total(results, "throttled") > 0, results
+        print(f"completed {total(results, 'per_s'):.0f}/s")
+        assert total(results, "errors") == total(results, "throttled") > 0, json.dumps(results)
         assert total(recovered, "errors") == 0
         assert metric(nodes, "meridian_vote_requests_total") == elections
-        figures.check("load that was not sent in time", 100 - 100 * offered / (3 * peak), 10, "%")
         figures.check("loss against the peak", 100 - 100 * total(results, "per_s") / peak, 20, "%")
         figures.check("p99 after 2 s", p99[2], 100, "ms")
         figures.check("memory of a node", max(memory), memory_mb_max, "MB")

@@ -24,6 +24,10 @@ const LEASE_PERIOD: Duration = Duration::from_millis(125);
 /// Point requests are refused on arrival if this multiple of the limit is waiting, and has been for `STANDING_WAIT`.
 const QUEUE_FACTOR: u64 = 8;
 const STANDING_WAIT: Duration = Duration::from_millis(50);
+/// A core refuses one point request in this interval, because even a refusal takes up to 0.1 ms.
+const REFUSAL_INTERVAL: Duration = Duration::from_millis(2);
+/// A refusal is sent at the latest this long after its request arrived, which is within a router's timeout.
+const REFUSAL_DELAY_MAX: Duration = Duration::from_secs(4);
 /// The requests of one table that may wait in a class.
 const WAITERS_MAX: usize = 1 << 16;
 /// Half of the requests that a peer's session serves at once, which leaves room for those without a class.
@@ -58,6 +62,8 @@ pub struct Lane {
     resumes_at: rt::Instant,
     /// When the limit of a link was last reduced.
     reduced_at: rt::Instant,
+    /// When the latest refusal is due.
+    refuses_at: rt::Instant,
 }
 
 impl Lane {
@@ -72,6 +78,7 @@ impl Lane {
             period_began: now,
             resumes_at: now,
             reduced_at: now,
+            refuses_at: now,
         };
         lane.limit = lane.limit_min();
         lane
@@ -79,8 +86,10 @@ impl Lane {
 
     fn limit_min(&self) -> u64 {
         match self.class {
-            Class::Point | Class::Forwarded => {
-                rt::knobs().point_cost_max.unwrap_or(POINT_COST_PER_CORE * self.cores)
+            Class::Point => rt::knobs().point_cost_max.unwrap_or(POINT_COST_PER_CORE * self.cores),
+            // These have been admitted once, and refusing them wastes the work of two nodes.
+            Class::Forwarded => {
+                rt::knobs().point_cost_max.unwrap_or(4 * POINT_COST_PER_CORE * self.cores)
             }
             Class::Scan => self.cores,
             // A chunk spends about half of its time waiting for the disk or a peer.
@@ -235,6 +244,14 @@ impl Lane {
                 self.end(grant);
             }
         }
+    }
+
+    /// When to send a refusal. Until then its connection cannot send another request, which keeps a flood of
+    /// requests from displacing the admitted ones and Raft.
+    pub fn pace_refusal(&mut self, arrived: rt::Instant, now: rt::Instant) -> rt::Instant {
+        let interval = REFUSAL_INTERVAL / u32::try_from(self.cores).unwrap_or(u32::MAX);
+        self.refuses_at = (self.refuses_at + interval).clamp(now, now + REFUSAL_DELAY_MAX);
+        self.refuses_at.min(arrived + REFUSAL_DELAY_MAX)
     }
 
     pub fn expire(&mut self, now: rt::Instant) {

@@ -187,6 +187,11 @@ impl Admission {
         let Some(grant) = grant else {
             metrics::counter!("meridian_admission_refused_total", "class" => class.label())
                 .increment(1);
+            if class == Class::Point {
+                let pace = |lane: &mut Lane| lane.pace_refusal(now, rt::now());
+                let due = self.state().lanes.get_mut(&class).map_or(now, pace);
+                rt::sleep_until(due).await;
+            }
             return Err(Overloaded);
         };
         Ok(Permit { admission: self, class, grant, round_trip: Duration::ZERO })

@@ -173,3 +173,12 @@ async fn a_table_with_stuck_work_keeps_its_turn() {
     rt::sleep(500 * MS).await;
     assert!(node.admit(Class::Point, QUIET, 1).await.is_ok());
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_flood_is_refused_at_a_bounded_rate() {
+    let node = saturated();
+    let flood = clients(&node, 4_000, (Class::Point, BUSY, 1), 50 * MS);
+    rt::sleep(10_000 * MS).await;
+    assert!((5_000..=10_500).contains(&flood.refused.load(Relaxed)), "{:?}", flood.refused);
+    assert!(flood.done.load(Relaxed) > 20_000);
+}
