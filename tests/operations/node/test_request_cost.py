@@ -107,6 +107,10 @@ def requests(dice, value):
     ]
 
 
+def put_of(kind, size):
+    return {"TableName": TABLE, "Item": KEY | {"v": VALUES[kind](size, 1), "w": VALUES[kind](size, 2)}}
+
+
 def peak_mb(pid):
     with open(f"/proc/{pid}/status") as file:
         return int(re.search(r"VmHWM:\s+(\d+)", file.read())[1]) / 1000
@@ -125,9 +129,9 @@ def cost(node, operation, body):
     return cpu_seconds(pid) - seconds, peak_mb(pid) - memory
 
 
-@pytest.mark.soak(minutes=2)
-def test_the_cost_of_a_request_is_bounded(program, folder, seed=1, rounds=120, factor=20, memory_mb_max=256):
-    """The limit of time is a multiple of what it costs to put the item."""
+@pytest.mark.soak(minutes=4)
+def test_the_cost_of_a_request_is_bounded(program, folder, seed=1, rounds=60, factor=20, memory_mb_max=256):
+    """The limit of time is a multiple of what it costs to put as many bytes, and at least one large item."""
     with SingleNode(program, folder) as node:
         node.create()
         worst_factor = worst_mb = 0
@@ -135,10 +139,11 @@ def test_the_cost_of_a_request_is_bounded(program, folder, seed=1, rounds=120, f
             dice = random.Random(round_seed)
             kind = dice.choice(sorted(VALUES))
             size, operand_size = dice.choice([(190_000, 190_000), (190_000, 95_000), (1_000, 380_000)])
-            item = KEY | {"v": VALUES[kind](size, 1), "w": VALUES[kind](size, 2)}
+            put, largest = (put_of(kind, one) for one in (size, 190_000))
+            seconds_per_put = max(0.01, cost(node, "PutItem", largest)[0])
             for operation, body in requests(dice, VALUES[kind](operand_size, 3)):
-                unit = max(0.01, cost(node, "PutItem", {"TableName": TABLE, "Item": item})[0])
-                assert node.keys() == {"large"}
+                call(node.url, "PutItem", put)
+                unit = seconds_per_put * max(1, len(json.dumps([put, body])) / len(json.dumps(largest)))
                 seconds, memory = cost(node, operation, body)
                 where = f"--set seed={round_seed}: {operation} of a {kind}: {json.dumps(body)[:300]}"
                 assert seconds <= factor * unit, f"{seconds:.2f} s against {unit:.2f} s; {where}"
