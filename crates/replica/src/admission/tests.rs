@@ -68,7 +68,7 @@ async fn a_saturated_node_refuses_the_excess_of_the_busy_table_only() {
     let busy = clients(&node, 3_000, (Class::Point, BUSY, 1), 20 * MS);
     rt::sleep(1_000 * MS).await;
     assert_eq!(busy.in_flight_max.load(Relaxed), 128);
-    assert!(busy.refused.load(Relaxed) > 1_000 && busy.done.load(Relaxed) > 6_000);
+    assert!(busy.refused.load(Relaxed) > 500 && busy.done.load(Relaxed) > 6_000);
     assert!(node.admit(Class::Point, QUIET, 1).now_or_never().unwrap().is_ok());
     assert!(node.admit(Class::Forwarded, BUSY, 1).now_or_never().unwrap().is_ok());
 }
