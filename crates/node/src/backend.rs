@@ -341,7 +341,7 @@ impl Backend for Node {
         table: &Arc<TableRecord>,
         write: Write,
     ) -> Result<WriteOutcome, BackendError> {
-        self.write_item(table, write).await
+        self.write_item(table, Arc::new(write)).await
     }
 
     async fn get(

@@ -19,7 +19,6 @@ use meridian_base::TableId;
 use meridian_control::region::{IndexRecord, TableRecord};
 use meridian_model::Key;
 use meridian_partition::{Get, GetOutcome, Page, PageRequest, Write, WriteOutcome};
-use meridian_raft::rt;
 use meridian_replica::admission::{self, Class, Overloaded, Permit};
 use meridian_replica::errors::item_error;
 use meridian_replica::messages::items::{ItemAnswer, ItemRequest, put_bytes_of};
@@ -34,19 +33,13 @@ fn has_throttled_action(reasons: &[Option<CancelReason>]) -> bool {
     reasons.iter().any(|reason| matches!(reason, Some(CancelReason::Exceeded(_))))
 }
 
-/// Adds the wait for admission to the current request.
-async fn timed<T>(
-    admitted: impl Future<Output = Result<T, Overloaded>>,
-) -> Result<T, BackendError> {
-    let began = rt::now();
-    let result = admitted.await;
-    timing::record(|timing| timing.queued = timing.queued.max(began.elapsed()));
-    result.map_err(|_| BackendError::Overloaded)
+fn overloaded(_: Overloaded) -> BackendError {
+    BackendError::Overloaded
 }
 
 impl Node {
     async fn admit_points(&self, table: TableId, cost: u64) -> Result<Permit<'_>, BackendError> {
-        timed(self.hosting.admission.admit(Class::Point, table, cost)).await
+        self.hosting.admission.admit(Class::Point, table, cost).await.map_err(overloaded)
     }
 
     fn account(
@@ -66,14 +59,18 @@ impl Node {
     pub(crate) async fn write_item(
         &self,
         table: &Arc<TableRecord>,
-        write: Write,
+        write: Arc<Write>,
     ) -> Result<WriteOutcome, BackendError> {
         let key = hot_keys::Access::of_item(table, &write.key);
         let result = async {
             self.admit_write(table).await?;
             let cost = admission::cost(1, put_bytes_of(&write));
-            let _permit = timed(self.items.admit_write(Class::Point, &[table.id], cost)).await?;
-            let request = ItemRequest::Write(Arc::new(write));
+            let _permit = self
+                .items
+                .admit_write(Class::Point, &[table.id], cost)
+                .await
+                .map_err(overloaded)?;
+            let request = ItemRequest::Write(write);
             match self.items.in_write_region(table, &request).await.map_err(item_error)? {
                 ItemAnswer::Write(outcome) => {
                     self.charge(table, Access::Write, || Consumed::of_outcome(table, &outcome));
@@ -130,7 +127,7 @@ impl Node {
             (hot_keys::Access::of_page(table, index, &request), consistency == Consistency::Strong);
         let result = async {
             self.admit(table, index, Access::Read).await?;
-            timed(self.hosting.admission.pass(Class::Point, table.id)).await?;
+            self.hosting.admission.pass(Class::Point, table.id).await.map_err(overloaded)?;
             if let Some(index) = index {
                 await_writes(self, table, index).await;
             }
@@ -174,7 +171,8 @@ impl Node {
                 return Ok(TransactWriteOutcome::Cancelled(reasons));
             }
             let ids: Vec<_> = tables.iter().map(|table| table.id).collect();
-            let _permit = timed(self.items.admit_write(Class::Point, &ids, cost)).await?;
+            let _permit =
+                self.items.admit_write(Class::Point, &ids, cost).await.map_err(overloaded)?;
             let outcome = self.coordinate(writes, token).await?;
             // Both phases count (AWS: transactions).
             let used = match &outcome {

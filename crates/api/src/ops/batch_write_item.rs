@@ -11,7 +11,9 @@
 
 use std::sync::Arc;
 
+use futures_util::StreamExt;
 use futures_util::future::join_all;
+use futures_util::stream::FuturesOrdered;
 use meridian_base::limits::BATCH_WRITE_ITEMS_MAX;
 use meridian_control::region::TableRecord;
 use meridian_model::{Item, Key, KeyError};
@@ -151,7 +153,8 @@ impl TableWrites {
             let write = Write { key, action, condition: None, returns: Returns::default() };
             backend.write(&self.table, write)
         });
-        join_all(writes).await
+        // `join_all` would poll every write whenever one partition responds.
+        writes.collect::<FuturesOrdered<_>>().collect().await
     }
 }
 

@@ -19,6 +19,7 @@ mod tests;
 
 use fair_queue::Grant;
 use lane::{Entry, Lane, Pressure};
+use meridian_api::timing;
 use meridian_base::TableId;
 use meridian_raft::rt;
 use std::collections::BTreeMap;
@@ -171,6 +172,7 @@ impl Admission {
                 state.lanes.entry(class).or_insert_with(|| Lane::new(class, self.cores, now));
             lane.enter(table, cost, now, has_clients)
         };
+        let mut waited = Duration::ZERO;
         let grant = match entry {
             Entry::Admitted(grant) => Some(grant),
             Entry::Refused => None,
@@ -178,9 +180,10 @@ impl Admission {
                 self.has_waiters.notify_one();
                 let mut waiting = Waiting { admission: self, class, turn };
                 let grant = (&mut waiting.turn).await.ok();
-                meridian_api::timing::add(|phases| phases.queued += now.elapsed());
+                waited = now.elapsed();
+                record_wait(class, waited);
                 metrics::histogram!("meridian_admission_wait_seconds", "class" => class.label())
-                    .record(now.elapsed());
+                    .record(waited);
                 grant
             }
         };
@@ -191,10 +194,11 @@ impl Admission {
                 let pace = |lane: &mut Lane| lane.pace_refusal(now, rt::now());
                 let due = self.state().lanes.get_mut(&class).map_or(now, pace);
                 rt::sleep_until(due).await;
+                record_wait(class, now.elapsed());
             }
             return Err(Overloaded);
         };
-        Ok(Permit { admission: self, class, grant, round_trip: Duration::ZERO })
+        Ok(Permit { admission: self, class, grant, waited, round_trip: Duration::ZERO })
     }
 
     /// Waits for the turn of one chunk of background work.
@@ -257,11 +261,21 @@ impl Admission {
     }
 }
 
+/// A point request waits before it is divided into parts. Any other wait belongs to a part.
+fn record_wait(class: Class, waited: Duration) {
+    match class {
+        Class::Point => timing::record(|timing| timing.queued = timing.queued.max(waited)),
+        _ => timing::add(|phases| phases.queued += waited),
+    }
+}
+
 /// The right to do some work.
 pub struct Permit<'a> {
     admission: &'a Admission,
     class: Class,
     grant: Grant,
+    /// How long the work was queued.
+    pub waited: Duration,
     round_trip: Duration,
 }
 

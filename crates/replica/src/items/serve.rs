@@ -82,9 +82,9 @@ impl Items {
         tables: &[TableId],
         cost: u64,
     ) -> Result<Permit<'_>, Overloaded> {
-        let (first, began) = (tables.first().copied().unwrap_or(NO_TABLE), rt::now());
+        let first = tables.first().copied().unwrap_or(NO_TABLE);
         let permit = self.hosting.admission.admit(class, first, cost).await?;
-        let is_overdue = self.notices.is_overdue_at_admission(began.elapsed())
+        let is_overdue = self.notices.is_overdue_at_admission(permit.waited)
             && tables.iter().any(|table| self.may_overwrite_newer_writes(*table));
         if is_overdue { Err(Overloaded) } else { Ok(permit) }
     }

@@ -40,8 +40,11 @@ impl HostedPartition {
         make: impl FnOnce(Reply<T>) -> Work,
     ) -> Result<T, Refused> {
         let ticket = Arc::new(Ticket { entered: rt::now(), evaluated: OnceLock::new() });
-        let guard = Guard { ticket: Some(Arc::clone(&ticket)), ..guard.unwrap_or_default() };
-        let answer = self.ask(|reply| make(reply).guarded(Some(guard))).await;
+        let guarded = |reply| {
+            let guard = Guard { ticket: Some(Arc::clone(&ticket)), ..guard.unwrap_or_default() };
+            make(reply).guarded(Some(guard))
+        };
+        let answer = self.ask(guarded).await;
         let now = rt::now();
         let evaluated = ticket.evaluated.get().copied().unwrap_or(now);
         timing::add(|phases| phases.queued += evaluated - ticket.entered);

@@ -43,8 +43,9 @@ impl HostedPartition {
         let not_leader = || Refused::NotLeader { hint: self.group.leader() };
         let term = self.group.leading().ok_or_else(not_leader)?;
         if !self.catalog_confirmation.covers(term) {
-            let confirmed = rt::timeout(CONFIRM_TIMEOUT, self.confirm_catalog(control, term));
-            Box::pin(confirmed).await.map_err(|_| Refused::Retry)??;
+            Box::pin(rt::timeout(CONFIRM_TIMEOUT, self.confirm_catalog(control, term)))
+                .await
+                .map_err(|_| Refused::Retry)??;
         }
         Ok(FenceGuard { term, tokens, catalog: control.watch_catalog() })
     }
