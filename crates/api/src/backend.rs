@@ -11,13 +11,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::backups::point_in_time::{ArchivedTable, Restorable};
+use crate::leader_hint::LeaderHint;
 use crate::streams::{StreamPage, StreamRead};
-use crate::timing::FinishedRequest;
+use crate::timing::{FinishedRequest, RequestTiming};
 use crate::trace::Span;
 use crate::transactions::transact::{
     TransactGetOutcome, TransactToken, TransactWrite, TransactWriteOutcome,
 };
 use async_trait::async_trait;
+use meridian_base::NodeId;
 use meridian_base::{BackupId, PartitionId, TableId};
 use meridian_control::feature_level::FeatureLevel;
 use meridian_control::region::{
@@ -374,6 +376,16 @@ pub trait Backend: Send + Sync {
 
     /// Accounts for a request in the latency of its table, and in the slow-request log. Completes and exports its span.
     fn record_request(&self, _request: &FinishedRequest<'_>, _span: Option<Span>) {}
+
+    /// The leader of the partition that has served a request, if that is another node of this region.
+    fn leader_hint(&self, _timing: &RequestTiming) -> Option<LeaderHint> {
+        None
+    }
+
+    /// The id of the node, which hints refer to.
+    fn node_id(&self) -> Option<NodeId> {
+        None
+    }
 
     /// Reads the changes of a partition, for a stream of its table.
     async fn stream_page(

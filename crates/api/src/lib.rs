@@ -20,6 +20,7 @@ pub mod identities;
 pub mod import_export;
 mod indexes;
 pub mod items;
+pub mod leader_hint;
 mod ops;
 mod partiql;
 pub mod policies;

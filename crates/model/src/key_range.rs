@@ -1,6 +1,7 @@
 //! Ranges of encoded keys: what a partition holds.
 
 use crate::key::HASH_BYTES;
+use std::ops::RangeInclusive;
 
 /// Encoded keys from `start` up to, without, `end`; no `end` means to the last key.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -46,6 +47,13 @@ impl KeyRange {
         self.end.as_deref().map_or(1u128 << 64, hash_of).saturating_sub(hash_of(&self.start))
     }
 
+    /// The hash values that the range spans. One that a bound divides belongs to the range that begins there.
+    pub fn hashes(&self) -> Option<RangeInclusive<u64>> {
+        let first = hash_of(&self.start);
+        let last = first + self.hash_width().checked_sub(1)?;
+        Some(u64::try_from(first).ok()?..=u64::try_from(last).ok()?)
+    }
+
     /// Divides into at most `parts` adjacent ranges of about equal hash width, in order. Fewer come
     /// back when the range spans fewer hash values; at least one always does.
     pub fn split_evenly(&self, parts: u32) -> Vec<KeyRange> {
@@ -78,6 +86,13 @@ fn hash_of(bound: &[u8]) -> u128 {
 mod tests {
     use super::*;
     use proptest::prelude::*;
+
+    #[test]
+    fn adjacent_ranges_have_adjacent_hashes() {
+        let [left, right] = KeyRange::full().split_at(&[0, 0, 0, 0, 0, 0, 0, 9, 1]).unwrap();
+        assert_eq!((left.hashes(), right.hashes()), (Some(0..=8), Some(9..=u64::MAX)));
+        assert_eq!(right.split_at(&[0, 0, 0, 0, 0, 0, 0, 9, 2]).unwrap()[0].hashes(), None);
+    }
 
     #[test]
     fn the_full_range_splits_in_quarters() {

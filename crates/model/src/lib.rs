@@ -22,7 +22,7 @@ pub mod value;
 
 pub use codec::{decode_item, decode_value, encode_item, encode_value, item_of};
 pub use global_index::{GlobalIndex, KeyAttributes};
-pub use key::{EncodedKey, Key, partition_prefix, prefix_end, sort_bound};
+pub use key::{EncodedKey, Key, partition_hash, partition_prefix, prefix_end, sort_bound};
 pub use key_range::KeyRange;
 pub use lazy_item::LazyItem;
 pub use local_index::{IndexProjection, LocalIndex, SecondaryIndex};

@@ -7,12 +7,14 @@ use meridian_api::backend::{
     Backend, BackendError, ChangeError, Consistency, LongWork, ReplicaChange, Size, TableSize,
 };
 use meridian_api::backups::point_in_time::{ArchivedTable, Restorable};
+use meridian_api::leader_hint::LeaderHint;
 use meridian_api::streams::{StreamPage, StreamRead};
-use meridian_api::timing::FinishedRequest;
+use meridian_api::timing::{FinishedRequest, RequestTiming};
 use meridian_api::trace::Span;
 use meridian_api::transactions::transact::{
     TransactGetOutcome, TransactToken, TransactWrite, TransactWriteOutcome,
 };
+use meridian_base::NodeId;
 use meridian_base::{BackupId, PartitionId, TableId};
 use meridian_control::feature_level::FeatureLevel;
 use meridian_control::global;
@@ -420,6 +422,14 @@ impl Backend for Node {
             .with_text("error.type", request.error)
             .with_phases(timing.phases())
             .export();
+    }
+
+    fn leader_hint(&self, timing: &RequestTiming) -> Option<LeaderHint> {
+        self.items.leader_hint(timing.table?, timing.slowest?.partition)
+    }
+
+    fn node_id(&self) -> Option<NodeId> {
+        Some(self.id())
     }
 
     async fn stream_page(

@@ -5,9 +5,11 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use http::HeaderValue;
 use meridian_admin::backend::AdminBackend;
-use meridian_api::timing::FinishedRequest;
+use meridian_api::leader_hint::LeaderHint;
+use meridian_api::timing::{FinishedRequest, RequestTiming};
 use meridian_api::trace::Span;
 use meridian_api::{Backend, RequestContext, Sender, replica_regions};
+use meridian_base::NodeId;
 use meridian_control::health::ProbeHealth;
 use meridian_wire::{ApiError, Operation};
 use std::collections::BTreeSet;
@@ -66,6 +68,14 @@ impl RequestHandler for ApiHandler {
 
     fn record_request(&self, request: &FinishedRequest<'_>, span: Option<Span>) {
         self.backend.record_request(request, span);
+    }
+
+    fn leader_hint(&self, timing: &RequestTiming) -> Option<LeaderHint> {
+        self.backend.leader_hint(timing)
+    }
+
+    fn node_id(&self) -> Option<NodeId> {
+        self.backend.node_id()
     }
 
     async fn ready(&self) -> Result<(), String> {

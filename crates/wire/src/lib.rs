@@ -20,7 +20,7 @@ pub use arn::table_name;
 pub use error::{ApiError, CancellationReason, Fault, Retry, ThrottlingReason};
 pub use operation::Operation;
 pub use shape::{Checked, Fields, Node};
-pub use value::{ValueFault, Wording, write_item, write_lazy_item, write_value};
+pub use value::{ValueFault, Wording, read_key_value, write_item, write_lazy_item, write_value};
 
 impl From<shape::ReadError> for ApiError {
     fn from(error: shape::ReadError) -> Self {

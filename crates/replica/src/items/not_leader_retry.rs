@@ -6,6 +6,7 @@
 use super::{Attempt, BACKOFF_MAX, BACKOFF_MIN, Items, REQUEST_TIMEOUT};
 use crate::messages::items::{ItemAnswer, ItemRequest};
 use crate::refused::ItemError;
+use meridian_api::leader_hint::LeaderHint;
 use meridian_base::{NodeId, PartitionId, TableId};
 use meridian_control::region::{Catalog, PartitionRecord};
 use meridian_raft::rt;
@@ -58,6 +59,15 @@ impl Items {
     pub(super) fn may_overwrite_newer_writes(&self, table: TableId) -> bool {
         (self.catalog().table_by_id(table))
             .is_some_and(|table| table.global.is_some() && table.strong().is_none())
+    }
+
+    /// Where this node would send a request for a partition of `table`, unless that is this node.
+    pub fn leader_hint(&self, table: TableId, partition: PartitionId) -> Option<LeaderHint> {
+        let catalog = self.catalog();
+        let record = catalog.partition(partition).filter(|record| record.table == table)?;
+        let leader = Some(self.leader_of(record, 0)).filter(|leader| *leader != self.node)?;
+        let key_name = catalog.table_by_id(table)?.definition.key.partition.name.clone();
+        Some(LeaderHint { leader, hashes: record.range.hashes()?, key_name })
     }
 
     /// Who probably leads; with each failed attempt another replica is asked.

@@ -37,9 +37,10 @@ use http::{Method, Request, StatusCode};
 use hyper::body::Incoming;
 use meridian_api::Sender;
 use meridian_api::fencing::{self, Hold};
-use meridian_api::timing::{self, FinishedRequest};
+use meridian_api::leader_hint::LeaderHint;
+use meridian_api::timing::{self, FinishedRequest, RequestTiming};
 use meridian_api::trace::Span;
-use meridian_base::limits;
+use meridian_base::{NodeId, limits};
 use meridian_client::tls::Encryption;
 use meridian_control::health::{HEALTH_HEADER, ProbeHealth};
 use meridian_raft::rt::long_work;
@@ -81,6 +82,16 @@ pub trait RequestHandler: Send + Sync + 'static {
 
     /// See [`meridian_api::Backend::record_request`].
     fn record_request(&self, _request: &FinishedRequest<'_>, _span: Option<Span>) {}
+
+    /// See [`meridian_api::Backend::leader_hint`].
+    fn leader_hint(&self, _timing: &RequestTiming) -> Option<LeaderHint> {
+        None
+    }
+
+    /// See [`meridian_api::Backend::node_id`].
+    fn node_id(&self) -> Option<NodeId> {
+        None
+    }
 
     /// `Ok` when clients are served; otherwise what is being waited for.
     async fn ready(&self) -> Result<(), String>;
@@ -140,6 +151,10 @@ pub(crate) static RESEND_TO: HeaderName = HeaderName::from_static("x-meridian-re
 pub(crate) static FENCING: HeaderName = HeaderName::from_static("x-meridian-fencing");
 /// Marks a request that had no effect, and that the router must resend once the traffic has moved.
 pub(crate) static HOLD: HeaderName = HeaderName::from_static("x-meridian-hold");
+/// In a router's request, it asks for a [`LeaderHint`]. In the response, it holds one.
+pub(crate) static LEADER: HeaderName = HeaderName::from_static("x-meridian-leader");
+/// The id of the node that responds to a probe.
+pub(crate) static NODE: HeaderName = HeaderName::from_static("x-meridian-node");
 pub(crate) static TARGET: HeaderName = HeaderName::from_static("x-amz-target");
 pub(crate) const JSON_1_0: &str = "application/x-amz-json-1.0";
 /// The error for a caller who lacks a required permission.
@@ -260,7 +275,14 @@ impl DynamoEdge {
             span.map(|span| span.end(target, Some(id), answer.status, took)),
         );
         let body = self.memory.answer(answer.body);
-        let response = protocol.response(HttpAnswer { body, ..answer });
+        let mut response = protocol.response(HttpAnswer { body, ..answer });
+        if head.headers.contains_key(&LEADER)
+            && response.status().is_success()
+            && let Some(hint) = self.handler.leader_hint(&timing)
+            && let Ok(hint) = HeaderValue::try_from(hint.to_string())
+        {
+            response.headers_mut().insert(LEADER.clone(), hint);
+        }
         self.meters.note(target, response.status(), took);
         if is_read { response } else { closing(response) }
     }
@@ -336,6 +358,9 @@ impl DynamoEdge {
                 let mut response = readiness(self.handler.ready().await);
                 self.notice.respond(&head.headers, response.headers_mut());
                 self.clock.report(response.headers_mut());
+                if let Some(id) = self.handler.node_id() {
+                    response.headers_mut().insert(NODE.clone(), id.0.into());
+                }
                 if let Some(health) =
                     self.handler.health().and_then(|it| it.to_string().parse().ok())
                 {

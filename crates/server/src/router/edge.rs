@@ -5,7 +5,7 @@ use super::regional::{self, Mismatches, Route};
 use super::tables::TableUnavailable;
 use super::{Shared, streams};
 use crate::answers::{REQUEST_ID, RequestIds, read_body, text};
-use crate::http::{JSON_1_0, Protocol, TARGET, needs_tls};
+use crate::http::{JSON_1_0, LEADER, Protocol, TARGET, needs_tls};
 use crate::listener::{Answer, Caller, HttpResponse, Standing, closing};
 use crate::load_shedding::{self, RequestMemory};
 use crate::origin::Origin;
@@ -210,6 +210,7 @@ fn strip(headers: &mut HeaderMap) {
 fn passed_back(answer: Response<Bytes>) -> HttpResponse {
     let (mut head, body) = answer.into_parts();
     strip(&mut head.headers);
+    head.headers.remove(&LEADER);
     let mut response = HttpResponse::new(Full::new(body));
     *response.status_mut() = head.status;
     *response.headers_mut() = head.headers;

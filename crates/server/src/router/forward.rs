@@ -15,16 +15,18 @@ use super::reads::{is_eventual_read, is_read};
 use super::regional::{self, Route};
 use super::tables::{self, Elsewhere, TableUnavailable};
 use super::{Course, Shared, handover, table_routes};
-use crate::http::{FENCING, Protocol, RESEND_TO, target};
+use crate::http::{FENCING, LEADER, Protocol, RESEND_TO, target};
 use crate::write_expiry::EXPIRED;
 use bytes::Bytes;
 use http::request::Parts;
-use http::{Method, Response, StatusCode};
+use http::{HeaderValue, Method, Response, StatusCode};
+use meridian_api::leader_hint::{LeaderHint, LeaderRequest};
+use meridian_base::NodeId;
 use meridian_client::http::NoAnswer as SendError;
 use meridian_wire::{ApiError, Operation};
 use std::io::ErrorKind;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
@@ -79,6 +81,11 @@ pub(super) async fn forward(
     let mut risen = shared.risen.subscribe();
     let mut tried: Vec<Arc<Node>> = Vec::new();
     let mut sent = false;
+    let for_leader = operation.and_then(|operation| LeaderRequest::of(operation, &body));
+    match for_leader {
+        Some(_) => head.headers.insert(LEADER.clone(), HeaderValue::from_static("?")),
+        None => head.headers.remove(&LEADER),
+    };
     loop {
         let Course { region: current, held_for, tokens, .. } = course.borrow_and_update().clone();
         let detour =
@@ -110,7 +117,12 @@ pub(super) async fn forward(
         let is_held = held_for.is_some()
             && route == Route::Current
             && !operation.map_or(read, |operation| is_eventual_read(operation, &body));
-        let Some(node) = (!is_held).then(|| shared.pick(region, &tried)).flatten() else {
+        let pick = || {
+            let leader = for_leader.as_ref().and_then(|request| leader_of(shared, region, request));
+            let leader = leader.and_then(|id| shared.pick_leader(region, id, &tried));
+            leader.or_else(|| shared.pick(region, &tried))
+        };
+        let Some(node) = (!is_held).then(pick).flatten() else {
             let again = !tried.is_empty();
             tried.clear();
             let change = async {
@@ -152,6 +164,11 @@ pub(super) async fn forward(
                 continue;
             }
             Attempt::Answer(mut answer) => {
+                if let Some((hint, request)) =
+                    answer.headers().get(&LEADER).zip(for_leader.as_ref())
+                {
+                    learn_leader(shared, region, request, hint);
+                }
                 tables::record(shared, region, operation, &body, answer.status());
                 match tables::check_response(shared, region, guarded, &body, &mut answer) {
                     Ok(()) => return Ok((region, answer)),
@@ -166,6 +183,17 @@ pub(super) async fn forward(
             return Err(if sent { NoAnswer::Unknown } else { NoAnswer::NotSent });
         }
         tried.push(node);
+    }
+}
+
+fn leader_of(shared: &Shared, region: usize, request: &LeaderRequest<'_>) -> Option<NodeId> {
+    shared.leaders[region].read().unwrap_or_else(PoisonError::into_inner).find(request)
+}
+
+fn learn_leader(shared: &Shared, region: usize, request: &LeaderRequest<'_>, hint: &HeaderValue) {
+    if let Some(hint) = hint.to_str().ok().and_then(LeaderHint::parse) {
+        let mut leaders = shared.leaders[region].write().unwrap_or_else(PoisonError::into_inner);
+        leaders.learn(&request.table, hint);
     }
 }
 

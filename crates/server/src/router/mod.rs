@@ -13,7 +13,7 @@
 //!
 //! `region_selector`, `liveness` and `ejection` make the decisions as pure functions. `probe` monitors the
 //! nodes, `slow_nodes` ejects some, and `publisher` posts notices to them. `membership` tracks the nodes and `tables` the tables. `node` holds connections and
-//! `standby` opens them in advance. `forward` forwards requests, `edge` serves clients, and `admin`
+//! `standby` opens them in advance. `forward` forwards requests, preferably to the node that `leaders` names. `edge` serves clients, and `admin`
 //! serves operators. Tested by `router/tests.rs` over sockets.
 
 mod admin;
@@ -21,6 +21,7 @@ mod edge;
 mod ejection;
 mod forward;
 mod handover;
+mod leaders;
 mod liveness;
 mod membership;
 mod node;
@@ -48,7 +49,8 @@ use crate::listener::{HttpServer, ListenLimits};
 use crate::metering::MetricsPage;
 use ejection::RegionPath;
 use http::HeaderValue;
-use meridian_base::boxed;
+use leaders::Leaders;
+use meridian_base::{NodeId, boxed};
 use meridian_client::open_files::Budget;
 use meridian_transport::Switch;
 use node::Node;
@@ -96,6 +98,8 @@ struct Shared {
     records_read: Notify,
     tables: Mutex<Inventory>,
     table_routes: Mutex<table_routes::TableRoutes>,
+    /// One for each region.
+    leaders: Vec<RwLock<Leaders>>,
     /// Held while the state file is written, so that the newest state is written last.
     saving: Mutex<()>,
     course: watch::Sender<Course>,
@@ -142,6 +146,7 @@ impl Shared {
             records_read: Notify::new(),
             tables: Mutex::new(tables),
             table_routes: Mutex::default(),
+            leaders: config.regions.iter().map(|_| RwLock::default()).collect(),
             saving: Mutex::default(),
             course: watch::channel(Course { region, gone: None, held_for: None, tokens }).0,
             risen: watch::channel(0).0,
@@ -214,6 +219,18 @@ impl Shared {
         let count = nodes.iter().filter(usable).count();
         let turn = self.turn.fetch_add(1, Ordering::Relaxed).checked_rem(count)?;
         nodes.iter().filter(usable).nth(turn).cloned()
+    }
+
+    /// The node with this id, if it is a healthy one of the region and is neither ejected nor in `tried`.
+    fn pick_leader(&self, region: usize, id: NodeId, tried: &[Arc<Node>]) -> Option<Arc<Node>> {
+        let serves = |node: &&Arc<Node>| {
+            node.region == region
+                && node.id() == id
+                && node.is_healthy()
+                && !node.is_ejected()
+                && !tried.iter().any(|t| Arc::ptr_eq(t, node))
+        };
+        self.nodes().iter().find(serves).cloned()
     }
 
     fn steer(&self, step: Move, held_for: Option<usize>, tokens: Option<HeaderValue>) {

@@ -11,11 +11,12 @@ use futures_util::future::join_all;
 use http::request::Parts;
 use http::{Request, Response};
 use http_body_util::Full;
+use meridian_base::NodeId;
 use meridian_client::http::{Connection, Endpoint, HANDSHAKES_MAX, NoAnswer};
 use meridian_client::tls::{Encryption, Trust};
 use meridian_transport::DelayedIo;
 use std::io;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -32,6 +33,7 @@ pub(super) struct Node {
     pub(super) address: Address,
     /// Position of its region in the order of preference.
     pub(super) region: usize,
+    id: AtomicU64,
     one_way: Duration,
     healthy: AtomicBool,
     ejected: AtomicBool,
@@ -66,6 +68,7 @@ impl Node {
         Node {
             address,
             region,
+            id: AtomicU64::new(0),
             one_way,
             healthy: AtomicBool::new(false),
             ejected: AtomicBool::new(false),
@@ -80,6 +83,15 @@ impl Node {
             problem: Mutex::default(),
             fell: Notify::new(),
         }
+    }
+
+    /// As its last probe reported it. Releases before 0.4.0 report none, and no node has the id 0.
+    pub(super) fn id(&self) -> NodeId {
+        NodeId(self.id.load(Ordering::Relaxed))
+    }
+
+    pub(super) fn set_id(&self, id: Option<u64>) {
+        self.id.store(id.unwrap_or(0), Ordering::Relaxed);
     }
 
     /// Whether its last probe was answered and no request met a dead end since.

@@ -7,6 +7,7 @@ use super::node_admin::NodeAdmin;
 use super::region_selector::{Record, Status};
 use super::{Course, Shared, handover, table_routes};
 use crate::config::RouterConfig;
+use crate::http::NODE;
 use crate::shutdown_notice;
 use crate::write_expiry::ProbedClock;
 use bytes::Bytes;
@@ -110,6 +111,7 @@ pub(super) fn responded(shared: &Shared, node: &Node, sent: Duration, response: 
     let round_trip = shared.since_begin().saturating_sub(sent);
     node.record_round_trip(round_trip);
     *node.clock() = ProbedClock::of(response.headers(), sent);
+    node.set_id(response.headers().get(&NODE).and_then(|id| id.to_str().ok()?.parse().ok()));
     let health = response.headers().get(HEALTH_HEADER).and_then(|text| text.to_str().ok());
     let health: Option<ProbeHealth> = health.and_then(|text| text.parse().ok());
     node.path().responded(round_trip, health.as_ref().map(|health| health.verdict));

@@ -3,6 +3,7 @@
 mod degraded;
 mod fast_failover;
 mod handover;
+mod leaders;
 mod owners;
 mod regional;
 mod resend;
@@ -38,6 +39,8 @@ struct Script {
     hold: Mutex<Option<&'static str>>,
     /// The fencing tokens of the last request.
     tokens: Mutex<String>,
+    /// The hint in its responses to requests that ask for one.
+    leader: Mutex<Option<String>>,
     handover_requests: AtomicU64,
     /// Probes and requests wait while a test holds these.
     probe_gate: tokio::sync::Mutex<()>,
@@ -84,6 +87,9 @@ impl Answer for Script {
                 tokio::time::sleep(delay).await;
                 let mut response = text(StatusCode::OK, "ready");
                 self.notice.respond(request.headers(), response.headers_mut());
+                if let Ok(id) = u64::from_str_radix(&self.name, 16) {
+                    response.headers_mut().insert(&crate::http::NODE, id.into());
+                }
                 if let Some(health) = *self.health.lock().unwrap() {
                     let name = meridian_control::health::HEALTH_HEADER;
                     response.headers_mut().insert(name, health.parse().unwrap());
@@ -124,6 +130,11 @@ impl Answer for Script {
         }
         let mut response = text(StatusCode::OK, self.name.clone());
         response.headers_mut().insert("x-amz-crc32", 7.into());
+        if let Some(hint) = &*self.leader.lock().unwrap()
+            && request.headers().contains_key(&crate::http::LEADER)
+        {
+            response.headers_mut().insert(&crate::http::LEADER, hint.parse().unwrap());
+        }
         response
     }
 

@@ -38,6 +38,15 @@ pub fn read_value(
     Ok(Checked::new(value, values.fault, None))
 }
 
+/// Reads the start of an attribute value, if it is a valid string, number or binary.
+pub fn read_key_value(reader: &mut Reader<'_>) -> Option<AttributeValue> {
+    reader.enter_object().ok()?;
+    let datatype =
+        reader.next_key(&mut true).ok()?.filter(|it| matches!(&**it, "S" | "N" | "B"))?;
+    let mut values = Values::default();
+    values.datatype(reader, &datatype, 1).ok()?.filter(|_| values.fault.is_none())
+}
+
 /// Reads a map of attribute values.
 pub fn read_item(reader: &mut Reader<'_>, place: Place) -> Result<Checked<Item>, ReadError> {
     let mut values = Values::default();
