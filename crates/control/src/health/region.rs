@@ -16,11 +16,16 @@ use super::{
 };
 use crate::region::{RegionState, Stage};
 use meridian_base::NodeId;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The number of partitions that each set of voters holds.
 #[derive(Debug, Clone, Default)]
-pub struct Layout(BTreeMap<Vec<NodeId>, u64>);
+pub struct Layout {
+    sets: Vec<(Vec<NodeId>, u64)>,
+    /// The voters of any partition.
+    nodes: BTreeSet<NodeId>,
+    partitions: u64,
+}
 
 /// What one node knows of the nodes of its region, including itself.
 #[derive(Debug, Clone, Default)]
@@ -59,17 +64,32 @@ impl Layout {
         }
         if counts.is_empty() {
             let nodes = state.nodes().iter().filter(|(_, node)| !node.state.is_removed());
-            return Layout(BTreeMap::from([(nodes.map(|(id, _)| *id).collect(), 1)]));
+            return Layout::new(vec![(nodes.map(|(id, _)| *id).collect(), 1)]);
         }
-        Layout(counts.into_iter().map(|(voters, count)| (voters.to_vec(), count)).collect())
+        Layout::new(counts.into_iter().map(|(voters, count)| (voters.to_vec(), count)).collect())
+    }
+
+    fn new(sets: Vec<(Vec<NodeId>, u64)>) -> Layout {
+        let mut nodes = BTreeSet::new();
+        nodes.extend(sets.iter().flat_map(|(voters, _)| voters));
+        Layout { partitions: sets.iter().map(|(_, count)| count).sum(), nodes, sets }
     }
 
     pub fn assess(&self, members: &Members) -> Assessment {
+        // A large region has far more sets than nodes, and only those with a suspect voter need a verdict.
+        let is_suspect = |id: &NodeId| {
+            members.impairment(&[*id]).is_some() || !members.has_fast_majority(&[*id])
+        };
+        let suspects: Vec<NodeId> = self.nodes.iter().copied().filter(is_suspect).collect();
+        let is_affected = |voters: &[NodeId]| {
+            voters.is_empty() || voters.iter().any(|id| suspects.binary_search(id).is_ok())
+        };
+        let affected: Vec<_> = self.sets.iter().filter(|(voters, _)| is_affected(voters)).collect();
         let impaired =
-            self.0.iter().filter_map(|(voters, n)| Some((members.impairment(voters)?, *n)));
+            affected.iter().filter_map(|(voters, n)| Some((members.impairment(voters)?, *n)));
         let mut impaired: Vec<(Impairment, u64)> = impaired.collect();
         impaired.sort_unstable_by(|a, b| b.cmp(a));
-        let (partitions, mut counted) = (self.0.values().sum(), 0);
+        let (partitions, mut counted) = (self.partitions, 0);
         let of_half = impaired.iter().find_map(|(impairment, count)| {
             counted += count;
             (2 * counted >= partitions).then_some(*impairment)
@@ -78,7 +98,7 @@ impl Layout {
             partitions,
             partitions_impaired: impaired.iter().map(|(_, count)| count).sum(),
             longest: impaired.first().map(|(impairment, _)| *impairment),
-            is_fast: self.0.keys().all(|voters| members.has_fast_majority(voters)),
+            is_fast: affected.iter().all(|(voters, _)| members.has_fast_majority(voters)),
             degradation: of_half
                 .filter(|it| it.duration_ms >= DEGRADED_AFTER_MS && members.hears_half()),
         }
@@ -173,7 +193,7 @@ mod tests {
     }
 
     fn layout(sets: &[(&[u64], u64)]) -> Layout {
-        Layout(
+        Layout::new(
             sets.iter().map(|(ids, n)| (ids.iter().copied().map(NodeId).collect(), *n)).collect(),
         )
     }

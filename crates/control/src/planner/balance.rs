@@ -69,29 +69,35 @@ fn best_move(
         return None;
     }
     let voters = &record.replicas.voters;
-    let consider = |from: NodeId, to: NodeId| {
-        let others = || voters.iter().filter(|node| **node != from);
-        let is_shared = |node| zone_mates(view, view.zone(node), others()) > 0;
-        let adds_zone = match (is_shared(from), is_shared(to)) {
-            (false, true) => return None,
-            (leaves_shared, joins_shared) => leaves_shared && !joins_shared,
-        };
-        let has_room = loads.has_room(Some(record.id), to);
-        let relieves_disk = loads.should_shed(record.id, from);
-        let gain = loads.replicas.gain(record.id, from, to);
-        let is_useful = adds_zone && !loads.would_fill(record.id, to)
-            || has_room && (relieves_disk || gain.is_positive());
-        let (keeps_leader, from, to) = (from != leader, Reverse(from), Reverse(to));
-        is_useful.then_some(Move {
-            adds_zone,
-            has_room,
-            relieves_disk,
-            gain,
-            keeps_leader,
-            from,
-            to,
-        })
-    };
     let spare = targets.iter().filter(|node| !voters.contains(node) && loads.can_receive(**node));
-    spare.flat_map(|to| voters.iter().filter_map(|from| consider(*from, *to))).max()
+    let spare: Vec<NodeId> = spare.copied().collect();
+    let best_from = |from: NodeId| {
+        let others = || voters.iter().filter(move |node| **node != from);
+        let is_shared = |node| zone_mates(view, view.zone(node), others()) > 0;
+        let (leaves_shared, relieves_disk) = (is_shared(from), loads.should_shed(record.id, from));
+        let gains = loads.replicas.gains(record.id, from);
+        let consider = |to: NodeId| {
+            let gain = gains(to);
+            let is_wanted = relieves_disk || gain.is_positive();
+            // Most pairs of a large region end here.
+            if !leaves_shared && (!is_wanted || is_shared(to)) {
+                return None;
+            }
+            let adds_zone = leaves_shared && !is_shared(to);
+            let has_room = loads.has_room(Some(record.id), to);
+            let is_useful = adds_zone && !loads.would_fill(record.id, to) || has_room && is_wanted;
+            let (keeps_leader, from, to) = (from != leader, Reverse(from), Reverse(to));
+            is_useful.then_some(Move {
+                adds_zone,
+                has_room,
+                relieves_disk,
+                gain,
+                keeps_leader,
+                from,
+                to,
+            })
+        };
+        spare.iter().copied().filter_map(consider).max()
+    };
+    voters.iter().copied().filter_map(best_from).max()
 }

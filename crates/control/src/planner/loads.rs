@@ -113,12 +113,20 @@ impl<const N: usize> Balance<N> {
 
     /// By how much a move is certain to lower the imbalance. It is worthwhile if that is positive.
     pub(super) fn gain(&self, partition: PartitionId, from: NodeId, to: NodeId) -> Score {
-        let (weight, from, to) = (self.weight(Some(partition)), self.total(from), self.total(to));
-        let gains = self.dimensions.iter().enumerate().map(|(d, dimension)| {
-            let margin = dimension.tolerance * (from[d] + to[d]) + dimension.slack;
-            self.factors[d] * weight[d] * (from[d] - to[d] - weight[d] - margin)
-        });
-        Score(gains.sum())
+        self.gains(partition, from)(to)
+    }
+
+    /// [`Balance::gain`] as a function of the target.
+    pub(super) fn gains(&self, partition: PartitionId, from: NodeId) -> impl Fn(NodeId) -> Score {
+        let (weight, from) = (self.weight(Some(partition)), self.total(from));
+        move |to| {
+            let to = self.total(to);
+            let gains = self.dimensions.iter().enumerate().map(|(d, dimension)| {
+                let margin = dimension.tolerance * (from[d] + to[d]) + dimension.slack;
+                self.factors[d] * weight[d] * (from[d] - to[d] - weight[d] - margin)
+            });
+            Score(gains.sum())
+        }
     }
 }
 

@@ -40,6 +40,8 @@ const STEP_INTERVAL: Duration = Duration::from_millis(200);
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 /// So much longer for each partition of the region, where nothing moves: all of them are asked for and compared.
 const INTERVAL_PER_PARTITION: Duration = Duration::from_micros(500);
+/// The planning for this many takes about a millisecond.
+const PARTITIONS_IN_PLACE_MAX: usize = 500;
 /// How long a step may take.
 const STEP_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a pass waits for the steps of strong partitions, so that trouble between regions delays no other table.
@@ -166,6 +168,11 @@ fn unsettled(state: &RegionState) -> Scope {
     Scope::Some(partitions.map(GroupId::Partition).chain([GroupId::Region]).collect())
 }
 
+/// Keeps the planning for a large region off the threads that serve requests and Raft.
+async fn run_in_proportion<T>(partitions: usize, work: impl FnOnce() -> T) -> T {
+    if partitions > PARTITIONS_IN_PLACE_MAX { rt::long_work::run(work).await } else { work() }
+}
+
 fn leads_region(node: &Node) -> bool {
     node.hosting.group(GroupId::Region).is_some_and(|group| group.leading().is_some())
 }
@@ -197,17 +204,22 @@ async fn plan_region(
     let usage = Usage::default();
     let mut view =
         View { state, silent_ms: silent_ms.clone(), held_back, groups, stalled, usage, limits };
-    if let Some(memory) = &mut memory {
+    if is_whole {
         let is_missing =
             |id: NodeId| is_live(&silent_ms, id, &limits) && !room_bytes.contains_key(&id);
         view.usage.is_partial =
             state.nodes().iter().any(|(id, known)| known.state.takes_replicas() && is_missing(*id));
         view.usage.room_bytes =
             room_bytes.iter().filter_map(|(id, room)| Some((*id, (*room)?))).collect();
-        memory.update(node, &mut view);
     }
-    let mut steps =
-        if is_whole { plan(&view) } else { [plan_tables(&view), plan_joins(&view)].concat() };
+    let decide = || match &mut memory {
+        Some(memory) => {
+            memory.update(node, &mut view);
+            plan(&view)
+        }
+        None => [plan_tables(&view), plan_joins(&view)].concat(),
+    };
+    let mut steps = run_in_proportion(state.partitions().len(), decide).await;
     let has_move = steps.iter().any(Step::is_move);
     let mut is_moving = has_move
         || is_whole && state.partitions().values().any(|one| !one.replicas.learners.is_empty());

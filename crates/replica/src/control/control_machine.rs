@@ -147,6 +147,12 @@ impl<S: ControlState> ControlMachine<S> {
         Ok(machine)
     }
 
+    /// Encodes the present state later, so that a large one does not delay the commands that follow.
+    fn encoder(&self) -> impl FnOnce() -> Vec<u8> + Send + use<S> {
+        let (state, applied) = (self.state.clone(), self.applied.clone());
+        move || encode(&state, &applied)
+    }
+
     /// Where its state is shown.
     pub fn shown(&self) -> Shown<S> {
         Arc::clone(&self.published)
@@ -186,18 +192,19 @@ impl<S: ControlState> StateMachine for ControlMachine<S> {
     }
 
     fn persist(&self) -> Box<dyn FnOnce() -> Result<(), MachineError> + Send> {
-        let mut batch = Batch::new();
-        batch.put(state_key(self.group), encode(&self.state, &self.applied));
-        let engine = Arc::clone(&self.engine);
+        let (key, engine, encode) =
+            (state_key(self.group), Arc::clone(&self.engine), self.encoder());
         Box::new(move || {
+            let mut batch = Batch::new();
+            batch.put(key, encode());
             engine.write(batch).map_err(stopped)?;
             engine.persist().map_err(stopped)
         })
     }
 
     fn chunks(&self) -> Result<Chunks, MachineError> {
-        let bytes = Bytes::from(encode(&self.state, &self.applied));
-        Ok(Box::new(std::iter::once(Ok(bytes))))
+        let encode = self.encoder();
+        Ok(Box::new(std::iter::once_with(|| Ok(Bytes::from(encode())))))
     }
 
     fn install(&mut self, chunks: Chunks, _applied: &Applied) -> Result<(), MachineError> {
