@@ -26,6 +26,13 @@ pub fn request(operation: &str, body: &str) -> Vec<u8> {
     .into_bytes()
 }
 
+/// A request to etcd's HTTP gateway.
+pub fn post(path: &str, body: &str) -> Vec<u8> {
+    let length = body.len();
+    format!("POST {path} HTTP/1.1\r\nhost: localhost\r\ncontent-length: {length}\r\n\r\n{body}")
+        .into()
+}
+
 impl Client {
     pub fn connect(address: SocketAddr) -> Result<Client> {
         let stream =
@@ -107,4 +114,32 @@ pub fn load(
     let mut latencies = all.concat();
     latencies.sort_unstable();
     Ok(Counted { requests: latencies.len() as u64, latencies })
+}
+
+/// Sends requests at a fixed rate, to each address in turn, and returns their number. Every request has its own
+/// schedule, so a slow response delays only those on its connection.
+pub fn paced(
+    addresses: &[SocketAddr],
+    rate: u32,
+    duration: Duration,
+    make: fn(u64) -> Vec<u8>,
+) -> Result<u64> {
+    let (connections, interval) = (4 * addresses.len(), Duration::from_secs(1) / rate);
+    let (began, requests) = (Instant::now(), rate * u32::try_from(duration.as_secs())?);
+    let work = |first: u32| -> Result<()> {
+        let mut client = Client::connect(addresses[first as usize % addresses.len()])?;
+        for number in (first..requests).step_by(connections) {
+            std::thread::sleep(
+                (began + interval * number).saturating_duration_since(Instant::now()),
+            );
+            client.call(&make(number.into()))?;
+        }
+        Ok(())
+    };
+    std::thread::scope(|scope| {
+        let threads = (0..).take(connections).map(|first| scope.spawn(move || work(first)));
+        let started: Vec<_> = threads.collect();
+        started.into_iter().try_for_each(|one| one.join().expect("no client panics"))
+    })?;
+    Ok(requests.into())
 }

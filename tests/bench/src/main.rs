@@ -2,6 +2,7 @@
 
 mod bare;
 mod client;
+mod cluster;
 mod server;
 
 use anyhow::{Context, Result, ensure};
@@ -31,9 +32,7 @@ type Case = (&'static str, fn(u64) -> Vec<u8>);
 const CASES: [Case; 7] = [
     ("GetItem, strong", |n| get(n, true)),
     ("GetItem, eventual", |n| get(n, false)),
-    ("PutItem", |n| {
-        request("PutItem", &json!({"TableName": "items", "Item": item(n)}).to_string())
-    }),
+    ("PutItem", put),
     ("UpdateItem with a condition", |n| {
         let body = json!({"TableName": "items", "Key": key(n), "UpdateExpression": "SET v = :v",
             "ConditionExpression": "attribute_exists(pk)",
@@ -74,6 +73,10 @@ fn item(n: u64) -> serde_json::Value {
     item
 }
 
+fn put(n: u64) -> Vec<u8> {
+    request("PutItem", &json!({"TableName": "items", "Item": item(n)}).to_string())
+}
+
 fn get(n: u64, strong: bool) -> Vec<u8> {
     // Each item once in a while, in no order.
     let key = key(n.wrapping_mul(7919));
@@ -83,7 +86,7 @@ fn get(n: u64, strong: bool) -> Vec<u8> {
     )
 }
 
-fn fill(server: &Server) -> Result<()> {
+fn create_table(server: &Server) -> Result<Client> {
     let mut client = Client::connect(server.addresses[0])?;
     let attribute = |name| json!({"AttributeName": name, "AttributeType": "S"});
     let table = json!({"TableName": "items", "BillingMode": "PAY_PER_REQUEST",
@@ -102,6 +105,11 @@ fn fill(server: &Server) -> Result<()> {
         ensure!(until.elapsed() < Duration::from_secs(30), "the table does not become active");
         std::thread::sleep(Duration::from_millis(20));
     }
+    Ok(client)
+}
+
+fn fill(server: &Server) -> Result<()> {
+    let mut client = create_table(server)?;
     let queried = (0..QUERIED).map(
         |n| json!({"pk": {"S": "queried"}, "sk": {"S": format!("s{n:04}")}, "v": {"S": value()}}),
     );
@@ -214,6 +222,9 @@ fn main() -> Result<()> {
         return bare::serve(([127, 0, 0, 1], port.parse()?).into());
     }
     let programs: Vec<PathBuf> = arguments.iter().map(PathBuf::from).collect();
+    if arguments.first().is_some_and(|mode| mode == "--cluster") {
+        return cluster::run(&programs[1..]);
+    }
     let mut columns = vec!["bare server".to_owned()];
     for program in &programs {
         let name = program.file_name().context("a program is a file")?.to_string_lossy();

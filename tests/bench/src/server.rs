@@ -1,6 +1,6 @@
 //! The servers that are measured.
 
-use crate::client::{Client, request};
+use crate::client::{Client, post, request};
 use anyhow::{Context, Result, bail};
 use std::net::{SocketAddr, TcpListener};
 use std::path::Path;
@@ -17,9 +17,9 @@ const PORTS: std::ops::Range<u16> = 20_000..32_000;
 
 /// A server that runs, and ends with this.
 pub struct Server {
-    process: Child,
+    processes: Vec<Child>,
     pub addresses: Vec<SocketAddr>,
-    _data: TempDir,
+    data: TempDir,
 }
 
 fn local(port: u16) -> SocketAddr {
@@ -39,62 +39,99 @@ fn free_port() -> Result<u16> {
 impl Server {
     /// The server that answers a constant.
     pub fn bare() -> Result<Server> {
-        let port = free_port()?;
-        let arguments = ["bare-server".to_owned(), port.to_string()];
-        Self::start(&std::env::current_exe()?, &arguments, vec![local(port)], tempfile::tempdir()?)
+        let (port, program) = (free_port()?, std::env::current_exe()?);
+        Self::new(port, 1)?.start(&program, &[format!("bare-server {port}")], &list_tables())
     }
 
     /// A binary with this many nodes; `None` if it does not support clusters.
     pub fn of(program: &Path, nodes: u16) -> Result<Option<Server>> {
-        let (port, data) = (free_port()?, tempfile::tempdir()?);
-        let folder = data.path().join("data").display().to_string();
-        let name = program.file_name().unwrap_or_default().to_string_lossy();
-        let (text, addresses) = if name.contains("dynoxide") {
-            if nodes > 1 {
-                return Ok(None);
-            }
-            (format!("--port {port} --db-path {folder}"), vec![local(port)])
-        } else if nodes == 1 {
-            (format!("dev --listen 127.0.0.1:{port} --data-dir {folder}"), vec![local(port)])
-        } else {
-            let text = format!(
-                "playground --regions a --nodes-per-region {nodes} --base-port {port} --data-dir {folder}"
-            );
-            (text, (port..port + nodes).map(local).collect())
+        let is_dynoxide =
+            program.file_name().unwrap_or_default().to_string_lossy().contains("dynoxide");
+        if nodes > 1 {
+            return (!is_dynoxide)
+                .then(|| Self::playground(program, nodes, "--regions a"))
+                .transpose();
+        }
+        let port = free_port()?;
+        let server = Self::new(port, 1)?;
+        let arguments = match is_dynoxide {
+            true => format!("--port {port} --db-path {}", server.folder("data")),
+            false => format!("dev --listen 127.0.0.1:{port} --data-dir {}", server.folder("data")),
         };
-        let arguments: Vec<String> = text.split(' ').map(str::to_owned).collect();
-        Self::start(program, &arguments, addresses, data).map(Some)
+        server.start(program, &[arguments], &list_tables()).map(Some)
     }
 
-    fn start(
-        program: &Path,
-        arguments: &[String],
-        addresses: Vec<SocketAddr>,
-        data: TempDir,
-    ) -> Result<Server> {
-        let mut command = Command::new(program);
-        command.args(arguments).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
-        let process = command.spawn().with_context(|| program.display().to_string())?;
-        let mut server = Server { process, addresses, _data: data };
-        let (until, list) = (Instant::now() + TIMEOUT, request("ListTables", "{}"));
+    /// Its addresses are those of the first region.
+    pub fn playground(program: &Path, nodes: u16, options: &str) -> Result<Server> {
+        let port = free_port()?;
+        let server = Self::new(port, nodes)?;
+        let arguments = format!(
+            "playground {options} --nodes-per-region {nodes} --base-port {port} --data-dir {}",
+            server.folder("data")
+        );
+        server.start(program, &[arguments], &list_tables())
+    }
+
+    /// Three members with the default settings.
+    pub fn etcd(program: &Path) -> Result<Server> {
+        let port = free_port()?;
+        let server = Self::new(port, 3)?;
+        let url = |offset: u16| format!("http://{}", local(port + offset));
+        let members = [0, 1, 2].map(|n| format!("m{n}={}", url(100 + n))).join(",");
+        let arguments = [0, 1, 2].map(|n| {
+            let (client, peer, folder) = (url(n), url(100 + n), server.folder(&format!("m{n}")));
+            format!(
+                "--name m{n} --data-dir {folder} --initial-cluster {members} --listen-client-urls {client} \
+                 --advertise-client-urls {client} --listen-peer-urls {peer} --initial-advertise-peer-urls {peer}"
+            )
+        });
+        server.start(program, &arguments, &post("/v3/kv/range", r#"{"key":"AAAA"}"#))
+    }
+
+    fn new(port: u16, nodes: u16) -> Result<Server> {
+        let addresses = (port..port + nodes).map(local).collect();
+        Ok(Server { processes: Vec::new(), addresses, data: tempfile::tempdir()? })
+    }
+
+    fn folder(&self, name: &str) -> String {
+        self.data.path().join(name).display().to_string()
+    }
+
+    /// Starts one process for each line of arguments, and waits until `probe` succeeds at every address.
+    fn start(mut self, program: &Path, lines: &[String], probe: &[u8]) -> Result<Server> {
+        for line in lines {
+            let mut command = Command::new(program);
+            command.args(line.split(' '));
+            command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+            self.processes.push(command.spawn().with_context(|| program.display().to_string())?);
+        }
+        let until = Instant::now() + TIMEOUT;
         let answers = |address: &SocketAddr| {
-            Client::connect(*address).and_then(|mut client| client.call(&list).map(drop)).is_ok()
+            Client::connect(*address).and_then(|mut client| client.call(probe).map(drop)).is_ok()
         };
-        while !server.addresses.iter().all(answers) {
-            if let Some(status) = server.process.try_wait()? {
-                bail!("{} {arguments:?} ended: {status}", program.display());
+        while !self.addresses.iter().all(answers) {
+            if let Some(status) = self.processes[0].try_wait()? {
+                bail!("{} {lines:?} ended: {status}", program.display());
             }
             if Instant::now() > until {
-                bail!("{} {arguments:?} does not answer", program.display());
+                bail!("{} {lines:?} does not answer", program.display());
             }
             std::thread::sleep(Duration::from_millis(50));
         }
-        Ok(server)
+        Ok(self)
     }
 
-    /// Processor time of all processes that serve.
+    /// The router of a playground.
+    pub fn router(&self) -> Result<SocketAddr> {
+        let cluster = std::fs::read(self.folder("data/cluster.json"))?;
+        let cluster: serde_json::Value = serde_json::from_slice(&cluster)?;
+        let url = cluster["router"].as_str().context("no router")?;
+        Ok(url.trim_start_matches("http://").trim_end_matches('/').parse()?)
+    }
+
+    /// Processor time of the first process, or of its children if it has any.
     pub fn processor_time(&self) -> Result<Duration> {
-        let own = self.process.id();
+        let own = self.processes[0].id();
         // Each thread has the children that it started.
         let mut children = String::new();
         for thread in std::fs::read_dir(format!("/proc/{own}/task"))? {
@@ -105,6 +142,10 @@ impl Server {
         }
         children.split_whitespace().map(time_of).sum()
     }
+}
+
+fn list_tables() -> Vec<u8> {
+    request("ListTables", "{}")
 }
 
 /// What Linux has counted for a process, in hundredths of a second.
@@ -118,15 +159,17 @@ fn time_of(process: &str) -> Result<Duration> {
 
 impl Drop for Server {
     fn drop(&mut self) {
-        let id = self.process.id().to_string();
         // A playground ends its nodes when it is asked to end.
-        let _ = Command::new("kill").arg(&id).status();
+        let _ =
+            Command::new("kill").args(self.processes.iter().map(|it| it.id().to_string())).status();
         let until = Instant::now() + TIMEOUT;
-        while matches!(self.process.try_wait(), Ok(None)) {
-            if Instant::now() > until {
-                let _ = self.process.kill();
+        for process in &mut self.processes {
+            while matches!(process.try_wait(), Ok(None)) {
+                if Instant::now() > until {
+                    let _ = process.kill();
+                }
+                std::thread::sleep(Duration::from_millis(20));
             }
-            std::thread::sleep(Duration::from_millis(20));
         }
     }
 }
