@@ -81,6 +81,12 @@ pub enum Feature {
     Fencing,
     /// The write regions and read shares of tables, and the requests that are forwarded to a write region.
     TableRoutes,
+    /// Read leases, which rely on the promises of all voters.
+    ReadLeases,
+    /// Several rounds of splits in a conversion, and the splits and sleep of partitions with cluster-wide ids.
+    ResizedConversions,
+    /// Deferring commit notices, to which a follower of an older version would not subscribe.
+    DeferredCommitNotices,
 }
 
 impl Feature {
@@ -100,6 +106,9 @@ impl Feature {
             Feature::Handovers => FeatureLevel(3),
             Feature::Fencing => FeatureLevel(3),
             Feature::TableRoutes => FeatureLevel(3),
+            Feature::ReadLeases => FeatureLevel(3),
+            Feature::DeferredCommitNotices => FeatureLevel(3),
+            Feature::ResizedConversions => FeatureLevel(3),
             Feature::ReservedVersions => FeatureLevel(3),
             Feature::RegionRetirement => FeatureLevel(3),
         }
@@ -119,6 +128,9 @@ impl Feature {
             Feature::RpoLimit => "an RPO limit",
             Feature::Fencing => "recording an operation",
             Feature::TableRoutes => "moving the traffic of a table",
+            Feature::ReadLeases => "`read_leases`",
+            Feature::ResizedConversions => "splitting a partition of a formerly strong table",
+            Feature::DeferredCommitNotices => "deferring commit notices",
             Feature::StrongTables => "multi-region strong consistency",
             Feature::ResendLimits => "storing the resend limits of a partition",
             Feature::Handovers => "returning traffic to a region without losing updates",

@@ -445,9 +445,21 @@ fn splits_match_their_samples() {
     let (first, second) = (PartitionId(16), PartitionId(17));
     let sealed = region::Sealed { at_ms: 5_000, position: 7, has_findings: true };
     let commands = [
-        Begin { parent: first, expected_epoch: 1, key: vec![0x40], leader: NodeId(1) },
+        Begin {
+            parent: first,
+            expected_epoch: 1,
+            key: vec![0x40],
+            leader: NodeId(1),
+            is_intermediate: false,
+        },
         Finish { parent: first, expected_epoch: 2, sealed },
-        Begin { parent: second, expected_epoch: 1, key: vec![0xc0], leader: NodeId(1) },
+        Begin {
+            parent: second,
+            expected_epoch: 1,
+            key: vec![0xc0],
+            leader: NodeId(1),
+            is_intermediate: false,
+        },
         Abort { parent: second, expected_epoch: 2 },
         Remove { parent: first },
     ]

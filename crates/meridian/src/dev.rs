@@ -85,6 +85,7 @@ pub fn config(args: &DevArgs) -> anyhow::Result<NodeConfig> {
         require_s3_permissions: false,
         allow_faults: false,
         auto_join: false,
+        read_leases: false,
         latency: Duration::ZERO,
         disk_free_bytes_min: meridian_server::config::DISK_FREE_BYTES_MIN_DEFAULT,
         busy_disk_bytes_per_s: meridian_server::config::BUSY_DISK_BYTES_PER_S_DEFAULT,

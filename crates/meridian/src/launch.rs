@@ -89,6 +89,7 @@ pub async fn options(
         seeds: config.seeds.iter().map(ToString::to_string).collect(),
         resolver: system_resolver(),
         auto_join: config.auto_join,
+        read_leases: config.read_leases,
         predecessor_silence: meridian_replica::options::PREDECESSOR_SILENCE,
         data,
         engine,

@@ -169,6 +169,9 @@ impl Node {
                 Ok(observe::observed_here(self, &Scope::Some(groups)))
             }
             ControlRequest::ObserveAwake => Ok(observe::observed_here(self, &Scope::Awake)),
+            ControlRequest::ObserveShared => {
+                Ok(observe::observed_here(self, &Scope::SharedWith(from)))
+            }
             ControlRequest::Split { partition } => self.split_here(PartitionId(partition)).await,
             ControlRequest::Step(step) => self.step_here(from, step).await,
             ControlRequest::Steward { partition, region, order } => {

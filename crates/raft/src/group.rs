@@ -9,6 +9,8 @@
 //! Tested by `group/tests.rs` and every simulation seed.
 
 mod first_entry;
+pub(crate) mod follower_reads;
+mod group_watch;
 mod incoming;
 mod lease;
 mod regions;
@@ -17,22 +19,26 @@ mod status;
 mod stuck_transfer;
 pub(crate) mod voter_change;
 
+pub use group_watch::GroupWatch;
 pub use status::GroupStatus;
 
 use crate::election_guard::ElectionGuard;
 use crate::floor::Floor;
 use crate::group_log::GroupLog;
 use crate::heartbeats::Participant;
+use crate::leadership;
 use crate::log::NodeLog;
 use crate::machine::{Machine, StateMachine};
-use crate::network::{Links, Network};
+use crate::network::{CommitNotices, Links, Network};
 use crate::purge::{self, Holds};
+use crate::read_lease::ReadLease;
 use crate::rt;
 use crate::ticks::Ticks;
 use crate::timing::Timing;
 use crate::types::{CommittedLeader, Config, LogId, Payload};
 use crate::wide_area::WideArea;
 use bytes::Bytes;
+use follower_reads::Subscription;
 use meridian_base::{GroupId, LogIndex, NodeId, boxed};
 use openraft::errors::{
     ClientWriteError, Fatal, InitializeError, LinearizableReadError, RaftError,
@@ -150,7 +156,18 @@ fn raft_error(error: RaftError<Config, ClientWriteError<Config>>) -> ProposeErro
 
 /// One replica of one group. Clones share it.
 #[derive(Clone)]
-pub struct Group {
+pub struct Group(Arc<Replica>);
+
+impl std::ops::Deref for Group {
+    type Target = Replica;
+
+    fn deref(&self) -> &Replica {
+        &self.0
+    }
+}
+
+/// What the clones of a [`Group`] share.
+pub struct Replica {
     id: GroupId,
     node: NodeId,
     raft: Raft,
@@ -161,12 +178,16 @@ pub struct Group {
     floor: Arc<Floor>,
     machine: Machine,
     ticks: Arc<Ticks>,
+    leadership: watch::Receiver<()>,
+    read_lease: Arc<ReadLease>,
     election_guard: Arc<ElectionGuard>,
     participant: Arc<Participant>,
-    resignation: Arc<Resignation>,
+    resignation: Resignation,
     /// Whether this replica has ever proposed other voters.
-    has_proposed_voters: Arc<AtomicBool>,
-    expects_proposal: Arc<AtomicBool>,
+    has_proposed_voters: AtomicBool,
+    commit_notices: Arc<CommitNotices>,
+    subscription: Subscription,
+    network: Arc<dyn Network>,
     /// Long enough for the other members to hold an election if the target of a transfer does not.
     transfer_timeout: Duration,
     wide_area: Option<Arc<WideArea>>,
@@ -191,11 +212,12 @@ impl Group {
         if applied < purged {
             return Err(OpenError::Behind { applied, purged });
         }
+        let read_lease = Arc::new(node_log.promises.open(group, node, log.vote()));
         log.fit(position).await;
         log.adopt(position, node).await?;
         let config = timing.config(group).validate().map_err(|e| OpenError::Raft(e.to_string()))?;
         let holds = Arc::new(Holds::default());
-        let (expects_proposal, local_acks) = Default::default();
+        let (commit_notices, local_acks) = Default::default();
         let floor = Arc::<Floor>::default();
         let links = Links {
             group,
@@ -203,8 +225,9 @@ impl Group {
             timing,
             network: Arc::clone(&network),
             holds: Arc::clone(&holds),
-            expects_proposal: Arc::clone(&expects_proposal),
+            commit_notices: Arc::clone(&commit_notices),
             local_acks: Arc::clone(&local_acks),
+            read_lease: Arc::clone(&read_lease),
             campaign_delay: Arc::default(),
         };
         let raft = Raft::new(node.0, Arc::new(config), links, log.clone(), machine.clone())
@@ -213,21 +236,21 @@ impl Group {
         node_log.opened(group.to_u64());
         rt::spawn(purge::follow(raft.clone(), durable.clone(), Arc::clone(&holds)));
         let ticks = Arc::new(Ticks::new(raft.clone(), node));
-        let followed = Arc::clone(&ticks);
-        rt::spawn(async move { followed.follow().await });
-        let wide_area = timing
-            .round_trip_ms
-            .map(|_| Arc::new(WideArea { group, node, raft: raft.clone(), network, timing }));
+        let leadership = leadership::follow(&raft, Arc::clone(&ticks));
+        let wide_area = timing.round_trip_ms.map(|_| {
+            let (raft, network) = (raft.clone(), Arc::clone(&network));
+            Arc::new(WideArea { group, node, raft, network, timing })
+        });
         let timer = wide_area.is_none().then(|| Arc::clone(&ticks));
         let election_guard = ElectionGuard::open(raft.clone(), node, timer).await;
         if let Some(wide_area) = &wide_area {
             rt::spawn(Arc::clone(wide_area).campaign(Arc::clone(&election_guard)));
         }
         let (timer, guard) = (Arc::clone(&ticks), Arc::clone(&election_guard));
+        let shared = (local_acks, Arc::clone(&read_lease));
         let participant =
-            Participant::new((group, node), raft.clone(), timer, guard, timing, local_acks);
-        let has_proposed_voters = Arc::default();
-        let opened = Group {
+            Participant::new((group, node), raft.clone(), timer, guard, timing, shared);
+        let opened = Group(Arc::new(Replica {
             id: group,
             node,
             raft,
@@ -237,14 +260,18 @@ impl Group {
             floor,
             machine,
             ticks,
+            leadership,
+            read_lease,
             election_guard,
             participant,
-            resignation: Arc::default(),
-            has_proposed_voters,
-            expects_proposal,
+            resignation: Resignation::default(),
+            has_proposed_voters: AtomicBool::new(false),
+            commit_notices,
+            subscription: Subscription::default(),
+            network,
             transfer_timeout: Duration::from_millis(2 * timing.election_ms_max),
             wide_area,
-        };
+        }));
         opened.end_lease_after_sleep().await;
         Ok(opened)
     }
@@ -329,17 +356,6 @@ impl Group {
         leader.map(NodeId).filter(|leader| *leader != self.node || !self.has_resigned())
     }
 
-    /// Resolves when leadership, term or membership may have changed; an error means that the
-    /// replica has stopped.
-    pub async fn changed(&self) -> Result<(), ()> {
-        self.watch().changed().await
-    }
-
-    /// A watcher of leadership; unlike [`Group::changed`] it misses nothing between two calls.
-    pub fn watch(&self) -> GroupWatch {
-        GroupWatch { metrics: self.raft.server_metrics(), resigned: self.resignation.subscribe() }
-    }
-
     /// Proposes bytes and waits for the state machine's answer.
     #[boxed]
     pub async fn propose(&self, command: Bytes) -> Result<Proposed, ProposeError> {
@@ -371,7 +387,7 @@ impl Group {
     /// Says whether another proposal is likely to follow shortly after the last one is applied. If so, word
     /// of that commit waits a moment to go with it.
     pub fn expect_proposal(&self, is_expected: bool) {
-        self.expects_proposal.store(is_expected, Ordering::Relaxed);
+        self.commit_notices.expect_proposal(is_expected);
     }
 
     /// Returns when this replica has applied everything that any leader had acknowledged before
@@ -560,6 +576,7 @@ impl Group {
     /// Stops the replica: nothing changes what it holds after this. Its log stays.
     #[boxed]
     pub async fn shutdown(&self) {
+        self.read_lease.close();
         let _ = self.raft.shutdown().await;
         self.machine.close().await;
     }
@@ -567,24 +584,6 @@ impl Group {
     /// The purge point and the last entry of the log.
     pub fn log_bounds(&self) -> (Option<LogId>, Option<LogId>) {
         (self.log.purged(), self.log.last())
-    }
-}
-
-/// Watches leadership of one replica.
-pub struct GroupWatch {
-    metrics: openraft::alias::WatchReceiverOf<Config, openraft::metrics::RaftServerMetrics<Config>>,
-    resigned: watch::Receiver<()>,
-}
-
-impl GroupWatch {
-    /// Resolves at the next change; an error means that the replica has stopped.
-    pub async fn changed(&mut self) -> Result<(), ()> {
-        let changed = openraft::async_runtime::WatchReceiver::changed(&mut self.metrics);
-        tokio::select! {
-            biased;
-            changed = changed => changed.map_err(|_| ()),
-            Ok(()) = self.resigned.changed() => Ok(()),
-        }
     }
 }
 

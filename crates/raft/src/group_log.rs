@@ -141,6 +141,10 @@ impl GroupLog {
         self.index().purged
     }
 
+    pub(crate) fn vote(&self) -> Option<Vote> {
+        self.index().vote
+    }
+
     /// The last entry's log id, or the purge point of an empty log.
     pub fn last(&self) -> Option<LogId> {
         self.index().last()
@@ -294,7 +298,7 @@ impl RaftLogReader<Config> for GroupLog {
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
-        Ok(self.index().vote)
+        Ok(self.vote())
     }
 }
 

@@ -1,13 +1,13 @@
-//! Batched heartbeats: one message per pair of nodes replaces the heartbeats of all idle groups.
+//! Batched heartbeats: one message per pair of nodes replaces the heartbeats of all their groups.
 //!
-//! openraft runs a timer in every replica and sends a heartbeat to every member. Instead, a node lists the idle groups
-//! that it leads once per heartbeat interval, and each peer reports which of them it follows and has fully applied.
+//! openraft runs a timer in every replica and sends a heartbeat to every member. Instead, a node lists the groups
+//! that it leads once per heartbeat interval, and each peer reports in which of them it follows and is up to date.
 //! Neither step enters openraft, whose timers stay off meanwhile ([`participant`]).
 //!
 //! # Invariants
 //!
 //! - Every message stands alone. A lost message has the effect of a lost heartbeat.
-//! - A group falls back to its own heartbeats while it is busy, or a member lags or does not support batches.
+//! - A group falls back to its own heartbeats while it hangs, or a member lags or does not support batches.
 //! - Leadership is confirmed only by a batch that was assembled after the confirmation was requested.
 //!
 //! Tested by `heartbeats/tests.rs` and every seed of the cluster simulation.
@@ -29,7 +29,7 @@ use futures_util::stream::FuturesUnordered;
 use meridian_base::codec::DecodeError;
 use meridian_base::{GroupId, NodeId};
 use message::Beat;
-use participant::{Idle, Reply};
+use participant::{Listing, Reply};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
@@ -47,10 +47,15 @@ pub trait HeartbeatNetwork: Send + Sync + 'static {
     -> NetworkFuture<'_, Option<Bytes>>;
 }
 
+/// Whether confirmed heartbeats give this node's leaders [read leases](crate::read_lease). Its voters honour the leases
+/// of other nodes in any case.
+pub type UsesLeases = Box<dyn Fn() -> bool + Send + Sync>;
+
 /// The batched heartbeats of one node.
 pub struct Heartbeats {
     network: Arc<dyn HeartbeatNetwork>,
     timing: Timing,
+    uses_leases: UsesLeases,
     state: Mutex<State>,
 }
 
@@ -65,22 +70,34 @@ struct State {
 /// A group in a round.
 struct Listed {
     participant: Arc<Participant>,
-    idle: Idle,
+    listing: Listing,
     /// Other voters that must still confirm for a quorum.
     missing: usize,
     confirmed: Option<oneshot::Sender<()>>,
 }
 
 impl Listed {
-    fn of(participant: Arc<Participant>, confirmed: Option<oneshot::Sender<()>>) -> Option<Listed> {
-        let idle = participant.check_idle()?;
-        Some(Listed { missing: idle.confirmations_needed(), participant, idle, confirmed })
+    fn new(
+        listing: Listing,
+        participant: Arc<Participant>,
+        confirmed: Option<oneshot::Sender<()>>,
+    ) -> Listed {
+        Listed { missing: listing.confirmations_needed(), participant, listing, confirmed }
     }
 
-    fn record(&mut self, from: NodeId, sent_at: rt::Instant, reply: Reply) {
-        self.participant.record(&self.idle, from, sent_at, reply);
-        if reply == Reply::Confirmed && self.idle.is_voter(from) {
+    /// `lease_from` is `sent_at` on the clock of read leases, if this node uses them.
+    fn record(
+        &mut self,
+        from: NodeId,
+        (sent_at, lease_from): (rt::Instant, Option<Duration>),
+        reply: Reply,
+    ) {
+        self.participant.record(&self.listing, from, sent_at, reply);
+        if reply == Reply::Confirmed && self.listing.is_voter(from) {
             self.missing = self.missing.saturating_sub(1);
+        }
+        if let Some(lease_from) = lease_from.filter(|_| self.missing == 0) {
+            self.participant.renew_read_lease(&self.listing, lease_from);
         }
         if let Some(confirmed) = self.confirmed.take_if(|_| self.missing == 0) {
             let _ = confirmed.send(());
@@ -90,8 +107,12 @@ impl Listed {
 
 impl Heartbeats {
     /// All groups that are added must have this timing.
-    pub fn new(network: Arc<dyn HeartbeatNetwork>, timing: Timing) -> Arc<Heartbeats> {
-        Arc::new(Heartbeats { network, timing, state: Mutex::default() })
+    pub fn new(
+        network: Arc<dyn HeartbeatNetwork>,
+        timing: Timing,
+        uses_leases: UsesLeases,
+    ) -> Arc<Heartbeats> {
+        Arc::new(Heartbeats { network, timing, uses_leases, state: Mutex::default() })
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -131,8 +152,8 @@ impl Heartbeats {
             let Some(participants) = self.running_participants() else { return };
             let next = rt::now() + interval;
             participants.iter().for_each(|participant| participant.schedule_election(next));
-            let idle = participants.into_iter().filter_map(|one| Listed::of(one, None));
-            let listed: Vec<Listed> = idle.collect();
+            let list = |one: Arc<Participant>| Some(Listed::new(one.check()?, one, None));
+            let listed: Vec<Listed> = participants.into_iter().filter_map(list).collect();
             if !listed.is_empty() {
                 rt::spawn(Arc::clone(&self).send_round(listed));
             }
@@ -162,8 +183,9 @@ impl Heartbeats {
             rt::spawn(async move {
                 rt::sleep(BATCHING_DELAY).await;
                 let waiting = std::mem::take(&mut heartbeats.state().waiting).into_iter();
-                let listed =
-                    waiting.filter_map(|(one, confirmed)| Listed::of(one, Some(confirmed)));
+                let listed = waiting.filter_map(|(one, confirmed)| {
+                    Some(Listed::new(one.idle_listing()?, one, Some(confirmed)))
+                });
                 heartbeats.send_round(listed.collect()).await;
             });
         }
@@ -171,22 +193,27 @@ impl Heartbeats {
     }
 
     async fn send_round(self: Arc<Self>, mut listed: Vec<Listed>) {
-        let sent_at = rt::now();
+        let (sent_at, lease_from) = (rt::now(), (self.uses_leases)().then(rt::uptime));
         let mut by_peer: BTreeMap<NodeId, Vec<usize>> = BTreeMap::new();
         for (at, one) in listed.iter().enumerate() {
-            one.idle.others().for_each(|other| by_peer.entry(other).or_default().push(at));
+            if let Some(from) =
+                lease_from.filter(|_| rt::is_planted(rt::Planted::LeaseWithoutQuorum))
+            {
+                one.participant.renew_read_lease(&one.listing, from);
+            }
+            one.listing.others().for_each(|other| by_peer.entry(other).or_default().push(at));
         }
         let mut calls = FuturesUnordered::new();
         for (to, all) in &by_peer {
             for some in all.chunks(BEATS_MAX) {
-                let batch = message::encode_beats(some.iter().map(|at| listed[*at].idle.beat));
+                let batch = message::encode_beats(some.iter().map(|at| listed[*at].listing.beat()));
                 let call = self.call(*to, batch, some.len());
                 calls.push(async move { (*to, some, call.await) });
             }
         }
         while let Some((from, some, replies)) = calls.next().await {
             for (at, reply) in some.iter().zip(replies) {
-                listed[*at].record(from, sent_at, reply);
+                listed[*at].record(from, (sent_at, lease_from), reply);
             }
         }
     }

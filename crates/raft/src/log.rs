@@ -10,12 +10,15 @@
 //!
 //! Tested by the group tests and by every simulation seed.
 
+mod batching;
 mod sync_timer;
 
 pub use sync_timer::SyncTimes;
 
 use crate::entry_cache::CacheBudget;
+use crate::read_lease::Promises;
 use crate::rt;
+use batching::Batching;
 use meridian_storage::{
     Location, LogReader, LogRecord, Pin, RecoveredGroup, SegmentedLog, StorageError,
 };
@@ -63,6 +66,8 @@ pub struct NodeLog {
     groups: Arc<Mutex<Groups>>,
     timer: Arc<SyncTimer>,
     pub(crate) cache_budget: CacheBudget,
+    /// Like votes, they must outlive the open replicas.
+    pub(crate) promises: Promises,
 }
 
 /// What the log keeps on disk.
@@ -105,6 +110,7 @@ impl NodeLog {
             log,
             options,
             jobs: Vec::new(),
+            batching: Batching::new(),
             held: Arc::clone(&held),
             timer: Arc::clone(&timer),
         };
@@ -118,7 +124,8 @@ impl NodeLog {
         }
         let known = recovered.keys().copied().collect();
         let groups = Arc::new(Mutex::new(Groups { found: recovered, known }));
-        NodeLog { queue, reader, held, groups, timer, cache_budget: CacheBudget::default() }
+        let (cache_budget, promises) = (CacheBudget::default(), Promises::new());
+        NodeLog { queue, reader, held, groups, timer, cache_budget, promises }
     }
 
     fn groups(&self) -> MutexGuard<'_, Groups> {
@@ -156,6 +163,7 @@ impl NodeLog {
             groups.found.remove(&group);
             groups.known.remove(&group);
         }
+        self.promises.prune();
         self.write_durably(vec![LogRecord::Forget { group }]).await
     }
 
@@ -226,6 +234,7 @@ struct Writer {
     log: SegmentedLog,
     options: LogOptions,
     jobs: Vec<Job>,
+    batching: Batching,
     held: Arc<Mutex<Held>>,
     timer: Arc<SyncTimer>,
 }
@@ -234,6 +243,7 @@ impl Writer {
     fn run_thread(mut self, mut queue: mpsc::Receiver<Job>) {
         let sync_seconds = metrics::histogram!("meridian_log_sync_seconds");
         while let Some(first) = queue.blocking_recv() {
+            self.batching.wait_for_ready_tasks();
             self.drain(first, &mut queue);
             let started = Instant::now();
             let written = self.append();
@@ -278,6 +288,10 @@ impl Writer {
         }
         let is_of_trim =
             |r: &LogRecord| matches!(r, LogRecord::Purge { .. } | LogRecord::Forget { .. });
+        self.batching.note(records.iter().filter_map(|record| match record {
+            LogRecord::Entry { group, .. } => Some(*group),
+            _ => None,
+        }));
         let trims = records.is_empty() || records.iter().any(is_of_trim);
         Ok(Written { locations: self.log.append(&records)?, trims })
     }

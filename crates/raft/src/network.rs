@@ -17,6 +17,7 @@ mod pipelined;
 mod tests;
 
 pub(crate) use campaign_delay::CampaignDelay;
+pub(crate) use commit_notice::CommitNotices;
 pub(crate) use local_acks::LocalAcks;
 
 use crate::Timing;
@@ -26,6 +27,7 @@ use crate::codec::{
 };
 use crate::floor::Floor;
 use crate::purge::Holds;
+use crate::read_lease::ReadLease;
 use crate::rt;
 use crate::snapshot::{Chunks, GroupSnapshot, SnapshotData};
 use crate::types::{Config, LogId, Vote};
@@ -48,7 +50,6 @@ use pipelined::Pipeline;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 /// How long the entries after a snapshot are kept when it is installed: by then they are on their way.
@@ -100,8 +101,9 @@ pub(crate) struct Links {
     pub(crate) floor: Arc<Floor>,
     pub(crate) network: Arc<dyn Network>,
     pub(crate) holds: Arc<Holds>,
-    pub(crate) expects_proposal: Arc<AtomicBool>,
+    pub(crate) commit_notices: Arc<CommitNotices>,
     pub(crate) local_acks: Arc<LocalAcks>,
+    pub(crate) read_lease: Arc<ReadLease>,
     pub(crate) campaign_delay: Arc<CampaignDelay>,
     pub(crate) timing: Timing,
 }
@@ -113,9 +115,11 @@ pub(crate) struct Link {
     to: NodeId,
     network: Arc<dyn Network>,
     holds: Arc<Holds>,
-    expects_proposal: Arc<AtomicBool>,
+    commit_notices: Arc<CommitNotices>,
     local_acks: Arc<LocalAcks>,
+    read_lease: Arc<ReadLease>,
     campaign_delay: Arc<CampaignDelay>,
+    is_for_heartbeats: bool,
     adaptive_timeout: AdaptiveTimeout,
     /// Replaces sequential appends in a group that spans regions.
     pipeline: Option<Arc<Pipeline>>,
@@ -141,9 +145,11 @@ impl Links {
             to,
             network: Arc::clone(&self.network),
             holds: Arc::clone(&self.holds),
-            expects_proposal: Arc::clone(&self.expects_proposal),
+            commit_notices: Arc::clone(&self.commit_notices),
             local_acks: Arc::clone(&self.local_acks),
+            read_lease: Arc::clone(&self.read_lease),
             campaign_delay: Arc::clone(&self.campaign_delay),
+            is_for_heartbeats,
             adaptive_timeout: AdaptiveTimeout::default(),
             pipeline: self.timing.round_trip_ms.map(|_| Pipeline::new(self, to, is_for_heartbeats)),
         }
@@ -210,15 +216,19 @@ impl Link {
         self.send(Bytes::from(encode_request(&request)), timeout).await
     }
 
-    /// Requests a vote or a pre-vote, unless this replica is below its floor.
+    /// Requests a vote or a pre-vote, unless this replica is below its floor or bound by a promise.
     async fn request_vote(
         &self,
-        kind: fn(VoteRequest<Config>) -> Request,
         rpc: VoteRequest<Config>,
+        is_binding: bool,
         timeout: Duration,
     ) -> Result<VoteResponse<Config>, RPCError<Config>> {
         self.floor.check_candidate(&rpc).map_err(|why| rpc_error(SendError::NoAnswer(why)))?;
-        match self.ask(kind(rpc), timeout).await? {
+        if !self.read_lease.permits(&rpc, is_binding) {
+            return Err(rpc_error(SendError::NoAnswer("the leader may hold a lease".into())));
+        }
+        let request = if is_binding { Request::Vote(rpc) } else { Request::PreVote(rpc) };
+        match self.ask(request, timeout).await? {
             Response::Vote(answer) => Ok(answer),
             Response::Append(_) | Response::Transfer(_) | Response::ReadIndex(..) => {
                 Err(mismatched_response())
@@ -243,10 +253,14 @@ impl RaftNetworkV2<Config> for Link {
         option: RPCOption,
     ) -> Result<AppendResult<Config>, RPCError<Config>> {
         let range = SentRange::of(&rpc);
+        if rpc.entries.is_empty()
+            && self.is_for_heartbeats
+            && self.local_acks.take(self.to, rpc.vote)
+        {
+            return Ok(Ok(range.last));
+        }
+        self.read_lease.report_commit(rpc.leader_commit);
         let answer = if rpc.entries.is_empty() {
-            if self.local_acks.take(self.to, &rpc) {
-                return Ok(Ok(range.last));
-            }
             self.ask(Request::Append(rpc), option.hard_ttl()).await
         } else {
             let message = Bytes::from(encode_request(&Request::Append(rpc)));
@@ -267,7 +281,7 @@ impl RaftNetworkV2<Config> for Link {
     where
         S: Stream<Item = AppendEntriesRequest<Config>> + OptionalSend + Unpin + 'static,
     {
-        let requests = commit_notice::merged(requests, Arc::clone(&self.expects_proposal));
+        let requests = commit_notice::merged(requests, Arc::clone(&self.commit_notices));
         if let Some(pipeline) = self.pipeline.clone() {
             return Box::pin(std::future::ready(Ok(pipeline.append(requests))));
         }
@@ -280,7 +294,7 @@ impl RaftNetworkV2<Config> for Link {
         option: RPCOption,
     ) -> Result<VoteResponse<Config>, RPCError<Config>> {
         metrics::counter!("meridian_vote_requests_total").increment(1);
-        self.request_vote(Request::Vote, rpc, option.soft_ttl()).await
+        self.request_vote(rpc, true, option.soft_ttl()).await
     }
 
     async fn pre_vote(
@@ -291,7 +305,7 @@ impl RaftNetworkV2<Config> for Link {
         if self.network.delays_campaigns() && self.campaign_delay.holds(rpc.vote.leader_id.term) {
             return Err(rpc_error(SendError::NoAnswer("the campaign is delayed".into())));
         }
-        self.request_vote(Request::PreVote, rpc, option.soft_ttl()).await
+        self.request_vote(rpc, false, option.soft_ttl()).await
     }
 
     async fn full_snapshot(
@@ -325,6 +339,8 @@ impl RaftNetworkV2<Config> for Link {
         rpc: TransferLeaderRequest<Config>,
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<Config>, RPCError<Config>> {
+        // openraft also begins transfers by itself.
+        self.read_lease.end_term(rpc.from_leader().leader_id.term);
         match self.ask(Request::Transfer(rpc), option.soft_ttl()).await? {
             Response::Transfer(true) => Ok(Ok(())),
             Response::Transfer(false)

@@ -12,6 +12,7 @@ mod background;
 mod interception;
 mod knobs;
 pub mod long_work;
+mod process_clock;
 mod simulation;
 
 pub use interception::{Interceptor, Point, intercept, set_interceptor};
@@ -25,6 +26,7 @@ use openraft::OptionalSend;
 use openraft::async_runtime::AsyncRuntime;
 use openraft::impls::TokioRuntime;
 use rand::Rng;
+use rustix::time::ClockId;
 use simulation::Gated;
 use std::future::Future;
 use std::pin::Pin;
@@ -156,6 +158,19 @@ where
 /// Reads the monotonic clock.
 pub fn now() -> Instant {
     Instant::now()
+}
+
+/// Reads a monotonic clock that also counts the time during which the machine was suspended. In a simulation, each
+/// process has its own, and their rates differ.
+pub fn uptime() -> Duration {
+    #[cfg(target_os = "linux")]
+    const CLOCK: ClockId = ClockId::Boottime;
+    #[cfg(not(target_os = "linux"))]
+    const CLOCK: ClockId = ClockId::Monotonic;
+    simulation::uptime().unwrap_or_else(|| {
+        let time = rustix::time::clock_gettime(CLOCK);
+        Duration::try_from(time).expect("a monotonic clock is not negative")
+    })
 }
 
 /// Lets other tasks run.

@@ -34,15 +34,9 @@ impl Ticks {
         Ticks { raft, node, state: Mutex::default() }
     }
 
-    /// Follows leadership and members until the replica stops.
-    pub(crate) async fn follow(&self) {
-        let mut metrics = self.raft.server_metrics();
-        loop {
-            self.adjust(&self.state());
-            if WatchReceiver::changed(&mut metrics).await.is_err() {
-                return;
-            }
-        }
+    /// Must be called after a change of the vote, the role or the membership.
+    pub(crate) fn refresh(&self) {
+        self.adjust(&self.state());
     }
 
     /// Has the replica neither elect nor send heartbeats, or ends that.

@@ -239,7 +239,7 @@ impl Replication {
                 })
             }
             RegionsRequest::Contents { partition } => {
-                let contents = self.hosting.contents(PartitionId(partition));
+                let contents = self.hosting.current_contents(PartitionId(partition)).await;
                 Ok(contents.map_or(RegionsAnswer::NotHere, RegionsAnswer::Contents))
             }
         }

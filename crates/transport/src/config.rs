@@ -156,7 +156,7 @@ impl Delays {
 /// How long transport waits for what. The defaults are for real clusters.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Timing {
-    /// A session that had nothing to send for so long says that it is alive.
+    /// The interval between the keepalives of an idle session.
     pub keepalive: Duration,
     /// A session that heard nothing for so long is given up.
     pub silence_max: Duration,

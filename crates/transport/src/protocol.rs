@@ -45,6 +45,8 @@ pub const HEALTH_REPORTS: u32 = 5;
 pub const HANDOVERS: u32 = 5;
 /// From this version on item requests carry a trace context, and their responses the time that they took.
 pub const REQUEST_TIMING: u32 = 5;
+/// From this version on a node can ask only about the groups that it shares with a peer.
+pub const SHARED_OBSERVATIONS: u32 = 5;
 
 /// The versions of `proto/peer.proto` that a node speaks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

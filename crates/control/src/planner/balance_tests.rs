@@ -231,7 +231,13 @@ fn a_split_fixes_its_replicas_and_a_retired_parent_is_neither_moved_nor_counted(
     let parent = *model.groups.keys().next().unwrap();
     let epoch = |model: &Model| model.region.state.partitions()[&parent].epoch;
     let (expected_epoch, leader) = (epoch(&model), model.groups[&parent].leader.unwrap());
-    let begin = SplitCommand::Begin { parent, expected_epoch, key: vec![0x80], leader };
+    let begin = SplitCommand::Begin {
+        parent,
+        expected_epoch,
+        key: vec![0x80],
+        leader,
+        is_intermediate: false,
+    };
     model.region.done(Command::Split(begin));
     join(&mut model, 4..=6);
     model.converge();
@@ -252,8 +258,13 @@ fn a_split_moves_nothing_until_it_is_finished_and_its_busy_children_then_part_at
     run(&mut model, 120, |_| {});
     let epoch = |model: &Model| model.region.state.partitions()[&parent].epoch;
     let key = [&model.region.state.partitions()[&parent].range.start[..], &[0, 1]].concat();
-    let begin =
-        SplitCommand::Begin { parent, expected_epoch: epoch(&model), key, leader: NodeId(1) };
+    let begin = SplitCommand::Begin {
+        parent,
+        expected_epoch: epoch(&model),
+        key,
+        leader: NodeId(1),
+        is_intermediate: false,
+    };
     model.region.done(Command::Split(begin));
     model.groups.get_mut(&parent).unwrap().bytes = Some(0);
     let before = model.moved;

@@ -69,7 +69,7 @@ pub(super) fn is_repairing(view: &View<'_>, busy: &BTreeSet<PartitionId>) -> boo
 pub fn leaderless<'v>(view: &'v View<'_>) -> impl Iterator<Item = &'v PartitionRecord> {
     let silent = view
         .partitions()
-        .filter(|record| !view.groups.contains_key(&record.id) && !record.id.is_cluster_wide());
+        .filter(|record| !view.groups.contains_key(&record.id) && !view.state.is_strong(record.id));
     let needy = silent.filter(|record| {
         let Replicas { voters, learners } = &record.replicas;
         let can_grow = voters.len() < view.limits.replicas

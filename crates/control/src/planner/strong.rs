@@ -137,7 +137,7 @@ impl Here<'_> {
             let leave = StrongCommand::Leave { table: local.id, since_ms: strong.since_ms };
             return Some(ReplicaStep::Region(region::Command::Strong(leave)));
         }
-        let has_ids = local.partitions.iter().all(|id| id.is_cluster_wide());
+        let has_ids = has_cluster_wide_ids(local) && !local.has_split_in_progress();
         if strong.partitions.is_empty() && has_ids {
             let records = local.partitions.iter().filter_map(|id| self.state.partitions().get(id));
             let partitions =
@@ -170,8 +170,8 @@ impl Here<'_> {
             None
         } else if self.is_preparing() {
             self.follow(local)
-        } else if local.partitions.iter().eq(self.strong.partitions.iter().map(|it| &it.id)) {
-            // Only the end of the conversion leaves a regional table with these partitions.
+        } else if !self.strong.partitions.is_empty() && has_cluster_wide_ids(local) {
+            // Only the end of a conversion leaves a regional table with such partitions.
             self.report_ended()
         } else {
             self.report_failed()
@@ -193,4 +193,8 @@ impl Here<'_> {
         };
         local.status == TableStatus::Active && local.partitions.iter().all(has_voters)
     }
+}
+
+fn has_cluster_wide_ids(table: &TableRecord) -> bool {
+    table.partitions.iter().all(|id| id.is_cluster_wide())
 }

@@ -26,6 +26,7 @@ impl Region {
     fn begin(&self, parent: PartitionId, key: u8) -> Command {
         let expected_epoch = self.record(parent).epoch;
         Command::Split(SplitCommand::Begin {
+            is_intermediate: false,
             parent,
             expected_epoch,
             key: vec![key],

@@ -77,6 +77,10 @@ pub enum SplitCommand {
         key: Vec<u8>,
         #[serde(with = "stored::id")]
         leader: NodeId,
+        /// In a table that is becoming strong: the children keep regional ids, because they must split again. Requires
+        /// feature level 3.
+        #[serde(default, skip_serializing_if = "stored::is_default")]
+        is_intermediate: bool,
     },
     /// Deletes the pending children of a parent that can no longer be sealed for them.
     Abort {
@@ -132,6 +136,15 @@ impl RegionState {
             && !self.is_held(table.id)
     }
 
+    /// Whether a partition with a cluster-wide id cannot split. It can once the reversal is complete, but only in the
+    /// region that assigned its id: a child's id must exceed its parent's.
+    pub fn is_fixed_by_conversion(&self, record: &PartitionRecord) -> bool {
+        let global = self.table_by_id(record.table).and_then(|table| table.global.as_ref());
+        record.id.is_cluster_wide()
+            && (record.id.assigned_by() != self.region
+                || global.is_some_and(|it| it.strong.is_some()))
+    }
+
     /// The ancestors of a partition that are still in the catalog, its parent first.
     pub fn ancestors<'a>(
         &'a self,
@@ -159,9 +172,9 @@ impl RegionState {
 
     pub(super) fn split(&mut self, command: &SplitCommand) -> CommandResult {
         match command {
-            SplitCommand::Begin { parent, expected_epoch, key, leader } => {
+            SplitCommand::Begin { parent, expected_epoch, key, leader, is_intermediate } => {
                 let parent = self.at_epoch(*parent, *expected_epoch, Stage::Active)?;
-                self.begin_split(&parent, key, *leader)
+                self.begin_split(&parent, key, *leader, *is_intermediate)
             }
             SplitCommand::Abort { parent, expected_epoch } => {
                 let parent = self.at_epoch(*parent, *expected_epoch, Stage::Splitting)?;
@@ -204,16 +217,19 @@ impl RegionState {
         parent: &PartitionRecord,
         key: &[u8],
         leader: NodeId,
+        is_intermediate: bool,
     ) -> CommandResult {
         let table = self.table_by_id(parent.table).ok_or(Refusal::TableNotFound)?;
         if !self.may_split(table)
             || !parent.replicas.learners.is_empty()
-            || parent.id.is_cluster_wide()
+            || self.is_fixed_by_conversion(parent)
         {
             return Err(Refusal::SplitBusy);
         }
+        let is_cluster_wide =
+            parent.id.is_cluster_wide() || table.strong().is_some() && !is_intermediate;
         let ranges = parent.range.split_at(key).ok_or(Refusal::StalePlacement)?;
-        let children = ranges.map(|range| self.add_child(parent, range, leader));
+        let children = ranges.map(|range| self.add_child(parent, range, leader, is_cluster_wide));
         self.table_mut(parent.table)?.splits.insert(parent.id, Split { children, sealed: None });
         self.set_stage(parent.id, Stage::Splitting)
     }
@@ -223,9 +239,9 @@ impl RegionState {
         parent: &PartitionRecord,
         range: KeyRange,
         leader: NodeId,
+        is_cluster_wide: bool,
     ) -> PartitionId {
-        let is_strong = self.table_by_id(parent.table).is_some_and(|it| it.strong().is_some());
-        let id = match self.region.filter(|_| is_strong) {
+        let id = match self.region.filter(|_| is_cluster_wide) {
             Some(region) => PartitionId::cluster_wide(region, self.next_partition),
             None => PartitionId(self.next_partition),
         };

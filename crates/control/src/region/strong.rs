@@ -43,9 +43,10 @@ impl TableRecord {
         self.global.as_ref()?.strong.as_deref().filter(|strong| !strong.phase.is_ended())
     }
 
-    /// The same, if the group of this partition of the table is one of them.
+    /// The same, if the group of this partition of the table is one of them. The parent of a split never is.
     pub fn strong_of(&self, partition: PartitionId) -> Option<&Strong> {
-        self.strong().filter(|_| partition.is_cluster_wide())
+        self.strong()
+            .filter(|_| partition.is_cluster_wide() && !self.splits.contains_key(&partition))
     }
 
     pub fn is_witness(&self) -> bool {
@@ -79,7 +80,7 @@ impl RegionState {
     /// The conversion, if the partition's group may have members in other regions.
     pub fn strong_of(&self, partition: PartitionId) -> Option<&Strong> {
         let record = partition.is_cluster_wide().then(|| self.partitions.get(&partition))??;
-        self.table_by_id(record.table)?.strong()
+        self.table_by_id(record.table)?.strong_of(partition)
     }
 
     pub fn is_strong(&self, partition: PartitionId) -> bool {

@@ -127,6 +127,9 @@ fn node_config(topology: &Topology, state: &State, id: u64, region: &Region, nod
     }
     set(&mut config, "seeds", state.seeds.clone());
     set(&mut config, "auto_join", true);
+    if state.has_defaults_of_0_4_0 {
+        set(&mut config, "read_leases", true);
+    }
     set(&mut config, "data_dir", DATA_DIR);
     set(&mut config, "require_access_keys", topology.access_keys);
     set(&mut config, "require_s3_permissions", topology.access_keys);
@@ -181,7 +184,7 @@ fn router_config(topology: &Topology, state: &State, router: &Router) -> Table {
     };
     set(&mut config, "regions", regions().map(entry).collect::<Vec<_>>());
     set(&mut config, "state_file", "/var/lib/meridian-router/state.json");
-    if state.routers_follow {
+    if state.has_defaults_of_0_4_0 {
         set(&mut config, "follow_routers", true);
         set(&mut config, "leave_degraded", true);
     }

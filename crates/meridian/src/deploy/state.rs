@@ -36,10 +36,10 @@ pub struct State {
     pub removed_nodes: Vec<NodeRecord>,
     routers: Vec<RouterRecord>,
     pub removed_routers: Vec<RouterRecord>,
-    /// Whether routers get `follow_routers` and `leave_degraded`. False in a directory that a release before 0.4.0
-    /// created, so that an upgrade does not change when traffic moves.
-    #[serde(default)]
-    pub routers_follow: bool,
+    /// Whether routers get `follow_routers` and `leave_degraded`, and nodes `read_leases`. False in a directory that a
+    /// release before 0.4.0 created, so that an upgrade changes neither when traffic moves nor what reads rely on.
+    #[serde(default, rename = "routers_follow")]
+    pub has_defaults_of_0_4_0: bool,
     pub seeds: Vec<String>,
     /// The files in `secrets/` that hosts may have received.
     pub secrets: BTreeSet<String>,
@@ -90,7 +90,8 @@ impl State {
                 TlsMode::Off => false,
             },
             nodes: self.assign_ids(topology, report),
-            routers_follow: self.routers_follow || self.cluster.is_empty() && self.nodes.is_empty(),
+            has_defaults_of_0_4_0: self.has_defaults_of_0_4_0
+                || self.cluster.is_empty() && self.nodes.is_empty(),
             seeds: self.choose_seeds(topology),
             is_creating_authority: false,
             ..self.clone()

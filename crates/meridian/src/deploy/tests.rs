@@ -471,7 +471,7 @@ fn a_router_has_its_own_order_of_regions() {
 }
 
 #[test]
-fn only_a_new_topology_lets_routers_follow_and_leave_degraded_regions() {
+fn only_a_new_topology_enables_following_routers_and_read_leases() {
     let site = Site::shipped();
     let enabled = || {
         let router = site.router("10.0.0.10");
@@ -479,6 +479,7 @@ fn only_a_new_topology_lets_routers_follow_and_leave_degraded_regions() {
     };
     site.render(SHIPPED);
     assert_eq!(enabled(), (true, true));
+    assert!(site.read("hosts/10.1.0.11/node.toml").contains("read_leases = true"));
     site.render(&format!("{SHIPPED}[router_settings]\nleave_degraded = false"));
     assert_eq!(enabled(), (true, false));
 
@@ -488,4 +489,5 @@ fn only_a_new_topology_lets_routers_follow_and_leave_degraded_regions() {
     site.render(SHIPPED);
     assert!(!site.read("hosts/10.0.0.10/router.toml").contains("follow_routers"));
     assert_eq!(enabled(), (false, false));
+    assert!(!site.read("hosts/10.1.0.11/node.toml").contains("read_leases"));
 }

@@ -188,6 +188,7 @@ impl Shape {
             require_s3_permissions: false,
             allow_faults: true,
             auto_join: false,
+            read_leases: true,
             latency,
             disk_free_bytes_min: DISK_FREE_BYTES_MIN_DEFAULT,
             busy_disk_bytes_per_s: meridian_server::config::BUSY_DISK_BYTES_PER_S_DEFAULT,

@@ -106,6 +106,7 @@ pub async fn handle(node: &Arc<Node>, from: NodeId, request: Request) -> Result<
         Request::Mark { partition, session } => {
             let hosted = node.hosting.partition(PartitionId(partition)).ok_or(NO_REPLICA)?;
             let term = hosted.group.leading().ok_or("it is not the leader")?;
+            hosted.group.expedite_commit_notices();
             let proposal = hosted.group.propose_in_term(term, marker(session).into()).await;
             proposal.map_err(|e| e.to_string())?.wait().await.map_err(|e| e.to_string())?;
             Response::Done

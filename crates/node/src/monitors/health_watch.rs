@@ -110,7 +110,7 @@ async fn is_removed_elsewhere(node: &NodeContext) -> bool {
 async fn check_health(node: &NodeContext) {
     let state = node.control.region_state();
     // A group that sleeps has nothing that a member lacks.
-    let answers = observe::ask_region(node, &Scope::Awake).await;
+    let answers = observe::ask_region(node, &Scope::SharedWith(node.id())).await;
     let short = answers.iter().filter(|(_, answer)| is_short_of_disk(answer));
     node.disk_space.note_short_nodes(short.map(|(id, _)| *id).collect());
     let said = answers.into_iter().filter_map(|(_, answer)| match answer {

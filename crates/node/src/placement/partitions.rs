@@ -22,6 +22,7 @@ use futures_util::future::BoxFuture;
 use meridian_backup::supervisor::ArchiveSupervisor;
 use meridian_base::{GroupId, LogIndex, NodeId, PartitionId};
 use meridian_control::changes::Changed;
+use meridian_control::feature_level::Feature;
 use meridian_control::region::{Catalog, PartitionRecord, Stage, TableRecord};
 use meridian_control::table::TableStatus;
 use meridian_partition::ConsumerView;
@@ -176,8 +177,11 @@ async fn reconcile_once(
             continue;
         }
         // Whether all items are known that expire is not stored.
-        let may_sleep =
-            state.may_sleep(table) && table.definition.ttl.is_none() && !id.is_cluster_wide();
+        let may_sleep = state.may_sleep(table)
+            && table.definition.ttl.is_none()
+            && (!id.is_cluster_wide()
+                || table.strong().is_none()
+                    && node.feature_level().allows(Feature::ResizedConversions));
         let begins = if may_sleep { Begins::Asleep } else { Begins::Open };
         if let Err(why) = open(moving, record, table, begins).await {
             tracing::warn!(table = table.name, partition = id.0, %why, "a replica cannot be opened yet");

@@ -4,6 +4,7 @@
 use super::freezes;
 use crate::node::Node;
 use meridian_base::{Hlc, NodeId, TableId};
+use meridian_control::feature_level::Feature;
 use meridian_control::global::GlobalState;
 use meridian_control::region::{RegionState, Stage};
 use meridian_partition::{Consumer, Marks, PartitionSpec};
@@ -46,8 +47,9 @@ impl<'n> Duties<'n> {
         let Some(table) = self.region.table_by_id(spec.table) else { return false };
         let Some(record) = self.region.partitions().get(&spec.partition) else { return false };
         // A conversion needs the leader of each partition, and liveness rounds cover only one region.
-        let is_converted =
-            record.id.is_cluster_wide() || table.strong().is_some() && record.stage.is_active();
+        let is_converted = table.strong().is_some() && record.stage.is_active()
+            || record.id.is_cluster_wide()
+                && !self.global.feature_level().allows(Feature::ResizedConversions);
         if record.stage.is_in_split() || is_converted {
             return false;
         }

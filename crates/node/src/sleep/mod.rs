@@ -186,6 +186,7 @@ async fn settle(node: &Node, hosted: &HostedPartition) -> bool {
     }
     let Some((point, _)) = sleep_point(node, hosted) else { return false };
     hosted.sleep_state.set_falling_asleep(true);
+    hosted.group.expedite_commit_notices();
     let settled = hosted.group.settle(LogIndex(point.last)).await;
     if let Err(why) = &settled {
         tracing::debug!(partition = %hosted.spec.partition, why, "an idle replica stays awake");
@@ -335,6 +336,7 @@ impl Node {
         let Some(hosted) = self.hosting.partition(partition) else {
             return self.hosting.applied(id) == last;
         };
+        hosted.group.refresh_for_read().await;
         let status = hosted.group.status();
         let is_same = (status.leader, status.term) == (Some(leader), point.term)
             && (status.last, status.applied) == (last, last);

@@ -3,6 +3,7 @@
 use super::procedure::{Cause, obstacle};
 use crate::node::Node;
 use meridian_base::PartitionId;
+use meridian_control::feature_level::Feature;
 use meridian_control::partition_count::for_throughput;
 use meridian_control::region::{IndexRecord, PartitionRecord, RegionState};
 use meridian_model::KeyRange;
@@ -64,7 +65,7 @@ impl Policy {
     ) -> Option<Cause> {
         let is_large = hosted.replica.header().item_bytes >= node.options.splits.bytes;
         let is_hot = self.0.get(&record.id).is_some_and(|rate| rate.hot_windows >= WINDOWS);
-        let is_wide = is_too_wide(node, state, record);
+        let is_wide = is_too_wide(node, state, record, 1);
         let strong = state.table_by_id(record.table).and_then(|table| table.strong());
         let is_converted = strong.is_some_and(|strong| strong.phase.keeper().is_none());
         if !(is_large || is_hot || is_wide || is_converted)
@@ -72,10 +73,10 @@ impl Policy {
         {
             return None;
         }
-        if is_converted {
+        if is_converted && !is_wide {
             return Some(Cause::Conversion);
         }
-        if is_large {
+        if is_large && !is_converted {
             return Some(Cause::Size);
         }
         if is_wide {
@@ -89,8 +90,16 @@ impl Policy {
     }
 }
 
-/// Whether the table has fewer partitions than its stated throughput needs, and this one covers more than its share.
-fn is_too_wide(node: &Node, state: &RegionState, record: &PartitionRecord) -> bool {
+/// Whether the halves of a partition must split again before their table becomes strong, after which they cannot.
+pub(super) fn is_intermediate(node: &Node, state: &RegionState, record: &PartitionRecord) -> bool {
+    node.feature_level().allows(Feature::ResizedConversions)
+        && state.table_by_id(record.table).is_some_and(|table| table.strong().is_some())
+        && is_too_wide(node, state, record, 2)
+}
+
+/// Whether the table has fewer partitions than its stated throughput needs, and each of so many equal parts of this
+/// one would cover more than its share.
+fn is_too_wide(node: &Node, state: &RegionState, record: &PartitionRecord, parts: u128) -> bool {
     let Some(table) = state.table_by_id(record.table) else { return false };
     let Some(base) = state.base_table(table) else { return false };
     let index = base.indexes.iter().find(|index| index.id == table.id).map(IndexRecord::name);
@@ -100,5 +109,5 @@ fn is_too_wide(node: &Node, state: &RegionState, record: &PartitionRecord) -> bo
         state.nodes().len(),
     );
     table.partitions.len() < needed as usize
-        && record.range.hash_width() * u128::from(needed) > KeyRange::full().hash_width()
+        && record.range.hash_width() / parts * u128::from(needed) > KeyRange::full().hash_width()
 }

@@ -7,6 +7,7 @@
 //! - A split is finished only when both children have committed an entry, which makes each durable on a majority.
 //!   Until then the parent keeps its Raft log.
 
+use super::policy;
 use crate::node::Node;
 use meridian_base::{GroupId, Incarnation, NodeId, PartitionId};
 use meridian_control::feature_level::Feature;
@@ -60,6 +61,11 @@ pub fn obstacle(
     if let Err(error) = node.feature_level().require(Feature::Splits) {
         return Some(error.to_string());
     }
+    if record.id.is_cluster_wide()
+        && let Err(error) = node.feature_level().require(Feature::ResizedConversions)
+    {
+        return Some(error.to_string());
+    }
     let (marks, members, global) =
         (hosted.replica.marks(), hosted.group.status(), node.control.global_state());
     let is_active =
@@ -71,8 +77,8 @@ pub fn obstacle(
         || members.voters != record.replicas.voters;
     let why = if record.stage != Stage::Active {
         "the partition is being split, or was split already"
-    } else if record.id.is_cluster_wide() {
-        "the partitions of a table that is or was strongly consistent across regions cannot split"
+    } else if state.is_fixed_by_conversion(record) || hosted.strong.is_some() {
+        "the table is strongly consistent across regions, or was converted to that in another region"
     } else if !state.table_by_id(record.table).is_some_and(|table| state.may_split(table)) {
         "the table is being created, deleted, filled or backed up, or one of its indexes is being built"
     } else if !is_active || marks.freeze.is_some() {
@@ -157,9 +163,11 @@ impl Splitter {
         let Some(boundary) = self.boundary(cause).await? else { return Ok(None) };
         let record = self.splittable()?;
         let (parent, key, leader) = (record.id, boundary.key.clone(), self.node.id());
-        let begun = self
-            .propose(SplitCommand::Begin { parent, expected_epoch: record.epoch, key, leader })
-            .await?;
+        let state = self.node.control.region_state();
+        let (expected_epoch, is_intermediate) =
+            (record.epoch, policy::is_intermediate(&self.node, &state, &record));
+        let begin = SplitCommand::Begin { parent, expected_epoch, key, leader, is_intermediate };
+        let begun = self.propose(begin).await?;
         let state = self.node.control.region_state();
         let record =
             state.partitions().get(&parent).filter(|record| begun == Done::Epoch(record.epoch));

@@ -26,6 +26,7 @@ use crate::startup::{background_tasks, catch_up, conversion, stores};
 use crate::throughput::prefetch::TokensAhead;
 use meridian_backup::archive::Archive;
 use meridian_base::{Clock, GroupId, NodeId, boxed};
+use meridian_control::feature_level::Feature;
 use meridian_control::global::GlobalState;
 use meridian_control::region::RegionState;
 use meridian_raft::heartbeats::Heartbeats;
@@ -206,11 +207,14 @@ impl Node {
             Arc::clone(&hosting.admission),
             options.snapshot_bytes_per_s_max,
         ));
+        let (is_enabled, levels) = (options.read_leases, control.watch_global());
+        let uses_leases =
+            move || is_enabled && levels.borrow().feature_level().allows(Feature::ReadLeases);
         let context = Arc::new(NodeContext {
             liveness_round: Default::default(),
             request_rates: Default::default(),
             performance: Arc::default(),
-            heartbeats: Heartbeats::new(network.clone(), Timing::REGIONAL),
+            heartbeats: Heartbeats::new(network.clone(), Timing::REGIONAL, Box::new(uses_leases)),
             network,
             hosting,
             peers,

@@ -10,8 +10,7 @@ use crate::types::Config;
 use bytes::Bytes;
 use meridian_base::boxed;
 use meridian_base::codec::DecodeError;
-use openraft::errors::RaftError;
-use openraft::raft::VoteResponse;
+use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, VoteRequest, VoteResponse};
 use std::time::Duration;
 
 /// How long pipelined entries wait for those that they have overtaken.
@@ -39,51 +38,66 @@ impl Group {
     /// # Errors
     ///
     /// Bytes that are no message, or a replica that has stopped.
-    #[boxed]
     pub async fn handle(&self, message: &[u8]) -> Result<Bytes, String> {
-        let mut request = decode_request(message).map_err(|e: DecodeError| e.to_string())?;
-        if let Request::Vote(rpc) | Request::PreVote(rpc) = &mut request {
-            self.floor.check_candidate(rpc)?;
-            self.resolve_transfer(rpc);
-        } else if let Request::Append(rpc) | Request::Pipelined(rpc) = &request {
-            self.floor.check_leader(&rpc.vote)?;
-        }
-        let stopped = |e: RaftError<Config>| e.to_string();
-        if let Request::Pipelined(rpc) = &request {
-            let previous = rpc.prev_log_id.map(|id| id.index);
-            let wait = self.raft.wait(Some(OVERTAKEN_TIMEOUT));
-            // Otherwise the response is a conflict, and the leader sends them again.
-            let _ = wait
-                .metrics(|metrics| metrics.last_log_index >= previous, "the preceding entries")
-                .await;
-        }
-        let response = match request {
-            Request::ReadIndex => crate::wide_area::report(&self.raft).await?,
-            Request::Append(rpc) | Request::Pipelined(rpc) => {
-                self.participant.heard(&rpc.vote);
-                let is_alone = rpc.entries.iter().any(|e| self.election_guard.is_alone_after(e));
-                let raft = self.raft.clone();
-                let append = async move { raft.append_entries(rpc).await.map_err(stopped) };
-                Response::Append(self.election_guard.deliver(is_alone, append).await?.into())
-            }
-            Request::Vote(rpc) => Response::Vote(match self.participant.refuses(&rpc, true) {
-                Some(vote) => VoteResponse::new(vote, self.log.last(), false),
-                None => self.raft.vote(rpc).await.map_err(stopped)?,
-            }),
-            Request::PreVote(rpc) => Response::Vote(match self.participant.refuses(&rpc, false) {
-                Some(vote) => VoteResponse::new(vote, self.log.last(), false),
-                None => {
-                    self.end_lease_of_candidate(&rpc).await;
-                    self.raft.pre_vote(rpc).await.map_err(stopped)?
-                }
-            }),
-            Request::Transfer(rpc) => {
-                self.participant.note_transfer(rpc.from_leader().leader_id.term);
-                let taken = self.raft.handle_transfer_leader(rpc).await;
-                Response::Transfer(matches!(taken, Ok(Ok(()))))
+        let response = match decode_request(message).map_err(|e: DecodeError| e.to_string())? {
+            Request::Append(rpc) => self.append(rpc).await?,
+            Request::Pipelined(rpc) => self.append_in_order(rpc).await?,
+            Request::Vote(rpc) => self.consider_vote(rpc, true).await?,
+            Request::PreVote(rpc) => self.consider_vote(rpc, false).await?,
+            Request::Transfer(rpc) => self.accept_transfer(rpc).await,
+            Request::ReadIndex => {
+                self.expedite_commit_notices();
+                Box::pin(crate::wide_area::report(&self.raft)).await?
             }
         };
         Ok(Bytes::from(encode_response(&response)))
+    }
+
+    #[boxed]
+    async fn append(&self, rpc: AppendEntriesRequest<Config>) -> Result<Response, String> {
+        self.floor.check_leader(&rpc.vote)?;
+        self.participant.heard(&rpc.vote);
+        let is_alone = rpc.entries.iter().any(|entry| self.election_guard.is_alone_after(entry));
+        let group = self.clone();
+        let append = async move { group.raft.append_entries(rpc).await.map_err(|e| e.to_string()) };
+        Ok(Response::Append(self.election_guard.deliver(is_alone, Box::pin(append)).await?.into()))
+    }
+
+    #[boxed]
+    async fn append_in_order(&self, rpc: AppendEntriesRequest<Config>) -> Result<Response, String> {
+        self.floor.check_leader(&rpc.vote)?;
+        let previous = rpc.prev_log_id.map(|id| id.index);
+        let wait = self.raft.wait(Some(OVERTAKEN_TIMEOUT));
+        // Otherwise the response is a conflict, and the leader sends them again.
+        let _ = wait
+            .metrics(|metrics| metrics.last_log_index >= previous, "the preceding entries")
+            .await;
+        self.append(rpc).await
+    }
+
+    #[boxed]
+    async fn consider_vote(
+        &self,
+        mut rpc: VoteRequest<Config>,
+        is_binding: bool,
+    ) -> Result<Response, String> {
+        self.floor.check_candidate(&rpc)?;
+        self.resolve_transfer(&mut rpc);
+        let response = match self.participant.refuses(&rpc, is_binding) {
+            Some(vote) => Ok(VoteResponse::new(vote, self.log.last(), false)),
+            None if is_binding => self.raft.vote(rpc).await,
+            None => {
+                self.end_lease_of_candidate(&rpc).await;
+                self.raft.pre_vote(rpc).await
+            }
+        };
+        response.map(Response::Vote).map_err(|error| error.to_string())
+    }
+
+    #[boxed]
+    async fn accept_transfer(&self, rpc: TransferLeaderRequest<Config>) -> Response {
+        self.participant.note_transfer(rpc.from_leader().leader_id.term);
+        Response::Transfer(matches!(self.raft.handle_transfer_leader(rpc).await, Ok(Ok(()))))
     }
 
     /// Opens a snapshot of what is applied here, for a member that must be rebuilt: head and chunks.

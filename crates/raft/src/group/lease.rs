@@ -1,9 +1,9 @@
-//! Ends a follower's lease early when its leader no longer needs it.
+//! Uses the leader's [read lease](crate::read_lease), and ends openraft's lease on a follower early.
 //!
-//! openraft starts a full lease whenever a follower opens, and refuses pre-votes meanwhile. That protects lease reads,
-//! which Meridian does not use, and would delay the first write to every sleeping partition.
+//! openraft starts a full lease whenever a follower opens, and refuses pre-votes meanwhile. Read leases do not rely on
+//! that, and it would delay the first write to every sleeping partition.
 //!
-//! Tested by `heartbeats/tests/lease.rs`.
+//! Tested by `heartbeats/tests/lease.rs` and `heartbeats/tests/read_lease.rs`.
 
 use super::Group;
 use crate::types::{Config, Vote};
@@ -12,6 +12,17 @@ use openraft::async_runtime::WatchReceiver;
 use openraft::raft::{TransferLeaderRequest, VoteRequest};
 
 impl Group {
+    /// Whether a strong read may begin without [`Group::read_barrier`]. Its result is valid only if
+    /// [`Group::holds_read_lease`] is true afterwards.
+    pub fn read_lease_covers_read(&self) -> bool {
+        !self.ticks.is_suspended()
+            && self.read_lease.covers_read(&self.raft.metrics().borrow_watched())
+    }
+
+    pub fn holds_read_lease(&self) -> bool {
+        self.read_lease.is_held(&self.raft.metrics().borrow_watched())
+    }
+
     /// A partition that opens with a purged log has slept, and has no leader. If its leader did stay awake, batched
     /// heartbeats provide the lease for the rest of the term.
     pub(super) async fn end_lease_after_sleep(&self) {
@@ -37,7 +48,7 @@ impl Group {
             from.filter(|from| from.leader_id.term == vote.leader_id.term).and(Some(vote));
     }
 
-    fn vote(&self) -> Vote {
+    pub(super) fn vote(&self) -> Vote {
         self.raft.server_metrics().borrow_watched().vote
     }
 

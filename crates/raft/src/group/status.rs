@@ -38,6 +38,13 @@ impl Group {
         self.log.sync_times()
     }
 
+    /// Whether a node is a voter or a learner.
+    pub fn has_member(&self, node: NodeId) -> bool {
+        let metrics = self.raft.server_metrics();
+        let metrics = openraft::async_runtime::WatchReceiver::borrow_watched(&metrics);
+        metrics.membership_config.get_node(&node.0).is_some()
+    }
+
     /// What this replica knows now.
     pub fn status(&self) -> GroupStatus {
         let metrics =

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use meridian_base::GroupId;
 use meridian_base::codec::{DecodeError, Reader, put_var};
 
-/// States that the sender leads a group in a term, and that the group's log ends at an applied entry.
+/// States that the sender leads a group in a term, and which entry the receiver must have applied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Beat {
     pub(super) group: GroupId,

@@ -5,7 +5,8 @@
 //! - A follower refuses votes for one lease after it last heard its leader, and campaigns an election timeout later.
 //!   A leader refuses votes, and accepts proposals, for one lease after a quorum confirmed. These are openraft's rules.
 //! - A replica that may have voted in a later term neither sends nor confirms heartbeats of an earlier one.
-//! - A leader with an unfinished proposal is not listed, so a group that hangs loses its followers.
+//! - A leader that stays busy for a heartbeat interval without applying anything is not listed, so a group that hangs
+//!   loses its followers.
 //!
 //! Tested by `tests.rs`.
 
@@ -14,6 +15,7 @@ use super::message::Beat;
 use crate::election_guard::ElectionGuard;
 use crate::machine::Machine;
 use crate::network::LocalAcks;
+use crate::read_lease::ReadLease;
 use crate::rt;
 use crate::ticks::Ticks;
 use crate::timing::Timing;
@@ -36,6 +38,7 @@ pub(crate) struct Participant {
     election_guard: Arc<ElectionGuard>,
     timing: Timing,
     local_acks: Arc<LocalAcks>,
+    read_lease: Arc<ReadLease>,
     heartbeats: OnceLock<Weak<Heartbeats>>,
     /// Each unfinished proposal holds a clone.
     proposals: Arc<()>,
@@ -44,8 +47,8 @@ pub(crate) struct Participant {
 
 #[derive(Default)]
 struct State {
-    /// Earlier terms are over for this replica: it was asked for its vote, or began to transfer its leadership.
-    term_min: u64,
+    /// The applied log index at the last check, if the group was busy.
+    busy_at: Option<u64>,
     following: Option<Following>,
     leading: Option<Leading>,
 }
@@ -66,8 +69,8 @@ impl Following {
 
 struct Leading {
     vote: Vote,
-    /// The state of the group at the last check, if it was idle.
-    idle: Option<Idle>,
+    /// The result of the last check.
+    listing: Option<Listing>,
     members: BTreeMap<NodeId, Member>,
     /// The time of the last acknowledgement that openraft received from [`LocalAcks`].
     renewed_at: Option<RaftInstant>,
@@ -77,14 +80,13 @@ struct Leading {
 #[derive(Default)]
 struct Member {
     latest: Option<(rt::Instant, Reply)>,
-    /// With the log index that the member had applied.
-    confirmed: Option<(rt::Instant, u64)>,
+    confirmed_at: Option<rt::Instant>,
 }
 
 /// A member's response to one heartbeat of a batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Reply {
-    /// It follows this leader and has applied everything.
+    /// It follows this leader and has applied what the heartbeat names.
     Confirmed,
     /// It needs the group's own heartbeats.
     Declined,
@@ -92,15 +94,26 @@ pub(super) enum Reply {
     Unreachable,
 }
 
-/// A group that this replica leads, and whose log is fully applied.
+/// A group that this replica leads, and in which it has applied an entry of its own term.
 #[derive(Clone)]
-pub(super) struct Idle {
-    pub(super) beat: Beat,
+pub(super) struct Listing {
+    group: GroupId,
     vote: Vote,
+    applied: u64,
+    /// The commit index that the members have been sent.
+    reported: u64,
+    /// Whether the whole log is applied, and no proposal is unfinished.
+    is_idle: bool,
     membership: Arc<StoredMembership>,
 }
 
-impl Idle {
+impl Listing {
+    /// The members of a busy group need not have applied anything, because entries are on their way.
+    pub(super) fn beat(&self) -> Beat {
+        let applied = if self.is_idle { self.applied.min(self.reported) } else { 0 };
+        Beat { group: self.group, term: self.vote.leader_id.term, applied }
+    }
+
     pub(super) fn others(&self) -> impl Iterator<Item = NodeId> {
         let members = self.membership.nodes().map(|(id, _)| *id);
         members.filter(|id| *id != self.vote.leader_id.voted_for).map(NodeId)
@@ -128,20 +141,19 @@ impl Leading {
             let latest = self.members.get(&other).and_then(|member| member.latest);
             latest.is_some_and(|(_, reply)| reply != Reply::Declined)
         };
-        !self.idle.as_ref().is_some_and(|idle| idle.others().all(is_content))
+        !self.listing.as_ref().is_some_and(|listing| listing.others().all(is_content))
     }
 
-    /// The members that confirmed a batch within the lease, with the log index that they had applied.
-    fn confirmed_within(&self, lease: Duration) -> impl Iterator<Item = (NodeId, u64)> {
-        self.members.iter().filter_map(move |(id, member)| {
-            let (at, applied) = member.confirmed?;
-            (at.elapsed() < lease).then_some((*id, applied))
-        })
+    /// The members that confirmed a batch within the lease.
+    fn confirmed_within(&self, lease: Duration) -> impl Iterator<Item = NodeId> {
+        let is_recent =
+            move |member: &Member| member.confirmed_at.is_some_and(|at| at.elapsed() < lease);
+        self.members.iter().filter(move |(_, member)| is_recent(member)).map(|(id, _)| *id)
     }
 
     fn has_lease(&self, membership: &StoredMembership, lease: Duration) -> bool {
         voters(membership).is_some_and(|voters| {
-            let confirmed = self.confirmed_within(lease).filter(|(id, _)| voters.contains(&id.0));
+            let confirmed = self.confirmed_within(lease).filter(|id| voters.contains(&id.0));
             confirmed.count() >= voters.len() / 2
         })
     }
@@ -154,7 +166,7 @@ impl Participant {
         ticks: Arc<Ticks>,
         election_guard: Arc<ElectionGuard>,
         timing: Timing,
-        local_acks: Arc<LocalAcks>,
+        (local_acks, read_lease): (Arc<LocalAcks>, Arc<ReadLease>),
     ) -> Arc<Participant> {
         let (heartbeats, proposals, state) = Default::default();
         Arc::new(Participant {
@@ -165,6 +177,7 @@ impl Participant {
             election_guard,
             timing,
             local_acks,
+            read_lease,
             heartbeats,
             proposals,
             state,
@@ -206,51 +219,65 @@ impl Participant {
         self.ticks.replace_under(leading.map(|leading| leading.vote).or(following));
     }
 
-    fn idle(&self, term_min: u64) -> Option<Idle> {
-        let metrics = self.raft.metrics();
+    fn listing(&self) -> Option<Listing> {
+        let (term_min, metrics) = (self.read_lease.term_min(), self.raft.metrics());
         let metrics = metrics.borrow_watched();
         let (vote, applied) = (metrics.vote, metrics.last_applied?);
         let term = vote.leader_id.term;
-        let is_idle = metrics.state.is_leader()
+        let leads = metrics.state.is_leader()
             && metrics.running_state.is_ok()
             && vote == Vote::new_committed(term, self.node.0)
             && term >= term_min
-            && applied.committed_leader_id().term == term
-            && metrics.last_log_index == Some(applied.index)
-            && Arc::strong_count(&self.proposals) == 1;
-        let beat = Beat { group: self.group, term, applied: applied.index };
-        let idle = is_idle.then(|| Idle {
-            beat,
+            && applied.committed_leader_id().term == term;
+        let listing = leads.then(|| Listing {
+            group: self.group,
             vote,
+            applied: applied.index,
+            reported: self.read_lease.reported_commit().unwrap_or(0),
+            is_idle: metrics.last_log_index == Some(applied.index)
+                && Arc::strong_count(&self.proposals) == 1,
             membership: Arc::clone(&metrics.membership_config),
         });
-        idle.filter(|idle| idle.is_voter(self.node) && idle.others().next().is_some())
+        listing.filter(|listing| listing.is_voter(self.node) && listing.others().next().is_some())
     }
 
-    /// Checks whether this replica belongs in the next batch, and resumes its own heartbeats if it does not.
-    pub(super) fn check_idle(&self) -> Option<Idle> {
+    /// The listing of a group in which a heartbeat can take the place of a ReadIndex round.
+    pub(super) fn idle_listing(&self) -> Option<Listing> {
+        self.listing().filter(|listing| listing.is_idle && !self.ticks.is_suspended())
+    }
+
+    /// Checks whether this replica belongs in the next regular batch, and resumes its own heartbeats if it does not.
+    pub(super) fn check(&self) -> Option<Listing> {
         let mut state = self.state();
-        let idle = self.idle(state.term_min).filter(|_| !self.ticks.is_suspended());
-        if let Some(Idle { vote, .. }) = idle
+        let listing = self.listing().filter(|_| !self.ticks.is_suspended());
+        let busy_at = listing.as_ref().filter(|it| !it.is_idle).map(|it| it.applied);
+        let hangs = std::mem::replace(&mut state.busy_at, busy_at) == busy_at && busy_at.is_some();
+        let listing = listing.filter(|_| !hangs);
+        if let Some(Listing { vote, .. }) = listing
             && state.leading.as_ref().is_none_or(|leading| leading.vote != vote)
         {
             let members = BTreeMap::new();
-            state.leading = Some(Leading { vote, idle: None, members, renewed_at: None });
+            state.leading = Some(Leading { vote, listing: None, members, renewed_at: None });
             state.following = None;
         }
-        state.leading.as_mut()?.idle.clone_from(&idle);
+        state.leading.as_mut()?.listing.clone_from(&listing);
         self.adjust_timer(&state);
-        idle
+        listing
     }
 
-    pub(super) fn record(&self, sent: &Idle, from: NodeId, sent_at: rt::Instant, reply: Reply) {
+    /// Extends the read lease, after a quorum has confirmed a heartbeat. `sent_at` is on [`rt::uptime`].
+    pub(super) fn renew_read_lease(&self, sent: &Listing, sent_at: Duration) {
+        self.read_lease.renew(sent.vote, *sent.membership.log_id(), sent_at);
+    }
+
+    pub(super) fn record(&self, sent: &Listing, from: NodeId, sent_at: rt::Instant, reply: Reply) {
         let mut state = self.state();
         let Some(leading) = state.leading.as_mut().filter(|one| one.vote == sent.vote) else {
             return;
         };
         let member = leading.members.entry(from).or_default();
         if reply == Reply::Confirmed {
-            member.confirmed = member.confirmed.max(Some((sent_at, sent.beat.applied)));
+            member.confirmed_at = member.confirmed_at.max(Some(sent_at));
         }
         if member.latest.is_none_or(|(at, _)| at <= sent_at)
             && member.latest.replace((sent_at, reply)).is_none_or(|(_, before)| before != reply)
@@ -262,7 +289,7 @@ impl Participant {
     /// Handles a heartbeat of a batch, and returns whether this replica confirms it.
     pub(super) fn follow(&self, from: NodeId, beat: &Beat, now: rt::Instant) -> bool {
         let (mut state, vote) = (self.state(), Vote::new_committed(beat.term, from.0));
-        if beat.term < state.term_min || self.vote() != vote {
+        if self.vote() != vote || !self.read_lease.promise(from, beat.term) {
             return false;
         }
         match state.following.as_mut().filter(|following| following.vote == vote) {
@@ -313,31 +340,25 @@ impl Participant {
             && !self.ticks.is_suspended()
     }
 
-    /// Returns this replica's vote if a lease forbids it to grant the request.
+    /// Returns this replica's vote if a lease or a promise forbids it to grant the request.
     pub(crate) fn refuses(&self, request: &VoteRequest<Config>, is_binding: bool) -> Option<Vote> {
-        let (mut state, vote) = (self.state(), self.vote());
+        let (state, vote) = (self.state(), self.vote());
         let follows = |one: &Following| one.vote == vote && one.heard_at.elapsed() < one.lease;
         let leads = |one: &Leading| {
             one.vote == vote && one.has_lease(&self.membership(), self.timing.lease())
         };
         let is_leased = state.following.as_ref().is_some_and(follows)
             || state.leading.as_ref().is_some_and(leads);
-        if is_leased
+        let is_refused = is_leased
             && request.leadership_transfer_from != Some(vote)
-            && vote.leader_id.term >= state.term_min
-        {
-            return Some(vote);
-        }
-        if is_binding {
-            state.term_min = state.term_min.max(request.vote.leader_id.term);
-        }
-        None
+            && vote.leader_id.term >= self.read_lease.term_min();
+        (is_refused || !self.read_lease.permits(request, is_binding)).then_some(vote)
     }
 
     /// Records that the leader of `term` is transferring its leadership, which ends its lease.
     pub(crate) fn note_transfer(&self, term: u64) {
         let mut state = self.state();
-        state.term_min = state.term_min.max(term.saturating_add(1));
+        self.read_lease.end_term(term);
         if let Some(following) = state.following.as_mut().filter(|f| f.vote.leader_id.term == term)
         {
             following.lease = Duration::ZERO;
@@ -365,7 +386,7 @@ impl Participant {
             if is_recent {
                 return Some(token);
             }
-            let offer = |(member, applied)| (member, (leading.vote, applied));
+            let offer = |member| (member, leading.vote);
             self.local_acks.offer(leading.confirmed_within(lease).map(offer).collect());
             (leading.vote, acked_at)
         };
@@ -393,8 +414,7 @@ impl Participant {
     /// Confirms the leadership of an idle group with a batch. False if that is not possible now.
     pub(crate) async fn confirm_leadership(self: &Arc<Self>) -> bool {
         let Some(heartbeats) = self.heartbeats.get().and_then(Weak::upgrade) else { return false };
-        let term_min = self.state().term_min;
-        let Some(Idle { vote, .. }) = self.idle(term_min) else { return false };
+        let Some(Listing { vote, .. }) = self.idle_listing() else { return false };
         heartbeats.confirm(Arc::clone(self)).await && self.vote() == vote
     }
 }

@@ -1,7 +1,9 @@
 //! Three nodes with several groups each, in simulated time.
 
+mod commit_notices;
 mod eviction;
 mod lease;
+mod read_lease;
 
 use super::*;
 use crate::codec::{Request, decode_request};
@@ -34,6 +36,7 @@ struct World {
     /// The end of a stall of the first node's log.
     stalled_until: Option<rt::Instant>,
     evicted: Option<NodeId>,
+    is_without_leases: bool,
     /// Added to the requests of the first node.
     delay: Duration,
 }
@@ -116,7 +119,9 @@ impl Cluster {
             let log = NodeLog::start(log, found, options);
             cluster.world().logs.push(log.clone());
             let port = Arc::new(Port(node, cluster.clone()));
-            let heartbeats = Heartbeats::new(port, Timing::REGIONAL);
+            let settings = cluster.clone();
+            let uses_leases = Box::new(move || !settings.world().is_without_leases);
+            let heartbeats = Heartbeats::new(port, Timing::REGIONAL, uses_leases);
             for id in (16..16 + GROUPS).map(|id| GroupId::Partition(PartitionId(id))) {
                 heartbeats.add(&cluster.open(node, id, log.clone()).await);
             }
@@ -198,6 +203,18 @@ fn idle_groups_share_one_message_per_peer_and_a_write_takes_one_round_trip() {
         }
         cluster.assert_first_leaders();
         assert_eq!(cluster.groups(3)[0].applied(), cluster.groups(1)[0].applied());
+    });
+}
+
+#[test]
+fn a_write_does_not_wake_the_watchers_of_a_follower() {
+    simulate(3, |cluster| async move {
+        let mut watch = cluster.groups(2)[0].watch();
+        watch.changed().await.unwrap();
+        cluster.groups(1)[0].propose(Bytes::new()).await.unwrap();
+        assert!(rt::timeout(Duration::from_secs(1), watch.changed()).await.is_err());
+        cluster.groups(1)[0].hand_over(NodeId(3)).await.unwrap();
+        rt::timeout(Duration::from_secs(1), watch.changed()).await.unwrap().unwrap();
     });
 }
 

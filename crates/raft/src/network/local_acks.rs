@@ -8,11 +8,10 @@
 //!
 //! - Nothing is acknowledged locally while a ReadIndex round is pending. openraft counts only messages that it created
 //!   after a round began, so no local acknowledgement ever confirms a read.
-//! - A message that is acknowledged locally contains nothing that the member lacks.
+//! - Only heartbeats are acknowledged locally. Entries and commit notices reach the member through another stream.
 
-use crate::types::{Config, Vote};
+use crate::types::Vote;
 use meridian_base::NodeId;
-use openraft::raft::AppendEntriesRequest;
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard};
 
@@ -22,8 +21,8 @@ pub(crate) struct LocalAcks(Mutex<State>);
 #[derive(Default)]
 struct State {
     pending_reads: usize,
-    /// The vote under which each member has confirmed, and the log index that it had applied.
-    offered: BTreeMap<NodeId, (Vote, u64)>,
+    /// The vote under which each member has confirmed.
+    offered: BTreeMap<NodeId, Vote>,
 }
 
 /// A pending ReadIndex round.
@@ -43,19 +42,16 @@ impl LocalAcks {
     }
 
     /// Allows one local acknowledgement for each of these members, and none for the others.
-    pub(crate) fn offer(&self, members: BTreeMap<NodeId, (Vote, u64)>) {
+    pub(crate) fn offer(&self, members: BTreeMap<NodeId, Vote>) {
         let mut state = self.state();
         if state.pending_reads == 0 {
             state.offered = members;
         }
     }
 
-    /// Whether a request without entries counts as acknowledged without being sent.
-    pub(crate) fn take(&self, to: NodeId, request: &AppendEntriesRequest<Config>) -> bool {
-        self.state().offered.remove(&to).is_some_and(|(vote, applied)| {
-            let mut named = request.prev_log_id.iter().chain(&request.leader_commit);
-            request.vote == vote && named.all(|id| id.index <= applied)
-        })
+    /// Whether a heartbeat counts as acknowledged without being sent.
+    pub(crate) fn take(&self, to: NodeId, vote: Vote) -> bool {
+        self.state().offered.remove(&to) == Some(vote)
     }
 }
 
@@ -68,30 +64,20 @@ impl Drop for PendingRead<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::log_id;
 
     #[test]
-    fn only_a_heartbeat_without_news_and_without_a_pending_read_is_acknowledged() {
+    fn only_one_heartbeat_of_the_same_vote_without_a_pending_read_is_acknowledged() {
         let (acks, vote, member) = (LocalAcks::default(), Vote::new_committed(2, 1), NodeId(2));
-        let offer = || acks.offer(BTreeMap::from([(member, (vote, 7))]));
-        let take = |vote, commit| {
-            let (prev_log_id, leader_commit) = (Some(log_id(2, 7)), Some(log_id(2, commit)));
-            let entries = Vec::new();
-            acks.take(member, &AppendEntriesRequest { vote, prev_log_id, leader_commit, entries })
-        };
-        for (vote, commit, expected) in
-            [(vote, 7, true), (vote, 8, false), (Vote::new_committed(3, 1), 7, false)]
-        {
-            offer();
-            assert_eq!(take(vote, commit), expected);
-        }
+        let offer = || acks.offer(BTreeMap::from([(member, vote)]));
+        offer();
+        assert!(!acks.take(member, Vote::new_committed(3, 1)));
         offer();
         let read = acks.begin_read();
-        assert!(!take(vote, 7), "offered before the read");
+        assert!(!acks.take(member, vote), "offered before the read");
         offer();
-        assert!(!take(vote, 7), "offered during the read");
+        assert!(!acks.take(member, vote), "offered during the read");
         drop(read);
         offer();
-        assert!(take(vote, 7) && !take(vote, 7));
+        assert!(acks.take(member, vote) && !acks.take(member, vote));
     }
 }

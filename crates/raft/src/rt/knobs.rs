@@ -72,6 +72,12 @@ pub enum Planted {
     MoveWithoutProof,
     /// An item expires without waiting for the renewals of other regions.
     EarlyExpiry,
+    /// A read lease is renewed when a heartbeat is sent.
+    LeaseWithoutQuorum,
+    /// A read lease lasts for its full time although its term has ended.
+    LeaseSurvivesTransfer,
+    /// The clock of read leases stops while its process is paused.
+    LeaseIgnoresPause,
 }
 
 /// The default changes nothing.

@@ -18,6 +18,7 @@
 //!
 //! Tested below and by the simulation's replay test: one seed, one history.
 
+use super::process_clock::ProcessClock;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use std::cell::RefCell;
@@ -28,6 +29,7 @@ use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::task::{Context, Poll, Wake, Waker};
+use std::time::Duration;
 use tokio::time::Instant;
 
 /// Task turns at one virtual instant above which the tasks are taken to be in a busy loop, and panic.
@@ -69,6 +71,8 @@ struct Simulation {
     killed: BTreeSet<Process>,
     /// The paused processes, each with its tasks that were picked meanwhile.
     paused: BTreeMap<Process, Vec<Arc<Task>>>,
+    seed: u64,
+    clocks: BTreeMap<Process, ProcessClock>,
     panics: Vec<Panicked>,
     /// A hash of every decision, and of everything passed to [`trace`].
     trace: u64,
@@ -155,6 +159,8 @@ pub fn simulate(seed: u64) {
         tasks: BTreeMap::new(),
         killed: BTreeSet::new(),
         paused: BTreeMap::new(),
+        seed,
+        clocks: BTreeMap::new(),
         panics: Vec::new(),
         trace: 0,
         instant: None,
@@ -201,6 +207,12 @@ pub(super) fn random() -> Option<u64> {
     with(|s| s.rng.next_u64())
 }
 
+/// The clock of the running process; none outside of a simulation.
+pub(super) fn uptime() -> Option<Duration> {
+    let counts_pauses = !super::is_planted(super::Planted::LeaseIgnoresPause);
+    with(|s| s.clock(s.current).read(counts_pauses))
+}
+
 /// Drops every task of a process where it stands. It cannot come back: a restarted node is another
 /// process.
 pub fn kill(process: Process) {
@@ -217,13 +229,17 @@ pub fn kill(process: Process) {
 
 /// Lets no task of a process run until [`resume`]; its timers go on.
 pub fn pause(process: Process) {
-    with(|s| _ = s.paused.entry(process).or_default());
+    with(|s| {
+        s.paused.entry(process).or_default();
+        s.clock(process).pause();
+    });
 }
 
 /// Lets the tasks of a paused process run again.
 pub fn resume(process: Process) {
     with(|s| {
         s.ready.extend(s.paused.remove(&process).unwrap_or_default());
+        s.clock(process).resume();
         s.unsettle();
     });
 }
@@ -246,6 +262,10 @@ pub async fn conduct() {
 impl Simulation {
     fn record(&mut self, value: u64) {
         self.trace = (self.trace.rotate_left(23) ^ value).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    }
+
+    fn clock(&mut self, process: Process) -> &mut ProcessClock {
+        self.clocks.entry(process).or_insert_with(|| ProcessClock::new(self.seed, process))
     }
 
     fn new_task(&mut self, process: Option<Process>) -> Arc<Task> {

@@ -62,7 +62,7 @@ impl NodeContext {
     #[boxed]
     pub async fn contents(&self, partitions: Vec<PartitionId>) -> BTreeMap<PartitionId, Contents> {
         let catalog = self.catalog();
-        let of_one = async |id: PartitionId| match self.hosting.contents(id) {
+        let of_one = async |id: PartitionId| match self.hosting.current_contents(id).await {
             Some(contents) => Some(contents),
             None => self.ask_contents(catalog.partition(id)?).await,
         };

@@ -11,8 +11,8 @@ use meridian_base::PartitionId;
 use meridian_base::{GroupId, LogIndex, NodeId, TableId, boxed};
 use meridian_control::planner::Span;
 use meridian_control::planner::{Limits, Observed, Progress};
-use meridian_raft::GroupStatus;
-use meridian_transport::{CallError, Kind, LinkState};
+use meridian_raft::{Group, GroupStatus};
+use meridian_transport::{CallError, Kind, LinkState, SHARED_OBSERVATIONS};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -76,6 +76,8 @@ pub enum Scope {
     All,
     /// Those that do not sleep.
     Awake,
+    /// The awake partitions of which this node is a member, and the control groups.
+    SharedWith(NodeId),
     Some(Vec<GroupId>),
 }
 
@@ -84,15 +86,22 @@ pub fn observed_here(node: &NodeContext, scope: &Scope) -> ControlAnswer {
     let known = match scope {
         Scope::All => node.hosting.led(),
         Scope::Awake => node.hosting.led_awake(),
+        Scope::SharedWith(member) => {
+            let is_shared = |group: &Group| {
+                group.leading().is_some()
+                    && (group.has_member(*member) || !matches!(group.id(), GroupId::Partition(_)))
+            };
+            node.hosting.map_groups(|group| is_shared(group).then(|| (group.id(), group.status())))
+        }
         Scope::Some(groups) => {
             groups.iter().filter_map(|id| Some((*id, node.hosting.status(*id)?))).collect()
         }
     };
     let led = known.iter().filter_map(|(id, status)| {
         let mut observation = observe(*id, status)?;
-        // Every node asks every other one for the awake groups, and needs only their progress.
+        // Health checks need only the progress of the groups.
         if let GroupId::Partition(id) = *id
-            && *scope != Scope::Awake
+            && matches!(scope, Scope::All | Scope::Some(_))
         {
             let is_asleep = node.hosting.sleeping_partition(id).is_some();
             observation.bytes = node.hosting.contents(id).map(|contents| contents.bytes());
@@ -198,7 +207,7 @@ pub async fn observe_region(node: &NodeContext, scope: &Scope) -> Seen {
     }
     for (group, (_, observed)) in &mut seen.groups {
         if let GroupId::Partition(id) = group
-            && id.is_cluster_wide()
+            && node.control.region_state().is_strong(*id)
         {
             restrict_to_region(node, *id, observed);
         }
@@ -230,7 +239,7 @@ async fn ask_other_regions(node: &NodeContext, scope: &Scope) -> Vec<(NodeId, Ve
             .filter(|id| id.is_cluster_wide())
             .map(|id| GroupId::Partition(*id));
         let is_asked = |id: &GroupId| match scope {
-            Scope::All | Scope::Awake => true,
+            Scope::All | Scope::Awake | Scope::SharedWith(_) => true,
             Scope::Some(groups) => groups.contains(id),
         };
         groups.extend(ids.filter(is_asked).map(GroupId::to_u64));
@@ -296,7 +305,10 @@ pub async fn ask(node: &NodeContext, other: NodeId, scope: &Scope) -> Option<Con
     };
     let request = match scope {
         Scope::All => ControlRequest::Observe,
-        Scope::Awake => ControlRequest::ObserveAwake,
+        Scope::SharedWith(_) if node.peers.protocol(other) >= Some(SHARED_OBSERVATIONS) => {
+            ControlRequest::ObserveShared
+        }
+        Scope::Awake | Scope::SharedWith(_) => ControlRequest::ObserveAwake,
         Scope::Some(groups) => {
             let groups = groups.iter().map(|group| group.to_u64()).collect();
             ControlRequest::ObserveSome { groups }

@@ -39,8 +39,11 @@ impl Items {
         if *position.borrow() >= wanted {
             return;
         }
+        let began = rt::now();
+        hosted.group.subscribe_to_commits().await;
         let caught_up = position.wait_for(|shown| *shown >= wanted);
-        if Box::pin(rt::timeout(CATCH_UP_TIMEOUT, caught_up)).await.is_err() {
+        let timeout = CATCH_UP_TIMEOUT.saturating_sub(began.elapsed());
+        if Box::pin(rt::timeout(timeout, caught_up)).await.is_err() {
             self.written.lock().expect("no holder panics").remove(&partition);
         }
     }

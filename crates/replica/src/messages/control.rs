@@ -45,6 +45,8 @@ pub enum ControlRequest {
     },
     /// The same for the groups that are awake. Nodes of release 0.1.0 do not support it.
     ObserveAwake,
+    /// The same for those that have the sender as a member, and for the region group. Requires protocol version 5.
+    ObserveShared,
     /// Carry out a change of a group that you lead.
     Step(GroupStep),
     Regions(RegionsRequest),

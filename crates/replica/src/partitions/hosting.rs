@@ -13,9 +13,9 @@ use crate::partitions::barrier::Barrier;
 use crate::partitions::guard::CatalogConfirmation;
 use crate::partitions::load::Load;
 use crate::partitions::parked_hold::ParkedHold;
-use crate::partitions::partition_machine::{Access, SharedReplica};
+use crate::partitions::partition_machine::SharedReplica;
 use crate::partitions::pipeline::{Order, TableSettings, Work};
-use crate::partitions::range_reads::{RangeReads, time_read};
+use crate::partitions::range_reads::RangeReads;
 use crate::partitions::rpo_gate::RpoGate;
 use crate::partitions::strong::StrongReplica;
 use crate::refused::Refused;
@@ -23,12 +23,10 @@ use crate::sleep::closed_replicas::SleepingPartition;
 use crate::sleep::sleep_state::SleepState;
 use crate::tasks::task_board::TaskBoard;
 use meridian_base::{GroupId, LogIndex, PartitionId, Position, TableId, boxed};
-use meridian_model::Key;
-use meridian_partition::read::Stamped;
 use meridian_partition::transact::{Abandoned, Transact, TransactAnswer};
 use meridian_partition::{
-    ClosedCommitTime, ClosedTimestamp, Consumer, Get, GetOutcome, IndexBatch, Marks, Page,
-    PageRequest, PartitionError, PartitionSpec, Replicated, Write, WriteOutcome, read,
+    ClosedCommitTime, ClosedTimestamp, Consumer, IndexBatch, Marks, PartitionSpec, Replicated,
+    Write, WriteOutcome,
 };
 use meridian_raft::{Group, GroupStatus, rt};
 use meridian_storage::Engine;
@@ -78,10 +76,6 @@ pub struct HostedPartition {
 /// What a pipeline was told.
 pub type SettingsSender = watch::Sender<TableSettings>;
 
-fn broken(error: &PartitionError) -> Refused {
-    Refused::Broken(error.to_string())
-}
-
 /// How long a replica that sleeps may take to open.
 const WAKE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a replica that another member knows already may take to be made here: less than an election timeout.
@@ -92,10 +86,10 @@ impl HostedPartition {
         &self,
         make: impl FnOnce(oneshot::Sender<Result<T, Refused>>) -> Work,
     ) -> Result<T, Refused> {
+        // Reserving first keeps the work out of this future, which every write allocates.
+        let slot = self.queue.reserve().await.map_err(|_| Refused::NotLeader { hint: None })?;
         let (reply, answer) = oneshot::channel();
-        if self.queue.send(make(reply)).await.is_err() {
-            return Err(Refused::NotLeader { hint: None });
-        }
+        slot.send(make(reply));
         // A pipeline that is gone may have proposed: the outcome is not known.
         answer.await.unwrap_or(Err(Refused::Unknown))
     }
@@ -150,23 +144,6 @@ impl HostedPartition {
     /// What transactions have left behind since before a time, ms, if this replica leads.
     pub async fn abandoned(&self, before_ms: u64) -> Result<Abandoned, Refused> {
         self.ask(|reply| Work::Abandoned(before_ms, reply)).await
-    }
-
-    /// Reads items for a transaction, if this replica leads, each with a stamp.
-    pub async fn stamped(&self, keys: &[Key]) -> Result<Vec<Stamped>, Refused> {
-        self.strong().await?;
-        let term = self.group.leading().unwrap_or(0);
-        let engine = Arc::clone(&self.engine);
-        let (last_delete, view) =
-            self.replica.inspect(move |replica| (replica.last_delete(), engine.view())).await;
-        let view = view.map_err(|e| Refused::Broken(e.to_string()))?;
-        self.check_access()?;
-        keys.iter()
-            .map(|key| {
-                Stamped::read(view.as_ref(), &self.spec, key, (term, last_delete))
-                    .map_err(|e| broken(&e))
-            })
-            .collect()
     }
 
     /// Takes entries of an index, if this replica leads.
@@ -250,48 +227,6 @@ impl HostedPartition {
         self.ask(Work::CloseCommits).await
     }
 
-    /// Waits until a strong read may read the engine.
-    async fn strong(&self) -> Result<(), Refused> {
-        let began = rt::now();
-        self.barrier.pass().await?;
-        meridian_api::timing::add(|phases| phases.raft += began.elapsed());
-        let freeze = self.replica.marks().freeze;
-        freeze.map_or(Ok(()), |freeze| Err(Refused::Held(freeze)))
-    }
-
-    /// Refuses a read of items that are not this replica's. It must both precede and follow the read, or the opening of
-    /// the view, because a seal or a snapshot may intervene.
-    fn check_access(&self) -> Result<(), Refused> {
-        match self.replica.access() {
-            Access::Owner => Ok(()),
-            Access::Empty => Err(Refused::NotLeader { hint: None }),
-            Access::Disowned => Err(Refused::Elsewhere),
-        }
-    }
-
-    /// Reads one item: the newest, if this replica leads, or what is applied here.
-    pub async fn get(&self, get: &Get, strong: bool) -> Result<GetOutcome, Refused> {
-        if strong {
-            self.strong().await?;
-        }
-        self.check_access()?;
-        let (found, _) = time_read(|| read::get(self.engine.as_ref(), &self.spec, get));
-        self.check_access()?;
-        found.map_err(|e| broken(&e))
-    }
-
-    pub async fn page(&self, request: &PageRequest, strong: bool) -> Result<Page, Refused> {
-        if strong {
-            self.strong().await?;
-        }
-        let open = || {
-            self.check_access()?;
-            let view = self.engine.view().map_err(|e| Refused::Broken(e.to_string()))?;
-            self.check_access().map(|()| view)
-        };
-        self.range_reads.page(&self.admission, open, &self.spec, request).await
-    }
-
     /// Follows the end of the change log.
     pub fn position(&self) -> watch::Receiver<Position> {
         self.replica.position()
@@ -348,6 +283,11 @@ impl Hosting {
     /// The groups that are open.
     pub fn groups(&self) -> Vec<Group> {
         self.groups.read().expect("no holder panics").values().cloned().collect()
+    }
+
+    /// Inspects the open groups without cloning them. `inspect` must not open or close one.
+    pub fn map_groups<T>(&self, inspect: impl FnMut(&Group) -> Option<T>) -> Vec<T> {
+        self.groups.read().expect("no holder panics").values().filter_map(inspect).collect()
     }
 
     /// The replica of a partition, where it is open.
@@ -421,8 +361,7 @@ impl Hosting {
 
     /// What the open replicas that lead know of their groups.
     pub fn led_awake(&self) -> Vec<(GroupId, GroupStatus)> {
-        let open = self.groups().into_iter().filter(|group| group.leading().is_some());
-        open.map(|group| (group.id(), group.status())).collect()
+        self.map_groups(|group| group.leading().map(|_| (group.id(), group.status())))
     }
 
     /// The same of all replicas, open or not.
@@ -460,6 +399,14 @@ impl Hosting {
             }
             Place::Asleep(sleeping) => sleeping.contents.clone(),
         })
+    }
+
+    /// The same including the commits that its leader has deferred, for a client.
+    pub async fn current_contents(&self, id: PartitionId) -> Option<Contents> {
+        if let Some(hosted) = self.partition(id) {
+            hosted.group.refresh_for_read().await;
+        }
+        self.contents(id)
     }
 
     /// The replica of a partition, opened first where it sleeps: for a request, which needs a leader too. None

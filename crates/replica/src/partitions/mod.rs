@@ -5,6 +5,7 @@ mod client_writes;
 pub mod guard;
 pub mod handover_fence;
 pub mod hosting;
+mod item_reads;
 pub mod load;
 pub mod marked_views;
 pub mod parked_hold;

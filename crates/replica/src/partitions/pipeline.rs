@@ -16,6 +16,7 @@
 //! Tested by every simulation seed.
 
 mod batching_delay;
+mod orders;
 mod parked;
 mod queue;
 mod settle;
@@ -53,8 +54,6 @@ const DRAIN_BYTES_MAX: usize = 1024 * 1024;
 const IN_FLIGHT_MAX: usize = 8;
 /// The same in a group that spans regions, where each takes a long round trip.
 const IN_FLIGHT_MAX_WIDE_AREA: usize = 32;
-/// How long a partition that is to be frozen or sealed turns new transactions away before it is asked again.
-const FREEZE_TIMEOUT_MS: u64 = 1_000;
 /// Backoff between attempts to propose `Begin`, which a leader without a quorum rejects
 /// immediately.
 const BEGIN_BACKOFF: Duration = Duration::from_millis(20);
@@ -256,6 +255,7 @@ impl Pipeline {
 
     fn lose(&mut self) {
         self.state = State::Following;
+        self.options.group.defer_commit_notices(false);
         self.unparked = None;
         self.batching = BatchingDelay::default();
         self.settled.send_replace(Settled::default());
@@ -384,6 +384,11 @@ impl Pipeline {
         let Some(sealed) = self.options.evaluator.seal(self.options.clock.now_ms()) else { return };
         let answers = std::mem::take(&mut self.answers);
         let (incarnation, sequence) = (self.incarnation, sealed.sequence);
+        // The children of a split have no quorum until the followers have applied the seal.
+        self.options.group.defer_commit_notices(
+            self.options.evaluator.marks().seal.is_none()
+                && (self.options.feature_level)().allows(Feature::DeferredCommitNotices),
+        );
         let proposed = self.options.group.propose_in_term(term, Bytes::from(sealed.command)).await;
         self.in_flight.push_back(Box::pin(async move {
             let result = match proposed {
@@ -500,47 +505,6 @@ impl Pipeline {
             }
         }
         Ok(Evaluated::Answer { outcome: outcomes, after })
-    }
-
-    fn order(&mut self, order: Order, now_ms: u64) -> Result<Evaluated<bool>, PartitionError> {
-        let evaluator = &mut self.options.evaluator;
-        let sequence = match order {
-            Order::StartConsumer(reader) => evaluator.start_consumer(reader),
-            Order::Cursor(reader, position) => evaluator.cursor(reader, position),
-            Order::DropConsumer(reader) => evaluator.drop_consumer(reader),
-            Order::Received(received) => evaluator.received(received),
-            Order::Generations(next) => evaluator.advance_generations(next),
-            Order::OverLink(it) if evaluator.admits(it.0) => return self.order(it.1, now_ms),
-            Order::OverLink(_) => return Ok(Evaluated::Busy),
-            Order::ForgetRegion(region) => evaluator.forget_region(region),
-            Order::Freeze { epoch, target } => {
-                evaluator.refuse_transactions(now_ms + FREEZE_TIMEOUT_MS);
-                evaluator.freeze_for(epoch, target)
-            }
-            Order::PrepareSplit { memory_bytes_max } => {
-                evaluator.prepare_split(memory_bytes_max);
-                None
-            }
-            Order::Seal(boundary, children) => {
-                evaluator.refuse_transactions(now_ms + FREEZE_TIMEOUT_MS);
-                evaluator.seal_for_split(*boundary, children)
-            }
-            Order::CancelSplit => {
-                evaluator.cancel_split();
-                None
-            }
-            Order::Thaw { epoch } => evaluator.thaw(epoch),
-            Order::Trim(upto) => evaluator.trim(upto)?,
-            Order::Expire(due) => evaluator.expire(due, now_ms)?,
-            Order::Schedule(items) => evaluator.schedule(items)?,
-            Order::DropTombstones { stones, stores_limits } => {
-                evaluator.drop_tombstones(&stones, stores_limits)?
-            }
-        };
-        Ok(match sequence {
-            Some(sequence) => Evaluated::Write { outcome: true, sequence },
-            None => Evaluated::Answer { outcome: false, after: evaluator.pending() },
-        })
     }
 
     fn settle<T: Send + 'static>(

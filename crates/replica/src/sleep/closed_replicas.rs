@@ -18,8 +18,8 @@ use meridian_base::{GroupId, Hlc, LogIndex, NodeId, PartitionId, Position, Recei
 use meridian_control::region::{STREAM_KEPT_MS, TableRecord};
 use meridian_partition::evaluator::next_expiry_s;
 use meridian_partition::{
-    Consumer, Marks, PartitionError, PartitionReplica, PartitionSpec, ReadLimits, layout, read,
-    read_changes,
+    Consumer, ConsumerView, Marks, PartitionError, PartitionReplica, PartitionSpec, ReadLimits,
+    layout, read, read_changes,
 };
 use meridian_raft::log::NodeLog;
 use meridian_raft::machine::Applied;
@@ -89,10 +89,20 @@ struct Due {
     maintenance_ms: Option<u64>,
 }
 
+/// The marks as this region sees them, which matters if another region converted the table.
+fn own_marks(replica: &PartitionReplica) -> Arc<Marks> {
+    let (spec, stored) = (replica.spec(), replica.marks());
+    let view =
+        |native| ConsumerView { own: spec.region, native, had_parent: native == spec.region };
+    spec.partition
+        .assigned_by()
+        .map_or_else(|| Arc::clone(stored), |it| view(it).marks(stored).into())
+}
+
 impl Due {
-    fn of(replica: &PartitionReplica, now_ms: u64) -> Result<Due, PartitionError> {
+    fn of(replica: &PartitionReplica, marks: &Marks, now_ms: u64) -> Result<Due, PartitionError> {
         let (engine, partition) = (replica.engine().as_ref(), replica.spec().partition);
-        let stream = replica.marks().cursors.get(&Consumer::Stream).copied();
+        let stream = marks.cursors.get(&Consumer::Stream).copied();
         let oldest = |cursor| {
             let first = ReadLimits { records: 1, bytes: usize::MAX };
             let page = read_changes(engine, partition, cursor, first)?;
@@ -102,7 +112,7 @@ impl Due {
         let own_ms = partition.0.wrapping_mul(0x9e37_79b9) % MAINTAINED_EVERY_MS;
         let next_ms = (now_ms + own_ms + 1).next_multiple_of(MAINTAINED_EVERY_MS) - own_ms;
         Ok(Due {
-            maintenance_ms: replica.marks().cursors.get(&Consumer::Archive).map(|_| next_ms),
+            maintenance_ms: marks.cursors.get(&Consumer::Archive).map(|_| next_ms),
             expires_s: next_expiry_s(engine, partition)?.filter(|_| replica.owns_items()),
             keeps_stream: stream.is_some(),
             oldest_change_ms: stream.map(oldest).transpose()?.flatten(),
@@ -131,12 +141,13 @@ impl SleepingPartition {
         let status = closed::status(log, node, GroupId::Partition(spec.partition), &applied)?;
         let contents = Contents::of(replica.header(), replica.marks());
         let (position, engine) = (replica.header().position, Arc::clone(replica.engine()));
-        let due = Due::of(replica, now_ms).map_err(std::io::Error::other)?;
+        let marks = own_marks(replica);
+        let due = Due::of(replica, &marks, now_ms).map_err(std::io::Error::other)?;
         // A prepare can commit while the group closes. Nothing may then be closed beyond its version or commit time.
         let is_resolved =
             is_empty(replica, [layout::intents(spec.partition)]).map_err(std::io::Error::other)?;
-        let cursors = replica.marks().cursors.iter();
-        let caught_up = cursors.filter(|(_, cursor)| is_resolved && **cursor == position);
+        let caught_up =
+            marks.cursors.iter().filter(|(_, cursor)| is_resolved && **cursor == position);
         Ok(SleepingPartition {
             spec,
             status,
@@ -148,7 +159,7 @@ impl SleepingPartition {
             agreed: None,
             all_slept: AtomicBool::new(false),
             caught_up: caught_up.map(|(consumer, _)| *consumer).collect(),
-            marks: Mutex::new(Arc::new(Marks::clone(replica.marks()))),
+            marks: Mutex::new(Arc::clone(&marks)),
             acknowledged: Mutex::default(),
             is_sealed: !replica.owns_items(),
             due,
@@ -252,7 +263,7 @@ pub fn can_sleep(
     replica: &PartitionReplica,
     settings: &TableSettings,
 ) -> Result<bool, PartitionError> {
-    let (marks, end) = (replica.marks(), replica.header().position);
+    let (marks, end) = (own_marks(replica), replica.header().position);
     let has_all = |index: u64| marks.cursors.get(&Consumer::Index(index)) == Some(&end);
     let is_known = |consumer: &Consumer| match consumer {
         Consumer::Stream => true,

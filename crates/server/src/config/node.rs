@@ -39,6 +39,7 @@ struct RawNodeConfig {
     advertise_peer: Field<String>,
     seeds: Field<Vec<String>>,
     auto_join: Field<bool>,
+    read_leases: Field<bool>,
     data_dir: Field<PathBuf>,
     engine: Field<String>,
     engine_memory_bytes: Field<u64>,
@@ -110,6 +111,8 @@ pub struct NodeConfig {
     pub seeds: Vec<Address>,
     /// Whether the node joins its cluster, or rejoins it with an empty directory, without `node add`.
     pub auto_join: bool,
+    /// Whether its leaders serve strong reads under a lease.
+    pub read_leases: bool,
     /// Where the data is.
     pub data_dir: PathBuf,
     /// What keeps the data.
@@ -287,6 +290,9 @@ impl NodeConfig {
         if self.auto_join {
             lines.push("auto_join = true".to_owned());
         }
+        if self.read_leases {
+            lines.push("read_leases = true".to_owned());
+        }
         if self.allow_faults {
             lines.push("allow_faults = true".to_owned());
         }
@@ -457,6 +463,7 @@ fn validate(raw: RawNodeConfig, kinds: &dyn StoreKinds) -> Result<NodeConfig, Co
     });
     let require_s3_permissions = r.or("require_s3_permissions", raw.require_s3_permissions, false);
     let allow_faults = r.or("allow_faults", raw.allow_faults, false);
+    let read_leases = r.or("read_leases", raw.read_leases, false);
     let auto_join = r.or("auto_join", raw.auto_join, false);
     let is_authenticated = cluster_secret_file.is_some() || tls.nodes == TlsMode::Required;
     if auto_join && !is_authenticated && r.is_clean("cluster_secret_file") {
@@ -480,6 +487,7 @@ fn validate(raw: RawNodeConfig, kinds: &dyn StoreKinds) -> Result<NodeConfig, Co
             advertise_peer: peer.advertise,
             seeds,
             auto_join,
+            read_leases,
             data_dir,
             engine,
             encryption,

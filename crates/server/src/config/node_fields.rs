@@ -57,6 +57,12 @@ pub const NODE_FIELDS: &[FieldDoc] = &[
         "`false`",
         "Whether this node joins its cluster without `meridian admin node add`, and [rejoins](../operations/lost-node.md) it after losing its data directory. Requires `cluster_secret_file`, or `tls.peers = \"required\"`.",
     ),
+    doc(
+        "read_leases",
+        "`true` or `false`",
+        "`false`",
+        "Whether this node serves strong reads under a [leader lease](../internals/requests.md#read-leases), which saves a round of messages. It takes effect at feature level 3, and assumes that no node's clock runs 25 % faster than another's. Leave it off if a hypervisor can pause a machine without advancing its clock.",
+    ),
     doc("data_dir", "a path", "", "Data directory. It cannot be reused by another node."),
     doc("engine", "`\"lsm\"` or `\"sled\"`", "`\"lsm\"`", "Storage engine."),
     doc(

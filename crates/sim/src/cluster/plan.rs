@@ -6,6 +6,7 @@
 use crate::cluster::record::event::{Event, Kind};
 use crate::cluster::workload::tables::{ACCOUNTS, COLD, ITEMS, MOVED, REGISTERS, SCRATCH};
 use crate::random::Dice;
+use meridian_base::NodeId;
 use meridian_control::feature_level::FeatureLevel;
 use meridian_control::rpo_limit::RpoLimit;
 use meridian_replica::options::SplitLimits;
@@ -229,6 +230,11 @@ impl Plan {
         let differ =
             self.rpo_limit.is_none() && self.strong.is_some_and(|it| it.has_regional_clocks);
         Duration::from_millis(if differ { REGION_CLOCK_STEP_MS * region as u64 } else { 0 })
+    }
+
+    /// One node in five has the setting off, and must honour the leases of the others.
+    pub fn has_read_leases(&self, node: NodeId) -> bool {
+        Dice::new(self.seed, xxh64(b"read leases", node.0)).chance(800)
     }
 
     pub fn enables(&self, event: Event) -> bool {

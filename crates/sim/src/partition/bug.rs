@@ -1,5 +1,6 @@
 //! Bugs planted in the product to show that the simulation finds them.
 
+use meridian_raft::rt;
 use meridian_storage::engine::lsm_tree::Planted;
 
 /// A planted bug.
@@ -22,11 +23,15 @@ pub enum Bug {
     RemovedWhileRead,
     /// A tree shows what is loaded before it is durable.
     ShownTooEarly,
+    /// See [`rt::Planted`] for the bugs of read leases.
+    LeaseWithoutQuorum,
+    LeaseSurvivesTransfer,
+    LeaseIgnoresPause,
 }
 
 impl Bug {
     /// All of them.
-    pub const ALL: [Bug; 8] = [
+    pub const ALL: [Bug; 11] = [
         Bug::AckBeforeQuorum,
         Bug::AckBeforeFsync,
         Bug::FenceByTerm,
@@ -35,7 +40,19 @@ impl Bug {
         Bug::OldestWins,
         Bug::RemovedWhileRead,
         Bug::ShownTooEarly,
+        Bug::LeaseWithoutQuorum,
+        Bug::LeaseSurvivesTransfer,
+        Bug::LeaseIgnoresPause,
     ];
+
+    pub fn of_read_lease(self) -> Option<rt::Planted> {
+        match self {
+            Bug::LeaseWithoutQuorum => Some(rt::Planted::LeaseWithoutQuorum),
+            Bug::LeaseSurvivesTransfer => Some(rt::Planted::LeaseSurvivesTransfer),
+            Bug::LeaseIgnoresPause => Some(rt::Planted::LeaseIgnoresPause),
+            _ => None,
+        }
+    }
 
     /// The fault that is planted into the tree itself.
     pub fn of_tree(self) -> Option<Planted> {
@@ -43,11 +60,7 @@ impl Bug {
             Bug::OldestWins => Some(Planted::OldestWins),
             Bug::RemovedWhileRead => Some(Planted::RemovedWhileRead),
             Bug::ShownTooEarly => Some(Planted::ShownTooEarly),
-            Bug::AckBeforeQuorum
-            | Bug::AckBeforeFsync
-            | Bug::FenceByTerm
-            | Bug::AnswersAtOnce
-            | Bug::ListNotSynced => None,
+            _ => None,
         }
     }
 
@@ -62,6 +75,9 @@ impl Bug {
             Bug::OldestWins => "oldest-wins",
             Bug::RemovedWhileRead => "removed-while-read",
             Bug::ShownTooEarly => "shown-too-early",
+            Bug::LeaseWithoutQuorum => "lease-without-quorum",
+            Bug::LeaseSurvivesTransfer => "lease-survives-transfer",
+            Bug::LeaseIgnoresPause => "lease-ignores-pause",
         }
     }
 

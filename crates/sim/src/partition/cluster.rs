@@ -55,6 +55,7 @@ pub struct Cluster {
     pub net: Arc<Net>,
     pub recorder: Arc<Recorder>,
     seed: u64,
+    plan: Plan,
     bug: Option<Bug>,
 }
 
@@ -96,6 +97,7 @@ impl Cluster {
             net: Net::new(seed, bug),
             recorder: Arc::default(),
             seed,
+            plan: *plan,
             bug,
         })
     }
@@ -128,6 +130,8 @@ impl Cluster {
             net: Arc::clone(&self.net),
             recorder: Arc::clone(&self.recorder),
             dice: Dice::new(self.seed, process(id, node.lives).0),
+            has_batches: self.plan.has_batches,
+            has_read_leases: self.plan.without_read_leases != Some(id),
             bug: self.bug,
         };
         let cluster = Arc::clone(self);

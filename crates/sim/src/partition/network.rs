@@ -17,6 +17,7 @@ use crate::random::Dice;
 use bytes::Bytes;
 use meridian_base::{GroupId, NodeId};
 use meridian_raft::codec::{AppendResponse, Request, Response, decode_request, encode_response};
+use meridian_raft::heartbeats::HeartbeatNetwork;
 use meridian_raft::network::{Network, NetworkFuture, SendError};
 use meridian_raft::rt;
 use meridian_raft::rt::Process;
@@ -142,6 +143,7 @@ pub struct NodeNetwork {
 /// What a node receives.
 enum Delivery {
     Message(Bytes),
+    Heartbeats(Bytes),
     Snapshot { head: Bytes, chunks: Vec<Bytes> },
 }
 
@@ -187,6 +189,10 @@ async fn carry(
             }
             rt::spawn_in(process, async move { group.handle(&message).await }).await
         }
+        Delivery::Heartbeats(batch) => {
+            let handle = move || endpoint.site.heartbeats.handle(from, &batch);
+            rt::spawn_in(process, async move { handle().map_err(|e| e.to_string()) }).await
+        }
         Delivery::Snapshot { head, chunks } => {
             let chunks: Chunks = Box::new(chunks.into_iter().map(Ok));
             rt::spawn_in(process, async move { group.handle_snapshot(&head, chunks).await }).await
@@ -217,6 +223,13 @@ const FALSE_ACK_AFTER: Duration = Duration::from_millis(100);
 /// True for a message that carries entries.
 fn carries_entries(message: &[u8]) -> bool {
     matches!(decode_request(message), Ok(Request::Append(append)) if !append.entries.is_empty())
+}
+
+impl HeartbeatNetwork for NodeNetwork {
+    fn send(&self, to: NodeId, batch: Bytes, _: Duration) -> NetworkFuture<'_, Option<Bytes>> {
+        let told = NodeNetwork::send(self, to, Delivery::Heartbeats(batch));
+        Box::pin(async move { answer_of(told).await.map(Some) })
+    }
 }
 
 impl Network for NodeNetwork {

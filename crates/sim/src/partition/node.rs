@@ -20,6 +20,7 @@ use meridian_base::{Clock, GroupId, NodeId, PartitionId, RegionId, TableId};
 use meridian_control::feature_level::FeatureLevel;
 use meridian_model::{KeyKind, KeyRange, KeySchema};
 use meridian_partition::{Evaluator, PartitionReplica, PartitionSpec};
+use meridian_raft::heartbeats::Heartbeats;
 use meridian_raft::log::{LogOptions, NodeLog};
 use meridian_raft::machine::StateMachine;
 use meridian_raft::rebuild::RebuildError;
@@ -82,6 +83,8 @@ pub struct Parts {
     pub recorder: Arc<Recorder>,
     /// For the recorder's own choices.
     pub dice: Dice,
+    pub has_batches: bool,
+    pub has_read_leases: bool,
     pub bug: Option<Bug>,
 }
 
@@ -110,7 +113,15 @@ impl Parts {
         }
         let group = GroupId::Partition(PARTITION);
         let recovered = (log.clone(), Arc::clone(&self.recorder));
+        let network = Arc::new(NodeNetwork { net: Arc::clone(&self.net), node: self.node });
+        let has_read_leases = self.has_read_leases;
         let site = Arc::new(Site {
+            heartbeats: Heartbeats::new(
+                network,
+                Timing::REGIONAL,
+                Box::new(move || has_read_leases),
+            ),
+            has_batches: self.has_batches,
             node: self.node,
             life: self.life,
             log,
@@ -181,6 +192,8 @@ impl Parts {
 
 /// A process with its log and engine, in which the replica can be closed and opened again.
 pub struct Site {
+    pub heartbeats: Arc<Heartbeats>,
+    has_batches: bool,
     node: NodeId,
     life: Arc<Lifeline>,
     log: NodeLog,
@@ -217,6 +230,9 @@ impl Site {
         })
         .await
         .map_err(broken)?;
+        if self.has_batches {
+            self.heartbeats.add(&group);
+        }
         let barrier = Barrier::start(group.clone());
         let clock: Arc<dyn Clock> = Arc::clone(&self.clock) as Arc<dyn Clock>;
         let queue = pipeline::start(PipelineOptions {

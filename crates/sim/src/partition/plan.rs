@@ -1,7 +1,9 @@
 //! The parameters that a seed chooses in advance: network quality, client load and duration.
 
 use crate::partition::bug::Bug;
+use crate::partition::cluster::NODES;
 use crate::random::Dice;
+use meridian_base::NodeId;
 use std::time::Duration;
 
 /// How messages travel.
@@ -48,6 +50,9 @@ pub struct Plan {
     pub between_faults_ms_max: u64,
     /// How far a clock is off at most, ms, either way.
     pub clock_off_ms_max: u64,
+    /// Whether heartbeats are batched, which read leases need. Control groups run without.
+    pub has_batches: bool,
+    pub without_read_leases: Option<NodeId>,
 }
 
 impl Plan {
@@ -78,6 +83,8 @@ impl Plan {
             clock_off_ms_max: dice
                 .pick(&[0, Plan::CLOCK_OFF_MS_FAIR, Plan::CLOCK_OFF_MS_FAIR, 10_000])
                 .unwrap_or(0),
+            has_batches: dice.chance(700),
+            without_read_leases: dice.pick(&NODES).filter(|_| dice.chance(300)),
         };
         match bug {
             // Decisions are dropped when a leader's lease lapses for a moment while it is busy.
@@ -89,6 +96,17 @@ impl Plan {
                 between_faults_ms_max: 4_000,
                 ..plan
             },
+            // A stale read needs clients at the old leader and at the new one.
+            Some(Bug::LeaseWithoutQuorum | Bug::LeaseSurvivesTransfer | Bug::LeaseIgnoresPause) => {
+                Plan {
+                    has_batches: true,
+                    without_read_leases: None,
+                    clients: 8,
+                    keys: 2,
+                    timeout_ms: 500,
+                    ..plan
+                }
+            }
             Some(_) | None => plan,
         }
     }

@@ -80,3 +80,18 @@ fn a_fence_by_term_is_found() {
 fn answering_refused_conditions_at_once_is_found() {
     find(Bug::AnswersAtOnce, &["linearizable"]);
 }
+
+#[test]
+fn a_lease_without_a_quorum_is_found() {
+    find(Bug::LeaseWithoutQuorum, &["linearizable"]);
+}
+
+#[test]
+fn a_lease_that_survives_a_transfer_is_found() {
+    find(Bug::LeaseSurvivesTransfer, &["linearizable"]);
+}
+
+#[test]
+fn a_lease_clock_that_ignores_a_pause_is_found() {
+    find(Bug::LeaseIgnoresPause, &["linearizable"]);
+}

@@ -28,6 +28,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 pub fn run(seed: u64, bug: Option<Bug>) -> Outcome {
     let plan = Plan::of(seed, bug);
+    rt::set_knobs(rt::Knobs { planted: bug.and_then(Bug::of_read_lease), ..Default::default() });
     disk::set_sync_ms_max(plan.sync_ms_max);
     disk::set_stalls(true);
     let (cluster, panics) = simulate(seed, async {

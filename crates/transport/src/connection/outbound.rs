@@ -13,6 +13,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use futures_util::{Stream, StreamExt as _};
+use meridian_raft::rt;
 use prost::Message as _;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, Sleep, sleep};
@@ -101,7 +102,8 @@ impl Stream for Outbound {
     }
 }
 
-/// A stream of frames that says when it has nothing to say.
+/// Adds keepalives to a stream of frames. All streams of a process send theirs at the same moments, so that an idle
+/// node wakes once for all of them.
 struct Alive<S> {
     frames: S,
     keepalive: Duration,
@@ -111,7 +113,9 @@ struct Alive<S> {
 
 impl<S> Alive<S> {
     fn new(frames: S, keepalive: Duration) -> Alive<S> {
-        Alive { frames, keepalive, spoke: Instant::now(), alarm: Box::pin(sleep(keepalive)) }
+        let phase = u64::try_from(rt::uptime().as_micros() % keepalive.as_micros().max(1));
+        let alarm = Box::pin(sleep(keepalive - Duration::from_micros(phase.unwrap_or(0))));
+        Alive { frames, keepalive, spoke: Instant::now(), alarm }
     }
 }
 
@@ -124,17 +128,18 @@ impl<S: Stream<Item = Frame> + Unpin> Stream for Alive<S> {
             this.spoke = Instant::now();
             return Poll::Ready(frame);
         }
-        // The alarm is moved only when it rings: most of the time frames keep it away for free.
         loop {
             ready!(this.alarm.as_mut().poll(cx));
-            let due = this.spoke + this.keepalive;
-            let now = Instant::now();
-            if due <= now {
+            let (now, mut next) = (Instant::now(), this.alarm.deadline());
+            while next <= now {
+                next += this.keepalive;
+            }
+            this.alarm.as_mut().reset(next);
+            // A stream is therefore silent for at most 1.25 intervals.
+            if now >= this.spoke + this.keepalive / 4 {
                 this.spoke = now;
-                this.alarm.as_mut().reset(now + this.keepalive);
                 return Poll::Ready(Some(Frame::default()));
             }
-            this.alarm.as_mut().reset(due);
         }
     }
 }

@@ -41,6 +41,7 @@ pub fn options(id: u64, peer: String) -> NodeOptions {
         seeds: Vec::new(),
         resolver: system_resolver(),
         auto_join: false,
+        read_leases: true,
         predecessor_silence: Duration::ZERO,
         data: DataDir::Memory,
         engine: EngineKind::Memory,

@@ -4,11 +4,15 @@ use super::{await_voters, convert, is_led_from, isolate, leaders, region, start,
 use crate::cluster_tests::harness::testing::{
     Cluster, answered, change, definition, eventually, put, strong_get,
 };
+use crate::cluster_tests::sleep::idle::fall_asleep;
+use crate::cluster_tests::splits::split_all;
 use crate::node::Node;
 use meridian_api::backend::{Backend, ChangeError, ReplicaChange};
 use meridian_base::{NodeId, PartitionId};
 use meridian_control::feature_level::FeatureLevel;
 use meridian_control::global::Refusal;
+use meridian_control::region::TableSettings;
+use meridian_control::table::Throughput;
 use meridian_replica::messages::control::{GroupChange, GroupStep};
 use meridian_replica::partitions::strong::is_caught_up;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -86,6 +90,46 @@ async fn writes_during_a_conversion_and_its_reversal_are_kept() {
 
     convert(&cluster, keeper, &[1], Some(3)).await;
     has_all(home, "b", after).await;
+    cluster.stop().await;
+}
+
+async fn await_regional(keeper: &Node) {
+    undo(keeper).await;
+    eventually("the table is regional", async || keeper.table("t").unwrap().global.is_none()).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_table_that_is_regional_again_splits_sleeps_and_can_be_converted() {
+    let cluster = three_replicas().await;
+    let (home, other) = (cluster.node(1), cluster.node(2));
+    let count = |node: &Node| node.table("t").unwrap().partitions.len();
+    let written = write_during(home, "a", async {
+        await_regional(home).await;
+        split_all(home, "t").await;
+    });
+    let written = written.await;
+    assert_eq!(count(home), 4);
+    fall_asleep([home]).await;
+
+    convert(&cluster, home, &[2, 3], None).await;
+    assert_eq!(count(other), 4);
+    has_all(other, "a", written).await;
+    await_regional(other).await;
+    fall_asleep([other]).await;
+    has_all(other, "a", written).await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_conversion_gives_a_table_the_partitions_for_its_warm_throughput() {
+    let cluster = start(&[1, 2, 3], |_| ()).await;
+    let home = cluster.node(1);
+    let warm = Some(Throughput { read_units: 12_000, write_units: 8_000 });
+    let raise = async || home.update_table("t", TableSettings { warm, ..Default::default() }).await;
+    change(raise, || home.table("t").unwrap().definition.warm == warm).await;
+    convert(&cluster, home, &[2, 3], None).await;
+    let partitions = cluster.node(2).table("t").unwrap().partitions.len();
+    assert!((8..=16).contains(&partitions), "{partitions}");
     cluster.stop().await;
 }
 

@@ -8,7 +8,7 @@ const WRITE: Bytes = Bytes::from_static(b"write");
 
 impl Cluster {
     /// Blocks the log of node 1, which leads all groups, for `ms`.
-    async fn stall(&self, ms: u64, has_full_queue: bool) {
+    pub(super) async fn stall(&self, ms: u64, has_full_queue: bool) {
         self.world().stalled_until = Some(rt::now() + Duration::from_millis(ms));
         let log = self.world().logs[0].clone();
         log.probe();

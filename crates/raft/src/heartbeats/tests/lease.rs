@@ -18,6 +18,8 @@ impl Cluster {
         for group in &groups {
             group.close_for_sleep().await.unwrap();
         }
+        // The promises to the last leader expire while a partition sleeps.
+        pass(if purges { 600 } else { 0 }).await;
         let logs = self.world().logs.clone();
         for (node, log) in NODES.into_iter().zip(logs) {
             self.open(node, groups[0].id(), log).await;

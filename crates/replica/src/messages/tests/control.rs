@@ -30,6 +30,7 @@ fn control_requests_match_their_samples() {
         ControlRequest::Observe,
         ControlRequest::ObserveSome { .. },
         ControlRequest::ObserveAwake,
+        ControlRequest::ObserveShared,
         ControlRequest::Step(_),
         ControlRequest::Regions(_),
         ControlRequest::Comparison(ComparisonRequest::Open { .. }),

@@ -235,6 +235,7 @@ impl Host {
             seeds: self.seeds.iter().map(|seed| address_of(*seed).to_string()).collect(),
             resolver: Arc::new(|_| Ok(Vec::new())),
             auto_join: plan.auto_join,
+            read_leases: plan.has_read_leases(self.id),
             predecessor_silence: PREDECESSOR_SILENCE,
             data: DataDir::Simulated(Arc::new(volume)),
             engine: EngineKind::Lsm,

@@ -6,7 +6,7 @@
 use crate::cluster::plan::REGIONS;
 use crate::cluster::workload::tables::STRONG;
 use crate::cluster::world::World;
-use meridian_base::{GroupId, NodeId, PartitionId};
+use meridian_base::{NodeId, PartitionId};
 use meridian_control::region::TableRecord;
 use meridian_raft::GroupStatus;
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,16 +24,24 @@ pub fn is_strong(table: &TableRecord) -> Option<bool> {
 fn groups(world: &World) -> BTreeMap<PartitionId, GroupStatus> {
     let mut newest = BTreeMap::<PartitionId, GroupStatus>::new();
     let nodes = world.hosts().into_iter().filter_map(|host| host.node());
-    for group in nodes.flat_map(|node| node.hosting.groups()) {
-        let GroupId::Partition(id) = group.id() else { continue };
+    for hosted in nodes.flat_map(|node| node.hosting.partitions()) {
+        let id = hosted.spec.partition;
         if id.is_cluster_wide() {
-            let status = group.status();
+            let status = hosted.group.status();
             if newest.get(&id).is_none_or(|known| known.applied < status.applied) {
                 newest.insert(id, status);
             }
         }
     }
     newest
+}
+
+/// Whether a partition was split while its table was regional. It then stays in the home region.
+fn was_split(world: &World, id: PartitionId) -> bool {
+    world.region_state(world.plan.home).is_some_and(|state| match state.partitions().get(&id) {
+        Some(record) => state.split_of(record).is_some(),
+        None => !state.is_to_come(id),
+    })
 }
 
 /// The most advanced status that each group has had. The running replicas can be behind it.
@@ -53,6 +61,7 @@ impl Majorities {
                 })
             };
             if world.is_strong.load(Relaxed)
+                && !was_split(world, id)
                 && let Some(region) = (0..REGIONS.len()).find(decides)
                 && !status.configs.is_empty()
             {

@@ -1,0 +1,90 @@
+//! Keeps a follower's reads fresh although its leader may defer commit notices.
+//!
+//! A follower that is about to serve a read, and has entries that it has not applied, *subscribes* to the notices: it
+//! asks its leader for the commit index, and the leader then defers none for a few seconds.
+//!
+//! # Invariants
+//!
+//! - A read never fails for lack of a leader, and waits for at most [`SUBSCRIBE_TIMEOUT`].
+//!
+//! Tested by `heartbeats/tests/commit_notices.rs`.
+
+use super::Group;
+use crate::codec::{Request, Response, encode_request};
+use crate::network::call;
+use crate::rt;
+use bytes::Bytes;
+use meridian_base::boxed;
+use openraft::async_runtime::WatchReceiver;
+use std::sync::Mutex;
+use std::time::Duration;
+
+const SUBSCRIBED_FOR: Duration = Duration::from_secs(5);
+/// Longer, so that a follower that keeps reading renews its subscription in time.
+const EXPEDITED_FOR: Duration = Duration::from_secs(6);
+const SUBSCRIBE_TIMEOUT: Duration = Duration::from_millis(50);
+/// How long reads do not wait again after a failed attempt.
+const BACKOFF: Duration = Duration::from_secs(1);
+
+#[derive(Default)]
+pub(super) struct Subscription {
+    /// With the term of the leader that was asked.
+    until: Mutex<Option<(u64, rt::Instant)>>,
+    /// Concurrent reads share one attempt.
+    attempt: tokio::sync::Mutex<()>,
+}
+
+impl Group {
+    /// Allows this leader to defer the commit notices of its next proposals. Every member must support subscriptions.
+    pub fn defer_commit_notices(&self, is_allowed: bool) {
+        self.commit_notices.allow_deferring(is_allowed && !self.spans_regions());
+    }
+
+    /// Sends the deferred notices, for a step that waits until the followers have applied everything.
+    pub fn expedite_commit_notices(&self) {
+        self.commit_notices.expedite(EXPEDITED_FOR);
+    }
+
+    /// Must precede a read that needs no leader.
+    pub async fn refresh_for_read(&self) {
+        let has_unapplied = {
+            let metrics = self.raft.metrics();
+            let metrics = metrics.borrow_watched();
+            metrics.state.is_follower()
+                && metrics.last_log_index > metrics.last_applied.map(|id| id.index)
+        };
+        if has_unapplied && !self.is_subscribed() {
+            self.subscribe_to_commits().await;
+        }
+    }
+
+    fn is_subscribed(&self) -> bool {
+        let until = *self.subscription.until.lock().expect("no holder panics");
+        self.spans_regions()
+            || until.is_some_and(|(term, until)| {
+                term == self.vote().leader_id.term && rt::now() < until
+            })
+    }
+
+    /// Makes the leader report commits immediately, and waits briefly until those that it has deferred are applied.
+    #[boxed]
+    pub async fn subscribe_to_commits(&self) {
+        let _attempt = self.subscription.attempt.lock().await;
+        if self.is_subscribed() {
+            return;
+        }
+        let (term, began) = (self.vote().leader_id.term, rt::now());
+        let is_current = rt::timeout(SUBSCRIBE_TIMEOUT, self.apply_leader_commit()).await;
+        let duration = if is_current == Ok(Some(())) { SUBSCRIBED_FOR } else { BACKOFF };
+        *self.subscription.until.lock().expect("no holder panics") = Some((term, began + duration));
+    }
+
+    async fn apply_leader_commit(&self) -> Option<()> {
+        let leader = self.leader().filter(|leader| *leader != self.node)?;
+        let message = Bytes::from(encode_request(&Request::ReadIndex));
+        let response = call(self.network.as_ref(), leader, self.id, message, SUBSCRIBE_TIMEOUT);
+        let Ok(Response::ReadIndex(_, Some(commit))) = response.await else { return None };
+        let wait = self.raft.wait(Some(SUBSCRIBE_TIMEOUT));
+        wait.applied_index_at_least(Some(commit.index), "a read").await.ok().map(drop)
+    }
+}

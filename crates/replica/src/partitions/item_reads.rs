@@ -1,0 +1,104 @@
+//! Reads items from an open replica.
+//!
+//! # Invariants
+//!
+//! - A strong read begins under a read lease or after a ReadIndex round, and a lease is checked again afterwards.
+
+use crate::partitions::hosting::HostedPartition;
+use crate::partitions::partition_machine::Access;
+use crate::partitions::range_reads::time_read;
+use crate::refused::Refused;
+use meridian_model::Key;
+use meridian_partition::read::Stamped;
+use meridian_partition::{Get, GetOutcome, Page, PageRequest, PartitionError, read};
+use meridian_raft::rt;
+use std::sync::Arc;
+
+/// What entitles a replica to serve a read.
+#[derive(Clone, Copy)]
+enum Confirmed {
+    /// A quorum has confirmed the leader, or the read is eventually consistent.
+    Finally,
+    /// The lease must still hold when the read has its view.
+    ByLease,
+}
+
+fn broken(error: &PartitionError) -> Refused {
+    Refused::Broken(error.to_string())
+}
+
+impl HostedPartition {
+    /// Waits until a read may use the engine.
+    async fn confirm_read(&self, is_strong: bool) -> Result<Confirmed, Refused> {
+        if !is_strong {
+            self.group.refresh_for_read().await;
+            return Ok(Confirmed::Finally);
+        }
+        let confirmed = if self.group.read_lease_covers_read() {
+            metrics::counter!("meridian_lease_reads_total").increment(1);
+            Confirmed::ByLease
+        } else {
+            let began = rt::now();
+            self.barrier.pass().await?;
+            meridian_api::timing::add(|phases| phases.raft += began.elapsed());
+            Confirmed::Finally
+        };
+        let freeze = self.replica.marks().freeze;
+        freeze.map_or(Ok(confirmed), |freeze| Err(Refused::Held(freeze)))
+    }
+
+    /// Must follow a read, or the opening of its view.
+    fn check_view(&self, confirmed: Confirmed) -> Result<(), Refused> {
+        self.check_access()?;
+        match confirmed {
+            Confirmed::ByLease if !self.group.holds_read_lease() => Err(Refused::Retry),
+            Confirmed::ByLease | Confirmed::Finally => Ok(()),
+        }
+    }
+
+    /// Refuses a read of items that are not this replica's. It must both precede and follow the read, or the opening of
+    /// the view, because a seal or a snapshot may intervene.
+    fn check_access(&self) -> Result<(), Refused> {
+        match self.replica.access() {
+            Access::Owner => Ok(()),
+            Access::Empty => Err(Refused::NotLeader { hint: None }),
+            Access::Disowned => Err(Refused::Elsewhere),
+        }
+    }
+
+    /// Reads one item: the newest, if this replica leads, or what is applied here.
+    pub async fn get(&self, get: &Get, strong: bool) -> Result<GetOutcome, Refused> {
+        let confirmed = self.confirm_read(strong).await?;
+        self.check_access()?;
+        let (found, _) = time_read(|| read::get(self.engine.as_ref(), &self.spec, get));
+        self.check_view(confirmed)?;
+        found.map_err(|e| broken(&e))
+    }
+
+    pub async fn page(&self, request: &PageRequest, strong: bool) -> Result<Page, Refused> {
+        let confirmed = self.confirm_read(strong).await?;
+        let open = || {
+            self.check_access()?;
+            let view = self.engine.view().map_err(|e| Refused::Broken(e.to_string()))?;
+            self.check_view(confirmed).map(|()| view)
+        };
+        self.range_reads.page(&self.admission, open, &self.spec, request).await
+    }
+
+    /// Reads items for a transaction, if this replica leads, each with a stamp.
+    pub async fn stamped(&self, keys: &[Key]) -> Result<Vec<Stamped>, Refused> {
+        let confirmed = self.confirm_read(true).await?;
+        let term = self.group.leading().unwrap_or(0);
+        let engine = Arc::clone(&self.engine);
+        let (last_delete, view) =
+            self.replica.inspect(move |replica| (replica.last_delete(), engine.view())).await;
+        let view = view.map_err(|e| Refused::Broken(e.to_string()))?;
+        self.check_view(confirmed)?;
+        keys.iter()
+            .map(|key| {
+                Stamped::read(view.as_ref(), &self.spec, key, (term, last_delete))
+                    .map_err(|e| broken(&e))
+            })
+            .collect()
+    }
+}
