@@ -5,8 +5,8 @@
 //!
 //! # Invariants
 //!
-//! - The writer waits only for tasks that can run now, and only while syncs are shared by different groups. A lone
-//!   request never waits.
+//! - The writer waits only for tasks that can run now, and only while recent syncs were shared by different groups.
+//!   A lone request therefore does not wait.
 //!
 //! Tested below.
 

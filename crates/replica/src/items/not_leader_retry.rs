@@ -61,11 +61,16 @@ impl Items {
             .is_some_and(|table| table.global.is_some() && table.strong().is_none())
     }
 
-    /// Where this node would send a request for a partition of `table`, unless that is this node.
+    /// The probable leader of a partition of `table`, if that is another node of this region.
     pub fn leader_hint(&self, table: TableId, partition: PartitionId) -> Option<LeaderHint> {
         let catalog = self.catalog();
         let record = catalog.partition(partition).filter(|record| record.table == table)?;
-        let leader = Some(self.leader_of(record, 0)).filter(|leader| *leader != self.node)?;
+        let leader = match catalog.state().is_strong(partition) {
+            // `leader_of` names any local voter.
+            true => self.hosting.partition(partition)?.group.leader(),
+            false => Some(self.leader_of(record, 0)),
+        };
+        let leader = leader.filter(|id| *id != self.node && catalog.node(*id).is_some())?;
         let key_name = catalog.table_by_id(table)?.definition.key.partition.name.clone();
         Some(LeaderHint { leader, hashes: record.range.hashes()?, key_name })
     }
