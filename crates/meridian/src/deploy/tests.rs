@@ -444,7 +444,7 @@ fn the_variant_for_0_2_0_omits_newer_settings() {
         toml::from_str(&site.read(&format!("{tree}/10.1.0.11/node.toml"))).unwrap()
     };
     let mut expected = read("hosts");
-    for newer in ["auto_join", "repair_delay_ms", "require_s3_permissions"] {
+    for newer in ["auto_join", "read_leases", "repair_delay_ms", "require_s3_permissions"] {
         expected.remove(newer).unwrap();
     }
     assert_eq!(read("hosts-0.2.0"), expected);
