@@ -34,6 +34,7 @@ NEWER_SETTINGS = (
     "follow_routers",
     "leave_degraded",
     "listen_regional",
+    "read_leases",
     "require_s3_permissions",
 )
 POLICY = {"Version": "2012-10-17", "Statement": {"Effect": "Allow", "Action": "dynamodb:*", "Resource": "*"}}
