@@ -291,6 +291,21 @@ groups:
         annotations:
           summary: 'A restore waits for an object that is missing or damaged'
           runbook: docs/operations/point-in-time-recovery.md
+      - alert: MeridianBackupOverdue
+        expr: max by (table) (meridian_backup_overdue) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'A scheduled backup, copy or restore test of {{ $labels.table }} is overdue; `admin backup status` says which'
+          runbook: docs/operations/backup-plans.md
+      - alert: MeridianRestoreTestFailed
+        expr: max by (table) (meridian_restore_test_failed) > 0
+        labels:
+          severity: critical
+        annotations:
+          summary: 'The newest backup of {{ $labels.table }} could not be restored; `admin backup status` says why'
+          runbook: docs/operations/backup-plans.md
       - alert: MeridianDataDiffers
         expr: meridian_comparison_differences > 0
         labels:

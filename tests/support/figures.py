@@ -15,7 +15,7 @@ class Figures:
             raise AssertionError("over the limit:\n" + "\n".join(self.exceeded))
 
     def check(self, what, value, limit, unit):
-        line = f"{what}: {value:.1f} {unit} (limit {limit:.0f})"
+        line = f"{what}: {value:.1f} {unit} (limit {limit:g})"
         print(line, flush=True)
         if value > limit:
             self.exceeded.append(line)

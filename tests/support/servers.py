@@ -133,7 +133,7 @@ class Load:
         self.check()
 
 
-def servers_of(folder, shared="", regions=REGIONS[:1]):
+def servers_of(folder, shared="", regions=REGIONS[:1], partitions=2):
     """Three nodes for each region, and a router; `cluster.json` says where they are. All have the `shared`
     settings."""
     count = NODES * len(regions)
@@ -152,7 +152,7 @@ listen_admin = "{admins[at]}"
 listen_peer = "{peers[at]}"
 seeds = {json.dumps(peers)}
 data_dir = "{folder}/data-{at + 1}"
-partitions = 2
+partitions = {partitions}
 """
         servers.append(Server("serve", f"{folder}/node-{at + 1}", settings, f"http://{admins[at]}"))
     nodes = [

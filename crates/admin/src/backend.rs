@@ -10,7 +10,9 @@
 
 use crate::error::{ErrorCode, ErrorResponse};
 use crate::notice::Notices;
-use crate::types::{MoveRequest, ShareReadsRequest};
+use crate::types::{
+    ApplyPlanRequest, BackupPlan, CopyBackupRequest, MoveRequest, ShareReadsRequest,
+};
 use async_trait::async_trait;
 use meridian_control::global::operations::Selection;
 use meridian_control::identities::{AdminPermission, Change, Holder};
@@ -39,6 +41,8 @@ pub struct ArchivedSource {
     pub cluster: Option<String>,
     /// The region of that cluster; this one when absent.
     pub region: Option<String>,
+    /// The vault to read instead of the archive.
+    pub vault: Option<String>,
 }
 
 /// One request of an operator.
@@ -105,6 +109,18 @@ pub enum AdminCall {
     },
     /// Everything that the archive's object store holds, of whichever clusters and regions.
     Archived,
+    /// The same for a vault.
+    VaultContents {
+        vault: String,
+    },
+    Backups,
+    CopyBackup(CopyBackupRequest),
+    BackupPlans,
+    PreviewPlan(Box<BackupPlan>),
+    ApplyPlan(Box<ApplyPlanRequest>),
+    RemovePlan {
+        name: String,
+    },
     /// Wraps the data keys of an archive that older master keys wrapped with the newest.
     Rewrap {
         /// Of the archive of this cluster, by its id; this one when absent.
@@ -318,6 +334,10 @@ impl AdminCall {
             | AdminCall::Digest { .. }
             | AdminCall::Comparisons { keys: false }
             | AdminCall::Archived
+            | AdminCall::VaultContents { .. }
+            | AdminCall::Backups
+            | AdminCall::BackupPlans
+            | AdminCall::PreviewPlan(_)
             | AdminCall::Restoring { .. } => AdminPermission::Read,
             AdminCall::Identities(_) => AdminPermission::Identities,
             AdminCall::Conflicts { .. }
@@ -328,6 +348,9 @@ impl AdminCall {
             | AdminCall::Dump { .. }
             | AdminCall::Entries { .. }
             | AdminCall::Rewrap { .. }
+            | AdminCall::CopyBackup(_)
+            | AdminCall::ApplyPlan(_)
+            | AdminCall::RemovePlan { .. }
             | AdminCall::Restore { .. }
             | AdminCall::Compare { .. }
             | AdminCall::TableSwap { .. }

@@ -180,7 +180,19 @@ routes! {
     /// Deletes a scratch table, or a table that is being restored.
     drop_table(): POST "/admin/table/drop", DropRequest => Dropped;
     /// The tables and backups in the object store, of all clusters and regions.
-    archive(): GET "/admin/archive" => Archive;
+    archive(): GET "/admin/archive", ArchiveQuery => Archive;
+    /// The user backups of the node's region, with their plans and copies.
+    backups(): GET "/admin/backups" => Backups;
+    /// Starts copying a backup to a vault.
+    copy_backup(): POST "/admin/backups/copy", CopyBackupRequest => Backup;
+    /// The backup plans of the cluster.
+    backup_plans(): GET "/admin/backup-plans" => BackupPlans;
+    /// What applying a plan would select and expire in the node's region. It changes nothing.
+    preview_backup_plan(): POST "/admin/backup-plans/preview", BackupPlan => PlanPreview;
+    /// Creates or changes a backup plan.
+    apply_backup_plan(): POST "/admin/backup-plans/apply", ApplyPlanRequest => PlanChanged;
+    /// Removes a backup plan. Its backups stay.
+    remove_backup_plan(): POST "/admin/backup-plans/remove", RemovePlanRequest => PlanChanged;
     /// Wraps the data keys of an archive with the newest master key.
     rewrap(): POST "/admin/rewrap", RewrapRequest => Rewrapped;
     /// Creates a table and starts filling it from an archive.

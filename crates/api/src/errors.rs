@@ -297,6 +297,7 @@ fn by_global(refusal: global::Refusal, table: &str) -> ApiError {
         | Refusal::NodeElsewhere { .. }
         | Refusal::Unconfirmed { .. }
         | Refusal::StaleHandover
+        | Refusal::StalePlan
         | Refusal::StaleOperation
         | Refusal::Unconditional
         | Refusal::NodeTaken

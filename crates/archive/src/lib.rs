@@ -30,6 +30,7 @@ mod history;
 pub use compaction::{runs, superseded};
 pub use error::ArchiveError;
 pub use format::base_backup::{ArchivedItem, BaseBackupChunk, BaseBackupEnd};
+pub use format::bundle::{BundleIndex, BundledSegment, bundle_head, bundle_index_range};
 pub use format::meta::{ArchivedPartition, SleepingWatermarks, TableMeta, Watermark};
 pub use format::names::{ObjectName, Prefix, Subject};
 pub use format::sealed::{PLAIN_BYTES_MAX, key_number, open, seal};

@@ -12,17 +12,19 @@
 //! Tested by `cluster_tests/backup/archive.rs`.
 
 use crate::buckets::Buckets;
-use crate::idle_watermarks::IdleWatermarks;
+use crate::bundles::pace::Pace;
+use crate::bundles::queue::UploadQueue;
 use crate::last_windows::LastWindows;
 use crate::objects::{ObjectError, Objects, STALL_TIMEOUT, as_put};
 use crate::restore::rate_limit::RateLimit;
 use crate::restore::reading::archived_times;
 use crate::store::{Store, Traffic};
-use crate::workspace::{SpillDir, Workspace};
+use crate::workspace::{MEMORY_BYTES_DEFAULT, SpillDir, Workspace};
 use meridian_api::backend::BackendError;
 use meridian_api::backups::point_in_time::Restorable;
 use meridian_archive::{ArchivedPartition, MasterKey, Prefix, Subject, TableMeta};
-use meridian_base::{TableId, boxed};
+use meridian_base::{PartitionId, TableId, boxed};
+use meridian_control::feature_level::Feature;
 use meridian_control::region::{
     ArchiveOwner, BackupKind, BackupRecord, PartitionRecord, RegionState, RestoreSource,
     TableRecord,
@@ -32,13 +34,28 @@ use meridian_control::stored::Stored;
 use meridian_raft::rt;
 use meridian_replica::context::NodeContext;
 use object_store::ObjectStore;
+use std::collections::BTreeMap;
 use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
 
+/// A second object store, for copies of backups.
+#[derive(Clone)]
+pub struct Vault {
+    pub store: Arc<dyn ObjectStore>,
+    pub key: MasterKey,
+    /// For the objects that hold items. The others have the default class, so that copies can be listed.
+    pub storage_class: Option<String>,
+}
+
 /// How long what was put in the archive stays in the change log, unless set: longer than stores take
 /// until they have on disk what they acknowledge.
 pub const CHECK_INTERVAL: Duration = Duration::from_secs(10);
+/// The default of `archive_interval_s`.
+pub const UPLOAD_INTERVAL: Duration = Duration::from_secs(1);
+const TAIL_AGE: Duration = Duration::from_secs(300);
+/// Requests that can wait are spaced by this many upload intervals.
+const INTERVALS_PER_PACED_REQUEST: u32 = 3;
 /// How long one attempt of a request to a bucket may make no progress.
 const BUCKET_STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -54,6 +71,24 @@ pub struct ArchiveOptions {
     pub memory_bytes: u64,
     /// How long what was put stays in the change log at least, before it is read back and let go.
     pub check_every: Duration,
+    /// The interval between a node's bundles.
+    pub upload_interval: Duration,
+    /// The age from which a partition moves its tail into a segment of its own. With zero, it has no tail.
+    pub tail_age: Duration,
+}
+
+impl ArchiveOptions {
+    pub fn new(store: Arc<dyn ObjectStore>, key: MasterKey) -> Self {
+        ArchiveOptions {
+            store,
+            key,
+            restore_bytes_per_s_max: None,
+            memory_bytes: MEMORY_BYTES_DEFAULT,
+            check_every: CHECK_INTERVAL,
+            upload_interval: UPLOAD_INTERVAL,
+            tail_age: TAIL_AGE,
+        }
+    }
 }
 
 /// The archive as a node uses it.
@@ -67,9 +102,12 @@ pub struct Archive {
     /// Separate from the archive's, so that a bucket that hangs does not delay archiving.
     pub(crate) bucket_traffic: Arc<Traffic>,
     archive_traffic: Arc<Traffic>,
+    /// By name, each with limits of its own.
+    vaults: BTreeMap<String, (Vault, Arc<Traffic>)>,
     workspace: Arc<Workspace>,
     last_windows: LastWindows,
-    pub(crate) idle_watermarks: IdleWatermarks,
+    pub(crate) uploads: UploadQueue,
+    pub(crate) pace: Pace,
 }
 
 impl Deref for Archive {
@@ -82,7 +120,12 @@ impl Deref for Archive {
 
 impl Archive {
     /// The archive of a node; none is kept without options.
-    pub fn new(node: Arc<NodeContext>, settings: Option<ArchiveOptions>, buckets: Buckets) -> Self {
+    pub fn new(
+        node: Arc<NodeContext>,
+        settings: Option<ArchiveOptions>,
+        buckets: Buckets,
+        vaults: BTreeMap<String, Vault>,
+    ) -> Self {
         let limit = settings.as_ref().and_then(|settings| settings.restore_bytes_per_s_max);
         let rate_limit =
             limit.filter(|limit| *limit > 0).map(|limit| Arc::new(RateLimit::new(limit)));
@@ -92,24 +135,43 @@ impl Archive {
             metrics::counter!("meridian_archive_damaged_total").increment(0);
             metrics::counter!("meridian_restore_failures_total", "cause" => "archive").increment(0);
         }
-        let memory_bytes = settings.as_ref().map_or(0, |settings| settings.memory_bytes);
+        let memory_bytes =
+            settings.as_ref().map_or(MEMORY_BYTES_DEFAULT, |settings| settings.memory_bytes);
+        let limited = |(name, vault)| (name, (vault, Traffic::new(BUCKET_STALL_TIMEOUT)));
+        let interval =
+            settings.as_ref().map_or(UPLOAD_INTERVAL, |settings| settings.upload_interval);
         Archive {
             workspace: Workspace::new(memory_bytes, SpillDir::of(&node.options)),
             node,
             settings,
             rate_limit,
             buckets,
+            vaults: vaults.into_iter().map(limited).collect(),
             last_windows: LastWindows::default(),
             bucket_traffic: Traffic::new(BUCKET_STALL_TIMEOUT),
             archive_traffic: Traffic::new(STALL_TIMEOUT),
-            idle_watermarks: IdleWatermarks::default(),
+            uploads: UploadQueue::new(interval),
+            pace: Pace::new(interval * INTERVALS_PER_PACED_REQUEST),
         }
     }
 
-    /// The object store of the archive; none where no archive is kept.
-    pub(crate) fn store(&self) -> Option<Store> {
-        let store = Arc::clone(&self.settings.as_ref()?.store);
-        Some(Store::new(store, Arc::clone(&self.archive_traffic)))
+    /// The object store and the master key of a vault, or else of the archive; none if it is not configured.
+    pub(crate) fn store(&self, vault: Option<&str>) -> Option<(Store, &MasterKey)> {
+        let (store, key, traffic) = match vault {
+            Some(name) => {
+                self.vaults.get(name).map(|(it, traffic)| (&it.store, &it.key, traffic))?
+            }
+            None => self.settings.as_ref().map(|it| (&it.store, &it.key, &self.archive_traffic))?,
+        };
+        Some((Store::new(Arc::clone(store), Arc::clone(traffic)), key))
+    }
+
+    pub fn vault_names(&self) -> impl Iterator<Item = &str> {
+        self.vaults.keys().map(String::as_str)
+    }
+
+    pub(crate) fn storage_class_of(&self, vault: &str) -> Option<String> {
+        self.vaults.get(vault)?.0.storage_class.clone()
     }
 
     /// True where an archive is kept.
@@ -129,6 +191,28 @@ impl Archive {
     pub fn check_every(&self) -> Duration {
         self.settings.as_ref().map_or(CHECK_INTERVAL, |options| options.check_every)
     }
+
+    pub(crate) fn upload_interval(&self) -> Duration {
+        self.settings.as_ref().map_or(UPLOAD_INTERVAL, |options| options.upload_interval)
+    }
+
+    /// [`ArchiveOptions::tail_age`]; none while partitions upload all their changes themselves.
+    pub(crate) fn tail_age(&self) -> Option<Duration> {
+        let age = self.settings.as_ref()?.tail_age;
+        (!age.is_zero() && self.feature_level().allows(Feature::Bundles)).then_some(age)
+    }
+
+    pub(crate) fn sweep_interval(&self) -> Duration {
+        let age = self.settings.as_ref().map(|options| options.tail_age);
+        age.filter(|age| !age.is_zero()).unwrap_or(TAIL_AGE) / 5
+    }
+
+    /// Whether some leader is responsible for archiving a partition.
+    pub(crate) fn is_archived(&self, table: TableId, partition: PartitionId) -> bool {
+        self.catalog()
+            .table_by_id(table)
+            .is_some_and(|one| one.own.recovery.is_some() && one.family().any(|id| id == partition))
+    }
 }
 
 impl Archive {
@@ -146,7 +230,7 @@ impl Archive {
             0 => region.to_owned(),
             rebuilt => format!("{region}.{rebuilt}"),
         };
-        Some(ArchiveOwner { cluster: global.cluster()?.id.clone(), region })
+        Some(ArchiveOwner { cluster: global.cluster()?.id.clone(), region, vault: None })
     }
 
     /// The objects of a table or backup in somebody's archive; none where no archive is kept.
@@ -154,11 +238,15 @@ impl Archive {
         self.unheld_objects_in(owner, subject).map(Arc::new)
     }
 
-    fn unheld_objects_in(&self, owner: ArchiveOwner, subject: Subject) -> Option<Objects> {
-        let options = self.settings.as_ref()?;
+    pub(crate) fn unheld_objects_in(
+        &self,
+        owner: ArchiveOwner,
+        subject: Subject,
+    ) -> Option<Objects> {
+        let (store, key) = self.store(owner.vault.as_deref())?;
         let prefix = Prefix { cluster: owner.cluster, region: owner.region, subject };
-        let (workspace, key) = (Arc::clone(&self.workspace), options.key.clone());
-        Some(Objects::new(self.store()?, workspace, key, prefix, Arc::clone(&self.options.clock)))
+        let (workspace, clock) = (Arc::clone(&self.workspace), Arc::clone(&self.options.clock));
+        Some(Objects::new(store, workspace, key.clone(), prefix, clock))
     }
 
     /// The objects of a table or backup in this region's archive; `None` if no archive is kept or

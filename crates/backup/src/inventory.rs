@@ -58,6 +58,14 @@ pub async fn content(objects: &Objects) -> Result<Option<Content>, ObjectError> 
     Ok(Some(Content { meta, times }))
 }
 
+/// The same for a copy in a vault, whose meta object has its point in time and marks it as complete.
+async fn copy_content(objects: &Objects) -> Result<Option<Content>, ObjectError> {
+    Ok(objects.meta(u64::MAX).await?.map(|meta| {
+        let times = Some(Restorable { earliest_ms: meta.at_ms, latest_ms: meta.at_ms });
+        Content { meta, times }
+    }))
+}
+
 /// Which times of what the objects hold can be brought back.
 async fn times(objects: &Objects, meta: &TableMeta) -> Result<Option<Restorable>, ObjectError> {
     let mut times = archived_times(objects, &objects.lineage(&meta.partitions).await?).await?;
@@ -71,17 +79,24 @@ async fn times(objects: &Objects, meta: &TableMeta) -> Result<Option<Restorable>
 }
 
 impl Archive {
-    /// Whose archives the store holds. Without an archive there are none.
+    /// Whose objects a vault holds, or else the archive's store. Without that store there are none.
     #[boxed]
-    pub async fn archive_owners(&self) -> Result<Vec<ArchiveOwner>, ObjectError> {
-        let Some(store) = self.store() else { return Ok(Vec::new()) };
+    pub async fn archive_owners(
+        &self,
+        vault: Option<&str>,
+    ) -> Result<Vec<ArchiveOwner>, ObjectError> {
+        let Some((store, _)) = self.store(vault) else { return Ok(Vec::new()) };
         let mut owners = Vec::new();
         // The store may contain folders of others, which need not be readable.
         let is_cluster_id =
             |name: &String| name.len() == 16 && u64::from_str_radix(name, 16).is_ok();
         for cluster in store.folders("").await?.into_iter().filter(is_cluster_id) {
             for region in store.folders(&cluster).await? {
-                owners.push(ArchiveOwner { cluster: cluster.clone(), region });
+                owners.push(ArchiveOwner {
+                    cluster: cluster.clone(),
+                    region,
+                    vault: vault.map(str::to_owned),
+                });
             }
         }
         Ok(owners)
@@ -90,19 +105,24 @@ impl Archive {
     /// Everything that somebody's archive holds: tables, then backups, by number.
     #[boxed]
     pub async fn archived(&self, owner: &ArchiveOwner) -> Result<Vec<InventoryEntry>, ObjectError> {
-        let mut found = Vec::new();
-        for subject in self.archived_subjects(owner).await? {
-            let Some(objects) = self.objects_in(owner.clone(), subject) else { break };
-            let content = match content(&objects).await {
+        let read = stream::iter(self.archived_subjects(owner).await?).map(|subject| async move {
+            let Some(objects) = self.objects_in(owner.clone(), subject) else { return Ok(None) };
+            let content = match owner.vault {
+                Some(_) => copy_content(&objects).await,
+                None => content(&objects).await,
+            };
+            let content = match content {
                 Ok(Some(content)) => Ok(content),
-                // Being made, or the rest of one whose removal was cut off.
-                Ok(None) => continue,
+                // It is being written, or its deletion was interrupted.
+                Ok(None) => return Ok(None),
                 Err(ObjectError::Archive(why)) => Err(why.to_string()),
                 Err(why) => return Err(why),
             };
-            found.push(InventoryEntry { owner: owner.clone(), subject, content });
-        }
-        Ok(found)
+            Ok(Some(InventoryEntry { owner: owner.clone(), subject, content }))
+        });
+        let found: Vec<Option<InventoryEntry>> =
+            read.buffered(TABLES_AHEAD).boxed().try_collect().await?;
+        Ok(found.into_iter().flatten().collect())
     }
 
     /// Which tables and backups somebody's archive holds anything of.
@@ -111,7 +131,7 @@ impl Archive {
         &self,
         owner: &ArchiveOwner,
     ) -> Result<Vec<Subject>, ObjectError> {
-        let Some(store) = self.store() else { return Ok(Vec::new()) };
+        let Some((store, _)) = self.store(owner.vault.as_deref()) else { return Ok(Vec::new()) };
         let mut subjects = Vec::new();
         for kind in ["tables", "backups"] {
             let at = format!("{}/{}/{kind}", owner.cluster, owner.region);

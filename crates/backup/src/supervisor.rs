@@ -13,6 +13,7 @@ use meridian_partition::Consumer;
 use meridian_replica::partitions::hosting::HostedPartition;
 use meridian_replica::tasks::leader_tasks::{LeaderTask, Next};
 use meridian_replica::tasks::task::Task;
+use meridian_replica::tasks::task_board::Report;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -27,6 +28,8 @@ pub struct ArchiveSupervisor {
     /// The term and the settings with which it was started, and whether the partition was sealed.
     archiving: Option<((u64, Recovery, bool), Task)>,
     restoring: Option<(u64, Task)>,
+    /// Shows why a restore cannot start.
+    unconfigured: Option<Report>,
     backing_up: BTreeMap<BackupId, (u64, Task)>,
 }
 
@@ -39,6 +42,7 @@ impl ArchiveSupervisor {
             hosted,
             archiving: None,
             restoring: None,
+            unconfigured: None,
             backing_up: BTreeMap::new(),
         }
     }
@@ -122,7 +126,7 @@ impl ArchiveSupervisor {
         let partition = self.hosted.spec.partition;
         let restore = table.restore.as_ref().filter(|r| r.pending.contains(&partition));
         let Some(restore) = restore else {
-            self.restoring = None;
+            (self.restoring, self.unconfigured) = (None, None);
             return true;
         };
         if self.restoring.as_ref().is_some_and(|(old, _)| *old == term) {
@@ -130,7 +134,15 @@ impl ArchiveSupervisor {
         }
         self.restoring = None;
         let source = restore.source.clone();
-        let Some(objects) = self.node.objects_of_source(&source) else { return false };
+        let Some(objects) = self.node.objects_of_source(&source) else {
+            let report = self
+                .unconfigured
+                .get_or_insert_with(|| self.hosted.tasks.begin("restore", "source"));
+            report
+                .fails("this node's configuration lacks the archive or the vault to restore from");
+            return false;
+        };
+        self.unconfigured = None;
         let (node, hosted) = (Arc::clone(&self.node), Arc::clone(&self.hosted));
         let task = Restorer { node, hosted, objects, source, restored: Mutex::default() }.start();
         self.restoring = Some((term, task));
@@ -148,7 +160,7 @@ impl LeaderTask for ArchiveSupervisor {
     async fn tick(&mut self, term: Option<u64>) -> Result<Next, String> {
         let state = self.node.control.region_state();
         let (Some(term), Some(table)) = (term, state.table_by_id(self.hosted.spec.table)) else {
-            (self.archiving, self.restoring) = (None, None);
+            (self.archiving, self.restoring, self.unconfigured) = (None, None, None);
             self.backing_up.clear();
             return Ok(None);
         };

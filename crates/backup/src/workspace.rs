@@ -7,6 +7,7 @@
 //!
 //! Tested by `reading/tests.rs`.
 
+use crate::bundles::cache::BundleCache;
 use meridian_replica::health::disk_space::FreeBytes;
 use meridian_replica::options::{DataDir, Options};
 use std::path::PathBuf;
@@ -52,6 +53,7 @@ pub struct Workspace {
     memory_bytes: u64,
     /// Without it nothing is spilled.
     pub(crate) spill_dir: Option<SpillDir>,
+    pub(crate) bundles: BundleCache,
 }
 
 /// Reserved memory, which is released when this is dropped.
@@ -65,7 +67,8 @@ impl Workspace {
     pub fn new(memory_bytes: u64, spill_dir: Option<SpillDir>) -> Arc<Self> {
         let permits = permits(memory_bytes);
         let memory_bytes = u64::from(permits) * PERMIT_BYTES;
-        Arc::new(Workspace { memory: Semaphore::new(permits as usize), memory_bytes, spill_dir })
+        let memory = Semaphore::new(permits as usize);
+        Arc::new(Workspace { memory, memory_bytes, spill_dir, bundles: BundleCache::default() })
     }
 
     fn reader_bytes(&self) -> u64 {

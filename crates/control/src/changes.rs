@@ -34,16 +34,15 @@ fn related(table: &TableRecord) -> impl Iterator<Item = TableId> + '_ {
 impl RegionState {
     /// Whom it may concern that this follows `before`.
     pub fn changed_since(&self, before: &RegionState) -> Changed {
-        let is_same = self.region == before.region
-            && self.nodes == before.nodes
-            && self.backups == before.backups
-            && self.jobs == before.jobs;
+        let is_same =
+            self.region == before.region && self.nodes == before.nodes && self.jobs == before.jobs;
         if !is_same {
             return Changed::All;
         }
         let tables = self.tables.differing(&before.tables).flat_map(|table| related(table));
         let partitions = self.partitions.differing(&before.partitions).map(|one| one.table);
-        Changed::Tables(tables.chain(partitions).collect())
+        let backups = self.backups.differing(&before.backups).map(|one| one.table);
+        Changed::Tables(tables.chain(partitions).chain(backups).collect())
     }
 }
 

@@ -87,6 +87,10 @@ pub enum Feature {
     ResizedConversions,
     /// Deferring commit notices, to which a follower of an older version would not subscribe.
     DeferredCommitNotices,
+    /// Bundles in the archive, which older versions do not read.
+    Bundles,
+    /// Backup plans, copies in vaults and restore tests: their commands and their records.
+    BackupPlans,
 }
 
 impl Feature {
@@ -109,6 +113,8 @@ impl Feature {
             Feature::ReadLeases => FeatureLevel(3),
             Feature::DeferredCommitNotices => FeatureLevel(3),
             Feature::ResizedConversions => FeatureLevel(3),
+            Feature::Bundles => FeatureLevel(3),
+            Feature::BackupPlans => FeatureLevel(3),
             Feature::ReservedVersions => FeatureLevel(3),
             Feature::RegionRetirement => FeatureLevel(3),
         }
@@ -131,6 +137,8 @@ impl Feature {
             Feature::ReadLeases => "`read_leases`",
             Feature::ResizedConversions => "splitting a partition of a formerly strong table",
             Feature::DeferredCommitNotices => "deferring commit notices",
+            Feature::Bundles => "bundling the uploads to the archive",
+            Feature::BackupPlans => "a backup plan or a vault",
             Feature::StrongTables => "multi-region strong consistency",
             Feature::ResendLimits => "storing the resend limits of a partition",
             Feature::Handovers => "returning traffic to a region without losing updates",

@@ -14,6 +14,7 @@
 //! Tested beside the code, and the formats by the files under `samples/`. See
 //! `docs/internals/control.md`.
 
+pub mod backup_plan;
 pub mod change_history;
 pub mod changes;
 pub mod feature_level;

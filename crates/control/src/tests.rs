@@ -322,7 +322,8 @@ fn later_settings_round_trip() {
     assert!(!settings.is_empty());
     let name = || "orders".to_owned();
     let (partitions, at_ms) = (placed(1, &[1]), 5);
-    let owner = Some(region::ArchiveOwner { cluster: "c".to_owned(), region: "r".to_owned() });
+    let owner =
+        Some(region::ArchiveOwner { cluster: "c".to_owned(), region: "r".to_owned(), vault: None });
     let later = region::LaterSettings {
         stream: Some(StreamView::KeysOnly),
         ttl: Some("t".to_owned()),
@@ -343,6 +344,7 @@ fn later_settings_round_trip() {
                 owner,
                 later,
                 is_scratch: true,
+                test: None,
                 ..restore_source()
             })),
             created_ms: 1,

@@ -1,11 +1,11 @@
-//! Opens the object store of the point-in-time archive, and generates a key for an archive that was
+//! Opens the object stores of the point-in-time archive and of the vaults, and generates a key for an archive that was
 //! not configured.
 
 use crate::run::Kind;
 use crate::stores;
 use anyhow::Context;
 use meridian_archive::MasterKey;
-use meridian_backup::archive::{ArchiveOptions, CHECK_INTERVAL};
+use meridian_backup::archive::{ArchiveOptions, UPLOAD_INTERVAL, Vault};
 use meridian_backup::workspace::MEMORY_BYTES_DEFAULT;
 use meridian_base::hex;
 use meridian_server::config::{
@@ -14,9 +14,11 @@ use meridian_server::config::{
 use object_store::ObjectStore;
 use object_store::memory::InMemory;
 use rand::Rng;
+use std::collections::BTreeMap;
 use std::io::Write as _;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// Where `dev` and the playground keep the archive in their data folder.
 pub fn config_in(folder: &Path) -> ArchiveConfig {
@@ -61,11 +63,10 @@ fn random() -> [u8; 32] {
 /// What a node archives to; none where its configuration names nothing. `dev` gets a key of its own.
 pub async fn options(config: &NodeConfig, kind: Kind) -> anyhow::Result<Option<ArchiveOptions>> {
     let with = |store: Arc<dyn ObjectStore>, key| ArchiveOptions {
-        store,
-        key,
         restore_bytes_per_s_max: Some(config.restore_bytes_per_s_max).filter(|limit| *limit > 0),
         memory_bytes: config.backup_memory_bytes.unwrap_or(MEMORY_BYTES_DEFAULT),
-        check_every: CHECK_INTERVAL,
+        upload_interval: config.archive_interval_s.map_or(UPLOAD_INTERVAL, Duration::from_secs),
+        ..ArchiveOptions::new(store, key)
     };
     if config.engine == EngineChoice::Memory {
         // Gone with the process, as all of it.
@@ -83,4 +84,16 @@ pub async fn options(config: &NodeConfig, kind: Kind) -> anyhow::Result<Option<A
     };
     let store = stores::open(&archive.store).context(field)?;
     Ok(Some(with(store, key)))
+}
+
+pub async fn vaults(config: &NodeConfig) -> anyhow::Result<BTreeMap<String, Vault>> {
+    let mut vaults = BTreeMap::new();
+    for (name, vault) in &config.vaults {
+        let key = vault.keys.read().await.map_err(|why| anyhow::anyhow!("vaults.{name}.{why}"))?;
+        let store =
+            stores::open_vault(&vault.store).with_context(|| format!("vaults.{name}.url"))?;
+        vaults
+            .insert(name.clone(), Vault { store, key, storage_class: vault.storage_class.clone() });
+    }
+    Ok(vaults)
 }

@@ -100,6 +100,8 @@ pub fn config(args: &DevArgs) -> anyhow::Result<NodeConfig> {
         index_read_wait: Duration::from_millis(100),
         archive: (!args.in_memory).then(|| archive::config_in(&data_dir)),
         restore_bytes_per_s_max: 0,
+        archive_interval_s: None,
+        vaults: std::collections::BTreeMap::new(),
         backup_memory_bytes: None,
         bucket_dir: (!args.in_memory).then(|| buckets::folder_in(&data_dir)),
         buckets: std::collections::BTreeMap::new(),

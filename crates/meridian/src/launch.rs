@@ -136,7 +136,8 @@ pub async fn options(
         let key = keys.read().await.map_err(|why| anyhow::anyhow!("named_keys.{name}.{why}"))?;
         named_keys.insert(name.clone(), key);
     }
-    Ok(NodeOptions { options, archive, buckets: buckets::of(config)?, master_key, named_keys })
+    let (buckets, vaults) = (buckets::of(config)?, archive::vaults(config).await?);
+    Ok(NodeOptions { options, archive, buckets, vaults, master_key, named_keys })
 }
 
 /// What a node for development takes: little of it as long as little is written and read.

@@ -5,7 +5,7 @@ use crate::output;
 use crate::run::{self, Kind};
 use crate::stores::Stores;
 use anyhow::ensure;
-use meridian_server::config::{FieldDoc, NODE_FIELDS, NodeConfig, Overrides, at_hangups};
+use meridian_server::config::{FieldDoc, KeyFiles, NODE_FIELDS, NodeConfig, Overrides, at_hangups};
 use meridian_server::faults::ConfigCheck;
 use meridian_server::{logging, process};
 use std::sync::Arc;
@@ -24,7 +24,8 @@ pub async fn run(args: &ConfigArgs) -> anyhow::Result<()> {
     }
     logging::start(config.log_format, &config.log_level);
     config.warn();
-    let running = config.clone();
+    let (running, keys) = (config.clone(), KeyFiles::of(&config));
+    let renew = |new: &NodeConfig| [running.renew(new), keys.changed(new)].concat();
     let check: ConfigCheck = {
         let (file, overrides) = (args.config.clone(), overrides.clone());
         Arc::new(move || {
@@ -35,7 +36,7 @@ pub async fn run(args: &ConfigArgs) -> anyhow::Result<()> {
     };
     tokio::select! {
         ended = run::node(config, Kind::Cluster, Some(check), None) => ended,
-        never = at_hangups(hangups, read, |new| running.renew(new)) => match never {},
+        never = at_hangups(hangups, read, renew) => match never {},
     }
 }
 

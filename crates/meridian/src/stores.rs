@@ -4,10 +4,12 @@
 //!
 //! - Opening a store makes no network request, so a node starts without its store and catches up
 //!   once it is available.
-//! - Options of the configuration override those of the environment.
+//! - Options of the configuration override those of the environment, which vaults do not use.
 //! - A request has no overall timeout unless an option sets one: `backup::store` times out on lack of progress.
 //!
 //! Tested below and, against a server that speaks S3, by `tests/operations/backup/test_object_store.py`.
+
+mod reloading;
 
 use anyhow::{Context, anyhow, bail, ensure};
 use meridian_backup::buckets::open_folder;
@@ -47,25 +49,48 @@ impl StoreKinds for Stores {
             // Made when it is opened.
             Kind::Folder => folder(&url).map(drop).map_err(|why| format!("{why:#}")),
             Kind::S3 | Kind::Gcs | Kind::Azure => {
-                open_url(store).map(drop).map_err(|why| format!("{why:#}"))
+                open_url(store, true).map(drop).map_err(|why| format!("{why:#}"))
             }
         }
     }
 
     fn unreadable_file(&self, store: &UrlStore) -> Option<PathBuf> {
-        let (kind, _, _) = Kind::of(&store.url).ok()?;
-        let values = store.options.iter().filter(|(option, _)| file_of(kind, option).is_some());
-        let credentials = store.options.iter().filter(|(option, _)| kind.reads_file(option));
-        let mut files = values.chain(credentials).map(|(_, file)| PathBuf::from(file));
-        files.find(|file| meridian_client::operator_file::read(file).is_err())
+        files(store).into_iter().find(|file| meridian_client::operator_file::read(file).is_err())
     }
+}
+
+/// The files that are read when a store is opened.
+fn files(store: &UrlStore) -> Vec<PathBuf> {
+    let Ok((kind, _, _)) = Kind::of(&store.url) else { return Vec::new() };
+    let is_file = |option: &str| file_of(kind, option).is_some() || kind.reads_file(option);
+    store
+        .options
+        .iter()
+        .filter(|(option, _)| is_file(option))
+        .map(|(_, file)| file.into())
+        .collect()
 }
 
 /// Opens a store; a folder is made where there is none.
 pub fn open(config: &StoreConfig) -> anyhow::Result<Arc<dyn ObjectStore>> {
-    match config {
-        StoreConfig::Folder(folder) => open_made(folder),
-        StoreConfig::Url(store) => open_url(store),
+    open_with(config, true)
+}
+
+/// The same without the environment, whose credentials and endpoint are meant for the archive.
+pub fn open_vault(config: &StoreConfig) -> anyhow::Result<Arc<dyn ObjectStore>> {
+    open_with(config, false)
+}
+
+fn open_with(config: &StoreConfig, uses_environment: bool) -> anyhow::Result<Arc<dyn ObjectStore>> {
+    let store = match config {
+        StoreConfig::Folder(folder) => return open_made(folder),
+        StoreConfig::Url(store) => store.clone(),
+    };
+    match files(&store) {
+        files if files.is_empty() => open_url(&store, uses_environment),
+        files => reloading::open(files, reloading::POLL_INTERVAL, move || {
+            open_url(&store, uses_environment)
+        }),
     }
 }
 
@@ -149,24 +174,32 @@ fn retry() -> RetryConfig {
     RetryConfig { backoff, max_retries: RETRIES_MAX, retry_timeout: RETRY_TIMEOUT }
 }
 
-fn open_url(store: &UrlStore) -> anyhow::Result<Arc<dyn ObjectStore>> {
+fn open_url(store: &UrlStore, uses_environment: bool) -> anyhow::Result<Arc<dyn ObjectStore>> {
     // Once is enough; that it is there already is no error.
     let _ = rustls::crypto::ring::default_provider().install_default();
     let (kind, url, path) = Kind::of(&store.url)?;
     let options = options(kind, store)?;
+    let environment = |prefix| environment(prefix).filter(move |_| uses_environment);
     let client = ClientOptions::new().with_timeout_disabled();
     let opened: Arc<dyn ObjectStore> = match kind {
         Kind::Folder => return open_made(&folder(&url)?),
         Kind::S3 => {
             let mut builder = AmazonS3Builder::new().with_client_options(client);
+            // A bucket with Object Lock refuses uploads without a checksum.
+            let mut checksum = "sha256".to_owned();
             for (option, value) in environment("AWS_").chain(options) {
-                if let Ok(key) = option.parse() {
+                if let Ok(AmazonS3ConfigKey::Checksum) = option.parse() {
+                    checksum = value;
+                } else if let Ok(key) = option.parse() {
                     ensure!(
                         key != AmazonS3ConfigKey::ConditionalPut || value != "disabled",
                         "{option}: data keys need puts that succeed only where nothing is"
                     );
                     builder = builder.with_config(key, value);
                 }
+            }
+            if checksum != "none" {
+                builder = builder.with_config(AmazonS3ConfigKey::Checksum, checksum);
             }
             Arc::new(builder.with_url(url.to_string()).with_retry(retry()).build()?)
         }
@@ -220,6 +253,7 @@ mod tests {
         for store in [
             store("s3://bucket", &KEYS),
             store("s3://bucket/a/path", &KEYS),
+            store("s3://bucket", &[("aws_checksum_algorithm", "none")]),
             store("gs://bucket/path", &[("google_skip_signature", "true")]),
             store("az://container/path", &[("azure_storage_account_name", "a")]),
             store("abfss://container@account.dfs.core.windows.net/path", &[]),

@@ -6,6 +6,7 @@
 mod admin;
 mod auth;
 mod backend;
+mod backup_plans;
 mod comparison;
 mod diagnosis;
 mod encryption;

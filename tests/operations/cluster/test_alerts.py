@@ -25,6 +25,8 @@ SECONDS = 120
 GAUGES = {
     "MeridianDataDiffers": ("meridian_comparison_differences", 1, 0),
     "MeridianComparisonsOverdue": ("meridian_comparisons_overdue", 1, 0),
+    "MeridianBackupOverdue": ('meridian_backup_overdue{table="t"}', 1, 0),
+    "MeridianRestoreTestFailed": ('meridian_restore_test_failed{table="t"}', 1, 0),
     "MeridianDiskFillsUp": ("meridian_disk_free_bytes", 1e9, 1e12),
     "MeridianDiskFull": ("meridian_disk_short", 1, 0),
     "MeridianReplicasBehind": ("meridian_replicas_behind", 2, 0),

@@ -39,6 +39,8 @@ fn add_status(mut whole: ClusterStatus, other: ClusterStatus) -> ClusterStatus {
     whole.identities.extend(other.identities);
     whole.differing_replicas.extend(other.differing_replicas);
     whole.differing_items.extend(other.differing_items);
+    whole.backups.extend(other.backups);
+    whole.archive_failures.extend(other.archive_failures);
     whole
 }
 

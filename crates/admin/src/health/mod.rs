@@ -1,5 +1,6 @@
 //! Judges a cluster's health from the responses of its nodes and routers, for `admin status` and the console.
 
+mod backups;
 pub mod degradation;
 mod differences;
 mod evidence;

@@ -9,6 +9,8 @@ const NAMED_TABLES_MAX: usize = 3;
 /// The page of `docs/operations` that deals with a finding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Runbook {
+    Archive,
+    BackupPlans,
     Degraded,
     Differences,
     DiskFull,
@@ -27,6 +29,8 @@ impl Runbook {
     /// The name of the page, without its extension.
     pub fn page(self) -> &'static str {
         match self {
+            Runbook::Archive => "point-in-time-recovery",
+            Runbook::BackupPlans => "backup-plans",
             Runbook::Degraded => "degraded",
             Runbook::Differences => "differences",
             Runbook::DiskFull => "disk-full",

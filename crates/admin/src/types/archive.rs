@@ -6,15 +6,25 @@ use super::{ArchivedKind, TableState};
 use crate::body::{requests, responses};
 use serde::{Deserialize, Serialize};
 
-requests!(RewrapRequest, RestoreRequest, CompareRequest);
+requests!(ArchiveQuery, RewrapRequest, RestoreRequest, CompareRequest);
 responses!(Archive, Rewrapped, RestoreStarted, RestoreProgress, Comparison);
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Archive {
+    /// Present if this lists a vault.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub vault: Option<String>,
     pub cluster: Option<String>,
     pub region: Option<String>,
     pub archived: Vec<Archived>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct ArchiveQuery {
+    /// List this vault instead of the archive.
+    pub vault: Option<String>,
 }
 
 /// The history of a table, or a backup.
@@ -69,6 +79,9 @@ pub struct RestoreRequest {
     pub cluster: Option<String>,
     /// The region that wrote the archive; this one if absent.
     pub region: Option<String>,
+    /// Restore the backup's copy in this vault.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub vault: Option<String>,
     /// The time to restore, since the Unix epoch; the latest if absent.
     pub at_ms: Option<u64>,
     /// The name of the new table.
@@ -114,6 +127,8 @@ pub struct CompareRequest {
     pub backup: bool,
     pub cluster: Option<String>,
     pub region: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub vault: Option<String>,
     pub at_ms: u64,
     /// The name of the restored table.
     pub restored: String,

@@ -8,6 +8,7 @@
 //! - Fields are declared in the order in which the command line prints them.
 
 mod archive;
+mod backups;
 mod comparisons;
 mod contents;
 mod failover;
@@ -26,6 +27,7 @@ mod top;
 mod untimed_faults;
 
 pub use archive::*;
+pub use backups::*;
 pub use comparisons::*;
 pub use contents::*;
 pub use failover::*;

@@ -44,6 +44,11 @@ pub struct ClusterStatus {
     pub differing_replicas: Vec<DifferingReplicas>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub differing_items: Vec<DifferingItems>,
+    /// The tables that have a backup or a backup plan.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub backups: Vec<super::TableProtection>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub archive_failures: Vec<super::ArchiveFailure>,
 }
 
 /// A control group.

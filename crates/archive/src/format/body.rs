@@ -32,6 +32,8 @@ pub(crate) enum Kind {
     SpillBlock,
     /// How a partition was split.
     Split,
+    /// The contents of a bundle.
+    BundleIndex,
 }
 
 impl Kind {
@@ -45,6 +47,7 @@ impl Kind {
             Kind::Sleeping => 6,
             Kind::SpillBlock => 7,
             Kind::Split => 8,
+            Kind::BundleIndex => 9,
         }
     }
 

@@ -35,7 +35,7 @@ impl Watermark {
         out
     }
 
-    fn put(&self, out: &mut Vec<u8>) {
+    pub(super) fn put(&self, out: &mut Vec<u8>) {
         put_var(out, self.partition.0);
         put_var(out, self.position.0);
         put_var(out, self.commit_ms);
@@ -49,7 +49,7 @@ impl Watermark {
         Ok(watermark)
     }
 
-    fn read(body: &mut Body<'_>) -> Result<Self, ArchiveError> {
+    pub(super) fn read(body: &mut Body<'_>) -> Result<Self, ArchiveError> {
         Ok(Watermark {
             partition: PartitionId(body.var()?),
             position: Position(body.var()?),

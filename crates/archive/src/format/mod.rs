@@ -2,6 +2,7 @@
 
 pub(crate) mod base_backup;
 pub(crate) mod body;
+pub(crate) mod bundle;
 pub(crate) mod meta;
 pub(crate) mod names;
 #[cfg(test)]

@@ -55,6 +55,8 @@ pub enum ObjectName {
         /// True for the copy that is written less often.
         is_spare: bool,
     },
+    /// The newest changes and the watermarks of a node's partitions; of [`Subject::REGION`].
+    Bundle { node: NodeId, sequence: u64 },
 }
 
 impl ObjectName {
@@ -80,6 +82,9 @@ impl ObjectName {
             }
             ["sleeping", "spare", node] => {
                 ObjectName::Sleeping { node: NodeId(number(node)?), is_spare: true }
+            }
+            ["bundles", node, sequence] => {
+                ObjectName::Bundle { node: NodeId(number(node)?), sequence: number(sequence)? }
             }
             [folder, "watermark"] => ObjectName::Watermark { partition: partition_of(folder)? },
             [folder, "log", range] => {
@@ -125,7 +130,8 @@ impl ObjectName {
             ObjectName::Key { .. }
             | ObjectName::Meta { .. }
             | ObjectName::Split { .. }
-            | ObjectName::Sleeping { .. } => None,
+            | ObjectName::Sleeping { .. }
+            | ObjectName::Bundle { .. } => None,
             ObjectName::Log { partition, .. }
             | ObjectName::BaseBackupChunk { partition, .. }
             | ObjectName::BaseBackupEnd { partition, .. }
@@ -158,6 +164,7 @@ impl fmt::Display for ObjectName {
             ObjectName::Watermark { partition } => write!(f, "p{partition}/watermark"),
             ObjectName::Sleeping { node, is_spare: true } => write!(f, "sleeping/spare/{}", node.0),
             ObjectName::Sleeping { node, is_spare: false } => write!(f, "sleeping/{}", node.0),
+            ObjectName::Bundle { node, sequence } => write!(f, "bundles/{}/{sequence:020}", node.0),
         }
     }
 }

@@ -1,8 +1,9 @@
 //! Checks that the first formats stay readable, using one committed sample object of each kind.
 
 use crate::{
-    ArchivedChange, ArchivedItem, ArchivedPartition, BaseBackupChunk, BaseBackupEnd, DataKey,
-    LogSegment, MasterKey, ObjectName, SleepingWatermarks, Split, TableMeta, Watermark, open, seal,
+    ArchivedChange, ArchivedItem, ArchivedPartition, BaseBackupChunk, BaseBackupEnd, BundleIndex,
+    BundledSegment, DataKey, LogSegment, MasterKey, ObjectName, SleepingWatermarks, Split,
+    TableMeta, Watermark, open, seal,
 };
 use bytes::Bytes;
 use meridian_base::{Cause, Hlc, PartitionId, Position, RegionId, TableId, Version};
@@ -137,4 +138,24 @@ fn sealed_objects_and_wrapped_keys_are_still_read() {
     // Another version of the compressor may pack differently; the envelope stays.
     let sealed = seal(&key, "c/r/tables/9/p16/log/x", [4; 12], &segment().encode());
     assert_eq!(sealed[..21], sample[..21]);
+}
+
+#[test]
+fn the_index_of_a_bundle_is_still_read_and_written() {
+    let sample = include_bytes!("../../samples/bundle-index.v1.bin");
+    let table = TableId(9);
+    let index = BundleIndex {
+        watermarks: SleepingWatermarks([(PARTITION, (table, watermark()))].into()),
+        segments: vec![BundledSegment {
+            table,
+            first: Position(300),
+            watermark: watermark(),
+            bytes: 99,
+        }],
+    };
+    assert_eq!(BundleIndex::decode("s", sample), Ok(index.clone()));
+    assert_eq!(index.encode(), sample);
+    for length in 0..sample.len() {
+        assert!(BundleIndex::decode("s", &sample[..length]).is_err(), "{length}");
+    }
 }

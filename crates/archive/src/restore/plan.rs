@@ -181,7 +181,8 @@ pub fn expired(
         | ObjectName::Meta { .. }
         | ObjectName::Split { .. }
         | ObjectName::Watermark { .. }
-        | ObjectName::Sleeping { .. } => false,
+        | ObjectName::Sleeping { .. }
+        | ObjectName::Bundle { .. } => false,
     };
     names
         .iter()

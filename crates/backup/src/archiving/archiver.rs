@@ -4,13 +4,14 @@
 //!
 //! - The archive's change log reader starts before the view for a base is opened.
 //! - A watermark is uploaded only once the changes that it covers are in the store and nothing more
-//!   can be committed at or before its time.
+//!   can be committed at or before its time. The partition's own watermark never depends on a bundle.
 //! - The cursor in the partition group passes a change only after that change has been read back
 //!   from the store, some time after its upload.
 //!
 //! Tested by `cluster_tests/backup/archive.rs` and `cluster_tests/backup/store_faults.rs`.
 
 mod splits;
+mod tail;
 
 use crate::archive::Archive;
 use crate::archiving::base_backup::BaseBackupView;
@@ -22,9 +23,8 @@ use crate::archiving::readback::{
 };
 use crate::objects::{ObjectError, Objects, extent, note_damaged};
 use crate::restore::reading::{Reached, stored};
-use meridian_archive::{ArchiveError, BaseBackupEnd, ObjectName, Watermark, superseded};
+use meridian_archive::{ArchiveError, BaseBackupEnd, ObjectName, superseded};
 use meridian_base::{Position, closable_ms};
-use meridian_control::feature_level::Feature;
 use meridian_control::region::{
     BackupCommand, BackupKind, BackupRecord, Command, HistoryRead, Recovery, RegionState,
     TableRecord,
@@ -41,6 +41,7 @@ use meridian_replica::tasks::task_board::Report;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
+use tail::Tail;
 
 /// Interval between watermarks.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -163,7 +164,10 @@ impl Archiver {
             self.stored_watermark(self.hosted.spec.partition).await?.as_ref().map(extent);
         let watermark = marked.map(|(position, _)| position).unwrap_or_default();
         let mut progress = self.resume(cursor, watermark, inherited).await?;
-        let mut has_watermark = false;
+        // The first watermark of a term is always the partition's own.
+        let mut tail: Option<Tail> = None;
+        // The last closed time that the partition's own segments cover.
+        let mut stored = progress.checkpoint;
         loop {
             let due = rt::now() + INTERVAL;
             if self.is_over() {
@@ -173,46 +177,58 @@ impl Archiver {
             self.describe(&mut described, false).await?;
             self.hosted.sleep_state.awake().await;
             let closed = self.hosted.close_commit_time().await?;
-            tokio::select! {
-                biased;
-                stored = self.put_segments(&mut progress, closed.position) => stored?,
-                never = self.measure_while_behind(*closed_ms) => match never {},
-            }
             // Clocks that are set back take no time away that was offered, as long as nothing is written.
-            let same = marked.filter(|(position, _)| *position == progress.archived);
-            let commit_ms = same.map_or(0, |(_, ms)| ms).max(closed.commit_ms).max(born_ms);
-            // The first watermark of a term is always the partition's own.
-            let is_idle = has_watermark
-                && same.is_some()
-                && self.list_watermark(progress.archived, commit_ms);
-            if !is_idle {
+            let time_at = move |position: Position| {
+                let same = marked.filter(|(marked, _)| *marked == position);
+                same.map_or(0, |(_, ms)| ms).max(closed.commit_ms).max(born_ms)
+            };
+            let offered = match &mut tail {
+                Some(tail) => self.offer(tail, closed.position, time_at).await?,
+                None => None,
+            };
+            marked = offered.as_ref().map(extent);
+            if offered.is_none() {
+                let upto =
+                    tail.as_ref().map_or(closed.position, |tail| tail.end.max(closed.position));
+                tokio::select! {
+                    biased;
+                    stored = self.put_segments(&mut progress, upto) => stored?,
+                    never = self.measure_while_behind(*closed_ms) => match never {},
+                }
+                let commit_ms = time_at(progress.archived);
                 self.log.put_watermark(progress.archived, commit_ms).await?;
-                has_watermark = true;
+                marked = Some((progress.archived, commit_ms));
+                tail = Some(Tail::after(progress.archived, tail));
             }
-            marked = Some((progress.archived, commit_ms));
+            let has_tail = tail.as_ref().is_some_and(|tail| !tail.is_empty());
+            if !has_tail {
+                stored = ClosedCommitTime { position: progress.archived, ..closed };
+            }
             self.measure(std::mem::replace(closed_ms, closed.commit_ms));
             if rt::now() >= progress.check_at
                 && self.check(&mut progress, &described, next_base.is_some()).await?
             {
-                progress.checkpoint = ClosedCommitTime { position: progress.archived, ..closed };
+                progress.checkpoint = stored;
                 progress.check_at = rt::now() + self.node.check_every();
             }
-            self.end_history(&mut progress, closed).await?;
+            self.end_history(&mut progress, stored).await?;
             self.renew_base(&mut progress, next_base).await?;
             let (partition, saved) = (self.hosted.spec.partition, progress.saved);
             let kept = || self.kept(&described);
-            let is_done =
-                progress.check_base_at.is_none() && next_base.is_none() && !self.awaits_parent();
+            let is_done = progress.check_base_at.is_none()
+                && next_base.is_none()
+                && !self.awaits_parent()
+                && !has_tail;
             if is_done && saved >= progress.archived && self.hosted.sleep_state.is_idle() {
                 maintenance.schedule_now();
             }
-            maintenance.tick(&self.objects, partition, saved, kept).await;
+            maintenance.tick((&self.node, &self.objects), partition, saved, kept).await;
             if is_done && maintenance.is_done() {
                 busy = None;
             } else {
                 busy.get_or_insert_with(|| self.hosted.sleep_state.keep_awake());
             }
-            if is_idle {
+            if offered.is_some() {
                 // The node's list is uploaded just after each liveness round.
                 let _ =
                     rt::timeout(2 * INTERVAL, self.node.liveness_round.subscribe().changed()).await;
@@ -220,15 +236,6 @@ impl Archiver {
                 rt::sleep_until(due).await;
             }
         }
-    }
-
-    /// Leaves a watermark that differs from the stored one only in its time to the node's list, if possible. The
-    /// backup of a deleted table needs the partition's own.
-    fn list_watermark(&self, position: Position, commit_ms: u64) -> bool {
-        let watermark = Watermark { partition: self.hosted.spec.partition, position, commit_ms };
-        self.node.feature_level().allows(Feature::IdleWatermarks)
-            && !self.is_deleted(&self.node.control.region_state())
-            && self.node.idle_watermarks.offer(self.hosted.spec.table, watermark)
     }
 
     /// Where to go on: after what the store holds, or with a new base.
@@ -445,7 +452,7 @@ impl Archiver {
                 self.node.propose_to_region(&command).await.map_err(Interrupted::Control)?;
             } else if progress.checkpoint.commit_ms < *at_ms && closed.commit_ms >= *at_ms {
                 // Nothing more is written: the last check comes at once, as somebody may wait for the name.
-                progress.checkpoint = ClosedCommitTime { position: progress.archived, ..closed };
+                progress.checkpoint = closed;
                 progress.check_at = rt::now();
                 progress.check_base_at = progress.check_base_at.map(|_| rt::now());
             }
@@ -474,7 +481,8 @@ impl Archiver {
     /// Shows how far behind the archive was just before a watermark: since the one before.
     fn measure(&self, before_ms: u64) {
         let lag_ms = self.node.options.clock.now_ms().saturating_sub(before_ms);
-        self.node.show_lag(self.hosted.spec.table, Duration::from_millis(lag_ms));
+        let lag = Duration::from_millis(lag_ms).max(self.node.uploads.delay());
+        self.node.show_lag(self.hosted.spec.table, lag);
     }
 
     /// Keeps recording the lag: over a slow link, uploads can take minutes without failing.

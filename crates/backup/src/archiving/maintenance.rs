@@ -3,7 +3,9 @@
 //!
 //! Tested by `cluster_tests/backup/archive.rs`.
 
+use crate::archive::Archive;
 use crate::archiving::compaction::merge;
+use crate::bundles::pace::Turn;
 use crate::objects::{BaseBackups, First, ObjectError, Objects};
 use meridian_archive::{ArchivedPartition, expired, expiry_marker, serves};
 use meridian_base::{PartitionId, Position};
@@ -14,6 +16,10 @@ use std::time::Duration;
 
 /// Interval between maintenance rounds.
 const INTERVAL: Duration = Duration::from_secs(600);
+/// With bundles, small segments are rare, and rounds are at least this many tail ages apart.
+const INTERVAL_TAIL_AGES: u32 = 12;
+/// The listings of a round.
+const REQUESTS: u32 = 3;
 
 /// What a round has to leave.
 #[derive(Debug, Clone)]
@@ -28,14 +34,23 @@ pub struct Kept {
 
 /// When the next round is, and the one that is under way.
 pub struct Maintenance {
-    at: rt::Instant,
+    /// When the last round began, or else the archiver.
+    since: rt::Instant,
+    is_urgent: bool,
+    turn: Option<Turn>,
     has_begun: bool,
     under_way: Option<rt::JoinHandle<Result<(), ObjectError>>>,
 }
 
 impl Default for Maintenance {
     fn default() -> Self {
-        Maintenance { at: rt::now() + INTERVAL, has_begun: false, under_way: None }
+        Maintenance {
+            since: rt::now(),
+            is_urgent: false,
+            turn: None,
+            has_begun: false,
+            under_way: None,
+        }
     }
 }
 
@@ -50,8 +65,18 @@ impl Maintenance {
     /// Schedules the first round for the next tick, because a partition might never stay awake for
     /// a whole interval.
     pub fn schedule_now(&mut self) {
-        if !self.has_begun {
-            self.at = rt::now();
+        self.is_urgent = !self.has_begun;
+    }
+
+    fn is_due(&mut self, node: &Archive) -> bool {
+        let elapsed = self.since.elapsed();
+        match node.tail_age() {
+            _ if self.is_urgent => true,
+            None => elapsed >= INTERVAL,
+            Some(age) => {
+                elapsed >= INTERVAL.max(age * INTERVAL_TAIL_AGES)
+                    && self.turn.get_or_insert_with(|| node.pace.turn(REQUESTS)).is_granted()
+            }
         }
     }
 
@@ -64,7 +89,7 @@ impl Maintenance {
     /// say, holds up nothing else.
     pub async fn tick(
         &mut self,
-        objects: &Arc<Objects>,
+        (node, objects): (&Archive, &Arc<Objects>),
         of: PartitionId,
         upto: Position,
         kept: impl FnOnce() -> Kept,
@@ -74,8 +99,9 @@ impl Maintenance {
         {
             tracing::warn!(partition = of.0, %why, "archive maintenance failed and will be retried");
         }
-        if self.under_way.is_none() && rt::now() >= self.at {
-            (self.at, self.has_begun) = (rt::now() + INTERVAL, true);
+        if self.under_way.is_none() && self.is_due(node) {
+            (self.since, self.has_begun, self.is_urgent, self.turn) =
+                (rt::now(), true, false, None);
             let (objects, kept) = (Arc::clone(objects), kept());
             self.under_way = Some(rt::spawn_background(async move {
                 expire(&objects, of, kept.from_ms).await?;

@@ -66,8 +66,11 @@ async fn remove(node: &Archive, backup: &BackupRecord) -> Result<(), ObjectError
         }
         Subject::Backup(_) => false,
     };
-    match node.objects_of(subject).filter(|_| !is_needed) {
-        Some(objects) => objects.delete_all().await,
-        None => Ok(()),
+    if let Some(objects) = node.objects_of(subject).filter(|_| !is_needed) {
+        objects.delete_all().await?;
     }
+    for vault in backup.copies.keys() {
+        node.delete_copy(vault, backup.id).await?;
+    }
+    Ok(())
 }

@@ -4,8 +4,6 @@
 //! # Invariants
 //!
 //! - Only sealed objects are uploaded, and only objects that open successfully are returned.
-//! - A data key's number is the minute in which it was created, and a writer that finds an existing
-//!   key there uses it. The number of a lost key is therefore never reused.
 //!
 //! Tested by `objects/tests.rs`.
 
@@ -15,11 +13,14 @@ pub fn note_damaged(why: &ArchiveError) {
     metrics::counter!("meridian_archive_damaged_total").increment(1);
 }
 
+mod bundles;
+mod keys;
 mod lineage;
 #[cfg(test)]
 mod tests;
 mod watermarks;
 
+pub(crate) use bundles::Located;
 pub use watermarks::extent;
 
 use crate::restore::rate_limit::RateLimit;
@@ -43,11 +44,10 @@ use std::time::Duration;
 pub const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// The approximate size of a full segment or chunk.
 pub const OBJECT_BYTES: u64 = 4 * 1024 * 1024;
-/// How long new objects are sealed with a data key, in minutes: 30 days. In that time 800 partitions, each
-/// with two objects a second, put fewer than the 2^32 for which a key is good.
-const KEY_MINUTES_MAX: u32 = 30 * 24 * 60;
 /// Most changes that one segment holds.
 pub const SEGMENT_CHANGES_MAX: u64 = 1024 * 1024;
+/// An object up to this size is sealed and opened without a thread switch.
+const INLINE_BYTES_MAX: usize = 4096;
 /// Ends of bases that are read at a time.
 const ENDS_AHEAD: usize = 16;
 
@@ -117,7 +117,7 @@ pub struct Objects {
     rate_limit: Option<Arc<RateLimit>>,
     /// Chunks of bases that cannot be read, and why.
     unreadable: Mutex<BTreeMap<ObjectName, ArchiveError>>,
-    lists: tokio::sync::Mutex<watermarks::Lists>,
+    lists: tokio::sync::Mutex<Option<Arc<watermarks::Lists>>>,
 }
 
 pub(crate) fn nonce() -> [u8; NONCE_BYTES] {
@@ -155,6 +155,18 @@ impl Objects {
         Objects { rate_limit, ..self }
     }
 
+    /// The same, for uploading in a storage class.
+    pub(crate) fn with_storage_class(self, class: Option<String>) -> Self {
+        Objects { store: self.store.with_storage_class(class), ..self }
+    }
+
+    /// The objects that concern all tables of the same region.
+    fn of_region(&self) -> Objects {
+        let prefix = Prefix { subject: Subject::REGION, ..self.prefix.clone() };
+        let (workspace, clock) = (Arc::clone(&self.workspace), Arc::clone(&self.clock));
+        Objects::new(self.store.clone(), workspace, self.master.clone(), prefix, clock)
+    }
+
     pub(crate) fn workspace(&self) -> &Workspace {
         &self.workspace
     }
@@ -178,113 +190,6 @@ impl Objects {
         Path::from(self.name_of(name))
     }
 
-    fn known(&self, number: u32) -> Option<DataKey> {
-        self.keys.lock().expect("no holder panics").get(&number).cloned()
-    }
-
-    /// The key that new objects are sealed with: the newest, or a new one where that is too old, or lost.
-    async fn current_key(&self) -> Result<DataKey, ObjectError> {
-        let minute = u32::try_from(self.clock.now_ms() / 60_000).unwrap_or(u32::MAX);
-        let is_young = |number: u32| minute.saturating_sub(number) < KEY_MINUTES_MAX;
-        let newest = {
-            let known = self.keys.lock().expect("no holder panics");
-            known.last_key_value().map(|(_, key)| key.clone())
-        };
-        if let Some(key) = newest.filter(|key| is_young(key.number())) {
-            return Ok(key);
-        }
-        if let Some(ObjectName::Key { number }) = self.list("keys").await?.pop() {
-            // Whoever cannot open it has another master key, and makes none that others could not open.
-            let newest = as_put(self.stored_key(number).await)?;
-            if let Some(key) = newest.ok().flatten().filter(|_| is_young(number)) {
-                return Ok(key);
-            }
-        }
-        let mut secret = [0; 32];
-        rt::fill(&mut secret);
-        self.put_key(&DataKey::new(minute, secret), PutMode::Create).await?;
-        let object = self.name_of(&ObjectName::Key { number: minute });
-        let missing = ArchiveError::UnknownKey { object, number: minute };
-        self.stored_key(minute).await?.ok_or(ObjectError::Archive(missing))
-    }
-
-    async fn put_key(&self, key: &DataKey, mode: PutMode) -> Result<(), ObjectError> {
-        let wrapped = self.master.wrap(key, nonce());
-        let path = self.path(&ObjectName::Key { number: key.number() });
-        match self.store.put(&path, wrapped, mode, Retry::Once).await {
-            Ok(()) | Err(StoreError::Failed(object_store::Error::AlreadyExists { .. })) => Ok(()),
-            Err(error) => Err(error.into()),
-        }
-    }
-
-    /// Verifies that the store holds the keys in use here, uploads missing or damaged ones again,
-    /// and returns the problem it found.
-    pub async fn keep_keys(&self) -> Result<Option<ArchiveError>, ObjectError> {
-        let used: Vec<DataKey> =
-            self.keys.lock().expect("no holder panics").values().cloned().collect();
-        let mut wrong = None;
-        for key in used {
-            let name = ObjectName::Key { number: key.number() };
-            let object = self.name_of(&name);
-            let read = self.read(&name, None).await?;
-            let mode = if read.is_some() { PutMode::Overwrite } else { PutMode::Create };
-            let missing =
-                || ArchiveError::UnknownKey { object: object.clone(), number: key.number() };
-            let opened = match &read {
-                Some(wrapped) => self.master.unwrap(&object, wrapped),
-                None => Err(missing()),
-            };
-            match opened {
-                Ok(found) if found == key => {}
-                // This one was lost, and somebody made another within the same minute. What it sealed cannot
-                // be opened any more: whoever put that finds it damaged.
-                Ok(_) => {
-                    self.keys.lock().expect("no holder panics").remove(&key.number());
-                    return Err(ArchiveError::Misplaced { object }.into());
-                }
-                Err(error) if error.is_of_object() => {
-                    self.put_key(&key, mode).await?;
-                    wrong = Some(error);
-                }
-                Err(error) => return Err(error.into()),
-            }
-        }
-        Ok(wrong)
-    }
-
-    async fn stored_key(&self, number: u32) -> Result<Option<DataKey>, ObjectError> {
-        if let Some(key) = self.known(number) {
-            return Ok(Some(key));
-        }
-        let name = ObjectName::Key { number };
-        let Some(wrapped) = self.read(&name, None).await? else { return Ok(None) };
-        let key = self.master.unwrap(&self.name_of(&name), &wrapped)?;
-        self.keys.lock().expect("no holder panics").insert(number, key.clone());
-        Ok(Some(key))
-    }
-
-    /// Wraps every data key that an older master key wrapped with the newest; gives how many there are,
-    /// and how many of them were wrapped again.
-    #[boxed]
-    pub async fn rewrap(&self) -> Result<(u64, u64), ObjectError> {
-        let (mut all, mut again) = (0, 0);
-        for name in self.list("keys").await? {
-            let whole = self.name_of(&name);
-            let Some(wrapped) = self.read(&name, None).await? else { continue };
-            all += 1;
-            if MasterKey::wrapper_of(&whole, &wrapped)? == self.master.id() {
-                continue;
-            }
-            let key = self.master.unwrap(&whole, &wrapped)?;
-            if (ObjectName::Key { number: key.number() }) != name {
-                return Err(ArchiveError::Misplaced { object: whole }.into());
-            }
-            self.put_key(&key, PutMode::Overwrite).await?;
-            again += 1;
-        }
-        Ok((all, again))
-    }
-
     /// `bulk_bytes` is the expected size of an object that is one of many, as in a restore.
     async fn read(
         &self,
@@ -297,11 +202,47 @@ impl Objects {
         Ok(self.store.get(&self.path(name), wanted).await?.map(|download| download.bytes))
     }
 
-    /// Seals and stores an object; gives how many bytes it has.
-    pub async fn put(&self, name: &ObjectName, plain: Vec<u8>) -> Result<u64, ObjectError> {
+    /// Requests the first byte of an object.
+    pub(crate) async fn probe(&self, name: &ObjectName) -> Result<(), ObjectError> {
+        let wanted =
+            Wanted { range: Some(0..1), e_tag: None, expected_bytes: 0, retry: Retry::Once };
+        self.store.get(&self.path(name), wanted).await?.map(drop).ok_or_else(|| self.gone(name))
+    }
+
+    /// The bytes of an object as they are stored.
+    pub(crate) async fn stored_bytes(
+        &self,
+        name: &ObjectName,
+    ) -> Result<Option<Vec<u8>>, ObjectError> {
+        self.read(name, None).await
+    }
+
+    pub(crate) async fn seal(
+        &self,
+        name: &ObjectName,
+        plain: Vec<u8>,
+    ) -> Result<Vec<u8>, ObjectError> {
         let key = self.current_key().await?;
         let (whole, nonce) = (self.name_of(name), nonce());
-        let sealed = rt::blocking(move || seal(&key, &whole, nonce, &plain)).await;
+        if plain.len() <= INLINE_BYTES_MAX {
+            return Ok(seal(&key, &whole, nonce, &plain));
+        }
+        Ok(rt::blocking(move || seal(&key, &whole, nonce, &plain)).await)
+    }
+
+    async fn open(&self, name: &ObjectName, sealed: Vec<u8>) -> Result<Vec<u8>, ObjectError> {
+        let whole = self.name_of(name);
+        let number = meridian_archive::key_number(&whole, &sealed)?;
+        let key = self.stored_key(number).await?;
+        if sealed.len() <= INLINE_BYTES_MAX {
+            return Ok(open(|_| key.as_ref(), &whole, &sealed)?);
+        }
+        Ok(rt::blocking(move || open(|_| key.as_ref(), &whole, &sealed)).await?)
+    }
+
+    /// Seals and stores an object, and returns its size.
+    pub async fn put(&self, name: &ObjectName, plain: Vec<u8>) -> Result<u64, ObjectError> {
+        let sealed = self.seal(name, plain).await?;
         let bytes = sealed.len() as u64;
         // If a chunk fails, its base backup starts again from the first one.
         let is_chunk = matches!(name, ObjectName::BaseBackupChunk { .. });
@@ -332,11 +273,7 @@ impl Objects {
         bulk_bytes: Option<u64>,
     ) -> Result<Option<Vec<u8>>, ObjectError> {
         let Some(sealed) = self.read(name, bulk_bytes).await? else { return Ok(None) };
-        let whole = self.name_of(name);
-        let number = meridian_archive::key_number(&whole, &sealed)?;
-        let key = self.stored_key(number).await?;
-        let opened = rt::blocking(move || open(|_| key.as_ref(), &whole, &sealed)).await;
-        Ok(Some(opened?))
+        Ok(Some(self.open(name, sealed).await?))
     }
 
     /// Reads and opens an object that is to be there.
@@ -354,7 +291,7 @@ impl Objects {
         self.throttled(name, Some(stored_bytes)).await?.ok_or_else(|| self.gone(name))
     }
 
-    fn gone(&self, name: &ObjectName) -> ObjectError {
+    pub(crate) fn gone(&self, name: &ObjectName) -> ObjectError {
         let (object, what) = (self.name_of(name), "it is not there".to_owned());
         ArchiveError::Damaged { object, offset: 0, what }.into()
     }

@@ -1,18 +1,24 @@
-//! How far a partition is archived, according to its own watermark or the list of the node that
-//! represented it while it was idle or slept.
+//! How far a partition is archived, according to its own watermark or the lists of the nodes, and which bundled
+//! segments lead there.
+//!
+//! Tested by `cluster_tests/backup/bundles.rs` and `cluster_tests/sleep/followed.rs`.
 
-use super::{ObjectError, Objects, as_put, note_damaged};
-use futures_util::future::try_join_all;
-use meridian_archive::{ObjectName, Prefix, SleepingWatermarks, Subject, Watermark};
+use super::{Located, ObjectError, Objects, as_put, note_damaged};
+use futures_util::future::{try_join, try_join_all};
+use meridian_archive::{LogSegment, ObjectName, SleepingWatermarks, Subject, Watermark};
 use meridian_base::{PartitionId, Position};
 use meridian_raft::rt;
 use std::sync::Arc;
 
-/// A watermark that is younger is that of a partition which is being written: no list is read for it.
+/// A watermark that is younger was just stored by the partition's leader: no list is read for it.
 const AWAKE_MS: u64 = 1_500;
 
-/// The lists of a region's nodes, and when their reading began.
-pub(super) type Lists = Option<(rt::Instant, Vec<SleepingWatermarks>)>;
+/// The watermark lists and the bundles of a region's nodes.
+pub(super) struct Lists {
+    began: rt::Instant,
+    lists: Vec<SleepingWatermarks>,
+    bundles: Vec<(ObjectName, u64)>,
+}
 
 /// Orders watermarks. The position comes first: a time may be from clocks that were set back since.
 pub fn extent(mark: &Watermark) -> (Position, u64) {
@@ -52,26 +58,114 @@ impl Objects {
         Ok(read?)
     }
 
-    /// Partitions that are asked about together share one reading of the lists.
     async fn listed_watermark(
         &self,
         of: PartitionId,
         asked: rt::Instant,
     ) -> Result<Option<Watermark>, ObjectError> {
         let Subject::Table(table) = self.subject() else { return Ok(None) };
-        let mut lists = self.lists.lock().await;
-        if lists.as_ref().is_none_or(|(began, _)| *began <= asked) {
-            let began = rt::now();
-            let prefix = Prefix { subject: Subject::REGION, ..self.prefix.clone() };
-            let (workspace, clock) = (Arc::clone(&self.workspace), Arc::clone(&self.clock));
-            let region =
-                Objects::new(self.store.clone(), workspace, self.master.clone(), prefix, clock);
-            let names = region.list("sleeping").await?.into_iter();
-            *lists = Some((began, try_join_all(names.map(|one| region.sleeping_list(one))).await?));
+        let read = self.lists_since(asked).await?;
+        let listed = read.lists.iter().filter_map(|list| list.0.get(&of));
+        Ok(listed.filter(|(known, _)| *known == table).map(|(_, mark)| *mark).max_by_key(extent))
+    }
+
+    /// Partitions that are asked about together share one reading of the lists.
+    async fn lists_since(&self, asked: rt::Instant) -> Result<Arc<Lists>, ObjectError> {
+        let mut last = self.lists.lock().await;
+        if let Some(lists) = last.as_ref().filter(|lists| lists.began > asked) {
+            return Ok(Arc::clone(lists));
         }
-        let listed = lists.iter().flat_map(|(_, lists)| lists).filter_map(|list| list.0.get(&of));
-        let marks = listed.filter(|(known, _)| *known == table).map(|(_, mark)| *mark);
-        Ok(marks.max_by_key(extent))
+        let (began, region) = (rt::now(), self.of_region());
+        // In this order: an upgraded node deletes its list after it has stored bundles.
+        let names = region.list("sleeping").await?.into_iter();
+        let lists = try_join_all(names.map(|one| region.sleeping_list(one)));
+        let (mut lists, bundles) = try_join(lists, region.bundle_names(None)).await?;
+        let node = |name: &ObjectName| match *name {
+            ObjectName::Bundle { node, .. } => Some(node),
+            _ => None,
+        };
+        let by_node = Vec::from_iter(bundles.chunk_by(|(a, _), (b, _)| node(a) == node(b)));
+        lists.extend(
+            try_join_all(by_node.into_iter().map(|of| region.newest_watermarks(of))).await?,
+        );
+        Ok(Arc::clone(last.insert(Arc::new(Lists { began, lists, bundles }))))
+    }
+
+    /// The nearest watermark that reaches a time, or else the furthest, and the bundled segments that the
+    /// partition's own objects may lack up to there.
+    pub(crate) async fn reach(
+        &self,
+        of: PartitionId,
+        at_ms: u64,
+    ) -> Result<(Option<Watermark>, Vec<Located>), ObjectError> {
+        let own = as_put(self.own_watermark(of).await)?;
+        let (Subject::Table(table), stored) = (self.subject(), own.clone().ok().flatten()) else {
+            return Ok((own?, Vec::new()));
+        };
+        if stored.is_some_and(|own| own.commit_ms >= at_ms) {
+            return Ok((stored, Vec::new()));
+        }
+        let asked = rt::now();
+        let Some(listed) = self.listed_watermark(of, asked).await? else {
+            return Ok((own?, Vec::new()));
+        };
+        let after = stored.map(|own| own.position).unwrap_or_default();
+        let mut tail = Vec::new();
+        if listed.position > after {
+            let lists = self.lists.lock().await.clone();
+            let names = lists.as_ref().map_or(&[][..], |lists| &lists.bundles);
+            for bundle in self.of_region().bundles(names).await? {
+                let wanted = bundle.segments_of(of).filter(|(segment, _)| {
+                    segment.table == table && segment.watermark.position > after
+                });
+                tail.extend(wanted.map(|&(segment, offset)| Located {
+                    segment,
+                    offset,
+                    bundle: Arc::clone(&bundle),
+                }));
+            }
+        }
+        let nearer =
+            tail.iter().map(|one| one.segment.watermark).filter(|it| it.commit_ms >= at_ms);
+        let furthest = stored.into_iter().chain([listed]).max_by_key(extent);
+        Ok((nearer.min_by_key(extent).or(furthest), tail))
+    }
+
+    /// Copies what only the bundles and lists have of a partition that has no archiver any more into its own objects.
+    pub(crate) async fn adopt_tail(&self, partition: PartitionId) -> Result<(), ObjectError> {
+        let own = as_put(self.own_watermark(partition).await)?;
+        // Its history was deleted.
+        if matches!(own, Ok(None)) {
+            return Ok(());
+        }
+        let Ok((Some(furthest), mut tail)) = as_put(self.reach(partition, u64::MAX).await)? else {
+            return Ok(());
+        };
+        tail.sort_by_key(|one| one.segment.first);
+        let own = own.ok().flatten();
+        let (mut reached, mut changes) = (own, Vec::new());
+        for one in tail {
+            let (object, end) = (self.name_of(&one.segment.name()), reached.map(|it| it.position));
+            if end.is_some_and(|end| one.segment.first != end.next()) {
+                continue;
+            }
+            let plain = as_put(self.bundled_segment(&one).await)?;
+            let segment = plain.and_then(|plain| LogSegment::decode(&object, &plain));
+            if let Ok(segment) = segment.inspect_err(note_damaged) {
+                changes.extend(segment.changes);
+                reached = Some(one.segment.watermark);
+            }
+        }
+        if let Some((first, last)) = changes.first().zip(changes.last()) {
+            let (first, last) = (first.position, last.position);
+            let segment = LogSegment { partition, first, last, changes };
+            self.put(&ObjectName::Log { partition, first, last }, segment.encode()).await?;
+        }
+        let reached = reached.filter(|it| it.position < furthest.position).unwrap_or(furthest);
+        if Some(reached) != own {
+            self.put(&ObjectName::Watermark { partition }, reached.encode()).await?;
+        }
+        Ok(())
     }
 
     /// A node's list; an empty one where it is missing or damaged, so that the archive ends earlier.

@@ -10,15 +10,16 @@ mod tests;
 pub use reader::PartitionReader;
 
 use crate::objects::{
-    BaseBackups, First, OBJECT_BYTES, ObjectError, Objects, as_put, note_damaged,
+    BaseBackups, First, Located, OBJECT_BYTES, ObjectError, Objects, as_put, note_damaged,
 };
 use futures_util::{StreamExt, TryStreamExt, stream};
 use meridian_api::backups::point_in_time::Restorable;
 use meridian_archive::{
     ArchiveError, BaseBackupChunk, BaseBackupEnd, Coverage, Lineage, Listing, ObjectName, Part,
-    RestorePlan, Watermark, has_gap, reach, serves, unbroken,
+    RestorePlan, TableMeta, Watermark, has_gap, reach, serves, unbroken,
 };
 use meridian_base::{PartitionId, Position, boxed};
+use meridian_model::KeyRange;
 use meridian_raft::rt;
 use std::collections::BTreeMap;
 
@@ -30,6 +31,8 @@ struct Listings {
     generations: Vec<Listing>,
     /// The stored bytes of each segment.
     sizes: BTreeMap<ObjectName, u64>,
+    /// The segments that are only in bundles.
+    bundled: BTreeMap<ObjectName, Located>,
     watermark: Option<Watermark>,
     base_ms: u64,
     /// Why a base may not be among them.
@@ -37,10 +40,17 @@ struct Listings {
 }
 
 impl Listings {
-    async fn of(objects: &Objects, part: &Part, base_ms: u64) -> Result<Self, ObjectError> {
-        let watermark = objects.watermark(part.partition).await?;
+    async fn of(
+        objects: &Objects,
+        part: &Part,
+        (base_ms, at_ms): (u64, u64),
+    ) -> Result<Self, ObjectError> {
+        // Before the segments are listed: a bundle is deleted only after they have replaced it.
+        let (watermark, tail) = objects.reach(part.partition, at_ms).await?;
+        let bundled = tail.into_iter().map(|one| (one.segment.name(), one)).collect();
         let (generations, sizes) = (Vec::new(), BTreeMap::new());
-        let mut listings = Listings { generations, sizes, watermark, base_ms, damaged: None };
+        let mut listings =
+            Listings { generations, sizes, bundled, watermark, base_ms, damaged: None };
         for partition in part.line() {
             if listings.add(objects, partition).await? {
                 return Ok(listings);
@@ -68,11 +78,26 @@ impl Listings {
         let early = ends.iter().filter(|end| has_base && end.commit_ms <= base_ms);
         // The newest of them may have lost a part.
         let after = early.map(|end| end.position).min().unwrap_or_default();
-        let sizes = objects.segment_sizes(of, after).await?;
+        let mut sizes = objects.segment_sizes(of, after).await?;
+        sizes.iter().for_each(|(name, _)| drop(self.bundled.remove(name)));
+        let bundled = self.bundled.iter().filter(|(name, _)| name.partition() == Some(of));
+        sizes.extend(bundled.map(|(name, located)| (*name, located.segment.bytes)));
         names.extend(sizes.iter().map(|(name, _)| name));
         self.sizes.extend(sizes);
         self.generations.push(Listing { names, bases: ends });
         Ok(has_base)
+    }
+
+    async fn segment(
+        &self,
+        objects: &Objects,
+        name: ObjectName,
+        bytes: u64,
+    ) -> Result<Vec<u8>, ObjectError> {
+        match self.bundled.get(&name) {
+            Some(located) => objects.bundled_segment(located).await,
+            None => objects.must_get_bulk(&name, bytes).await,
+        }
     }
 
     /// One plan for each generation, the oldest first; never none.
@@ -97,7 +122,7 @@ pub struct Size {
 
 /// The size of a part's wanted keys. Each split is assumed to have halved its partition.
 pub async fn size_at(objects: &Objects, part: &Part, at_ms: u64) -> Result<Size, ObjectError> {
-    let listings = Listings::of(objects, part, at_ms).await?;
+    let listings = Listings::of(objects, part, (at_ms, at_ms)).await?;
     let mut size = Size::default();
     for plan in listings.plan(part, at_ms)? {
         let log_bytes: u64 = plan.segments.iter().filter_map(|name| listings.sizes.get(name)).sum();
@@ -110,6 +135,44 @@ pub async fn size_at(objects: &Objects, part: &Part, at_ms: u64) -> Result<Size,
         share.and_then(|share| u64::try_from(share).ok()).unwrap_or(bytes)
     };
     Ok(Size { base_bytes: share(size.base_bytes), log_bytes: share(size.log_bytes) })
+}
+
+/// What restoring one partition of a backup reads.
+pub struct PartObjects {
+    /// The chunks and the end of its base backup, and its segments.
+    pub names: Vec<ObjectName>,
+    pub watermark: Watermark,
+}
+
+/// The meta object of a backup and the objects of each partition; none if it has no meta object.
+#[boxed]
+pub async fn backup_objects(
+    objects: &Objects,
+    at_ms: u64,
+) -> Result<Option<(TableMeta, Vec<PartObjects>)>, ObjectError> {
+    let Some((meta, lineage)) = objects.history(at_ms, &KeyRange::full()).await? else {
+        return Ok(None);
+    };
+    let parts = stream::iter(lineage.parts_at(at_ms)).map(|part| async move {
+        let listings = Listings::of(objects, &part, (at_ms, at_ms)).await?;
+        let mut names = Vec::new();
+        for plan in listings.plan(&part, at_ms)? {
+            names.extend(plan.chunks().chain([plan.end()]).chain(plan.segments.iter().copied()));
+        }
+        let watermark =
+            listings.watermark.ok_or(ArchiveError::NoBase { partition: part.partition })?;
+        // A later base backup may end the plan before the watermark does.
+        let ends = names.iter().filter_map(|name| match *name {
+            ObjectName::Log { last: position, .. } | ObjectName::BaseBackupEnd { position, .. } => {
+                Some(position)
+            }
+            _ => None,
+        });
+        let watermark =
+            Watermark { position: ends.max().unwrap_or(watermark.position), ..watermark };
+        Ok::<_, ObjectError>(PartObjects { names, watermark })
+    });
+    Ok(Some((meta, parts.buffered(PARTITIONS_AT_ONCE).boxed().try_collect().await?)))
 }
 
 /// A chunk of a base, and its object's name. After one that is damaged later plans are for the base before.

@@ -1,5 +1,6 @@
-//! Advances the watermarks of the sleeping partitions that this node represents, and of the idle
-//! ones that it leads. It writes them all in one object after each liveness round.
+//! Advances the watermarks of the sleeping partitions that this node represents, and of the awake
+//! ones that it leads. It writes them all in one object after each liveness round: a [bundle](crate::bundles), or
+//! below feature level 3 a list that is overwritten.
 //!
 //! # Invariants
 //!
@@ -12,11 +13,12 @@
 //! Tested by `cluster_tests/sleep/followed.rs` of `meridian-node`.
 
 use crate::archive::Archive;
-use crate::idle_watermarks::Watermarks;
+use crate::bundles::queue::SealedSegment;
 use crate::objects::{ObjectError, Objects, as_put, extent, note_damaged};
 use futures_util::future::try_join_all;
 use meridian_archive::{ObjectName, SleepingWatermarks, Subject, TableMeta, Watermark};
 use meridian_base::{PartitionId, TableId, boxed};
+use meridian_control::feature_level::Feature;
 use meridian_control::region::TableRecord;
 use meridian_partition::Consumer;
 use meridian_raft::rt;
@@ -33,34 +35,41 @@ const CHECKS_TIMEOUT: Duration = Duration::from_millis(250);
 /// before that passed it.
 const KEPT_MS: u64 = 60_000;
 
-/// How long the list waits for idle partitions, which close a commit time when a liveness round ends.
+/// Awake partitions close a commit time when a liveness round ends. The upload waits for them in steps of this length.
 const BATCHING_DELAY: Duration = Duration::from_millis(100);
+const BATCHING_STEPS_MAX: usize = 5;
+/// Liveness rounds are a second apart, so the one that is nearest to the end of the upload interval counts.
+const INTERVAL_TOLERANCE: Duration = Duration::from_millis(700);
+/// The lists of a lower feature level are deleted after this many bundles have repeated their watermarks.
+const BUNDLES_BEFORE_CLEANUP: u64 = 10;
+/// A bundle of this size does not wait for the end of the upload interval.
+const BUNDLE_BYTES: usize = 4 * 1024 * 1024;
 
 /// Runs until it is dropped.
 #[boxed]
 pub async fn run(node: Arc<Archive>) {
     let (mut rounds, mut watermark_list, mut report) =
         (node.liveness_round.subscribe(), None, None);
-    let mut has_idle = false;
+    let mut expected = 0;
     while node.is_kept() && rounds.changed().await.is_ok() {
         let round = Arc::clone(&rounds.borrow_and_update());
-        if has_idle {
-            rt::sleep(BATCHING_DELAY).await;
+        for step in 0..BATCHING_STEPS_MAX {
+            if expected > 0 && step == 0 || node.uploads.partitions() < expected {
+                rt::sleep(BATCHING_DELAY).await;
+            }
         }
-        let idle = node.idle_watermarks.take();
-        has_idle = !idle.is_empty();
-        if watermark_list.is_none() && (has_idle || archived(&round).next().is_some()) {
+        expected = node.uploads.partitions();
+        if watermark_list.is_none() && (expected > 0 || archived(&round).next().is_some()) {
             watermark_list =
                 node.objects_of(Subject::REGION).map(|objects| WatermarkList::new(&node, objects));
         }
         let Some(watermark_list) = &mut watermark_list else { continue };
-        let report =
-            report.get_or_insert_with(|| node.tasks.begin("archive", "sleeping partitions"));
+        let report = report.get_or_insert_with(|| node.tasks.begin("archive", "watermarks"));
         watermark_list.measure(&round);
-        match watermark_list.follow(&round, idle).await {
+        match watermark_list.follow(&round).await {
             Ok(()) => report.works(true),
             Err(why) => {
-                tracing::warn!(%why, "archiving sleeping partitions failed and will be retried");
+                tracing::warn!(%why, "uploading the watermarks of this node failed and will be retried");
                 metrics::counter!("meridian_archive_failures_total").increment(1);
                 report.fails(why);
             }
@@ -88,6 +97,15 @@ struct WatermarkList {
     /// in ms.
     stored_ms: BTreeMap<PartitionId, u64>,
     tidy_at: rt::Instant,
+    /// The segments that were taken from the queue and are not stored yet.
+    segments: Vec<SealedSegment>,
+    has_changed: bool,
+    upload_at: rt::Instant,
+    /// The sequence number of the last bundle.
+    sequence: u64,
+    /// Whether the store may have lists of this node from a lower feature level.
+    has_old_lists: bool,
+    bundles_stored: u64,
 }
 
 impl WatermarkList {
@@ -101,17 +119,37 @@ impl WatermarkList {
             checking: BTreeMap::new(),
             stored_ms: BTreeMap::new(),
             tidy_at: rt::now() + node.check_every(),
+            segments: Vec::new(),
+            has_changed: false,
+            upload_at: rt::now(),
+            sequence: 0,
+            has_old_lists: false,
+            bundles_stored: 0,
         }
     }
 
-    async fn follow(&mut self, round: &LivenessRound, idle: Watermarks) -> Result<(), ObjectError> {
-        let node = self.node.id();
-        let [spare, name] = [true, false].map(|is_spare| ObjectName::Sleeping { node, is_spare });
+    /// The spare copy of the list, and the list.
+    fn list_names(&self) -> [ObjectName; 2] {
+        [true, false].map(|is_spare| ObjectName::Sleeping { node: self.node.id(), is_spare })
+    }
+
+    async fn load(&mut self) -> Result<(), ObjectError> {
+        for name in self.list_names() {
+            self.listed.0.extend(self.objects.sleeping_list(name).await?.0);
+        }
+        self.has_old_lists = !self.listed.0.is_empty();
+        let bundles = self.objects.bundle_names(Some(self.node.id())).await?;
+        self.listed.0.extend(self.objects.newest_watermarks(&bundles).await?.0);
+        if let Some((ObjectName::Bundle { sequence, .. }, _)) = bundles.last() {
+            self.sequence = *sequence;
+        }
+        self.is_loaded = true;
+        Ok(())
+    }
+
+    async fn follow(&mut self, round: &LivenessRound) -> Result<(), ObjectError> {
         if !self.is_loaded {
-            for name in [spare, name] {
-                self.listed.0.extend(self.objects.sleeping_list(name).await?.0);
-            }
-            self.is_loaded = true;
+            self.load().await?;
         }
         self.begin_checks(round);
         // What is wrong with one table holds back no other.
@@ -125,22 +163,57 @@ impl WatermarkList {
                 moved.push((mark.partition, mark.commit_ms));
             }
         }
-        for (id, (table, new)) in &idle {
-            let (_, mark) = self.listed.0.entry(*id).or_insert((*table, *new));
-            *mark = std::cmp::max_by_key(*mark, *new, extent);
+        // While uploads fail, the queue becomes overdue and accepts nothing more.
+        let (offered, segments) = self.node.uploads.take();
+        self.segments.extend(segments);
+        self.has_changed |= !moved.is_empty() || !offered.is_empty();
+        for (id, (table, new)) in offered {
+            let (_, mark) = self.listed.0.entry(id).or_insert((table, new));
+            *mark = std::cmp::max_by_key(*mark, new, extent);
         }
-        if !moved.is_empty() || !idle.is_empty() {
-            self.objects.put(&name, self.listed.encode()).await?;
-            self.node.idle_watermarks.uploaded();
+        let has_bundles = self.node.feature_level().allows(Feature::Bundles);
+        let bytes: usize = self.segments.iter().map(|(_, sealed)| sealed.len()).sum();
+        let [spare, list] = self.list_names();
+        if self.has_changed && (rt::now() >= self.upload_at || bytes >= BUNDLE_BYTES) {
+            if has_bundles {
+                self.put_bundle().await?;
+            } else {
+                self.has_old_lists = true;
+                self.objects.put(&list, self.listed.encode()).await?;
+            }
+            self.node.uploads.uploaded();
             self.stored_ms.extend(moved);
+            self.has_changed = false;
         }
         if rt::now() >= self.tidy_at && !self.listed.0.is_empty() {
             self.tidy_at = rt::now() + self.node.check_every();
             self.objects.keep_keys().await?.inspect(note_damaged);
-            self.objects.put(&spare, self.listed.encode()).await?;
+            if !has_bundles {
+                self.objects.put(&spare, self.listed.encode()).await?;
+            } else if self.has_old_lists && self.bundles_stored >= BUNDLES_BEFORE_CLEANUP {
+                self.has_old_lists = self.objects.delete(&[spare, list]).await.is_err();
+            }
             self.forget(round).await?;
         }
         admitted
+    }
+
+    async fn put_bundle(&mut self) -> Result<(), ObjectError> {
+        let began = rt::now();
+        // A retry gets a new name, because the failed upload may still arrive.
+        let now_ms = self.node.options.clock.now_ms();
+        self.sequence = (self.sequence.max(now_ms) | 1).saturating_add(1);
+        let name = ObjectName::Bundle { node: self.node.id(), sequence: self.sequence };
+        let fingerprint =
+            self.objects.put_bundle(name, self.listed.clone(), &self.segments).await?;
+        if !self.segments.is_empty() {
+            self.node.uploads.verify_later(name, fingerprint);
+        }
+        let bytes = self.segments.drain(..).map(|(segment, _)| segment.bytes).sum();
+        metrics::counter!("meridian_archive_bytes_total").increment(bytes);
+        self.bundles_stored += 1;
+        self.upload_at = began + self.node.upload_interval().saturating_sub(INTERVAL_TOLERANCE);
+        Ok(())
     }
 
     /// Has partitions compared with the archive that are new to the list, or whose table has changed.
@@ -247,18 +320,10 @@ async fn passed(
 ) -> Result<Option<PartitionId>, ObjectError> {
     let partition = listed.partition;
     let Some(objects) = node.objects_of(Subject::Table(table)) else { return Ok(None) };
-    let is_archived = node
-        .catalog()
-        .table_by_id(table)
-        .is_some_and(|one| one.own.recovery.is_some() && one.family().any(|id| id == partition));
     match as_put(objects.own_watermark(partition).await)? {
         Ok(Some(own)) if extent(&own) >= extent(&listed) => {}
-        _ if is_archived => return Ok(None),
-        // Its history was deleted.
-        Ok(None) => {}
-        Ok(Some(_)) | Err(_) => {
-            objects.put(&ObjectName::Watermark { partition }, listed.encode()).await?;
-        }
+        _ if node.is_archived(table, partition) => return Ok(None),
+        _ => objects.adopt_tail(partition).await?,
     }
     Ok(Some(partition))
 }

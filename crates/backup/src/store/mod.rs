@@ -15,13 +15,13 @@ mod retry;
 mod tests;
 
 pub use download::{Download, Wanted};
-pub use retry::{Retry, is_denied, is_missing_bucket};
+pub use retry::{Retry, is_denied, is_in_cold_storage, is_missing_bucket};
 
 use futures_util::stream::{self, BoxStream, StreamExt, TryStreamExt};
 use meridian_base::boxed;
 use meridian_raft::rt;
 use object_store::path::Path;
-use object_store::{ObjectMeta, ObjectStore, PutMode, PutOptions, PutPayload};
+use object_store::{Attribute, ObjectMeta, ObjectStore, PutMode, PutOptions, PutPayload};
 use retry::Attempts;
 use std::sync::Arc;
 use std::time::Duration;
@@ -82,11 +82,16 @@ async fn within<T>(
 pub struct Store {
     inner: Arc<dyn ObjectStore>,
     traffic: Arc<Traffic>,
+    storage_class: Option<String>,
 }
 
 impl Store {
     pub fn new(inner: Arc<dyn ObjectStore>, traffic: Arc<Traffic>) -> Self {
-        Store { inner, traffic }
+        Store { inner, traffic, storage_class: None }
+    }
+
+    pub fn with_storage_class(self, storage_class: Option<String>) -> Self {
+        Store { storage_class, ..self }
     }
 
     /// Uploads an object. With `PutMode::Create`, `AlreadyExists` may refer to an earlier attempt of this call.
@@ -102,7 +107,10 @@ impl Store {
         let (mut attempts, mut rate) = (Attempts::new(retry), UPLOAD_BYTES_PER_S_MIN);
         let mut has_stalled = false;
         loop {
-            let options = PutOptions { mode: mode.clone(), ..PutOptions::default() };
+            let attributes =
+                self.storage_class.clone().map(|class| (Attribute::StorageClass, class));
+            let attributes = attributes.into_iter().collect();
+            let options = PutOptions { mode: mode.clone(), attributes, ..PutOptions::default() };
             let timeout = self.traffic.stall_timeout + Duration::from_secs(size / rate);
             let permit = admit(&self.traffic.uploads, size).await;
             let done = within(timeout, self.inner.put_opts(path, payload.clone(), options)).await;

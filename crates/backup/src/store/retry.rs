@@ -62,7 +62,7 @@ fn is_transient(error: &StoreError) -> bool {
     match error {
         StoreError::Stalled => true,
         StoreError::Failed(error @ Error::Generic { .. }) => {
-            !is_missing_bucket(error) && !is_denied(error)
+            !is_missing_bucket(error) && !is_denied(error) && !is_in_cold_storage(error)
         }
         StoreError::Failed(_) => false,
     }
@@ -76,6 +76,11 @@ fn mentions(error: &Error, codes: &[&str]) -> bool {
 
 pub fn is_missing_bucket(error: &Error) -> bool {
     mentions(error, &["NoSuchBucket", "ContainerNotFound"])
+}
+
+/// Whether an object must be retrieved from an offline tier of S3 or Azure before it can be read.
+pub fn is_in_cold_storage(error: &Error) -> bool {
+    mentions(error, &["InvalidObjectState", "BlobArchived"])
 }
 
 /// Whether the store, or the file system of a folder, denies access.

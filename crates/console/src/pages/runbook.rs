@@ -14,6 +14,7 @@ macro_rules! runbooks {
 
 /// The pages of every `Runbook`.
 const RUNBOOKS: &[(&str, &str)] = &runbooks!(
+    "backup-plans",
     "degraded",
     "differences",
     "disk-full",
@@ -23,6 +24,8 @@ const RUNBOOKS: &[(&str, &str)] = &runbooks!(
     "first-cluster",
     "lost-node",
     "lost-region",
+    "new-region",
+    "point-in-time-recovery",
     "refused-access-keys",
     "router-problems"
 );

@@ -61,6 +61,7 @@ impl GlobalState {
             Command::Operation(command) => self.change_operation(command),
             Command::CompleteMove { executor, at_ms } => self.complete_move(*executor, *at_ms),
             Command::ShareReads { name, share } => self.share_reads(name, share.as_ref()),
+            Command::BackupPlan(command) => self.change_plan(command),
             Command::Refound { state } => self.refound(state),
             Command::InitCluster { cluster, regions, at_ms } => {
                 self.init_cluster(cluster, regions, *at_ms)

@@ -67,6 +67,7 @@ impl GlobalState {
             | Command::Operation(_)
             | Command::CompleteMove { .. }
             | Command::ShareReads { .. }
+            | Command::BackupPlan(_)
             | Command::Refound { .. }
             | Command::AddRegion { .. }
             | Command::RebuildRegion { .. }

@@ -245,6 +245,8 @@ pub enum Command {
         name: String,
         share: Option<ReadShare>,
     },
+    /// Requires `Feature::BackupPlans`.
+    BackupPlan(super::PlanCommand),
 }
 
 stored::stored!(Command);
@@ -374,6 +376,8 @@ pub enum Refusal {
     StaleOperation,
     #[error(transparent)]
     Route(#[from] RouteRefusal),
+    #[error("the plan was changed or removed during the command; repeat it")]
+    StalePlan,
 }
 
 /// The answer to a command.

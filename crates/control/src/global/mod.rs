@@ -14,6 +14,7 @@
 
 mod apply;
 mod apply_tables;
+mod backup_plans;
 mod claims;
 mod command;
 mod fencing;
@@ -35,6 +36,7 @@ mod table_moves;
 pub(crate) mod tests;
 
 use crate::strong::Strong;
+pub use backup_plans::{PlanCommand, TableReport};
 pub use claims::Claim;
 pub use command::{Command, CommandResult, Done, Refusal};
 pub use fencing::Expected;
@@ -46,6 +48,7 @@ pub use silence::{AutoPolicy, Silence};
 pub use status::RegionStatus;
 pub use strong::StrongChange;
 
+use crate::backup_plan::Plan;
 use crate::feature_level::FeatureLevel;
 use crate::identities::Identities;
 use crate::node::{Lifecycle, NodeAddresses, NodeState};
@@ -205,6 +208,8 @@ pub struct GlobalState {
     /// The latest operation of each kind on each region, the oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) operations: Vec<Operation>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) backup_plans: BTreeMap<String, Plan>,
 }
 
 fn is_unused(identities: &Identities) -> bool {

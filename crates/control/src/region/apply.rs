@@ -135,11 +135,14 @@ impl RegionState {
             Command::IndexFilled { index, partition } => self.index_filled(*index, *partition),
             Command::ChangeOwn { name, change, at_ms } => self.change_own(name, change, *at_ms),
             Command::SetGlobal { table, global } => self.set_global(*table, global.as_ref()),
+            Command::Run(command) => self.change_runs(command),
             Command::Backup(command) => self.change_backups(command),
             Command::DeleteTable { name, force, backup } => {
                 self.delete_table(name, *force, *backup)
             }
-            Command::TableGone { table } => self.table_gone(*table),
+            Command::TableGone { table } => {
+                self.table_gone(*table).inspect(|_| drop(self.runs.remove(table)))
+            }
             Command::PartitionFloor { partition, floor } => self.raise_floor(*partition, *floor),
             Command::PartitionReplicas { partition, expected_epoch, replicas } => {
                 self.partition_replicas(*partition, *expected_epoch, replicas)

@@ -19,7 +19,8 @@
 //! Tested by `backup_tests.rs`.
 
 use super::command::{CommandResult, Done, Refusal};
-use super::{RegionState, TableRecord};
+use super::{RegionState, ScheduledRun, TableRecord, VaultCopy};
+use crate::shared_map::SharedMap;
 use crate::stored;
 use crate::table::{IndexStatus, TableDefinition, TableStatus};
 use meridian_base::{BackupId, PartitionId, TableId};
@@ -78,6 +79,15 @@ pub struct BackupRecord {
     /// It is being removed, and nobody is to see it any more.
     #[serde(default)]
     pub deleting: bool,
+    /// The run of a plan that made it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub run: Option<ScheduledRun>,
+    /// The region did not make the plan's preceding run.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub follows_gap: bool,
+    /// By vault. Once the backup is being deleted, these are the copies to delete with it.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub copies: BTreeMap<String, VaultCopy>,
 }
 
 impl BackupRecord {
@@ -159,12 +169,12 @@ pub enum BackupCommand {
 }
 
 /// What CreateBackup states.
-struct NewBackup<'a> {
-    table: &'a str,
-    name: &'a str,
-    items: u64,
-    bytes: u64,
-    at_ms: u64,
+pub(super) struct NewBackup<'a> {
+    pub table: &'a str,
+    pub name: &'a str,
+    pub items: u64,
+    pub bytes: u64,
+    pub at_ms: u64,
 }
 
 impl RegionState {
@@ -174,7 +184,7 @@ impl RegionState {
     }
 
     /// Every backup, by id, also those that are being removed.
-    pub fn all_backups(&self) -> &BTreeMap<BackupId, BackupRecord> {
+    pub fn all_backups(&self) -> &SharedMap<BackupId, BackupRecord> {
         &self.backups
     }
 
@@ -201,7 +211,9 @@ impl RegionState {
         match command {
             BackupCommand::Create { table, backup, items, bytes, at_ms } => {
                 let (items, bytes, at_ms) = (*items, *bytes, *at_ms);
-                self.create_backup(&NewBackup { table, name: backup, items, bytes, at_ms })
+                let backup =
+                    self.new_backup(&NewBackup { table, name: backup, items, bytes, at_ms })?;
+                Ok(self.add_backup(backup))
             }
             BackupCommand::Based { backup, partition, based_ms } => {
                 self.backup_based(*backup, *partition, *based_ms)
@@ -214,7 +226,7 @@ impl RegionState {
         }
     }
 
-    fn create_backup(&mut self, new: &NewBackup<'_>) -> CommandResult {
+    pub(super) fn new_backup(&self, new: &NewBackup<'_>) -> Result<BackupRecord, Refusal> {
         let table = self.tables.get(new.table).ok_or(Refusal::TableNotFound)?;
         match table.status {
             TableStatus::Active | TableStatus::Updating => {}
@@ -223,7 +235,7 @@ impl RegionState {
                 return Err(Refusal::InUse { status: table.status });
             }
         }
-        let backup = BackupRecord {
+        Ok(BackupRecord {
             id: BackupId(self.last_backup + 1),
             name: new.name.to_owned(),
             kind: BackupKind::User,
@@ -238,8 +250,10 @@ impl RegionState {
             bytes: new.bytes,
             parts: table.partitions.iter().map(|id| (*id, BackupPart::default())).collect(),
             deleting: false,
-        };
-        Ok(self.add_backup(backup))
+            run: None,
+            follows_gap: false,
+            copies: BTreeMap::new(),
+        })
     }
 
     /// Makes a backup of what the archive holds of a table that is being deleted.
@@ -264,25 +278,34 @@ impl RegionState {
             bytes,
             parts: table.partitions.iter().map(|id| (*id, begun)).collect(),
             deleting: false,
+            run: None,
+            follows_gap: false,
+            copies: BTreeMap::new(),
         };
         self.add_backup(backup);
     }
 
     /// Lets go of the backup of a table that is being deleted: recovery was turned off meanwhile.
     pub(super) fn drop_deleted_backup(&mut self, table: TableId) {
-        self.backups.retain(|_, one| {
-            one.table != table || one.kind != BackupKind::System || one.is_available()
-        });
+        self.abandon_backups(table, |one| one.kind == BackupKind::System);
     }
 
-    fn add_backup(&mut self, backup: BackupRecord) -> Done {
+    /// Removes the records of some of a table's unfinished backups.
+    pub(super) fn abandon_backups(&mut self, table: TableId, is_meant: fn(&&BackupRecord) -> bool) {
+        let unfinished = self.backups_under_way(table).filter(is_meant);
+        for id in Vec::from_iter(unfinished.map(|one| one.id)) {
+            self.backups.remove(&id);
+        }
+    }
+
+    pub(super) fn add_backup(&mut self, backup: BackupRecord) -> Done {
         let id = backup.id;
         self.last_backup = id.0;
         self.backups.insert(id, backup);
         Done::Backup(id)
     }
 
-    fn backup_mut(&mut self, id: BackupId) -> Result<&mut BackupRecord, Refusal> {
+    pub(super) fn backup_mut(&mut self, id: BackupId) -> Result<&mut BackupRecord, Refusal> {
         self.backups.get_mut(&id).ok_or(Refusal::BackupNotFound)
     }
 
@@ -324,7 +347,10 @@ impl RegionState {
         if !backup.is_available() || restored {
             return Err(Refusal::BackupInUse);
         }
-        backup.deleting = true;
+        if !std::mem::replace(&mut backup.deleting, true) {
+            // A vault protects against deletions, so only the remains of unfinished copies go with the backup.
+            backup.copies.retain(|_, copy| !copy.is_complete);
+        }
         Ok(Done::Backup(id))
     }
 
@@ -337,7 +363,7 @@ impl RegionState {
         Ok(Done::Changed)
     }
 
-    /// True while a table is being restored from a backup.
+    /// True while a table is being restored from a backup. A restore test yields to users instead.
     fn restores_from(&self, id: BackupId) -> bool {
         // The archive of a deleted table is restored from by the table's id as well.
         let of_table = self.backups.get(&id).filter(|one| one.kind == BackupKind::System);
@@ -350,7 +376,7 @@ impl RegionState {
                 Some(backup) => backup == id,
                 None => Some(source.table) == of_table,
             };
-            source.owner.is_none() && from_it && pending(&restore)
+            source.owner.is_none() && source.test.is_none() && from_it && pending(&restore)
         })
     }
 

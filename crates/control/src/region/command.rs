@@ -132,6 +132,8 @@ pub enum Command {
     Split(super::SplitCommand),
     /// Requires `Feature::StrongTables`.
     Strong(super::StrongCommand),
+    /// Requires `Feature::BackupPlans`.
+    Run(super::RunCommand),
     Export(ExportCommand),
     Import(ImportCommand),
     /// All items of a table's partition are in an index.

@@ -30,6 +30,7 @@ mod local_settings;
 #[cfg(test)]
 mod restore_tests;
 mod restores;
+mod runs;
 mod settings;
 #[cfg(test)]
 mod split_tests;
@@ -61,6 +62,7 @@ pub use local_settings::{
 pub use restores::{
     AllSettings, ArchiveOwner, HistoryRead, LaterSettings, Restore, RestoreSource, Restored,
 };
+pub use runs::{NewRun, RunCommand, ScheduledRun, TableRuns, TestResult, VaultCopy};
 pub use settings::{IndexChange, OnDemandChange, Setting, TableSettings};
 pub use splits::{FINDINGS_KEPT_MS, Sealed, Split, SplitCommand, Stage};
 pub use strong::StrongCommand;
@@ -406,8 +408,10 @@ pub struct RegionState {
     pub(crate) nodes: BTreeMap<NodeId, RegionNode>,
     pub(crate) next_table: u64,
     pub(crate) next_partition: u64,
-    #[serde(with = "stored::id_map", default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub(crate) backups: BTreeMap<BackupId, BackupRecord>,
+    #[serde(with = "stored::id_map", default, skip_serializing_if = "SharedMap::is_empty")]
+    pub(crate) backups: SharedMap<BackupId, BackupRecord>,
+    #[serde(with = "stored::id_map", default, skip_serializing_if = "SharedMap::is_empty")]
+    pub(crate) runs: SharedMap<TableId, TableRuns>,
     /// The id of the last backup.
     #[serde(default, skip_serializing_if = "stored::is_default")]
     pub(crate) last_backup: u64,

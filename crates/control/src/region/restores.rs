@@ -27,6 +27,9 @@ pub struct ArchiveOwner {
     pub cluster: String,
     /// The name of its region.
     pub region: String,
+    /// The vault with copies of its backups, if that is meant instead of the archive. Requires `Feature::BackupPlans`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub vault: Option<String>,
 }
 
 /// What a table is restored from.
@@ -53,6 +56,9 @@ pub struct RestoreSource {
     /// It is for a comparison only.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_scratch: bool,
+    /// The restore test that it is for, which hides it from clients. Requires `Feature::BackupPlans`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub test: Option<super::ScheduledRun>,
 }
 
 /// What makes a restored table all that its source was.

@@ -270,10 +270,8 @@ impl RegionState {
                 list.splice(at..=at, children);
             }
         }
-        let under_way = |backup: &&mut super::BackupRecord| {
-            backup.table == parent.table && !backup.is_available()
-        };
-        for backup in self.backups.values_mut().filter(under_way) {
+        for id in Vec::from_iter(self.backups_under_way(parent.table).map(|backup| backup.id)) {
+            let backup = self.backup_mut(id)?;
             if let Some(part) = backup.parts.remove(&parent.id) {
                 let part = BackupPart { covered_ms: 0, ..part };
                 backup.parts.extend(children.map(|child| (child, part)));

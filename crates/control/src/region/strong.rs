@@ -55,7 +55,7 @@ impl TableRecord {
 
     /// Whether clients know the table.
     pub fn is_visible(&self) -> bool {
-        self.index_of.is_none() && !self.is_witness()
+        self.index_of.is_none() && !self.is_witness() && self.restore_test().is_none()
     }
 
     /// Whether the region `own` may replace its copy of the global record by `next`.
@@ -112,7 +112,7 @@ impl RegionState {
                 table.status = TableStatus::Deleting;
                 self.delete_indexes(*id);
                 // Without members in the groups, the region could never finish them.
-                self.backups.retain(|_, backup| backup.table != *id || backup.is_available());
+                self.abandon_backups(*id, |_| true);
                 Ok(Done::Table(*id))
             }
         }

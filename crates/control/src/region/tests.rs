@@ -59,6 +59,7 @@ pub(crate) fn restore_source() -> RestoreSource {
         at_ms: 1_700_000_000_000,
         later: LaterSettings::default(),
         is_scratch: false,
+        test: None,
     }
 }
 
@@ -114,7 +115,7 @@ impl Region {
         refusal
     }
 
-    pub(super) fn active_table(&mut self, name: &str) -> TableId {
+    pub(crate) fn active_table(&mut self, name: &str) -> TableId {
         self.done(create(name, placed(4, &[1, 2, 3])));
         let table = self.state.tables()[name].id;
         self.done(Command::TableActive { table });

@@ -3,6 +3,7 @@
 use crate::cli::span;
 use clap::{ArgGroup, Args, Subcommand};
 use meridian_control::rpo_limit::RpoLimit;
+use std::path::PathBuf;
 use std::time::{Duration, UNIX_EPOCH};
 
 /// What is restored.
@@ -23,6 +24,9 @@ pub struct SourceArgs {
     /// From the archive of this region.
     #[arg(long, value_name = "REGION")]
     pub from_region: Option<String>,
+    /// From the backup's copy in this vault.
+    #[arg(long, value_name = "NAME", requires = "backup")]
+    pub vault: Option<String>,
 }
 
 /// Arguments of `admin restore`.
@@ -42,7 +46,11 @@ pub struct RestoreArgs {
 #[derive(Debug, Subcommand)]
 pub enum ArchiveCommand {
     /// List every table and backup in the archive, with its restorable times.
-    List,
+    List {
+        /// List the copies in this vault instead.
+        #[arg(long, value_name = "NAME")]
+        vault: Option<String>,
+    },
     /// Rewrap with the newest master key every data key that an older one wrapped.
     Rewrap {
         /// In the archive of this cluster, by its id.
@@ -72,6 +80,9 @@ pub struct RebuildArgs {
     /// Restore only these tables, even if their archive ends earlier than that of the others.
     #[arg(long, value_name = "NAME")]
     pub table: Vec<String>,
+    /// Restore the newest copy of each table in this vault, or with --at the newest until then.
+    #[arg(long, value_name = "NAME")]
+    pub vault: Option<String>,
 }
 
 /// Backups and the archive of tables.
@@ -79,6 +90,44 @@ pub struct RebuildArgs {
 pub enum BackupCommand {
     /// Restore into a scratch table and compare item by item with the archive and the live table.
     Verify(VerifyArgs),
+    /// Schedule backups, with their retention, copies and restore tests.
+    #[command(subcommand)]
+    Plan(PlanCommand),
+    /// List the backups, with their plans and their copies in vaults.
+    List,
+    /// Show for each table the age of its last backup, copy and restore test.
+    Status,
+    /// Copy a backup to a vault, and wait for the copy. It is kept when the backup is deleted or expires.
+    Copy {
+        /// Number of the backup, as `backup list` shows it.
+        number: u64,
+        /// Name of the vault in the configuration of the nodes.
+        #[arg(long, value_name = "NAME")]
+        vault: String,
+    },
+}
+
+/// Backup plans.
+#[derive(Debug, Subcommand)]
+pub enum PlanCommand {
+    /// Create or change the plan that a TOML file describes.
+    Apply {
+        /// The file of the plan.
+        file: PathBuf,
+        /// Apply it even if backups expire as a result.
+        #[arg(long)]
+        yes: bool,
+        /// Only show the tables that it selects and the backups that it would expire.
+        #[arg(long, conflicts_with = "yes")]
+        dry_run: bool,
+    },
+    /// List the plans.
+    List,
+    /// Remove a plan. Its backups and copies stay until they are deleted individually.
+    Remove {
+        /// Name of the plan.
+        name: String,
+    },
 }
 
 /// Arguments of `admin backup verify`.

@@ -13,6 +13,7 @@
 mod archive_args;
 mod args;
 mod ask;
+mod backups;
 mod compare;
 mod compare_args;
 mod debug_bundle;
@@ -36,7 +37,6 @@ use crate::cli::Shell;
 use crate::cluster_extras::ClusterExtras;
 use crate::output;
 use anyhow::bail;
-use archive_args::BackupCommand;
 use args::{AdminCommand, ClusterCommand, NodeCommand, OperationsCommand, UpgradeCommand};
 use ask::Cluster;
 use meridian_admin::types::{
@@ -97,9 +97,7 @@ pub async fn run(args: &AdminArgs, shell: &Shell) -> anyhow::Result<()> {
         AdminCommand::Fault(command) => return faults::run(&cluster, command, shell).await,
         AdminCommand::Archive(command) => restore::archive(&cluster, command, shell).await?,
         AdminCommand::Restore(args) => restore::restore(&cluster, args).await?,
-        AdminCommand::Backup(BackupCommand::Verify(args)) => {
-            return verify::run(&cluster, args, shell).await;
-        }
+        AdminCommand::Backup(command) => return backups::run(&cluster, command, shell).await,
         AdminCommand::Table(command) => tables::run(&cluster, command).await?,
         AdminCommand::Partition(command) => partitions::run(&cluster, command).await?,
         AdminCommand::Compare(command) => return compare::run(&cluster, command, shell).await,

@@ -8,9 +8,11 @@ use anyhow::bail;
 use indicatif::{ProgressBar, ProgressStyle};
 use meridian_admin::client::CallError;
 use meridian_admin::types::{
-    Archived, ArchivedKind, RestoreRequest, RestoreStarted, RewrapRequest, TableState,
+    Archive, ArchiveQuery, Archived, ArchivedKind, RestoreRequest, RestoreStarted, RewrapRequest,
+    TableState,
 };
 use meridian_admin::{Body, ErrorCode, calls};
+use meridian_control::feature_level::{Feature, FeatureLevel};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -30,6 +32,7 @@ pub(super) fn request(from: &SourceArgs, to: &str) -> RestoreRequest {
         backup: from.backup,
         cluster: from.from_cluster.clone(),
         region: from.from_region.clone(),
+        vault: from.vault.clone(),
         at_ms: from.at,
         to: to.to_owned(),
         ..RestoreRequest::default()
@@ -40,7 +43,23 @@ pub(super) async fn begin(
     cluster: &Cluster,
     request: &RestoreRequest,
 ) -> anyhow::Result<RestoreStarted> {
+    if request.vault.is_some() {
+        require_vaults(cluster).await?;
+    }
     cluster.change(&calls::restore(request), None).await.map_err(with_hint)
+}
+
+/// A node of an earlier release would ignore the vault in a request, and read the archive instead.
+async fn require_vaults(cluster: &Cluster) -> anyhow::Result<()> {
+    let level = cluster.first(&calls::status()).await?.feature_level.map(FeatureLevel);
+    Ok(level.unwrap_or_default().require(Feature::BackupPlans)?)
+}
+
+async fn list(cluster: &Cluster, vault: Option<&String>) -> anyhow::Result<Value> {
+    if vault.is_some() {
+        require_vaults(cluster).await?;
+    }
+    cluster.slowly(&calls::archive(&ArchiveQuery { vault: vault.cloned() }).verbatim()).await
 }
 
 /// Adds a hint to the error if the archive lacks the source or the requested time.
@@ -120,8 +139,8 @@ pub(super) async fn archive(
     shell: &Shell,
 ) -> anyhow::Result<Value> {
     match command {
-        ArchiveCommand::List => {
-            let mut listed = cluster.only()?.slowly(&calls::archive().verbatim()).await?;
+        ArchiveCommand::List { vault } => {
+            let mut listed = list(cluster.only()?, vault.as_ref()).await?;
             for row in super::show::rows(&mut listed, "archived").filter_map(Value::as_object_mut) {
                 row.remove("latest_ms");
             }
@@ -231,6 +250,56 @@ fn plan(rows: &[Archived], args: &RebuildArgs) -> Result<Plan, String> {
     Ok(Plan { tables, at_ms: args.at.unwrap_or(last_ms), left })
 }
 
+/// Chooses the newest copy of each table name. Each copy has a time of its own.
+fn plan_from_vault(rows: &[Archived], args: &RebuildArgs) -> Result<Plan, String> {
+    let (mut newest, mut left): (BTreeMap<&str, &Archived>, _) = (BTreeMap::new(), Vec::new());
+    let is_asked = |name: &String| args.table.is_empty() || args.table.contains(name);
+    let is_early = |row: &&Archived| args.at.is_none_or(|at| row.latest_ms <= Some(at));
+    let mut rows: Vec<&Archived> =
+        rows.iter().filter(|row| row.cluster == args.from_cluster).filter(is_early).collect();
+    rows.sort_by_key(|row| row.latest_ms);
+    for row in rows.iter().filter(|row| row.region == args.from_region) {
+        left.extend(row.error.clone().map(|why| (format!("backup {}", row.number), why)));
+        newest.extend(
+            row.name.as_ref().filter(|name| is_asked(name)).map(|name| (name.as_str(), *row)),
+        );
+    }
+    // Another region may have backed up a global table, or taken it over.
+    let mut elsewhere: BTreeMap<&str, &Archived> = BTreeMap::new();
+    for row in rows.iter().filter(|row| row.region != args.from_region) {
+        let Some(name) = row.name.as_ref().filter(|name| is_asked(name)) else { continue };
+        if newest.get(name.as_str()).is_none_or(|own| own.latest_ms < row.latest_ms) {
+            elsewhere.insert(name, row);
+        }
+    }
+    left.extend(elsewhere.into_iter().map(|(name, row)| {
+        let at = row.latest.as_deref().unwrap_or_default();
+        (
+            name.to_owned(),
+            format!(
+                "the newest copy of this name is backup {} of region {}, of {at}",
+                row.number, row.region
+            ),
+        )
+    }));
+    let missing = args.table.iter().find(|name| !newest.contains_key(name.as_str()));
+    if missing.is_some() || newest.is_empty() {
+        return Err(format!(
+            "the vault has no copy of {} of region {} of cluster {}{}; `admin archive list --vault` shows what it has",
+            missing.map_or("any table".to_owned(), |name| format!("table {name}")),
+            args.from_region,
+            args.from_cluster,
+            first_of(&left)
+        ));
+    }
+    let chosen = |(name, row): (&str, &Archived)| Chosen {
+        number: row.number,
+        name: name.to_owned(),
+        until: row.latest.clone().unwrap_or_default(),
+    };
+    Ok(Plan { tables: newest.into_iter().map(chosen).collect(), at_ms: 0, left })
+}
+
 /// The first of what is left out, as the end of an error.
 fn first_of(left: &[(String, String)]) -> String {
     left.first().map(|(table, why)| format!("; table {table}: {why}")).unwrap_or_default()
@@ -276,15 +345,18 @@ fn only_backups(
 }
 
 async fn rebuild(cluster: &Cluster, args: &RebuildArgs, shell: &Shell) -> anyhow::Result<Value> {
-    let rows = cluster.slowly(&calls::archive()).await?.archived;
-    let Plan { tables, at_ms, left } = plan(&rows, args).map_err(anyhow::Error::msg)?;
+    let rows = Archive::from_json(&list(cluster, args.vault.as_ref()).await?)?.archived;
+    let plan = if args.vault.is_some() { plan_from_vault(&rows, args) } else { plan(&rows, args) };
+    let Plan { tables, at_ms, left } = plan.map_err(anyhow::Error::msg)?;
     let (mut begun, mut failed) = (Vec::new(), Vec::new());
     for Chosen { number, name, until } in &tables {
         let request = RestoreRequest {
             source: number.to_string(),
             cluster: Some(args.from_cluster.clone()),
             region: Some(args.from_region.clone()),
-            at_ms: Some(at_ms),
+            backup: args.vault.is_some(),
+            vault: args.vault.clone(),
+            at_ms: args.vault.is_none().then_some(at_ms),
             to: name.clone(),
             all_settings: true,
             ..RestoreRequest::default()
@@ -335,6 +407,7 @@ mod tests {
             from_cluster: "c".to_owned(),
             from_region: "r".to_owned(),
             at,
+            vault: None,
             table: table.iter().map(|name| (*name).to_owned()).collect(),
         }
     }
@@ -362,6 +435,24 @@ mod tests {
         assert_eq!((tables(&asked), asked.at_ms), (vec![(3, "ended", "89999 ms")], 89_999));
         assert!(plan(&rows, &args(&["gone"], None)).unwrap_err().contains("--table gone"));
         assert!(plan(&[], &args(&[], None)).is_err());
+    }
+
+    #[test]
+    fn a_vault_gives_the_newest_copy_of_each_name_and_reports_newer_ones_of_other_regions() {
+        let taken_over = Archived { region: "s".to_owned(), ..row(1, "films", 95) };
+        let rows = [
+            row(1, "music", 10),
+            row(7, "music", 90),
+            row(3, "music", 50),
+            row(4, "films", 60),
+            taken_over,
+        ];
+        let found = plan_from_vault(&rows, &args(&[], None)).unwrap();
+        assert_eq!(tables(&found), [(4, "films", "60 ms"), (7, "music", "90 ms")]);
+        assert!(matches!(&found.left[..], [(_, why)] if why.contains("backup 1 of region s")));
+        let earlier = plan_from_vault(&rows, &args(&[], Some(55))).unwrap();
+        assert_eq!((tables(&earlier), earlier.left.len()), (vec![(3, "music", "50 ms")], 0));
+        assert!(plan_from_vault(&rows, &args(&["gone"], None)).unwrap_err().contains("table gone"));
     }
 
     #[test]

@@ -182,7 +182,7 @@ impl Summary {
     /// The same for people: tables without their partitions, which may be thousands.
     fn shortened(&self) -> Value {
         let mut fields = self.fields();
-        for name in ["partitions", "unrouted_partitions", "health"] {
+        for name in ["partitions", "unrouted_partitions", "health", "archive_failures"] {
             fields.remove(name);
         }
         let mut output = Value::Object(fields);
@@ -190,6 +190,10 @@ impl Summary {
             [("problems", "problem"), ("concerns", "concern"), ("warnings", "warning")]
         {
             show::rows(&mut output, name).for_each(|line| *line = json!({column: line}));
+        }
+        // The concerns already have the errors, which are too long for a column.
+        for row in show::rows(&mut output, "backups").filter_map(Value::as_object_mut) {
+            row.retain(|column, _| !column.ends_with("_error"));
         }
         output["tables"] = json!(self.status.as_ref().map(replicas::tables).unwrap_or_default());
         let Some(status) = &self.status else { return output };

@@ -84,12 +84,13 @@ async fn compare(
     begun: &RestoreStarted,
 ) -> anyhow::Result<Comparison> {
     wait(cluster, &begun.table).await?;
-    let RestoreRequest { source, backup, region, .. } = restore;
+    let RestoreRequest { source, backup, region, vault, .. } = restore;
     let mut request = CompareRequest {
         source,
         backup,
         cluster: restore.cluster,
         region,
+        vault,
         at_ms: begun.at_ms,
         restored: begun.table.clone(),
         partition: 0,

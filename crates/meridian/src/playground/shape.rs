@@ -202,6 +202,8 @@ impl Shape {
             index_read_wait: Duration::ZERO,
             archive: Some(archive),
             restore_bytes_per_s_max: 0,
+            archive_interval_s: None,
+            vaults: std::collections::BTreeMap::new(),
             backup_memory_bytes: None,
             bucket_dir: Some(buckets),
             buckets: std::collections::BTreeMap::new(),

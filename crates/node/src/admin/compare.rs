@@ -169,9 +169,36 @@ impl Node {
         let table = Backend::table(self, restored);
         let table = table.ok_or_else(|| AdminError::no_table(restored))?;
         let live = self.live_table(&found).filter(|table| table.serves());
+        self.compare_part(&found, &part, (table, live), at_ms).await
+    }
 
+    /// The number of items in which a restored table differs from the archive.
+    pub(crate) async fn count_differences(
+        &self,
+        found: &Found,
+        restored: Arc<TableRecord>,
+        at_ms: u64,
+    ) -> Result<u64, AdminError> {
+        let history = found.objects.history(at_ms, &KeyRange::full()).await.map_err(from_object)?;
+        let missing =
+            || AdminError::Refused(format!("{} has no meta object", found.objects.prefix()));
+        let mut wrong = 0;
+        for part in history.ok_or_else(missing)?.1.parts_at(at_ms) {
+            wrong +=
+                self.compare_part(found, &part, (Arc::clone(&restored), None), at_ms).await?.wrong;
+        }
+        Ok(wrong)
+    }
+
+    async fn compare_part(
+        &self,
+        found: &Found,
+        part: &Part,
+        (table, live): (Arc<TableRecord>, Option<Arc<TableRecord>>),
+        at_ms: u64,
+    ) -> Result<Comparison, AdminError> {
         let mut report = Report::default();
-        let mut archive = ArchivedItems::open(&found.objects, &part, at_ms).await?;
+        let mut archive = ArchivedItems::open(&found.objects, part, at_ms).await?;
         let mut copy = TableItems::open(self, table, &part.range);
         let mut differing = Vec::new();
         let mut now =
@@ -221,7 +248,7 @@ impl Node {
             }
         }
         Ok(Comparison {
-            partition,
+            partition: part.partition.0,
             items: report.archived,
             restored: report.restored,
             live: live.as_ref().filter(|_| since.is_some()).map(|_| report.live),

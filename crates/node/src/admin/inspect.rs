@@ -6,9 +6,10 @@ use crate::node::Node;
 use futures_util::future::join_all;
 use meridian_admin::backend::AdminError;
 use meridian_admin::types::{
-    ClusterStatus, Consistency, Digest, GroupStatus, IdentitiesStatus, IndexDifference, ItemPage,
-    NodeState, NodeStatus, PartitionStatus, RegionState, RegionSummary, ReplicaState, ReplicaUsage,
-    Replicas, Table, TableReplica, TableState, Tables, TrimmedStream, VersionedItem,
+    ArchiveFailure, ClusterStatus, Consistency, Digest, GroupStatus, IdentitiesStatus,
+    IndexDifference, ItemPage, NodeState, NodeStatus, PartitionStatus, RegionState, RegionSummary,
+    ReplicaState, ReplicaUsage, Replicas, Table, TableReplica, TableState, Tables, TrimmedStream,
+    VersionedItem,
 };
 use meridian_base::{GroupId, hex};
 use meridian_partition::indexes::index;
@@ -46,7 +47,14 @@ impl Node {
     pub(crate) async fn status(&self) -> ClusterStatus {
         let (global, state) = (self.control.global_state(), self.control.region_state());
         let (
-            Seen { groups: observed, held_back, wrong_clocks, trimmed_streams, .. },
+            Seen {
+                groups: observed,
+                held_back,
+                wrong_clocks,
+                trimmed_streams,
+                archive_failures,
+                ..
+            },
             versions,
             compared,
         ) = tokio::join!(
@@ -110,7 +118,14 @@ impl Node {
             region: self.options.region.clone(),
             table: table.name.clone(),
         });
+        let archive_failures = archive_failures.into_iter().map(|(node, error)| ArchiveFailure {
+            region: self.options.region.clone(),
+            node: node.0,
+            error,
+        });
         ClusterStatus {
+            backups: crate::backup_plans::protection::list(self),
+            archive_failures: archive_failures.collect(),
             incomplete_regions: self.incomplete_regions(),
             cluster_id: global.cluster().map(|cluster| cluster.id.clone()),
             feature_level: Some(global.feature_level().0),
@@ -161,6 +176,7 @@ impl Node {
         let tables = state
             .tables()
             .values()
+            .filter(|table| table.restore_test().is_none())
             .map(|table| {
                 let replicas = table.global.as_ref().map(|global| {
                     let named = global.replicas.iter();

@@ -1,5 +1,6 @@
 //! The node's implementation of the admin API.
 
+mod backup_plans;
 mod compare;
 mod comparisons;
 mod entries;
@@ -19,6 +20,8 @@ mod restores;
 mod rpo_limit;
 mod table_routes;
 mod tasks;
+
+pub(crate) use restores::Found;
 
 use crate::node::Node;
 use async_trait::async_trait;
@@ -100,7 +103,14 @@ impl AdminBackend for Node {
             AdminCall::ReplaceReplica(request) => {
                 comparisons::replace(self, request).await?.to_json()
             }
-            AdminCall::Archived => self.list_archive().await?.to_json(),
+            AdminCall::Archived => self.list_archive(None).await?.to_json(),
+            AdminCall::VaultContents { vault } => self.list_archive(Some(vault)).await?.to_json(),
+            AdminCall::Backups => backup_plans::list_backups(self).to_json(),
+            AdminCall::CopyBackup(request) => backup_plans::copy(self, request).await?.to_json(),
+            AdminCall::BackupPlans => backup_plans::list_plans(self).to_json(),
+            AdminCall::PreviewPlan(plan) => backup_plans::preview(self, &plan).await?.to_json(),
+            AdminCall::ApplyPlan(request) => backup_plans::apply(self, *request).await?.to_json(),
+            AdminCall::RemovePlan { name } => backup_plans::remove(self, name).await?.to_json(),
             AdminCall::Rewrap { cluster, region } => self.rewrap(cluster, region).await?.to_json(),
             AdminCall::Restore { from, to, at_ms, kind } => {
                 self.begin_restore(&from, &to, at_ms, kind).await?.to_json()

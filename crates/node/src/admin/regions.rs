@@ -84,7 +84,8 @@ impl Node {
     /// Changes with the names and states of this region's tables, so that routers list them only then.
     fn tables_digest(&self) -> String {
         let mut hasher = DefaultHasher::new();
-        for table in self.control.region_state().tables().values() {
+        let state = self.control.region_state();
+        for table in state.tables().values().filter(|table| table.restore_test().is_none()) {
             (&table.name, TableState::from(table.status).as_str()).hash(&mut hasher);
         }
         format!("{:016x}", hasher.finish())

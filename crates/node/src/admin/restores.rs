@@ -13,10 +13,12 @@ use meridian_api::policies::policy_level;
 use meridian_archive::Subject;
 use meridian_backup::inventory::{InventoryEntry, content, subject};
 use meridian_backup::objects::{ObjectError, Objects};
+use meridian_backup::vaults::cold_objects;
 use meridian_base::{BackupId, TableId};
+use meridian_control::feature_level::Feature;
 use meridian_control::region::{
     AllSettings, ArchiveOwner, Command, LaterSettings, LocalChange, LocalSettings, Refusal,
-    RestoreSource,
+    RestoreSource, ScheduledRun, TableRecord,
 };
 use meridian_control::stored::Stored;
 use meridian_control::table::{TableDefinition, TableStatus};
@@ -27,8 +29,11 @@ use meridian_replica::errors::unavailable;
 use meridian_wire::arn::table_arn;
 use std::sync::Arc;
 
+/// The most objects that an error names.
+const NAMED_OBJECTS_MAX: usize = 20;
+
 /// A table or backup that was asked for and found.
-pub(super) struct Found {
+pub(crate) struct Found {
     pub(super) owner: ArchiveOwner,
     pub(super) subject: Subject,
     pub(super) objects: Arc<Objects>,
@@ -66,7 +71,48 @@ fn check_name(name: &str) -> Result<(), AdminError> {
     )))
 }
 
+/// Refuses a copy that has objects in cold storage, since a restore would wait for them indefinitely.
+async fn require_retrieved(found: &Found, at_ms: u64) -> Result<(), AdminError> {
+    let cold = cold_objects(&found.objects, at_ms).await.map_err(from_object)?;
+    if cold.is_empty() {
+        return Ok(());
+    }
+    let named: Vec<&str> = cold.iter().take(NAMED_OBJECTS_MAX).map(String::as_str).collect();
+    Err(AdminError::Refused(format!(
+        "{} objects under {}/ are in cold storage; retrieve them with the store's tools, and repeat the restore: {}{}",
+        cold.len(),
+        found.objects.prefix(),
+        named.join(", "),
+        if cold.len() > named.len() { ", and more" } else { "" }
+    )))
+}
+
 impl Node {
+    /// Fails unless this node can use a vault, or else the archive.
+    pub(super) fn require_store(&self, vault: Option<&str>) -> Result<(), AdminError> {
+        let Some(vault) = vault else {
+            return if self.archive.is_kept() { Ok(()) } else { Err(no_archive()) };
+        };
+        if !self.archive.vault_names().any(|name| name == vault) {
+            return Err(AdminError::Refused(format!(
+                "node {} has no vault {vault}; add [vaults.{vault}] to the configuration of every node",
+                self.id().0
+            )));
+        }
+        let allowed = self.feature_level().require(Feature::BackupPlans);
+        allowed.map_err(|error| AdminError::Refused(error.to_string()))
+    }
+
+    pub(crate) fn found_in(
+        &self,
+        owner: ArchiveOwner,
+        subject: Subject,
+    ) -> Result<Found, AdminError> {
+        self.require_store(owner.vault.as_deref())?;
+        let objects = self.archive.objects_in(owner.clone(), subject).ok_or_else(no_archive)?;
+        Ok(Found { owner, subject, objects })
+    }
+
     fn owner_of(
         &self,
         cluster: Option<String>,
@@ -79,20 +125,20 @@ impl Node {
         Ok(ArchiveOwner {
             cluster: cluster.unwrap_or(own.cluster),
             region: region.unwrap_or(own.region),
+            vault: None,
         })
     }
 
     /// Everything that the store holds, as operators see it.
-    pub(crate) async fn list_archive(&self) -> Result<Archive, AdminError> {
-        if !self.archive.is_kept() {
-            return Err(no_archive());
-        }
+    pub(crate) async fn list_archive(&self, vault: Option<String>) -> Result<Archive, AdminError> {
+        self.require_store(vault.as_deref())?;
         let mut all = Vec::new();
-        for owner in self.archive.archive_owners().await.map_err(from_object)? {
+        for owner in self.archive.archive_owners(vault.as_deref()).await.map_err(from_object)? {
             all.extend(self.archive.archived(&owner).await.map_err(from_object)?.iter().map(shown));
         }
         let own = self.archive.own_archive();
         Ok(Archive {
+            vault,
             cluster: own.as_ref().map(|own| own.cluster.clone()),
             region: own.map(|own| own.region),
             archived: all,
@@ -105,9 +151,7 @@ impl Node {
         cluster: Option<String>,
         region: Option<String>,
     ) -> Result<Rewrapped, AdminError> {
-        if !self.archive.is_kept() {
-            return Err(no_archive());
-        }
+        self.require_store(None)?;
         let owner = self.owner_of(cluster, region)?;
         let (mut keys, mut again, mut failed) = (0, 0, Vec::new());
         for subject in self.archive.archived_subjects(&owner).await.map_err(from_object)? {
@@ -128,14 +172,15 @@ impl Node {
 
     /// Finds the source of a restore. A live table is found by name without listing the others.
     pub(super) async fn archived_source(&self, from: &ArchivedSource) -> Result<Found, AdminError> {
-        if !self.archive.is_kept() {
-            return Err(no_archive());
+        self.require_store(from.vault.as_deref())?;
+        if from.vault.is_some() && !from.is_backup {
+            return Err(AdminError::Invalid(
+                "`vault`: a vault holds only backups, so `backup` must be true".to_owned(),
+            ));
         }
         let owner = self.owner_of(from.cluster.clone(), from.region.clone())?;
-        let found = |subject| {
-            let objects = self.archive.objects_in(owner.clone(), subject).ok_or_else(no_archive)?;
-            Ok(Found { owner: owner.clone(), subject, objects })
-        };
+        let owner = ArchiveOwner { vault: from.vault.clone(), ..owner };
+        let found = |subject| self.found_in(owner.clone(), subject);
         if Some(&owner) == self.archive.own_archive().as_ref()
             && !from.is_backup
             && let Some(table) = self.control.region_state().tables().get(&from.source)
@@ -158,7 +203,7 @@ impl Node {
         let fits = |one: &InventoryEntry| {
             one.content.as_ref().is_ok_and(|known| known.meta.name == from.source)
         };
-        let (kind, ArchiveOwner { cluster, region }) =
+        let (kind, ArchiveOwner { cluster, region, vault }) =
             (if from.is_backup { "backup" } else { "table" }, &owner);
         let mut fitting = self.archive.archived(&owner).await.map_err(from_object)?;
         fitting.retain(|one| one.is_backup() == from.is_backup);
@@ -169,7 +214,10 @@ impl Node {
         fitting.retain(fits);
         match fitting.as_slice() {
             [] => Err(AdminError::NotFound(format!(
-                "the archive of region {region} of cluster {cluster} has no {kind} {}{}",
+                "{} region {region} of cluster {cluster} has no {kind} {}{}",
+                vault
+                    .as_ref()
+                    .map_or("the archive of".to_owned(), |vault| format!("in vault {vault},")),
                 from.source,
                 unread.unwrap_or_default()
             ))),
@@ -219,7 +267,17 @@ impl Node {
                 TableState::from(table.status)
             )));
         }
-        let found = self.archived_source(from).await?;
+        self.restore_found(self.archived_source(from).await?, to, at_ms, kind, None).await
+    }
+
+    pub(crate) async fn restore_found(
+        &self,
+        found: Found,
+        to: &str,
+        at_ms: Option<u64>,
+        kind: RestoreKind,
+        test: Option<ScheduledRun>,
+    ) -> Result<RestoreStarted, AdminError> {
         let times = self.times_of(&found).await?;
         let at_ms = at_ms.unwrap_or(times.latest_ms);
         if !(times.earliest_ms..=times.latest_ms).contains(&at_ms) {
@@ -229,6 +287,9 @@ impl Node {
                 iso_label(times.earliest_ms),
                 iso_label(times.latest_ms)
             )));
+        }
+        if found.owner.vault.is_some() {
+            require_retrieved(&found, at_ms).await?;
         }
         let history = found.objects.history(at_ms, &KeyRange::full()).await.map_err(from_object)?;
         let (meta, lineage) = history.ok_or_else(nothing_yet)?;
@@ -267,6 +328,7 @@ impl Node {
             at_ms,
             later,
             is_scratch: kind == RestoreKind::Scratch,
+            test,
         };
         let ranges = self.archive.ranges_for_restore(&definition, &source).await;
         let made = self.make_table(to, definition, TableOrigin::Restore(source, own, ranges)).await;
@@ -317,10 +379,7 @@ impl Node {
         })
     }
 
-    fn restored_table(
-        &self,
-        name: &str,
-    ) -> Result<Arc<meridian_control::region::TableRecord>, AdminError> {
+    fn restored_table(&self, name: &str) -> Result<Arc<TableRecord>, AdminError> {
         let table = Backend::table(self, name);
         let table = table.ok_or_else(|| AdminError::no_table(name))?;
         if table.restore.is_none() {
@@ -332,21 +391,25 @@ impl Node {
     /// Deletes a table that is being restored, which clients cannot, or one that was for a comparison only.
     pub(crate) async fn table_drop(&self, name: &str) -> Result<Dropped, AdminError> {
         let table = self.restored_table(name)?;
-        let is_scratch = table.restore.as_ref().is_some_and(|restore| restore.source.is_scratch);
-        let command = match table.status {
-            TableStatus::Creating => Command::DropRestoring { table: table.id },
-            _ if is_scratch => {
-                let name = name.to_owned();
-                self.only_for(&table, Command::DeleteTable { name, force: false, backup: None })
-            }
-            TableStatus::Active | TableStatus::Updating | TableStatus::Deleting => {
-                let why = format!("table {name} is restored: delete it with DeleteTable");
-                return Err(AdminError::Refused(why));
-            }
-        };
+        if table.status != TableStatus::Creating && !table.is_scratch() {
+            let why = format!("table {name} is restored: delete it with DeleteTable");
+            return Err(AdminError::Refused(why));
+        }
+        let command = self.drop_command(&table);
         meridian_replica::errors::refused(self.control.region(&command).await)?;
         tracing::info!(table = name, "a table that was being restored is deleted");
         Ok(Dropped { table: name.to_owned(), status: TableState::Deleting })
+    }
+
+    /// Deletes a table that is being restored, or a scratch table, but no later table of that name.
+    pub(crate) fn drop_command(&self, table: &TableRecord) -> Command {
+        if table.status == TableStatus::Creating {
+            return Command::DropRestoring { table: table.id };
+        }
+        self.only_for(
+            table,
+            Command::DeleteTable { name: table.name.clone(), force: false, backup: None },
+        )
     }
 
     /// Two tables change their names.

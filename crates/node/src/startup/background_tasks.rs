@@ -3,6 +3,7 @@
 //! `replica::tasks::supervisor` defines what a critical and a restartable task are.
 
 use crate::auth::identities;
+use crate::backup_plans::{protection, restore_tests, scheduler};
 use crate::encryption::rewrite;
 use crate::membership::{addresses, auto_join, discovery, duplicate, lifecycle, registrar};
 use crate::monitors::{
@@ -15,6 +16,7 @@ use crate::{sleep, splits};
 use meridian_backup::backups::cleaner;
 use meridian_backup::jobs;
 use meridian_backup::restore::progress;
+use meridian_backup::vaults::copier;
 use meridian_replica::sleep::liveness_round;
 use meridian_replica::tasks::notifications;
 use std::sync::Arc;
@@ -68,6 +70,11 @@ pub fn start(node: &Arc<Node>) {
     node.spawn_restartable("identity upkeep", node, |node, _| identities::maintain(node));
     // Backup.
     node.spawn_restartable("backup cleanup", archive, cleaner::run);
+    node.spawn_restartable("bundle cleanup", archive, meridian_backup::bundles::sweeper::run);
+    node.spawn_restartable("backup plans", node, scheduler::run);
+    node.spawn_restartable("restore tests", node, restore_tests::run);
+    node.spawn_restartable("backup metrics", node, |node, _| protection::publish(node));
+    node.spawn_restartable("vault copies", archive, |node, _| copier::run(node));
     node.spawn_restartable("restore progress", archive, |node, _| progress::show(node));
     node.spawn_restartable("exports and imports", archive, |node, _| jobs::run(node));
     node.spawn_restartable("sleeping watermarks", archive, |node, _| {

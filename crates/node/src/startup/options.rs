@@ -1,7 +1,7 @@
 //! The startup options of a node.
 
 use meridian_archive::MasterKey;
-use meridian_backup::archive::ArchiveOptions;
+use meridian_backup::archive::{ArchiveOptions, Vault};
 use meridian_backup::buckets::Buckets;
 use meridian_replica::options::Options;
 use std::collections::BTreeMap;
@@ -14,6 +14,7 @@ pub struct NodeOptions {
     pub archive: Option<ArchiveOptions>,
     /// The buckets of exports and imports.
     pub buckets: Buckets,
+    pub vaults: BTreeMap<String, Vault>,
     /// Opens the keys by which the data is encrypted; none leaves it as it is.
     pub master_key: Option<MasterKey>,
     /// The same for the tables that name one of them. They need a master key.

@@ -124,7 +124,7 @@ impl Node {
         options: NodeOptions,
         listener: Listener,
     ) -> Result<Arc<Node>, StartError> {
-        let NodeOptions { mut options, archive, buckets, master_key, named_keys } = options;
+        let NodeOptions { mut options, archive, buckets, vaults, master_key, named_keys } = options;
         let key_names = named_keys.keys().cloned().collect();
         stores::check_access(&options)?;
         // This must precede opening any store: without its keys, all data appears damaged.
@@ -233,7 +233,7 @@ impl Node {
         });
         let node = Arc::new(Node {
             replication: Arc::new(Replication { node: Arc::clone(&context), regions }),
-            archive: Arc::new(Archive::new(Arc::clone(&context), archive, buckets)),
+            archive: Arc::new(Archive::new(Arc::clone(&context), archive, buckets, vaults)),
             identities: known_keys,
             table_keys: TableKeys::new(key_names, keys.numbers()),
             comparisons: crate::comparison::state::Comparisons::open(&context.options),

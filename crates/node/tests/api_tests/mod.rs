@@ -16,9 +16,8 @@ use crate::cluster_tests::harness::testing::{Cluster, TIMEOUT, eventually};
 use crate::node::Node;
 use meridian_api::{RequestContext, handle};
 use meridian_archive::MasterKey;
-use meridian_backup::archive::{ArchiveOptions, CHECK_INTERVAL};
+use meridian_backup::archive::ArchiveOptions;
 use meridian_backup::buckets::Buckets;
-use meridian_backup::workspace::MEMORY_BYTES_DEFAULT;
 use meridian_base::Clock;
 use meridian_control::region::{IndexRecord, TableSettings};
 use meridian_control::table::{IndexStatus, ReplicaStatus, TableStatus};
@@ -76,13 +75,8 @@ impl Served {
                 .iter()
                 .map(|name| ((*name).to_owned(), MasterKey::derived("", name)))
                 .collect();
-            options.archive = store.clone().map(|store| ArchiveOptions {
-                store,
-                key: MasterKey::new([7; 32]),
-                restore_bytes_per_s_max: None,
-                memory_bytes: MEMORY_BYTES_DEFAULT,
-                check_every: CHECK_INTERVAL,
-            });
+            options.archive =
+                store.clone().map(|store| ArchiveOptions::new(store, MasterKey::new([7; 32])));
             options.buckets = Buckets::in_memory();
             // None is ever late, however busy the machine is.
             options.index_read_wait = TIMEOUT;

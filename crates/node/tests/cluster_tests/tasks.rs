@@ -48,6 +48,9 @@ async fn admin_tasks_lists_all_tasks_and_a_stop_ends_them() {
     let of_node = [
         "admission",
         "backup cleanup",
+        "backup metrics",
+        "backup plans",
+        "bundle cleanup",
         "clocks",
         "comparison",
         "control rebuild",
@@ -77,6 +80,7 @@ async fn admin_tasks_lists_all_tasks_and_a_stop_ends_them() {
         "replicas",
         "replication lag",
         "restore progress",
+        "restore tests",
         "scheduled wake",
         "sleep",
         "sleeping timestamps",
@@ -85,6 +89,7 @@ async fn admin_tasks_lists_all_tasks_and_a_stop_ends_them() {
         "splits",
         "start report",
         "state changes",
+        "vault copies",
         "wake",
     ];
     let of_leader = ["backups", "indexes", "replication", "stream", "time to live", "transactions"];

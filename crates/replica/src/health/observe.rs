@@ -5,6 +5,7 @@ use crate::context::NodeContext;
 use crate::messages::control::{
     ControlAnswer, ControlRequest, LearnerProgress, Observation, decode, encode,
 };
+use crate::tasks::task_board::TaskState;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use meridian_base::PartitionId;
@@ -18,6 +19,9 @@ use std::time::Duration;
 
 /// How long a node may take to say what it leads.
 const OBSERVE_TIMEOUT: Duration = Duration::from_millis(500);
+const ARCHIVE_TASKS: [&str; 3] = ["archive", "backup", "backup plans"];
+/// Fewer consecutive failures of such a task are usual during a change of leaders.
+const FAILURES_MIN: u32 = 3;
 /// Entries by which a member that is caught up may lag.
 const CAUGHT_UP_ENTRIES: u64 = 256;
 
@@ -123,7 +127,22 @@ pub fn observed_here(node: &NodeContext, scope: &Scope) -> ControlAnswer {
         room_bytes: node.disk_space.room_bytes(),
         trimmed_streams,
         has_no_cluster: node.identity_file.founding().is_none(),
+        archive_failure: (*scope == Scope::All).then(|| archive_failure(node)).flatten(),
     }
+}
+
+/// The error of the archiving or backup task that has been failing longest.
+fn archive_failure(node: &NodeContext) -> Option<String> {
+    let hosted = node.hosting.partitions();
+    let tasks =
+        hosted.iter().map(|one| &one.tasks).chain([&node.tasks]).flat_map(|board| board.all());
+    let failures = tasks.filter(|task| ARCHIVE_TASKS.contains(&task.name)).filter_map(|task| {
+        match task.state {
+            TaskState::Fails { why, times, since } if times >= FAILURES_MIN => Some((since, why)),
+            _ => None,
+        }
+    });
+    failures.max().map(|(_, why)| why)
 }
 
 pub fn to_observed(leader: NodeId, said: Observation) -> Observed {
@@ -160,6 +179,8 @@ pub struct Seen {
     pub room_bytes: BTreeMap<NodeId, Option<u64>>,
     /// Tables whose streams were recently trimmed for lack of disk space.
     pub trimmed_streams: BTreeSet<TableId>,
+    /// Why nodes cannot archive or back up.
+    pub archive_failures: BTreeMap<NodeId, String>,
 }
 
 /// What each node of the region says of itself; those that do not answer are left out.
@@ -187,6 +208,7 @@ pub async fn observe_region(node: &NodeContext, scope: &Scope) -> Seen {
             room_bytes,
             trimmed_streams,
             has_no_cluster,
+            archive_failure,
             ..
         } = answer
         else {
@@ -194,6 +216,7 @@ pub async fn observe_region(node: &NodeContext, scope: &Scope) -> Seen {
         };
         seen.room_bytes.insert(leader, room_bytes);
         seen.trimmed_streams.extend(trimmed_streams.into_iter().map(TableId));
+        seen.archive_failures.extend(archive_failure.map(|why| (leader, why)));
         if short_of_room {
             seen.held_back.insert(leader);
         }

@@ -315,6 +315,9 @@ pub enum ControlAnswer {
         /// True if its data directory belongs to no cluster yet.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         has_no_cluster: bool,
+        /// Why it cannot archive or back up. Reported only together with all groups.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        archive_failure: Option<String>,
     },
     /// The node does not lead the group; the leader, where it knows one.
     NotLeader {

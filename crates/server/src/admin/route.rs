@@ -10,8 +10,8 @@ use meridian_admin::types::CancelRequest;
 use meridian_admin::types::{
     AddRegionRequest, BlackholeRequest, CompareRequest, DropRequest, EvacuateRequest, FailRequest,
     FailbackRequest, FillRequest, HandoverRequest, InitRequest, NodeRequest, RemoveNodeRequest,
-    RemoveRegionRequest, RestoreRequest, RewrapRequest, SetRpoRequest, SplitRequest, SwapRequest,
-    UntimedFaults,
+    RemovePlanRequest, RemoveRegionRequest, RestoreRequest, RewrapRequest, SetRpoRequest,
+    SplitRequest, SwapRequest, UntimedFaults,
 };
 use meridian_admin::{Body, InvalidBody};
 use meridian_control::global::operations::Selection;
@@ -90,7 +90,11 @@ fn reading(path: &[&str], query: &Query<'_>) -> Result<AdminCall, Unroutable> {
         }
         ["admin", "replicas", table] => AdminCall::Replicas { table: table.to_owned() },
         ["admin", "partitions", table] => AdminCall::Partitions { table: table.to_owned() },
-        ["admin", "archive"] => AdminCall::Archived,
+        ["admin", "archive"] => query
+            .text("vault")
+            .map_or(AdminCall::Archived, |vault| AdminCall::VaultContents { vault }),
+        ["admin", "backups"] => AdminCall::Backups,
+        ["admin", "backup-plans"] => AdminCall::BackupPlans,
         ["admin", "identities"] => AdminCall::Identities(IdentityCall::List),
         ["admin", "restoring", table] => AdminCall::Restoring { table: table.to_owned() },
         ["admin", "conflicts", table] => AdminCall::Conflicts { table: table.to_owned() },
@@ -138,11 +142,29 @@ fn doing(path: &[&str], body: &Value) -> Result<AdminCall, Unroutable> {
             let RewrapRequest { cluster, region } = Body::from_json(body)?;
             AdminCall::Rewrap { cluster, region }
         }
+        ["admin", "backups", "copy"] => AdminCall::CopyBackup(Body::from_json(body)?),
+        ["admin", "backup-plans", "preview"] => {
+            AdminCall::PreviewPlan(Box::new(Body::from_json(body)?))
+        }
+        ["admin", "backup-plans", "apply"] => {
+            AdminCall::ApplyPlan(Box::new(Body::from_json(body)?))
+        }
+        ["admin", "backup-plans", "remove"] => {
+            AdminCall::RemovePlan { name: RemovePlanRequest::from_json(body)?.name }
+        }
         ["admin", "restore"] => restore(Body::from_json(body)?)?,
         ["admin", "compare"] => {
-            let CompareRequest { source, backup, cluster, region, at_ms, restored, partition } =
-                Body::from_json(body)?;
-            let from = ArchivedSource { source, is_backup: backup, cluster, region };
+            let CompareRequest {
+                source,
+                backup,
+                cluster,
+                region,
+                vault,
+                at_ms,
+                restored,
+                partition,
+            } = Body::from_json(body)?;
+            let from = ArchivedSource { source, is_backup: backup, cluster, region, vault };
             AdminCall::Compare { from, restored, partition, at_ms }
         }
         ["admin", "comparisons", "start"] => {
@@ -226,7 +248,7 @@ fn of_region(region: String, verb: &str, body: &Value) -> Result<AdminCall, Unro
 }
 
 fn restore(request: RestoreRequest) -> Result<AdminCall, Unroutable> {
-    let RestoreRequest { source, backup, cluster, region, at_ms, to, all_settings, scratch } =
+    let RestoreRequest { source, backup, cluster, region, vault, at_ms, to, all_settings, scratch } =
         request;
     let kind = match (all_settings, scratch) {
         (true, true) => {
@@ -236,7 +258,7 @@ fn restore(request: RestoreRequest) -> Result<AdminCall, Unroutable> {
         (false, true) => RestoreKind::Scratch,
         (false, false) => RestoreKind::Usual,
     };
-    let from = ArchivedSource { source, is_backup: backup, cluster, region };
+    let from = ArchivedSource { source, is_backup: backup, cluster, region, vault };
     Ok(AdminCall::Restore { from, to, at_ms, kind })
 }
 

@@ -112,7 +112,7 @@ fn refusal(result: Result<Value, CallError>) -> (u16, String) {
 
 fn source(name: &str, is_backup: bool, region: Option<&str>) -> ArchivedSource {
     let region = region.map(str::to_owned);
-    ArchivedSource { source: name.to_owned(), is_backup, cluster: None, region }
+    ArchivedSource { source: name.to_owned(), is_backup, cluster: None, region, vault: None }
 }
 
 #[tokio::test]

@@ -7,7 +7,7 @@
 //! Tested below.
 
 use super::field::{Field, Reading};
-use meridian_archive::MasterKey;
+use meridian_archive::{KeyId, MasterKey};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
@@ -79,6 +79,19 @@ impl MasterKeys {
             self.old_files.iter().map(|file| read_key(file)).collect();
         let old = old.map_err(|why| format!("{} {why}", self.settings.old_files))?;
         Ok(current.after(old))
+    }
+
+    /// The ids of the keys that are in files now.
+    pub(super) fn ids_in_files(&self) -> Vec<Option<KeyId>> {
+        let current = match &self.current {
+            KeySource::File(file) => Some(file),
+            KeySource::Command(_) => None,
+        };
+        current
+            .into_iter()
+            .chain(&self.old_files)
+            .map(|file| Some(read_key(file).ok()?.id()))
+            .collect()
     }
 }
 

@@ -19,6 +19,7 @@ mod master_key;
 mod named_keys;
 mod node;
 mod node_fields;
+mod node_text;
 mod overrides;
 mod redacted;
 mod renewal;
@@ -30,6 +31,7 @@ mod tls;
 #[cfg(test)]
 mod tls_tests;
 mod tracing_export;
+mod vaults;
 
 use field::{Field, Reading};
 
@@ -44,11 +46,12 @@ pub use node::{
 };
 pub use node_fields::NODE_FIELDS;
 pub use overrides::Overrides;
-pub use renewal::at_hangups;
+pub use renewal::{KeyFiles, at_hangups};
 pub use router::{ROUTER_FIELDS, RouterConfig, RouterRegion};
 pub use stores::{ArchiveConfig, StoreConfig, StoreKinds, UrlStore};
 pub use tls::TlsConfig;
 pub use tracing_export::TraceConfig;
+pub use vaults::VaultConfig;
 
 use meridian_client::Secret;
 use std::fmt;

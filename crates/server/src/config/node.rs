@@ -9,6 +9,7 @@ use super::named_keys::{self, RawNamedKey};
 use super::node_fields::NODE_FIELDS;
 use super::stores::{self, ArchiveConfig, RawArchive, StoreConfig, StoreKinds};
 use super::tls::{self, RawTls, TlsConfig};
+use super::vaults::{self, RawVault, VaultConfig};
 use super::{Address, ConfigError, ConfigErrors, Overrides, TraceConfig};
 use crate::audit::AuditConfig;
 use crate::credentials::Credentials;
@@ -66,6 +67,7 @@ struct RawNodeConfig {
     archive_dir: Field<PathBuf>,
     archive_url: Field<String>,
     archive_options: Field<BTreeMap<String, String>>,
+    archive_interval_s: Field<u64>,
     archive_key_file: Field<PathBuf>,
     archive_key_command: Field<String>,
     archive_old_key_files: Field<Vec<PathBuf>>,
@@ -78,6 +80,7 @@ struct RawNodeConfig {
     bucket_dir: Field<PathBuf>,
     buckets: Field<BTreeMap<String, String>>,
     bucket_options: Field<BTreeMap<String, String>>,
+    vaults: Field<BTreeMap<String, RawVault>>,
     slow_request_ms: Field<u64>,
     trace_endpoint: Field<String>,
     trace_sample_one_in: Field<u64>,
@@ -161,6 +164,9 @@ pub struct NodeConfig {
     pub index_read_wait: Duration,
     /// Where the point-in-time archive is; none where none is kept.
     pub archive: Option<ArchiveConfig>,
+    /// The interval between uploads to the archive; none for the default.
+    pub archive_interval_s: Option<u64>,
+    pub vaults: BTreeMap<String, VaultConfig>,
     /// Maximum bytes per second that restores write; 0 for no limit.
     pub restore_bytes_per_s_max: u64,
     /// Memory for restores, exports and archive compaction; none for the default.
@@ -199,115 +205,6 @@ impl NodeConfig {
         validate(super::raw(table)?, kinds)
     }
 
-    /// The configuration as a file that reads back as the same one. Secrets stay in their files;
-    /// those that stand among the options of a store are in it.
-    pub fn to_toml(&self) -> String {
-        self.text(str::to_owned)
-    }
-
-    /// The configuration, with the secrets among the options of stores as `secret` shows them.
-    fn text(&self, secret: fn(&str) -> String) -> String {
-        let quoted: fn(&str) -> String = |s| toml::Value::String(s.to_owned()).to_string();
-        let path = |p: &Path| quoted(&p.display().to_string());
-        let seeds: Vec<String> = self.seeds.iter().map(|s| quoted(s.as_str())).collect();
-        let policy = match self.region_failure_policy {
-            FailurePolicy::Manual => "manual",
-            FailurePolicy::Auto => "auto",
-        };
-        let format = match self.log_format {
-            LogFormat::Text => "text",
-            LogFormat::Json => "json",
-        };
-        let mut lines = vec![
-            format!("node_id = {}", self.node_id),
-            format!("region = {}", quoted(&self.region)),
-            format!("zone = {}", quoted(&self.zone)),
-            format!("listen_client = \"{}\"", self.listen_client),
-            format!("listen_admin = \"{}\"", self.listen_admin),
-            format!("listen_peer = \"{}\"", self.listen_peer),
-            format!("advertise_client = \"{}\"", self.advertise_client),
-            format!("advertise_admin = \"{}\"", self.advertise_admin),
-            format!("advertise_peer = \"{}\"", self.advertise_peer),
-            format!("seeds = [{}]", seeds.join(", ")),
-            format!("data_dir = {}", path(&self.data_dir)),
-            format!("engine = \"{}\"", self.engine.name()),
-            format!("partitions = {}", self.partitions),
-            format!("latency_ms = {}", self.latency.as_millis()),
-            format!("disk_free_bytes_min = {}", self.disk_free_bytes_min),
-            format!("busy_disk_bytes_per_s = {}", self.busy_disk_bytes_per_s),
-            format!("region_failure_policy = \"{policy}\""),
-            format!("silence_ms = {}", self.silence.as_millis()),
-            format!("repair_delay_ms = {}", self.repair_delay_ms),
-            format!("snapshot_bytes_per_s_max = {}", self.snapshot_bytes_per_s_max),
-            format!("index_read_wait_ms = {}", self.index_read_wait.as_millis()),
-            format!("restore_bytes_per_s_max = {}", self.restore_bytes_per_s_max),
-            format!("log_format = \"{format}\""),
-            format!("log_level = {}", quoted(&self.log_level)),
-        ];
-        let sizes = [
-            ("engine_memory_bytes", self.engine_memory_bytes),
-            ("engine_cache_bytes", self.engine_cache_bytes),
-            ("request_memory_bytes", self.request_memory_bytes),
-            ("backup_memory_bytes", self.backup_memory_bytes),
-            // Omitted by default, so that older releases can read the file.
-            (
-                "slow_request_ms",
-                Some(self.slow_request_ms).filter(|set| *set != SLOW_REQUEST_MS_DEFAULT),
-            ),
-            ("split_bytes", Some(self.split_bytes).filter(|set| *set != SPLIT_BYTES_DEFAULT)),
-            (
-                "split_requests_per_second",
-                Some(self.split_requests_per_second)
-                    .filter(|set| *set != SPLIT_REQUESTS_PER_SECOND_DEFAULT),
-            ),
-        ];
-        let set = |(name, bytes): (&str, Option<u64>)| Some(format!("{name} = {}", bytes?));
-        lines.extend(sizes.into_iter().filter_map(set));
-        lines.extend(self.comparison.to_lines());
-        lines.extend(self.traces.iter().flat_map(TraceConfig::to_lines));
-        if let Some(file) = &self.cluster_secret_file {
-            lines.push(format!("cluster_secret_file = {}", path(file)));
-        }
-        if let Some(archive) = &self.archive {
-            lines.push(match &archive.store {
-                StoreConfig::Folder(folder) => format!("archive_dir = {}", path(folder)),
-                StoreConfig::Url(store) => format!("archive_url = {}", quoted(&store.url)),
-            });
-            lines.extend(master_key::lines(&archive.keys, quoted));
-        }
-        if let Some(keys) = &self.encryption {
-            lines.extend(master_key::lines(keys, quoted));
-        }
-        if let Some(file) = &self.credentials_file {
-            lines.push(format!("credentials_file = {}", path(file)));
-        }
-        if self.require_access_keys && self.credentials_file.is_none() {
-            lines.push("require_access_keys = true".to_owned());
-        }
-        if self.require_s3_permissions {
-            lines.push("require_s3_permissions = true".to_owned());
-        }
-        if self.auto_join {
-            lines.push("auto_join = true".to_owned());
-        }
-        if self.read_leases {
-            lines.push("read_leases = true".to_owned());
-        }
-        if self.allow_faults {
-            lines.push("allow_faults = true".to_owned());
-        }
-        if let Some(folder) = &self.bucket_dir {
-            lines.push(format!("bucket_dir = {}", path(folder)));
-        }
-        // Tables come after all settings.
-        lines.extend(stores::tables(self.archive.as_ref(), &self.buckets, secret));
-        lines.extend(named_keys::lines(&self.named_keys, quoted));
-        lines.extend(self.tls.lines("peers", quoted));
-        lines.extend(self.audit.iter().flat_map(|config| audit::lines(config, quoted)));
-        lines.push(String::new());
-        lines.join("\n")
-    }
-
     /// Logs what about it is not safe.
     pub fn warn(&self) {
         self.tls.warn(&[
@@ -321,13 +218,6 @@ impl NodeConfig {
                  the s3: actions in the policies, then set `require_s3_permissions = true`"
             );
         }
-    }
-
-    /// The configuration for a person to read: [`NodeConfig::to_toml`] with `<hidden>` for secrets.
-    pub fn printed(&self) -> String {
-        let secret = self.cluster_secret.as_ref().map(|s| format!("# cluster_secret = {s:?}\n"));
-        // Before the tables, so that it is not taken for a part of one.
-        secret.unwrap_or_default() + &self.text(|_| "<hidden>".to_owned())
     }
 }
 
@@ -444,6 +334,9 @@ fn validate(raw: RawNodeConfig, kinds: &dyn StoreKinds) -> Result<NodeConfig, Co
         },
     };
     let archive = stores::archive(&mut r, written, kinds);
+    let archive_interval_s = r.maybe("archive_interval_s", raw.archive_interval_s);
+    r.within("archive_interval_s", archive_interval_s.unwrap_or(1), 1..=60);
+    let vaults = vaults::vaults(&mut r, raw.vaults, archive.as_ref(), kinds);
     let index_read_wait_ms = r.or("index_read_wait_ms", raw.index_read_wait_ms, 0);
     r.within("index_read_wait_ms", index_read_wait_ms, 0..=1000);
     let restore_bytes_per_s_max = r.or("restore_bytes_per_s_max", raw.restore_bytes_per_s_max, 0);
@@ -517,6 +410,8 @@ fn validate(raw: RawNodeConfig, kinds: &dyn StoreKinds) -> Result<NodeConfig, Co
             snapshot_bytes_per_s_max,
             index_read_wait: Duration::from_millis(index_read_wait_ms),
             archive,
+            archive_interval_s,
+            vaults,
             restore_bytes_per_s_max,
             backup_memory_bytes,
             bucket_dir,

@@ -201,6 +201,12 @@ pub const NODE_FIELDS: &[FieldDoc] = &[
         "[Options](#object-stores) for that store.",
     ),
     doc(
+        "archive_interval_s",
+        "an integer from 1 to 60",
+        "`1`",
+        "The interval between this node's uploads to the archive, from feature level 3. A longer one [costs fewer requests](../operations/point-in-time-recovery.md#cost), and loses more writes with the cluster.",
+    ),
+    doc(
         "archive_key_file",
         "a path to a file of 64 hexadecimal digits, or 32 bytes in base64",
         "none",
@@ -277,6 +283,12 @@ pub const NODE_FIELDS: &[FieldDoc] = &[
         "a table of `option = \"value\"`",
         "none",
         "[Options](#object-stores) for all buckets with a URL. Each store uses the options that it recognizes.",
+    ),
+    doc(
+        "vaults",
+        "sections `[vaults.NAME]` with `url` and `key_file` or `key_command`, and optionally `old_key_files`, `storage_class` and `options`",
+        "none",
+        "[Object stores for copies of backups](../operations/vaults.md). Their [options](#object-stores) are not taken from the environment. All nodes must have the same names.",
     ),
     doc(
         "slow_request_ms",

@@ -44,7 +44,7 @@ fn redact(value: &mut Value, is_store_options: bool) {
                 if is_command || (is_store_options && !is_harmless) {
                     *value = json!(HIDDEN);
                 } else {
-                    redact(value, is_store_options || name.ends_with("_options"));
+                    redact(value, is_store_options || name.ends_with("options"));
                 }
             }
         }

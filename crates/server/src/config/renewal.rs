@@ -9,6 +9,8 @@
 //! Tested by `config/tests.rs`.
 
 use super::{ConfigError, NodeConfig, RouterConfig, TlsConfig};
+use meridian_archive::KeyId;
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 use tokio::signal::unix::Signal;
 
@@ -55,6 +57,29 @@ impl NodeConfig {
         waiting.extend(self.tls.renew(&new.tls));
         crate::logging::change(&new.log_level);
         waiting
+    }
+}
+
+/// The master keys that were in the files of a configuration when this was created. They are read only at startup.
+pub struct KeyFiles(BTreeMap<String, Vec<Option<KeyId>>>);
+
+impl KeyFiles {
+    pub fn of(config: &NodeConfig) -> Self {
+        let archive = config.archive.iter().map(|it| ("archive_key_file".to_owned(), &it.keys));
+        let data = config.encryption.iter().map(|keys| ("encryption_key_file".to_owned(), keys));
+        let named =
+            config.named_keys.iter().map(|(name, keys)| (format!("named_keys.{name}.file"), keys));
+        let vaults =
+            config.vaults.iter().map(|(name, it)| (format!("vaults.{name}.key_file"), &it.keys));
+        let all = archive.chain(data).chain(named).chain(vaults);
+        KeyFiles(all.map(|(setting, keys)| (setting, keys.ids_in_files())).collect())
+    }
+
+    /// The settings whose files hold other keys in `new`.
+    pub fn changed(&self, new: &NodeConfig) -> Vec<String> {
+        let mut new = KeyFiles::of(new).0;
+        new.retain(|setting, ids| self.0.get(setting).is_some_and(|old| old != ids));
+        new.into_keys().collect()
     }
 }
 

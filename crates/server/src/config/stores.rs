@@ -150,7 +150,7 @@ fn is_url(place: &str) -> bool {
     place.contains("://")
 }
 
-fn unknown(
+pub(super) fn unknown(
     r: &mut Reading,
     table: &str,
     options: &BTreeMap<String, String>,
@@ -162,7 +162,7 @@ fn unknown(
 }
 
 /// A store with those of the options that it takes.
-fn url_store(
+pub(super) fn url_store(
     r: &mut Reading,
     field: &str,
     url: String,
@@ -218,7 +218,7 @@ pub(super) fn tables(
 }
 
 /// True for an option whose name sounds like a secret; the path of a file is none.
-fn may_be_secret(option: &str) -> bool {
+pub(super) fn may_be_secret(option: &str) -> bool {
     let secret = ["key", "secret", "token", "password", "sas", "credential"];
     !option.ends_with("_file") && secret.iter().any(|word| option.contains(word))
 }

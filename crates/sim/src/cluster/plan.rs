@@ -167,6 +167,10 @@ impl Plan {
         plan.draw_targeted_faults(Dice::new(seed, TARGETED_STREAM));
         plan.enabled
             .extend(Dice::new(seed, TIME_TO_LIVE_STREAM).chance(250).then_some(Event::TimeToLive));
+        let allows_plans = plan.feature_level == FeatureLevel::LATEST;
+        if allows_plans && Dice::new(seed, xxh64(b"backup plan", 0)).chance(300) {
+            plan.enabled.insert(Event::BackupPlan);
+        }
         plan
     }
 

@@ -7,7 +7,7 @@ use crate::cluster::faults::targeted::TargetedFaults;
 use crate::cluster::hosts::surroundings::Surroundings;
 use crate::cluster::operator::session::Session;
 use crate::cluster::operator::{
-    failback, nodes, regions, rpo_limit, setup, splits, strong, tables, upgrade,
+    backups, failback, nodes, regions, rpo_limit, setup, splits, strong, tables, upgrade,
 };
 use crate::cluster::outcome::{Coverage, Outcome};
 use crate::cluster::plan::Plan;
@@ -149,6 +149,7 @@ async fn scenario(world: Arc<World>) {
         rt::spawn(tables::change(Arc::clone(&world))),
         rt::spawn(tables::restore(Arc::clone(&world), ITEMS, plan.home)),
         rt::spawn(upgrade::run(Arc::clone(&world))),
+        rt::spawn(backups::run(Arc::clone(&world))),
     ];
     let mut strong_histories = Vec::new();
     if let Some(table) = plan.strong {

@@ -77,7 +77,7 @@ impl<'a> PartitionReader<'a> {
         let memory = objects.workspace().reserve_for_reader().await;
         let (before_ms, last_ms) =
             (period_ms.start.saturating_sub(1), period_ms.end.saturating_sub(1));
-        let mut listings = Listings::of(objects, part, before_ms).await?;
+        let mut listings = Listings::of(objects, part, (before_ms, last_ms)).await?;
         let mut damaged = None;
         loop {
             let mut plans =
@@ -214,7 +214,7 @@ async fn fold_segments(
             let bytes = bytes.clamp(READ_AHEAD_BYTES / READ_AHEAD_SEGMENTS_MAX, OBJECT_BYTES);
             ahead_bytes += bytes;
             ahead.push_back(
-                async move { (name, bytes, objects.must_get_bulk(&name, stored).await) },
+                async move { (name, bytes, listings.segment(objects, name, stored).await) },
             );
         }
         let Some((name, bytes, plain)) = ahead.next().await else { break };

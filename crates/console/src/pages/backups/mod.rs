@@ -4,6 +4,7 @@
 
 pub mod forms;
 pub mod progress;
+mod protection;
 
 use super::format::{self, known};
 use super::layout::{Page, Section};
@@ -45,6 +46,10 @@ pub async fn page(visit: &Visit<'_>) -> Result<Page, Refusal> {
                     Ok(_) => { (timeline(visit, region, shown, &windows, summaries)) (pages) }
                 }
             }
+        }
+        section.card #protection data-live {
+            h2 { "Protection" }
+            (protection::table(visit, region, shown))
         }
         section.card #backups data-live {
             h2 { "Backups" }

@@ -7,8 +7,7 @@ use meridian_admin::backend::{
 };
 use meridian_api::Backend;
 use meridian_archive::MasterKey;
-use meridian_backup::archive::{ArchiveOptions, CHECK_INTERVAL};
-use meridian_backup::workspace::MEMORY_BYTES_DEFAULT;
+use meridian_backup::archive::ArchiveOptions;
 use meridian_control::feature_level::FeatureLevel;
 use meridian_control::identities::Change;
 use meridian_control::region::{ExpectedPolicy, LocalChange};
@@ -24,13 +23,8 @@ const REMEDY: &str = "`meridian admin upgrade finalize`";
 async fn start() -> Served {
     let cluster = Cluster::start_at(FeatureLevel::BASELINE, 1, |options| {
         options.region = REGIONS[0].to_owned();
-        options.archive = Some(ArchiveOptions {
-            store: Arc::new(InMemory::new()),
-            key: MasterKey::new([7; 32]),
-            restore_bytes_per_s_max: None,
-            check_every: CHECK_INTERVAL,
-            memory_bytes: MEMORY_BYTES_DEFAULT,
-        });
+        options.archive =
+            Some(ArchiveOptions::new(Arc::new(InMemory::new()), MasterKey::new([7; 32])));
     });
     Served { cluster: cluster.await }
 }
@@ -125,6 +119,7 @@ async fn a_restore_before_finalizing_keeps_the_statements_that_have_an_effect() 
             is_backup: false,
             cluster: None,
             region: None,
+            vault: None,
         };
         node.begin_restore(&from, to, None, RestoreKind::AllSettings).await.unwrap();
         eventually("the table exists", async || node.table(to).is_some()).await;

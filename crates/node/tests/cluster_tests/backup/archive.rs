@@ -15,7 +15,6 @@ use meridian_backup::archive::{ArchiveOptions, CHECK_INTERVAL};
 use meridian_backup::archiving::compaction::merge;
 use meridian_backup::archiving::maintenance::expire;
 use meridian_backup::objects::{BaseBackups, First, Objects};
-use meridian_backup::workspace::MEMORY_BYTES_DEFAULT;
 use meridian_base::{PartitionId, Position};
 use meridian_control::region::{LaterSettings, RestoreSource};
 use meridian_control::table::TableStatus;
@@ -54,6 +53,7 @@ pub(crate) fn source_at(node: &Node, at_ms: u64) -> RestoreSource {
         at_ms,
         later: LaterSettings::default(),
         is_scratch: false,
+        test: None,
     }
 }
 
@@ -130,7 +130,8 @@ async fn cut_and_merge(node: &Node) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_moment_comes_back_over_leaders() {
-    let mut region = Region::start(EngineKind::Lsm).await;
+    let store = Arc::new(object_store::memory::InMemory::new());
+    let mut region = Region::start_with(EngineKind::Lsm, store, CHECK_INTERVAL).await;
     let mut now = Content::new();
     let mut moments: Vec<(u64, Content)> = Vec::new();
     for n in 0..20 {
@@ -340,7 +341,7 @@ async fn nothing_readable_leaves_the_node() {
     let after_ms = region.node(1).now_ms();
     eventually("it is archived", async || latest_ms(region.node(1)).await > after_ms).await;
     let all = bytes_of(&region).await;
-    for kind in ["keys/", "meta/", "/log/", "/base/", "watermark"] {
+    for kind in ["keys/", "meta/", "bundle", "/base/", "watermark"] {
         assert!(all.iter().any(|(name, _)| name.contains(kind)), "no {kind} in {all:?}");
     }
     for (name, bytes) in &all {
@@ -356,11 +357,11 @@ async fn nothing_readable_leaves_the_node() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restore_goes_on_where_its_leader_stopped() {
     let archive = ArchiveOptions {
-        store: Arc::new(object_store::memory::InMemory::new()),
-        key: meridian_archive::MasterKey::new([7; 32]),
         restore_bytes_per_s_max: Some(250_000),
-        memory_bytes: MEMORY_BYTES_DEFAULT,
-        check_every: CHECK_INTERVAL,
+        ..ArchiveOptions::new(
+            Arc::new(object_store::memory::InMemory::new()),
+            meridian_archive::MasterKey::new([7; 32]),
+        )
     };
     let mut region = Region::found(EngineKind::Lsm, 9, archive).await;
     make_table(region.node(1)).await;

@@ -20,7 +20,13 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 pub(crate) fn from(source: &str) -> ArchivedSource {
-    ArchivedSource { source: source.to_owned(), is_backup: false, cluster: None, region: None }
+    ArchivedSource {
+        source: source.to_owned(),
+        is_backup: false,
+        cluster: None,
+        region: None,
+        vault: None,
+    }
 }
 
 pub(crate) async fn restored(
@@ -95,6 +101,7 @@ async fn a_cluster_that_is_gone_comes_back_from_its_archive() {
         is_backup: false,
         cluster: cluster.map(str::to_owned),
         region: owner.map(str::to_owned),
+        vault: None,
     };
     let unknown = AdminCall::Restore {
         from: from("t"),
@@ -245,7 +252,13 @@ async fn a_new_master_key_opens_everything_once_the_data_keys_are_wrapped_again(
     seeing.stop().await;
 
     let new = Region::found(EngineKind::Memory, 11, archive).await;
-    let source = ArchivedSource { source: "t".to_owned(), is_backup: false, cluster, region: name };
+    let source = ArchivedSource {
+        source: "t".to_owned(),
+        is_backup: false,
+        cluster,
+        region: name,
+        vault: None,
+    };
     restored(new.node(1), source, "again", None, RestoreKind::AllSettings).await;
     assert_eq!(content(new.node(1), "again", &now).await, now);
     new.stop().await;

@@ -10,10 +10,9 @@ use async_trait::async_trait;
 use flate2::read::GzDecoder;
 use futures_util::stream::BoxStream;
 use meridian_api::backend::{Backend, ChangeError};
-use meridian_backup::archive::{ArchiveOptions, CHECK_INTERVAL};
+use meridian_backup::archive::ArchiveOptions;
 use meridian_backup::buckets::{Buckets, Place};
 use meridian_backup::jobs::RUNNING_MAX;
-use meridian_backup::workspace::MEMORY_BYTES_DEFAULT;
 use meridian_base::GroupId;
 use meridian_control::region::{
     BucketPlace, Command, ExportOutcome, ExportRecord, ExportRequest, ExportScope, Failure,
@@ -409,13 +408,10 @@ async fn a_leader_that_finds_a_failed_import_ends_it_as_failed() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_prefix_of_any_letters_is_the_folder_of_an_export_and_of_its_import() {
     let folder = tempfile::tempdir().unwrap();
-    let archive = ArchiveOptions {
-        store: Arc::new(object_store::memory::InMemory::new()),
-        key: meridian_archive::MasterKey::new([7; 32]),
-        restore_bytes_per_s_max: None,
-        memory_bytes: MEMORY_BYTES_DEFAULT,
-        check_every: CHECK_INTERVAL,
-    };
+    let archive = ArchiveOptions::new(
+        Arc::new(object_store::memory::InMemory::new()),
+        meridian_archive::MasterKey::new([7; 32]),
+    );
     let cluster = Cluster::start_with(1, |options| {
         options.buckets = Buckets::new(BTreeMap::new(), Some(folder.path().to_owned()));
         options.archive = Some(archive.clone());

@@ -3,9 +3,12 @@
 pub(crate) mod archive;
 pub(crate) mod archive_handover;
 pub(crate) mod backups;
+pub(crate) mod bundles;
 pub(crate) mod catalogue;
 pub(crate) mod jobs;
+pub(crate) mod plans;
 pub(crate) mod restore_progress;
 pub(crate) mod sizing;
 pub(crate) mod splits;
 pub(crate) mod store_faults;
+pub(crate) mod vaults;

@@ -7,9 +7,8 @@ use crate::cluster_tests::harness::testing::{
 };
 use meridian_api::backend::Backend;
 use meridian_archive::MasterKey;
-use meridian_backup::archive::{ArchiveOptions, CHECK_INTERVAL};
+use meridian_backup::archive::ArchiveOptions;
 use meridian_backup::buckets::Buckets;
-use meridian_backup::workspace::MEMORY_BYTES_DEFAULT;
 use meridian_base::hex;
 use meridian_control::region::ExportScope;
 use meridian_control::table::{TableDefinition, Throughput};
@@ -18,13 +17,10 @@ use std::sync::Arc;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn tables_start_with_enough_partitions_for_their_data_and_throughput() {
-    let archive = ArchiveOptions {
-        store: Arc::new(object_store::memory::InMemory::new()),
-        key: MasterKey::new([7; 32]),
-        restore_bytes_per_s_max: None,
-        memory_bytes: MEMORY_BYTES_DEFAULT,
-        check_every: CHECK_INTERVAL,
-    };
+    let archive = ArchiveOptions::new(
+        Arc::new(object_store::memory::InMemory::new()),
+        MasterKey::new([7; 32]),
+    );
     let cluster = Cluster::start_with(1, |options| {
         (options.archive, options.buckets) = (Some(archive.clone()), Buckets::in_memory());
         options.splits.bytes = 1 << 20;

@@ -26,6 +26,8 @@ pub enum Fault {
     Full,
     /// What is put under a new name is acknowledged and lost.
     Forgets,
+    /// Nothing can be put whose name has this part.
+    Rejects(&'static str),
 }
 
 /// The store.
@@ -101,7 +103,7 @@ fn failed(what: &'static str) -> Error {
 
 async fn pass(fault: Fault, puts: bool) -> Result<()> {
     match fault {
-        Fault::None | Fault::Forgets => Ok(()),
+        Fault::None | Fault::Forgets | Fault::Rejects(_) => Ok(()),
         Fault::Refuses => Err(failed("503 Slow Down")),
         Fault::Hangs => std::future::pending().await,
         Fault::Full if puts => Err(failed("no space left")),
@@ -133,6 +135,10 @@ impl ObjectStore for FaultyStore {
         options: PutOptions,
     ) -> Result<PutResult> {
         self.passing(true).await?;
+        if matches!(*self.fault.lock().unwrap(), Fault::Rejects(part) if location.as_ref().contains(part))
+        {
+            return Err(failed("500 Internal Error"));
+        }
         *self.puts.lock().unwrap().entry(location.clone()).or_default() += 1;
         let forgets = *self.fault.lock().unwrap() == Fault::Forgets;
         if forgets && self.forgotten.lock().unwrap().insert(location.clone()) {

@@ -5,9 +5,8 @@ use crate::membership::bootstrap;
 use crate::node::Node;
 use crate::startup::start_error::StartError;
 use meridian_archive::MasterKey;
-use meridian_backup::archive::{ArchiveOptions, CHECK_INTERVAL};
+use meridian_backup::archive::{ArchiveOptions, Vault};
 use meridian_backup::buckets::Buckets;
-use meridian_backup::workspace::MEMORY_BYTES_DEFAULT;
 use meridian_base::Clock;
 use meridian_replica::identity::BootstrapNode;
 use meridian_replica::options::{DataDir, SystemClock};
@@ -50,6 +49,7 @@ pub struct Region {
     pub archive: ArchiveOptions,
     /// The buckets of all nodes.
     pub buckets: Buckets,
+    vaults: BTreeMap<String, Vault>,
     /// The master key of nodes that are started from now on.
     pub master_key: Option<MasterKey>,
     /// Their repair delay.
@@ -64,22 +64,25 @@ impl Region {
     /// Three nodes and a table of two partitions.
     pub async fn start(engine: EngineKind) -> Region {
         let store = Arc::new(object_store::memory::InMemory::new());
-        Region::start_with(engine, store, CHECK_INTERVAL).await
+        Region::start_archiving(engine, ArchiveOptions::new(store, MasterKey::new([7; 32]))).await
     }
 
-    /// The same, with a store for the archive, and how long what was put there stays in change logs.
+    /// The same, with a store for the archive, and how long what was put there stays in change logs. Partitions
+    /// upload their own segments, as they do below feature level 3 and while bundles are overdue.
     pub async fn start_with(
         engine: EngineKind,
         store: Arc<dyn ObjectStore>,
         check_every: Duration,
     ) -> Region {
-        let archive = ArchiveOptions {
-            store,
-            key: MasterKey::new([7; 32]),
-            restore_bytes_per_s_max: None,
-            memory_bytes: MEMORY_BYTES_DEFAULT,
-            check_every,
-        };
+        let defaults = ArchiveOptions::new(store, MasterKey::new([7; 32]));
+        Region::start_archiving(
+            engine,
+            ArchiveOptions { check_every, tail_age: Duration::ZERO, ..defaults },
+        )
+        .await
+    }
+
+    pub async fn start_archiving(engine: EngineKind, archive: ArchiveOptions) -> Region {
         let region = Region::found(engine, 7, archive).await;
         make_table(region.node(1)).await;
         region
@@ -87,6 +90,15 @@ impl Region {
 
     /// Three nodes of a cluster of that id, without a table.
     pub async fn found(engine: EngineKind, cluster: u64, archive: ArchiveOptions) -> Region {
+        Region::found_with_vaults(engine, cluster, archive, BTreeMap::new()).await
+    }
+
+    pub async fn found_with_vaults(
+        engine: EngineKind,
+        cluster: u64,
+        archive: ArchiveOptions,
+        vaults: BTreeMap<String, Vault>,
+    ) -> Region {
         let folder = tempfile::tempdir().unwrap();
         let free = (1..=NODES).map(|id| (id, Arc::new(AtomicU64::new(u64::MAX)))).collect();
         let (addresses, nodes) = (BTreeMap::new(), BTreeMap::new());
@@ -102,6 +114,7 @@ impl Region {
             own_ahead_ms: (1..=NODES).map(|id| (id, Arc::default())).collect(),
             archive,
             buckets,
+            vaults,
             master_key: None,
             repair_delay_ms: 300_000,
             snapshot_bytes_per_s_max: 0,
@@ -149,6 +162,16 @@ impl Region {
         &self.nodes[&id]
     }
 
+    /// The node that leads the region group.
+    pub async fn region_leader(&self) -> u64 {
+        let leads =
+            |node: &Arc<Node>| node.hosting.group(meridian_base::GroupId::Region)?.leading();
+        let find = async || {
+            self.nodes.iter().find(|(_, node)| leads(node).is_some()).map(|(id, _)| *id).ok_or(())
+        };
+        super::testing::answered(find).await
+    }
+
     /// Starts a node, for the first time or again.
     pub async fn start_node(&mut self, id: u64) {
         self.try_start_node(id).await.unwrap();
@@ -166,6 +189,7 @@ impl Region {
         options.clock = Arc::new(Ahead(Arc::clone(&self.ahead_ms), own));
         options.archive = Some(self.archive.clone());
         options.buckets = self.buckets.clone();
+        options.vaults = self.vaults.clone();
         options.disk_free_bytes_min = FREE_MIN;
         let free = Arc::clone(self.free.entry(id).or_insert_with(|| Arc::new(u64::MAX.into())));
         options.free_bytes = Arc::new(move |_| Ok(free.load(Ordering::Relaxed)));

@@ -1,6 +1,6 @@
 //! Partitions sleep that the archive or other regions follow: time goes on for them, and nothing is missed.
 
-use crate::cluster_tests::backup::archive::{latest_ms, objects_of, restore};
+use crate::cluster_tests::backup::archive::{latest_ms, names_of, objects_of, restore};
 use crate::cluster_tests::harness::region::Region;
 use crate::cluster_tests::harness::testing::{
     Cluster, answered, delete, eventually, pause_replication, put, set_recovery, strong_get,
@@ -12,12 +12,11 @@ use crate::node::Node;
 use crate::sleep::{Idle, sleep_idle_partitions};
 use meridian_admin::backend::{AdminBackend, AdminCall};
 use meridian_api::backend::{Backend, ReplicaChange};
-use meridian_archive::{ObjectName, Subject};
 use meridian_backup::inventory::content;
-use meridian_base::NodeId;
 use meridian_control::region::LocalSettings;
 use meridian_control::stored::Stored;
 use meridian_storage::EngineKind;
+use object_store::ObjectStoreExt;
 use serde_json::Value;
 use std::sync::Arc;
 use std::time::Duration;
@@ -93,21 +92,16 @@ async fn a_table_is_restored_to_moments_at_which_it_slept() {
 
     // The store alone tells how far a cluster got that is gone.
     let last_ms = archived_in_sleep(&region).await;
-    let partitions = region.node(1).table("t").unwrap().partitions.clone();
-    let lists = region.node(1).archive.objects_of(Subject::REGION).unwrap();
-    let name = |id, is_spare| ObjectName::Sleeping { node: NodeId(id), is_spare };
-    eventually("the spare lists have that moment", async || {
-        let mut left = partitions.clone();
-        for id in 1..=3 {
-            let spare = lists.sleeping_list(name(id, true)).await.unwrap().0;
-            left.retain(|one| spare.get(one).is_none_or(|(_, mark)| mark.commit_ms <= last_ms));
-        }
-        left.is_empty()
-    })
-    .await;
+    // A later moment is in a later bundle of every node that lists a partition.
+    archived_in_sleep(&region).await;
     region.stop_nodes().await;
+    let mut names = names_of(&region).await;
+    names.sort();
     for id in 1..=3 {
-        lists.put(&name(id, false), b"damaged".to_vec()).await.unwrap();
+        let folder = format!("/bundles/{id}/");
+        if let Some(newest) = names.iter().rfind(|name| name.as_ref().contains(&folder)) {
+            region.archive.store.put(newest, "damaged".into()).await.unwrap();
+        }
     }
     let times = content(&objects).await.unwrap().unwrap().times.unwrap();
     assert!(times.latest_ms > last_ms);

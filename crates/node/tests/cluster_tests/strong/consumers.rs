@@ -11,7 +11,6 @@ use meridian_api::backend::Backend;
 use meridian_api::streams::StreamRead;
 use meridian_archive::MasterKey;
 use meridian_backup::archive::ArchiveOptions;
-use meridian_backup::workspace::MEMORY_BYTES_DEFAULT;
 use meridian_base::Position;
 use meridian_control::region::RestoreSource;
 use std::sync::Arc;
@@ -35,11 +34,8 @@ async fn every_replica_region_consumes_the_writes_of_all() {
     let store = Arc::new(object_store::memory::InMemory::new());
     let cluster = start(&[1, 2, 2, 3], |options| {
         options.archive = Some(ArchiveOptions {
-            store: store.clone(),
-            key: MasterKey::new([7; 32]),
-            restore_bytes_per_s_max: None,
-            memory_bytes: MEMORY_BYTES_DEFAULT,
             check_every: Duration::from_millis(500),
+            ..ArchiveOptions::new(store.clone(), MasterKey::new([7; 32]))
         });
     })
     .await;

@@ -73,7 +73,8 @@ pub async fn run(world: &Arc<World>, end: rt::Instant) {
 }
 
 async fn disturb_store(world: &World, fault: Event, dice: &mut Dice) {
-    let store = &world.store;
+    let is_vault = world.plan.enables(Event::BackupPlan) && dice.chance(400);
+    let store = if is_vault { &world.vault } else { &world.store };
     let faults = if fault == Event::StoreSlow { &store.slowdowns } else { &store.outages };
     let duration = dice.millis(1_000, 10_000);
     world.journal.event(fault, format_args!("for {duration:?}"));

@@ -12,7 +12,7 @@ use crate::environment::clock::SimClock;
 use crate::environment::lifeline::{Lifeline, process_of};
 use crate::random::Dice;
 use meridian_archive::MasterKey;
-use meridian_backup::archive::ArchiveOptions;
+use meridian_backup::archive::{ArchiveOptions, Vault};
 use meridian_base::NodeId;
 use meridian_control::NodeAddresses;
 use meridian_node::{Node, NodeOptions};
@@ -24,6 +24,10 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::sync::oneshot;
+
+pub const VAULT: &str = "offsite";
+/// Short enough for bundles to be replaced and deleted within a run.
+const TAIL_AGE: std::time::Duration = std::time::Duration::from_secs(10);
 
 /// The timeout of each step of a graceful shutdown, as in `meridian::run`.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -264,17 +268,19 @@ impl Host {
             rehearses: false,
             alone: false,
         };
-        let archive = ArchiveOptions {
-            store: self.surroundings.store.clone(),
-            key: MasterKey::new([7; 32]),
-            restore_bytes_per_s_max: None,
-            memory_bytes: meridian_backup::workspace::MEMORY_BYTES_DEFAULT,
-            check_every: meridian_backup::archive::CHECK_INTERVAL,
+        let defaults =
+            ArchiveOptions::new(self.surroundings.store.clone(), MasterKey::new([7; 32]));
+        let archive = ArchiveOptions { tail_age: TAIL_AGE, ..defaults };
+        let vault = Vault {
+            store: self.surroundings.vault.clone(),
+            key: MasterKey::new([8; 32]),
+            storage_class: None,
         };
         NodeOptions {
             options,
             archive: Some(archive),
             buckets: Default::default(),
+            vaults: [(VAULT.to_owned(), vault)].into(),
             master_key: None,
             named_keys: Default::default(),
         }

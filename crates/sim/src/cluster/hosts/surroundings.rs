@@ -15,6 +15,7 @@ pub struct Surroundings {
     pub changes: Changes,
     pub network: Arc<Network>,
     pub store: Arc<SimStore>,
+    pub vault: Arc<SimStore>,
 }
 
 impl Surroundings {
@@ -24,6 +25,7 @@ impl Surroundings {
             changes: Changes::new(Arc::clone(&journal)),
             network: Arc::new(Network::new(plan.far_ms)),
             store: Arc::default(),
+            vault: Arc::default(),
             journal,
             plan,
         }

@@ -4,6 +4,7 @@
 //! An operator repeats a command until it has taken effect, without a deadline of its own. If that
 //! never happens, the run reports what it waits for as a violation of `liveness`.
 
+pub mod backups;
 pub mod failback;
 pub mod nodes;
 pub mod rebuild;

@@ -108,6 +108,7 @@ pub async fn restore(world: Arc<World>, source: &'static str, region: usize) {
             is_backup: false,
             cluster: None,
             region: None,
+            vault: None,
         };
         let call = AdminCall::Restore { from, to: name.clone(), at_ms, kind: RestoreKind::Usual };
         // If a failed call takes effect after all, the table only has to become active.
@@ -115,25 +116,37 @@ pub async fn restore(world: Arc<World>, source: &'static str, region: usize) {
             continue;
         };
         let at_ms = decode::<RestoreStarted>(&begun).at_ms;
-        let restored = loop {
-            let is_filled = world.table(region, &name).is_some_and(|table| table.serves());
-            match if is_filled { client.scan(&name, None).await.ok() } else { None } {
-                Some(items) => break values(&items),
-                None => operator.wait(format!("{name} is not restored")).await,
-            }
-        };
-        world.journal.event(Event::Restore, format_args!("{name} has {} items", restored.len()));
-        if let Err(why) = compare(&world, table, &restored, &history_at(&world, table, at_ms)) {
-            world.journal.violation("restore", format!("{source} as of {at_ms}: {why}"));
-        }
-        let delete = (Operation::DeleteTable, json!({"TableName": name}));
-        let is_gone = || {
-            world.hosts_of(region).iter().all(|host| host.is_ready())
-                && world.table(region, &name).is_none()
-        };
-        ensure(&operator, &mut client, delete, is_gone).await;
+        check_restored(&operator, &mut client, (table, region), &name, at_ms).await;
         operator.pause(0, 8_000).await;
     }
+}
+
+/// Waits for a table that is being restored, compares it with the history of its source, and deletes it.
+pub(super) async fn check_restored(
+    operator: &Session,
+    client: &mut Client,
+    (source, region): (TableId, usize),
+    name: &str,
+    at_ms: u64,
+) {
+    let world = &operator.world;
+    let restored = loop {
+        let is_filled = world.table(region, name).is_some_and(|table| table.serves());
+        match if is_filled { client.scan(name, None).await.ok() } else { None } {
+            Some(items) => break values(&items),
+            None => operator.wait(format!("{name} is not restored")).await,
+        }
+    };
+    world.journal.event(Event::Restore, format_args!("{name} has {} items", restored.len()));
+    if let Err(why) = compare(world, source, &restored, &history_at(world, source, at_ms)) {
+        world.journal.violation("restore", format!("{name} as of {at_ms}: {why}"));
+    }
+    let delete = (Operation::DeleteTable, json!({"TableName": name}));
+    let is_gone = || {
+        world.hosts_of(region).iter().all(|host| host.is_ready())
+            && world.table(region, name).is_none()
+    };
+    ensure(operator, client, delete, is_gone).await;
 }
 
 /// The contents of a table in the home region at a time.

@@ -44,6 +44,7 @@ events! {
         FeatureLevel1
         FeatureLevel2
         TimeToLive
+        BackupPlan
     }
     Fault {
         Kill

@@ -1,0 +1,83 @@
+//! A failing archive and overdue or failed backups. They are concerns, so that they do not block the restart that
+//! repairs them.
+
+use super::report::{NextStep, Report, Runbook, named_tables};
+use crate::types::{ArchiveFailure, ClusterStatus, TableProtection};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The tables of one region with the same finding, and the first of their errors.
+type Affected<'a> = (BTreeSet<&'a str>, Option<&'a String>);
+
+pub(super) fn find(status: &ClusterStatus, report: &mut Report) {
+    for ArchiveFailure { region, node, error } in &status.archive_failures {
+        report.concern(
+            Runbook::Archive,
+            format!("node {node} of {region} cannot archive or back up: {error}"),
+            NextStep::admin(
+                "repair the object store or the node's access to it, and check",
+                "tasks",
+            ),
+        );
+    }
+    let mut found: BTreeMap<(&str, String), Affected<'_>> = BTreeMap::new();
+    for TableProtection { region, table, overdue, restore_test_error, copy_error, .. } in
+        &status.backups
+    {
+        let overdue = overdue.iter().map(|what| (format!("the {what} is overdue"), None));
+        let errors = [
+            ("the last restore test failed", restore_test_error),
+            ("copying to a vault fails", copy_error),
+        ];
+        let errors = errors.into_iter().filter(|(_, error)| error.is_some());
+        for (what, error) in
+            overdue.chain(errors.map(|(what, error)| (what.to_owned(), error.as_ref())))
+        {
+            found.entry((region, what)).or_insert((BTreeSet::new(), error)).0.insert(table);
+        }
+    }
+    for ((region, what), (tables, error)) in found {
+        let error = error.map(|error| format!(": {error}")).unwrap_or_default();
+        report.concern(
+            Runbook::BackupPlans,
+            format!("{what} for {} in {region}{error}", named_tables(&tables)),
+            NextStep::admin("check the archive and the vault, and then", "backup list"),
+        );
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::Overdue;
+
+    #[test]
+    fn failures_are_concerns_that_name_their_tables_once() {
+        let table = |table: &str| TableProtection {
+            region: "eu".into(),
+            table: table.into(),
+            ..Default::default()
+        };
+        let late = |name| TableProtection { overdue: vec![Overdue::Backup], ..table(name) };
+        let failed = TableProtection { restore_test_error: Some("damaged".into()), ..late("b") };
+        let status = ClusterStatus {
+            backups: vec![late("a"), failed, table("c")],
+            archive_failures: vec![ArchiveFailure {
+                region: "eu".into(),
+                node: 2,
+                error: "denied".into(),
+            }],
+            ..Default::default()
+        };
+        let mut report = Report::default();
+        find(&status, &mut report);
+        assert!(report.problems.is_empty());
+        assert_eq!(
+            Vec::from_iter(report.concerns.iter().map(|one| one.what.as_str())),
+            [
+                "node 2 of eu cannot archive or back up: denied",
+                "the backup is overdue for tables a, b in eu",
+                "the last restore test failed for table b in eu: damaged",
+            ]
+        );
+    }
+}

@@ -1,0 +1,180 @@
+//! Backup plans, copies in vaults, and how well each table is protected.
+
+use crate::body::{requests, responses};
+use crate::open_enum::open_enum;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+requests!(BackupPlan, ApplyPlanRequest, RemovePlanRequest, CopyBackupRequest);
+responses!(BackupPlans, PlanChanged, PlanPreview, Backups, Backup);
+
+/// A backup plan, as in its file. Unknown fields are refused, because a misspelled one could expire backups.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields)]
+pub struct BackupPlan {
+    pub name: String,
+    /// Patterns of table names, in which `*` stands for any characters.
+    #[serde(default)]
+    pub tables: Vec<String>,
+    /// A table is also selected if it has all of these tags. The values are patterns.
+    #[serde(default)]
+    pub tags: BTreeMap<String, String>,
+    /// Patterns of names that are never selected.
+    #[serde(default)]
+    pub exclude: Vec<String>,
+    /// Enables point-in-time recovery with at least this window.
+    pub recovery_days: Option<u32>,
+    /// Cron expressions, in UTC.
+    #[serde(default)]
+    pub schedules: Vec<String>,
+    #[serde(default)]
+    pub retention: Retention,
+    /// The region that backs up global tables while it is Active.
+    pub region: Option<String>,
+    /// The vault that gets a copy of each backup.
+    pub vault: Option<String>,
+    /// Whether copies are deleted when their backups expire. The default is true.
+    pub expire_copies: Option<bool>,
+    /// A cron expression, in UTC.
+    pub restore_test: Option<String>,
+    /// How late a backup or its copy may be. The default is 60.
+    pub overdue_after_minutes: Option<u32>,
+}
+
+/// How many of the newest backups are kept, and for how many hours, days and so on the first backup of each.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(default, deny_unknown_fields)]
+pub struct Retention {
+    pub last: u32,
+    pub hourly: u32,
+    pub daily: u32,
+    pub weekly: u32,
+    pub monthly: u32,
+    pub yearly: u32,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct BackupPlans {
+    pub plans: Vec<BackupPlan>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct ApplyPlanRequest {
+    pub plan: BackupPlan,
+    /// Required to shorten the retention of an existing plan.
+    #[serde(default)]
+    pub confirm: bool,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct RemovePlanRequest {
+    pub name: String,
+}
+
+open_enum! {
+    pub enum PlanChange {
+        Unchanged = "unchanged",
+        Created = "created",
+        Updated = "updated",
+        Removed = "removed",
+    }
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct PlanChanged {
+    pub plan: String,
+    pub change: PlanChange,
+}
+
+/// What applying a plan would do in the region of the responding node.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct PlanPreview {
+    pub region: String,
+    /// The tables that it selects now.
+    pub tables: Vec<String>,
+    pub shortens_retention: bool,
+    /// The backups that the change would expire.
+    pub expiring: Vec<Backup>,
+}
+
+/// The user backups of the node's region.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct Backups {
+    pub backups: Vec<Backup>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct Backup {
+    pub region: String,
+    pub number: u64,
+    pub table: String,
+    pub name: String,
+    /// Its point in time, in RFC 3339.
+    pub at: String,
+    pub available: bool,
+    /// The plan whose retention applies to it.
+    pub plan: Option<String>,
+    /// The vaults that have a complete copy.
+    pub vaults: Vec<String>,
+    /// The vaults to which it has yet to be copied.
+    pub copying_to: Vec<String>,
+    /// Why the last attempt to copy it failed.
+    pub copy_error: Option<String>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct CopyBackupRequest {
+    /// The number of a backup in the node's region.
+    pub backup: u64,
+    pub vault: String,
+}
+
+open_enum! {
+    pub enum Overdue {
+        Backup = "backup",
+        Copy = "copy",
+        RestoreTest = "restore test",
+    }
+}
+
+/// The measured RPO and RTO of a table, for the loss of the whole cluster.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct TableProtection {
+    pub region: String,
+    pub table: String,
+    /// The plans for which this region backs it up.
+    pub plans: Vec<String>,
+    /// The age of the data in its newest backup.
+    pub backup_age_s: Option<u64>,
+    /// The age of the data in its newest copy in a vault.
+    pub copy_age_s: Option<u64>,
+    /// The time since a restore test last passed.
+    pub restore_test_age_s: Option<u64>,
+    /// How long the restore of that test took.
+    pub restore_ms: Option<u64>,
+    pub overdue: Vec<Overdue>,
+    /// Why the last restore test failed.
+    pub restore_test_error: Option<String>,
+    /// Why its newest backup is not copied.
+    pub copy_error: Option<String>,
+}
+
+/// Why a node cannot write the archive or carry out backups.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct ArchiveFailure {
+    pub region: String,
+    pub node: u64,
+    pub error: String,
+}

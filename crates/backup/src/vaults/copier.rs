@@ -1,0 +1,165 @@
+//! Copies backups to vaults. It runs on the leader of the region group, with one task for each vault.
+//!
+//! # Invariants
+//!
+//! - The objects of a copy depend only on the backup, so an attempt continues where any earlier one stopped.
+//! - Every object is authenticated as it is read, so damage in the archive never reaches a vault.
+//!
+//! Tested by `cluster_tests/backup/vaults.rs`.
+
+use super::holds_items;
+use crate::archive::Archive;
+use crate::objects::{OBJECT_BYTES, ObjectError};
+use crate::restore::reading::backup_objects;
+use futures_util::{StreamExt, TryStreamExt, stream};
+use meridian_archive::{ObjectName, Subject, TableMeta, Watermark};
+use meridian_base::{GroupId, boxed};
+use meridian_control::region::{BackupRecord, Command, RegionState, RunCommand};
+use meridian_raft::rt;
+use meridian_replica::tasks::backoff::Backoff;
+use meridian_replica::tasks::task::Task;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+const BACKOFF_MAX: Duration = Duration::from_secs(60);
+const COPIES_AT_ONCE: usize = 2;
+const OBJECTS_AT_ONCE: usize = 2;
+
+#[derive(Debug, thiserror::Error)]
+enum CopyError {
+    #[error("reading the backup from the archive failed: {0}")]
+    Archive(ObjectError),
+    #[error("writing to the vault failed: {0}")]
+    Vault(#[from] ObjectError),
+    #[error(
+        "node {0}, which leads the region, lacks the archive or the vault in its configuration"
+    )]
+    Unconfigured(u64),
+}
+
+fn pending(state: &RegionState) -> impl Iterator<Item = (&String, &BackupRecord)> {
+    state.backups().filter(|backup| backup.is_available()).flat_map(|backup| {
+        let incomplete = backup.copies.iter().filter(|(_, copy)| !copy.is_complete);
+        incomplete.map(move |(vault, _)| (vault, backup))
+    })
+}
+
+/// Runs until the node stops.
+#[boxed]
+pub async fn run(node: Arc<Archive>) {
+    let mut running: BTreeMap<String, Task> = BTreeMap::new();
+    loop {
+        let leads = node.hosting.group(GroupId::Region).is_some_and(|it| it.leading().is_some());
+        let state = node.control.region_state();
+        let wanted: BTreeSet<&String> = match leads {
+            true => pending(&state).map(|(vault, _)| vault).collect(),
+            false => BTreeSet::new(),
+        };
+        running.retain(|vault, _| wanted.contains(vault));
+        for vault in wanted {
+            let start = || Task::start_background(fill(Arc::clone(&node), vault.clone()));
+            running.entry(vault.clone()).or_insert_with(start);
+        }
+        drop(state);
+        rt::sleep(POLL_INTERVAL).await;
+    }
+}
+
+async fn fill(node: Arc<Archive>, vault: String) {
+    let mut backoff = Backoff::new(POLL_INTERVAL, BACKOFF_MAX);
+    loop {
+        let state = node.control.region_state();
+        let own = pending(&state).filter(|(name, _)| **name == vault);
+        let mut backups: Vec<BackupRecord> = own.map(|(_, backup)| backup.clone()).collect();
+        drop(state);
+        // After an outage, the newest backups matter most.
+        backups.reverse();
+        let attempts = stream::iter(backups).map(|backup| attempt(&node, &vault, backup));
+        let outcomes: Vec<bool> = attempts.buffer_unordered(COPIES_AT_ONCE).boxed().collect().await;
+        if outcomes.iter().all(|is_copied| *is_copied) {
+            backoff.reset();
+        }
+        backoff.wait().await;
+    }
+}
+
+async fn attempt(node: &Archive, vault: &str, backup: BackupRecord) -> bool {
+    let mut state = node.control.watch_region();
+    let is_deleted =
+        |state: &Arc<RegionState>| state.all_backups().get(&backup.id).is_none_or(|it| it.deleting);
+    let outcome = tokio::select! {
+        biased;
+        _ = async { state.wait_for(is_deleted).await.is_ok() } => return true,
+        outcome = copy(node, vault, &backup) => outcome,
+    };
+    let (id, error) = (backup.id, outcome.err().map(|error| error.to_string()));
+    match &error {
+        None => tracing::info!(backup = id.0, vault, "a backup was copied"),
+        Some(why) => {
+            tracing::warn!(
+                backup = id.0,
+                vault,
+                why,
+                "copying a backup failed and will be retried"
+            );
+            metrics::counter!("meridian_backup_failures_total").increment(1);
+            // Messages differ in their request ids, and repeating them would only fill the region's log.
+            if backup.copies.get(vault).is_some_and(|copy| copy.error.is_some()) {
+                return false;
+            }
+        }
+    }
+    let is_copied = error.is_none();
+    let command = Command::Run(RunCommand::Copied { backup: id, vault: vault.to_owned(), error });
+    node.propose_to_region(&command).await.is_ok() && is_copied
+}
+
+async fn copy(node: &Archive, vault: &str, backup: &BackupRecord) -> Result<(), CopyError> {
+    let (Some(source), Some(target), Some(bulk)) = (
+        node.objects_of(Subject::Backup(backup.id)),
+        node.copy_in(vault, backup.id),
+        node.copy_in(vault, backup.id),
+    ) else {
+        return Err(CopyError::Unconfigured(node.id().0));
+    };
+    let bulk = bulk.with_storage_class(node.storage_class_of(vault));
+    let stored = BTreeSet::from_iter(target.list("").await?);
+    let meta_name = ObjectName::Meta { at_ms: backup.at_ms };
+    if stored.contains(&meta_name) {
+        return Ok(());
+    }
+    let found = backup_objects(&source, backup.at_ms).await.map_err(CopyError::Archive)?;
+    let (meta, parts) = found.ok_or_else(|| CopyError::Archive(source.gone(&meta_name)))?;
+    // This creates the data key in the default storage class, before `bulk` looks for one.
+    target.seal(&meta_name, Vec::new()).await?;
+
+    let mut names: Vec<ObjectName> = parts.iter().flat_map(|part| &part.names).copied().collect();
+    let wanted: Vec<ObjectName> =
+        names.iter().filter(|name| !stored.contains(name)).copied().collect();
+    let (source, target, bulk) = (&source, &target, &bulk);
+    let copied = stream::iter(wanted).map(|name| async move {
+        let plain = source.must_get_bulk(&name, OBJECT_BYTES).await.map_err(CopyError::Archive)?;
+        let bytes = if holds_items(&name) { bulk } else { target }.put(&name, plain).await?;
+        metrics::counter!("meridian_vault_bytes_total").increment(bytes);
+        Ok::<(), CopyError>(())
+    });
+    copied.buffer_unordered(OBJECTS_AT_ONCE).boxed().try_collect::<()>().await?;
+    for part in &parts {
+        // Without the backup's record, the watermarks are what identifies its point in time.
+        let watermark = Watermark { commit_ms: backup.at_ms, ..part.watermark };
+        let name = ObjectName::Watermark { partition: watermark.partition };
+        if !stored.contains(&name) {
+            target.put(&name, watermark.encode()).await?;
+        }
+        names.push(name);
+    }
+
+    let stored = BTreeSet::from_iter(target.list("").await?);
+    if let Some(name) = names.iter().find(|name| !stored.contains(name)) {
+        return Err(target.gone(name).into());
+    }
+    target.put(&meta_name, TableMeta { at_ms: backup.at_ms, ..meta }.encode()).await?;
+    Ok(())
+}

@@ -1,0 +1,59 @@
+//! The age of each table's last backup, copy and restore test.
+
+use crate::pages::format::{self, known};
+use crate::pages::widgets::{self, Tone, badge};
+use crate::visit::Visit;
+use maud::{Markup, html};
+use meridian_admin::types::TableProtection;
+use std::time::Duration;
+
+/// `tables` are the names on the current page.
+pub fn table(visit: &Visit<'_>, region: &str, tables: &[String]) -> Markup {
+    let all = visit.snapshot.region(region).map_or(&[][..], |view| &view.status.backups);
+    let shown: Vec<&TableProtection> =
+        all.iter().filter(|row| tables.contains(&row.table)).collect();
+    if shown.is_empty() {
+        return widgets::empty(
+            "None of these tables has a backup or a backup plan in this region.",
+        );
+    }
+    let age = |seconds: Option<u64>| {
+        known(seconds, |it| format!("{} ago", format::duration(Duration::from_secs(it))))
+    };
+    let rows = html! {
+        @for row in shown {
+            tr data-protected=(row.table) {
+                th.value scope="row" { (row.table) }
+                td.value { (row.plans.join(", ")) }
+                td { (state(row)) }
+                td.number { (age(row.backup_age_s)) }
+                td.number { (age(row.copy_age_s)) }
+                td.number { (age(row.restore_test_age_s)) }
+                td.number { (known(row.restore_ms, |ms| format::milliseconds(ms as f64))) }
+            }
+        }
+    };
+    let headings = [
+        "Table",
+        "Plans",
+        "State",
+        "#Last backup",
+        "#Last copy",
+        "#Last restore test",
+        "#Restore time",
+    ];
+    html! { (widgets::if_stale(visit, region)) (widgets::table("Protection", &headings, rows)) }
+}
+
+fn state(row: &TableProtection) -> Markup {
+    let errors =
+        [("Restore test failed", &row.restore_test_error), ("Copy fails", &row.copy_error)];
+    let is_well = row.overdue.is_empty() && errors.iter().all(|(_, error)| error.is_none());
+    html! {
+        @for what in &row.overdue { (badge(Tone::Bad, &format!("Overdue {what}"))) " " }
+        @for (label, error) in errors {
+            @if let Some(error) = error { (badge(Tone::Bad, label)) small.reason { (error) } }
+        }
+        @if is_well && !row.plans.is_empty() { (badge(Tone::Good, "On schedule")) }
+    }
+}

@@ -1,0 +1,111 @@
+//! Backup plans: which tables are backed up when, where the backups are copied, and how long they are kept.
+//!
+//! The global group stores the plans, and each region group stores its runs. [`Planning`] derives from both what a
+//! region does next. See `docs/internals/backup-plans.md`.
+//!
+//! Tested by `backup_plan/tests.rs`.
+
+mod planning;
+mod retention;
+mod schedule;
+#[cfg(test)]
+mod tests;
+
+pub use planning::{DueTest, Overdue, Planning, Protection};
+pub use retention::Retention;
+pub use schedule::{InvalidSchedule, Schedule};
+
+use crate::stored;
+use meridian_base::TableId;
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// What an operator has specified.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PlanSettings {
+    /// Patterns of table names, in which `*` stands for any characters.
+    pub tables: Vec<String>,
+    /// A table is also selected if it has all of these tags. The values are patterns.
+    pub tags: BTreeMap<String, String>,
+    /// Patterns of names that are never selected.
+    pub exclude: Vec<String>,
+    /// The shortest window of point-in-time recovery that the tables get.
+    pub recovery_days: Option<u32>,
+    pub schedules: Vec<Schedule>,
+    pub retention: Retention,
+    /// The region that backs up the global tables while it is Active.
+    pub region: Option<String>,
+    pub vault: Option<String>,
+    /// Whether a copy in the vault is deleted together with its expired backup.
+    pub expires_copies: bool,
+    pub restore_test: Option<Schedule>,
+    pub overdue_after_ms: u64,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Plan {
+    /// A plan that is removed and applied again gets another id, and so does not own the earlier backups.
+    pub id: u64,
+    /// Increases with every change of the settings.
+    pub version: u64,
+    /// Since when it has its schedules, ms since the Unix epoch. Earlier times are not made up.
+    pub since_ms: u64,
+    pub settings: PlanSettings,
+    #[serde(with = "stored::id_map")]
+    pub global_tables: BTreeMap<TableId, GlobalRuns>,
+}
+
+/// What the regions of a global table know of each other's part in a plan.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct GlobalRuns {
+    /// Tags are local to a region, and those of one region select the table in all.
+    pub tagged_in: BTreeSet<String>,
+    /// The scheduled time of the last complete backup in any region.
+    pub completed_ms: u64,
+}
+
+impl Plan {
+    /// The plan that results from applying settings. `id` and `at_ms` count only where the old one has none.
+    pub fn replacing(old: Option<&Plan>, settings: PlanSettings, id: u64, at_ms: u64) -> Plan {
+        let mut global_tables = old.map(|old| old.global_tables.clone()).unwrap_or_default();
+        if old.is_some_and(|old| old.settings.tags != settings.tags) {
+            global_tables.values_mut().for_each(|runs| runs.tagged_in.clear());
+        }
+        let same_schedules = old.filter(|old| old.settings.schedules == settings.schedules);
+        Plan {
+            id: old.map_or(id, |old| old.id),
+            version: 0,
+            since_ms: same_schedules.map_or(at_ms, |old| old.since_ms),
+            settings,
+            global_tables,
+        }
+    }
+}
+
+fn matches(pattern: &str, text: &str) -> bool {
+    let Some((prefix, rest)) = pattern.split_once('*') else { return pattern == text };
+    let (middle, suffix) = rest.rsplit_once('*').unwrap_or(("", rest));
+    let between = text.strip_prefix(prefix).and_then(|text| text.strip_suffix(suffix));
+    let found =
+        |text| middle.split('*').try_fold(text, |text: &str, part| Some(text.split_once(part)?.1));
+    between.and_then(found).is_some()
+}
+
+impl PlanSettings {
+    fn selects_tags(&self, tags: &BTreeMap<String, String>) -> bool {
+        let has = |(key, pattern): (&String, &String)| {
+            tags.get(key).is_some_and(|it| matches(pattern, it))
+        };
+        !self.tags.is_empty() && self.tags.iter().all(has)
+    }
+
+    fn selects(&self, name: &str, is_tagged: bool) -> bool {
+        let is_among = |patterns: &[String]| patterns.iter().any(|pattern| matches(pattern, name));
+        (is_tagged || is_among(&self.tables)) && !is_among(&self.exclude)
+    }
+
+    /// The latest time of any of its schedules that is not after `at_ms`.
+    fn latest(&self, at_ms: u64) -> Option<u64> {
+        self.schedules.iter().filter_map(|schedule| schedule.latest(at_ms)).max()
+    }
+}

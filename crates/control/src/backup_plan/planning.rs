@@ -1,0 +1,358 @@
+//! Derives from the control states and the time what the backup plans ask of one region.
+//!
+//! # Invariants
+//!
+//! - Only the latest scheduled time is ever due, so any number of missed runs is made up by one.
+//! - Only backups with the id of an existing plan expire, and never the newest available one of a table, the newest
+//!   one with a copy in the plan's vault, or the newest one that passed a restore test.
+//! - A backup that follows a missed run expires nothing, because a clock that jumped ahead produces the same.
+//!
+//! Tested by `backup_plan/tests.rs`.
+
+use super::Plan;
+use crate::global::{GlobalState, PlanCommand, RegionStatus, TableReport};
+use crate::region::{
+    BackupKind, BackupRecord, Command, LocalChange, NewRun, RegionState, RunCommand, ScheduledRun,
+    TableRecord, TestResult,
+};
+use crate::table::ReplicaStatus;
+use crate::time::iso_label;
+use meridian_base::TableId;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The scheduled backups that a region takes at a time.
+const BACKUPS_AT_ONCE: usize = 8;
+/// A recorded time that is further ahead came from a wrong clock, and is ignored.
+const AHEAD_MS_MAX: u64 = 3_600_000;
+/// Restore tests run one at a time, so they may be late by this many times as much as backups.
+const TEST_OVERDUE_FACTOR: u64 = 24;
+
+pub struct Planning<'a> {
+    global: &'a GlobalState,
+    region: &'a RegionState,
+    now_ms: u64,
+    /// The backups that are not being deleted, oldest first.
+    backups: BTreeMap<TableId, Vec<&'a BackupRecord>>,
+}
+
+/// A restore test that should run.
+pub struct DueTest<'a> {
+    pub run: ScheduledRun,
+    pub backup: &'a BackupRecord,
+    /// The vault to read it from.
+    pub vault: Option<&'a str>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Overdue {
+    Backup,
+    Copy,
+    RestoreTest,
+}
+
+/// How well a table is protected by this region's backups, whether or not a plan made them.
+pub struct Protection<'a> {
+    pub table: &'a TableRecord,
+    /// The plans for which this region backs it up.
+    pub plans: Vec<&'a str>,
+    pub newest: Option<&'a BackupRecord>,
+    pub newest_copied: Option<&'a BackupRecord>,
+    /// The newest restore test that passed, and the last one of any of its plans if it failed.
+    pub passed: Option<&'a TestResult>,
+    pub failed: Option<&'a TestResult>,
+    pub overdue: BTreeSet<Overdue>,
+}
+
+impl<'a> Planning<'a> {
+    pub fn new(global: &'a GlobalState, region: &'a RegionState, now_ms: u64) -> Self {
+        let mut backups: BTreeMap<TableId, Vec<&BackupRecord>> = BTreeMap::new();
+        for backup in region.backups().filter(|backup| backup.kind == BackupKind::User) {
+            backups.entry(backup.table).or_default().push(backup);
+        }
+        Planning { global, region, now_ms, backups }
+    }
+
+    fn backups_of(&self, table: TableId) -> &[&'a BackupRecord] {
+        self.backups.get(&table).map_or(&[], Vec::as_slice)
+    }
+
+    fn credible(&self, ms: u64) -> Option<u64> {
+        (ms <= self.now_ms.saturating_add(AHEAD_MS_MAX)).then_some(ms)
+    }
+
+    /// A plan's available backups of a table, by their scheduled times.
+    fn made_by(&self, plan: &Plan, table: TableId) -> BTreeMap<u64, &'a BackupRecord> {
+        let scheduled = self.backups_of(table).iter().filter_map(|backup| {
+            let run = backup.run.filter(|run| run.plan == plan.id && backup.is_available())?;
+            Some((self.credible(run.scheduled_ms)?, *backup))
+        });
+        scheduled.collect()
+    }
+
+    fn tables(&self) -> impl Iterator<Item = &'a TableRecord> + use<'a> {
+        let tables = self.region.tables().values().map(|table| &**table);
+        tables.filter(|table| table.is_visible() && table.serves() && !table.is_scratch())
+    }
+
+    fn is_selected(plan: &Plan, table: &TableRecord) -> bool {
+        let elsewhere = plan.global_tables.get(&table.id).filter(|_| table.global.is_some());
+        let is_tagged = plan.settings.selects_tags(&table.own.tags)
+            || elsewhere.is_some_and(|runs| !runs.tagged_in.is_empty());
+        plan.settings.selects(&table.name, is_tagged)
+    }
+
+    /// Whether this region backs a table up: it is the first with a complete replica, preferring Active regions.
+    fn is_responsible(&self, plan: &Plan, table: &TableRecord) -> bool {
+        let Some(snapshot) = &table.global else { return true };
+        let complete =
+            snapshot.replicas.iter().filter(|(_, status)| **status == ReplicaStatus::Active);
+        let ranked = complete.filter_map(|(name, _)| {
+            let status = &self.global.regions().get(name)?.status;
+            let is_preferred = plan.settings.region.as_ref() == Some(name);
+            Some((*status == RegionStatus::Lost, !status.is_active(), !is_preferred, name))
+        });
+        ranked.min().is_some_and(|(.., name)| name == self.region.name())
+    }
+
+    pub fn selected(&self, plan: &Plan) -> impl Iterator<Item = &'a TableRecord> {
+        self.tables().filter(move |table| Self::is_selected(plan, table))
+    }
+
+    fn own_tables(&self, plan: &Plan) -> impl Iterator<Item = &'a TableRecord> {
+        self.selected(plan).filter(move |table| self.is_responsible(plan, table))
+    }
+
+    /// The scheduled time of a table's last complete backup in any region.
+    fn completed_ms(&self, plan: &Plan, table: TableId) -> u64 {
+        let runs = plan.global_tables.get(&table);
+        runs.and_then(|runs| self.credible(runs.completed_ms)).unwrap_or(0)
+    }
+
+    /// The time up to which a plan asks for no backup of a table, regardless of this region's runs.
+    fn covered_ms(&self, plan: &Plan, table: &TableRecord) -> u64 {
+        let times = [plan.since_ms, table.created_ms].map(|ms| self.credible(ms).unwrap_or(0));
+        times.into_iter().fold(self.completed_ms(plan, table.id), u64::max)
+    }
+
+    /// The backups to begin now. Their sizes are left at zero.
+    pub fn due_backups(&self) -> Vec<NewRun> {
+        let all = self.backups.values().flatten();
+        let running = all.filter(|backup| backup.run.is_some() && !backup.is_available()).count();
+        let mut due: BTreeMap<(u64, TableId), NewRun> = BTreeMap::new();
+        for (name, plan) in self.global.backup_plans() {
+            let Some(scheduled_ms) = plan.settings.latest(self.now_ms) else { continue };
+            let preceding_ms = plan.settings.latest(scheduled_ms.saturating_sub(1)).unwrap_or(0);
+            for table in self.own_tables(plan) {
+                let runs = self.region.runs_of(table.id);
+                let previous_ms = runs.and_then(|runs| runs.backed_up_ms.get(&plan.id)).copied();
+                let last_ms = previous_ms.and_then(|ms| self.credible(ms)).unwrap_or(0);
+                let is_busy = self.backups_of(table.id).iter().any(|one| !one.is_available());
+                if is_busy || scheduled_ms <= last_ms.max(self.covered_ms(plan, table)) {
+                    continue;
+                }
+                let label: String =
+                    iso_label(scheduled_ms).chars().take(16).filter(|c| *c != ':').collect();
+                let run = NewRun {
+                    table: table.id,
+                    name: format!("{name}-{label}Z"),
+                    run: ScheduledRun { plan: plan.id, scheduled_ms },
+                    previous_ms,
+                    follows_gap: last_ms < preceding_ms,
+                    vault: plan.settings.vault.clone(),
+                    expires_copy: plan.settings.expires_copies,
+                    items: 0,
+                    bytes: 0,
+                    at_ms: self.now_ms,
+                };
+                // The longest wait comes first, so that a frequent schedule starves no table.
+                due.insert((last_ms, table.id), run);
+            }
+        }
+        due.into_values().take(BACKUPS_AT_ONCE.saturating_sub(running)).collect()
+    }
+
+    /// The commands that enable point-in-time recovery, or lengthen its window.
+    pub fn recovery_commands(&self) -> Vec<Command> {
+        let command = |table: &TableRecord| {
+            let plans =
+                self.global.backup_plans().values().filter(|it| Self::is_selected(it, table));
+            let days = plans.filter_map(|plan| plan.settings.recovery_days).max()?;
+            let (name, change) = (table.name.clone(), LocalChange::Recovery(Some(days)));
+            let command = Command::ChangeOwn { name, change, at_ms: self.now_ms }.only_for(table);
+            table.own.recovery.is_none_or(|it| it.days < days).then_some(command)
+        };
+        self.tables().filter_map(command).collect()
+    }
+
+    /// What the other regions have yet to learn about this region's global tables.
+    pub fn reports(&self) -> Vec<PlanCommand> {
+        let report = |(name, plan): (&String, &Plan)| {
+            let tables = self.tables().filter(|it| self.global.tables().contains_key(&it.name));
+            let tables = tables.filter(|table| table.global.is_some()).filter_map(|table| {
+                let runs = plan.global_tables.get(&table.id);
+                let is_tagged = plan.settings.selects_tags(&table.own.tags);
+                let was_tagged =
+                    runs.is_some_and(|runs| runs.tagged_in.contains(self.region.name()));
+                let newest = self.made_by(plan, table.id).into_keys().next_back();
+                let completed_ms = newest.filter(|ms| *ms > self.completed_ms(plan, table.id));
+                let report = TableReport { table: table.id, is_tagged, completed_ms };
+                (is_tagged != was_tagged || completed_ms.is_some()).then_some(report)
+            });
+            let (tables, region): (Vec<_>, _) = (tables.collect(), self.region.name().to_owned());
+            (!tables.is_empty()).then(|| PlanCommand::Report {
+                name: name.clone(),
+                id: plan.id,
+                region,
+                tables,
+            })
+        };
+        self.global.backup_plans().iter().filter_map(report).collect()
+    }
+
+    /// The backups of a plan that its retention does not keep.
+    pub fn expired(&self, plan: &Plan) -> Vec<&'a BackupRecord> {
+        let counted = |table: TableId| {
+            let mut made = self.made_by(plan, table);
+            let newest = made.last_key_value().map(|(_, backup)| *backup);
+            if newest.is_some_and(|backup| backup.follows_gap) {
+                made.pop_last();
+            }
+            let newest = newest.map(|backup| backup.id);
+            (made, newest)
+        };
+        let all: Vec<_> = self.backups.keys().map(|table| (*table, counted(*table))).collect();
+        let latest_ms =
+            all.iter().filter_map(|(_, (made, _))| made.keys().next_back()).max().copied();
+        let mut expired = Vec::new();
+        for (id, (made, newest)) in all {
+            let ended_until_ms = match self.region.table_by_id(id) {
+                // The tags of a deleted table are unknown.
+                None if made.values().any(|backup| {
+                    !plan.settings.selects(&backup.table_name, !plan.settings.tags.is_empty())
+                }) =>
+                {
+                    continue;
+                }
+                None => latest_ms,
+                Some(table) if !Self::is_selected(plan, table) => continue,
+                Some(table) if self.is_responsible(plan, table) => None,
+                Some(_) => Some(self.completed_ms(plan, id)),
+            };
+            let kept =
+                plan.settings.retention.kept(&made.keys().copied().collect(), ended_until_ms);
+            let is_copied =
+                |it: &&BackupRecord| plan.settings.vault.as_ref().is_some_and(|v| it.is_in(v));
+            let all = self.made_by(plan, id);
+            let copied = all.values().copied().rfind(is_copied).map(|it| it.id);
+            // Otherwise a copy that takes longer than the retention would never complete.
+            let is_next_copy = |it: &&BackupRecord| {
+                Some(it.id) > copied
+                    && plan.settings.vault.as_ref().is_some_and(|v| it.copies.contains_key(v))
+            };
+            let copying = all.values().copied().find(is_next_copy).map(|it| it.id);
+            let runs = self.region.runs_of(id);
+            let tested = runs.and_then(|runs| runs.passed.get(&plan.id)).map(|it| it.backup);
+            let is_expired = |(ms, backup): &(u64, &BackupRecord)| {
+                !kept.contains(ms)
+                    && ![newest, copied, copying, tested].contains(&Some(backup.id))
+                    && !self.region.is_backup_read(backup)
+            };
+            expired.extend(made.into_iter().filter(is_expired).map(|(_, backup)| backup));
+        }
+        expired
+    }
+
+    pub fn expiry_commands(&self) -> Vec<Command> {
+        let of_plan = |plan: &Plan| {
+            let expires_copies = plan.settings.expires_copies;
+            let expire =
+                move |it: &BackupRecord| RunCommand::Expire { backup: it.id, expires_copies };
+            self.expired(plan).into_iter().map(expire)
+        };
+        self.global.backup_plans().values().flat_map(of_plan).map(Command::Run).collect()
+    }
+
+    /// A table's test for a scheduled time unless it has run, and the scheduled time of its last test.
+    fn test_of(
+        &self,
+        plan: &'a Plan,
+        table: &TableRecord,
+        scheduled_ms: u64,
+    ) -> Option<(u64, DueTest<'a>)> {
+        let runs = self.region.runs_of(table.id);
+        let last_ms =
+            runs.and_then(|runs| self.credible(*runs.tested_ms.get(&plan.id)?)).unwrap_or(0);
+        if scheduled_ms <= last_ms.max(self.credible(plan.since_ms).unwrap_or(0)) {
+            return None;
+        }
+        let vault = plan.settings.vault.as_deref();
+        let is_readable = |backup: &&BackupRecord| vault.is_none_or(|vault| backup.is_in(vault));
+        let backup = self.made_by(plan, table.id).into_values().rfind(is_readable)?;
+        Some((
+            last_ms,
+            DueTest { run: ScheduledRun { plan: plan.id, scheduled_ms }, backup, vault },
+        ))
+    }
+
+    /// The due restore test that has waited longest.
+    pub fn due_test(&self) -> Option<DueTest<'a>> {
+        let of_plan = |plan: &'a Plan| {
+            let scheduled_ms = plan.settings.restore_test.as_ref()?.latest(self.now_ms)?;
+            let due =
+                self.own_tables(plan).filter_map(|table| self.test_of(plan, table, scheduled_ms));
+            due.min_by_key(|(last_ms, _)| *last_ms)
+        };
+        let due = self.global.backup_plans().values().filter_map(of_plan);
+        due.min_by_key(|(last_ms, _)| *last_ms).map(|(_, test)| test)
+    }
+
+    /// The tables that have a backup, or that this region backs up.
+    pub fn protection(&self) -> Vec<Protection<'a>> {
+        let mut planned: BTreeMap<TableId, (Vec<&str>, BTreeSet<Overdue>)> = BTreeMap::new();
+        for (name, plan) in self.global.backup_plans() {
+            let (settings, late_ms) = (&plan.settings, plan.settings.overdue_after_ms);
+            let due_ms = settings.latest(self.now_ms.saturating_sub(late_ms)).unwrap_or(0);
+            let tests_until_ms =
+                self.now_ms.saturating_sub(late_ms.saturating_mul(TEST_OVERDUE_FACTOR));
+            let test_ms = settings.restore_test.as_ref().and_then(|it| it.latest(tests_until_ms));
+            for table in self.own_tables(plan) {
+                let (plans, overdue) = planned.entry(table.id).or_default();
+                plans.push(name);
+                let made = self.made_by(plan, table.id);
+                let mut current = made.range(due_ms..).map(|(_, backup)| *backup).peekable();
+                let is_missing = current.peek().is_none() && due_ms > self.covered_ms(plan, table);
+                let is_uncopied = settings.vault.as_ref().is_some_and(|vault| {
+                    made.range(..=due_ms).any(|(_, it)| it.copies.contains_key(vault))
+                        && !current.any(|backup| backup.is_in(vault))
+                });
+                let is_untested = test_ms.is_some_and(|ms| self.test_of(plan, table, ms).is_some());
+                overdue.extend(is_missing.then_some(Overdue::Backup));
+                overdue.extend(is_uncopied.then_some(Overdue::Copy));
+                overdue.extend(is_untested.then_some(Overdue::RestoreTest));
+            }
+        }
+        let of_table = |table: &'a TableRecord| {
+            let (plans, overdue) = planned.remove(&table.id).unwrap_or_default();
+            let available =
+                || self.backups_of(table.id).iter().copied().filter(|it| it.is_available());
+            let newest = available().next_back();
+            let newest_copied =
+                available().rfind(|it| it.copies.values().any(|copy| copy.is_complete));
+            let runs = self.region.runs_of(table.id);
+            let passed = runs.and_then(|runs| runs.passed.values().max_by_key(|it| it.ended_ms));
+            let failure =
+                |name: &&str| runs?.failed.get(&self.global.backup_plans().get(*name)?.id);
+            let failed = plans.iter().find_map(failure);
+            (newest.is_some() || !plans.is_empty()).then_some(Protection {
+                table,
+                plans,
+                newest,
+                newest_copied,
+                passed,
+                failed,
+                overdue,
+            })
+        };
+        self.tables().filter_map(of_table).collect()
+    }
+}

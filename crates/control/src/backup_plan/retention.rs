@@ -1,0 +1,68 @@
+//! Decides which of a table's scheduled backups are kept.
+//!
+//! # Invariants
+//!
+//! - The decision reads no clock. It counts periods that have a backup, so nothing expires while backups fail.
+//!
+//! Tested by `backup_plan/tests.rs`.
+
+use chrono::{DateTime, Datelike};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+
+const HOUR_MS: u64 = 3_600_000;
+const DAY_MS: u64 = 24 * HOUR_MS;
+
+/// How many of the newest backups are kept, and for how many hours, days and so on the first backup of each.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct Retention {
+    pub last: u32,
+    pub hourly: u32,
+    pub daily: u32,
+    pub weekly: u32,
+    pub monthly: u32,
+    pub yearly: u32,
+}
+
+/// The number of the calendar period of a time in ms.
+type Period = fn(u64) -> u64;
+
+fn month(ms: u64) -> u64 {
+    let date = i64::try_from(ms).ok().and_then(DateTime::from_timestamp_millis).unwrap_or_default();
+    u64::from(date.year().unsigned_abs()) * 12 + u64::from(date.month0())
+}
+
+impl Retention {
+    fn tiers(&self) -> [(u32, Period); 5] {
+        [
+            (self.hourly, |ms| ms / HOUR_MS),
+            (self.daily, |ms| ms / DAY_MS),
+            // Weeks begin on Monday, and the Unix epoch was a Thursday.
+            (self.weekly, |ms| (ms / DAY_MS + 3) / 7),
+            (self.monthly, month),
+            (self.yearly, |ms| month(ms) / 12),
+        ]
+    }
+
+    pub fn is_shorter_than(&self, other: &Retention) -> bool {
+        let mut tiers = self.tiers().into_iter().zip(other.tiers());
+        self.last < other.last || tiers.any(|((own, _), (other, _))| own < other)
+    }
+
+    /// The scheduled times that are kept. If the table's backups have ended here, the periods until `ended_until_ms`
+    /// count as if they had backups.
+    pub fn kept(&self, times_ms: &BTreeSet<u64>, ended_until_ms: Option<u64>) -> BTreeSet<u64> {
+        let mut kept: BTreeSet<u64> =
+            times_ms.iter().rev().take(self.last as usize).copied().collect();
+        for (count, period) in self.tiers() {
+            let firsts: BTreeMap<u64, u64> =
+                times_ms.iter().rev().map(|ms| (period(*ms), *ms)).collect();
+            let ended = ended_until_ms.zip(times_ms.last());
+            let passed =
+                ended.map_or(0, |(until, last)| period(until).saturating_sub(period(*last)));
+            let count = count.saturating_sub(u32::try_from(passed).unwrap_or(u32::MAX));
+            kept.extend(firsts.values().rev().take(count as usize));
+        }
+        kept
+    }
+}

@@ -1,0 +1,202 @@
+//! A region's runs of backup plans: scheduled backups, their copies in vaults, and restore tests.
+//!
+//! # Invariants
+//!
+//! - A run begins only if the table's previous run is the one that the proposer saw, so it begins at most once.
+//!
+//! Tested by `backup_plan/tests.rs`.
+
+use super::backups::NewBackup;
+use super::{BackupKind, BackupRecord, CommandResult, Done, Refusal, RegionState, TableRecord};
+use crate::stored;
+use meridian_base::{BackupId, TableId};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// One time in the schedule of a plan.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ScheduledRun {
+    pub plan: u64,
+    pub scheduled_ms: u64,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct VaultCopy {
+    pub is_complete: bool,
+    /// Whether it is deleted when its backup expires.
+    pub expires: bool,
+    /// Why the last attempt failed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub error: Option<String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TestResult {
+    #[serde(with = "stored::id")]
+    pub backup: BackupId,
+    pub ended_ms: u64,
+    /// From the creation of the scratch table until it was filled.
+    pub restore_ms: u64,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub error: Option<String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct TableRuns {
+    /// By plan, the scheduled time of the last backup that began.
+    pub backed_up_ms: BTreeMap<u64, u64>,
+    /// By plan, the scheduled time of the last restore test that ended.
+    pub tested_ms: BTreeMap<u64, u64>,
+    /// By plan, the last test that passed.
+    pub passed: BTreeMap<u64, TestResult>,
+    /// By plan, the last test if it failed.
+    pub failed: BTreeMap<u64, TestResult>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NewRun {
+    #[serde(with = "stored::id")]
+    pub table: TableId,
+    /// `BackupName`.
+    pub name: String,
+    pub run: ScheduledRun,
+    /// The entry of [`TableRuns::backed_up_ms`] that the proposer saw.
+    pub previous_ms: Option<u64>,
+    pub follows_gap: bool,
+    pub vault: Option<String>,
+    pub expires_copy: bool,
+    pub items: u64,
+    pub bytes: u64,
+    pub at_ms: u64,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RunCommand {
+    Begin(NewRun),
+    /// Deletes a scheduled backup, and the copies that expire with it.
+    Expire {
+        #[serde(with = "stored::id")]
+        backup: BackupId,
+        /// Whether the plan, as it is now, lets copies expire.
+        expires_copies: bool,
+    },
+    /// Requests a copy that does not expire, or keeps an existing one from expiring.
+    Copy {
+        #[serde(with = "stored::id")]
+        backup: BackupId,
+        vault: String,
+    },
+    /// The outcome of an attempt to copy.
+    Copied {
+        #[serde(with = "stored::id")]
+        backup: BackupId,
+        vault: String,
+        error: Option<String>,
+    },
+    Tested {
+        #[serde(with = "stored::id")]
+        table: TableId,
+        run: ScheduledRun,
+        result: TestResult,
+    },
+}
+
+impl BackupRecord {
+    /// Whether a vault has a complete copy.
+    pub fn is_in(&self, vault: &str) -> bool {
+        self.copies.get(vault).is_some_and(|copy| copy.is_complete)
+    }
+}
+
+impl TableRecord {
+    /// Whether it was restored only to be checked.
+    pub fn is_scratch(&self) -> bool {
+        self.restore.as_ref().is_some_and(|restore| restore.source.is_scratch)
+    }
+
+    /// The restore test whose scratch table this is.
+    pub fn restore_test(&self) -> Option<ScheduledRun> {
+        self.restore.as_ref()?.source.test
+    }
+}
+
+impl RegionState {
+    pub fn runs_of(&self, table: TableId) -> Option<&TableRuns> {
+        self.runs.get(&table)
+    }
+
+    /// Whether a restore, a restore test or a requested copy still reads a backup.
+    pub fn is_backup_read(&self, backup: &BackupRecord) -> bool {
+        let reads = |table: &TableRecord| {
+            (table.is_being_restored() || table.restore_test().is_some())
+                && table.restore.as_ref().is_some_and(|it| it.source.backup == Some(backup.id))
+        };
+        backup.copies.values().any(|copy| !copy.is_complete && !copy.expires)
+            || self.tables.values().any(|table| reads(table))
+    }
+
+    fn runs_mut(&mut self, table: TableId) -> &mut TableRuns {
+        if !self.runs.contains_key(&table) {
+            self.runs.insert(table, TableRuns::default());
+        }
+        self.runs.get_mut(&table).expect("it was just inserted")
+    }
+
+    pub(super) fn change_runs(&mut self, command: &RunCommand) -> CommandResult {
+        match command {
+            RunCommand::Begin(new) => return self.begin_run(new),
+            RunCommand::Expire { backup, expires_copies } => {
+                let record = self.backups.get(backup).ok_or(Refusal::BackupNotFound)?;
+                if record.run.is_none() || !record.is_available() || self.is_backup_read(record) {
+                    return Err(Refusal::BackupInUse);
+                }
+                let record = self.visible_backup_mut(*backup)?;
+                record.copies.retain(|_, copy| copy.expires && *expires_copies);
+                record.deleting = true;
+            }
+            RunCommand::Copy { backup, vault } => {
+                let record = self.visible_backup_mut(*backup)?;
+                if record.kind != BackupKind::User {
+                    return Err(Refusal::BackupNotFound);
+                }
+                let copy = record.copies.entry(vault.clone()).or_default();
+                (copy.expires, copy.error) = (false, None);
+            }
+            RunCommand::Copied { backup, vault, error } => {
+                let copy = self.visible_backup_mut(*backup)?.copies.get_mut(vault);
+                let copy = copy.filter(|copy| !copy.is_complete).ok_or(Refusal::Stale)?;
+                (copy.is_complete, copy.error) = (error.is_none(), error.clone());
+            }
+            RunCommand::Tested { table, run, result } => {
+                self.table_by_id(*table).ok_or(Refusal::TableNotFound)?;
+                let runs = self.runs_mut(*table);
+                runs.tested_ms.insert(run.plan, run.scheduled_ms);
+                runs.failed.remove(&run.plan);
+                let results =
+                    if result.error.is_some() { &mut runs.failed } else { &mut runs.passed };
+                results.insert(run.plan, result.clone());
+            }
+        }
+        Ok(Done::Changed)
+    }
+
+    fn visible_backup_mut(&mut self, id: BackupId) -> Result<&mut BackupRecord, Refusal> {
+        self.backups.get_mut(&id).filter(|backup| !backup.deleting).ok_or(Refusal::BackupNotFound)
+    }
+
+    fn begin_run(&mut self, new: &NewRun) -> CommandResult {
+        let last_ms = self.runs_of(new.table).and_then(|runs| runs.backed_up_ms.get(&new.run.plan));
+        if last_ms.copied() != new.previous_ms {
+            return Err(Refusal::Stale);
+        }
+        let table = &self.table_by_id(new.table).ok_or(Refusal::TableNotFound)?.name;
+        let NewRun { items, bytes, at_ms, .. } = *new;
+        let mut backup =
+            self.new_backup(&NewBackup { table, name: &new.name, items, bytes, at_ms })?;
+        (backup.run, backup.follows_gap) = (Some(new.run), new.follows_gap);
+        let copy = VaultCopy { expires: new.expires_copy, ..VaultCopy::default() };
+        backup.copies.extend(new.vault.clone().map(|vault| (vault, copy)));
+        self.runs_mut(new.table).backed_up_ms.insert(new.run.plan, new.run.scheduled_ms);
+        Ok(self.add_backup(backup))
+    }
+}

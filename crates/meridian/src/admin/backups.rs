@@ -1,0 +1,145 @@
+//! `admin backup`: plans, and copies in vaults.
+//!
+//! Tested by `tests/operations/backup/test_plans.py`.
+
+use super::archive_args::{BackupCommand, PlanCommand};
+use super::ask::Cluster;
+use super::{show, verify};
+use crate::cli::Shell;
+use crate::output;
+use anyhow::{Context, bail};
+use meridian_admin::health::merged;
+use meridian_admin::types::{
+    ApplyPlanRequest, BackupPlan, CopyBackupRequest, PlanPreview, RegionsQuery, RemovePlanRequest,
+};
+use meridian_admin::{Body, calls};
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::time::Duration;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+pub(super) async fn run(
+    cluster: &Cluster,
+    command: &BackupCommand,
+    shell: &Shell,
+) -> anyhow::Result<()> {
+    let response = match command {
+        BackupCommand::Verify(args) => return verify::run(cluster, args, shell).await,
+        BackupCommand::List => cluster.listing(calls::backups()).await?,
+        BackupCommand::Status => {
+            json!({"backups": merged(cluster.everywhere(&calls::status()).await?).backups})
+        }
+        BackupCommand::Copy { number, vault } => copy(cluster.only()?, *number, vault).await?,
+        BackupCommand::Plan(PlanCommand::Apply { file, yes, dry_run }) => {
+            apply(cluster, read_plan(file)?, (*yes, *dry_run), shell).await?
+        }
+        BackupCommand::Plan(PlanCommand::List) => {
+            let plans = cluster.first(&calls::backup_plans().verbatim()).await?;
+            output::result(shell.output, &plans, plan_files);
+            return Ok(());
+        }
+        BackupCommand::Plan(PlanCommand::Remove { name }) => {
+            let request = RemovePlanRequest { name: name.clone() };
+            cluster.change(&calls::remove_backup_plan(&request), None).await?.to_json()
+        }
+    };
+    output::result(shell.output, &response, show::text);
+    Ok(())
+}
+
+fn read_plan(file: &Path) -> anyhow::Result<BackupPlan> {
+    let name = file.display();
+    let text = meridian_client::operator_file::read(file)
+        .with_context(|| format!("cannot read the plan {name}"))?;
+    let json: Value = toml::from_str(&text).with_context(|| format!("{name} is not TOML"))?;
+    BackupPlan::from_json(&json).with_context(|| format!("{name} is not a backup plan"))
+}
+
+/// The plans in the form in which they can be applied again.
+fn plan_files(response: &Value) -> String {
+    let file = |plan: &Value| {
+        let mut fields = plan.as_object().cloned().unwrap_or_default();
+        fields.retain(|_, value| !value.is_null());
+        toml::to_string(&fields).unwrap_or_else(|_| plan.to_string())
+    };
+    let files: Vec<String> = response["plans"].as_array().into_iter().flatten().map(file).collect();
+    if files.is_empty() {
+        "There are no backup plans.".to_owned()
+    } else {
+        files.join("\n# ---\n\n")
+    }
+}
+
+async fn apply(
+    cluster: &Cluster,
+    plan: BackupPlan,
+    (is_confirmed, is_dry_run): (bool, bool),
+    shell: &Shell,
+) -> anyhow::Result<Value> {
+    let (mut previews, mut failure): (BTreeMap<String, PlanPreview>, _) = (BTreeMap::new(), None);
+    for (_, preview) in cluster.each_region(&calls::preview_backup_plan(&plan)).await {
+        match preview {
+            Ok(preview) => drop(previews.insert(preview.region.clone(), preview)),
+            Err(error) => failure = Some(error),
+        }
+    }
+    if let Some(error) = failure.filter(|_| previews.is_empty()) {
+        return Err(error);
+    }
+    let regions = cluster.regions(&RegionsQuery::default()).await?.regions;
+    let has_nodes =
+        regions.iter().filter(|it| it.endpoints.as_ref().is_none_or(|nodes| !nodes.is_empty()));
+    let unchecked: Vec<&str> =
+        has_nodes.map(|it| it.name.as_str()).filter(|it| !previews.contains_key(*it)).collect();
+    let expiring: Vec<_> = previews.values().flat_map(|preview| &preview.expiring).collect();
+    let selected = previews.values().map(|it| json!({"region": it.region, "tables": it.tables}));
+    let mut result = json!({
+        "plan": plan.name,
+        "change": "none",
+        "selected": selected.collect::<Vec<_>>(),
+        "expiring": expiring,
+        "unchecked_regions": unchecked,
+    });
+    let is_shorter = previews.values().any(|preview| preview.shortens_retention);
+    let needs_confirmation = !expiring.is_empty() || is_shorter && !unchecked.is_empty();
+    if is_dry_run {
+        return Ok(result);
+    }
+    if needs_confirmation && !is_confirmed {
+        output::result(shell.output, &result, show::text);
+        let elsewhere = match unchecked.is_empty() {
+            true => String::new(),
+            false => format!(", and possibly more in {}", unchecked.join(", ")),
+        };
+        bail!(
+            "nothing was changed: the plan would expire {} backups{elsewhere}; repeat with --yes",
+            expiring.len()
+        );
+    }
+    let request = ApplyPlanRequest { plan, confirm: is_confirmed || is_shorter };
+    result["change"] =
+        json!(cluster.change(&calls::apply_backup_plan(&request), None).await?.change);
+    Ok(result)
+}
+
+async fn copy(cluster: &Cluster, number: u64, vault: &str) -> anyhow::Result<Value> {
+    let request = CopyBackupRequest { backup: number, vault: vault.to_owned() };
+    let mut backup = cluster.change(&calls::copy_backup(&request), None).await?;
+    while !backup.vaults.iter().any(|name| name == vault) {
+        if let Some(error) = backup.copy_error.as_ref().filter(|_| backup.copying_to == [vault]) {
+            bail!(
+                "backup {number} is not copied yet: {error}. The cluster keeps trying until the backup is deleted"
+            );
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+        // The copy continues while no node responds.
+        if let Ok(all) = cluster.first(&calls::backups()).await {
+            let found = all.backups.into_iter().find(|one| one.number == number);
+            backup = found
+                .with_context(|| format!("backup {number} was deleted before it was copied"))?;
+        }
+    }
+    Ok(json!({"backup": number, "table": backup.table, "at": backup.at, "vault": vault}))
+}
