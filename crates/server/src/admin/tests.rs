@@ -512,7 +512,9 @@ async fn every_described_route_exists_and_names_each_wrongly_typed_field() {
         let parts = schema["oneOf"].as_array().into_iter().flatten().chain([schema]);
         for field in parts.flat_map(|part| part["properties"].as_object().unwrap().keys()) {
             // No field of a request takes a fraction.
-            let result = action(&method, &uri, &json!({"user": "alice", field: 0.5}));
+            let mut body = json!({ field: 0.5 });
+            body.as_object_mut().unwrap().entry("user").or_insert("alice".into());
+            let result = action(&method, &uri, &body);
             let is_named = matches!(&result, Err(Unroutable::Invalid(text)) if text.starts_with(&format!("`{field}`: ")));
             assert!(is_named, "{path} {field}: {result:?}");
             checked += 1;
