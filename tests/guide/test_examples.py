@@ -33,7 +33,7 @@ BLOCKS = {
     "consistency": "python",
     "errors": "python python python",
     "keys": "python python",
-    "migration": "python python python python",
+    "migration": "python python",
     "sdks": "sh python js java go toml rust",
     "strong-tables": "python python",
     # tests/deploy/terraform runs the example from which these blocks are taken.
@@ -343,12 +343,14 @@ def test_migration(meridian, folder):
         export = page.export_table(db, "source", "transfer", S3Prefix="move")
         assert export["ItemCount"] == len(items)
         page.import_table(db, export, definition("imported", "id"))
-        assert page.checksum(db, "imported") == page.checksum(db, "source")
+        verify = [meridian, "migrate", "verify", "--from", db.meta.endpoint_url, "--to", db.meta.endpoint_url]
+        is_equal = lambda: subprocess.run([*verify, "source=imported"]).returncode == 0
+        assert is_equal()
 
         changed, deleted = {**items[0], "more": nested}, {"id": items[1]["id"]}
         db.put_item(TableName="source", Item=changed)
         db.delete_item(TableName="source", Key=deleted)
-        assert page.checksum(db, "imported") != page.checksum(db, "source")
+        assert not is_equal()
         # An incremental export covers at least 15 minutes, so the test writes the data file itself.
         changes = [
             {"Keys": {"id": changed["id"]}, "OldImage": items[0], "NewImage": changed},
@@ -357,11 +359,7 @@ def test_migration(meridian, folder):
         lines = [json.dumps(change, default=lambda raw: base64.b64encode(raw).decode()) for change in changes]
         (folder / "changes.json.gz").write_bytes(gzip.compress("\n".join(lines).encode()))
         page.apply_changes(db, "imported", folder / "changes.json.gz")
-        assert page.checksum(db, "imported") == page.checksum(db, "source")
-
-        create_table(db, "copied", "id")
-        page.copy_table(db, "source", db, "copied")
-        assert page.checksum(db, "copied") == page.checksum(db, "source")
+        assert is_equal()
 
 
 @pytest.mark.soak

@@ -4,6 +4,7 @@ use crate::admin::AdminArgs;
 use crate::cert::CertArgs;
 use crate::console::{ConsoleArgs, EmbeddedArgs};
 use crate::deploy::DeployArgs;
+use crate::migrate::MigrateArgs;
 use clap::{Args, Parser, Subcommand};
 use meridian_base::limits::{SPLIT_BYTES, SPLIT_BYTES_DEFAULT};
 use meridian_drill::DrillArgs;
@@ -66,6 +67,8 @@ pub enum Command {
     Cert(CertArgs),
     /// Generate the files of a cluster from a topology file.
     Deploy(DeployArgs),
+    /// Move live tables from one DynamoDB endpoint to another.
+    Migrate(Box<MigrateArgs>),
     /// Rehearse the loss of a region or a node, and measure RTO and RPO.
     Drill(Box<DrillArgs>),
     /// Watch a cluster with a light, continuous load, and report every outage.

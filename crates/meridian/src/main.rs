@@ -20,6 +20,7 @@ mod dev;
 mod environment;
 mod help;
 mod launch;
+mod migrate;
 mod output;
 mod playground;
 mod recover;
@@ -102,6 +103,7 @@ async fn perform(
         Command::Console(args) => console::run(args, &shell, certificate).await?,
         Command::Cert(args) => cert::run(&args, &shell)?,
         Command::Deploy(args) => deploy::run(&args, &shell)?,
+        Command::Migrate(args) => migrate::run(&args, shell.output).await?,
         Command::Drill(args) => return meridian_drill::run(*args, shell).await,
         Command::Monitor(args) => return meridian_drill::monitor::run(args, shell).await,
         Command::Verify(args) => return meridian_drill::verify::run(args, shell).await,

@@ -1,0 +1,61 @@
+//! Reads responses that contain items in one pass, without a JSON tree.
+
+use anyhow::anyhow;
+use meridian_model::Item;
+use meridian_wire::Wording;
+use meridian_wire::json::{Kind, Reader};
+use meridian_wire::shape::Place;
+use meridian_wire::value::read_item;
+
+/// Visits the members of an object that are not null. `visit` returns false for one that it has not consumed.
+pub fn members<'a>(
+    reader: &mut Reader<'a>,
+    mut visit: impl FnMut(&str, &mut Reader<'a>) -> anyhow::Result<bool>,
+) -> anyhow::Result<()> {
+    reader.enter_object()?;
+    let mut first = true;
+    while let Some(name) = reader.next_key(&mut first)? {
+        if reader.kind()? == Kind::Null || !visit(&name, reader)? {
+            reader.skip()?;
+        }
+    }
+    Ok(())
+}
+
+/// Reads the member at a path of names, if it exists, and consumes the whole object.
+pub fn at_path<'a, T>(
+    reader: &mut Reader<'a>,
+    path: &[&str],
+    read: &impl Fn(&mut Reader<'a>) -> anyhow::Result<T>,
+) -> anyhow::Result<Option<T>> {
+    let Some((wanted, rest)) = path.split_first() else { return read(reader).map(Some) };
+    let mut found = None;
+    members(reader, |name, reader| {
+        if name == *wanted {
+            found = at_path(reader, rest, read)?;
+        }
+        Ok(name == *wanted)
+    })?;
+    Ok(found)
+}
+
+pub fn elements<'a, T>(
+    reader: &mut Reader<'a>,
+    read: impl Fn(&mut Reader<'a>) -> anyhow::Result<T>,
+) -> anyhow::Result<Vec<T>> {
+    reader.enter_array()?;
+    let (mut all, mut first) = (Vec::new(), true);
+    while reader.next_element(&mut first)? {
+        all.push(read(reader)?);
+    }
+    Ok(all)
+}
+
+pub fn item(reader: &mut Reader<'_>) -> anyhow::Result<Item> {
+    let checked = read_item(reader, Place::Field).map_err(|error| anyhow!("{error:?}"))?;
+    checked.into_value().map_err(|fault| anyhow!(fault.text(Wording::Current)))
+}
+
+pub fn items(reader: &mut Reader<'_>) -> anyhow::Result<Vec<Item>> {
+    elements(reader, item)
+}
