@@ -155,6 +155,38 @@ def test_differences_keep_the_migration_from_finishing(program, folder, endpoint
 
 
 @pytest.mark.ci
+def test_a_write_during_the_proof_finishes_no_table(program, folder, endpoint, held):
+    for table in "orders", "quiet":
+        create_table(endpoint, table, **stream())
+    proxy = Proxy(endpoint, held, fault_rate=0)
+    migrate = Migrate(program, folder, proxy.url, endpoint, "orders=orders2", "quiet=quiet2")
+    migrate.start()
+    state = folder / "state"
+    until(
+        "both follow", lambda: sum('"following"' in it.read_text() for it in state.glob("*/state.json")) == 2
+    )
+    migrate.kill()
+
+    def write_during(wanted):
+        def write(operation, request, _key):
+            if operation == wanted and request["TableName"] == "orders":
+                # A record's time is truncated to seconds.
+                time.sleep(1 if wanted == "UpdateTable" else 0)
+                fill(endpoint, "orders", [{"id": {"S": str(time.time_ns())}}])
+
+        proxy.intercept = write
+
+    write_during("Scan")
+    assert "still being written" in refusal(migrate.finish())
+    write_during("UpdateTable")
+    assert "while its stream was being disabled" in refusal(migrate.finish("--disable-stream"))
+    assert "proves nothing" in refusal(migrate.finish("--disable-stream"))
+    write_during(None)
+    fill(endpoint, "quiet", items(1))
+    assert "differ" in refusal(migrate.finish())
+
+
+@pytest.mark.ci
 def test_the_end_of_a_disabled_stream_is_not_inferred_from_empty_pages(program, folder, endpoint, held):
     create_table(endpoint, "orders")
     proxy = Proxy(endpoint, held, fault_rate=0)
@@ -181,7 +213,7 @@ def test_the_end_of_a_disabled_stream_is_not_inferred_from_empty_pages(program, 
 
 @pytest.mark.ci
 def test_refusals_and_gaps(program, folder, endpoint, held):
-    for table in "orders", "occupied", "expiring":
+    for table in "orders", "occupied", "expiring", "streaming":
         create_table(endpoint, table, **stream())
     for table in "orders", "occupied":
         fill(endpoint, table, items(3))
@@ -192,6 +224,7 @@ def test_refusals_and_gaps(program, folder, endpoint, held):
     for tables, message in [
         (["orders=new", "orders=occupied"], "contains items"),
         (["orders=expiring"], "has time to live"),
+        (["orders=streaming"], "has a stream"),
         (["orders=numbered"], "has the key"),
         (["orders"], "the same table"),
         (["absent"], "has no table absent"),

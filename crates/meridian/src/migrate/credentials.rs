@@ -6,7 +6,7 @@
 //!
 //! Tested below, and by `tests/operations/migration/test_migrate.py`.
 
-use crate::now_ms;
+use super::now_ms;
 use anyhow::{Context, bail, ensure};
 use meridian_client::{AccessKey, operator_file};
 use serde::Deserialize;

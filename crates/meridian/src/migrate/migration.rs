@@ -7,14 +7,13 @@
 //!
 //! Tested by `tests/operations/migration/test_migrate.py`.
 
-use crate::copy::{copy, first_checkpoints};
-use crate::follow::{Activity, End, Follower};
-use crate::pair::{Pair, Sides, TableNames};
-use crate::read_limit::UNIT_BYTES;
-use crate::service::Backoff;
-use crate::shards::RETENTION_MS;
-use crate::state::{Lock, Phase, SegmentState, State, StateDir};
-use crate::tables::{self, Description, describe};
+use super::copy::{copy, first_checkpoints};
+use super::follow::{Activity, End, Follower};
+use super::pair::{Pair, Sides, TableNames};
+use super::read_limit::UNIT_BYTES;
+use super::service::Backoff;
+use super::state::{Lock, Phase, SegmentState, State, StateDir};
+use super::tables::{self, Description, describe};
 use anyhow::{Context, anyhow, bail, ensure};
 use meridian_client::stderr;
 use serde::Serialize;
@@ -24,6 +23,8 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::time::sleep;
 
+/// The stream keeps records for 24 hours, and DynamoDB's first checkpoint can be four hours old.
+const COPY_S_MAX: u64 = 19 * 60 * 60;
 const SAVE_INTERVAL: Duration = Duration::from_secs(1);
 pub const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -127,7 +128,7 @@ impl Migration {
         let bytes_per_s = u64::from(sides.read_capacity(&source)) * UNIT_BYTES as u64;
         let copy_s = source.bytes().checked_div(bytes_per_s).unwrap_or(0);
         ensure!(
-            copy_s < RETENTION_MS / 1000,
+            copy_s < COPY_S_MAX,
             "the copy would take {} hours, but the stream keeps changes for 24; raise --read-capacity",
             copy_s / 3600
         );
@@ -153,10 +154,15 @@ impl Migration {
             "table {name} of the target has time to live, which could delete an item whose expiry the \
              source has postponed; disable it, and `migrate finish` enables it again"
         );
+        ensure!(
+            target.stream().is_none(),
+            "table {name} of the target has a stream, whose consumers would receive the whole copy; \
+             disable it, and `migrate finish` enables it if the source has one"
+        );
         Ok((pair, target))
     }
 
-    /// Copies the table and follows its stream, until [`crate::finish`] has ended the migration.
+    /// Copies the table and follows its stream, until `migrate finish` has ended the migration.
     pub async fn run(&self, may_enable_stream: bool) -> anyhow::Result<()> {
         let mut is_first = true;
         loop {

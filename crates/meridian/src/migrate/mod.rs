@@ -13,6 +13,7 @@
 //!
 //! Tested beside the code, and by `tests/operations/migration/`.
 
+mod command;
 mod compare;
 mod copy;
 mod credentials;
@@ -29,12 +30,7 @@ mod state;
 mod streams;
 mod tables;
 
-pub use compare::{Comparison, Difference, DifferenceKind, verify};
-pub use finish::{Finished, Proof, finish};
-pub use migration::{Migration, Progress};
-pub use pair::{Options, Sides, TableNames};
-pub use service::ServiceOptions;
-pub use state::Phase;
+pub use command::{MigrateArgs, run};
 
 fn now_ms() -> u64 {
     let elapsed = std::time::UNIX_EPOCH.elapsed().unwrap_or_default();

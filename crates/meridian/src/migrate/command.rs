@@ -1,18 +1,20 @@
-//! `meridian migrate`: the arguments and the output of `meridian_migrate`.
+//! `meridian migrate`: the arguments and the output.
 //!
 //! Tested by `tests/operations/migration/test_migrate.py`.
 
+use super::compare::{self, Comparison, DifferenceKind};
+use super::finish::{self, FinishOptions, Finished, Outcome, Proof};
+use super::migration::{Migration, Progress};
+use super::pair::{Options, Sides, TableNames};
+use super::service::ServiceOptions;
+use super::state::Phase;
 use crate::output::{self, Output};
 use anyhow::{Context, bail, ensure};
 use clap::{Args, Subcommand};
-use futures_util::future::{join_all, try_join_all};
+use futures_util::future::try_join_all;
 use indicatif::HumanBytes;
 use meridian_client::stderr;
 use meridian_drill::cli::durations::span;
-use meridian_migrate::{
-    Comparison, DifferenceKind, Finished, Migration, Options, Phase, Progress, Proof,
-    ServiceOptions, Sides, TableNames,
-};
 use serde_json::json;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -197,11 +199,6 @@ fn progress_line(progress: &Progress) -> String {
             let lag = lag_ms.map_or("unknown".to_owned(), |ms| format!("{} s", ms / 1000));
             format!("{table}: following the stream: {applied_changes} changes applied, lag {lag}")
         }
-        (Phase::Finishing, _) => {
-            format!(
-                "{table}: the items are complete; repeat `migrate finish` to apply the settings"
-            )
-        }
         (Phase::Finished, _) => format!("{table}: finished: {copied}, {applied_changes} changes"),
     }
 }
@@ -211,7 +208,7 @@ async fn verify(args: &CommonArgs, output: Output) -> anyhow::Result<()> {
     let mut differing = Vec::new();
     for names in &args.tables {
         output::another();
-        let comparing = meridian_migrate::verify(&sides, names, &compared);
+        let comparing = compare::verify(&sides, names, &compared);
         let comparison = reporting(comparing, || report_compared(&compared)).await;
         let comparison = comparison.with_context(|| names.source.clone())?;
         print_comparison(output, &names.source, &comparison);
@@ -243,32 +240,27 @@ fn print_comparison(output: Output, table: &str, comparison: &Comparison) {
 async fn finish(args: &FinishArgs, output: Output) -> anyhow::Result<()> {
     let (migrations, compared) = (args.common.migrations()?, AtomicU64::new(0));
     let proof = if args.disable_stream { Proof::EndOfStream } else { Proof::Comparison };
-    let runs = migrations.iter().map(|migration| {
-        meridian_migrate::finish(migration, proof, args.timeout, !args.without_recovery, &compared)
-    });
-    let results = reporting(join_all(runs), || report_compared(&compared)).await;
-    let mut errors = Vec::new();
-    for (names, result) in args.common.tables.iter().zip(results) {
-        let table = &names.source;
-        match result {
-            Ok(Finished { comparison: Some(comparison), .. }) if comparison.different_items > 0 => {
-                print_comparison(output, table, &comparison);
-                errors.push(format!(
-                    "{table}: the source and the target differ; correct these items in the target, or \
-                     write them again at the source, and repeat the command"
-                ));
-            }
-            Ok(finished) => print_finished(output, table, &finished),
-            Err(error) => errors.push(format!("{table}: {error:#}")),
+    let options =
+        FinishOptions { proof, timeout: args.timeout, copies_recovery: !args.without_recovery };
+    let finishing = finish::finish(&migrations, options, &compared);
+    let tables = args.common.tables.iter().map(|names| names.source.as_str());
+    match reporting(finishing, || report_compared(&compared)).await? {
+        Outcome::Finished(all) => {
+            tables.zip(all).for_each(|(table, it)| print_finished(output, table, &it));
+            Ok(())
+        }
+        Outcome::Different(all) => {
+            all.iter().for_each(|(table, it)| print_comparison(output, table, it));
+            bail!(
+                "the source and the target differ; correct these items in the target, or write them \
+                 again at the source, and repeat the command"
+            )
         }
     }
-    output::another();
-    ensure!(errors.is_empty(), errors.join("\n"));
-    Ok(())
 }
 
 fn print_finished(output: Output, table: &str, finished: &Finished) {
-    let compared_items = finished.comparison.as_ref().map(|comparison| comparison.items);
+    let compared_items = finished.compared_items;
     let value = json!({
         "table": table,
         "phase": Phase::Finished,

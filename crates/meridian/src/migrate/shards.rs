@@ -7,13 +7,13 @@
 //!
 //! Tested below.
 
-use crate::streams::{Gap, ListedShard};
+use super::streams::{Gap, ListedShard};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
 const HOUR_MS: u64 = 60 * 60 * 1000;
 /// A stream keeps records for 24 hours. Reading from the oldest record is trusted for an hour less.
-pub const RETENTION_MS: u64 = 23 * HOUR_MS;
+const RETENTION_MS: u64 = 23 * HOUR_MS;
 const REMEMBERED_MS: u64 = 48 * HOUR_MS;
 /// How long a shard may name a parent that no listing has contained.
 const UNKNOWN_PARENT_MS_MAX: u64 = 2 * 60 * 1000;

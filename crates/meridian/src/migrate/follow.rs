@@ -7,12 +7,12 @@
 //!
 //! Tested by `tests/operations/migration/test_migrate.py`.
 
-use crate::items::{Key, UNSIZED_ITEMS_AT_ONCE, Write};
-use crate::now_ms;
-use crate::pair::Pair;
-use crate::shards::Position;
-use crate::state::State;
-use crate::streams::{Record, ShardReader, list_shards};
+use super::items::{Key, UNSIZED_ITEMS_AT_ONCE, Write};
+use super::now_ms;
+use super::pair::Pair;
+use super::shards::Position;
+use super::state::State;
+use super::streams::{Record, ShardReader, list_shards};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -39,6 +39,8 @@ pub struct Activity {
     running: BTreeMap<String, ShardActivity>,
     /// When a record of a client's write was last read.
     pub last_write: Option<Instant>,
+    /// The newest creation time among those records, by the source's clock.
+    pub newest_write_ms: u64,
     /// False until the first listing, and while a shard waits for its parent or its children.
     is_complete: bool,
 }
@@ -128,10 +130,11 @@ impl Follower {
                 let mut state = self.state();
                 state.shards.add(&listing.shards, began_ms);
                 state.shards.check_parents()?;
-                (listed, is_disabled) = (Some(Instant::now()), listing.is_disabled);
+                // A single listing may omit a child.
                 if is_disabled && state.shards.unfinished().next().is_none() {
                     return Ok(End::StreamEnded);
                 }
+                (listed, is_disabled) = (Some(Instant::now()), listing.is_disabled);
             }
             {
                 let (state, mut activity) = (self.state(), self.activity());
@@ -181,7 +184,7 @@ impl Follower {
             let read_ms = now_ms();
             let records = reader.next_page().await?;
             let (count, created_ms) = (records.len(), records.last().map(|last| last.created_ms));
-            let has_writes = records.iter().any(|record| !record.is_expiry);
+            let written_ms = records.iter().rfind(|it| !it.is_expiry).map(|it| it.created_ms);
             if self.applies {
                 self.apply(records).await?;
             }
@@ -194,7 +197,7 @@ impl Follower {
                     .is_multiple_of(EMPTY_SHARD_PAGES)
                     .then_some(Position::Start { since_ms: read_ms }),
             };
-            self.note_page(&id, position, count, has_writes, created_ms);
+            self.note_page(&id, position, count, written_ms, created_ms);
             if count < BUSY_PAGE_RECORDS && !reader.has_ended {
                 let _ = timeout(POLL_INTERVAL, stopping.changed()).await;
             }
@@ -207,7 +210,7 @@ impl Follower {
         id: &str,
         position: Option<Position>,
         records: usize,
-        has_writes: bool,
+        written_ms: Option<u64>,
         created_ms: Option<u64>,
     ) {
         let (mut state, mut activity) = (self.state(), self.activity());
@@ -215,11 +218,13 @@ impl Follower {
         if let Some(position) = position {
             state.shards.advance(id, position);
         }
-        if has_writes {
+        if let Some(written_ms) = written_ms {
             activity.last_write = Some(Instant::now());
+            activity.newest_write_ms = activity.newest_write_ms.max(written_ms);
         }
         if let Some(shard) = activity.running.get_mut(id) {
-            shard.idle_pages = if has_writes { 0 } else { shard.idle_pages.saturating_add(1) };
+            shard.idle_pages =
+                if written_ms.is_some() { 0 } else { shard.idle_pages.saturating_add(1) };
             let known_ms = created_ms.filter(|created_ms| *created_ms > 0);
             shard.lag_ms = Some(known_ms.map_or(0, |at_ms| now_ms().saturating_sub(at_ms)));
         }

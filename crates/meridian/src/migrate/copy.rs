@@ -9,12 +9,12 @@
 //!
 //! Tested by `tests/operations/migration/test_migrate.py`.
 
-use crate::items::{Segment, Write};
-use crate::now_ms;
-use crate::pair::Pair;
-use crate::shards::{Position, Shards};
-use crate::state::State;
-use crate::streams::{ShardReader, list_shards};
+use super::items::{Segment, Write};
+use super::now_ms;
+use super::pair::Pair;
+use super::shards::{Position, Shards};
+use super::state::State;
+use super::streams::{ShardReader, list_shards};
 use futures_util::future::try_join_all;
 use meridian_model::item_bytes;
 use std::sync::Mutex;

@@ -7,8 +7,8 @@
 //!
 //! Tested below, and by `tests/operations/migration/test_migrate.py`.
 
-use crate::items::Key;
-use crate::shards::Shards;
+use super::items::Key;
+use super::shards::Shards;
 use anyhow::{Context, bail};
 use serde::{Deserialize, Serialize};
 use std::fs::{File, TryLockError};
@@ -25,8 +25,6 @@ pub enum Phase {
     Preparing,
     Copying,
     Following,
-    /// The end is proven; the target's remaining settings are being applied.
-    Finishing,
     Finished,
 }
 
@@ -139,7 +137,7 @@ mod tests {
 
     #[test]
     fn the_sample_of_format_1_is_read_and_written() {
-        let sample = include_str!("../samples/state-1.json").trim_end();
+        let sample = include_str!("../../samples/migration-state-1.json").trim_end();
         let state = State::decode(sample.as_bytes()).unwrap();
         assert_eq!((state.phase, state.shards.ready().count()), (Phase::Copying, 2));
         assert_eq!(state.encode(), sample.as_bytes());

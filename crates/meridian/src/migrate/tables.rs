@@ -5,7 +5,7 @@
 //!
 //! Tested below, and by `tests/operations/migration/test_migrate.py`.
 
-use crate::service::{Backoff, Service, code_of};
+use super::service::{Backoff, Service, code_of};
 use anyhow::anyhow;
 use serde_json::{Map, Value, json};
 use std::time::Duration;
@@ -218,6 +218,10 @@ pub async fn apply_final_settings(
     copies_recovery: bool,
 ) -> anyhow::Result<Vec<&'static str>> {
     let mut applied = Vec::new();
+    // It is the most likely to fail, and does no harm if the migration continues.
+    if copies_recovery && copy_recovery((source, source_name), (target, name)).await? {
+        applied.push("point-in-time recovery");
+    }
     if view_type.is_some() {
         set_stream(target, name, view_type).await?;
         applied.push("stream");
@@ -238,9 +242,6 @@ pub async fn apply_final_settings(
             target.call("UpdateTable", request).await?;
         }
         applied.push("deletion protection");
-    }
-    if copies_recovery && copy_recovery((source, source_name), (target, name)).await? {
-        applied.push("point-in-time recovery");
     }
     Ok(applied)
 }
@@ -264,7 +265,7 @@ async fn copy_recovery(
     };
     copied.await.map_err(|error| {
         error.context(
-            "the items are complete, but point-in-time recovery cannot be enabled; correct that and \
+            "point-in-time recovery cannot be enabled; correct that and \
              repeat the command, or add --without-recovery",
         )
     })

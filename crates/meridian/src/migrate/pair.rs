@@ -1,9 +1,9 @@
 //! The two sides of a migration, and a source table with its target.
 
-use crate::items::Table;
-use crate::read_limit::ReadLimit;
-use crate::service::{Service, ServiceOptions};
-use crate::tables::Description;
+use super::items::Table;
+use super::read_limit::ReadLimit;
+use super::service::{Service, ServiceOptions};
+use super::tables::Description;
 use anyhow::ensure;
 use std::path::PathBuf;
 use std::str::FromStr;

@@ -1,7 +1,7 @@
 //! Compares every item of a source table with its target, in bounded memory.
 //!
-//! The source is scanned, and each item is looked up in the target. The target is then scanned to count its items. Only
-//! if it has more than were found are its keys looked up in the source.
+//! The source is scanned, and each item is looked up in the target. The target is then scanned for other items. Both
+//! scans sum the hashes of the keys in buckets, and only the keys of buckets whose sums differ are looked up in the source.
 //!
 //! # Invariants
 //!
@@ -10,19 +10,21 @@
 //!
 //! Tested by `tests/operations/migration/test_migrate.py`.
 
-use crate::items::{Key, Segment, Table, UNSIZED_ITEMS_AT_ONCE};
-use crate::now_ms;
-use crate::pair::{Pair, Sides, TableNames};
-use crate::tables::{describe, expiry_attribute};
+use super::items::{Key, Segment, Table, UNSIZED_ITEMS_AT_ONCE};
+use super::now_ms;
+use super::pair::{Pair, Sides, TableNames};
+use super::tables::{describe, expiry_attribute};
 use futures_util::future::try_join_all;
 use meridian_model::{AttributeValue, Item};
 use serde::Serialize;
+use std::hash::{BuildHasher, RandomState};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 /// The differences that are kept and checked again.
 const KEPT_DIFFERENCES_MAX: usize = 10_000;
+const BUCKETS: usize = 1 << 16;
 /// How often `verify` checks the differences again, because changes may be in flight.
 const RECHECKS: u32 = 3;
 const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -96,13 +98,9 @@ impl<'a> Comparer<'a> {
     }
 
     fn is_expired(&self, item: &Item) -> bool {
-        self.expires_before(item, now_ms() / 1000)
-    }
-
-    fn expires_before(&self, item: &Item, time_s: u64) -> bool {
         let value = self.expiry_attribute.as_ref().and_then(|name| item.get(name));
         let Some(AttributeValue::N(seconds)) = value else { return false };
-        let age_s = seconds.floor_u64().and_then(|seconds| time_s.checked_sub(seconds));
+        let age_s = seconds.floor_u64().and_then(|seconds| (now_ms() / 1000).checked_sub(seconds));
         age_s.is_some_and(|age_s| age_s <= EXPIRY_AGE_S_MAX)
     }
 
@@ -121,38 +119,41 @@ impl<'a> Comparer<'a> {
         let note = |key: &Key, kind: Option<DifferenceKind>| {
             kind.map(|kind| comparison.lock().expect("no holder panics").add(key, kind))
         };
-        // Expired items are not counted, because they may vanish between the scans.
-        let (found_in_target, in_target) = (AtomicU64::new(0), AtomicU64::new(0));
-        let began_s = now_ms() / 1000;
-        let count = |counter: &AtomicU64, items: &mut dyn Iterator<Item = &Item>| {
-            let lasting = items.filter(|item| !self.expires_before(item, began_s));
-            counter.fetch_add(lasting.count() as u64, Ordering::Relaxed);
+        let sums = Vec::from_iter((0..BUCKETS).map(|_| AtomicU64::new(0)));
+        let hasher = RandomState::new();
+        let bucket = |key: &Key| {
+            let hash = hasher.hash_one(key);
+            (&sums[hash as usize % BUCKETS], hash)
         };
-        let items = self.for_each_page(source, |page| async {
-            let page = page;
+        let items = self.for_each_page(source, async |page| {
             let keys = Vec::from_iter(page.iter().map(|item| source.key_of(item)));
             let found = target.get(&keys).await?;
             for (key, item) in keys.iter().zip(&page) {
                 note(key, self.difference(Some(item), found.get(key)));
             }
-            count(&found_in_target, &mut found.values());
+            for (sum, hash) in found.keys().map(bucket) {
+                sum.fetch_add(hash, Ordering::Relaxed);
+            }
             progress.fetch_add(page.len() as u64, Ordering::Relaxed);
             Ok(())
         });
         let items = items.await?;
-        self.for_each_page(target, |page| {
-            count(&in_target, &mut page.iter());
-            std::future::ready(Ok(()))
+        self.for_each_page(target, async |page| {
+            for (sum, hash) in page.iter().map(|item| bucket(&target.key_of(item))) {
+                sum.fetch_sub(hash, Ordering::Relaxed);
+            }
+            Ok(())
         })
         .await?;
-        if in_target.load(Ordering::Relaxed) != found_in_target.load(Ordering::Relaxed) {
-            self.for_each_page(target, |page| async {
-                let page = page;
-                let keys = Vec::from_iter(page.iter().map(|item| target.key_of(item)));
+        if sums.iter().any(|sum| sum.load(Ordering::Relaxed) != 0) {
+            self.for_each_page(target, async |page| {
+                let lasting = page.iter().filter(|item| !self.is_expired(item));
+                let keys = lasting.map(|item| target.key_of(item));
+                let keys =
+                    Vec::from_iter(keys.filter(|key| bucket(key).0.load(Ordering::Relaxed) != 0));
                 let found = source.get(&keys).await?;
-                for (key, item) in keys.iter().zip(&page).filter(|(it, _)| !found.contains_key(*it))
-                {
-                    note(key, self.difference(None, Some(item)));
+                for key in keys.iter().filter(|key| !found.contains_key(*key)) {
+                    note(key, Some(DifferenceKind::OnlyInTarget));
                 }
                 Ok(())
             })
@@ -180,10 +181,10 @@ impl<'a> Comparer<'a> {
     }
 
     /// Scans a table in parallel, and returns the number of its items.
-    async fn for_each_page<F: Future<Output = anyhow::Result<()>>>(
+    async fn for_each_page(
         &self,
         table: &Table,
-        visit: impl Fn(Vec<Item>) -> F,
+        visit: impl AsyncFn(Vec<Item>) -> anyhow::Result<()>,
     ) -> anyhow::Result<u64> {
         let (total, visit) = (self.pair.sides.options.segments, &visit);
         let scan = |number: usize| async move {

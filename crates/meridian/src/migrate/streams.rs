@@ -7,8 +7,8 @@
 //!
 //! Tested by `tests/operations/migration/test_migrate.py`.
 
-use crate::decode::{elements, item, members};
-use crate::service::{Backoff, Service, code_of};
+use super::decode::{elements, item, members};
+use super::service::{Backoff, Service, code_of};
 use anyhow::Context;
 use meridian_model::Item;
 use meridian_wire::json::Reader;

@@ -7,7 +7,7 @@
 //!
 //! Tested below, and through a faulty proxy by `tests/operations/migration/test_migrate.py`.
 
-use crate::credentials::Credentials;
+use super::credentials::Credentials;
 use anyhow::Context;
 use bytes::Bytes;
 use http_body_util::Full;

@@ -7,9 +7,9 @@
 //!
 //! Tested by `tests/operations/migration/test_migrate.py`.
 
-use crate::decode::{at_path, elements, item, items, members};
-use crate::read_limit::{ReadLimit, UNIT_BYTES, units};
-use crate::service::{Backoff, Service};
+use super::decode::{at_path, elements, item, items, members};
+use super::read_limit::{ReadLimit, UNIT_BYTES, units};
+use super::service::{Backoff, Service};
 use anyhow::{Context, anyhow};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use meridian_model::{Item, item_bytes};
