@@ -1,4 +1,4 @@
-//! Gives up the leaderships of this node while it is evicted for being slow.
+//! Gives up the leaderships of this node while it is evicted for being slow, or after it was removed.
 //!
 //! The node does this itself, because the planner may be waiting for the same disk.
 //!
@@ -7,7 +7,7 @@
 //! - It leaves a group only if faster voters form a majority without it.
 //! - A group that keeps electing this node is left ever less often, so it is led most of the time.
 //!
-//! Tested by `cluster_tests/faults/slow_disks.rs` and the cluster simulation.
+//! Tested by `cluster_tests/faults/slow_disks.rs`, `cluster_tests/membership/commands.rs` and the cluster simulation.
 
 use meridian_base::{GroupId, NodeId};
 use meridian_control::health::{NodeHealth, SAMPLE_INTERVAL_MS, Verdict};
@@ -65,6 +65,23 @@ async fn resign(node: &NodeContext, own: &NodeHealth, retries: &mut Retries) {
         let first = || (rt::now(), Backoff::new(BACKOFF_MIN, BACKOFF_MAX));
         let (at, backoff) = retries.entry(group.id()).or_insert_with(first);
         *at = rt::now() + backoff.take();
+    }
+}
+
+/// A node that was removed while it was down can return and win an election. The others no longer connect to it, so
+/// they could neither use that group nor take its leadership away.
+pub fn resign_after_removal(node: &NodeContext) {
+    for group in node.hosting.groups().into_iter().filter(|group| group.leading().is_some()) {
+        let status = group.status();
+        let others: BTreeSet<NodeId> = caught_up(&status)
+            .filter(|id| *id != node.id() && status.voters.contains(id))
+            .collect();
+        if let Some(successor) =
+            others.first().filter(|_| group.is_quorum(|id| others.contains(&id)))
+        {
+            tracing::info!(group = %group.id(), to = successor.0, "this removed node transfers a leadership");
+            group.resign(*successor);
+        }
     }
 }
 

@@ -3,6 +3,7 @@
 //!
 //! Tested by `cluster_tests/recovery/readiness.rs` and `cluster_tests/membership/commands.rs`.
 
+use super::eviction;
 use futures_util::future::{join, join_all};
 use meridian_base::{GroupId, NodeId, PartitionId};
 use meridian_control::global::RegionStatus;
@@ -125,9 +126,13 @@ async fn check_health(node: &NodeContext) {
     let global = node.control.global_state();
     let (here, there) = (state.nodes().get(&node.id()), global.nodes().get(&node.id()));
     let is_left_out = node.replica_health.is_left_out();
-    let removed = here.is_some_and(|known| known.state.is_removed() || is_left_out)
-        || there.is_some_and(|known| known.state.is_removed())
-        || is_removed_elsewhere(node).await;
+    let is_recorded = here.is_some_and(|known| known.state.is_removed())
+        || there.is_some_and(|known| known.state.is_removed());
+    if is_recorded {
+        eviction::resign_after_removal(node);
+    }
+    let removed =
+        is_recorded || (here.is_some() && is_left_out) || is_removed_elsewhere(node).await;
     if node.replica_health.note_removed(removed) {
         tracing::warn!(removed, "this node's membership of its region changed");
     }

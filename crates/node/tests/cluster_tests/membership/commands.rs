@@ -2,17 +2,40 @@
 //! order.
 
 use crate::cluster_tests::harness::region::Region;
-use crate::cluster_tests::harness::testing::{Cluster, eventually, get, put};
+use crate::cluster_tests::harness::testing::{Cluster, answered, eventually, get, put};
 use crate::cluster_tests::sleep::idle::fall_asleep;
 use crate::node::Node;
 use meridian_admin::backend::{AdminBackend, AdminCall, AdminError};
 use meridian_api::backend::Backend;
+use meridian_base::GroupId;
 use meridian_control::global::RegionStatus;
+use meridian_control::node::Intent;
+use meridian_control::region::Command;
 use meridian_storage::EngineKind;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 fn status(node: &Node, region: &str) -> RegionStatus {
     node.control.global_state().regions()[region].status.clone()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_removed_node_gives_up_its_leaderships_without_the_planner() {
+    let region = Region::start(EngineKind::Memory).await;
+    region.is_whole().await;
+    region.nodes.values().for_each(|node| node.planner_suspended.store(true, Ordering::Relaxed));
+    let leads = |node: &Node| node.hosting.group(GroupId::Region).unwrap().leading().is_some();
+    let leader =
+        answered(async || region.nodes.values().find(|it| leads(it)).ok_or("no leader")).await;
+    let (node, intent) = (leader.id(), Intent::Removed);
+    let remove = Command::SetIntent { node, expected_version: 0, intent, at_ms: 1 };
+    // A repeated command is refused.
+    let _ = answered(async || leader.control.region(&remove).await).await;
+    eventually("another node leads the region group", async || {
+        region.nodes.values().any(|other| other.id() != node && leads(other))
+    })
+    .await;
+    region.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
