@@ -52,6 +52,8 @@ class Handler(http.server.BaseHTTPRequestHandler):
 
     def refusal(self, path):
         store, is_vault = self.server.store, path.startswith("/vault")
+        if self.command == "PUT" and store.is_frozen:
+            return 503, "ServiceUnavailable"
         if self.command == "PUT" and not any(
             name.lower().startswith("x-amz-checksum-") for name in self.headers
         ):
@@ -96,7 +98,7 @@ class Seaweed:
     def __init__(self, folder, held):
         self.requests, self.puts = collections.Counter(), collections.Counter()
         self.classes, self.denied, self.last_key = {}, [], None
-        self.requires_checksums = self.is_cold = False
+        self.requires_checksums = self.is_cold = self.is_frozen = False
         self.start(folder / "seaweed", held)
         keys = {"aws_access_key_id": "admin", "aws_secret_access_key": "admin-secret"}
         url = f"http://{HOST}:{self.direct_port}"

@@ -20,6 +20,15 @@ def latest(region):
     return recovery.get("LatestRestorableDateTime", 0)
 
 
+def lag(region, store):
+    """What the loss of the cluster would cost now. Reading the window of many partitions takes seconds."""
+    time.sleep(15)
+    store.is_frozen, frozen = True, time.time()
+    found = until("the window is read", lambda: (end := latest(region)) > frozen - 10 and end, 120)
+    store.is_frozen = False
+    return frozen - found
+
+
 @contextlib.contextmanager
 def writing(region, writes_per_s):
     """Yields the ids that have been written."""
@@ -49,7 +58,9 @@ def writing(region, writes_per_s):
 @pytest.mark.soak(minutes=9)
 @pytest.mark.timeout(2400)
 @pytest.mark.requires("micromamba", modules=["boto3"])
-def test_requests_do_not_grow_with_partitions(program, folder, partitions=200, writes_per_s=200, seconds=390):
+def test_requests_do_not_grow_with_partitions(
+    program, folder, partitions=200, writes_per_s=200, seconds=390, samples=3, restores=3
+):
     """The default duration includes the time from which partitions store their own segments."""
     from support.seaweed import Seaweed
 
@@ -74,24 +85,16 @@ def test_requests_do_not_grow_with_partitions(program, folder, partitions=200, w
                 periods.append(store.requests - before)
             print("requests in each 30 s:", [dict(counts) for counts in periods])
             overwrites = max(store.puts.values())
-            # Each of these calls makes requests of its own.
-            lags = []
-            for _ in range(20):
-                time.sleep(0.7)
-                asked = time.time()
-                if found := latest(region):
-                    lags.append(asked - found)
+            lags = [lag(region, store) for _ in range(samples)]
         end = time.time() + 0.3
         until("everything is archived", lambda: latest(region) > end, 300)
         print(
             f"{len(written)} writes; GET requests: {sum(it['GET'] for it in periods) / seconds:.1f} a second"
         )
-        print(
-            f"recovery lag: median {statistics.median(lags):.1f} s, maximum {max(lags):.1f} s"
-        )
+        print(f"recovery lag: median {statistics.median(lags):.1f} s, maximum {max(lags):.1f} s")
 
         took = []
-        for number in range(3):
+        for number in range(restores):
             began = time.monotonic()
             region.admin("restore", TABLE, f"again-{number}", "--timeout", "10m")
             took.append(round(time.monotonic() - began, 1))
