@@ -322,7 +322,7 @@ def faults(region, history, proxy):
         assert most < 5_000
         proxy.mode = "pass"
         comes_back(region, f"after-{number}", moment, expected, f"a moment in the {mode}")
-    assert region.said("WARN", "archiving a partition failed"), "nobody said so"
+    assert region.said("WARN", "uploading the watermarks of this node failed"), "nobody said so"
 
 
 def damage_a_segment(region, store):

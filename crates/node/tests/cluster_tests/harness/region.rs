@@ -1,6 +1,8 @@
 //! A region of three nodes with their data on disk, each of which can be stopped and started.
 
-use crate::cluster_tests::harness::testing::{eventually, listen_again, make_table, options};
+use crate::cluster_tests::harness::testing::{
+    answered, eventually, listen_again, make_table, options,
+};
 use crate::membership::bootstrap;
 use crate::node::Node;
 use crate::startup::start_error::StartError;
@@ -169,7 +171,7 @@ impl Region {
         let find = async || {
             self.nodes.iter().find(|(_, node)| leads(node).is_some()).map(|(id, _)| *id).ok_or(())
         };
-        super::testing::answered(find).await
+        answered(find).await
     }
 
     /// Starts a node, for the first time or again.
@@ -221,7 +223,7 @@ impl Region {
     /// Waits until every node serves.
     pub async fn is_ready(&self) {
         for node in self.nodes.values() {
-            eventually("a node is ready", async || node.ready().is_ok()).await;
+            answered(async || node.ready()).await;
         }
     }
 

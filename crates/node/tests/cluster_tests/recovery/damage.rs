@@ -239,6 +239,8 @@ async fn a_region_that_went_back_as_a_whole_starts() {
     region.stop_nodes().await;
     for id in 1..=3 {
         copy(&region.data(id), &region.data(id).with_extension("kept"));
+    }
+    for id in 1..=3 {
         region.start_node(id).await;
     }
     region.is_ready().await;
@@ -247,6 +249,8 @@ async fn a_region_that_went_back_as_a_whole_starts() {
     for id in 1..=3 {
         std::fs::remove_dir_all(region.data(id)).unwrap();
         std::fs::rename(region.data(id).with_extension("kept"), region.data(id)).unwrap();
+    }
+    for id in 1..=3 {
         region.start_node(id).await;
     }
     region.is_ready().await;

@@ -23,8 +23,17 @@ fn is_alone(global: &GlobalState, region: usize, table: &str) -> bool {
 pub fn check(world: &World) {
     let Some(limit) = world.plan.rpo_limit else { return };
     for host in world.hosts() {
-        let Some(global) = host.node().map(|node| node.control.global_state()) else { continue };
-        if BOUNDED.iter().any(|table| is_alone(&global, host.site.region, table)) {
+        let Some(node) = host.node() else { continue };
+        let (global, region) = (node.control.global_state(), node.control.region_state());
+        // Rebuilding one of two regions removes the last other replica, and with it the limit.
+        let was_rebuilt = world.plan.regions().len() == 2
+            && global.regions().values().any(|region| region.id.incarnation > 0);
+        let is_regional = |table: &str| {
+            !global.tables().contains_key(table)
+                && region.tables().get(table).is_some_and(|it| it.global.is_none())
+        };
+        let is_unbounded = |it: &&str| is_alone(&global, host.site.region, it) || is_regional(it);
+        if was_rebuilt || BOUNDED.iter().any(is_unbounded) {
             world.waivers.note(host.site.region);
         }
     }
