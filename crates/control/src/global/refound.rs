@@ -54,13 +54,12 @@ impl GlobalState {
     }
 
     /// The first command of the next group. Its revision also depends on the time, so that it passes that of a rival,
-    /// however often the rival was replaced. Regions refuse the steps of a lower revision.
+    /// however often the rival was replaced. Regions refuse the steps of a lower revision. That applies at every
+    /// feature level, because the rival may have finalized an upgrade.
     pub fn refound_command(&self, now_ms: u64) -> Command {
         let mut state = Box::new(self.clone());
-        if self.is_fenced() {
-            let revision = &mut state.predecessors.revision;
-            *revision = now_ms.saturating_mul(REVISIONS_PER_MS).max(*revision);
-        }
+        let revision = &mut state.predecessors.revision;
+        *revision = now_ms.saturating_mul(REVISIONS_PER_MS).max(*revision);
         Command::Refound { state }
     }
 

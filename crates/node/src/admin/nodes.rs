@@ -63,7 +63,7 @@ impl Node {
         founded: &Bootstrap,
     ) -> Result<(), AdminError> {
         self.register(node, founder, founded, false).await?;
-        refused(self.control.region(&self.admission_command(node, founder)).await)?;
+        refused(self.control.region(&self.admission_command(node, founder).await).await)?;
         self.invite(founder, founded, None).await
     }
 

@@ -273,6 +273,12 @@ impl Node {
                     own.node
                 )));
             }
+            // A process that has restarted since its claim was recorded asks for a new incarnation by itself.
+            let known = global.nodes().get(&NodeId(own.node)).filter(|it| it.region == region);
+            let claim = known.and_then(|known| known.claim);
+            if claim.zip(heard.claimant).is_some_and(|(claim, process)| claim.process != process) {
+                continue;
+            }
             self.register(NodeId(own.node), &heard.founder, &founded, founder.is_some()).await?;
             self.invite(&heard.founder, &founded, founder).await?;
         }

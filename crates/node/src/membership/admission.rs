@@ -172,8 +172,12 @@ impl Node {
             return Some(peer);
         }
         let address = self.peers.address(peer).filter(|_| self.answers(peer))?.addr;
+        self.is_member_at(peer, &address, cluster).await.then_some(peer)
+    }
+
+    pub(super) async fn is_member_at(&self, peer: NodeId, address: &str, cluster: u64) -> bool {
         let own = self.founder();
-        let heard = bootstrap::hello(&self.peers, &address, self.id(), &own, Some(cluster)).await;
-        heard.is_ok_and(|heard| heard.node == peer.0 && heard.founding.is_some()).then_some(peer)
+        let heard = bootstrap::hello(&self.peers, address, self.id(), &own, Some(cluster)).await;
+        heard.is_ok_and(|heard| heard.node == peer.0 && heard.founding.is_some())
     }
 }

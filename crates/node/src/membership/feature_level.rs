@@ -81,7 +81,24 @@ fn obstacles(versions: &BTreeMap<NodeId, Option<NodeVersion>>, level: FeatureLev
 impl Node {
     /// `admin upgrade finalize`.
     pub(crate) async fn finalize_upgrade(&self) -> Result<UpgradeFinalized, AdminError> {
-        let (state, level) = (self.control.global_state(), FeatureLevel::LATEST);
+        self.finalize_at(FeatureLevel::LATEST).await
+    }
+
+    /// Raises the level of a global group that replaced one in which it was raised. A region that has followed the
+    /// earlier group refuses the commands of the lower level.
+    pub(crate) async fn restore_feature_level(&self) {
+        let (state, stored) = (self.control.global_state(), self.identity_file.feature_level());
+        let is_successor = !self.identity_file.global_group().is_first() && !state.is_predecessor();
+        if is_successor
+            && state.feature_level() < stored
+            && let Err(error) = self.finalize_at(stored).await
+        {
+            tracing::debug!(%error, level = %stored, "the feature level is not restored yet");
+        }
+    }
+
+    async fn finalize_at(&self, level: FeatureLevel) -> Result<UpgradeFinalized, AdminError> {
+        let state = self.control.global_state();
         let result =
             UpgradeFinalized { feature_level: level.0, raised: state.feature_level() < level };
         if state.feature_level() >= level {

@@ -30,6 +30,9 @@ pub async fn run(node: Arc<Node>) {
         rt::sleep(INTERVAL).await;
         let leads =
             node.hosting.group(GroupId::Region).is_some_and(|group| group.leading().is_some());
+        if leads {
+            node.restore_feature_level().await;
+        }
         if !leads || !node.control.global_state().is_fenced() {
             continue;
         }
@@ -50,15 +53,21 @@ pub async fn run(node: Arc<Node>) {
 
 impl Node {
     /// The command that records a node in the region group. Those that form the region together are Active at once, so
-    /// that its first tables get all their replicas.
-    pub(crate) fn admission_command(&self, node: NodeId, member: &BootstrapNode) -> Command {
+    /// that its first tables get all their replicas. One with `auto_join` must first have accepted its invitation: if it
+    /// restarts before that, it can return only as a new incarnation, and only if no group depends on its vote.
+    pub(crate) async fn admission_command(&self, node: NodeId, member: &BootstrapNode) -> Command {
         let (global, BootstrapNode { region, zone, addresses }) =
             (self.control.global_state(), member.clone());
-        let is_initial = self
-            .identity_file
-            .founding()
-            .is_some_and(|it| !it.joined && it.nodes.contains_key(&node.0))
-            || global.last_addition(&region).is_some_and(|it| it.nodes.contains_key(&node.0))
+        let founded = self.identity_file.founding();
+        let is_added =
+            global.last_addition(&region).is_some_and(|it| it.nodes.contains_key(&node.0));
+        let has_claim = global.nodes().get(&node).is_some_and(|known| known.claim.is_some());
+        let is_invited = match founded.as_ref().filter(|_| is_added && has_claim) {
+            Some(founded) => self.is_member_at(node, &addresses.peer, founded.cluster).await,
+            None => true,
+        };
+        let is_initial = founded.is_some_and(|it| !it.joined && it.nodes.contains_key(&node.0))
+            || is_added && is_invited
             || self.voted_group(node) == Some(GroupId::Region);
         if is_initial || !global.is_fenced() {
             return Command::JoinNode { node, zone, addresses };

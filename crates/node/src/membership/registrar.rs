@@ -156,7 +156,7 @@ async fn register_region_peers(node: &Node) -> bool {
         .filter(|(id, known)| !known.state.is_removed() && !state.nodes().contains_key(id));
     let mut complete = true;
     for (id, known) in missing {
-        let command = node.admission_command(*id, &members::member(known));
+        let command = node.admission_command(*id, &members::member(known)).await;
         complete &= matches!(node.control.region(&command).await, Ok(Ok(_)));
     }
     complete

@@ -28,6 +28,8 @@ use std::time::Duration;
 
 /// How long confirming the global state may take.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
+/// The delay after the region group has refused a step.
+const REFUSAL_BACKOFF: Duration = Duration::from_millis(50);
 
 /// Takes the next steps as the region's leader in `term`. Returns whether there were any.
 #[boxed]
@@ -115,6 +117,8 @@ async fn carry_out(
             let command = command.derived_from(global);
             if let Ok(Err(refusal)) = node.control.region_in_term(term, &command).await {
                 tracing::debug!(%refusal, ?command, "a step of a global table was refused");
+                // The refused entry advances the state, which would start the next attempt at once.
+                rt::sleep(REFUSAL_BACKOFF).await;
             }
         }
         ReplicaStep::Global(command) => {

@@ -16,7 +16,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The node with this id is in `region-9`, all others are in `region-1`.
+/// The nodes from this id on are in `region-9`, all others are in `region-1`.
 pub const FAR: u64 = 9;
 
 pub struct Fleet {
@@ -85,7 +85,7 @@ impl Fleet {
 
     fn options(&self, id: u64, peer: String) -> NodeOptions {
         let mut options = options(id, peer);
-        options.region = format!("region-{}", if id == FAR { FAR } else { 1 });
+        options.region = format!("region-{}", if id >= FAR { FAR } else { 1 });
         options.zone = format!("zone-{id}");
         options.data = DataDir::Path(self.data(id));
         options.engine = EngineKind::Lsm;

@@ -6,9 +6,11 @@ use crate::membership::bootstrap;
 use crate::startup::options::NodeOptions;
 use meridian_admin::backend::{AdminBackend, AdminCall};
 use meridian_base::NodeId;
+use meridian_control::NodeState;
 use meridian_control::feature_level::FeatureLevel;
-use meridian_control::global::RegionStatus;
+use meridian_control::global::{Claim, RegionStatus};
 use meridian_replica::identity::Bootstrap;
+use std::sync::Arc;
 use std::time::Duration;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -115,5 +117,39 @@ async fn an_initial_member_waits_for_an_interrupted_init_to_be_repeated() {
     answered(async || fleet.node(3).cluster_init(Some(3)).await).await;
     fleet.is_ready().await;
     assert_eq!(fleet.node(3).identity.incarnation(), 0);
+    fleet.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_of_a_new_region_that_restarted_before_its_invitation_gets_no_replica_and_rejoins() {
+    let (mut fleet, late) = (Fleet::bootstrap(&[1]).await, NodeId(FAR + 1));
+    fleet.start_auto(FAR, &[1]).await;
+    fleet.waits_for(FAR, "region add region-9").await;
+    let first = Arc::clone(fleet.node(1));
+    answered(async || first.region_add("region-9", false).await).await;
+    fleet.is_ready().await;
+    fleet.stop_node(FAR).await;
+    fleet.start_auto_with(late.0, &[1], Duration::from_secs(3600)).await;
+    eventually("it has called", async || first.callers.lock().unwrap().contains_key(&late.0)).await;
+    let earlier = Claim { process: 1, incarnation: 0 };
+    let claim = bootstrap::claim_command(late, &fleet.node(late.0).founder(), earlier);
+    answered(async || first.control.global(&claim).await).await.unwrap();
+
+    let restart = async {
+        let is_listed = async || {
+            let global = first.control.global_state();
+            global.last_addition("region-9").is_some_and(|it| it.nodes.contains_key(&late.0))
+        };
+        eventually("the addition lists it", is_listed).await;
+        fleet.start_auto(FAR, &[1]).await;
+    };
+    let add = answered(async || first.region_add("region-9", false).await);
+    futures_util::future::join(add, restart).await;
+    let state = || fleet.node(FAR).control.region_state().nodes().get(&late).map(|it| it.state);
+    eventually("the region knows it", async || state().is_some()).await;
+    assert_eq!(state(), Some(NodeState::Joining));
+    fleet.stop_node(late.0).await;
+    fleet.start_auto(late.0, &[1]).await;
+    fleet.is_ready().await;
     fleet.stop().await;
 }

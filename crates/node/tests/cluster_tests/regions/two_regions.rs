@@ -11,6 +11,7 @@ use crate::node::Node;
 use meridian_admin::backend::{AdminBackend, AdminCall, AdminError};
 use meridian_api::backend::{Backend, ReplicaChange};
 use meridian_base::{Founding, GroupId, NodeId};
+use meridian_control::feature_level::FeatureLevel;
 use meridian_control::global::{Command, RegionStatus};
 use meridian_control::table::ReplicaStatus;
 use meridian_raft::rt;
@@ -243,4 +244,23 @@ async fn a_late_inquiry_about_the_own_group_reports_no_rival() {
     two.node(1).consider_global_group(NodeId(3), own).await;
     assert!(two.node(1).rivals.lock().unwrap().is_empty());
     two.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_group_that_replaces_a_finalized_one_returns_to_its_feature_level() {
+    let cluster = Cluster::start_at(FeatureLevel::BASELINE, 2, |_| ()).await;
+    let (one, other) = (cluster.node(1), cluster.node(2));
+    other.options.switch.set(true);
+    eventually("the first region is silent", async || !other.region_answers("region-1")).await;
+    other.call(fail("region-1")).await.unwrap();
+    // The earlier group finalized the upgrade, and the replica from which its successor began had not learned that.
+    for node in [one, other] {
+        node.store_feature_level(FeatureLevel::LATEST).unwrap();
+    }
+    other.options.switch.set(false);
+    for node in [one, other] {
+        eventually("the level is restored", async || node.feature_level() == FeatureLevel::LATEST)
+            .await;
+    }
+    cluster.stop().await;
 }

@@ -107,10 +107,15 @@ fn check_evacuated(world: &World, region: usize, table: TableId) {
         world.journal.has_occurred(Event::ProposalHeld)
             && world.status(*other) == Some(RegionStatus::Lost)
     };
+    // An earlier evacuation whose outcome was unknown may have taken effect after all.
+    let is_leaving = |other: &usize| {
+        let status = world.status(*other).filter(|_| *other != region);
+        matches!(status, Some(RegionStatus::Draining { .. } | RegionStatus::Evacuated))
+    };
+    let is_active =
+        |other: &usize| was_active(other) && !is_failed_late(other) && !is_leaving(other);
     for write in winners.filter(|write| write.is_local && write.site.region == region) {
-        for other in
-            world.plan.regions().filter(|other| was_active(other) && !is_failed_late(other))
-        {
+        for other in world.plan.regions().filter(is_active) {
             let mut there = changes.iter().filter(|change| change.site.region == other);
             let has_arrived = if write.value.is_some() {
                 there.any(|change| is_same(change, &write))
