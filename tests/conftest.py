@@ -111,3 +111,10 @@ def pytest_runtest_makereport(item):
                     report.sections.append((str(log.relative_to(path)), text))
         report.sections.append(("files of the test", f"kept in {path}"))
     return report
+
+
+@pytest.fixture
+def held(folder):
+    """An exit stack, which is closed before `folder` is deleted."""
+    with contextlib.ExitStack() as stack:
+        yield stack

@@ -306,6 +306,21 @@ groups:
         annotations:
           summary: 'The newest backup of {{ $labels.table }} could not be restored; `admin backup status` says why'
           runbook: docs/operations/backup-plans.md
+      - alert: MeridianTriggerBehind
+        expr: max by (table, trigger) (meridian_trigger_lag_seconds) > 600
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'Trigger {{ $labels.trigger }} of {{ $labels.table }} is over 10 minutes behind; `admin trigger status` says why'
+          runbook: docs/operations/triggers.md
+      - alert: MeridianTriggerDiscards
+        expr: sum by (table, trigger) (increase(meridian_trigger_discarded_total[10m])) > 0
+        labels:
+          severity: critical
+        annotations:
+          summary: 'Trigger {{ $labels.trigger }} of {{ $labels.table }} has discarded records'
+          runbook: docs/operations/triggers.md
       - alert: MeridianDataDiffers
         expr: meridian_comparison_differences > 0
         labels:

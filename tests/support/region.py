@@ -1,18 +1,18 @@
-"""A region of three nodes with settings of the test's choice, and its command line."""
+"""Regions of three nodes, by default one, with settings of the test's choice, and their command line."""
 
 import json
 import subprocess
 
 from support.meridian import get, until
-from support.servers import NODES, servers_of
+from support.servers import REGIONS, servers_of
 
 
 class Region:
-    def __init__(self, program, folder, held, settings, partitions=2):
+    def __init__(self, program, folder, held, settings, partitions=2, regions=REGIONS[:1]):
         folder.mkdir()
         self.program, self.folder = program, folder
-        servers, self.endpoint = servers_of(folder, partitions=partitions)
-        self.nodes, self.servers = servers[:NODES], servers
+        servers, self.endpoint = servers_of(folder, regions=regions, partitions=partitions)
+        self.nodes, self.servers = servers[:-1], servers
         for node in self.nodes:
             with open(f"{node.path}.toml", "a") as file:
                 file.write(settings)
@@ -21,7 +21,7 @@ class Region:
             server.start(program)
         until(
             "the cluster is initialized",
-            lambda: self.run("cluster", "init", "--nodes", NODES).returncode == 0,
+            lambda: self.run("cluster", "init", "--nodes", len(self.nodes)).returncode == 0,
         )
         for server in servers:
             until(f"{server.path} is ready", server.is_ready)

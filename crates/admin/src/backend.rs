@@ -11,7 +11,8 @@
 use crate::error::{ErrorCode, ErrorResponse};
 use crate::notice::Notices;
 use crate::types::{
-    ApplyPlanRequest, BackupPlan, CopyBackupRequest, MoveRequest, ShareReadsRequest,
+    ApplyPlanRequest, BackupPlan, CopyBackupRequest, CreateTriggerRequest, DeleteTriggerRequest,
+    MoveRequest, ShareReadsRequest, UpdateTriggerRequest,
 };
 use async_trait::async_trait;
 use meridian_control::global::operations::Selection;
@@ -43,6 +44,13 @@ pub struct ArchivedSource {
     pub region: Option<String>,
     /// The vault to read instead of the archive.
     pub vault: Option<String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum TriggerCall {
+    Create(CreateTriggerRequest),
+    Update(UpdateTriggerRequest),
+    Delete(DeleteTriggerRequest),
 }
 
 /// One request of an operator.
@@ -115,6 +123,8 @@ pub enum AdminCall {
     },
     Backups,
     CopyBackup(CopyBackupRequest),
+    Triggers,
+    ChangeTrigger(Box<TriggerCall>),
     BackupPlans,
     PreviewPlan(Box<BackupPlan>),
     ApplyPlan(Box<ApplyPlanRequest>),
@@ -337,6 +347,7 @@ impl AdminCall {
             | AdminCall::VaultContents { .. }
             | AdminCall::Backups
             | AdminCall::BackupPlans
+            | AdminCall::Triggers
             | AdminCall::PreviewPlan(_)
             | AdminCall::Restoring { .. } => AdminPermission::Read,
             AdminCall::Identities(_) => AdminPermission::Identities,
@@ -350,6 +361,7 @@ impl AdminCall {
             | AdminCall::Rewrap { .. }
             | AdminCall::CopyBackup(_)
             | AdminCall::ApplyPlan(_)
+            | AdminCall::ChangeTrigger(_)
             | AdminCall::RemovePlan { .. }
             | AdminCall::Restore { .. }
             | AdminCall::Compare { .. }

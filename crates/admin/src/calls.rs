@@ -193,6 +193,14 @@ routes! {
     apply_backup_plan(): POST "/admin/backup-plans/apply", ApplyPlanRequest => PlanChanged;
     /// Removes a backup plan. Its backups stay.
     remove_backup_plan(): POST "/admin/backup-plans/remove", RemovePlanRequest => PlanChanged;
+    /// The triggers of the cluster. Their progress is a part of the status.
+    triggers(): GET "/admin/triggers" => Triggers;
+    /// Creates a trigger. Repeating the call changes nothing.
+    create_trigger(): POST "/admin/triggers/create", CreateTriggerRequest => TriggerDescription;
+    /// Changes, pauses or resumes a trigger, which keeps its position.
+    update_trigger(): POST "/admin/triggers/update", UpdateTriggerRequest => TriggerDescription;
+    /// Deletes a trigger and its position.
+    delete_trigger(): POST "/admin/triggers/delete", DeleteTriggerRequest => TriggerDescription;
     /// Wraps the data keys of an archive with the newest master key.
     rewrap(): POST "/admin/rewrap", RewrapRequest => Rewrapped;
     /// Creates a table and starts filling it from an archive.

@@ -18,12 +18,13 @@ use meridian_api::{
     Backend, BackendError, ChangeError, Consistency, ReplicaChange, RequestContext, Sender,
     TableSize, handle,
 };
-use meridian_base::{BackupId, LogIndex, NodeId, PartitionId, RegionId, TableId};
+use meridian_base::{BackupId, LogIndex, NodeId, PartitionId, Position, RegionId, TableId};
 use meridian_control::NodeAddresses;
 use meridian_control::feature_level::FeatureLevel;
 use meridian_control::region::{
     BackupRecord, Command, ExportRecord, ExportRequest, ImportRecord, ImportRequest, JobId,
-    LocalChange, PartitionPlacement, RegionState, RestoreSource, TableRecord, TableSettings,
+    KinesisChange, LocalChange, PartitionPlacement, RegionState, RestoreSource, TableRecord,
+    TableSettings,
 };
 use meridian_control::table::{BillingMode, OnDemandMaximum, TableDefinition};
 use meridian_model::{Key, KeyAttribute, KeyKind, KeyRange, KeySchema};
@@ -229,6 +230,19 @@ impl Backend for Nowhere {
 
     fn now_ms(&self) -> u64 {
         0
+    }
+
+    async fn close_shard(
+        &self,
+        _: &Arc<TableRecord>,
+        _: PartitionId,
+        _: u64,
+    ) -> Result<Option<Position>, BackendError> {
+        Err(BackendError::Internal)
+    }
+
+    async fn change_kinesis(&self, _: &TableRecord, _: KinesisChange) -> Result<(), ChangeError> {
+        Err(ChangeError::Backend(BackendError::Internal))
     }
 
     async fn stream_page(

@@ -20,11 +20,11 @@ use crate::transactions::transact::{
 };
 use async_trait::async_trait;
 use meridian_base::NodeId;
-use meridian_base::{BackupId, PartitionId, TableId};
+use meridian_base::{BackupId, PartitionId, Position, TableId};
 use meridian_control::feature_level::FeatureLevel;
 use meridian_control::region::{
-    BackupRecord, ExportRecord, ExportRequest, ImportRecord, ImportRequest, JobId, LocalChange,
-    RestoreSource, TableRecord, TableSettings,
+    BackupRecord, ExportRecord, ExportRequest, ImportRecord, ImportRequest, JobId, KinesisChange,
+    LocalChange, RestoreSource, TableRecord, TableSettings,
 };
 use meridian_control::table::TableDefinition;
 use meridian_model::Key;
@@ -394,4 +394,18 @@ pub trait Backend: Send + Sync {
         partition: PartitionId,
         read: StreamRead,
     ) -> Result<StreamPage, BackendError>;
+
+    /// Returns a position after which a partition has no change from before `end_ms`; none if it may still get one.
+    async fn close_shard(
+        &self,
+        table: &Arc<TableRecord>,
+        partition: PartitionId,
+        end_ms: u64,
+    ) -> Result<Option<Position>, BackendError>;
+
+    async fn change_kinesis(
+        &self,
+        table: &TableRecord,
+        change: KinesisChange,
+    ) -> Result<(), ChangeError>;
 }

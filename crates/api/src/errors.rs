@@ -298,6 +298,7 @@ fn by_global(refusal: global::Refusal, table: &str) -> ApiError {
         | Refusal::Unconfirmed { .. }
         | Refusal::StaleHandover
         | Refusal::StalePlan
+        | Refusal::StaleTrigger
         | Refusal::StaleOperation
         | Refusal::Unconditional
         | Refusal::NodeTaken

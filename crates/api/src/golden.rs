@@ -21,7 +21,8 @@
 //! one of the last `TableArn` that was answered. `@until` waits until a table has a status, or is
 //! `GONE`, or `INDEXED`: neither it nor an index or a replica of it is changing; or is `RESTORABLE`:
 //! there is a time to which it can be restored; or is `BACKED-UP`: its backups are available; or is
-//! `EXPORTED` or `IMPORTED`: the last export or import that was begun has ended.
+//! `EXPORTED` or `IMPORTED`: the last export or import that was begun has ended; or until its Kinesis
+//! destination is `ENABLE_FAILED`.
 //!
 //! Those of `tests/golden/regions` need three regions, and run in process only.
 //!
@@ -309,6 +310,7 @@ async fn until(
     let asks = match status {
         "RESTORABLE" => Operation::DescribeContinuousBackups,
         "BACKED-UP" => Operation::ListBackups,
+        "ENABLE_FAILED" => Operation::DescribeKinesisStreamingDestination,
         "EXPORTED" => Operation::DescribeExport,
         "IMPORTED" => Operation::DescribeImport,
         _ => Operation::DescribeTable,
@@ -321,6 +323,7 @@ async fn until(
     let (wanted, unwanted) = match status {
         "RESTORABLE" => ("\"LatestRestorableDateTime\":".to_owned(), None),
         "BACKED-UP" => ("\"AVAILABLE\"".to_owned(), Some("\"CREATING\"")),
+        "ENABLE_FAILED" => (status.to_owned(), None),
         "GONE" => ("ResourceNotFoundException".to_owned(), None),
         "EXPORTED" | "IMPORTED" => ("\"EndTime\":".to_owned(), None),
         "INDEXED" => ("\"TableStatus\":\"ACTIVE\"".to_owned(), Some("ING\"")),

@@ -18,5 +18,5 @@ pub mod stderr;
 pub mod tcp;
 pub mod tls;
 
-pub use access_key::{ADMIN_CALLS, AccessKey, SERVICE, region_of_environment};
+pub use access_key::{ADMIN_CALLS, AccessKey, SERVICE, region_of_environment, variable};
 pub use secret::Secret;

@@ -51,7 +51,8 @@ impl GlobalState {
     pub fn changed_since(&self, before: &GlobalState) -> Changed {
         let is_same = self.cluster == before.cluster
             && self.regions == before.regions
-            && self.nodes == before.nodes;
+            && self.nodes == before.nodes
+            && self.triggers == before.triggers;
         if !is_same {
             return Changed::All;
         }

@@ -91,6 +91,10 @@ pub enum Feature {
     Bundles,
     /// Backup plans, copies in vaults and restore tests: their commands and their records.
     BackupPlans,
+    /// Stream shards that roll over and carry their creation time, and the request that closes them.
+    ShardRollover,
+    /// Triggers and Kinesis destinations: their commands, their records and their checkpoints.
+    Delivery,
 }
 
 impl Feature {
@@ -115,6 +119,8 @@ impl Feature {
             Feature::ResizedConversions => FeatureLevel(3),
             Feature::Bundles => FeatureLevel(3),
             Feature::BackupPlans => FeatureLevel(3),
+            Feature::ShardRollover => FeatureLevel(3),
+            Feature::Delivery => FeatureLevel(3),
             Feature::ReservedVersions => FeatureLevel(3),
             Feature::RegionRetirement => FeatureLevel(3),
         }
@@ -139,6 +145,8 @@ impl Feature {
             Feature::DeferredCommitNotices => "deferring commit notices",
             Feature::Bundles => "bundling the uploads to the archive",
             Feature::BackupPlans => "a backup plan or a vault",
+            Feature::ShardRollover => "rolling stream shards over",
+            Feature::Delivery => "a trigger or a Kinesis destination",
             Feature::StrongTables => "multi-region strong consistency",
             Feature::ResendLimits => "storing the resend limits of a partition",
             Feature::Handovers => "returning traffic to a region without losing updates",

@@ -103,6 +103,12 @@ pub struct DevArgs {
     /// The data directory.
     #[arg(long, default_value = "meridian-data", conflicts_with = "in_memory")]
     pub data_dir: PathBuf,
+    /// Post the stream of a table to a URL as Lambda events; may be repeated.
+    #[arg(long, value_name = "TABLE=URL")]
+    pub trigger: Vec<String>,
+    /// The Kinesis endpoint for EnableKinesisStreamingDestination.
+    #[arg(long, value_name = "URL")]
+    pub kinesis: Option<String>,
     /// Keep the data in memory only.
     #[arg(long, conflicts_with = "engine")]
     pub in_memory: bool,

@@ -101,6 +101,7 @@ pub fn config(args: &DevArgs) -> anyhow::Result<NodeConfig> {
         archive: (!args.in_memory).then(|| archive::config_in(&data_dir)),
         restore_bytes_per_s_max: 0,
         archive_interval_s: None,
+        destinations: crate::dev_triggers::destinations(args)?,
         vaults: std::collections::BTreeMap::new(),
         backup_memory_bytes: None,
         bucket_dir: (!args.in_memory).then(|| buckets::folder_in(&data_dir)),

@@ -137,7 +137,8 @@ pub async fn options(
         named_keys.insert(name.clone(), key);
     }
     let (buckets, vaults) = (buckets::of(config)?, archive::vaults(config).await?);
-    Ok(NodeOptions { options, archive, buckets, vaults, master_key, named_keys })
+    let destinations = crate::destinations::of(config)?;
+    Ok(NodeOptions { options, archive, buckets, vaults, destinations, master_key, named_keys })
 }
 
 /// What a node for development takes: little of it as long as little is written and read.

@@ -10,13 +10,16 @@
 mod admin;
 mod allocator;
 mod archive;
+mod aws_credentials;
 mod buckets;
 mod cert;
 mod cli;
 mod cluster_extras;
 mod console;
 mod deploy;
+mod destinations;
 mod dev;
+mod dev_triggers;
 mod environment;
 mod help;
 mod launch;

@@ -67,6 +67,7 @@ pub async fn node(
     console: Option<Embedded>,
 ) -> anyhow::Result<()> {
     let region = config.region.clone();
+    let destinations = Vec::from_iter(config.destinations.keys().cloned());
     let authority =
         config.tls.authority_file.clone().filter(|_| config.tls.for_clients().is_some());
     let admin = Arc::new(AdminPort::open(&config, check_config).await?);
@@ -95,6 +96,10 @@ pub async fn node(
     };
     if kind == Kind::Dev {
         running.ready().await;
+        if let Err(error) = crate::dev_triggers::apply(&running.node, &destinations).await {
+            running.stop().await;
+            return Err(error);
+        }
         let clients = running.clients.local();
         let scheme = if authority.is_some() { "https" } else { "http" };
         if let Some(file) = authority {

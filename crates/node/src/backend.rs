@@ -15,13 +15,14 @@ use meridian_api::transactions::transact::{
     TransactGetOutcome, TransactToken, TransactWrite, TransactWriteOutcome,
 };
 use meridian_base::NodeId;
-use meridian_base::{BackupId, PartitionId, TableId};
+use meridian_base::{BackupId, PartitionId, Position, TableId};
 use meridian_control::feature_level::FeatureLevel;
 use meridian_control::global;
 use meridian_control::global::Command as GlobalCommand;
 use meridian_control::region::{
     BackupCommand, BackupRecord, Command, Done, ExportRecord, ExportRequest, ImportRecord,
-    ImportRequest, JobId, LocalChange, Refusal, RestoreSource, TableRecord, TableSettings,
+    ImportRequest, JobId, KinesisChange, LocalChange, Refusal, RestoreSource, TableRecord,
+    TableSettings,
 };
 use meridian_control::table::{IndexStatus, ReplicaStatus, TableDefinition, TableStatus};
 use meridian_model::Key;
@@ -439,5 +440,22 @@ impl Backend for Node {
         read: StreamRead,
     ) -> Result<StreamPage, BackendError> {
         streams::page(self, table.id, partition, read).await
+    }
+
+    async fn close_shard(
+        &self,
+        table: &Arc<TableRecord>,
+        partition: PartitionId,
+        end_ms: u64,
+    ) -> Result<Option<Position>, BackendError> {
+        streams::close_shard(self, table.id, partition, end_ms).await
+    }
+
+    async fn change_kinesis(
+        &self,
+        table: &TableRecord,
+        change: KinesisChange,
+    ) -> Result<(), ChangeError> {
+        self.change(&Command::Kinesis { table: table.id, change }).await.map(drop)
     }
 }

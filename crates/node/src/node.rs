@@ -14,6 +14,7 @@ use meridian_backup::archive::Archive;
 use meridian_base::{GroupId, LogIndex, NodeId, PartitionId};
 use meridian_control::global::GlobalState;
 use meridian_control::region::RegionState;
+use meridian_delivery::destination::Delivery;
 use meridian_raft::Timing;
 use meridian_raft::machine::StateMachine;
 use meridian_replica::context::NodeContext;
@@ -49,6 +50,7 @@ pub struct Node {
     pub context: Arc<NodeContext>,
     pub replication: Arc<Replication>,
     pub archive: Arc<Archive>,
+    pub(crate) delivery: Arc<Delivery>,
     /// The access keys that the cluster keeps.
     pub identities: KnownKeys,
     pub(crate) table_keys: TableKeys,

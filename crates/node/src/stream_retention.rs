@@ -11,7 +11,7 @@
 use async_trait::async_trait;
 use meridian_base::Position;
 use meridian_control::region::{Command, RegionState, STREAM_KEPT_MS};
-use meridian_partition::{ChangesPage, Consumer, ReadLimits, read_changes};
+use meridian_partition::{Consumer, ReadLimits};
 use meridian_replica::context::NodeContext;
 use meridian_replica::partitions::hosting::HostedPartition;
 use meridian_replica::partitions::pipeline::Order;
@@ -98,15 +98,20 @@ impl StreamConsumer {
     async fn trim(&self, cursor: Position, now_ms: u64) -> Result<(), String> {
         let header = self.hosted.replica.header();
         let end = header.position;
-        let expired = self.last_before(cursor, end, now_ms.saturating_sub(STREAM_KEPT_MS))?;
+        let expired =
+            self.hosted.last_change_before(cursor, end, now_ms.saturating_sub(STREAM_KEPT_MS))?;
         let mut upto = expired;
         // Until the change log is trimmed up to the cursor, advancing it frees nothing.
         if header.trimmed >= cursor
             && self.is_short_of_disk()
-            && self.read(expired, NEGLIGIBLE)?.upto < end
+            && self.hosted.local_changes(expired, NEGLIGIBLE)?.upto < end
         {
             let most = expired.0 + end.0.saturating_sub(expired.0).div_ceil(EARLY_TRIM_DIVISOR);
-            upto = self.last_before(expired, Position(most), now_ms.saturating_sub(KEPT_MS_MIN))?;
+            upto = self.hosted.last_change_before(
+                expired,
+                Position(most),
+                now_ms.saturating_sub(KEPT_MS_MIN),
+            )?;
         }
         if upto > cursor {
             self.order(Order::Cursor(Consumer::Stream, upto)).await?;
@@ -127,33 +132,6 @@ impl StreamConsumer {
         }
         metrics::counter!("meridian_stream_records_trimmed_early_total", "table" => table)
             .increment(records);
-    }
-
-    fn read(&self, after: Position, limits: ReadLimits) -> Result<ChangesPage, String> {
-        let (engine, partition) = (self.hosted.engine.as_ref(), self.hosted.spec.partition);
-        read_changes(engine, partition, after, limits).map_err(|e| e.to_string())
-    }
-
-    /// The last change after `low` and up to `high` that was committed before a time; `low` if there is none.
-    /// Commit times grow with positions.
-    fn last_before(
-        &self,
-        Position(mut low): Position,
-        Position(mut high): Position,
-        before_ms: u64,
-    ) -> Result<Position, String> {
-        // The oldest change comes first, because usually not even that has expired.
-        let mut probe = low + 1;
-        while low < high {
-            let page = self.read(Position(probe - 1), ReadLimits { records: 1, bytes: 0 })?;
-            if page.records.first().is_some_and(|record| record.commit_ms < before_ms) {
-                low = probe;
-            } else {
-                high = probe - 1;
-            }
-            probe = low + (high - low).div_ceil(2);
-        }
-        Ok(Position(low))
     }
 }
 

@@ -6,13 +6,51 @@ use bytes::Bytes;
 use meridian_api::backend::BackendError;
 use meridian_api::streams::{StreamChange, StreamPage, StreamRead};
 use meridian_base::limits::is_long_work;
-use meridian_base::{PartitionId, TableId};
-use meridian_partition::ChangeRecord;
-use meridian_partition::record::item_of;
+use meridian_base::{PartitionId, Position, TableId};
+use meridian_control::feature_level::Feature;
+use meridian_control::region::{Command, Rollover};
 use meridian_raft::rt;
 use meridian_replica::context::NodeContext;
 use meridian_replica::errors::item_error;
 use meridian_replica::messages::items::{ItemAnswer, ItemRequest};
+
+/// DynamoDB's shards last about as long.
+const SHARD_INTERVAL_MS: u64 = 4 * 3600 * 1000;
+
+/// Makes the region's shards roll over, once the feature level allows it.
+pub async fn enable_rollover(node: &NodeContext) {
+    if node.control.region_state().rolls_shards()
+        || !node.feature_level().allows(Feature::ShardRollover)
+        || node.clock.is_wrong()
+    {
+        return;
+    }
+    let interval_ms = rt::knobs().shard_interval_ms.unwrap_or(SHARD_INTERVAL_MS);
+    let rollover = Rollover { from_ms: node.options.clock.now_ms(), interval_ms };
+    match node.propose_to_region(&Command::RollShards(rollover)).await {
+        Ok(()) => {
+            tracing::info!(event = "shard_rollover_enabled", "stream shards roll over from now on")
+        }
+        Err(error) => tracing::debug!(error, "the rollover of shards is not enabled yet"),
+    }
+}
+
+pub async fn close_shard(
+    node: &NodeContext,
+    table: TableId,
+    partition: PartitionId,
+    end_ms: u64,
+) -> Result<Option<Position>, BackendError> {
+    match node
+        .items
+        .at_partition(table, partition, &ItemRequest::CloseShard(end_ms))
+        .await
+        .map_err(item_error)?
+    {
+        ItemAnswer::ShardClosed(last) => Ok(last),
+        other => Err(item_error(other.unexpected())),
+    }
+}
 
 /// Reads a partition's changes for a stream.
 pub async fn page(
@@ -26,21 +64,16 @@ pub async fn page(
     let ItemAnswer::Changes(answer) = answer.map_err(item_error)? else {
         return Err(BackendError::Internal);
     };
-    let item = |image: Option<&Bytes>| {
-        image.map(|image| item_of(image)).transpose().map_err(|_| BackendError::Internal)
-    };
-    let change = |record: &ChangeRecord| {
-        Ok(StreamChange {
-            position: record.position,
-            commit_ms: record.commit_ms,
-            cause: record.cause,
-            old: item(record.old.as_ref())?,
-            new: item(record.new.as_ref())?,
-        })
-    };
     let images = answer.records.iter().flat_map(|record| record.old.iter().chain(&record.new));
     let bytes = images.map(Bytes::len).sum();
-    let decode = || answer.records.iter().map(change).collect::<Result<_, BackendError>>();
+    let decode = || {
+        answer
+            .records
+            .iter()
+            .map(StreamChange::decode)
+            .collect::<Option<_>>()
+            .ok_or(BackendError::Internal)
+    };
     let is_long = is_long_work(answer.records.len(), bytes);
     let changes = if is_long { rt::long_work::run(decode).await } else { decode() }?;
     Ok(StreamPage { kept_after: answer.kept_after, end: answer.end, changes, bytes })

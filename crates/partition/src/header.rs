@@ -8,6 +8,7 @@
 //!
 //! Tested by `record/tests.rs` and `replica/tests.rs`.
 
+use crate::checkpoint::{Checkpoint, CheckpointEntry, CheckpointKey};
 use crate::command::Note;
 use crate::consumer_view::RegionalConsumer;
 use crate::generations::Generations;
@@ -142,6 +143,7 @@ pub struct Marks {
     pub resend_limits: ByOrigin,
     /// The replicas to which the cursors, announcements and resend limits of regions belong.
     pub generations: Generations,
+    pub checkpoints: BTreeMap<CheckpointKey, Checkpoint>,
 }
 
 const HEADER_FORMAT: u8 = 1;
@@ -158,6 +160,8 @@ const MARKS_FORMAT_SPLIT: u8 = 3;
 const MARKS_FORMAT_RESEND_LIMITS: u8 = 4;
 /// With the generations after that; written only once they have been recorded.
 const MARKS_FORMAT_GENERATIONS: u8 = 5;
+/// With the checkpoints after that; written only if there are some.
+const MARKS_FORMAT_CHECKPOINTS: u8 = 6;
 
 impl Header {
     pub fn encode(&self) -> Vec<u8> {
@@ -363,6 +367,10 @@ impl Marks {
                 self.received.retain(|(from, _), _| from.number != region);
                 self.resend_limits.retain(|(from, _), _| from.number != region);
             }
+            Note::Checkpoint(CheckpointEntry(key, Some(it))) => {
+                _ = self.checkpoints.insert(key, it)
+            }
+            Note::Checkpoint(CheckpointEntry(key, None)) => _ = self.checkpoints.remove(&key),
             Note::Generations(next) => self.advance_generations(next),
             Note::ResendLimit(limit) => self.raise_resend_limit(limit),
             Note::Freeze { epoch, target } => {
@@ -427,15 +435,23 @@ impl Marks {
         if format >= MARKS_FORMAT_RESEND_LIMITS {
             put_origins(&mut body, &self.resend_limits);
         }
-        if format == MARKS_FORMAT_GENERATIONS {
+        if format >= MARKS_FORMAT_GENERATIONS {
             self.generations.encode(&mut body);
+        }
+        if format >= MARKS_FORMAT_CHECKPOINTS {
+            put_var(&mut body, self.checkpoints.len() as u64);
+            for (key, checkpoint) in &self.checkpoints {
+                CheckpointEntry(*key, Some(*checkpoint)).encode(&mut body);
+            }
         }
         checked(format, body)
     }
 
     /// The oldest format that can represent these marks.
     fn oldest_format(&self) -> u8 {
-        if self.generations.revision > 0 {
+        if !self.checkpoints.is_empty() {
+            MARKS_FORMAT_CHECKPOINTS
+        } else if self.generations.revision > 0 {
             MARKS_FORMAT_GENERATIONS
         } else if !self.resend_limits.is_empty() {
             MARKS_FORMAT_RESEND_LIMITS
@@ -451,7 +467,7 @@ impl Marks {
     /// Reads the stored form.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let format = match bytes.first().copied() {
-            Some(format @ MARKS_FORMAT_FED..=MARKS_FORMAT_GENERATIONS) => format,
+            Some(format @ MARKS_FORMAT_FED..=MARKS_FORMAT_CHECKPOINTS) => format,
             Some(_) | None => MARKS_FORMAT,
         };
         let mut reader = unchecked(format, bytes)?;
@@ -494,8 +510,14 @@ impl Marks {
         if format >= MARKS_FORMAT_RESEND_LIMITS {
             marks.resend_limits = read_origins(&mut reader)?;
         }
-        if format == MARKS_FORMAT_GENERATIONS {
+        if format >= MARKS_FORMAT_GENERATIONS {
             marks.generations = Generations::decode(&mut reader)?;
+        }
+        if format >= MARKS_FORMAT_CHECKPOINTS {
+            for _ in 0..reader.len()? {
+                let CheckpointEntry(key, checkpoint) = CheckpointEntry::decode(&mut reader)?;
+                marks.checkpoints.extend(checkpoint.map(|it| (key, it)));
+            }
         }
         reader.end()?;
         Ok(marks)

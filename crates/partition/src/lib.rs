@@ -16,6 +16,7 @@
 //! code: an evaluator with its replicas against a naive model, and the fence under dropped
 //! sequences.
 
+mod checkpoint;
 pub mod command;
 pub mod comparison;
 mod consumer_view;
@@ -38,6 +39,7 @@ pub mod split;
 mod testing;
 pub mod transact;
 
+pub use checkpoint::{Checkpoint, CheckpointEntry, CheckpointKey, Subscriber};
 pub use command::{Batch, Command, ItemMutation, Mutation, Note};
 pub use consumer_view::{ConsumerView, RegionalConsumer};
 pub use error::PartitionError;

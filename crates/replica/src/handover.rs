@@ -55,7 +55,20 @@ impl NodeContext {
         {
             return true;
         }
-        let proves = |marks: &Marks| marks.seal.is_some() && !marks.cursors.contains_key(&consumer);
+        let has_dropped = |marks: &Marks| !marks.cursors.contains_key(&consumer);
+        self.parent_satisfies(parent, prefers_local, &has_dropped).await
+    }
+
+    /// Whether a parent has been removed, or the marks of one of its sealed replicas satisfy a stable condition. With
+    /// `prefers_local`, other nodes are asked only if this one has no replica.
+    #[boxed]
+    pub async fn parent_satisfies(
+        &self,
+        parent: PartitionId,
+        prefers_local: bool,
+        condition: &(dyn Fn(&Marks) -> bool + Sync),
+    ) -> bool {
+        let proves = |marks: &Marks| marks.seal.is_some() && condition(marks);
         // The child is in the catalog, so a parent that is not has been removed.
         let Some(record) = self.catalog().partition(parent).cloned() else { return true };
         match self.hosting.marks(parent) {

@@ -27,6 +27,7 @@ GAUGES = {
     "MeridianComparisonsOverdue": ("meridian_comparisons_overdue", 1, 0),
     "MeridianBackupOverdue": ('meridian_backup_overdue{table="t"}', 1, 0),
     "MeridianRestoreTestFailed": ('meridian_restore_test_failed{table="t"}', 1, 0),
+    "MeridianTriggerBehind": ('meridian_trigger_lag_seconds{table="t",trigger="n"}', 900, 1),
     "MeridianDiskFillsUp": ("meridian_disk_free_bytes", 1e9, 1e12),
     "MeridianDiskFull": ("meridian_disk_short", 1, 0),
     "MeridianReplicasBehind": ("meridian_replicas_behind", 2, 0),
@@ -39,6 +40,7 @@ GAUGES = {
 }
 COUNTERS = {
     "MeridianDataRepaired": "meridian_comparison_repairs_total",
+    "MeridianTriggerDiscards": 'meridian_trigger_discarded_total{table="t",trigger="n"}',
     "MeridianArchiveFails": "meridian_archive_failures_total",
     "MeridianArchiveDamaged": "meridian_archive_damaged_total",
     "MeridianRestoreNeedsObject": 'meridian_restore_failures_total{cause="archive"}',

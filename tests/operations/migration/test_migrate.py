@@ -2,7 +2,6 @@
 
 import base64
 import concurrent.futures
-import contextlib
 import functools
 import hashlib
 import json
@@ -57,12 +56,6 @@ def expiry(endpoint, table):
 def enable_expiry(call, table):
     specification = {"Enabled": True, "AttributeName": "expires"}
     call("UpdateTimeToLive", {"TableName": table, "TimeToLiveSpecification": specification})
-
-
-@pytest.fixture
-def held():
-    with contextlib.ExitStack() as stack:
-        yield stack
 
 
 @pytest.fixture

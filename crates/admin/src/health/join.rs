@@ -40,6 +40,8 @@ fn add_status(mut whole: ClusterStatus, other: ClusterStatus) -> ClusterStatus {
     whole.differing_replicas.extend(other.differing_replicas);
     whole.differing_items.extend(other.differing_items);
     whole.backups.extend(other.backups);
+    whole.triggers.retain(|it| !other.triggers.contains(it));
+    whole.triggers.extend(other.triggers);
     whole.archive_failures.extend(other.archive_failures);
     whole
 }

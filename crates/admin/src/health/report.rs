@@ -11,6 +11,7 @@ const NAMED_TABLES_MAX: usize = 3;
 pub enum Runbook {
     Archive,
     BackupPlans,
+    Triggers,
     Degraded,
     Differences,
     DiskFull,
@@ -31,6 +32,7 @@ impl Runbook {
         match self {
             Runbook::Archive => "point-in-time-recovery",
             Runbook::BackupPlans => "backup-plans",
+            Runbook::Triggers => "triggers",
             Runbook::Degraded => "degraded",
             Runbook::Differences => "differences",
             Runbook::DiskFull => "disk-full",

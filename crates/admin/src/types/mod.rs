@@ -24,6 +24,7 @@ mod table_routes;
 mod tables;
 mod tasks;
 mod top;
+mod triggers;
 mod untimed_faults;
 
 pub use archive::*;
@@ -43,4 +44,5 @@ pub use table_routes::*;
 pub use tables::*;
 pub use tasks::*;
 pub use top::*;
+pub use triggers::*;
 pub use untimed_faults::*;

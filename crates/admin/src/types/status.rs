@@ -49,6 +49,8 @@ pub struct ClusterStatus {
     pub backups: Vec<super::TableProtection>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub archive_failures: Vec<super::ArchiveFailure>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub triggers: Vec<super::TriggerProgress>,
 }
 
 /// A control group.

@@ -174,6 +174,9 @@ impl Needs<'_> {
             | Operation::DeleteTable
             | Operation::DescribeContinuousBackups
             | Operation::DescribeKinesisStreamingDestination
+            | Operation::DisableKinesisStreamingDestination
+            | Operation::EnableKinesisStreamingDestination
+            | Operation::UpdateKinesisStreamingDestination
             | Operation::DescribeTable
             | Operation::DescribeTableReplicaAutoScaling
             | Operation::DescribeTimeToLive
@@ -242,12 +245,9 @@ impl Needs<'_> {
             // They are not built, and refused by name.
             Operation::CancelBulkOperation
             | Operation::DescribeBulkOperation
-            | Operation::DisableKinesisStreamingDestination
-            | Operation::EnableKinesisStreamingDestination
             | Operation::ListBulkOperations
             | Operation::SearchVectors
-            | Operation::StartBulkPutItems
-            | Operation::UpdateKinesisStreamingDestination => {}
+            | Operation::StartBulkPutItems => {}
         }
     }
 

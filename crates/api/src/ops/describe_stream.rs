@@ -3,14 +3,13 @@
 //! Tested by `streams.txt`.
 
 use futures_util::future::join_all;
-use meridian_base::{PartitionId, Position};
 use meridian_wire::json::{Array, Object};
 use meridian_wire::{ApiError, Fields};
 
 use crate::backend::Backend;
 use crate::errors::invalid_parameter;
 use crate::request::context::RequestContext;
-use crate::streams::{Stream, no_shard, sequence_number};
+use crate::streams::{Shard, Stream, no_shard, parse_shard_id};
 use crate::tables::describe::{key_schema, view_name};
 
 /// Most shards of a page (AWS: DescribeStream).
@@ -28,24 +27,28 @@ pub async fn run(
     let children_of = fields
         .take_fields("ShardFilter")
         .map(|mut filter| (filter.take_text("Type"), filter.take_text("ShardId")));
-    let parent = |stream: &Stream| stream.named(children_of.as_ref()?.1.as_ref()?);
+    let parent = children_of.as_ref().and_then(|(_, id)| Some(parse_shard_id(id.as_ref()?)?.1));
     let stream = Stream::find_for_shard(backend, context, &arn, parent).await?;
-    let mut shards = stream.shards();
+    let now_ms = backend.now_ms();
+    let mut shards = stream.shards(now_ms);
     match children_of {
         None => {}
         Some((Some(_), Some(parent))) => {
-            let parent = stream.partition(&parent).ok_or_else(|| no_shard(&parent, &arn))?;
-            let children = stream.table.splits.get(&parent).map(|split| split.children);
-            shards.retain(|shard| children.is_some_and(|both| both.contains(shard)));
+            let parent =
+                stream.find_shard(&parent, now_ms).ok_or_else(|| no_shard(&parent, &arn))?;
+            let children = stream.children(parent, now_ms);
+            shards.retain(|shard| children.contains(shard));
         }
         Some(_) => {
             return Err(invalid_parameter("ShardFilter needs both Type and ShardId"));
         }
     }
     if let Some(after) = after {
-        // No shard follows one of another stream. One of this stream may have expired since the last page.
-        let after = stream.named(&after);
-        shards.retain(|shard| after.is_some_and(|after| *shard > after));
+        // No shard follows one of an earlier stream. One of this stream may have expired since the last page.
+        let after = parse_shard_id(&after).filter(|(ms, _)| *ms >= stream.record.on_ms);
+        shards.retain(|shard| {
+            after.is_some_and(|after| (stream.created_ms(*shard), shard.partition) > after)
+        });
     }
     let more = shards.len() > limit;
     shards.truncate(limit);
@@ -58,24 +61,25 @@ pub async fn run(
         shown.text("LastEvaluatedShardId", &stream.shard_id(*last));
     }
     let mut list = Array::open(shown.key("Shards"));
-    let ends = async |partition: &PartitionId| match stream.record.off_ms {
+    let ends = async |shard: &Shard| match stream.record.off_ms {
+        _ if stream.has_rolled_over(*shard, now_ms) => Some(Shard::POSITION_MAX),
         // Where it cannot be read, the end is above every change.
-        Some(_) => Some(stream.last(backend, *partition).await.unwrap_or(Position(u64::MAX))),
-        None => stream.closed_at(*partition),
+        Some(_) => Some(stream.last(backend, shard.partition).await.unwrap_or(Shard::POSITION_MAX)),
+        None => stream.closed_at(shard.partition),
     };
     let ends = join_all(shards.iter().map(ends)).await;
-    for (partition, end) in shards.into_iter().zip(ends) {
-        let (mut one, start) = (Object::open(list.element()), stream.start(partition));
-        if let Some(parent) = stream.parent(partition) {
+    for (shard, end) in shards.into_iter().zip(ends) {
+        let (mut one, start) = (Object::open(list.element()), stream.start(shard));
+        if let Some(parent) = stream.parent(shard, now_ms) {
             one.text("ParentShardId", &stream.shard_id(parent));
         }
         let mut range = Object::open(one.key("SequenceNumberRange"));
         if let Some(end) = end {
-            range.text("EndingSequenceNumber", &sequence_number(partition, end.max(start)));
+            range.text("EndingSequenceNumber", &shard.sequence_number(end.max(start)));
         }
-        range.text("StartingSequenceNumber", &sequence_number(partition, start));
+        range.text("StartingSequenceNumber", &shard.sequence_number(start));
         range.close();
-        one.text("ShardId", &stream.shard_id(partition));
+        one.text("ShardId", &stream.shard_id(shard));
         one.close();
     }
     list.close();

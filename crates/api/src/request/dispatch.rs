@@ -105,8 +105,17 @@ async fn attempt(
         Operation::DescribeGlobalTableSettings => {
             ops::describe_global_table_settings::run(backend, context, fields)
         }
+        Operation::DisableKinesisStreamingDestination => {
+            ops::kinesis_streaming_destination::disable(backend, fields).await
+        }
+        Operation::EnableKinesisStreamingDestination => {
+            ops::kinesis_streaming_destination::enable(backend, fields).await
+        }
+        Operation::UpdateKinesisStreamingDestination => {
+            ops::kinesis_streaming_destination::update(backend, fields).await
+        }
         Operation::DescribeKinesisStreamingDestination => {
-            ops::describe_kinesis_streaming_destination::run(backend, fields)
+            ops::kinesis_streaming_destination::describe(backend, fields)
         }
         Operation::DescribeTableReplicaAutoScaling => {
             ops::describe_table_replica_auto_scaling::run(backend, context, fields)
@@ -168,13 +177,8 @@ async fn attempt(
         Operation::ListImports => ops::list_imports::run(backend, context, fields),
         Operation::CancelBulkOperation
         | Operation::DescribeBulkOperation
-        | Operation::DisableKinesisStreamingDestination
-        | Operation::EnableKinesisStreamingDestination
         | Operation::ListBulkOperations
         | Operation::SearchVectors
-        | Operation::StartBulkPutItems
-        | Operation::UpdateKinesisStreamingDestination => {
-            Err(crate::request::unsupported::operation(operation))
-        }
+        | Operation::StartBulkPutItems => Err(crate::request::unsupported::operation(operation)),
     }
 }

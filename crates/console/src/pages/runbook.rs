@@ -27,7 +27,8 @@ const RUNBOOKS: &[(&str, &str)] = &runbooks!(
     "new-region",
     "point-in-time-recovery",
     "refused-access-keys",
-    "router-problems"
+    "router-problems",
+    "triggers"
 );
 
 fn find(name: &str) -> Option<&'static str> {

@@ -62,6 +62,7 @@ impl GlobalState {
             Command::CompleteMove { executor, at_ms } => self.complete_move(*executor, *at_ms),
             Command::ShareReads { name, share } => self.share_reads(name, share.as_ref()),
             Command::BackupPlan(command) => self.change_plan(command),
+            Command::Trigger { name, change } => self.change_trigger(name, change),
             Command::Refound { state } => self.refound(state),
             Command::InitCluster { cluster, regions, at_ms } => {
                 self.init_cluster(cluster, regions, *at_ms)

@@ -68,6 +68,7 @@ impl GlobalState {
             | Command::CompleteMove { .. }
             | Command::ShareReads { .. }
             | Command::BackupPlan(_)
+            | Command::Trigger { .. }
             | Command::Refound { .. }
             | Command::AddRegion { .. }
             | Command::RebuildRegion { .. }

@@ -247,6 +247,11 @@ pub enum Command {
     },
     /// Requires `Feature::BackupPlans`.
     BackupPlan(super::PlanCommand),
+    /// Requires `Feature::Delivery`.
+    Trigger {
+        name: String,
+        change: Box<super::TriggerChange>,
+    },
 }
 
 stored::stored!(Command);
@@ -378,6 +383,8 @@ pub enum Refusal {
     Route(#[from] RouteRefusal),
     #[error("the plan was changed or removed during the command; repeat it")]
     StalePlan,
+    #[error("the trigger was created, changed or deleted during the command; repeat it")]
+    StaleTrigger,
 }
 
 /// The answer to a command.

@@ -34,6 +34,7 @@ mod table_move_tests;
 mod table_moves;
 #[cfg(test)]
 pub(crate) mod tests;
+mod triggers;
 
 use crate::strong::Strong;
 pub use backup_plans::{PlanCommand, TableReport};
@@ -47,6 +48,7 @@ pub use sharing::{ShareRequest, Shares};
 pub use silence::{AutoPolicy, Silence};
 pub use status::RegionStatus;
 pub use strong::StrongChange;
+pub use triggers::{TRIGGERS_MAX, Trigger, TriggerChange, TriggerSettings, TriggerSource};
 
 use crate::backup_plan::Plan;
 use crate::feature_level::FeatureLevel;
@@ -210,6 +212,8 @@ pub struct GlobalState {
     pub(crate) operations: Vec<Operation>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) backup_plans: BTreeMap<String, Plan>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) triggers: BTreeMap<String, crate::shared::Shared<Trigger>>,
 }
 
 fn is_unused(identities: &Identities) -> bool {

@@ -13,8 +13,7 @@ use super::command::{Command, CommandResult, Done, PartitionPlacement, Refusal};
 use super::local_settings::{LocalChange, LocalSettings};
 use super::settings::TableSettings;
 use super::{
-    PartitionRecord, RegionState, Replicas, Restore, RestoreSource, STREAM_KEPT_MS, Sharing, Stage,
-    StreamRecord, TableRecord,
+    PartitionRecord, RegionState, Replicas, Restore, RestoreSource, Sharing, Stage, TableRecord,
 };
 use crate::change_history;
 use crate::partition_count::INITIAL_PARTITIONS_MAX;
@@ -135,6 +134,8 @@ impl RegionState {
             Command::IndexFilled { index, partition } => self.index_filled(*index, *partition),
             Command::ChangeOwn { name, change, at_ms } => self.change_own(name, change, *at_ms),
             Command::SetGlobal { table, global } => self.set_global(*table, global.as_ref()),
+            Command::RollShards(rollover) => self.roll_shards(*rollover),
+            Command::Kinesis { table, change } => self.change_kinesis(*table, change),
             Command::Run(command) => self.change_runs(command),
             Command::Backup(command) => self.change_backups(command),
             Command::DeleteTable { name, force, backup } => {
@@ -239,12 +240,13 @@ impl RegionState {
             indexes: Vec::new(),
             streams: Vec::new(),
             streamless: Vec::new(),
+            births_ms: Default::default(),
             index_of: None,
             restore,
             import: None,
             sharing: Sharing { revision: new.global.map_or(0, |_| self.followed), request: None },
         };
-        record.follow_stream(new.created_ms);
+        record.follow_stream(new.created_ms, self.shard_interval_ms);
         self.tables.insert(record.name.clone(), Shared::new(record));
         Ok(Done::Table(id))
     }
@@ -356,7 +358,7 @@ impl RegionState {
             change_history::note_encryption(&mut table.encryption_changed_ms, at_ms);
         }
         table.definition = definition;
-        table.follow_stream(at_ms);
+        table.follow_stream(at_ms, self.shard_interval_ms);
         if !change.is_at_once() {
             table.status = TableStatus::Updating;
             table.changing = change.changing();
@@ -455,28 +457,6 @@ impl TableRecord {
             }
         }
         self.definition = definition;
-    }
-
-    /// Brings the streams to what the definition says.
-    pub(super) fn follow_stream(&mut self, at_ms: u64) {
-        self.streams.retain(|stream| {
-            stream.off_ms.is_none_or(|off| off.saturating_add(STREAM_KEPT_MS) > at_ms)
-        });
-        let labels: BTreeSet<String> = self.streams.iter().map(StreamRecord::label).collect();
-        self.own.stream_policies.retain(|label, _| labels.contains(label));
-        let on = self.streams.last_mut().filter(|stream| stream.off_ms.is_none());
-        let view = self.definition.stream;
-        if on.as_ref().map(|stream| stream.view) == view {
-            return;
-        }
-        if let Some(on) = on {
-            on.off_ms = Some(at_ms);
-            self.streamless.clear();
-        }
-        if let Some(view) = view {
-            self.streams.push(StreamRecord { on_ms: at_ms, off_ms: None, view });
-            self.streamless.clone_from(&self.partitions);
-        }
     }
 }
 

@@ -92,6 +92,7 @@ impl RegionState {
             stream_ms: None,
             streams: Vec::new(),
             streamless: Vec::new(),
+            births_ms: Default::default(),
             global: None,
             own: super::LocalSettings::default(),
             indexes: Vec::new(),

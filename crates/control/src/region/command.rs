@@ -134,6 +134,14 @@ pub enum Command {
     Strong(super::StrongCommand),
     /// Requires `Feature::BackupPlans`.
     Run(super::RunCommand),
+    /// Makes the shards of all enabled and future streams roll over. Requires `Feature::ShardRollover`.
+    RollShards(super::Rollover),
+    /// Requires `Feature::Delivery`.
+    Kinesis {
+        #[serde(with = "stored::id")]
+        table: TableId,
+        change: super::KinesisChange,
+    },
     Export(ExportCommand),
     Import(ImportCommand),
     /// All items of a table's partition are in an index.

@@ -110,6 +110,9 @@ pub struct LocalSettings {
     /// Point-in-time recovery, while it is on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub recovery: Option<Recovery>,
+    /// The latest Kinesis destination, also after it was disabled.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub kinesis: Option<super::KinesisDestination>,
 }
 
 crate::stored::stored!(LocalSettings);

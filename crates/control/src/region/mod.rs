@@ -26,6 +26,7 @@ mod index_tests;
 mod jobs;
 #[cfg(test)]
 mod jobs_tests;
+mod kinesis;
 mod local_settings;
 #[cfg(test)]
 mod restore_tests;
@@ -35,6 +36,7 @@ mod settings;
 #[cfg(test)]
 mod split_tests;
 mod splits;
+mod streams;
 mod strong;
 mod swap;
 #[cfg(test)]
@@ -55,6 +57,7 @@ pub use jobs::{
     ImportFormat, ImportRecord, ImportRequest, JOBS_KEPT_MAX, JOBS_KEPT_MS, JobId, Jobs,
     TOKEN_KEPT_MS,
 };
+pub use kinesis::{KinesisChange, KinesisDestination, KinesisStatus, Precision};
 pub use local_settings::{
     ExpectedPolicy, Insights, InsightsMode, LocalChange, LocalSettings, Recovery, ResourcePolicy,
     TAGS_MAX,
@@ -65,6 +68,7 @@ pub use restores::{
 pub use runs::{NewRun, RunCommand, ScheduledRun, TableRuns, TestResult, VaultCopy};
 pub use settings::{IndexChange, OnDemandChange, Setting, TableSettings};
 pub use splits::{FINDINGS_KEPT_MS, Sealed, Split, SplitCommand, Stage};
+pub use streams::{Rollover, STREAM_KEPT_MS, StreamRecord};
 pub use strong::StrongCommand;
 
 use crate::node::{Lifecycle, NodeAddresses, NodeState};
@@ -73,14 +77,12 @@ use crate::shared::Shared;
 use crate::shared_map::SharedMap;
 use crate::stored;
 use crate::table::{
-    GlobalIndexDefinition, GlobalSnapshot, IndexStatus, StreamView, TableDefinition, TableStatus,
+    GlobalIndexDefinition, GlobalSnapshot, IndexStatus, TableDefinition, TableStatus,
 };
 use crate::table_map::{HasTableId, TableMap};
 use crate::table_route::WriteRegion;
 use crate::time::iso_label;
-use meridian_base::{
-    BackupId, CLOCK_APART_MS_MAX, GroupId, LogIndex, NodeId, PartitionId, RegionId, TableId,
-};
+use meridian_base::{BackupId, GroupId, LogIndex, NodeId, PartitionId, RegionId, TableId};
 use meridian_model::KeyRange;
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
@@ -139,9 +141,12 @@ pub struct TableRecord {
     /// Its streams, the newest last: those that were turned off stay readable for a day.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub streams: Vec<StreamRecord>,
-    /// The partitions that do not keep their changes for the newest stream yet.
+    /// The partitions that do not keep their changes for the newest stream or Kinesis destination yet.
     #[serde(with = "stored::id_list", default, skip_serializing_if = "Vec::is_empty")]
     pub streamless: Vec<PartitionId>,
+    /// The earliest commit time of each partition that a split has created for a stream with rollover, ms.
+    #[serde(with = "stored::id_map", default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub births_ms: BTreeMap<PartitionId, u64>,
     /// The table of which this is a global index. The entries of an index are kept as the items of a
     /// table that no user sees; its name is `table/index`, which no user's table can have.
     #[serde(with = "stored::id_option", default, skip_serializing_if = "Option::is_none")]
@@ -161,32 +166,6 @@ impl HasTableId for Shared<TableRecord> {
         self.id
     }
 }
-
-/// A stream of a table.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct StreamRecord {
-    /// When it was turned on, ms since the Unix epoch: its label.
-    pub on_ms: u64,
-    /// When it was turned off; none while it is on.
-    pub off_ms: Option<u64>,
-    /// What its records show.
-    pub view: StreamView,
-}
-
-impl StreamRecord {
-    pub fn label(&self) -> String {
-        iso_label(self.on_ms)
-    }
-
-    /// The time of changes from which on none is told; none while it is on. What was acknowledged before it was
-    /// turned off may have been stamped by a clock that was ahead.
-    pub fn end_ms(&self) -> Option<u64> {
-        self.off_ms.map(|off| off.saturating_add(CLOCK_APART_MS_MAX))
-    }
-}
-
-/// How long changes are kept for a stream, ms (AWS: DynamoDB Streams, 24 hours).
-pub const STREAM_KEPT_MS: u64 = 24 * 3600 * 1000;
 
 /// A global index of a table.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -238,14 +217,6 @@ impl TableRecord {
     /// `LatestStreamLabel`: when the latest stream was turned on, in ISO 8601.
     pub fn stream_label(&self) -> Option<String> {
         self.stream_ms.map(iso_label)
-    }
-
-    /// True when changes are kept for a stream, which may be off already.
-    pub fn keeps_changes(&self, now_ms: u64) -> bool {
-        let kept = |stream: &StreamRecord| {
-            stream.off_ms.is_none_or(|off| off.saturating_add(STREAM_KEPT_MS) > now_ms)
-        };
-        self.streams.iter().any(kept)
     }
 
     /// True while partitions are still to be filled from an archive.
@@ -428,6 +399,9 @@ pub struct RegionState {
     /// For each global table whose name was taken here, the last generation that was declined.
     #[serde(with = "stored::id_map", default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) declined: BTreeMap<TableId, u64>,
+    /// The interval at which the shards of new streams roll over; none before `Command::RollShards`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) shard_interval_ms: Option<u64>,
 }
 
 stored::stored!(RegionState);

@@ -207,6 +207,7 @@ impl RegionState {
         partition: PartitionId,
         at_ms: u64,
     ) -> CommandResult {
+        let shard_interval_ms = self.shard_interval_ms;
         let table = self.table_mut(id)?;
         let Some(restore) = &mut table.restore else { return Ok(Done::Table(id)) };
         restore.pending.retain(|one| *one != partition);
@@ -222,7 +223,7 @@ impl RegionState {
         definition.ttl = definition.ttl.or(later.ttl);
         note_times(table, &definition, at_ms);
         table.definition = definition;
-        table.follow_stream(at_ms);
+        table.follow_stream(at_ms, shard_interval_ms);
         if later.recovery_days.is_some() {
             table.own.change(&LocalChange::Recovery(later.recovery_days), at_ms)?;
         }

@@ -265,6 +265,9 @@ impl RegionState {
         let split = table.splits.get_mut(&parent.id).ok_or(Refusal::PartitionNotFound)?;
         split.sealed = Some(sealed);
         let children = split.children;
+        if table.streams.iter().any(|stream| stream.rollover.is_some()) {
+            table.births_ms.extend(children.map(|child| (child, sealed.at_ms.saturating_add(1))));
+        }
         for list in [&mut table.partitions, &mut table.streamless] {
             if let Some(at) = list.iter().position(|id| *id == parent.id) {
                 list.splice(at..=at, children);
@@ -288,7 +291,9 @@ impl RegionState {
         if record.stage != Stage::Retired || self.ancestors(record).next().is_some() {
             return Err(Refusal::SplitBusy);
         }
-        self.table_mut(record.table)?.splits.remove(&id);
+        let table = self.table_mut(record.table)?;
+        table.splits.remove(&id);
+        table.births_ms.remove(&id);
         self.partitions.remove(&id);
         Ok(Done::Changed)
     }

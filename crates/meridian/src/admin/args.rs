@@ -4,6 +4,7 @@ use super::archive_args::{ArchiveCommand, BackupCommand, RestoreArgs, TableComma
 use super::compare_args::CompareCommand;
 use super::faults::FaultCommand;
 use super::identity_args::{GroupCommand, HolderCommand, KeyCommand, PolicyCommand, RoleCommand};
+use super::trigger_args::TriggerCommand;
 use crate::cli::span;
 use clap::{Args, Subcommand};
 use std::path::PathBuf;
@@ -20,7 +21,7 @@ pub struct AdminArgs {
     /// MERIDIAN_ADMIN_SECRET_FILE are then ignored.
     #[arg(long, global = true, help_heading = ADMIN, value_name = "URL", conflicts_with = "cluster")]
     pub endpoint: Vec<String>,
-    /// Contact only this region; required by archive, restore, backup, table swap, table drop and partition split if there are several.
+    /// Contact only this region; required by archive, restore, backup, table swap, table drop, trigger create and partition split if there are several.
     #[arg(long = "in", global = true, help_heading = ADMIN, value_name = "REGION")]
     pub in_region: Option<String>,
     /// The file that contains the cluster secret [default: $MERIDIAN_ADMIN_SECRET_FILE].
@@ -104,6 +105,9 @@ pub enum AdminCommand {
     /// Add, drain, remove or restart a node.
     #[command(subcommand)]
     Node(NodeCommand),
+    /// Deliver the streams of tables to HTTP endpoints or Lambda functions.
+    #[command(subcommand)]
+    Trigger(TriggerCommand),
     /// Inject, list and stop faults.
     #[command(subcommand)]
     Fault(FaultCommand),
@@ -156,7 +160,7 @@ impl AdminCommand {
             Archive(_) | Restore(_) | Backup(_) | Table(_) | Partition(_) | DebugBundle { .. } => {
                 true
             }
-            Compare(_) | Operations { .. } => true,
+            Compare(_) | Operations { .. } | Trigger(_) => true,
             Node(command) => !matches!(command, NodeCommand::Start { .. }),
             ClusterFile | Cluster(_) | Upgrade(_) | Region(_) | Fault(_) => false,
             User(_) | Group(_) | Role(_) | Policy(_) | Key(_) => false,

@@ -29,6 +29,8 @@ mod show;
 mod status;
 mod tables;
 mod top;
+mod trigger_args;
+mod triggers;
 mod verify;
 
 pub use args::AdminArgs;
@@ -99,6 +101,7 @@ pub async fn run(args: &AdminArgs, shell: &Shell) -> anyhow::Result<()> {
         AdminCommand::Restore(args) => restore::restore(&cluster, args).await?,
         AdminCommand::Backup(command) => return backups::run(&cluster, command, shell).await,
         AdminCommand::Table(command) => tables::run(&cluster, command).await?,
+        AdminCommand::Trigger(command) => triggers::run(&cluster, command).await?,
         AdminCommand::Partition(command) => partitions::run(&cluster, command).await?,
         AdminCommand::Compare(command) => return compare::run(&cluster, command, shell).await,
         AdminCommand::User(command) => identities::holder(&cluster, "user", command).await?,

@@ -192,8 +192,10 @@ impl Summary {
             show::rows(&mut output, name).for_each(|line| *line = json!({column: line}));
         }
         // The concerns already have the errors, which are too long for a column.
-        for row in show::rows(&mut output, "backups").filter_map(Value::as_object_mut) {
-            row.retain(|column, _| !column.ends_with("_error"));
+        for list in ["backups", "triggers"] {
+            for row in show::rows(&mut output, list).filter_map(Value::as_object_mut) {
+                row.retain(|column, _| !column.ends_with("error"));
+            }
         }
         output["tables"] = json!(self.status.as_ref().map(replicas::tables).unwrap_or_default());
         let Some(status) = &self.status else { return output };

@@ -12,6 +12,7 @@
 use super::items::{Segment, Write};
 use super::now_ms;
 use super::pair::Pair;
+use super::service::Backoff;
 use super::shards::{Position, Shards};
 use super::state::State;
 use super::streams::{ShardReader, list_shards};
@@ -31,6 +32,10 @@ pub async fn first_checkpoints(pair: &Pair, stream: &str) -> anyhow::Result<Shar
     let listing = list_shards(&pair.source.service, stream).await?;
     let mut shards = Shards::before_copy(&listing.shards, began_ms);
     let ready = Vec::from_iter(shards.ready().cloned());
+    let is_parent =
+        |id: &String| ready.iter().any(|it| shards.by_id[it].parent.as_ref() == Some(id));
+    let parents = listing.shards.iter().filter(|shard| is_parent(&shard.id));
+    try_join_all(parents.map(|shard| await_end(pair, stream, &shard.id))).await?;
     let found = try_join_all(ready.iter().map(|id| recent_record(pair, stream, id))).await?;
     for (id, sequence_number) in ready.iter().zip(found) {
         if let Some(sequence_number) = sequence_number {
@@ -38,6 +43,21 @@ pub async fn first_checkpoints(pair: &Pair, stream: &str) -> anyhow::Result<Shar
         }
     }
     Ok(shards)
+}
+
+/// A shard can be listed as closed while its last write is in flight, and the copy must begin after that write.
+async fn await_end(pair: &Pair, stream: &str, shard: &str) -> anyhow::Result<()> {
+    let _permit = pair.page_permit().await;
+    let mut reader = ShardReader::new(&pair.source.service, stream, shard, None);
+    let mut backoff = Backoff::default();
+    reader.seek_latest().await?;
+    loop {
+        reader.next_page().await?;
+        if reader.has_ended {
+            return Ok(());
+        }
+        backoff.wait(anyhow::anyhow!("shard {shard} is closed, but does not end")).await?;
+    }
 }
 
 async fn recent_record(pair: &Pair, stream: &str, shard: &str) -> anyhow::Result<Option<String>> {

@@ -16,7 +16,6 @@
 mod command;
 mod compare;
 mod copy;
-mod credentials;
 mod decode;
 mod finish;
 mod follow;
@@ -30,9 +29,11 @@ mod state;
 mod streams;
 mod tables;
 
+use meridian_base::Clock;
+use meridian_replica::options::SystemClock;
+
 pub use command::{MigrateArgs, run};
 
 fn now_ms() -> u64 {
-    let elapsed = std::time::UNIX_EPOCH.elapsed().unwrap_or_default();
-    u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX)
+    SystemClock.now_ms()
 }

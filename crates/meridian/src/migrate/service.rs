@@ -7,7 +7,7 @@
 //!
 //! Tested below, and through a faulty proxy by `tests/operations/migration/test_migrate.py`.
 
-use super::credentials::Credentials;
+use crate::aws_credentials::{Credentials, REJECTED_KEY};
 use anyhow::Context;
 use bytes::Bytes;
 use http_body_util::Full;
@@ -38,7 +38,6 @@ const TRANSIENT: [&str; 6] = [
     "ThrottlingException",
     "TransactionConflictException",
 ];
-const REJECTED_KEY: [&str; 2] = ["ExpiredTokenException", "UnrecognizedClientException"];
 
 /// How to reach one side.
 #[derive(Debug, Clone)]

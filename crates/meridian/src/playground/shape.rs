@@ -203,6 +203,7 @@ impl Shape {
             archive: Some(archive),
             restore_bytes_per_s_max: 0,
             archive_interval_s: None,
+            destinations: std::collections::BTreeMap::new(),
             vaults: std::collections::BTreeMap::new(),
             backup_memory_bytes: None,
             bucket_dir: Some(buckets),

@@ -57,10 +57,12 @@ impl Node {
             },
             versions,
             compared,
+            triggers,
         ) = tokio::join!(
             observe_region(self, &Scope::All),
             self.versions(&global),
-            comparisons::for_status(self)
+            comparisons::for_status(self),
+            meridian_delivery::progress::of_region(self)
         );
         let nodes = global
             .nodes()
@@ -126,6 +128,7 @@ impl Node {
         ClusterStatus {
             backups: crate::backup_plans::protection::list(self),
             archive_failures: archive_failures.collect(),
+            triggers,
             incomplete_regions: self.incomplete_regions(),
             cluster_id: global.cluster().map(|cluster| cluster.id.clone()),
             feature_level: Some(global.feature_level().0),

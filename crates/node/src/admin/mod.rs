@@ -28,7 +28,9 @@ use async_trait::async_trait;
 use meridian_admin::backend::{AdminBackend, AdminCall, AdminError};
 use meridian_admin::types::UntimedFaults;
 use meridian_admin::{Body, Empty};
+use meridian_control::feature_level::Feature;
 use meridian_control::health::ProbeHealth;
+use meridian_delivery::triggers;
 use serde_json::Value;
 
 impl Node {
@@ -107,6 +109,11 @@ impl AdminBackend for Node {
             AdminCall::VaultContents { vault } => self.list_archive(Some(vault)).await?.to_json(),
             AdminCall::Backups => backup_plans::list_backups(self).to_json(),
             AdminCall::CopyBackup(request) => backup_plans::copy(self, request).await?.to_json(),
+            AdminCall::Triggers => triggers::list(&self.control.global_state()).to_json(),
+            AdminCall::ChangeTrigger(call) => {
+                let global = self.replication.confirmed_state_with(Feature::Delivery).await?;
+                triggers::change(&self.delivery, &global, *call).await?.to_json()
+            }
             AdminCall::BackupPlans => backup_plans::list_plans(self).to_json(),
             AdminCall::PreviewPlan(plan) => backup_plans::preview(self, &plan).await?.to_json(),
             AdminCall::ApplyPlan(request) => backup_plans::apply(self, *request).await?.to_json(),

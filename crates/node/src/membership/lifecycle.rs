@@ -32,6 +32,7 @@ pub async fn run(node: Arc<Node>) {
             node.hosting.group(GroupId::Region).is_some_and(|group| group.leading().is_some());
         if leads {
             node.restore_feature_level().await;
+            crate::streams::enable_rollover(&node).await;
         }
         if !leads || !node.control.global_state().is_fenced() {
             continue;

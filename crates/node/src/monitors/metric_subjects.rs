@@ -4,9 +4,10 @@
 
 use crate::node::Node;
 use meridian_base::NodeId;
+use meridian_delivery::subscription::KINESIS;
 
 impl Node {
-    /// False if a label names a table, index, replica, region or node that was deleted or removed.
+    /// False if a label names a table, index, trigger, replica, region or node that was deleted or removed.
     pub fn has_metric_subject(&self, series: &metrics::Key) -> bool {
         let (region, global) = (self.control.region_state(), self.control.global_state());
         let table_label = series.labels().find(|label| label.key() == "table");
@@ -14,6 +15,12 @@ impl Node {
         series.labels().all(|label| match (label.key(), label.value()) {
             ("table", _) => table.is_some(),
             ("index", name) => table.is_some_and(|table| table.index(name).is_some()),
+            ("trigger", KINESIS) => table.is_some_and(|table| table.live_kinesis().is_some()),
+            ("trigger", name) => global
+                .triggers()
+                .get(name)
+                .zip(table)
+                .is_some_and(|(it, table)| it.source.table == table.name),
             ("origin", name) => {
                 table.and_then(|table| global.tables().get(&table.name)?.status_in(name)).is_some()
             }

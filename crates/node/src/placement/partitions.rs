@@ -25,6 +25,7 @@ use meridian_control::changes::Changed;
 use meridian_control::feature_level::Feature;
 use meridian_control::region::{Catalog, PartitionRecord, Stage, TableRecord};
 use meridian_control::table::TableStatus;
+use meridian_delivery::supervisor::DeliverySupervisor;
 use meridian_partition::ConsumerView;
 use meridian_partition::{Evaluator, PartitionReplica, PartitionSpec};
 use meridian_raft::machine::StateMachine;
@@ -414,14 +415,23 @@ fn start_tasks(node: &Arc<Node>, hosted: &Arc<HostedPartition>) {
     let indexes = factory(&node.context, Indexing::new);
     let stream = factory(&node.context, StreamConsumer::new);
     let archive = factory(&node.archive, ArchiveSupervisor::new);
+    let triggers = factory(&node.delivery, DeliverySupervisor::new);
     let (source, recovery) =
         (factory(&node.replication, Source::new), factory(node, Recovery::new));
     let mut tasks = if hosted.strong.is_some() {
-        steward_tasks::start(&node.context, hosted, vec![indexes, stream, archive]);
+        steward_tasks::start(&node.context, hosted, vec![indexes, stream, triggers, archive]);
         // The source has no regions to send to, and only trims the change log.
         vec![source, recovery]
     } else {
-        vec![source, indexes, factory(&node.replication, Expiry::new), stream, archive, recovery]
+        vec![
+            source,
+            indexes,
+            factory(&node.replication, Expiry::new),
+            stream,
+            triggers,
+            archive,
+            recovery,
+        ]
     };
     if hosted.spec.partition.is_cluster_wide() {
         tasks.push(factory(node, StrongLeader::new));

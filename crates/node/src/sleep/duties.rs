@@ -3,7 +3,7 @@
 
 use super::freezes;
 use crate::node::Node;
-use meridian_base::{Hlc, NodeId, TableId};
+use meridian_base::{Hlc, NodeId, Position, TableId};
 use meridian_control::feature_level::Feature;
 use meridian_control::global::GlobalState;
 use meridian_control::region::{RegionState, Stage};
@@ -43,6 +43,10 @@ impl<'n> Duties<'n> {
             && !freezes::is_due(self.node, &self.global, spec.table, marks)
     }
 
+    pub fn is_delivered(&self, spec: &PartitionSpec, marks: &Marks, end: Position) -> bool {
+        meridian_delivery::subscription::is_delivered(&self.global, &self.region, spec, marks, end)
+    }
+
     fn table_lets_sleep(&self, spec: &PartitionSpec, marks: &Marks, newest: Hlc) -> bool {
         let Some(table) = self.region.table_by_id(spec.table) else { return false };
         let Some(record) = self.region.partitions().get(&spec.partition) else { return false };
@@ -69,6 +73,7 @@ impl<'n> Duties<'n> {
         let at_ms = if led { now_ms } else { now_ms.saturating_sub(OTHERS_GRACE_MS) };
         sleeping.is_due(table, at_ms)
             || sleeping.settings != TableSettings::of(table)
+            || !self.is_delivered(&sleeping.spec, &sleeping.marks(), sleeping.position)
             || !self.table_lets_sleep(&sleeping.spec, &sleeping.marks(), sleeping.newest)
     }
 

@@ -129,6 +129,7 @@ pub async fn sleep_idle_partitions(node: &Arc<Node>, idle: &mut Idle, idle_min: 
     let unused = led.into_iter().filter(|one| {
         let (header, marks) = one.replica.state();
         let is_idle = idle.since(one) >= min(one)
+            && duties.is_delivered(&one.spec, &marks, header.position)
             && duties.let_sleep(&one.spec, &marks, one.sleep_state.newest(&header));
         one.sleep_state.set_idle(is_idle);
         is_idle && one.tasks.can_sleep() && !one.sleep_state.is_kept_awake()

@@ -12,6 +12,8 @@ use crate::node::Node;
 use futures_util::future::{BoxFuture, pending, select_all};
 use meridian_base::PartitionId;
 use meridian_control::region::Stage;
+use meridian_delivery::progress::has_recent_discard;
+use meridian_delivery::subscription::is_delivered;
 use meridian_raft::rt;
 use meridian_replica::partitions::hosting::HostedPartition;
 use overdue::Overdue;
@@ -79,7 +81,14 @@ pub async fn run(node: Arc<Node>) {
             let job = match record.stage {
                 Stage::Active => policy.cause(&node, &state, record, &hosted).map(Job::Split),
                 Stage::Splitting => Some(Job::Conclude),
-                Stage::Retired => state.may_remove(record, now_ms).then_some(Job::Remove),
+                Stage::Retired => {
+                    let (global, (header, marks)) =
+                        (node.control.global_state(), hosted.replica.state());
+                    let is_due = state.may_remove(record, now_ms)
+                        && !has_recent_discard(&marks, now_ms)
+                        && is_delivered(&global, &state, &hosted.spec, &marks, header.position);
+                    is_due.then_some(Job::Remove)
+                }
                 Stage::Pending => None,
             };
             let Some(job) = job else { continue };

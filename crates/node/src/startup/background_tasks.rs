@@ -68,6 +68,13 @@ pub fn start(node: &Arc<Node>) {
     node.spawn_restartable("encryption", node, |node, _| rewrite::watch(node));
     node.spawn_restartable("identities", node, |node, _| identities::follow(node));
     node.spawn_restartable("identity upkeep", node, |node, _| identities::maintain(node));
+    // Triggers and Kinesis destinations.
+    node.spawn_restartable("trigger metrics", context, |node, _| {
+        meridian_delivery::progress::publish(node)
+    });
+    node.spawn_restartable("kinesis destinations", &node.delivery, |delivery, _| {
+        meridian_delivery::kinesis::complete_transitions(delivery)
+    });
     // Backup.
     node.spawn_restartable("backup cleanup", archive, cleaner::run);
     node.spawn_restartable("bundle cleanup", archive, meridian_backup::bundles::sweeper::run);

@@ -3,6 +3,7 @@
 use meridian_archive::MasterKey;
 use meridian_backup::archive::{ArchiveOptions, Vault};
 use meridian_backup::buckets::Buckets;
+use meridian_delivery::destination::Destination;
 use meridian_replica::options::Options;
 use std::collections::BTreeMap;
 use std::ops::{Deref, DerefMut};
@@ -15,6 +16,8 @@ pub struct NodeOptions {
     /// The buckets of exports and imports.
     pub buckets: Buckets,
     pub vaults: BTreeMap<String, Vault>,
+    /// Where triggers and Kinesis destinations may deliver.
+    pub destinations: BTreeMap<String, Destination>,
     /// Opens the keys by which the data is encrypted; none leaves it as it is.
     pub master_key: Option<MasterKey>,
     /// The same for the tables that name one of them. They need a master key.

@@ -29,6 +29,7 @@ use meridian_base::{Clock, GroupId, NodeId, boxed};
 use meridian_control::feature_level::Feature;
 use meridian_control::global::GlobalState;
 use meridian_control::region::RegionState;
+use meridian_delivery::destination::Delivery;
 use meridian_raft::heartbeats::Heartbeats;
 use meridian_raft::machine::StateMachine;
 use meridian_raft::{Group, GroupOptions, Timing, rt};
@@ -124,7 +125,15 @@ impl Node {
         options: NodeOptions,
         listener: Listener,
     ) -> Result<Arc<Node>, StartError> {
-        let NodeOptions { mut options, archive, buckets, vaults, master_key, named_keys } = options;
+        let NodeOptions {
+            mut options,
+            archive,
+            buckets,
+            vaults,
+            destinations,
+            master_key,
+            named_keys,
+        } = options;
         let key_names = named_keys.keys().cloned().collect();
         stores::check_access(&options)?;
         // This must precede opening any store: without its keys, all data appears damaged.
@@ -234,6 +243,7 @@ impl Node {
         let node = Arc::new(Node {
             replication: Arc::new(Replication { node: Arc::clone(&context), regions }),
             archive: Arc::new(Archive::new(Arc::clone(&context), archive, buckets, vaults)),
+            delivery: Arc::new(Delivery { node: Arc::clone(&context), destinations }),
             identities: known_keys,
             table_keys: TableKeys::new(key_names, keys.numbers()),
             comparisons: crate::comparison::state::Comparisons::open(&context.options),

@@ -2,6 +2,7 @@
 
 mod backup;
 mod comparison;
+mod delivery;
 mod faults;
 pub(crate) mod harness;
 mod membership;

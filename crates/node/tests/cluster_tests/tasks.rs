@@ -66,6 +66,7 @@ async fn admin_tasks_lists_all_tasks_and_a_stop_ends_them() {
         "hot partitions",
         "identities",
         "identity upkeep",
+        "kinesis destinations",
         "liveness rounds",
         "log trimming",
         "peer addresses",
@@ -89,10 +90,12 @@ async fn admin_tasks_lists_all_tasks_and_a_stop_ends_them() {
         "splits",
         "start report",
         "state changes",
+        "trigger metrics",
         "vault copies",
         "wake",
     ];
-    let of_leader = ["backups", "indexes", "replication", "stream", "time to live", "transactions"];
+    let of_leader =
+        ["backups", "indexes", "replication", "stream", "time to live", "transactions", "triggers"];
     let expected: BTreeSet<&str> = of_node.into_iter().chain(of_leader).collect();
     let folder = tempfile::tempdir().unwrap();
     let node = start(folder.path(), &Arc::new(AtomicU64::new(u64::MAX))).await;

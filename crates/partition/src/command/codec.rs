@@ -57,6 +57,7 @@ const DROP_TOKEN_RECORD: u8 = 22;
 const SEAL: u8 = 23;
 const RESEND_LIMIT: u8 = 24;
 const GENERATIONS: u8 = 25;
+const CHECKPOINT: u8 = 26;
 
 /// The flags of an item mutation. Old commands never set `NO_TOMBSTONE`.
 const HAS_ORIGIN: u8 = 1;
@@ -295,6 +296,10 @@ impl Note {
                 out.push(GENERATIONS);
                 generations.encode(out);
             }
+            Note::Checkpoint(entry) => {
+                out.push(CHECKPOINT);
+                entry.encode(out);
+            }
             Note::ResendLimit(limit) => {
                 out.push(RESEND_LIMIT);
                 limit.encode(out);
@@ -337,6 +342,7 @@ impl Note {
             DROP_CURSOR => Note::DropCursor { reader: read_reader(reader)? },
             RECEIVED => Note::Received(Received::decode(reader)?),
             GENERATIONS => Note::Generations(crate::generations::Generations::decode(reader)?),
+            CHECKPOINT => Note::Checkpoint(crate::checkpoint::CheckpointEntry::decode(reader)?),
             RESEND_LIMIT => Note::ResendLimit(Received::decode(reader)?),
             FORGET_REGION => Note::ForgetRegion {
                 region: u16::try_from(reader.var()?).map_err(|_| DecodeError::Unknown("region"))?,

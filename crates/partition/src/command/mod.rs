@@ -166,6 +166,8 @@ pub enum Note {
     ResendLimit(Received),
     /// Replaces [`crate::Marks::generations`]. Requires feature level 3.
     Generations(crate::generations::Generations),
+    /// Requires feature level 3.
+    Checkpoint(crate::checkpoint::CheckpointEntry),
 }
 
 /// An item's new state.

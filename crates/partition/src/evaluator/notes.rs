@@ -9,6 +9,7 @@
 
 use super::Evaluator;
 use crate::PartitionError;
+use crate::checkpoint::CheckpointEntry;
 use crate::command::{Mutation, Note};
 use crate::generations::{Generations, Link};
 use crate::header::{Consumer, Header};
@@ -50,6 +51,13 @@ impl Evaluator {
         });
         let is_obsolete = self.marks.seal.is_some() || self.marks.has_superseded(&received);
         (news && !is_obsolete).then(|| self.note(Note::Received(received)))
+    }
+
+    /// Advances or deletes a checkpoint. Returns `None` if that changes nothing.
+    pub fn checkpoint(&mut self, entry: CheckpointEntry) -> Option<Sequence> {
+        let stored = self.marks.checkpoints.get(&entry.0).copied();
+        let changes = entry.1.map_or(stored.is_some(), |next| Some(next) > stored);
+        changes.then(|| self.note(Note::Checkpoint(entry)))
     }
 
     /// Records the generations of the table's replicas. Returns `None` unless they are newer.

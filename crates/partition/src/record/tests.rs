@@ -109,6 +109,7 @@ fn marks() -> Marks {
         }),
         fed: BTreeMap::new(),
         resend_limits: BTreeMap::new(),
+        checkpoints: Default::default(),
         generations: Default::default(),
     }
 }
@@ -118,6 +119,27 @@ fn marks_with_generations_match_their_sample() {
     let generations = crate::Generations { revision: 9, of: [(1, 0), (2, 7)].into() };
     let marks = Marks { resend_limits: marks().received, generations, ..marks() };
     let sample = include_bytes!("../../samples/marks.v5.bin");
+    assert_eq!(marks.encode(), sample);
+    assert_eq!(Marks::decode(sample), Ok(marks));
+}
+
+#[test]
+fn marks_with_checkpoints_match_their_sample() {
+    use crate::{Checkpoint, CheckpointKey, Subscriber};
+    let mut marks = Marks::decode(include_bytes!("../../samples/marks.v5.bin")).unwrap();
+    let key = |subscriber| CheckpointKey { region: 1, subscriber };
+    let advanced = Checkpoint {
+        position: Position(9),
+        has_passed_ancestors: true,
+        discarded: 3,
+        discarded_ms: 5,
+    };
+    marks.checkpoints = [
+        (key(Subscriber::Trigger(7)), advanced),
+        (key(Subscriber::Kinesis(8)), Checkpoint::default()),
+    ]
+    .into();
+    let sample = include_bytes!("../../samples/marks.v6.bin");
     assert_eq!(marks.encode(), sample);
     assert_eq!(Marks::decode(sample), Ok(marks));
 }

@@ -445,6 +445,7 @@ impl Staged {
             | Note::Received(_)
             | Note::ResendLimit(_)
             | Note::Generations(_)
+            | Note::Checkpoint(_)
             | Note::ForgetRegion { .. }
             | Note::Freeze { .. }
             | Note::Indexed { .. }

@@ -28,6 +28,10 @@ pub enum Planted {
     ForgottenParent,
     /// A child updates an index without waiting for its parent.
     EarlyIndexHandover,
+    /// A child invokes a trigger without waiting for its parent.
+    EarlyTriggerHandover,
+    /// A new leader continues a trigger at the end of the change log.
+    SkippedDelivery,
     /// A child is opened while its parent still owns the items.
     EarlyChild,
     /// A child without a Raft log is deleted as a leftover.
@@ -92,6 +96,8 @@ pub struct Knobs {
     pub feature_level: Option<u32>,
     /// Fixes the cost of the point requests that a node admits at a time.
     pub point_cost_max: Option<u64>,
+    /// Replaces the interval at which stream shards roll over.
+    pub shard_interval_ms: Option<u64>,
 }
 
 thread_local! {

@@ -411,6 +411,9 @@ async fn on_replica(
         ItemRequest::Changes(after, limit) => {
             hosted.changes(*after, *limit).await.map(ItemAnswer::Changes)
         }
+        ItemRequest::CloseShard(end_ms) => {
+            hosted.close_shard(*end_ms).await.map(ItemAnswer::ShardClosed)
+        }
         // Answered before it comes here.
         ItemRequest::Token(_) | ItemRequest::Lease(_) => Err(Refused::Retry),
     }

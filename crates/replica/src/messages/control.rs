@@ -47,6 +47,8 @@ pub enum ControlRequest {
     ObserveAwake,
     /// The same for those that have the sender as a member, and for the region group. Requires protocol version 5.
     ObserveShared,
+    /// Report the progress of triggers and Kinesis destinations. Requires `Feature::Delivery`.
+    Deliveries,
     /// Carry out a change of a group that you lead.
     Step(GroupStep),
     Regions(RegionsRequest),
@@ -135,6 +137,10 @@ pub enum StewardOrder {
     Cursor(Vec<u8>, u64),
     Drop(Vec<u8>),
     CloseCommitTime,
+    /// Requires `Feature::Delivery`.
+    Checkpoint(Vec<u8>),
+    /// Any replica may send this, and is not appointed by it. Requires `Feature::ShardRollover`.
+    LogCommitTime,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -144,6 +150,23 @@ pub struct StewardAnswer {
     pub is_changed: bool,
     /// The closed commit time in ms, and its position.
     pub closed: Option<(u64, u64)>,
+}
+
+/// The progress of a trigger or a Kinesis destination, as one replica of a partition knows it.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DeliveryProgress {
+    pub table: String,
+    pub name: String,
+    pub partition: u64,
+    /// That of the checkpoint.
+    pub position: u64,
+    /// The number of changes after it.
+    pub backlog: u64,
+    /// The age of the first of them.
+    pub lag_ms: u64,
+    pub discarded: u64,
+    pub discarded_ms: u64,
+    pub error: Option<String>,
 }
 
 /// The response to `Join`.
@@ -319,6 +342,7 @@ pub enum ControlAnswer {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         archive_failure: Option<String>,
     },
+    Deliveries(Vec<DeliveryProgress>),
     /// The node does not lead the group; the leader, where it knows one.
     NotLeader {
         hint: Option<u64>,

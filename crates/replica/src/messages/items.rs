@@ -54,6 +54,8 @@ pub enum ItemRequest {
     Stamped(Vec<Key>),
     /// Read so many changes after a position, for a stream.
     Changes(Position, usize),
+    /// Rule out further changes with a commit time before this one, in ms. Requires `Feature::ShardRollover`.
+    CloseShard(u64),
     /// Note that a client's token is used by a transaction, or is not any more.
     Token(TokenUse),
     /// Give tokens of a throughput limit.
@@ -67,6 +69,7 @@ impl ItemRequest {
             ItemRequest::Get(..)
             | ItemRequest::Page(..)
             | ItemRequest::Stamped(_)
+            | ItemRequest::CloseShard(_)
             | ItemRequest::Changes(..) => true,
             // Repeating it does no harm.
             ItemRequest::Token(_) | ItemRequest::Lease(_) => true,
@@ -86,6 +89,7 @@ impl ItemRequest {
             ItemRequest::Transact(step) => step.writes().is_some(),
             ItemRequest::Replicate(..)
             | ItemRequest::IndexBatch(_)
+            | ItemRequest::CloseShard(_)
             | ItemRequest::Changes(..)
             | ItemRequest::Token(_)
             | ItemRequest::Lease(_) => false,
@@ -173,6 +177,8 @@ pub enum ItemAnswer {
     Leased(Milli),
     /// To a reading of changes.
     Changes(ChangesAnswer),
+    /// A position after which the shard has no change; none while the leader's clock is before its end.
+    ShardClosed(Option<Position>),
 }
 
 impl ItemAnswer {
@@ -250,6 +256,10 @@ pub fn encode_request(to: Destination, request: &ItemRequest) -> Vec<u8> {
         ItemRequest::Token(used) => {
             out.push(7);
             used.encode(&mut out);
+        }
+        ItemRequest::CloseShard(end_ms) => {
+            out.push(11);
+            put_var(&mut out, *end_ms);
         }
         ItemRequest::Changes(after, limit) => {
             out.push(8);
@@ -331,6 +341,7 @@ pub fn decode_request(bytes: &[u8]) -> Result<(Destination, ItemRequest), Decode
             let after = Position(reader.var()?);
             ItemRequest::Changes(after, usize::try_from(reader.var()?).unwrap_or(usize::MAX))
         }
+        11 => ItemRequest::CloseShard(reader.var()?),
         _ => return Err(DecodeError::Unknown("request")),
     };
     Ok((to, request))
@@ -443,6 +454,10 @@ pub fn encode_answer_after(
             out.push(9);
             put_var(&mut out, u64::try_from(*given).unwrap_or(0));
         }
+        Ok(ItemAnswer::ShardClosed(end)) => {
+            out.push(11);
+            put_var(&mut out, end.map_or(0, |it| it.next().0));
+        }
         Ok(ItemAnswer::Changes(answer)) => {
             out.push(8);
             put_var(&mut out, answer.kept_after.0);
@@ -506,6 +521,7 @@ fn read_answer(reader: &mut Reader<'_>) -> Result<Result<ItemAnswer, Refused>, D
             let records = records.collect::<Result<_, _>>()?;
             Ok(ItemAnswer::Changes(ChangesAnswer { kept_after, end, records }))
         }
+        11 => Ok(ItemAnswer::ShardClosed(reader.var()?.checked_sub(1).map(Position))),
         16 => {
             let hint = reader.var()?;
             Err(Refused::NotLeader { hint: (hint != 0).then_some(NodeId(hint)) })

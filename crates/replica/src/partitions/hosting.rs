@@ -199,6 +199,19 @@ impl HostedPartition {
         Ok(ChangesAnswer { kept_after, end, records })
     }
 
+    /// Returns a position after which no change has a commit time before `end_ms`; none while the leader's clock is earlier.
+    #[boxed]
+    pub async fn close_shard(&self, end_ms: u64) -> Result<Option<Position>, Refused> {
+        if self.replica.header().committed_ms < end_ms {
+            self.order(Order::LogCommitTime).await.map_err(|refused| match refused {
+                Refused::NotLeader { .. } if self.strong.is_none() => refused,
+                _ => Refused::Retry,
+            })?;
+        }
+        let header = self.replica.header();
+        Ok((header.committed_ms >= end_ms).then_some(header.position))
+    }
+
     /// How far a reader of the change log is done with it; none where it does not read.
     pub fn cursor(&self, reader: Consumer) -> Option<Position> {
         self.replica.marks().cursors.get(&reader).copied()

@@ -36,7 +36,10 @@ impl Load {
                     self.count(writes, |one| one.key.encode().into_bytes());
                 }
             }
-            ItemRequest::Changes(..) | ItemRequest::Token(_) | ItemRequest::Lease(_) => {}
+            ItemRequest::CloseShard(_)
+            | ItemRequest::Changes(..)
+            | ItemRequest::Token(_)
+            | ItemRequest::Lease(_) => {}
         }
     }
 

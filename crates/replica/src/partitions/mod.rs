@@ -1,6 +1,7 @@
 //! The open replicas of partitions: their registry, state machine, write pipeline and read barrier.
 
 pub mod barrier;
+mod change_reads;
 mod client_writes;
 pub mod guard;
 pub mod handover_fence;

@@ -18,8 +18,9 @@ use crate::partitions::pipeline::{Order, Work};
 use crate::partitions::strong::TIMEOUT;
 use crate::refused::Refused;
 use bytes::Bytes;
+use meridian_base::codec::Reader;
 use meridian_base::{LogIndex, NodeId, Position, boxed};
-use meridian_partition::{ClosedCommitTime, Consumer};
+use meridian_partition::{CheckpointEntry, ClosedCommitTime, Consumer};
 use meridian_transport::Kind;
 
 impl StewardOrder {
@@ -29,6 +30,12 @@ impl StewardOrder {
             Order::StartConsumer(consumer) => Some(StewardOrder::Start(consumer.encode())),
             Order::Cursor(consumer, at) => Some(StewardOrder::Cursor(consumer.encode(), at.0)),
             Order::DropConsumer(consumer) => Some(StewardOrder::Drop(consumer.encode())),
+            Order::Checkpoint(entry) => {
+                let mut bytes = Vec::new();
+                entry.encode(&mut bytes);
+                Some(StewardOrder::Checkpoint(bytes))
+            }
+            Order::LogCommitTime => Some(StewardOrder::LogCommitTime),
             _ => None,
         }
     }
@@ -83,7 +90,8 @@ impl HostedPartition {
         let Some(strong) = self.strong.as_ref().filter(|_| self.group.leading().is_some()) else {
             return ControlAnswer::NotLeader { hint: None };
         };
-        if !strong.caught_up_voters().contains(&from) || !strong.appoint(region, from) {
+        let appoints = || strong.caught_up_voters().contains(&from) && strong.appoint(region, from);
+        if order != StewardOrder::LogCommitTime && !appoints() {
             return ControlAnswer::Steward(None);
         }
         let mut answer = StewardAnswer { applied: 0, is_changed: false, closed: None };
@@ -98,6 +106,9 @@ impl HostedPartition {
             StewardOrder::Drop(name) => {
                 Consumer::decode(&name).map(|it| Some(Order::DropConsumer(it)))
             }
+            StewardOrder::Checkpoint(bytes) => CheckpointEntry::decode(&mut Reader::new(&bytes))
+                .map(|it| Some(Order::Checkpoint(it))),
+            StewardOrder::LogCommitTime => Ok(Some(Order::LogCommitTime)),
             StewardOrder::CloseCommitTime => {
                 let Ok(closed) = self.ask(Work::CloseCommits).await else {
                     return ControlAnswer::Unknown;

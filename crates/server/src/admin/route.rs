@@ -4,7 +4,7 @@ mod identities;
 
 use super::faults::FaultCall;
 use http::{Method, Uri};
-use meridian_admin::backend::{AdminCall, ArchivedSource, IdentityCall, RestoreKind};
+use meridian_admin::backend::{AdminCall, ArchivedSource, IdentityCall, RestoreKind, TriggerCall};
 use meridian_admin::notice::Notices;
 use meridian_admin::types::CancelRequest;
 use meridian_admin::types::{
@@ -93,6 +93,7 @@ fn reading(path: &[&str], query: &Query<'_>) -> Result<AdminCall, Unroutable> {
         ["admin", "archive"] => query
             .text("vault")
             .map_or(AdminCall::Archived, |vault| AdminCall::VaultContents { vault }),
+        ["admin", "triggers"] => AdminCall::Triggers,
         ["admin", "backups"] => AdminCall::Backups,
         ["admin", "backup-plans"] => AdminCall::BackupPlans,
         ["admin", "identities"] => AdminCall::Identities(IdentityCall::List),
@@ -141,6 +142,15 @@ fn doing(path: &[&str], body: &Value) -> Result<AdminCall, Unroutable> {
         ["admin", "rewrap"] => {
             let RewrapRequest { cluster, region } = Body::from_json(body)?;
             AdminCall::Rewrap { cluster, region }
+        }
+        ["admin", "triggers", "create"] => {
+            AdminCall::ChangeTrigger(Box::new(TriggerCall::Create(Body::from_json(body)?)))
+        }
+        ["admin", "triggers", "update"] => {
+            AdminCall::ChangeTrigger(Box::new(TriggerCall::Update(Body::from_json(body)?)))
+        }
+        ["admin", "triggers", "delete"] => {
+            AdminCall::ChangeTrigger(Box::new(TriggerCall::Delete(Body::from_json(body)?)))
         }
         ["admin", "backups", "copy"] => AdminCall::CopyBackup(Body::from_json(body)?),
         ["admin", "backup-plans", "preview"] => {

@@ -14,6 +14,7 @@
 mod audit;
 mod choices;
 mod comparison;
+mod destinations;
 mod field;
 mod master_key;
 mod named_keys;
@@ -36,6 +37,7 @@ mod vaults;
 use field::{Field, Reading};
 
 pub use choices::{EngineChoice, FailurePolicy, LogFormat};
+pub use destinations::{DestinationConfig, DestinationKind};
 pub use field::{ConfigErrors, FieldDoc, Problem, markdown};
 pub use master_key::{ARCHIVE, ENCRYPTION, KeySettings, KeySource, MasterKeys};
 pub use node::NodeConfig;

@@ -3,6 +3,7 @@
 use super::audit::{self, RawAudit};
 use super::choices::{EngineChoice, FailurePolicy, LogFormat};
 use super::comparison::ComparisonConfig;
+use super::destinations::{self, DestinationConfig};
 use super::field::{Field, Reading};
 use super::master_key::{self, ENCRYPTION, MasterKeys, RawKeys};
 use super::named_keys::{self, RawNamedKey};
@@ -81,6 +82,7 @@ struct RawNodeConfig {
     buckets: Field<BTreeMap<String, String>>,
     bucket_options: Field<BTreeMap<String, String>>,
     vaults: Field<BTreeMap<String, RawVault>>,
+    destinations: Field<BTreeMap<String, toml::Table>>,
     slow_request_ms: Field<u64>,
     trace_endpoint: Field<String>,
     trace_sample_one_in: Field<u64>,
@@ -167,6 +169,7 @@ pub struct NodeConfig {
     /// The interval between uploads to the archive; none for the default.
     pub archive_interval_s: Option<u64>,
     pub vaults: BTreeMap<String, VaultConfig>,
+    pub destinations: BTreeMap<String, DestinationConfig>,
     /// Maximum bytes per second that restores write; 0 for no limit.
     pub restore_bytes_per_s_max: u64,
     /// Memory for restores, exports and archive compaction; none for the default.
@@ -336,6 +339,7 @@ fn validate(raw: RawNodeConfig, kinds: &dyn StoreKinds) -> Result<NodeConfig, Co
     let archive = stores::archive(&mut r, written, kinds);
     let archive_interval_s = r.maybe("archive_interval_s", raw.archive_interval_s);
     r.within("archive_interval_s", archive_interval_s.unwrap_or(1), 1..=60);
+    let destinations = destinations::destinations(&mut r, raw.destinations);
     let vaults = vaults::vaults(&mut r, raw.vaults, archive.as_ref(), kinds);
     let index_read_wait_ms = r.or("index_read_wait_ms", raw.index_read_wait_ms, 0);
     r.within("index_read_wait_ms", index_read_wait_ms, 0..=1000);
@@ -412,6 +416,7 @@ fn validate(raw: RawNodeConfig, kinds: &dyn StoreKinds) -> Result<NodeConfig, Co
             archive,
             archive_interval_s,
             vaults,
+            destinations,
             restore_bytes_per_s_max,
             backup_memory_bytes,
             bucket_dir,

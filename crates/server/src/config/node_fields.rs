@@ -291,6 +291,12 @@ pub const NODE_FIELDS: &[FieldDoc] = &[
         "[Object stores for copies of backups](../operations/vaults.md). Their [options](#object-stores) are not taken from the environment. All nodes must have the same names.",
     ),
     doc(
+        "destinations",
+        "sections `[destinations.NAME]` with `url`, and optionally `kind`, `function`, `streams`, `region`, `profile`, `token_file`, `ca_file`, `timeout_s` and `concurrency`",
+        "none",
+        "[Where triggers and Kinesis destinations may deliver](../operations/triggers.md#destinations). All nodes must have the same names.",
+    ),
+    doc(
         "slow_request_ms",
         "an integer from 0 to 600000",
         "`100`",

@@ -3,7 +3,7 @@
 use super::choices::{FailurePolicy, LogFormat};
 use super::node::{NodeConfig, SLOW_REQUEST_MS_DEFAULT};
 use super::stores::{self, StoreConfig};
-use super::{TraceConfig, audit, master_key, named_keys, vaults};
+use super::{TraceConfig, audit, destinations, master_key, named_keys, vaults};
 use meridian_base::limits::{SPLIT_BYTES_DEFAULT, SPLIT_REQUESTS_PER_SECOND_DEFAULT};
 use std::path::Path;
 
@@ -113,6 +113,7 @@ impl NodeConfig {
         lines.extend(stores::tables(self.archive.as_ref(), &self.buckets, secret));
         lines.extend(named_keys::lines(&self.named_keys, quoted));
         lines.extend(vaults::lines(&self.vaults, quoted, secret));
+        lines.extend(destinations::lines(&self.destinations, quoted));
         lines.extend(self.tls.lines("peers", quoted));
         lines.extend(self.audit.iter().flat_map(|config| audit::lines(config, quoted)));
         lines.push(String::new());

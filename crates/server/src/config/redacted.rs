@@ -18,7 +18,13 @@ const HARMLESS_OPTIONS: [&str; 7] =
 impl NodeConfig {
     /// The version of this binary and the settings, without secrets.
     pub fn redacted(&self) -> Value {
-        redacted(&self.to_toml())
+        let mut shown = self.clone();
+        for destination in shown.destinations.values_mut() {
+            // The path of a webhook is often its secret.
+            destination.url =
+                meridian_client::http::authority(&destination.url).unwrap_or_default();
+        }
+        redacted(&shown.to_toml())
     }
 }
 

@@ -66,6 +66,10 @@ pub const BUGS: &[Bug] = &[
     bug("early-index-handover", Planted::EarlyIndexHandover, &[])
         .splitting(ITEMS)
         .violating("indexes"),
+    bug("early-trigger-handover", Planted::EarlyTriggerHandover, &[Event::Triggers])
+        .splitting(ITEMS)
+        .violating("triggers"),
+    bug("skipped-delivery", Planted::SkippedDelivery, &[Event::Triggers]).violating("triggers"),
     bug("early-child", Planted::EarlyChild, &[]).splitting(REGISTERS),
     bug("newborn-deleted", Planted::NewbornDeleted, &[]).splitting(REGISTERS),
     bug("retired-owner", Planted::RetiredOwner, &[Event::AllNodesReplaced]).splitting(ITEMS),

@@ -167,9 +167,14 @@ impl Plan {
         plan.draw_targeted_faults(Dice::new(seed, TARGETED_STREAM));
         plan.enabled
             .extend(Dice::new(seed, TIME_TO_LIVE_STREAM).chance(250).then_some(Event::TimeToLive));
-        let allows_plans = plan.feature_level == FeatureLevel::LATEST;
-        if allows_plans && Dice::new(seed, xxh64(b"backup plan", 0)).chance(300) {
-            plan.enabled.insert(Event::BackupPlan);
+        for (shape, name) in [
+            (Event::BackupPlan, "backup plan"),
+            (Event::Triggers, "triggers"),
+            (Event::ShardRollover, "rollover"),
+        ] {
+            let is_drawn = Dice::new(seed, xxh64(name.as_bytes(), 0)).chance(300);
+            plan.enabled
+                .extend((is_drawn && plan.feature_level == FeatureLevel::LATEST).then_some(shape));
         }
         plan
     }

@@ -7,7 +7,7 @@ use crate::cluster::faults::targeted::TargetedFaults;
 use crate::cluster::hosts::surroundings::Surroundings;
 use crate::cluster::operator::session::Session;
 use crate::cluster::operator::{
-    backups, failback, nodes, regions, rpo_limit, setup, splits, strong, tables, upgrade,
+    backups, failback, nodes, regions, rpo_limit, setup, splits, strong, tables, triggers, upgrade,
 };
 use crate::cluster::outcome::{Coverage, Outcome};
 use crate::cluster::plan::Plan;
@@ -40,6 +40,7 @@ const CLEANUP_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long the clients go on after the last fault has begun.
 const LOAD_AFTER_FAULTS: Duration = Duration::from_secs(8);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
+const SHARD_INTERVAL_MS: u64 = 15_000;
 /// Unoptimized futures of a node need more than a thread's default.
 const STACK_BYTES: usize = 32 << 20;
 
@@ -67,6 +68,7 @@ fn run_here(seed: u64, Settings { bug, log }: Settings) -> Outcome {
         index_batch_interval: plan.index_batch_interval,
         feature_level: Some(plan.feature_level.0),
         point_cost_max: plan.point_cost_max,
+        shard_interval_ms: plan.enables(Event::ShardRollover).then_some(SHARD_INTERVAL_MS),
     });
     disk::set_sync_ms_max(plan.sync_ms_max);
     disk::set_stalls(false);
@@ -150,6 +152,7 @@ async fn scenario(world: Arc<World>) {
         rt::spawn(tables::restore(Arc::clone(&world), ITEMS, plan.home)),
         rt::spawn(upgrade::run(Arc::clone(&world))),
         rt::spawn(backups::run(Arc::clone(&world))),
+        rt::spawn(triggers::run(Arc::clone(&world))),
     ];
     let mut strong_histories = Vec::new();
     if let Some(table) = plan.strong {
@@ -186,6 +189,7 @@ async fn scenario(world: Arc<World>) {
         routers::await_convergence(&world).await;
         become_healthy(&world).await;
         upgrade::finish(&world).await;
+        triggers::finish(&world).await;
         registers::check(&world, at_home(), REGISTERS, history).await;
         if plan.strong.is_some() {
             registers::check(&world, at_home(), STRONG, strong_history).await;
@@ -220,7 +224,7 @@ async fn become_healthy(world: &Arc<World>) {
 async fn converge(world: &Arc<World>, consumers: &mut [Consumer]) {
     let deadline = rt::now() + CONVERGENCE_TIMEOUT;
     loop {
-        let mut result = contents::check(world).await;
+        let mut result = contents::check(world).await.and_then(|()| triggers::check(world));
         for consumer in &mut *consumers {
             let streamed = consumer.difference().await;
             result =

@@ -48,6 +48,7 @@ pub async fn page(visit: &Visit<'_>) -> Result<Page, Refusal> {
             }
         }
         (consistency::section(visit, region, name, described.as_ref().map_or(&Value::Null, |all| &all.0)))
+        div #triggers data-live { (super::triggers::section(visit, region, name)) }
         div #partitions data-live { (partitions) }
     };
     let controls = html! {

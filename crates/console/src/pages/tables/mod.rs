@@ -5,6 +5,7 @@
 mod consistency;
 pub mod detail;
 mod heat_map;
+mod triggers;
 
 use super::format::{self, UNKNOWN, count, known, plural};
 use super::layout::{Page, Section};

@@ -132,15 +132,12 @@ async fn a_tenant_reaches_no_item_of_another_one_by_any_operation() {
     served.cluster.stop().await;
 }
 
-const NOT_BUILT: [Operation; 8] = [
+const NOT_BUILT: [Operation; 5] = [
     Operation::CancelBulkOperation,
     Operation::DescribeBulkOperation,
-    Operation::DisableKinesisStreamingDestination,
-    Operation::EnableKinesisStreamingDestination,
     Operation::ListBulkOperations,
     Operation::SearchVectors,
     Operation::StartBulkPutItems,
-    Operation::UpdateKinesisStreamingDestination,
 ];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

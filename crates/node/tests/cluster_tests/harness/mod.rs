@@ -3,5 +3,6 @@
 pub(crate) mod accounts;
 pub(crate) mod faulty_store;
 pub(crate) mod fleet;
+pub(crate) mod handler;
 pub(crate) mod region;
 pub(crate) mod testing;

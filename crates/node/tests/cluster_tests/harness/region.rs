@@ -51,6 +51,7 @@ pub struct Region {
     pub archive: ArchiveOptions,
     /// The buckets of all nodes.
     pub buckets: Buckets,
+    pub handlers: super::handler::Handlers,
     vaults: BTreeMap<String, Vault>,
     /// The master key of nodes that are started from now on.
     pub master_key: Option<MasterKey>,
@@ -116,6 +117,7 @@ impl Region {
             own_ahead_ms: (1..=NODES).map(|id| (id, Arc::default())).collect(),
             archive,
             buckets,
+            handlers: Default::default(),
             vaults,
             master_key: None,
             repair_delay_ms: 300_000,
@@ -192,6 +194,7 @@ impl Region {
         options.archive = Some(self.archive.clone());
         options.buckets = self.buckets.clone();
         options.vaults = self.vaults.clone();
+        options.destinations = self.handlers.destinations();
         options.disk_free_bytes_min = FREE_MIN;
         let free = Arc::clone(self.free.entry(id).or_insert_with(|| Arc::new(u64::MAX.into())));
         options.free_bytes = Arc::new(move |_| Ok(free.load(Ordering::Relaxed)));

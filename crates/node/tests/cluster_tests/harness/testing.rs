@@ -72,6 +72,7 @@ pub fn options(id: u64, peer: String) -> NodeOptions {
         options,
         archive: None,
         buckets: Buckets::default(),
+        destinations: Default::default(),
         vaults: BTreeMap::new(),
         master_key: None,
         named_keys: BTreeMap::new(),

@@ -2,6 +2,8 @@
 
 use super::{convert, start, three_replicas};
 use crate::cluster_tests::backup::archive::{latest_ms, restore, restore_from, source_at};
+use crate::cluster_tests::delivery::{create, receives};
+use crate::cluster_tests::harness::handler::Handlers;
 use crate::cluster_tests::harness::testing::{answered, eventually, set_recovery, strong_get};
 use crate::cluster_tests::tables::indexes::{added, equals_the_table, is_active, update};
 use crate::cluster_tests::tables::streams::turn_on_everywhere;
@@ -13,6 +15,7 @@ use meridian_archive::MasterKey;
 use meridian_backup::archive::ArchiveOptions;
 use meridian_base::Position;
 use meridian_control::region::RestoreSource;
+use serde_json::json;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -95,5 +98,31 @@ async fn the_stream_of_every_region_follows_a_short_disk_in_one() {
             eventually("the stream follows", async || stream.is_short_of_disk() == is_short).await;
         }
     }
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn any_replica_region_runs_a_trigger_and_closes_a_shard() {
+    let handlers = Handlers::default();
+    let cluster = start(&[1, 2, 2, 3], |it| it.destinations = handlers.destinations()).await;
+    convert(&cluster, cluster.node(1), &[2], Some(3)).await;
+    let refusal = create(cluster.node(2), json!({"origin": true})).await.unwrap_err();
+    assert!(refusal.to_string().contains("no origin"), "{refusal}");
+    answered(async || create(cluster.node(2), json!({})).await).await;
+    for (number, value) in [(1, "a"), (2, "b"), (3, "c")] {
+        cluster.put(number, "k", value).await;
+        let node = cluster.node(number);
+        let (table, end_ms) = (node.table("t").unwrap(), node.now_ms() + 1);
+        let close = async |ms| {
+            answered(async || node.close_shard(&table, table.partitions[0], ms).await).await
+        };
+        assert_eq!(close(end_ms + 3_600_000).await, None);
+        eventually("the shard is closed", async || close(end_ms).await.is_some()).await;
+    }
+    receives(&handlers.main, "a b c").await;
+    eventually("the checkpoints are stored", async || {
+        cluster.node(2).status().await.triggers[0].backlog == 0
+    })
+    .await;
     cluster.stop().await;
 }

@@ -164,6 +164,7 @@ fn requests() -> Vec<ItemRequest> {
         ItemRequest::IndexBatch(IndexBatch { source, upto, copy: true, entries }),
         ItemRequest::Stamped(vec![key(), Key { partition: text("k"), sort: None }]),
         ItemRequest::Changes(Position(9), 100),
+        ItemRequest::CloseShard(9),
         ItemRequest::Lease(lease(Access::Read, true)),
         ItemRequest::Lease(lease(Access::Write, false)),
     ];
@@ -235,6 +236,7 @@ fn every_item_request_has_a_sample() {
         ItemRequest::Transact(_),
         ItemRequest::Stamped(_),
         ItemRequest::Changes(..),
+        ItemRequest::CloseShard(_),
         ItemRequest::Token(TokenUse { phase: TokenPhase::Begins, .. }),
         ItemRequest::Token(TokenUse { phase: TokenPhase::Done, .. }),
         ItemRequest::Token(TokenUse { phase: TokenPhase::Failed, .. }),
@@ -376,6 +378,8 @@ fn responses() -> Vec<ItemAnswer> {
         ItemAnswer::Token(TokenAnswer::OtherParameters),
         ItemAnswer::Leased(7),
         ItemAnswer::Changes(changes),
+        ItemAnswer::ShardClosed(Some(Position(0))),
+        ItemAnswer::ShardClosed(None),
     ];
     responses.extend(write_outcomes().into_iter().map(ItemAnswer::Write));
     responses.extend(transaction_responses().into_iter().map(ItemAnswer::Transact));
@@ -440,6 +444,7 @@ fn every_item_response_has_a_sample() {
         ItemAnswer::Token(TokenAnswer::OtherParameters),
         ItemAnswer::Leased(_),
         ItemAnswer::Changes(_),
+        ItemAnswer::ShardClosed(_),
     );
     let stamps = select!(responses, ItemAnswer::Stamped(list) => list).flatten();
     assert_every_variant!(

@@ -17,6 +17,8 @@ impl Pipeline {
             Order::StartConsumer(reader) => evaluator.start_consumer(reader),
             Order::Cursor(reader, position) => evaluator.cursor(reader, position),
             Order::DropConsumer(reader) => evaluator.drop_consumer(reader),
+            Order::Checkpoint(entry) => evaluator.checkpoint(entry),
+            Order::LogCommitTime => Some(evaluator.log_commit_time()),
             Order::Received(received) => evaluator.received(received),
             Order::Generations(next) => evaluator.advance_generations(next),
             Order::OverLink(it) if evaluator.admits(it.0) => return self.order(it.1, now_ms),

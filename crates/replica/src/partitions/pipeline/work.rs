@@ -71,6 +71,9 @@ pub enum Order {
     ForgetRegion(u16),
     /// Records the generations of the table's replicas.
     Generations(Generations),
+    Checkpoint(meridian_partition::CheckpointEntry),
+    /// Commits a batch, so that every later change has a commit time from now on.
+    LogCommitTime,
     /// An order of a replicator, which is refused once either of its replicas has another generation.
     OverLink(Box<(Link, Order)>),
     /// Takes no more writes.

@@ -280,6 +280,7 @@ impl Host {
             options,
             archive: Some(archive),
             buckets: Default::default(),
+            destinations: self.surroundings.handlers.destinations(self.site),
             vaults: [(VAULT.to_owned(), vault)].into(),
             master_key: None,
             named_keys: Default::default(),

@@ -1,5 +1,6 @@
 //! What the nodes run on: hosts with their disks, the network and the object store.
 
+pub mod handlers;
 pub mod host;
 pub mod interruption;
 pub mod network;

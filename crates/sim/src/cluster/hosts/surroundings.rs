@@ -1,5 +1,6 @@
 //! What all hosts of a run share.
 
+use crate::cluster::hosts::handlers::Handlers;
 use crate::cluster::hosts::network::Network;
 use crate::cluster::hosts::object_store::SimStore;
 use crate::cluster::plan::Plan;
@@ -16,6 +17,7 @@ pub struct Surroundings {
     pub network: Arc<Network>,
     pub store: Arc<SimStore>,
     pub vault: Arc<SimStore>,
+    pub handlers: Arc<Handlers>,
 }
 
 impl Surroundings {
@@ -26,6 +28,7 @@ impl Surroundings {
             network: Arc::new(Network::new(plan.far_ms)),
             store: Arc::default(),
             vault: Arc::default(),
+            handlers: Arc::new(Handlers::new(plan.seed, Arc::clone(&journal))),
             journal,
             plan,
         }

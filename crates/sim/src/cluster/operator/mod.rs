@@ -17,5 +17,6 @@ pub mod splits;
 pub mod strong;
 mod table_races;
 pub mod tables;
+pub mod triggers;
 mod two_regions;
 pub mod upgrade;

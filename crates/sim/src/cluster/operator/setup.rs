@@ -53,6 +53,11 @@ async fn set_up(world: &Arc<World>) {
             .await;
     }
     operator.await_redundancy().await;
+    // A proposal can be delayed for longer than the shortened interval, unlike the real one.
+    let rolls_shards = |region| world.region_state(region).is_some_and(|it| it.rolls_shards());
+    while world.plan.enables(Event::ShardRollover) && !world.plan.regions().all(rolls_shards) {
+        operator.wait("shards do not roll over").await;
+    }
 
     let mut client = Client::new(world, Route::Region(home));
     let has_expiry = world.plan.enables(Event::TimeToLive);

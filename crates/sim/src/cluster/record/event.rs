@@ -45,6 +45,8 @@ events! {
         FeatureLevel2
         TimeToLive
         BackupPlan
+        Triggers
+        ShardRollover
     }
     Fault {
         Kill
@@ -155,6 +157,9 @@ events! {
         SplitAborted
         ParentRemoved
         ChildShardRead
+        RecordDelivered
+        RecordRedelivered
+        FailureRecordSent
         RpoRefusal
         StrongRequestServedAway
         NoQuorumRefusal

@@ -55,9 +55,18 @@ impl Consumer {
         let (client, name) = (&mut self.client, self.table);
         let table = client.send(Operation::DescribeTable, &json!({"TableName": name})).await?;
         let arn = &table["Table"]["LatestStreamArn"];
-        let stream = client.send(Operation::DescribeStream, &json!({"StreamArn": arn})).await?;
+        let (mut listed, mut request) = (Vec::new(), json!({"StreamArn": arn}));
+        loop {
+            let mut page =
+                client.send(Operation::DescribeStream, &request).await?["StreamDescription"].take();
+            listed.extend(page["Shards"].as_array().into_iter().flatten().cloned());
+            request["ExclusiveStartShardId"] = page["LastEvaluatedShardId"].take();
+            if request["ExclusiveStartShardId"].is_null() {
+                break;
+            }
+        }
         let mut opened = Vec::new();
-        for shard in stream["StreamDescription"]["Shards"].as_array().into_iter().flatten() {
+        for shard in listed {
             let (id, parent) = (shard["ShardId"].clone(), shard["ParentShardId"].clone());
             let ended = self.shards.iter().find(|one| one.id == parent && one.iterator.is_null());
             if self.shards.iter().any(|one| one.id == id) || !parent.is_null() && ended.is_none() {
@@ -115,7 +124,10 @@ impl Consumer {
         if self.client.is_region_destroyed() {
             return Ok(());
         }
-        self.read().await.map_err(|failure| format!("GetRecords fails: {failure:?}"))?;
+        let mut known = None;
+        while known.replace(self.shards.len()) != Some(self.shards.len()) {
+            self.read().await.map_err(|failure| format!("GetRecords fails: {failure:?}"))?;
+        }
         let world = &self.client.world;
         let table = world.table(world.plan.home, self.table).ok_or("the table is missing")?;
         let mut applied = States::new();

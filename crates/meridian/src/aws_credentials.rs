@@ -1,4 +1,4 @@
-//! The access key of one side, from the environment, a profile or a profile's `credential_process`.
+//! The access key for an AWS endpoint, from the environment, a profile or a profile's `credential_process`.
 //!
 //! # Invariants
 //!
@@ -6,9 +6,10 @@
 //!
 //! Tested below, and by `tests/operations/migration/test_migrate.py`.
 
-use super::now_ms;
 use anyhow::{Context, bail, ensure};
-use meridian_client::{AccessKey, operator_file};
+use meridian_base::Clock;
+use meridian_client::{AccessKey, operator_file, variable};
+use meridian_replica::options::SystemClock;
 use serde::Deserialize;
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -23,6 +24,8 @@ const PROCESS_TIMEOUT: Duration = Duration::from_secs(120);
 /// Settings of a profile that only AWS's own tools can resolve.
 const UNSUPPORTED: [&str; 5] =
     ["role_arn", "sso_session", "sso_start_url", "web_identity_token_file", "login_session"];
+/// The errors after which a key should be discarded.
+pub const REJECTED_KEY: [&str; 2] = ["ExpiredTokenException", "UnrecognizedClientException"];
 
 type Settings = BTreeMap<String, String>;
 
@@ -57,8 +60,15 @@ impl Credentials {
         if named.is_some() || keys.into_iter().any(|key| settings.contains_key(key)) {
             return Ok(new(Provider::Profile(name), region));
         }
-        let key = AccessKey { id: "unsigned".to_owned(), secret: "none".to_owned(), token: None };
-        Ok(new(Provider::Fixed(key), region))
+        Ok(Credentials { region, ..Credentials::of_prefix(prefix)? })
+    }
+
+    /// Uses the AWS variables with `prefix`, or else the placeholder.
+    pub fn of_prefix(prefix: &str) -> anyhow::Result<Credentials> {
+        let placeholder =
+            AccessKey { id: "unsigned".to_owned(), secret: "none".to_owned(), token: None };
+        let provider = Provider::Fixed(key_of_variables(prefix)?.unwrap_or(placeholder));
+        Ok(Credentials { provider, region: None, cached: Mutex::default() })
     }
 
     pub async fn key(&self) -> anyhow::Result<AccessKey> {
@@ -67,11 +77,13 @@ impl Credentials {
             Provider::Profile(name) => name,
         };
         let mut cached = self.cached.lock().await;
-        if let Some((key, _)) = cached.as_ref().filter(|(_, renew_ms)| now_ms() < *renew_ms) {
+        if let Some((key, _)) =
+            cached.as_ref().filter(|(_, renew_ms)| SystemClock.now_ms() < *renew_ms)
+        {
             return Ok(key.clone());
         }
         let (key, expires_ms) = load(name).await.with_context(|| format!("profile {name}"))?;
-        let margin_ms = RENEWAL_MARGIN_MS.min(expires_ms.saturating_sub(now_ms()) / 2);
+        let margin_ms = RENEWAL_MARGIN_MS.min(expires_ms.saturating_sub(SystemClock.now_ms()) / 2);
         *cached = Some((key.clone(), expires_ms - margin_ms));
         Ok(key)
     }
@@ -82,10 +94,6 @@ impl Credentials {
         self.cached.lock().await.take_if(|(key, _)| is_rejected(key));
         matches!(self.provider, Provider::Profile(_))
     }
-}
-
-fn variable(name: &str) -> Option<String> {
-    std::env::var(name).ok().filter(|value| !value.is_empty())
 }
 
 fn key_of_variables(prefix: &str) -> anyhow::Result<Option<AccessKey>> {

@@ -1,7 +1,7 @@
 //! DynamoDB Streams: names of streams, shards and positions, and what the backend reads for them.
 //!
-//! A partition is a shard, which a split closes. A sequence number is a position of the partition's change log; an
-//! iterator is a position and the time at which it was issued, in an opaque form.
+//! A shard is the part of a partition's change log that was committed in one period. A sequence number names a shard and
+//! a position; an iterator adds the time at which it was issued, in an opaque form.
 //!
 //! # Invariants
 //!
@@ -10,11 +10,19 @@
 //!
 //! Tested below and by `streams.txt`.
 
+pub mod records;
+mod shards;
+
+pub use shards::Shard;
+pub(crate) use shards::parse_shard_id;
+
 use std::sync::Arc;
 
 use meridian_base::{Cause, PartitionId, Position, hex};
 use meridian_control::region::{StreamRecord, TableRecord};
 use meridian_model::Item;
+use meridian_partition::ChangeRecord;
+use meridian_partition::record::item_of;
 use meridian_wire::arn::{Arn, arn_region, stream_arn};
 use meridian_wire::{ApiError, Fields};
 use xxhash_rust::xxh64::xxh64;
@@ -82,12 +90,22 @@ pub struct StreamChange {
     pub new: Option<Item>,
 }
 
+impl StreamChange {
+    /// Returns `None` if an image is damaged.
+    pub fn decode(record: &ChangeRecord) -> Option<StreamChange> {
+        let [old, new] =
+            [&record.old, &record.new].map(|image| image.as_deref().map(item_of).transpose().ok());
+        let ChangeRecord { position, commit_ms, cause, .. } = *record;
+        Some(StreamChange { position, commit_ms, cause, old: old?, new: new? })
+    }
+}
+
 /// A stream of a table.
 #[derive(Debug, Clone)]
 pub struct Stream {
     pub table: Arc<TableRecord>,
     pub record: StreamRecord,
-    /// True when the table had another one before.
+    /// True if earlier changes may be retained, for another stream or a Kinesis destination.
     pub has_predecessor: bool,
 }
 
@@ -97,7 +115,7 @@ impl Stream {
         (0..).zip(&table.streams).map(|(number, record)| Stream {
             table: Arc::clone(table),
             record: *record,
-            has_predecessor: number > 0,
+            has_predecessor: number > 0 || record.follows_kinesis,
         })
     }
 
@@ -135,10 +153,10 @@ impl Stream {
         backend: &dyn Backend,
         context: &RequestContext,
         arn: &str,
-        partition: impl Fn(&Stream) -> Option<PartitionId>,
+        partition: Option<PartitionId>,
     ) -> Result<Stream, ApiError> {
         let stream = Stream::find(backend, context, arn)?;
-        if partition(&stream).is_none_or(|partition| stream.has_shard(partition)) {
+        if partition.is_none_or(|partition| stream.has_partition(partition)) {
             return Ok(stream);
         }
         backend.catch_up().await.map_err(crate::errors::backend)?;
@@ -149,79 +167,59 @@ impl Stream {
         stream_arn(&context.region, &self.table.name, &self.record.label())
     }
 
-    /// The partitions of its shards in the order of their ids, which puts parents before their children.
-    pub fn shards(&self) -> Vec<PartitionId> {
-        let mut all =
-            Vec::from_iter(self.table.partitions.iter().copied().chain(self.table.retired()));
-        all.sort_unstable();
-        all
+    /// The retained positions of a partition, without changes.
+    pub async fn bounds(
+        &self,
+        backend: &dyn Backend,
+        partition: PartitionId,
+    ) -> Result<StreamPage, BackendError> {
+        backend
+            .stream_page(&self.table, partition, StreamRead { after: Position(0), limit: 0 })
+            .await
     }
 
-    /// The last position of a shard that was closed by a split.
-    pub fn closed_at(&self, partition: PartitionId) -> Option<Position> {
-        Some(Position(self.table.splits.get(&partition)?.sealed?.position))
+    async fn change_at(
+        &self,
+        backend: &dyn Backend,
+        partition: PartitionId,
+        position: u64,
+    ) -> Result<Option<StreamChange>, BackendError> {
+        let read = StreamRead { after: Position(position.saturating_sub(1)), limit: 1 };
+        Ok(backend.stream_page(&self.table, partition, read).await?.changes.pop())
     }
 
-    /// The parent of a shard, until the parent expires.
-    pub fn parent(&self, partition: PartitionId) -> Option<PartitionId> {
-        let mut splits = self.table.splits.iter();
-        splits.find(|(_, split)| split.children.contains(&partition)).map(|(parent, _)| *parent)
+    /// The last position within `bounds` that was committed before a time, or their beginning.
+    pub async fn last_before(
+        &self,
+        backend: &dyn Backend,
+        partition: PartitionId,
+        bounds: &StreamPage,
+        before_ms: u64,
+    ) -> Result<Position, BackendError> {
+        // Commit times never decrease. The binary search begins with the end of the log.
+        let (mut last, mut end, mut at) = (bounds.kept_after.0, bounds.end.0, bounds.end.0);
+        while last < end && before_ms > 0 {
+            match self.change_at(backend, partition, at).await? {
+                Some(change) if change.commit_ms >= before_ms => end = at - 1,
+                Some(_) | None => last = at,
+            }
+            at = last + end.saturating_sub(last).div_ceil(2);
+        }
+        Ok(Position(last))
     }
 
-    /// A position before the first change of a shard, and after the last one of its parent.
-    pub fn start(&self, partition: PartitionId) -> Position {
-        self.parent(partition)
-            .and_then(|parent| self.closed_at(parent))
-            .map_or(Position(0), Position::next)
-    }
-
-    pub fn shard_id(&self, partition: PartitionId) -> String {
-        format!("shardId-{:020}-{:08x}", self.record.on_ms, partition.0)
-    }
-
-    /// Finds the partition of a shard.
-    pub fn partition(&self, shard: &str) -> Option<PartitionId> {
-        self.named(shard).filter(|partition| self.has_shard(*partition))
-    }
-
-    /// The partition that a shard id of this stream names, which may have expired or never existed.
-    pub fn named(&self, shard: &str) -> Option<PartitionId> {
-        let partition = PartitionId(u64::from_str_radix(shard.rsplit_once('-')?.1, 16).ok()?);
-        (self.shard_id(partition) == shard).then_some(partition)
-    }
-
-    pub fn has_shard(&self, partition: PartitionId) -> bool {
-        self.table.partitions.contains(&partition) || self.closed_at(partition).is_some()
-    }
-
-    /// The position of the last change of a shard that the stream tells of, once it is off; 0 if it tells
-    /// of none.
+    /// The position of a disabled stream's last record in a partition; 0 if it has none.
     pub async fn last(
         &self,
         backend: &dyn Backend,
         partition: PartitionId,
     ) -> Result<Position, BackendError> {
-        let page = async |after: u64, limit: usize| {
-            let read = StreamRead { after: Position(after), limit };
-            backend.stream_page(&self.table, partition, read).await
-        };
-        let bounds = page(0, 0).await?;
-        let end_ms = self.record.end_ms().unwrap_or(u64::MAX);
-        // Commit times never fall: where the stream ended is found by halves, the end of the log first.
-        let (mut last, mut end, mut at) = (bounds.kept_after.0, bounds.end.0, bounds.end.0);
-        while last < end {
-            let found = page(at.saturating_sub(1), 1).await?;
-            if found.changes.first().is_some_and(|change| change.commit_ms >= end_ms) {
-                end = at.saturating_sub(1);
-            } else {
-                last = at;
-            }
-            at = last + end.saturating_sub(last).div_ceil(2);
-        }
+        let (bounds, end_ms) = (self.bounds(backend, partition).await?, self.record.end_ms());
+        let Position(mut last) =
+            self.last_before(backend, partition, &bounds, end_ms.unwrap_or(u64::MAX)).await?;
         while last > bounds.kept_after.0 {
-            let found = page(last - 1, 1).await?;
-            match found.changes.first() {
-                Some(change) if self.includes(change) => return Ok(change.position),
+            match self.change_at(backend, partition, last).await? {
+                Some(change) if self.includes(&change) => return Ok(change.position),
                 Some(change) if change.commit_ms >= self.record.on_ms => last -= 1,
                 Some(_) | None => break,
             }
@@ -229,35 +227,23 @@ impl Stream {
         Ok(Position(0))
     }
 
-    /// True for a change that the stream tells of; what changes nothing of an item is none.
-    pub fn includes(&self, change: &StreamChange) -> bool {
-        let begun = !self.has_predecessor || self.record.on_ms <= change.commit_ms;
-        let over = self.record.end_ms().is_some_and(|end| end <= change.commit_ms);
-        begun && !over && change.old != change.new
+    /// Whether the stream was enabled at a commit time.
+    pub fn covers(&self, commit_ms: u64) -> bool {
+        let has_begun = !self.has_predecessor || self.record.on_ms <= commit_ms;
+        has_begun && self.record.end_ms().is_none_or(|end| commit_ms < end)
     }
-}
 
-/// Partitions in a sequence number are shown by so many digits: there are never that many.
-const PARTITIONS: u64 = 10_u64.pow(15);
-
-/// The sequence number of a position of a partition. No other change of the stream has it.
-pub fn sequence_number(partition: PartitionId, position: Position) -> String {
-    format!("1{:020}{:015}", position.0, partition.0 % PARTITIONS)
-}
-
-/// The position that a sequence number names, if it is of that partition.
-pub fn position_of(partition: PartitionId, sequence_number: &str) -> Option<Position> {
-    let digits = sequence_number.strip_prefix('1').filter(|digits| digits.len() == 35)?;
-    let (position, of) = digits.split_at_checked(20)?;
-    let is_of = of.parse().is_ok_and(|of: u64| of == partition.0 % PARTITIONS);
-    position.parse().ok().filter(|_| is_of).map(Position)
+    /// Whether a change has a record. A write that leaves its item unchanged has none.
+    pub fn includes(&self, change: &StreamChange) -> bool {
+        self.covers(change.commit_ms) && change.old != change.new
+    }
 }
 
 /// Where reading a shard goes on.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ShardIterator {
     pub stream: String,
-    pub partition: PartitionId,
+    pub shard: Shard,
     /// Changes after this position.
     pub after: Position,
     /// When it was given out, ms since the epoch.
@@ -268,7 +254,7 @@ impl ShardIterator {
     /// The form that clients keep.
     pub fn print(&self) -> String {
         let mut bytes = vec![ITERATOR_FORMAT];
-        for part in [self.partition.0, self.after.0, self.given_ms] {
+        for part in [self.shard.partition.0, self.shard.ordinal(self.after), self.given_ms] {
             bytes.extend_from_slice(&part.to_be_bytes());
         }
         bytes.extend_from_slice(&self.checksum(&bytes).to_be_bytes());
@@ -297,12 +283,9 @@ impl ShardIterator {
         let bytes = hex::decode(digits);
         let bytes = bytes.filter(|bytes| bytes.len() == 33 && bytes[0] == ITERATOR_FORMAT)?;
         let number = |at: usize| Some(u64::from_be_bytes(bytes.get(at..at + 8)?.try_into().ok()?));
-        let iterator = ShardIterator {
-            stream: stream.to_owned(),
-            partition: PartitionId(number(1)?),
-            after: Position(number(9)?),
-            given_ms: number(17)?,
-        };
+        let (shard, after) = Shard::at_ordinal(PartitionId(number(1)?), number(9)?);
+        let iterator =
+            ShardIterator { stream: stream.to_owned(), shard, after, given_ms: number(17)? };
         (iterator.checksum(&bytes[..25]) == number(25)?).then_some(iterator)
     }
 }
@@ -326,28 +309,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn positions_are_sequence_numbers() {
-        for position in [0, 1, 9, u64::MAX].map(Position) {
-            for partition in [0, 7, PARTITIONS - 1].map(PartitionId) {
-                let number = sequence_number(partition, position);
-                assert_eq!((number.len(), position_of(partition, &number)), (36, Some(position)));
-                assert_eq!(position_of(PartitionId(8), &number), None);
-            }
-        }
-        let of = |position| sequence_number(PartitionId(7), Position(position));
-        assert!(of(9) < of(10));
-        let other = of(9).replacen('1', "2", 1);
-        for wrong in ["", "1", "1x", other.as_str(), &of(9)[1..]] {
-            assert_eq!(position_of(PartitionId(7), wrong), None, "{wrong}");
-        }
-    }
-
-    #[test]
     fn iterators_are_read_back_and_damage_is_found() {
         let iterator = ShardIterator {
             stream: "arn:a|1|b".to_owned(),
-            partition: PartitionId(17),
-            after: Position(u64::MAX),
+            shard: Shard { partition: PartitionId(17), period: 3 },
+            after: Shard::POSITION_MAX,
             given_ms: 5,
         };
         let text = iterator.print();

@@ -1,0 +1,31 @@
+//! Triggers and Kinesis destinations that fail, lag or discard records. They are concerns, because the cluster itself works.
+
+use super::report::{NextStep, Report, Runbook};
+use crate::types::{ClusterStatus, TriggerProgress, TriggerState};
+
+/// Twice the longest batching window.
+const LAG_MS_MAX: u64 = 600_000;
+
+pub(super) fn find(status: &ClusterStatus, report: &mut Report) {
+    for it in &status.triggers {
+        let TriggerProgress { region, table, trigger, .. } = it;
+        let lag_s = it.lag_ms / 1000;
+        let delay = match (&it.state, &it.error) {
+            (TriggerState::NoTable | TriggerState::NoStream, _) => {
+                Some("has no stream to read".to_owned())
+            }
+            (_, Some(error)) => Some(format!("fails, and is {lag_s} s behind: {error}")),
+            _ => (it.lag_ms > LAG_MS_MAX).then(|| format!("is {lag_s} s behind")),
+        };
+        let discard = it.last_discard_age_s.filter(|age| *age < TriggerProgress::DISCARD_AGE_S_MAX);
+        let discard = discard
+            .map(|age| format!("has discarded {} records, the last {age} s ago", it.discarded));
+        for what in delay.into_iter().chain(discard) {
+            report.concern(
+                Runbook::Triggers,
+                format!("trigger {trigger} of table {table} in {region} {what}"),
+                NextStep::admin("check its stream and its destination, and then", "trigger status"),
+            );
+        }
+    }
+}

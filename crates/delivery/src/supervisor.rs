@@ -1,0 +1,80 @@
+//! The leader task that runs a worker for each subscription of a partition, and deletes obsolete checkpoints.
+
+use crate::destination::Delivery;
+use crate::subscription::Subscription;
+use crate::worker::Worker;
+use async_trait::async_trait;
+use meridian_partition::{CheckpointEntry, CheckpointKey, Consumer, Subscriber};
+use meridian_replica::partitions::hosting::HostedPartition;
+use meridian_replica::partitions::pipeline::Order;
+use meridian_replica::tasks::leader_tasks::{LeaderTask, Next};
+use meridian_replica::tasks::task::Task;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use tokio::sync::watch;
+
+pub struct DeliverySupervisor {
+    delivery: Arc<Delivery>,
+    hosted: Arc<HostedPartition>,
+    /// The term in which the workers were started.
+    term: Option<u64>,
+    workers: BTreeMap<CheckpointKey, (Task, watch::Sender<Arc<Subscription>>)>,
+}
+
+impl DeliverySupervisor {
+    pub fn new(delivery: &Arc<Delivery>, hosted: &Arc<HostedPartition>) -> Self {
+        let (delivery, hosted) = (Arc::clone(delivery), Arc::clone(hosted));
+        DeliverySupervisor { delivery, hosted, term: None, workers: BTreeMap::new() }
+    }
+
+    fn adjust_workers(&mut self, wanted: Vec<Subscription>) {
+        self.workers.retain(|key, _| wanted.iter().any(|it| it.key == *key));
+        for subscription in wanted.into_iter().map(Arc::new) {
+            let (_, sender) = self.workers.entry(subscription.key).or_insert_with(|| {
+                let (sender, updates) = watch::channel(Arc::clone(&subscription));
+                (Task::start(Worker::new(&self.delivery, &self.hosted, updates).run()), sender)
+            });
+            if *sender.borrow() != subscription {
+                sender.send_replace(subscription);
+            }
+        }
+    }
+}
+
+#[async_trait]
+impl LeaderTask for DeliverySupervisor {
+    fn name(&self) -> &'static str {
+        "triggers"
+    }
+
+    async fn tick(&mut self, term: Option<u64>) -> Result<Next, String> {
+        if std::mem::replace(&mut self.term, term) != term {
+            self.workers.clear();
+        }
+        if term.is_none() {
+            return Ok(None);
+        }
+        let control = &self.delivery.node.control;
+        let (global, state, marks) =
+            (control.global_state(), control.region_state(), self.hosted.replica.marks());
+        self.adjust_workers(Subscription::of_partition(&global, &state, &self.hosted.spec, &marks));
+        let kinesis = state.table_by_id(self.hosted.spec.table).and_then(|it| it.live_kinesis());
+        for key in marks.checkpoints.keys().filter(|it| it.region == self.hosted.spec.region.number)
+        {
+            // Absence proves a deletion only in a state that has passed the creation.
+            let is_deleted = match key.subscriber {
+                Subscriber::Trigger(id) => {
+                    global.revision() > id && global.triggers().values().all(|it| it.id != id)
+                }
+                Subscriber::Kinesis(id) => {
+                    state.applied().0 > id && kinesis.is_none_or(|it| it.id != id)
+                }
+            };
+            if is_deleted || !marks.cursors.contains_key(&Consumer::Stream) {
+                let delete = Order::Checkpoint(CheckpointEntry(*key, None));
+                self.hosted.order(delete).await.map_err(|refused| refused.to_string())?;
+            }
+        }
+        Ok(None)
+    }
+}

@@ -1,0 +1,222 @@
+//! Calls HTTP endpoints, Lambda's Invoke API and Kinesis for triggers and Kinesis destinations.
+//!
+//! # Invariants
+//!
+//! - Redirects are not followed, so only configured addresses are called.
+//! - A response counts as the handler's failure only if the records can have caused it.
+//!
+//! Tested below, and by `tests/operations/triggers/`.
+
+use crate::aws_credentials::{Credentials, REJECTED_KEY};
+use anyhow::Context;
+use async_trait::async_trait;
+use bytes::Bytes;
+use http::{Request, Response};
+use http_body_util::Full;
+use meridian_client::http::{self as client, NoAnswer, authority};
+use meridian_client::tls::Trust;
+use meridian_client::{AccessKey, operator_file};
+use meridian_delivery::destination::{CallError, Destination, Endpoint};
+use meridian_server::config::{DestinationConfig, DestinationKind, NodeConfig};
+use serde_json::Value;
+use std::collections::BTreeMap;
+use std::io::ErrorKind;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The path of Lambda's Invoke API, before the function.
+pub const FUNCTIONS: &str = "/2015-03-31/functions/";
+const VARIABLE_PREFIX: &str = "DESTINATION";
+
+pub fn of(node: &NodeConfig) -> anyhow::Result<BTreeMap<String, Destination>> {
+    let open = |(name, config): (&String, &DestinationConfig)| {
+        let endpoint = HttpEndpoint::new(config, &node.region)
+            .with_context(|| format!("destinations.{name}"))?;
+        Ok((
+            name.clone(),
+            Destination::new(Arc::new(endpoint), config.streams.clone(), config.concurrency),
+        ))
+    };
+    node.destinations.iter().map(open).collect()
+}
+
+struct HttpEndpoint {
+    config: DestinationConfig,
+    client: client::Endpoint,
+    host: String,
+    path: String,
+    region: String,
+    /// None for the kind `http`.
+    credentials: Option<Credentials>,
+}
+
+impl HttpEndpoint {
+    fn new(config: &DestinationConfig, own_region: &str) -> anyhow::Result<HttpEndpoint> {
+        let uri: http::Uri = config.url.parse()?;
+        let mut client = client::Endpoint::new(authority(&config.url)?);
+        if uri.scheme_str() == Some("https") {
+            client = client.trusting(
+                Trust::read(config.ca_file.as_deref(), None).map_err(anyhow::Error::msg)?,
+            );
+        }
+        let host = uri.authority().map(ToString::to_string).unwrap_or_default();
+        let path = match (&config.function, uri.query()) {
+            (Some(name), _) => {
+                format!("{FUNCTIONS}{}/invocations", name.replace(':', "%3A").replace('$', "%24"))
+            }
+            (None, Some(query)) => format!("{}?{query}", uri.path()),
+            (None, None) => uri.path().to_owned(),
+        };
+        let credentials = match (config.kind, config.profile.as_deref()) {
+            (DestinationKind::Http, _) => None,
+            // An emulator must not receive, or depend on, the user's AWS session.
+            (_, None) if uri.scheme_str() == Some("http") => {
+                Some(Credentials::of_prefix(VARIABLE_PREFIX)?)
+            }
+            (_, profile) => Some(Credentials::find(profile, VARIABLE_PREFIX)?),
+        };
+        let of_host =
+            host.split('.').nth(1).filter(|_| host.split('.').nth(2) == Some("amazonaws"));
+        let of_profile = credentials.as_ref().and_then(|it| it.region.as_deref());
+        let region =
+            config.region.as_deref().or(of_host).or(of_profile).unwrap_or(own_region).to_owned();
+        Ok(HttpEndpoint { config: config.clone(), client, host, path, region, credentials })
+    }
+
+    fn request(
+        &self,
+        operation: Option<&str>,
+        key: Option<&AccessKey>,
+        body: Bytes,
+    ) -> anyhow::Result<Request<Full<Bytes>>> {
+        let mut request = Request::post(&self.path).header("host", &self.host);
+        request = match operation {
+            Some(name) => request
+                .header("content-type", "application/x-amz-json-1.1")
+                .header("x-amz-target", format!("Kinesis_20131202.{name}")),
+            None => request.header("content-type", "application/json"),
+        };
+        if let Some(file) = &self.config.token_file {
+            let token = operator_file::read(file).context("cannot read `token_file`")?;
+            request = request.header("authorization", format!("Bearer {}", token.trim()));
+        }
+        let scope = (if operation.is_some() { "kinesis" } else { "lambda" }, self.region.as_str());
+        for (name, value) in
+            key.into_iter().flat_map(|it| it.headers(scope, &self.host, "POST", &self.path, &body))
+        {
+            request = request.header(name, value);
+        }
+        request
+            .body(Full::new(body))
+            .context("the token or the access key has an invalid character")
+    }
+}
+
+#[async_trait]
+impl Endpoint for HttpEndpoint {
+    async fn call(&self, operation: Option<&str>, body: Bytes) -> Result<Bytes, CallError> {
+        let unavailable = |error: anyhow::Error| CallError::Unavailable(format!("{error:#}"));
+        let key = match &self.credentials {
+            Some(credentials) => Some(credentials.key().await.map_err(unavailable)?),
+            None => None,
+        };
+        let timeout_s = self.config.timeout_s();
+        let request = self.request(operation, key.as_ref(), body).map_err(unavailable)?;
+        let response = self.client.call(request, Duration::from_secs(timeout_s)).await;
+        let response = response.map_err(|error| match error {
+            NoAnswer::NotSent(error) => CallError::Unavailable(format!("cannot connect: {error}")),
+            NoAnswer::Unknown(error) if error.kind() == ErrorKind::TimedOut => {
+                CallError::Failed(format!("no response within {timeout_s} s"))
+            }
+            // A proxy closes connections while the handler restarts.
+            NoAnswer::Unknown(error) => {
+                CallError::Unavailable(format!("the connection broke: {error}"))
+            }
+        })?;
+        let is_key_rejected = response.status() == 403
+            || error_name(&response).is_some_and(|it| REJECTED_KEY.contains(&it.as_str()));
+        if let Some((credentials, key)) =
+            self.credentials.as_ref().zip(key).filter(|_| is_key_rejected)
+        {
+            credentials.discard(&key).await;
+        }
+        check(self.config.kind, &response).map(|()| response.into_body())
+    }
+}
+
+/// The name of an error of an AWS service.
+fn error_name(response: &Response<Bytes>) -> Option<String> {
+    if response.status().is_success() {
+        return None;
+    }
+    let body: Value = serde_json::from_slice(response.body()).unwrap_or_default();
+    let header = response.headers().get("x-amzn-errortype").and_then(|it| it.to_str().ok());
+    let name = header.or(body["__type"].as_str())?.rsplit('#').next()?;
+    Some(name.chars().take_while(char::is_ascii_alphanumeric).take(80).collect())
+}
+
+fn check(kind: DestinationKind, response: &Response<Bytes>) -> Result<(), CallError> {
+    let (status, name) = (response.status().as_u16(), error_name(response));
+    let is_failure = match (kind, status) {
+        (DestinationKind::Lambda, 200..300) if is_function_error(response) => {
+            return Err(CallError::Failed(
+                "the function returned an error or timed out".to_owned(),
+            ));
+        }
+        (_, 200..300) => return Ok(()),
+        (DestinationKind::Http, _) => {
+            !matches!(status, 300..=399 | 401 | 403..=405 | 429 | 502 | 503)
+        }
+        // The emulator reports a crashed runtime as 502.
+        (DestinationKind::Lambda, _) => status == 413 || status == 502 && name.is_none(),
+        (DestinationKind::Kinesis, _) => {
+            status < 500 && name.as_deref() != Some("LimitExceededException")
+        }
+    };
+    let text = format!("status {status}{}", name.map(|it| format!(" ({it})")).unwrap_or_default());
+    Err(if is_failure { CallError::Failed(text) } else { CallError::Unavailable(text) })
+}
+
+/// Lambda's emulator sets neither of the headers, and shows an error only in the body.
+fn is_function_error(response: &Response<Bytes>) -> bool {
+    let (headers, body) = (response.headers(), response.body());
+    let is_error = |it: Value| it["errorMessage"].is_string() || it["errorType"].is_string();
+    headers.contains_key("x-amz-function-error")
+        || !headers.contains_key("x-amz-executed-version")
+            && (body.starts_with(b"Task timed out")
+                || serde_json::from_slice(body).is_ok_and(is_error))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use DestinationKind::{Http, Kinesis, Lambda};
+
+    #[test]
+    fn only_failures_that_records_can_cause_count_as_retries() {
+        let error = r#"{"errorMessage":"ITEM"}"#;
+        for (kind, status, header, body, counts) in [
+            (Http, 204, "a", error, None),
+            (Http, 500, "a", error, Some(true)),
+            (Http, 307, "a", "", Some(false)),
+            (Http, 401, "a", "", Some(false)),
+            (Http, 503, "a", "", Some(false)),
+            (Lambda, 200, "a", "null", None),
+            (Lambda, 200, "x-amz-function-error", "{}", Some(true)),
+            (Lambda, 200, "x-amz-executed-version", error, None),
+            (Lambda, 200, "a", error, Some(true)),
+            (Lambda, 200, "a", "Task timed out after 3.00 seconds", Some(true)),
+            (Lambda, 502, "a", "", Some(true)),
+            (Lambda, 502, "x-amzn-errortype", "", Some(false)),
+            (Lambda, 429, "a", "", Some(false)),
+            (Kinesis, 400, "a", r#"{"__type":"ResourceNotFoundException"}"#, Some(true)),
+            (Kinesis, 400, "a", r#"{"__type":"a#LimitExceededException"}"#, Some(false)),
+        ] {
+            let response =
+                Response::builder().status(status).header(header, "x").body(body.into()).unwrap();
+            let error = check(kind, &response).err();
+            assert!(!format!("{error:?}").contains("ITEM"));
+            assert_eq!(error.map(|it| matches!(it, CallError::Failed(_))), counts, "{response:?}");
+        }
+    }
+}

@@ -1,0 +1,61 @@
+//! The states of a Kinesis destination, and rejected records.
+
+use super::{shards, shows, write};
+use crate::cluster_tests::harness::handler::STREAMS;
+use crate::cluster_tests::harness::region::Region;
+use crate::cluster_tests::harness::testing::{eventually, put};
+use crate::cluster_tests::list;
+use crate::cluster_tests::tables::streams::turn_on;
+use meridian_api::backend::Backend;
+use meridian_control::region::{KinesisChange, KinesisStatus};
+use meridian_storage::EngineKind;
+use serde_json::json;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn rejected_records_are_repeated_oversized_ones_are_counted_and_disabling_drains() {
+    let region = Region::start(EngineKind::Lsm).await;
+    let (node, kinesis, mut puts) = (region.node(1), &region.handlers.kinesis, 0);
+    kinesis.respond(move |request| {
+        let records = list(request, "Records").len();
+        puts += records;
+        let result = if puts == 1 {
+            json!({"ErrorCode": "Throttled"})
+        } else {
+            json!({"SequenceNumber": "1"})
+        };
+        let stream = json!({"StreamStatus": "ACTIVE", "StreamARN": format!("{STREAMS}s")});
+        Ok(json!({"StreamDescription": stream, "Records": vec![result; records]}))
+    });
+    let table = || node.table("t").unwrap();
+    let becomes = async |change: KinesisChange, status| {
+        eventually("the transition has ended", async || {
+            let _ = node.change_kinesis(&table(), change.clone()).await;
+            table().own.kinesis.as_ref().is_some_and(|it| it.status == status)
+        })
+        .await;
+    };
+    write(node, "earlier").await;
+    let (stream_arn, at_ms) = (format!("{STREAMS}s"), node.now_ms());
+    becomes(KinesisChange::Enable { stream_arn, precision: None, at_ms }, KinesisStatus::Active)
+        .await;
+    write(node, "a").await;
+    eventually("it is repeated", async || {
+        kinesis.requests().iter().filter(|it| it["Records"].is_array()).count() >= 2
+    })
+    .await;
+    put(node, "large", &"\u{1}".repeat(200_000)).await;
+    shows(node, |it| it.trigger == "kinesis" && it.discarded == 1).await;
+
+    turn_on(node).await;
+    write(node, "b").await;
+    assert_eq!(shards::read_all(node).await, "b", "what Kinesis retained is not in the stream");
+    let id = table().live_kinesis().unwrap().id;
+    becomes(
+        KinesisChange::SetStatus { id, status: KinesisStatus::Disabling },
+        KinesisStatus::Disabled,
+    )
+    .await;
+    assert_eq!(kinesis.records().len(), 2);
+    assert!(node.status().await.triggers.is_empty());
+    region.stop().await;
+}

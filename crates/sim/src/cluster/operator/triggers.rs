@@ -1,0 +1,135 @@
+//! Triggers that are created and paused among the faults, and the property `triggers`: every change reaches the handler or
+//! the failure destination, and the changes of an item first arrive in order. In origin mode, a region sends only its own.
+
+use crate::cluster::hosts::handlers::{TRIGGERS, Values, failure_destination};
+use crate::cluster::operator::session::Session;
+use crate::cluster::plan::{Plan, Site};
+use crate::cluster::record::event::Event;
+use crate::cluster::workload::tables::{ITEMS, STRONG};
+use crate::cluster::world::World;
+use crate::violation::Violation;
+use meridian_admin::backend::{AdminCall, TriggerCall};
+use meridian_admin::types::{CreateTriggerRequest, TriggerOptions, UpdateTriggerRequest};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+#[derive(Clone, Copy)]
+struct Trigger {
+    name: &'static str,
+    table: &'static str,
+    /// None in origin mode.
+    region: Option<usize>,
+}
+
+fn triggers(plan: &Plan) -> Vec<Trigger> {
+    if !plan.enables(Event::Triggers) {
+        return Vec::new();
+    }
+    let [origin, regional, strong] = TRIGGERS;
+    let strong = plan.strong.map(|it| {
+        // The other regions lose their streams with their replicas.
+        let region = it.replicas().next().filter(|_| !it.changes_mode).unwrap_or(plan.home);
+        Trigger { name: strong, table: STRONG, region: Some(region) }
+    });
+    let of_items = [(origin, None), (regional, Some(plan.home))];
+    of_items
+        .into_iter()
+        .map(|(name, region)| Trigger { name, table: ITEMS, region })
+        .chain(strong)
+        .collect()
+}
+
+/// Creates a trigger, or else pauses or resumes it. Returns whether that succeeded.
+async fn configure(operator: &mut Session, trigger: Trigger, paused: bool) -> bool {
+    let (name, dice) = (trigger.name.to_owned(), &mut operator.dice);
+    let options = TriggerOptions {
+        destination: Some(name.clone()),
+        paused: Some(paused),
+        batch_size: dice.pick(&[3, 100]),
+        batch_window_s: dice.pick(&[0, 0, 2]),
+        report_batch_item_failures: Some(true),
+        bisect: Some(dice.chance(500)),
+        max_retries: dice.pick(&[-1, 0, 1]),
+        on_failure: Some(failure_destination(&name)),
+        ..TriggerOptions::default()
+    };
+    let call = if operator.world.global().is_some_and(|it| it.triggers().contains_key(&name)) {
+        TriggerCall::Update(UpdateTriggerRequest { name, options })
+    } else {
+        let (table, origin) = (trigger.table.to_owned(), trigger.region.is_none());
+        TriggerCall::Create(CreateTriggerRequest {
+            name,
+            table,
+            origin,
+            from_trim_horizon: true,
+            allow_missing_stream: true,
+            options,
+        })
+    };
+    let call = AdminCall::ChangeTrigger(Box::new(call));
+    operator.call(|host| trigger.region.is_none_or(|it| it == host.site.region), call).await.is_ok()
+}
+
+pub async fn run(world: Arc<World>) {
+    let mut operator = Session::new(&world, "triggers");
+    for trigger in
+        triggers(&world.plan).into_iter().cycle().take_while(|_| world.is_turbulent.load(Relaxed))
+    {
+        let paused = operator.dice.chance(200);
+        configure(&mut operator, trigger, paused).await;
+        operator.pause(0, 5_000).await;
+    }
+}
+
+/// Repairs the handlers, and makes sure that every trigger exists and runs.
+pub async fn finish(world: &Arc<World>) {
+    world.handlers.is_faulty.store(false, Relaxed);
+    let mut operator = Session::new(world, "triggers");
+    for trigger in triggers(&world.plan) {
+        while !configure(&mut operator, trigger, false).await {
+            operator.wait("a trigger cannot be resumed").await;
+        }
+    }
+}
+
+pub fn check(world: &World) -> Result<(), Violation> {
+    for trigger in triggers(&world.plan) {
+        let regions =
+            world.plan.regions().filter(|region| trigger.region.is_none_or(|it| it == *region));
+        let sites = regions.filter_map(|region| Some(world.hosts_of(region).first()?.site));
+        // The stream of a strong table begins again in a rebuilt region.
+        for site in sites.filter(|site| trigger.table != STRONG || site.generation == 0) {
+            let (expected, received) =
+                (expected(world, trigger, site), world.handlers.values(trigger.name, site));
+            if let Some(key) = expected
+                .keys()
+                .chain(received.keys())
+                .find(|key| expected.get(*key) != received.get(*key))
+            {
+                let (name, expected, received) =
+                    (trigger.name, expected.get(key), received.get(key));
+                let detail = format!(
+                    "{key} went through {expected:?} in {site}, but trigger {name} delivered {received:?}"
+                );
+                return Err(Violation { property: "triggers", detail });
+            }
+        }
+    }
+    Ok(())
+}
+
+fn expected(world: &World, trigger: Trigger, site: Site) -> Values {
+    let (mut values, mut latest) = (Values::new(), BTreeMap::new());
+    let changes = world
+        .table(world.plan.home, trigger.table)
+        .into_iter()
+        .flat_map(|it| world.changes.of(it.id));
+    for change in changes.filter(|it| it.site == site || trigger.table == STRONG) {
+        let before = latest.insert(change.key.clone(), change.value).flatten();
+        if before != change.value && (change.is_local || trigger.region.is_some()) {
+            values.entry(change.key).or_default().push(change.value);
+        }
+    }
+    values
+}
