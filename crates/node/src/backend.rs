@@ -149,6 +149,9 @@ impl Backend for Node {
         definition: TableDefinition,
         own: Vec<LocalChange>,
     ) -> Result<Arc<TableRecord>, ChangeError> {
+        if definition.stream.is_some() {
+            streams::enable_rollover(self).await;
+        }
         self.make_table(name, definition, TableOrigin::New(own)).await??;
         let created = self.record(name)?;
         self.wait_until_active(name).await;
@@ -160,6 +163,9 @@ impl Backend for Node {
         name: &str,
         settings: TableSettings,
     ) -> Result<Arc<TableRecord>, ChangeError> {
+        if !settings.stream.is_keep() {
+            streams::enable_rollover(self).await;
+        }
         let at_ms = self.options.clock.now_ms();
         let table = self.record(name)?;
         // The name may belong to a global table of other regions.

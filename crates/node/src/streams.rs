@@ -17,7 +17,8 @@ use meridian_replica::messages::items::{ItemAnswer, ItemRequest};
 /// DynamoDB's shards last about as long.
 const SHARD_INTERVAL_MS: u64 = 4 * 3600 * 1000;
 
-/// Makes the region's shards roll over, once the feature level allows it.
+/// Makes the region's shards roll over, once the feature level allows it. The region's leader does so within a
+/// second, and a request for a stream does not wait for that.
 pub async fn enable_rollover(node: &NodeContext) {
     if node.control.region_state().rolls_shards()
         || !node.feature_level().allows(Feature::ShardRollover)

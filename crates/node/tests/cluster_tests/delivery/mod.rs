@@ -19,9 +19,8 @@ use serde_json::{Value, json};
 
 async fn streaming_region() -> Region {
     let region = Region::start(EngineKind::Lsm).await;
-    eventually("shards roll over", async || region.node(1).control.region_state().rolls_shards())
-        .await;
     turn_on(region.node(1)).await;
+    assert!(region.node(1).control.region_state().rolls_shards());
     region
 }
 
