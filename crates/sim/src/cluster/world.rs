@@ -42,6 +42,8 @@ pub struct World {
     /// The regions that were marked Lost at some time.
     pub ever_lost: Mutex<BTreeSet<usize>>,
     pub waivers: Waivers,
+    /// Rebuilding one of two regions removes the last other replica, and with it the limit, until it is set again.
+    pub lacks_rpo_limit: AtomicBool,
 }
 
 impl Deref for World {
@@ -68,6 +70,7 @@ impl World {
             end_load: watch::Sender::new(false),
             ever_lost: Mutex::default(),
             waivers: Waivers::default(),
+            lacks_rpo_limit: false.into(),
         });
         let seeds: Vec<NodeId> = (1..).map(NodeId).take(world.plan.nodes.iter().sum()).collect();
         for (region, count) in world.plan.nodes.iter().copied().enumerate() {

@@ -8,6 +8,7 @@
 use crate::cluster::hosts::host::Host;
 use crate::cluster::operator::failback::{return_all, return_others};
 use crate::cluster::operator::nodes::{ROLLBACK_MIN, lose_log};
+use crate::cluster::operator::rpo_limit;
 use crate::cluster::operator::session::{Session, decode};
 use crate::cluster::plan::{REGIONS, Site};
 use crate::cluster::properties::health;
@@ -20,6 +21,7 @@ use meridian_base::NodeId;
 use meridian_control::global::RegionStatus;
 use meridian_raft::rt;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 const FAILBACK_TIMEOUT: Duration = Duration::from_secs(5);
@@ -51,6 +53,7 @@ pub async fn destroy_and_rebuild(operator: &mut Session, region: usize) {
         let _ = rt::timeout(FAILBACK_TIMEOUT, return_others(operator, region)).await;
         operator.wait(why).await;
     }
+    world.lacks_rpo_limit.store(without_majority, Relaxed);
     let seeds: Vec<_> = world.hosts().iter().map(|host| host.id).collect();
     let site = Site { region, generation: old[0].site.generation + 1 };
     let mut new: Vec<_> = old.iter().map(|_| world.add_host(site, seeds.clone()).id).collect();
@@ -91,6 +94,10 @@ pub async fn destroy_and_rebuild(operator: &mut Session, region: usize) {
         }
         operator.wait(filled).await;
         operator.pause(500, 1_500).await;
+    }
+    if let Some(limit) = world.plan.rpo_limit.filter(|_| without_majority) {
+        rpo_limit::impose(operator, limit).await;
+        world.lacks_rpo_limit.store(false, Relaxed);
     }
     world.routers.readmit(region);
     world.journal.event(Event::RegionRebuilt, &name);

@@ -30,6 +30,14 @@ const LEARNING_TIMEOUT: Duration = Duration::from_secs(3);
 pub async fn set(world: &Arc<World>) {
     let Some(limit) = world.plan.rpo_limit else { return };
     let mut operator = Session::new(world, "RPO limit");
+    impose(&mut operator, limit).await;
+    if !world.plan.has_early_faults {
+        check_availability(&mut operator, limit).await;
+    }
+}
+
+pub async fn impose(operator: &mut Session, limit: RpoLimit) {
+    let world = Arc::clone(&operator.world);
     for name in BOUNDED {
         let call = AdminCall::TableSetRpo { table: name.to_owned(), limit: Some(limit) };
         operator.insist(|_| true, call).await;
@@ -41,9 +49,6 @@ pub async fn set(world: &Arc<World>) {
             operator.wait(format!("a node lacks the RPO limit of {name}")).await;
         }
         world.hosts().iter().filter_map(limited).for_each(|table| world.changes.bound(table));
-    }
-    if !world.plan.has_early_faults {
-        check_availability(&mut operator, limit).await;
     }
 }
 

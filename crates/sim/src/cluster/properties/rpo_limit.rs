@@ -6,6 +6,7 @@ use crate::cluster::world::World;
 use meridian_control::global::{GlobalState, RegionStatus};
 use meridian_control::table::ReplicaStatus;
 use meridian_raft::rt;
+use std::sync::atomic::Ordering::Relaxed;
 
 /// The tables that have the plan's limit.
 pub const BOUNDED: [&str; 2] = [ITEMS, COLD];
@@ -25,15 +26,12 @@ pub fn check(world: &World) {
     for host in world.hosts() {
         let Some(node) = host.node() else { continue };
         let (global, region) = (node.control.global_state(), node.control.region_state());
-        // Rebuilding one of two regions removes the last other replica, and with it the limit.
-        let was_rebuilt = world.plan.regions().len() == 2
-            && global.regions().values().any(|region| region.id.incarnation > 0);
         let is_regional = |table: &str| {
             !global.tables().contains_key(table)
                 && region.tables().get(table).is_some_and(|it| it.global.is_none())
         };
         let is_unbounded = |it: &&str| is_alone(&global, host.site.region, it) || is_regional(it);
-        if was_rebuilt || BOUNDED.iter().any(is_unbounded) {
+        if world.lacks_rpo_limit.load(Relaxed) || BOUNDED.iter().any(is_unbounded) {
             world.waivers.note(host.site.region);
         }
     }
