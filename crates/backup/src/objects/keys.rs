@@ -77,8 +77,8 @@ impl Objects {
             };
             match opened {
                 Ok(found) if found == key => {}
-                // This one was lost, and somebody made another within the same minute. What it sealed cannot
-                // be opened any more: whoever put that finds it damaged.
+                // This key was lost, and another node created a new one within the same minute. Objects that were
+                // encrypted with it can no longer be read, and their writer finds them damaged.
                 Ok(_) => {
                     self.keys.lock().expect("no holder panics").remove(&key.number());
                     return Err(ArchiveError::Misplaced { object }.into());

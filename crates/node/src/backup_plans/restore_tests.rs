@@ -16,7 +16,8 @@ use meridian_admin::backend::{AdminError, RestoreKind};
 use meridian_archive::Subject;
 use meridian_control::backup_plan::{DueTest, Planning};
 use meridian_control::region::{
-    ArchiveOwner, BackupRecord, Command, RunCommand, ScheduledRun, TableRecord, TestResult,
+    ArchiveOwner, BackupRecord, Command, RegionState, RunCommand, ScheduledRun, TableRecord,
+    TestResult,
 };
 use meridian_control::table::TableStatus;
 use meridian_raft::rt;
@@ -73,11 +74,20 @@ impl Tester<'_> {
             has_tests.then(|| Planning::new(&global, &region, node.options.clock.now_ms()));
         if let Some(test) = planning.as_ref().and_then(Planning::due_test)
             && let Err(error) = self.begin(&test).await
+// A previous leader, or an attempt with an unknown outcome, may have begun the test.
+&& !self.confirmed_state().await?.tables().contains_key(SCRATCH_TABLE)
         {
             self.fail(test.backup, test.run, error).await?;
         }
         *self.progress = (0, rt::now());
         Ok(())
+    }
+
+    async fn confirmed_state(&self) -> Result<Arc<RegionState>, AdminError> {
+        self.node
+            .region_as_of_now()
+            .await
+            .ok_or_else(|| unavailable("the region group has no leader"))
     }
 
     fn source(&self, backup: &BackupRecord, vault: Option<&str>) -> Result<Found, AdminError> {
@@ -117,15 +127,8 @@ impl Tester<'_> {
             return Ok(());
         }
         let backup = restore.source.backup.and_then(|id| region.all_backups().get(&id));
-        let is_open = |backup: &&BackupRecord| {
-            let tested =
-                region.runs_of(backup.table).and_then(|runs| runs.tested_ms.get(&run.plan));
-            !backup.deleting
-                && region.table_by_id(backup.table).is_some()
-                && tested != Some(&run.scheduled_ms)
-                && global.backup_plans().values().any(|plan| plan.id == run.plan)
-        };
-        let Some(backup) = backup.filter(is_open) else {
+        let has_plan = global.backup_plans().values().any(|plan| plan.id == run.plan);
+        let Some(backup) = backup.filter(|it| has_plan && awaits_result(&region, it, run)) else {
             return refused(self.node.control.region(&self.node.drop_command(&scratch)).await)
                 .map(drop);
         };
@@ -187,15 +190,8 @@ impl Tester<'_> {
         restore_ms: u64,
         error: Option<String>,
     ) -> Result<(), AdminError> {
-        // The user may have deleted the backup during the comparison.
-        if self
-            .node
-            .control
-            .region_state()
-            .all_backups()
-            .get(&backup.id)
-            .is_none_or(|it| it.deleting)
-        {
+        // The user may have deleted the backup during the comparison, or another leader may have ended the test.
+        if !awaits_result(&*self.confirmed_state().await?, backup, run) {
             return Ok(());
         }
         let table = &backup.table_name;
@@ -210,4 +206,11 @@ impl Tester<'_> {
         let command = Command::Run(RunCommand::Tested { table: backup.table, run, result });
         refused(self.node.control.region_in_term(self.term, &command).await).map(drop)
     }
+}
+
+fn awaits_result(region: &RegionState, backup: &BackupRecord, run: ScheduledRun) -> bool {
+    let tested = region.runs_of(backup.table).and_then(|runs| runs.tested_ms.get(&run.plan));
+    region.all_backups().get(&backup.id).is_some_and(|it| !it.deleting)
+        && region.table_by_id(backup.table).is_some()
+        && tested != Some(&run.scheduled_ms)
 }

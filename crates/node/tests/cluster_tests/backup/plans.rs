@@ -137,3 +137,33 @@ async fn a_restore_test_reads_the_vault_and_fails_on_a_damaged_object() {
     assert!(row.restore_test_error.unwrap().contains("/backups/1/"));
     region.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restore_test_that_two_leaders_begin_passes() {
+    use crate::backup_plans::restore_tests;
+    use meridian_replica::tasks::task::Task;
+    let region = cluster(7, &Arc::new(FaultyStore::new())).await;
+    let node = region.node(region.region_leader().await);
+    fill(node).await;
+    let plan = plan(node, 7);
+    let plan = BackupPlan { restore_test: plan.schedules.first().cloned(), ..plan };
+    answered(async || node.call(apply(&plan, false)).await).await;
+    // Pairs of testers poll at the same moments, so that the first to find the test due has a rival.
+    let mut testers = Vec::new();
+    for _ in 0..10 {
+        let start = |()| {
+            Task::start(restore_tests::run(Arc::clone(node), node.tasks.begin("rival", "").into()))
+        };
+        testers.extend([(), ()].map(start));
+        tokio::time::sleep(std::time::Duration::from_millis(100)).await;
+    }
+    region.pass(DAY_MS).await;
+    eventually("the test passes", async || {
+        let row = protection(node).await;
+        assert_eq!(row.restore_test_error, None);
+        row.restore_ms.is_some()
+    })
+    .await;
+    drop(testers);
+    region.stop().await;
+}
