@@ -177,9 +177,9 @@ impl Node {
         }
         let state = self.control.global_state();
         let living = state.nodes_of(region).map(|(id, _)| id);
-        let living = living.filter(|id| survey.standings.get(id).is_some_and(|one| !is_rival(one)));
-        let living: Vec<NodeId> = living.collect();
-        if !living.is_empty() {
+        let living: Vec<NodeId> = living.filter(|id| survey.standings.contains_key(id)).collect();
+        // A node that was down while its region created a rival group can have entered either group.
+        if !living.is_empty() && !living.iter().any(|id| is_rival(&survey.standings[id])) {
             return Err(AdminError::Refused(format!(
                 "{region} answers, by node {}: bring its other nodes back, which ends this, or stop all of them",
                 names(living)

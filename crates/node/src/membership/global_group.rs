@@ -52,6 +52,9 @@ impl Node {
             return Err("this node has not opened its groups yet".into());
         }
         let state = self.control.global_state().for_successor();
+        // A founder without a state has lost its disk, and may have bootstrapped the group before.
+        let next =
+            &if state.cluster().is_some() { next.clone() } else { next.joined_by(self.id()) };
         let (id, engine, shown) =
             (next.id(), Arc::clone(&self.engine), Arc::clone(&self.global_shown));
         let machine = rt::blocking(move || ControlMachine::begin(id, engine, state, shown)).await;
@@ -139,7 +142,8 @@ impl Node {
         let is_region_peer =
             state.nodes().get(&from).is_some_and(|known| known.region == self.options.region);
         if theirs.replaces(own.id()) || is_region_peer && self.is_stranded_in(&own, &theirs) {
-            if let Err(why) = self.enter_global_group(&theirs).await {
+            // The group is running. A founder that has lost its disk must not bootstrap it a second time.
+            if let Err(why) = self.enter_global_group(&theirs.joined_by(self.id())).await {
                 tracing::warn!(why, "the global group was replaced, and its successor not entered");
             }
             return;

@@ -112,6 +112,12 @@ impl GlobalGroup {
         self.replaces.is_empty()
     }
 
+    /// The record for a node that joins the group after it has been bootstrapped.
+    pub fn joined_by(&self, node: NodeId) -> Self {
+        let founder = if self.is_founded_by(node) { 0 } else { self.founder };
+        GlobalGroup { founder, ..self.clone() }
+    }
+
     pub fn is_founded_by(&self, node: NodeId) -> bool {
         self.founder == node.0
     }
@@ -401,12 +407,9 @@ impl IdentityFile {
         self.stored.lock().expect("no holder panics").global_group.clone()
     }
 
-    /// Enters another global group, which replaces the one before.
+    /// Enters a global group that replaces the previous one, or their common predecessor.
     pub fn enter_global_group(&self, next: &GlobalGroup) -> Result<(), String> {
-        self.change(|stored| {
-            debug_assert!(next.replaces(stored.global_group.id()), "{next:?}");
-            stored.global_group = next.clone();
-        })
+        self.change(|stored| stored.global_group = next.clone())
     }
 
     /// Notes that the node is a member of no group any more.

@@ -1,5 +1,6 @@
 //! Two regions, of which the first has most votes of the global group: what is left when it is lost, and when it returns.
 
+use crate::cluster_tests::harness::fleet::{FAR, Fleet};
 use crate::cluster_tests::harness::region::closed;
 use crate::cluster_tests::harness::testing::{
     Cluster, change, definition, eventually, get, listen_again, make_table, options,
@@ -263,4 +264,64 @@ async fn a_group_that_replaces_a_finalized_one_returns_to_its_feature_level() {
             .await;
     }
     cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_founder_that_lost_its_disk_does_not_bootstrap_its_group_again() {
+    let survivors = [FAR, FAR + 1, FAR + 2];
+    let mut fleet = Fleet::bootstrap(&[[1, 2, 3], survivors].concat()).await;
+    for id in 1..=3 {
+        fleet.stop_node(id).await;
+    }
+    eventually("the group is replaced", async || {
+        fleet.node(FAR).call(fail("region-1")).await.is_ok()
+    })
+    .await;
+    let has_three = |node: &Arc<Node>| {
+        let status = node.hosting.global().map(|group| group.status());
+        status.is_some_and(|it| it.members_settled && it.configs == [survivors.map(NodeId).into()])
+    };
+    eventually("all vote", async || fleet.nodes.values().all(has_three)).await;
+    let is_founder = |node: &Node| node.identity_file.global_group().is_founded_by(node.id());
+    let founder = survivors.into_iter().find(|id| is_founder(fleet.node(*id))).unwrap();
+    fleet.wipe(founder).await;
+    fleet.start_auto(founder, &survivors).await;
+    let node = fleet.node(founder);
+    eventually("it enters the group", async || !node.identity_file.global_group().is_first()).await;
+    assert!(!is_founder(node));
+    eventually("it has the state", async || node.not_joined().is_none()).await;
+    fleet.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_has_no_state_of_its_new_group_can_enter_a_rival_of_it() {
+    let cluster = Cluster::start(1).await;
+    let (node, first) = (cluster.node(1), [GlobalGroup::default()]);
+    for id in [5, 6] {
+        let group = GlobalGroup::later(GroupId::Global(Founding::later(id)), &first, NodeId(2));
+        node.enter_global_group(&group).await.unwrap();
+        assert_eq!(node.hosting.global().unwrap().id(), group.id());
+    }
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_rival_is_replaced_although_a_node_of_its_region_has_entered_the_other_group() {
+    let fleet = Fleet::bootstrap(&[1, 2, 3, FAR]).await;
+    for (node, id, founder) in [(1, 5, 99), (2, 5, 99), (3, 6, FAR), (FAR, 6, FAR)] {
+        let (id, first) = (GroupId::Global(Founding::later(id)), [GlobalGroup::default()]);
+        fleet
+            .node(node)
+            .enter_global_group(&GlobalGroup::later(id, &first, NodeId(founder)))
+            .await
+            .unwrap();
+    }
+    let group = |id| fleet.node(id).identity_file.global_group().id();
+    eventually("one group remains", async || {
+        let result = fleet.node(FAR).call(fail("region-1")).await;
+        assert!(!format!("{result:?}").contains("answers, by node 3:"), "{result:?}");
+        (1..=3).all(|id| group(id) == group(FAR))
+    })
+    .await;
+    fleet.stop().await;
 }
