@@ -51,9 +51,13 @@ pub const BUGS: &[Bug] = &[
     bug("forward-without-token", Planted::ForwardWithoutToken, &[Event::Evacuation])
         .avoiding(&FAILOVERS)
         .violating("counters"),
-    bug("move-without-proof", Planted::MoveWithoutProof, &[Event::TableMoved, Event::Delay])
-        .avoiding(&FAILOVERS)
-        .violating("moves"),
+    bug(
+        "move-without-proof",
+        Planted::MoveWithoutProof,
+        &[Event::TableMoved, Event::RegionsSeparated],
+    )
+    .avoiding(&FAILOVERS)
+    .violating("moves"),
     bug("early-sleeping-timestamp", Planted::EarlySleepingTimestamp, &[Event::NodeIsolated])
         .violating("closed-timestamps"),
     bug("skipped-index-update", Planted::SkippedIndexUpdate, &[Event::PowerLoss])

@@ -2,6 +2,7 @@
 //! is Lost. The clients of every region share one counter while the table has a write region. Those of the home
 //! region use another, which also spans the times without one.
 
+use crate::cluster::faults::Partition;
 use crate::cluster::operator::session::Session;
 use crate::cluster::plan::REGIONS;
 use crate::cluster::record::event::Event;
@@ -13,10 +14,15 @@ use futures_util::future::join_all;
 use meridian_admin::backend::AdminCall;
 use meridian_admin::types::MoveRequest;
 use meridian_control::global::{GlobalState, RegionStatus};
+use meridian_raft::rt;
 use meridian_wire::Operation;
 use serde_json::json;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::Duration;
+
+const BEGIN_TIMEOUT: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 pub async fn run(world: Arc<World>) {
     if world.plan.enables(Event::TableMoved) {
@@ -30,10 +36,36 @@ async fn operate(world: &Arc<World>) {
         let region = REGIONS[operator.dice.place(world.plan.regions().len())];
         let write_region = operator.dice.chance(800).then(|| region.to_owned());
         let request = MoveRequest { tables: vec![MOVED.to_owned()], write_region };
+        let (isolates, duration) = (operator.dice.chance(400), operator.dice.millis(500, 2_500));
+        if isolates && world.plan.enables(Event::RegionsSeparated) {
+            rt::spawn(isolate_writer(Arc::clone(world), duration));
+        }
         if operator.call(|_| true, AdminCall::TableMove(request)).await.is_ok() {
             world.journal.count(Event::TableMoved);
         }
     }
+}
+
+/// Isolates the write region as soon as a move has begun. A fault at a random time nearly always fails the rehearsal instead.
+async fn isolate_writer(world: Arc<World>, duration: Duration) {
+    let Ok(_not_calm) = world.calm.try_read() else { return };
+    let moving_from = || {
+        let route = world.global()?.tables().get(MOVED)?.write_region.clone();
+        REGIONS.iter().position(|name| route.is_moving && route.region.as_deref() == Some(name))
+    };
+    let deadline = rt::now() + BEGIN_TIMEOUT;
+    while moving_from().is_none() && rt::now() < deadline {
+        rt::sleep(POLL_INTERVAL).await;
+    }
+    let Some(writer) = moving_from() else { return };
+    world.journal.event(
+        Event::RegionsSeparated,
+        format_args!("{} for {duration:?}, during a move", REGIONS[writer]),
+    );
+    let _partition = Partition::new(&world, |from, to| {
+        (from.site.region == writer) != (to.site.region == writer)
+    });
+    rt::sleep(duration).await;
 }
 
 async fn count(world: &Arc<World>, is_shared: bool) {
