@@ -23,8 +23,8 @@ use tokio::sync::watch;
 const IN_FLIGHT_MAX: usize = 24;
 const IN_FLIGHT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum woken partitions that do not sleep again yet, and how long each one counts. An archived partition needs
-/// about 2 s.
-const AWAKE_MAX: usize = 128;
+/// 2 to 4 s.
+const AWAKE_MAX: usize = 320;
 const AWAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Polling interval while partitions wait for the window.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -101,13 +101,13 @@ pub async fn run(node: &Node, expedited: watch::Sender<BTreeSet<PartitionId>>) -
 mod tests {
     use super::*;
 
-    /// Advances over 200 partitions, of which so many were opened, then frozen, and then closed. Returns how many wake.
+    /// Advances over 400 partitions, of which so many were opened, then frozen, and then closed. Returns how many wake.
     fn advance(window: &mut Window, now: rt::Instant, [opened, frozen, closed]: [u64; 3]) -> usize {
         let state = |PartitionId(id)| State {
             is_due: id >= frozen,
             is_open: (closed..opened).contains(&id),
         };
-        window.advance(now, (0..200).map(PartitionId), state).0.len()
+        window.advance(now, (0..400).map(PartitionId), state).0.len()
     }
 
     #[test]
@@ -122,9 +122,9 @@ mod tests {
     #[test]
     fn frozen_partitions_count_until_they_sleep_or_time_out() {
         let (window, now) = (&mut Window::default(), rt::now());
-        let woken = [0, 24, 48, 72, 96, 120, 128].map(|done| advance(window, now, [done, done, 0]));
-        assert_eq!(woken, [24, 24, 24, 24, 24, 8, 0]);
-        assert_eq!(advance(window, now, [128, 128, 3]), 3);
-        assert_eq!(advance(window, now + AWAKE_TIMEOUT, [131, 131, 3]), 24);
+        let woken = (0..20).fold(0, |done, _| done + advance(window, now, [done, done, 0]) as u64);
+        assert_eq!(woken, 320);
+        assert_eq!(advance(window, now, [320, 320, 3]), 3);
+        assert_eq!(advance(window, now + AWAKE_TIMEOUT, [323, 323, 3]), 24);
     }
 }
