@@ -166,6 +166,8 @@ def test_interrupted_node_removal(program, folder):
         assert visitor.post("/do/cancel-operation", id="drain/3", confirm="drain/3").status == 303
         until("the drain is cancelled", lambda: cluster.admin("operations")["operations"] == [])
 
+        # Otherwise the phase can end between two polls.
+        cluster.admin("fault", "start", "slow-disk", "--delay", "250ms", "--node", 2, "--for", "20s")
         node, remove = nodes(cluster)[1], ("node", "remove", 3)
         with killed(cluster, node, "remove-node/3", "holds", start(cluster, node, *remove)):
             # The two remaining voters need the killed node.
