@@ -16,7 +16,7 @@ use http_body_util::Full;
 use meridian_client::http::{self as client, NoAnswer, authority};
 use meridian_client::tls::Trust;
 use meridian_client::{AccessKey, operator_file};
-use meridian_delivery::destination::{CallError, Destination, Endpoint};
+use meridian_node::{CallError, Destination, Endpoint};
 use meridian_server::config::{DestinationConfig, DestinationKind, NodeConfig};
 use serde_json::Value;
 use std::collections::BTreeMap;

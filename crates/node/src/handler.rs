@@ -173,7 +173,7 @@ impl Node {
                 Ok(observe::observed_here(self, &Scope::SharedWith(from)))
             }
             ControlRequest::Deliveries => {
-                Ok(ControlAnswer::Deliveries(meridian_delivery::progress::of_node(self)))
+                Ok(ControlAnswer::Deliveries(crate::delivery::progress::of_node(self)))
             }
             ControlRequest::Split { partition } => self.split_here(PartitionId(partition)).await,
             ControlRequest::Step(step) => self.step_here(from, step).await,

@@ -8,6 +8,7 @@ mod auth;
 mod backend;
 mod backup_plans;
 mod comparison;
+mod delivery;
 mod diagnosis;
 mod encryption;
 mod expiry;
@@ -39,6 +40,7 @@ mod api_tests;
 mod cluster_tests;
 
 pub use auth::known_keys::KnownKeys;
+pub use delivery::destination::{CallError, Destination, Endpoint};
 pub use node::Node;
 pub use recovery::lost_peer::Takeover;
 pub use recovery::offline::StoppedNode;

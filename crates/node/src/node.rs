@@ -2,6 +2,7 @@
 
 use crate::auth::known_keys::KnownKeys;
 use crate::comparison::state::Comparisons;
+use crate::delivery::destination::Delivery;
 use crate::diagnosis::hot_keys::KeyCounts;
 use crate::diagnosis::requests::RecentRequests;
 use crate::encryption::table_keys::TableKeys;
@@ -14,7 +15,6 @@ use meridian_backup::archive::Archive;
 use meridian_base::{GroupId, LogIndex, NodeId, PartitionId};
 use meridian_control::global::GlobalState;
 use meridian_control::region::RegionState;
-use meridian_delivery::destination::Delivery;
 use meridian_raft::Timing;
 use meridian_raft::machine::StateMachine;
 use meridian_replica::context::NodeContext;

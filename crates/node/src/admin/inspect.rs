@@ -62,7 +62,7 @@ impl Node {
             observe_region(self, &Scope::All),
             self.versions(&global),
             comparisons::for_status(self),
-            meridian_delivery::progress::of_region(self)
+            crate::delivery::progress::of_region(self)
         );
         let nodes = global
             .nodes()

@@ -23,6 +23,7 @@ mod tasks;
 
 pub(crate) use restores::Found;
 
+use crate::delivery::triggers;
 use crate::node::Node;
 use async_trait::async_trait;
 use meridian_admin::backend::{AdminBackend, AdminCall, AdminError};
@@ -30,7 +31,6 @@ use meridian_admin::types::UntimedFaults;
 use meridian_admin::{Body, Empty};
 use meridian_control::feature_level::Feature;
 use meridian_control::health::ProbeHealth;
-use meridian_delivery::triggers;
 use serde_json::Value;
 
 impl Node {

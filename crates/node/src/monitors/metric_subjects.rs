@@ -2,9 +2,9 @@
 //!
 //! Tested by `tests/operations/cluster/test_metrics.py`.
 
+use crate::delivery::subscription::KINESIS;
 use crate::node::Node;
 use meridian_base::NodeId;
-use meridian_delivery::subscription::KINESIS;
 
 impl Node {
     /// False if a label names a table, index, trigger, replica, region or node that was deleted or removed.

@@ -8,6 +8,7 @@
 //! - A replica that must be rebuilt from a peer does not block any other.
 //! - A replica is opened, rebuilt, put to sleep or removed by one task at a time ([`Moving`]).
 
+use crate::delivery::supervisor::DeliverySupervisor;
 use crate::expiry::Expiry;
 use crate::indexes::Indexing;
 use crate::node::Node;
@@ -25,7 +26,6 @@ use meridian_control::changes::Changed;
 use meridian_control::feature_level::Feature;
 use meridian_control::region::{Catalog, PartitionRecord, Stage, TableRecord};
 use meridian_control::table::TableStatus;
-use meridian_delivery::supervisor::DeliverySupervisor;
 use meridian_partition::ConsumerView;
 use meridian_partition::{Evaluator, PartitionReplica, PartitionSpec};
 use meridian_raft::machine::StateMachine;

@@ -44,7 +44,7 @@ impl<'n> Duties<'n> {
     }
 
     pub fn is_delivered(&self, spec: &PartitionSpec, marks: &Marks, end: Position) -> bool {
-        meridian_delivery::subscription::is_delivered(&self.global, &self.region, spec, marks, end)
+        crate::delivery::subscription::is_delivered(&self.global, &self.region, spec, marks, end)
     }
 
     fn table_lets_sleep(&self, spec: &PartitionSpec, marks: &Marks, newest: Hlc) -> bool {

@@ -8,12 +8,12 @@ mod overdue;
 mod policy;
 pub mod procedure;
 
+use crate::delivery::progress::has_recent_discard;
+use crate::delivery::subscription::is_delivered;
 use crate::node::Node;
 use futures_util::future::{BoxFuture, pending, select_all};
 use meridian_base::PartitionId;
 use meridian_control::region::Stage;
-use meridian_delivery::progress::has_recent_discard;
-use meridian_delivery::subscription::is_delivered;
 use meridian_raft::rt;
 use meridian_replica::partitions::hosting::HostedPartition;
 use overdue::Overdue;

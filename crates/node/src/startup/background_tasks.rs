@@ -70,10 +70,10 @@ pub fn start(node: &Arc<Node>) {
     node.spawn_restartable("identity upkeep", node, |node, _| identities::maintain(node));
     // Triggers and Kinesis destinations.
     node.spawn_restartable("trigger metrics", context, |node, _| {
-        meridian_delivery::progress::publish(node)
+        crate::delivery::progress::publish(node)
     });
     node.spawn_restartable("kinesis destinations", &node.delivery, |delivery, _| {
-        meridian_delivery::kinesis::complete_transitions(delivery)
+        crate::delivery::kinesis::complete_transitions(delivery)
     });
     // Backup.
     node.spawn_restartable("backup cleanup", archive, cleaner::run);

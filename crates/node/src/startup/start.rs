@@ -7,6 +7,7 @@
 //! - A stopping node first transfers its leaderships.
 
 use crate::auth::known_keys::KnownKeys;
+use crate::delivery::destination::Delivery;
 use crate::encryption::data_keys::NodeKeys;
 use crate::encryption::table_keys::TableKeys;
 use crate::handler;
@@ -29,7 +30,6 @@ use meridian_base::{Clock, GroupId, NodeId, boxed};
 use meridian_control::feature_level::Feature;
 use meridian_control::global::GlobalState;
 use meridian_control::region::RegionState;
-use meridian_delivery::destination::Delivery;
 use meridian_raft::heartbeats::Heartbeats;
 use meridian_raft::machine::StateMachine;
 use meridian_raft::{Group, GroupOptions, Timing, rt};

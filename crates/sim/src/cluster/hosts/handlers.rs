@@ -7,7 +7,7 @@ use crate::cluster::workload::tables::{key_of, value_of};
 use crate::random::Dice;
 use async_trait::async_trait;
 use bytes::Bytes;
-use meridian_delivery::destination::{CallError, Destination, Endpoint};
+use meridian_node::{CallError, Destination, Endpoint};
 use meridian_raft::rt;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};

@@ -10,7 +10,7 @@ use serde_json::{Map, Value};
 use std::cmp::Ordering;
 
 /// All of its clauses must hold.
-pub(crate) struct Pattern(Vec<Clause>);
+pub(super) struct Pattern(Vec<Clause>);
 
 enum Clause {
     Nested(String, Pattern),

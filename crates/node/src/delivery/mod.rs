@@ -7,7 +7,7 @@
 //! - Delivery retains no changes beyond those of the stream, and no write waits for it.
 //! - A node calls only the destinations in its configuration.
 //!
-//! Tested by `cluster_tests/delivery` of `meridian-node`, and by the simulation's property `triggers`.
+//! Tested by `cluster_tests/delivery`, and by the simulation's property `triggers`.
 
 mod batch;
 pub mod destination;

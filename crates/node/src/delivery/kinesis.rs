@@ -4,12 +4,12 @@
 //!
 //! - Every write that begins after a destination is ACTIVE has a commit time from its `since_ms` on.
 //!
-//! Tested by `cluster_tests/delivery/kinesis.rs` of `meridian-node`.
+//! Tested by `cluster_tests/delivery/kinesis.rs`.
 
-use crate::batch::{Entry, Undelivered, write_records};
-use crate::destination::{CallError, Delivery, Destination};
-use crate::progress;
-use crate::subscription::KINESIS;
+use super::batch::{Entry, Undelivered, write_records};
+use super::destination::{CallError, Delivery, Destination};
+use super::progress;
+use super::subscription::KINESIS;
 use meridian_base::GroupId;
 use meridian_control::region::{
     Command, KinesisChange, KinesisDestination, KinesisStatus, TableRecord,
@@ -35,7 +35,7 @@ fn stream_name(arn: &str) -> Option<&str> {
 }
 
 /// The records after a rejected one are sent again, so that the last record of an item is its newest.
-pub(crate) async fn put_records(
+pub(super) async fn put_records(
     destination: &Destination,
     arn: &str,
     entries: &[Entry],

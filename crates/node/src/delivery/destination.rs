@@ -26,11 +26,11 @@ pub enum CallError {
 }
 
 pub struct Destination {
-    pub(crate) endpoint: Arc<dyn Endpoint>,
+    pub(super) endpoint: Arc<dyn Endpoint>,
     /// The ARNs that it serves, of which each may end with `*`. Only a Kinesis destination has any.
     streams: Vec<String>,
     /// A batch is in memory only while its worker holds one of these.
-    pub(crate) permits: Semaphore,
+    pub(super) permits: Semaphore,
 }
 
 impl Destination {
@@ -39,14 +39,14 @@ impl Destination {
     }
 }
 
-/// What the tasks of this crate share on a node.
+/// What the delivery tasks share on a node.
 pub struct Delivery {
     pub node: Arc<NodeContext>,
     pub destinations: BTreeMap<String, Destination>,
 }
 
 impl Delivery {
-    pub(crate) fn handler(&self, name: &str) -> Result<&Destination, String> {
+    pub(super) fn handler(&self, name: &str) -> Result<&Destination, String> {
         self.destinations.get(name).filter(|it| it.streams.is_empty()).ok_or_else(|| {
             format!(
                 "node {} has no `http` or `lambda` destination named {name}; add [destinations.{name}] to the \
@@ -56,7 +56,7 @@ impl Delivery {
         })
     }
 
-    pub(crate) fn kinesis(&self, arn: &str) -> Result<&Destination, String> {
+    pub(super) fn kinesis(&self, arn: &str) -> Result<&Destination, String> {
         let matches = |it: &String| {
             it == arn || it.strip_suffix('*').is_some_and(|start| arn.starts_with(start))
         };

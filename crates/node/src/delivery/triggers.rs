@@ -5,11 +5,11 @@
 //! - A trigger receives every write that begins after its creation has returned.
 //! - Repeating a creation changes nothing.
 //!
-//! Tested by `cluster_tests/delivery/admin.rs` of `meridian-node`.
+//! Tested by `cluster_tests/delivery/admin.rs`.
 
-use crate::destination::Delivery;
-use crate::filter::Pattern;
-use crate::subscription::KINESIS;
+use super::destination::Delivery;
+use super::filter::Pattern;
+use super::subscription::KINESIS;
 use meridian_admin::backend::{AdminError, TriggerCall};
 use meridian_admin::types::{CreateTriggerRequest, TriggerDescription, TriggerOptions, Triggers};
 use meridian_base::{CLOCK_APART_MS_MAX, boxed};

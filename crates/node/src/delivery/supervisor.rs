@@ -1,8 +1,8 @@
 //! The leader task that runs a worker for each subscription of a partition, and deletes obsolete checkpoints.
 
-use crate::destination::Delivery;
-use crate::subscription::Subscription;
-use crate::worker::Worker;
+use super::destination::Delivery;
+use super::subscription::Subscription;
+use super::worker::Worker;
 use async_trait::async_trait;
 use meridian_partition::{CheckpointEntry, CheckpointKey, Consumer, Subscriber};
 use meridian_replica::partitions::hosting::HostedPartition;

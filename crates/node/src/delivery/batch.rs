@@ -5,11 +5,11 @@
 //! - A change is skipped as belonging to no stream only according to a catalog that was confirmed after its commit.
 //! - Every read confirms the leadership, so a deposed leader begins no further call.
 //!
-//! Tested by `cluster_tests/delivery` of `meridian-node`.
+//! Tested by `cluster_tests/delivery`.
 
-use crate::destination::CallError;
-use crate::filter::Pattern;
-use crate::subscription::Subscription;
+use super::destination::CallError;
+use super::filter::Pattern;
+use super::subscription::Subscription;
 use meridian_api::streams::records::{Record, digest};
 use meridian_api::streams::{Stream, StreamChange};
 use meridian_base::limits::is_long_work;
@@ -23,14 +23,14 @@ use meridian_wire::json::{self, Array, Object};
 use std::sync::Arc;
 
 /// Below the 6 MiB of an invocation. In Base64, it is also below the 5 MiB of PutRecords.
-pub(crate) const BYTES_MAX: usize = 6_000_000;
+pub(super) const BYTES_MAX: usize = 6_000_000;
 const KINESIS_RECORD_BYTES_MAX: usize = 1_000_000;
 /// A batch is closed after this many reads, so that a selective filter does not prevent checkpoints.
 const READS_MAX: usize = 32;
 const READ_RECORDS_MIN: usize = 16;
 const READ_RECORDS_MAX: usize = 1000;
 
-pub(crate) struct Entry {
+pub(super) struct Entry {
     pub position: Position,
     pub commit_ms: u64,
     /// None for Kinesis.
@@ -46,7 +46,7 @@ impl Entry {
 }
 
 /// Writes the member `Records`.
-pub(crate) fn write_records(request: &mut Object<'_>, entries: &[Entry]) {
+pub(super) fn write_records(request: &mut Object<'_>, entries: &[Entry]) {
     let mut records = Array::open(request.key("Records"));
     entries
         .iter()
@@ -56,7 +56,7 @@ pub(crate) fn write_records(request: &mut Object<'_>, entries: &[Entry]) {
 }
 
 #[derive(Default)]
-pub(crate) struct Batch {
+pub(super) struct Batch {
     pub entries: Vec<Entry>,
     /// The changes up to here have an entry or are skipped.
     pub upto: Position,
@@ -196,7 +196,7 @@ fn kinesis_entry(key: &[u8], data: &[u8]) -> Vec<u8> {
 
 /// A call that did not deliver all of its entries.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Undelivered {
+pub(super) struct Undelivered {
     /// The index of the first entry that must be sent again.
     pub first: usize,
     pub error: CallError,

@@ -6,9 +6,9 @@
 //!
 //! Tested below.
 
-use crate::batch::{BYTES_MAX, Entry, Undelivered, write_records};
-use crate::destination::{CallError, Destination};
-use crate::subscription::Subscription;
+use super::batch::{BYTES_MAX, Entry, Undelivered, write_records};
+use super::destination::{CallError, Destination};
+use super::subscription::Subscription;
 use meridian_api::streams::records::uuid;
 use meridian_base::PartitionId;
 use meridian_control::time::iso_label;
@@ -19,12 +19,12 @@ use serde_json::{Value, json};
 
 /// Why records go to the failure destination.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Condition {
+pub(super) enum Condition {
     RetriesExhausted,
     AgeExceeded,
 }
 
-pub(crate) struct Event<'a> {
+pub(super) struct Event<'a> {
     pub subscription: &'a Subscription,
     pub partition: PartitionId,
     pub entries: &'a [Entry],

@@ -4,10 +4,9 @@
 //!
 //! - Progress is derived from stored checkpoints, so a partition without a leader still shows its lag.
 //!
-//! Tested by `cluster_tests/delivery` of `meridian-node`.
+//! Tested by `cluster_tests/delivery`.
 
-use crate::subscription::Subscription;
-use crate::worker::TASK;
+use super::subscription::{Subscription, TASK};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use meridian_admin::types::{TriggerProgress, TriggerState};

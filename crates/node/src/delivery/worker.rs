@@ -7,14 +7,14 @@
 //! - A child sends nothing until its parent has stored a checkpoint at the end of its log.
 //! - A batch is read again for each attempt, so waiting holds no memory.
 //!
-//! Tested by `cluster_tests/delivery` of `meridian-node`.
+//! Tested by `cluster_tests/delivery`.
 
-use crate::batch::{Batch, Entry, Undelivered};
-use crate::destination::{CallError, Delivery, Destination};
-use crate::kinesis;
-use crate::lambda::{Condition, Event};
-use crate::retries::{Decision, Retries};
-use crate::subscription::Subscription;
+use super::batch::{Batch, Entry, Undelivered};
+use super::destination::{CallError, Delivery, Destination};
+use super::kinesis;
+use super::lambda::{Condition, Event};
+use super::retries::{Decision, Retries};
+use super::subscription::{Subscription, TASK};
 use meridian_base::Position;
 use meridian_control::region::STREAM_KEPT_MS;
 use meridian_partition::{Checkpoint, CheckpointEntry, Consumer, Marks};
@@ -27,7 +27,6 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
-pub(crate) const TASK: &str = "deliver to";
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_secs(5);
 /// A new leader repeats what was delivered since the last checkpoint.
@@ -55,7 +54,7 @@ struct Window {
     full_at: Position,
 }
 
-pub(crate) struct Worker {
+pub(super) struct Worker {
     delivery: Arc<Delivery>,
     hosted: Arc<HostedPartition>,
     updates: watch::Receiver<Arc<Subscription>>,

@@ -7,11 +7,13 @@ use meridian_partition::{CheckpointKey, Consumer, Marks, PartitionSpec, Subscrib
 
 /// The name of a table's Kinesis destination in the status and in metrics. No trigger can have it.
 pub const KINESIS: &str = "kinesis";
+/// The name under which workers report to the task board.
+pub(super) const TASK: &str = "deliver to";
 /// The limit of PutRecords.
 const KINESIS_RECORDS_MAX: u32 = 500;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Subscription {
+pub(super) struct Subscription {
     pub key: CheckpointKey,
     pub name: String,
     pub table: String,

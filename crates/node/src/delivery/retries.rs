@@ -4,14 +4,14 @@ use meridian_base::Position;
 use meridian_control::global::TriggerSettings;
 
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Decision {
+pub(super) enum Decision {
     Bisect,
     Retry,
     GiveUp,
 }
 
 #[derive(Default)]
-pub(crate) struct Retries {
+pub(super) struct Retries {
     /// The last positions of the batches that have failed or resulted from a bisection, the next one last.
     ends: Vec<Position>,
     /// The failed attempts of the next batch.
