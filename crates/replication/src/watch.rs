@@ -91,20 +91,26 @@ fn is_pending(node: &Replication) -> bool {
         })
 }
 
+/// Since when this node has known each member, and has run without a pause. Earlier silence proves nothing.
+type ListeningSince = BTreeMap<NodeId, rt::Instant>;
+
 /// Reports silent regions, and marks those Lost that a majority reports.
 async fn listen(node: Arc<Replication>) {
     let Some(silent_ms_min) = node.options.auto_fail_ms else { return };
     let policy = AutoPolicy { silent_ms_min, ..AutoPolicy::default() };
     let mut reported: BTreeMap<String, rt::Instant> = BTreeMap::new();
-    let mut listens_since = rt::now();
+    let mut listens_since = ListeningSince::new();
     loop {
         let began = rt::now();
         rt::sleep(LISTEN_INTERVAL).await;
         if began.elapsed() > LISTEN_INTERVAL + LATE {
-            listens_since = rt::now();
+            listens_since.clear();
+        }
+        for id in node.control.global_state().nodes().keys() {
+            listens_since.entry(*id).or_insert_with(rt::now);
         }
         if leads(node.hosting.group(GroupId::Region)) {
-            report(&node, silent_ms_min, listens_since, &mut reported).await;
+            report(&node, silent_ms_min, &listens_since, &mut reported).await;
         }
         if leads(node.hosting.global()) {
             fail_silent(&node, &policy).await;
@@ -115,7 +121,7 @@ async fn listen(node: Arc<Replication>) {
 async fn report(
     node: &Replication,
     silent_ms_min: u64,
-    listens_since: rt::Instant,
+    listens_since: &ListeningSince,
     reported: &mut BTreeMap<String, rt::Instant>,
 ) {
     let global = node.control.global_state();
@@ -146,11 +152,12 @@ async fn report(
 }
 
 /// For how long no node of a region was heard while this one listened; none for one without nodes.
-fn silence(node: &Replication, region: &str, listens_since: rt::Instant) -> Option<Duration> {
+fn silence(node: &Replication, region: &str, listens_since: &ListeningSince) -> Option<Duration> {
     let global = node.control.global_state();
-    let listened = listens_since.elapsed();
-    let silent =
-        |(id, _)| node.peers.link(id).silent.map_or(listened, |silent| silent.min(listened));
+    let silent = |(id, _)| {
+        let listened = listens_since.get(&id).map_or(Duration::ZERO, rt::Instant::elapsed);
+        node.peers.link(id).silent.map_or(listened, |silent| silent.min(listened))
+    };
     global.nodes_of(region).map(silent).min()
 }
 

@@ -1,8 +1,10 @@
 //! A region that the others do not hear counts as lost; all of them having stood still is no reason, as
 //! on a machine that slept.
 
-use crate::cluster_tests::harness::testing::{Cluster, eventually};
-use meridian_control::global::RegionStatus;
+use crate::cluster_tests::harness::testing::{Cluster, answered, eventually};
+use crate::membership::bootstrap::claim_command;
+use meridian_base::NodeId;
+use meridian_control::global::{Claim, Command, RegionStatus};
 use std::sync::{Arc, Barrier};
 use std::time::Duration;
 
@@ -42,5 +44,27 @@ async fn a_region_is_lost_when_it_is_silent_and_not_when_all_stood_still() {
     }
     cluster.node(3).stop().await;
     eventually("the silent one is lost", async || lost().as_deref() == Some("region-3")).await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_silence_of_a_region_counts_only_from_when_its_nodes_are_known() {
+    let cluster =
+        Cluster::start_with(1, |options| options.auto_fail_ms = Some(SILENT_MS_MIN)).await;
+    let (node, limit) = (cluster.node(1), Duration::from_millis(SILENT_MS_MIN));
+    tokio::time::sleep(limit).await;
+    let unresponsive = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let (mut member, began) = (node.founder(), std::time::Instant::now());
+    (member.region, member.addresses.peer) =
+        ("new".to_owned(), unresponsive.local_addr().unwrap().to_string());
+    let add = Command::AddRegion { region: member.region.clone(), at_ms: 1 };
+    for command in [add, claim_command(NodeId(2), &member, Claim { process: 1, incarnation: 0 })] {
+        answered(async || node.control.global(&command).await).await.unwrap();
+    }
+    eventually("it is lost", async || {
+        node.control.global_state().regions()["new"].status == RegionStatus::Lost
+    })
+    .await;
+    assert!(began.elapsed() >= limit, "{:?}", began.elapsed());
     cluster.stop().await;
 }
