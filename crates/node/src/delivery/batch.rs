@@ -3,7 +3,8 @@
 //! # Invariants
 //!
 //! - A change is skipped as belonging to no stream only according to a catalog that was confirmed after its commit.
-//! - Every read confirms the leadership, so a deposed leader begins no further call.
+//! - Every batch confirms the leadership, so a deposed leader begins no further call. A steward instead stops when its
+//!   appointment lapses, because a confirmation would cost each batch a round trip between regions.
 //!
 //! Tested by `cluster_tests/delivery`.
 
@@ -79,9 +80,15 @@ impl Batch {
         let records_max = records_max.min(subscription.settings.batch_size as usize);
         let limit = records_max.clamp(READ_RECORDS_MIN, READ_RECORDS_MAX);
         let mut batch = Batch { upto: after, records_max, ..Batch::default() };
+        if hosted.strong.is_none() {
+            hosted.barrier.pass().await.map_err(|it| it.to_string())?;
+        }
         for _ in 0..READS_MAX {
-            let mut records =
-                hosted.changes(batch.upto, limit).await.map_err(|it| it.to_string())?.records;
+            let mut records = hosted
+                .applied_changes(batch.upto, limit)
+                .await
+                .map_err(|it| it.to_string())?
+                .records;
             records.retain(|record| record.position <= upto);
             if records.first().map(|it| it.position) != Some(batch.upto.next()) {
                 return Err(format!("the changes after position {} have been trimmed", batch.upto));

@@ -182,6 +182,16 @@ impl HostedPartition {
     #[boxed]
     pub async fn changes(&self, after: Position, limit: usize) -> Result<ChangesAnswer, Refused> {
         self.barrier.pass().await?;
+        self.applied_changes(after, limit).await
+    }
+
+    /// The same on any replica, which may lack the newest changes.
+    #[boxed]
+    pub async fn applied_changes(
+        &self,
+        after: Position,
+        limit: usize,
+    ) -> Result<ChangesAnswer, Refused> {
         let (header, marks) = self.replica.state();
         let (end, kept) = (header.position, marks.cursors.get(&Consumer::Stream).copied());
         let kept_after = kept.unwrap_or(end);

@@ -126,3 +126,26 @@ async fn any_replica_region_runs_a_trigger_and_closes_a_shard() {
     .await;
     cluster.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_backlog_is_delivered_without_a_round_trip_between_regions_for_each_batch() {
+    let (handlers, one_way) = (Handlers::default(), Duration::from_millis(100));
+    let cluster = start(&[1, 2, 3], |options| {
+        options.destinations = handlers.destinations();
+        options.delays = meridian_transport::Delays::to_others(one_way);
+    })
+    .await;
+    convert(&cluster, cluster.node(1), &[2], Some(3)).await;
+    let (sender, arrivals) = std::sync::mpsc::channel();
+    handlers.main.respond(move |_| Ok(sender.send(std::time::Instant::now()).is_ok().into()));
+    let values = "a b c d e f g h i j";
+    for value in values.split(' ') {
+        cluster.put(1, "k", value).await;
+    }
+    let request = json!({"from_trim_horizon": true, "options": {"batch_size": 1}});
+    answered(async || create(cluster.node(1), request.clone()).await).await;
+    receives(&handlers.main, values).await;
+    let arrivals = Vec::from_iter(arrivals.try_iter());
+    assert!(arrivals.windows(2).any(|pair| pair[1] - pair[0] < 2 * one_way), "{arrivals:?}");
+    cluster.stop().await;
+}
