@@ -136,7 +136,13 @@ impl Changes {
 
     /// Begins to track the unreplicated writes of a table.
     pub fn bound(&self, table: TableId) {
-        self.seen().bounded.insert(table);
+        let Seen { bounded, tables, unreplicated, .. } = &mut *self.seen();
+        bounded.insert(table);
+        // A table keeps no tombstones while it is regional, so a later replica has these deletes without their versions.
+        for delete in tables.get(&table).into_iter().flatten().filter(|it| it.value.is_none()) {
+            let elsewhere = Site { generation: u32::MAX, ..delete.site };
+            unreplicated.holds(elsewhere, Some(table), delete.key.clone(), delete.version);
+        }
     }
 
     /// Those of bounded tables since the last call.
