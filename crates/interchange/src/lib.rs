@@ -16,6 +16,7 @@
 mod checksum;
 mod data;
 mod decode;
+mod ion;
 mod layout;
 mod manifest;
 mod report;

@@ -2,6 +2,16 @@
 
 use meridian_model::Item;
 
+/// Longest row, bytes. An item of 400 KB can have 27.5 MB: sets of numbers that count two bytes each and
+/// have 132 characters, since numbers are written without an exponent.
+pub const ROW_BYTES_MAX: usize = 32 * 1024 * 1024;
+
+pub type RowResult = Result<Item, RowError>;
+
+pub fn too_long() -> String {
+    format!("The row is longer than {ROW_BYTES_MAX} bytes")
+}
+
 /// What is wrong with a row.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RowError {

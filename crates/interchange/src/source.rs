@@ -1,4 +1,4 @@
-//! Reads the objects of an import: DynamoDB JSON and CSV, plain or compressed.
+//! Reads the objects of an import: DynamoDB JSON, Ion and CSV, plain or compressed.
 //!
 //! DynamoDB JSON is an item a line, `{"Item":{…}}`, as exports write it. CSV has a header, or the
 //! request states one; the attributes that are keys, of the table or an index, have the types of
@@ -19,16 +19,13 @@ mod json;
 mod tests;
 
 use crate::decode::{Decoder, PIECE_BYTES};
-use crate::rows::{Row, RowError};
+use crate::ion::IonRows;
+use crate::rows::{ROW_BYTES_MAX, Row, RowError, RowResult, too_long};
 use csv::CsvRows;
 pub use csv::check_header;
 use encoding::Beginning;
 use json::JsonRows;
 use meridian_model::KeyAttribute;
-
-/// Longest row, bytes. An item of 400 KB can have 27.5 MB: sets of numbers that count two bytes each and
-/// have 132 characters, since numbers are written without an exponent.
-pub const ROW_BYTES_MAX: usize = 32 * 1024 * 1024;
 
 /// `InputCompressionType`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -58,6 +55,8 @@ impl Default for CsvOptions {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Format {
     DynamoDbJson,
+    /// Text or binary, which is detected for each object.
+    Ion,
     Csv(CsvOptions),
 }
 
@@ -73,6 +72,7 @@ pub struct ObjectReader {
 
 enum Rows {
     Json(JsonRows),
+    Ion(IonRows),
     Csv(Box<CsvRows>),
 }
 
@@ -80,6 +80,7 @@ impl Rows {
     fn push(&mut self, plain: &[u8], found: &mut dyn FnMut(RowResult)) {
         match self {
             Rows::Json(rows) => rows.push(plain, found),
+            Rows::Ion(rows) => rows.push(plain, found),
             Rows::Csv(rows) => rows.push(plain, found),
         }
     }
@@ -87,17 +88,10 @@ impl Rows {
     fn finish(&mut self, found: &mut dyn FnMut(RowResult)) {
         match self {
             Rows::Json(rows) => rows.finish(found),
+            Rows::Ion(rows) => rows.finish(found),
             Rows::Csv(rows) => rows.finish(found),
         }
     }
-}
-
-/// What a row is.
-type RowResult = Result<meridian_model::Item, RowError>;
-
-/// Says that a row is longer than any may be.
-fn too_long() -> String {
-    format!("The row is longer than {ROW_BYTES_MAX} bytes")
 }
 
 impl ObjectReader {
@@ -105,6 +99,7 @@ impl ObjectReader {
     pub fn new(format: &Format, compression: Compression, attributes: &[KeyAttribute]) -> Self {
         let rows = match format {
             Format::DynamoDbJson => Rows::Json(JsonRows::default()),
+            Format::Ion => Rows::Ion(IonRows::default()),
             Format::Csv(options) => Rows::Csv(Box::new(CsvRows::new(options, attributes))),
         };
         let (decoder, beginning) = (Some(Decoder::new(compression)), Beginning::default());
@@ -184,8 +179,12 @@ impl ObjectReader {
     }
 
     fn fail(&mut self, error: RowError, rows: &mut Vec<Row>) {
+        let before = rows.len();
+        if let Rows::Ion(ion) = &mut self.rows {
+            ion.flush(&mut |item| number(item, &mut self.next, rows));
+        }
         number(Err(error), &mut self.next, rows);
-        self.decoder = None;
+        self.end_at_error(before, rows);
     }
 }
 

@@ -89,7 +89,7 @@ impl CsvRows {
         }
     }
 
-    /// Makes a row of what was read; none of a header.
+    /// Makes a row of what was read; none of a header or a blank line.
     fn end_row(&mut self) -> Option<RowResult> {
         let (filled, ended) = (std::mem::take(&mut self.filled), std::mem::take(&mut self.ended));
         let text = self.fields.get(..filled).unwrap_or_default();
@@ -103,6 +103,11 @@ impl CsvRows {
         let Some(fields) = fields else {
             return Some(Err(RowError::Malformed("The row is not UTF-8".to_owned())));
         };
+        // With a single column, a line of spaces is a valid key.
+        let is_blank = matches!(fields.as_slice(), [only] if only.trim_ascii().is_empty());
+        if is_blank && self.header.as_ref().is_none_or(|header| header.len() > 1) {
+            return None;
+        }
         match &self.header {
             Some(header) => Some(item(header, &self.kinds, &fields, self.delimiter)),
             None => match check_header(&fields).and_then(|()| self.check_delimiter(&fields)) {

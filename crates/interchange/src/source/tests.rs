@@ -223,6 +223,35 @@ fn a_byte_order_mark_is_no_part_of_the_first_field() {
 }
 
 #[test]
+fn a_byte_order_mark_crlf_and_blank_lines_change_nothing() {
+    for (format, clean) in [
+        (Format::DynamoDbJson, "{\"Item\":{\"pk\":{\"S\":\"a\"}}}\n{\"Item\":{}}\n"),
+        (Format::Ion, "$ion_1_0\n{Item:{pk:\"a\", // note\nn:1\n}}\n{Item:{}}\n"),
+        (Format::Csv(CsvOptions::default()), "pk,v\na,1\nb,\"2\"\n"),
+    ] {
+        let expected = read(&format, Compression::None, clean.as_bytes(), usize::MAX);
+        assert_eq!(expected.iter().map(|row| row.item.is_ok()).collect::<Vec<_>>(), [true; 2]);
+        for start in ["", "\u{feff}", "\n", "\u{feff} \r\n"] {
+            for line_end in ["\n", "\r\n", "\r", "\n\n", "\r\n \t\r\n"] {
+                let text = start.to_owned() + &clean.replace('\n', line_end);
+                for size in 1..=text.len() {
+                    let rows = read(&format, Compression::None, text.as_bytes(), size);
+                    assert_eq!(rows, expected, "{text:?} in pieces of {size}");
+                }
+            }
+        }
+    }
+}
+
+#[test]
+fn ion_rows_before_a_decompression_error_are_kept() {
+    let parts = [zstd(b"{Item:{pk:\"a\""), zstd(b"}}"), b"damaged".to_vec()];
+    let mut reader = ObjectReader::new(&Format::Ion, Compression::Zstd, &[]);
+    let rows = parts.iter().flat_map(|part| reader.push(part));
+    assert_eq!(rows.map(|row| row.item.is_ok()).collect::<Vec<_>>(), [true, false]);
+}
+
+#[test]
 fn compression_is_undone() {
     let line = "{\"Item\":{\"pk\":{\"S\":\"a\"}}}\n".repeat(3);
     let plain = line.as_bytes();
@@ -318,7 +347,7 @@ proptest! {
         at_a_time in 1usize..50,
     ) {
         for compression in [Compression::None, Compression::Gzip, Compression::Zstd] {
-            for format in [Format::DynamoDbJson, Format::Csv(CsvOptions::default())] {
+            for format in [Format::DynamoDbJson, Format::Ion, Format::Csv(CsvOptions::default())] {
                 let rows = read(&format, compression, &bytes, at_a_time);
                 let ends = rows.iter().filter(|r| r.item.as_ref().is_err_and(RowError::ends_object));
                 prop_assert!(ends.count() <= 1);
