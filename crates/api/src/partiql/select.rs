@@ -7,7 +7,8 @@
 //! # Invariants
 //!
 //! - Conditions that the key range does not express go into the filter.
-//! - Only a Scan may filter an index by an attribute that the index does not project.
+//! - A Query cannot filter an index by an attribute that the index does not project. In a Scan such
+//!   an attribute is missing, also where the Scan is narrowed to the keys that an `OR` lists.
 //!
 //! Source: AWS developer guide, "PartiQL select statements", for what is a Scan; texts about
 //! `ORDER BY` are the service's as its clients report them. Tested by `partiql/tests.rs`.
@@ -59,7 +60,9 @@ pub fn plan(table: Arc<TableRecord>, statement: Select) -> Result<Plan, ApiError
     }
     let index = statement.index.clone();
     let mut leading_keys = None;
-    let (ranges, reverse, are_keys) = match partition_values(&keys, &mut terms) {
+    let queried = partition_values(&keys, &mut terms);
+    let is_query = queried.is_some();
+    let (ranges, reverse, are_keys) = match queried {
         Some(values) => {
             leading_keys = Some(first_of(&values));
             queries(&keys, values, &mut terms, (&statement.order, index.is_some()))?
@@ -80,7 +83,7 @@ pub fn plan(table: Arc<TableRecord>, statement: Select) -> Result<Plan, ApiError
     };
     source.check_shown(reads::Select::Shown, columns.attributes())?;
     let filter = match terms.rest().map(Condition::new) {
-        Some(filter) if leading_keys.is_some() => {
+        Some(filter) if is_query => {
             source.check_filter(&filter)?;
             Some(filter)
         }
