@@ -6,10 +6,12 @@
 //! Tested by `heartbeats/tests/lease.rs` and `heartbeats/tests/read_lease.rs`.
 
 use super::Group;
+use crate::rt;
 use crate::types::{Config, Vote};
 use meridian_base::GroupId;
 use openraft::async_runtime::WatchReceiver;
 use openraft::raft::{TransferLeaderRequest, VoteRequest};
+use std::time::Duration;
 
 impl Group {
     /// Whether a strong read may begin without [`Group::read_barrier`]. Its result is valid only if
@@ -28,7 +30,13 @@ impl Group {
     pub(super) async fn end_lease_after_sleep(&self) {
         let can_sleep = matches!(self.id, GroupId::Partition(_)) && !self.spans_regions();
         if can_sleep && self.log.last() == self.log.purged() {
-            self.end_lease(self.vote()).await;
+            let (vote, opened) = (self.vote(), rt::now());
+            self.end_lease(vote).await;
+            // An ended lease still covers the instant at which it began. With a coarse or virtual clock, the pre-vote
+            // that woke this replica would arrive in that instant and be refused.
+            if vote.committed && rt::now() == opened {
+                rt::sleep(Duration::from_millis(1)).await;
+            }
         }
     }
 

@@ -24,8 +24,6 @@ impl Cluster {
         for (node, log) in NODES.into_iter().zip(logs) {
             self.open(node, groups[0].id(), log).await;
         }
-        // Even a lease of zero length expires only once the simulated clock has advanced.
-        pass(1).await;
     }
 }
 
@@ -40,9 +38,27 @@ fn any_voter_of_a_woken_partition_is_elected_at_once() {
 }
 
 #[test]
+fn a_woken_follower_grants_a_pre_vote_before_the_clock_advances() {
+    simulate(3, |cluster| async move {
+        cluster.reopen(true).await;
+        let voter = cluster.groups(3).remove(0);
+        let request = Request::PreVote(VoteRequest {
+            vote: Vote::new(2, 1),
+            last_log_id: voter.log_bounds().1,
+            leadership_transfer_from: None,
+        });
+        let response = voter.handle(&encode_request(&request)).await.unwrap();
+        let Ok(Response::Vote(response)) = decode_response(&response) else { panic!() };
+        assert!(response.vote_granted);
+    });
+}
+
+#[test]
 fn a_restarted_leader_does_not_wait_for_its_own_lease() {
     simulate(3, |cluster| async move {
         cluster.reopen(false).await;
+        // Even a lease of zero length expires only once the simulated clock has advanced.
+        pass(1).await;
         cluster.groups(1)[0].elect().await.unwrap();
         pass(ELECTION_MS).await;
         assert_eq!(cluster.groups(1)[0].leading(), Some(2));
