@@ -1,7 +1,7 @@
 //! Ranges of encoded keys: what a partition holds.
 
 use crate::key::HASH_BYTES;
-use std::ops::RangeInclusive;
+use std::ops::{Bound, RangeInclusive};
 
 /// Encoded keys from `start` up to, without, `end`; no `end` means to the last key.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -15,6 +15,22 @@ pub struct KeyRange {
 impl KeyRange {
     pub fn full() -> Self {
         KeyRange { start: Vec::new(), end: None }
+    }
+
+    /// Exactly the keys between two bounds.
+    pub fn of_bounds(start: &Bound<Vec<u8>>, end: &Bound<Vec<u8>>) -> Self {
+        let successor = |key: &[u8]| [key, &[0]].concat();
+        let start = match start {
+            Bound::Included(key) => key.clone(),
+            Bound::Excluded(key) => successor(key),
+            Bound::Unbounded => Vec::new(),
+        };
+        let end = match end {
+            Bound::Included(key) => Some(successor(key)),
+            Bound::Excluded(key) => Some(key.clone()),
+            Bound::Unbounded => None,
+        };
+        KeyRange { start, end }
     }
 
     /// Tells whether `key` lies within.

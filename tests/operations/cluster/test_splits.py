@@ -88,8 +88,13 @@ def test_a_hot_partition_key_spreads_and_a_hot_item_does_not(program, folder, se
 
 def sizes(endpoint, table):
     """The length of each item's value."""
-    items = insist(endpoint, "Scan", {"TableName": table, "ConsistentRead": True})["Items"]
-    return {item["id"]["S"]: len(item["v"]["S"]) for item in items}
+    found, request = {}, {"TableName": table, "ConsistentRead": True}
+    while True:
+        page = insist(endpoint, "Scan", request)
+        found |= {item["id"]["S"]: len(item["v"]["S"]) for item in page["Items"]}
+        if "LastEvaluatedKey" not in page:
+            return found
+        request["ExclusiveStartKey"] = page["LastEvaluatedKey"]
 
 
 def fill(endpoint, size):
