@@ -133,7 +133,6 @@ pub fn numeric(cursor: &mut Cursor<'_>) -> Result<Data, String> {
     number(&normalized).ok_or_else(|| format!("{token:.40} is not a number"))
 }
 
-/// A float keeps the digits that were written, without rounding to binary.
 fn number(token: &str) -> Option<Data> {
     if matches!(token, "+inf" | "-inf") {
         return Some(Data::float(f64::INFINITY));
@@ -152,5 +151,8 @@ fn number(token: &str) -> Option<Data> {
         digits => digits.first()?.is_ascii_digit(),
     };
     let decimal = token.replace('d', "e");
-    (starts_well && decimal.parse::<f64>().is_ok()).then(|| Data::decimal(&decimal))
+    let float: f64 = decimal.parse().ok().filter(|_| starts_well)?;
+    // `amazon.ion` writes the float 0.1 as 0.10000000000000000555e+0. An underflow must not become zero.
+    let is_float = token.contains('e') && float.is_normal();
+    Some(if is_float { Data::float(float) } else { Data::decimal(&decimal) })
 }

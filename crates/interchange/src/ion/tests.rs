@@ -77,6 +77,8 @@ fn every_text_notation_is_read() {
         ("[null, null.int, true, false,]", "[null,null,true,false]"),
         ("[7, -0, 1_000, 0xFf, -0b101]", "[7.,0.,1d3,255.,-5.]"),
         ("[7., 1.50, 4D+2, -15d-1, 0.1e0, 123d-5]", "[7.,1.5,4d2,-1.5,0.1,0.00123]"),
+        ("1.1000000000000000888e+0", "1.1"),
+        (r#"{"$10":1, "é'\n\0":2}"#, r"{'$10':1.,'é\'\n\x00':2.}"),
         ("0xffff_ffff_ffff_ffff_f", "295147905179352825855."),
         (r#""é\xe9\u00e9\U0001f600\ud83d\ude00'\?\0\v""#, r#""ééé😀😀'?\u0000\u000b""#),
         ("'''it's\r\n''' /* ''' */ '''a\\\r\nb'''", r#""it's\nab""#),
@@ -85,7 +87,7 @@ fn every_text_notation_is_read() {
             r#"[{{ //8 = }}, {{}}, {{"\xff"}}, {{ '''a''' '''}''' }}]"#,
             "[{{//8=}},{{}},{{/w==}},{{YX0=}}]",
         ),
-        ("{'b c' : 1/**/, \"null\":2, '''d''':{}, // }\n}", r#"{"b c":1.,d:{},"null":2.}"#),
+        ("{'b c' : 1/**/, \"null\":2, '''d''':{}, // }\n}", "{'b c':1.,d:{},'null':2.}"),
         ("note :: '$dynamodb_SS'::[b, \"a\"]", r#"$dynamodb_SS::["a","b"]"#),
         ("$dynamodb_NS::[2, meters::1.5]", "$dynamodb_NS::[1.5,2.]"),
         ("$dynamodb_BS::[{{YQ==}}]", "$dynamodb_BS::[{{YQ==}}]"),
@@ -127,6 +129,7 @@ fn a_value_that_no_item_can_hold_costs_only_its_row() {
         ("(a + \")\" (-1))", "S-expression"),
         ("nan", "NaN"),
         ("-inf", "infinite"),
+        ("1e-999", "underflow"),
         ("1d126", "overflow"),
         (&"1".repeat(39), "38 significant digits"),
         ("{b:1,b:2}", "b occurs twice"),
@@ -222,4 +225,17 @@ fn the_item_with_the_most_values_is_within_the_limits() {
     let members: String = (0..128).map(|code| format!("\"\\x{code:02x}\",")).collect();
     let sets = format!("$dynamodb_SS::[{members}\"\"],").repeat(400 * 1024 / 129);
     assert!(text(&format!("[{sets}]"))[0].starts_with("{a:[$dynamodb_SS"));
+}
+
+#[test]
+fn damaged_input_is_read_alike_whole_and_byte_by_byte() {
+    let text = br#"[{Item:{a:x::[-0x1,1.5d2,null.int,"\ud83d\ude00",'''b''',{{YQ==}},(+)]}}/**/]"#;
+    let values = b"\xbd\x52\xc1\x8f\xe3\x81\x84\x11\x71\x04\x21\x05\x81a";
+    for valid in [text.to_vec(), [PREAMBLE, &binary_row(values)].concat()] {
+        for (at, byte) in (0..valid.len()).flat_map(|at| (0..=255).map(move |byte| (at, byte))) {
+            let mut damaged = valid.clone();
+            damaged[at] = byte;
+            assert_eq!(read_in_pieces(&damaged, 1), read_in_pieces(&damaged, usize::MAX));
+        }
+    }
 }

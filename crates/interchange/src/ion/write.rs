@@ -22,7 +22,15 @@ fn field_name(out: &mut Vec<u8>, name: &str) {
     let is_identifier = name.starts_with(|first: char| !first.is_ascii_digit())
         && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_')
         && !matches!(name, "null" | "true" | "false" | "nan");
-    if is_identifier { out.extend(name.bytes()) } else { string(out, name) }
+    if is_identifier {
+        return out.extend(name.bytes());
+    }
+    // A quoted symbol, because `amazon.ion` mistakes the string "$10" for a symbol ID here.
+    out.push(b'\'');
+    for byte in name.bytes() {
+        if byte.is_ascii() { out.extend(byte.escape_ascii()) } else { out.push(byte) }
+    }
+    out.push(b'\'');
 }
 
 fn value(out: &mut Vec<u8>, attribute: &AttributeValue) {
