@@ -335,3 +335,14 @@ fn unavailable() -> ApiError {
         "The change could not be made now. Nothing was applied: try again.".to_owned(),
     )
 }
+
+/// Words a key condition that does not fit the keys. What is wrong with a value that no key can have
+/// is said of the expression, if there is one.
+pub fn unbound(error: ExpressionError, by_expression: bool) -> ApiError {
+    match error {
+        ExpressionError::Key(error) if by_expression => {
+            invalid(format!("Invalid KeyConditionExpression: {error}"))
+        }
+        other => expression(other),
+    }
+}

@@ -89,6 +89,10 @@ pub enum Feature {
     DeferredCommitNotices,
     /// Bundles in the archive, which older versions do not read.
     Bundles,
+    /// The Ion format in the records of exports and imports.
+    Ion,
+    /// The filter in the record of an export.
+    FilteredExports,
     /// Backup plans, copies in vaults and restore tests: their commands and their records.
     BackupPlans,
     /// Stream shards that roll over and carry their creation time, and the request that closes them.
@@ -118,6 +122,8 @@ impl Feature {
             Feature::DeferredCommitNotices => FeatureLevel(3),
             Feature::ResizedConversions => FeatureLevel(3),
             Feature::Bundles => FeatureLevel(3),
+            Feature::Ion => FeatureLevel(3),
+            Feature::FilteredExports => FeatureLevel(3),
             Feature::BackupPlans => FeatureLevel(3),
             Feature::ShardRollover => FeatureLevel(3),
             Feature::Delivery => FeatureLevel(3),
@@ -144,6 +150,8 @@ impl Feature {
             Feature::ResizedConversions => "splitting a partition of a formerly strong table",
             Feature::DeferredCommitNotices => "deferring commit notices",
             Feature::Bundles => "bundling the uploads to the archive",
+            Feature::Ion => "the ION format",
+            Feature::FilteredExports => "FilterSpecification",
             Feature::BackupPlans => "a backup plan or a vault",
             Feature::ShardRollover => "rolling stream shards over",
             Feature::Delivery => "a trigger or a Kinesis destination",

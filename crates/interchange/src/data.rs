@@ -1,9 +1,9 @@
-//! The data files of an export: JSON lines, compressed with gzip.
+//! The data files of an export: lines of DynamoDB JSON or Ion text, compressed with gzip.
 //!
 //! A full export has `{"Item":{…}}` for each item. An incremental one has, for each key that was
 //! written in its time, `{"Metadata":{"WriteTimestampMicros":{"N":"…"}},"Keys":{…},"OldImage":{…},
 //! "NewImage":{…}}`; an image is left out where there was no item, and the old one where the export
-//! shows new ones only.
+//! shows new ones only. In Ion, these members are inside a struct `Record`.
 //!
 //! # Invariants
 //!
@@ -12,10 +12,10 @@
 //! Tested below; what it writes is read back in `source/tests.rs`.
 
 use crate::checksum::{checksum, etag};
+use crate::ion;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use meridian_model::Item;
-use meridian_wire::json::{Object, string};
 use meridian_wire::write_item;
 use std::io::Write as _;
 
@@ -23,6 +23,23 @@ use std::io::Write as _;
 pub const FINISHED_PLAIN_BYTES: u64 = 64 * 1024 * 1024;
 /// It is also complete at so many compressed bytes, since it is held in memory until it is uploaded.
 const FINISHED_COMPRESSED_BYTES: usize = 15 * 1024 * 1024;
+
+/// `ExportFormat`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum OutputFormat {
+    DynamoDbJson,
+    Ion,
+}
+
+impl OutputFormat {
+    /// The name in the API and in manifests.
+    pub fn name(self) -> &'static str {
+        match self {
+            OutputFormat::DynamoDbJson => "DYNAMODB_JSON",
+            OutputFormat::Ion => "ION",
+        }
+    }
+}
 
 /// What was written to a key in the time of an incremental export.
 #[derive(Debug, Clone, Copy)]
@@ -38,6 +55,7 @@ pub struct Change<'a> {
 
 /// A data file that is being written.
 pub struct DataFile {
+    format: OutputFormat,
     gzip: GzEncoder<Vec<u8>>,
     line: Vec<u8>,
     plain_bytes: u64,
@@ -55,50 +73,58 @@ pub struct Finished {
     pub etag: String,
 }
 
-impl Default for DataFile {
-    fn default() -> Self {
-        let gzip = GzEncoder::new(Vec::new(), Compression::fast());
-        DataFile { gzip, line: Vec::new(), plain_bytes: 0, items: 0 }
-    }
-}
-
 impl DataFile {
+    pub fn new(format: OutputFormat) -> Self {
+        let gzip = GzEncoder::new(Vec::new(), Compression::fast());
+        DataFile { format, gzip, line: Vec::new(), plain_bytes: 0, items: 0 }
+    }
+
     /// Adds a line of a full export.
     pub fn add_item(&mut self, item: &Item) {
-        let mut line = std::mem::take(&mut self.line);
-        let mut object = Object::open(&mut line);
-        write_item(object.key("Item"), item);
-        object.close();
-        self.end_line(line);
+        match self.format {
+            OutputFormat::DynamoDbJson => self.member("{", "Item", item),
+            OutputFormat::Ion => self.member("$ion_1_0 {", "Item", item),
+        }
+        self.end_line("}\n");
     }
 
     /// Adds a line of an incremental export.
     pub fn add_change(&mut self, change: Change<'_>) {
-        let mut line = std::mem::take(&mut self.line);
-        let mut object = Object::open(&mut line);
-        let mut metadata = Object::open(object.key("Metadata"));
-        let mut written = Object::open(metadata.key("WriteTimestampMicros"));
-        string(written.key("N"), &change.written_micros.to_string());
-        written.close();
-        metadata.close();
-        write_item(object.key("Keys"), change.keys);
+        let micros = change.written_micros;
+        let (start, end) = match self.format {
+            OutputFormat::DynamoDbJson => {
+                (format!(r#"{{"Metadata":{{"WriteTimestampMicros":{{"N":"{micros}"}}}},"#), "}\n")
+            }
+            OutputFormat::Ion => (
+                format!("$ion_1_0 {{Record:{{Metadata:{{WriteTimestampMicros:{micros}.}},"),
+                "}}\n",
+            ),
+        };
+        self.member(&start, "Keys", change.keys);
         if let Some(old) = change.old {
-            write_item(object.key("OldImage"), old);
+            self.member(",", "OldImage", old);
         }
         if let Some(new) = change.new {
-            write_item(object.key("NewImage"), new);
+            self.member(",", "NewImage", new);
         }
-        object.close();
-        self.end_line(line);
+        self.end_line(end);
     }
 
-    fn end_line(&mut self, mut line: Vec<u8>) {
-        line.push(b'\n');
-        self.gzip.write_all(&line).expect("a Vec takes any bytes");
-        self.plain_bytes += line.len() as u64;
+    fn member(&mut self, before: &str, name: &str, item: &Item) {
+        let (quote, write): (_, fn(&mut Vec<u8>, &Item)) = match self.format {
+            OutputFormat::DynamoDbJson => ("\"", write_item),
+            OutputFormat::Ion => ("", ion::write::item),
+        };
+        write!(self.line, "{before}{quote}{name}{quote}:").expect("a Vec takes any bytes");
+        write(&mut self.line, item);
+    }
+
+    fn end_line(&mut self, end: &str) {
+        self.line.extend(end.bytes());
+        self.gzip.write_all(&self.line).expect("a Vec takes any bytes");
+        self.plain_bytes += self.line.len() as u64;
         self.items += 1;
-        line.clear();
-        self.line = line;
+        self.line.clear();
     }
 
     /// True when it is large enough.
@@ -134,19 +160,19 @@ mod tests {
 
     #[test]
     fn a_full_export_has_a_line_an_item() {
-        let mut file = DataFile::default();
+        let mut file = DataFile::new(OutputFormat::DynamoDbJson);
         file.add_item(&item("pk", "a\nb"));
         file.add_item(&item("pk", "é"));
         let expected = "{\"Item\":{\"pk\":{\"S\":\"a\\nb\"}}}\n{\"Item\":{\"pk\":{\"S\":\"é\"}}}\n";
         assert_eq!(lines(file), (2, expected.to_owned()));
-        assert_eq!(lines(DataFile::default()), (0, String::new()));
+        assert_eq!(lines(DataFile::new(OutputFormat::DynamoDbJson)), (0, String::new()));
     }
 
     #[test]
     fn an_incremental_export_leaves_out_what_was_not_there() {
         let (key, old, new) = (item("pk", "k"), item("v", "1"), item("v", "2"));
         let change = |old, new| Change { written_micros: 7, keys: &key, old, new };
-        let mut file = DataFile::default();
+        let mut file = DataFile::new(OutputFormat::DynamoDbJson);
         file.add_change(change(None, Some(&new)));
         file.add_change(change(Some(&old), Some(&new)));
         file.add_change(change(Some(&old), None));
@@ -157,9 +183,21 @@ mod tests {
     }
 
     #[test]
+    fn every_ion_line_is_a_stream_of_its_own() {
+        let (keys, old) = (item("pk", "a\nb"), item("v", "1"));
+        let mut file = DataFile::new(OutputFormat::Ion);
+        file.add_item(&keys);
+        file.add_change(Change { written_micros: 70, keys: &keys, old: Some(&old), new: None });
+        let expected = r#"$ion_1_0 {Item:{pk:"a\nb"}}
+$ion_1_0 {Record:{Metadata:{WriteTimestampMicros:70.},Keys:{pk:"a\nb"},OldImage:{v:"1"}}}
+"#;
+        assert_eq!(lines(file), (2, expected.to_owned()));
+    }
+
+    #[test]
     fn the_same_lines_are_the_same_bytes() {
         let write = || {
-            let mut file = DataFile::default();
+            let mut file = DataFile::new(OutputFormat::DynamoDbJson);
             (0..100).for_each(|n| file.add_item(&item("pk", &n.to_string())));
             file.finish()
         };

@@ -8,6 +8,8 @@
 //! <prefix>/AWSDynamoDB/data/<name>.json.gz                  of an incremental one
 //! ```
 //!
+//! The data files of an Ion export end in `.ion.gz`.
+//!
 //! # Invariants
 //!
 //! - A data file's name is derived from the export, the partition and the file number. A restarted
@@ -16,6 +18,7 @@
 //! Tested below.
 
 use crate::checksum::digits;
+use crate::data::OutputFormat;
 
 /// The names of one export's objects.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -24,12 +27,22 @@ pub struct ExportLayout {
     root: String,
     id: String,
     incremental: bool,
+    format: OutputFormat,
 }
 
 impl ExportLayout {
     /// The names of an export with this id under the prefix of its request. No name begins with a slash.
     pub fn new(prefix: Option<&str>, id: &str, incremental: bool) -> Self {
-        ExportLayout { root: ExportLayout::root(prefix), id: id.to_owned(), incremental }
+        let format = OutputFormat::DynamoDbJson;
+        ExportLayout { root: ExportLayout::root(prefix), id: id.to_owned(), incremental, format }
+    }
+
+    pub fn with_format(self, format: OutputFormat) -> Self {
+        ExportLayout { format, ..self }
+    }
+
+    pub fn format(&self) -> OutputFormat {
+        self.format
     }
 
     /// What the names of all exports under the prefix of a request begin with.
@@ -76,10 +89,14 @@ impl ExportLayout {
     /// A data file of a partition, numbered from 0.
     pub fn data(&self, partition: u64, number: u32) -> String {
         let name = digits(format!("{}/{partition}/{number}", self.id).as_bytes());
+        let extension = match self.format {
+            OutputFormat::DynamoDbJson => "json",
+            OutputFormat::Ion => "ion",
+        };
         if self.incremental {
-            format!("{}data/{name}.json.gz", self.root)
+            format!("{}data/{name}.{extension}.gz", self.root)
         } else {
-            self.own(&format!("data/{name}.json.gz"))
+            self.own(&format!("data/{name}.{extension}.gz"))
         }
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! Tested below against the members that AWS documents, and by `tests/sdk/exported.py`.
 
-use crate::data::Finished;
+use crate::data::{Finished, OutputFormat};
 use meridian_wire::json::Object;
 
 /// `version` of the summary of a full export, and of an incremental one.
@@ -37,6 +37,7 @@ pub struct Summary<'a> {
     /// The table's id, as DescribeTable shows it.
     pub table_id: &'a str,
     pub exported: Exported<'a>,
+    pub format: OutputFormat,
     pub bucket: &'a str,
     /// The prefix of the request.
     pub prefix: Option<&'a str>,
@@ -86,7 +87,7 @@ impl Summary<'_> {
         object.text("manifestFilesS3Key", self.files_key);
         object.number("billedSizeBytes", self.billed_bytes);
         object.number("itemCount", self.items);
-        object.text("outputFormat", "DYNAMODB_JSON");
+        object.text("outputFormat", self.format.name());
         match self.exported {
             Exported::Full { .. } => drop(object.text("exportType", "FULL_EXPORT")),
             Exported::Incremental { view, .. } => {
@@ -143,6 +144,7 @@ mod tests {
             table_arn: "arn:table",
             table_id: "12345a12",
             exported,
+            format: OutputFormat::DynamoDbJson,
             bucket: "bucket",
             prefix,
             sse_algorithm: "AES256",

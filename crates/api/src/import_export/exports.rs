@@ -3,9 +3,9 @@
 //! Tested by `exports.txt` and `cluster_tests/backup/jobs.rs`.
 
 use meridian_base::TableId;
-use meridian_control::region::{ExportOutcome, ExportRecord, ExportScope};
+use meridian_control::region::{ExportFormat, ExportOutcome, ExportRecord, ExportScope};
 use meridian_control::time::iso_label;
-use meridian_interchange::{ExportLayout, Exported, Summary};
+use meridian_interchange::{ExportLayout, Exported, OutputFormat, Summary};
 use meridian_wire::ApiError;
 use meridian_wire::arn::table_arn;
 use meridian_wire::json::Object;
@@ -31,6 +31,14 @@ pub fn export_arn(region: &str, export: &ExportRecord) -> String {
 pub fn layout(export: &ExportRecord) -> ExportLayout {
     let prefix = export.request.to.prefix.as_deref();
     ExportLayout::new(prefix, &export.id.to_string(), is_incremental(export))
+        .with_format(format(export))
+}
+
+fn format(export: &ExportRecord) -> OutputFormat {
+    match export.request.format {
+        ExportFormat::DynamoDbJson => OutputFormat::DynamoDbJson,
+        ExportFormat::Ion => OutputFormat::Ion,
+    }
 }
 
 /// True when it shows what was written between two times.
@@ -96,6 +104,7 @@ pub fn summary(
         } else {
             Exported::Full { at: first }
         },
+        format: format(export),
         bucket: &export.request.to.bucket,
         prefix: export.request.to.prefix.as_deref(),
         sse_algorithm: export.request.sse_algorithm.as_deref().unwrap_or(SSE_ALGORITHM),
@@ -142,7 +151,7 @@ pub fn describe(context: &RequestContext, export: &ExportRecord) -> Vec<u8> {
         shown.seconds("EndTime", ended_ms);
     }
     shown.text("ExportArn", &export_arn(&context.region, export));
-    shown.text("ExportFormat", "DYNAMODB_JSON");
+    shown.text("ExportFormat", format(export).name());
     if completed.is_some() {
         shown.text("ExportManifest", &layout(export).summary());
     }
@@ -153,6 +162,9 @@ pub fn describe(context: &RequestContext, export: &ExportRecord) -> Vec<u8> {
     }
     if let Some((_, ExportOutcome::Failed(failure))) = &export.ended {
         shown.text("FailureCode", &failure.code).text("FailureMessage", &failure.message);
+    }
+    if let Some(filter) = &request.filter {
+        shown.key("FilterSpecification").extend_from_slice(filter.as_bytes());
     }
     if let ExportScope::Incremental { from_ms, old_images, .. } = request.scope {
         let mut scope = Object::open(shown.key("IncrementalExportSpecification"));

@@ -58,6 +58,7 @@ pub fn checked(definition: &TableDefinition, item: &Item) -> Result<Key, String>
 pub fn format(request: &ImportRequest) -> (Format, Compression) {
     let format = match &request.format {
         ImportFormat::DynamoDbJson => Format::DynamoDbJson,
+        ImportFormat::Ion => Format::Ion,
         ImportFormat::Csv { delimiter, header } => {
             let delimiter = delimiter.and_then(|one| u8::try_from(one).ok()).unwrap_or(b',');
             Format::Csv(CsvOptions { delimiter, header: header.clone() })
@@ -83,6 +84,7 @@ pub fn status(import: &ImportRecord) -> &'static str {
 fn format_name(request: &ImportRequest) -> &'static str {
     match request.format {
         ImportFormat::DynamoDbJson => "DYNAMODB_JSON",
+        ImportFormat::Ion => "ION",
         ImportFormat::Csv { .. } => "CSV",
     }
 }

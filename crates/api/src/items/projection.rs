@@ -51,6 +51,10 @@ impl Wanted {
             .map_or(Ok(()), |projection| projection.check_keys(schema).map_err(expression))
     }
 
+    pub fn project(&self, item: Item) -> Item {
+        self.0.as_ref().map(|projection| projection.project(&item)).unwrap_or(item)
+    }
+
     /// Writes the parts of an item.
     pub fn write(&self, out: &mut Vec<u8>, item: LazyItem) -> Result<(), ApiError> {
         let parts = match &self.0 {

@@ -8,10 +8,11 @@
 //!
 //! - A time that is not archived yet is accepted, and the export waits for it.
 //!
-//! Tested below and by `exports.txt`.
+//! Tested below and by `exports.txt` and `exports_filtered.txt`.
 
+use meridian_control::feature_level::Feature;
 use meridian_control::region::{
-    ExportRecord, ExportRequest, ExportScope, TOKEN_KEPT_MS, TableRecord,
+    ExportFormat, ExportRecord, ExportRequest, ExportScope, TOKEN_KEPT_MS, TableRecord,
 };
 use meridian_control::time::iso_label;
 use meridian_wire::{ApiError, Fields};
@@ -20,14 +21,18 @@ use crate::backend::Backend;
 use crate::backups::point_in_time;
 use crate::backups::timestamps::milliseconds;
 use crate::errors::invalid;
-use crate::import_export::exports;
+use crate::import_export::filter::ExportFilter;
 use crate::import_export::jobs::{read_table_arn, take_place, take_token};
+use crate::import_export::{echo, exports};
 use crate::request::context::RequestContext;
-use crate::request::unsupported;
+use crate::request::features;
 
 /// Shortest and longest time that an incremental export shows (AWS: 15 minutes, 24 hours).
 const WINDOW_MS_MIN: u64 = 15 * 60 * 1000;
 const WINDOW_MS_MAX: u64 = 24 * 3600 * 1000;
+/// The largest `FilterSpecification` as JSON. DynamoDB allows 2 MB of values, but a log entry of several megabytes
+/// can stall the region group.
+const FILTER_BYTES_MAX: usize = 512 * 1024;
 
 pub async fn run(
     backend: &dyn Backend,
@@ -37,10 +42,12 @@ pub async fn run(
     let arn = fields.take_text("TableArn").unwrap_or_default();
     let now_ms = backend.now_ms();
     let scope = scope(&mut fields)?;
-    let mut request = request(&mut fields, scope)?;
+    let (filter, filter_json) = filter(backend, &mut fields)?.unzip();
+    let mut request = request(backend, &mut fields, scope, filter_json)?;
     let name = read_table_arn(&arn)?;
     let not_found = || ApiError::TableNotFound(format!("Table not found: {arn}"));
     let table = point_in_time::known(backend, name).ok_or_else(not_found)?;
+    filter.unwrap_or_default().bind(&table.definition.key)?;
     let begun_with =
         |token: &str| begun_with(backend.exports(None, None, usize::MAX), token, now_ms);
     let known = request.token.as_deref().and_then(begun_with);
@@ -75,14 +82,36 @@ fn ended(scope: ExportScope, known: Option<ExportScope>, now_ms: u64) -> ExportS
     if is_longest { longest } else { scope }
 }
 
-fn request(fields: &mut Fields, scope: ExportScope) -> Result<ExportRequest, ApiError> {
-    let token = take_token(fields)?;
-    unsupported::parameters(fields, &["FilterSpecification"])?;
-    if fields.take_text("ExportFormat").as_deref() == Some("ION") {
-        return Err(invalid(
-            "The export format ION is not supported by this server: only DYNAMODB_JSON is.",
-        ));
+/// Takes `FilterSpecification`, and returns it both compiled and as it is stored.
+fn filter(
+    backend: &dyn Backend,
+    fields: &mut Fields,
+) -> Result<Option<(ExportFilter, String)>, ApiError> {
+    let Some(specification) = fields.take_fields("FilterSpecification") else { return Ok(None) };
+    features::require(backend, Feature::FilteredExports)?;
+    let filter = ExportFilter::parse(specification.clone())?;
+    let json = echo::to_json(&specification);
+    if json.len() > FILTER_BYTES_MAX {
+        return Err(invalid(format!(
+            "Invalid Request: FilterSpecification exceeds {FILTER_BYTES_MAX} bytes of JSON"
+        )));
     }
+    Ok(Some((filter, json)))
+}
+
+fn request(
+    backend: &dyn Backend,
+    fields: &mut Fields,
+    scope: ExportScope,
+    filter: Option<String>,
+) -> Result<ExportRequest, ApiError> {
+    let token = take_token(fields)?;
+    let format = if fields.take_text("ExportFormat").as_deref() == Some("ION") {
+        features::require(backend, Feature::Ion)?;
+        ExportFormat::Ion
+    } else {
+        ExportFormat::DynamoDbJson
+    };
     let (sse_algorithm, sse_key) =
         (fields.take_text("S3SseAlgorithm"), fields.take_text("S3SseKmsKeyId"));
     if sse_key.is_some() && sse_algorithm.as_deref() != Some("KMS") {
@@ -91,7 +120,7 @@ fn request(fields: &mut Fields, scope: ExportScope) -> Result<ExportRequest, Api
         ));
     }
     let to = take_place(fields, "S3Prefix", "s3Bucket")?;
-    Ok(ExportRequest { token, to, sse_algorithm, sse_key, scope })
+    Ok(ExportRequest { token, to, sse_algorithm, sse_key, scope, format, filter })
 }
 
 /// What is asked for, of whatever time.
@@ -278,7 +307,15 @@ mod tests {
             id: JobId { at_ms, random: 0 },
             table: TableId(1),
             table_name: "source".to_owned(),
-            request: ExportRequest { token, to, sse_algorithm: None, sse_key: None, scope },
+            request: ExportRequest {
+                token,
+                to,
+                sse_algorithm: None,
+                sse_key: None,
+                scope,
+                format: ExportFormat::DynamoDbJson,
+                filter: None,
+            },
             ended: None,
         }
     }

@@ -5,18 +5,18 @@
 //!
 //! Tested by `imports.txt` and `cluster_tests/backup/jobs.rs`.
 
+use meridian_control::feature_level::Feature;
 use meridian_control::region::{ImportCompression, ImportFormat, ImportRequest};
 use meridian_interchange::check_header;
-use meridian_wire::json::{Array, Object, number, string};
 use meridian_wire::{ApiError, Fields, Node, Operation};
 
 use super::create_table;
 use crate::backend::Backend;
 use crate::errors::invalid;
-use crate::import_export::imports;
 use crate::import_export::jobs::{mismatch, take_place, take_token};
+use crate::import_export::{echo, imports};
 use crate::request::context::RequestContext;
-use crate::request::unsupported;
+use crate::request::{features, unsupported};
 use crate::tables::{named_keys, quotas, table_lookup};
 
 /// The constraint of a delimiter, as the service tells it.
@@ -34,6 +34,9 @@ pub async fn run(
     let mut source = source.expect("S3BucketSource is required by the constraints");
     let from = take_place(&mut source, "S3KeyPrefix", "s3BucketSource.s3Bucket")?;
     let format = format(&mut fields)?;
+    if format == ImportFormat::Ion {
+        features::require(backend, Feature::Ion)?;
+    }
     let compression = match fields.take_text("InputCompressionType").as_deref() {
         Some("GZIP") => ImportCompression::Gzip,
         Some("ZSTD") => ImportCompression::Zstd,
@@ -42,8 +45,7 @@ pub async fn run(
     let stated = fields.take_fields("TableCreationParameters");
     let stated = stated.expect("TableCreationParameters is required by the constraints");
     unsupported::parameters(&stated, &["VectorIndexes"])?;
-    let mut parameters = Vec::new();
-    echo(&mut parameters, &Node::Fields(stated.clone()));
+    let parameters = echo::to_json(&stated);
     let mut stated = stated.moved_to(Operation::CreateTable);
     let table_name = table_lookup::take_name(&mut stated);
     let mut definition = Box::new(create_table::definition(&mut stated)?);
@@ -56,7 +58,7 @@ pub async fn run(
         compression,
         table_name: table_name.clone(),
         definition,
-        parameters: String::from_utf8_lossy(&parameters).into_owned(),
+        parameters,
     };
     let begun = backend.begin_import(request).await;
     let import = begun.map_err(|error| imports::refused(error, &table_name))?;
@@ -68,9 +70,6 @@ fn format(fields: &mut Fields) -> Result<ImportFormat, ApiError> {
     let csv = fields.take_fields("InputFormatOptions").map(|mut one| one.take_fields("Csv"));
     let csv = csv.flatten();
     match name.as_str() {
-        "ION" => Err(invalid(
-            "The input format ION is not supported by this server: DYNAMODB_JSON and CSV are.",
-        )),
         "CSV" => {
             let Some(mut csv) = csv else {
                 return Ok(ImportFormat::Csv { delimiter: None, header: None });
@@ -87,6 +86,7 @@ fn format(fields: &mut Fields) -> Result<ImportFormat, ApiError> {
         _ if csv.is_some() => Err(invalid(format!(
             "Invalid Request: Unsupported InputFormatOptions for the given input format: {name}."
         ))),
+        "ION" => Ok(ImportFormat::Ion),
         _ => Ok(ImportFormat::DynamoDbJson),
     }
 }
@@ -106,34 +106,4 @@ fn check_column(at: usize, name: &str) -> Result<(), ApiError> {
     }
     let path = format!("inputFormatOptions.csv.headerList.{}.member", at + 1);
     Err(mismatch(name, &path, COLUMN_PATTERN))
-}
-
-/// Writes a part of the request as it was stated.
-fn echo(out: &mut Vec<u8>, node: &Node) {
-    match node {
-        Node::Text(text) => string(out, text),
-        Node::Number(value) => match u64::try_from(*value) {
-            Ok(value) => number(out, value),
-            Err(_) => out.extend_from_slice(value.to_string().as_bytes()),
-        },
-        Node::Flag(flag) => out.extend_from_slice(if *flag { b"true" } else { b"false" }),
-        Node::List(list) => {
-            let mut array = Array::open(out);
-            list.iter().for_each(|one| echo(array.element(), one));
-            array.close();
-        }
-        Node::Fields(fields) => {
-            let mut object = Object::open(out);
-            for name in fields.present() {
-                if let Some(value) = fields.get(name) {
-                    echo(object.key(name), value);
-                }
-            }
-            object.close();
-        }
-        // No table is made of these.
-        Node::Decimal(_) | Node::Bytes(_) | Node::Map(_) | Node::Value(_) | Node::Item(_) => {
-            out.extend_from_slice(b"null");
-        }
-    }
 }

@@ -6,6 +6,7 @@
 
 use crate::backend::{Backend, ChangeError};
 use crate::errors::{self, invalid, invalid_parameter, table_not_found};
+use crate::request::features;
 use crate::streams::records::precision_name;
 use crate::tables::table_lookup;
 use meridian_control::feature_level::Feature;
@@ -112,10 +113,7 @@ impl Request {
         mut fields: Fields,
         configuration: &'static str,
     ) -> Result<Request, ApiError> {
-        backend
-            .feature_level()
-            .require(Feature::Delivery)
-            .map_err(|error| invalid(error.to_string()))?;
+        features::require(backend, Feature::Delivery)?;
         // The client may have seen the status at another node.
         backend.catch_up().await.map_err(errors::backend)?;
         let name = fields.take_fields(configuration).and_then(|mut it| it.take_text(PRECISION));

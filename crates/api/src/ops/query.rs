@@ -2,13 +2,13 @@
 
 use meridian_control::region::TableRecord;
 use meridian_expression::{
-    ExpressionError, ExpressionKind, KeyCondition, KeyConditionTerms, Placeholders, SortCondition,
+    ExpressionKind, KeyCondition, KeyConditionTerms, Placeholders, SortCondition,
 };
 use meridian_model::{AttributeValue, Item};
 use meridian_wire::{ApiError, Fields, Wording};
 
 use crate::backend::Backend;
-use crate::errors::{expression, invalid};
+use crate::errors::{expression, invalid, unbound};
 use crate::indexes::index_source::Source;
 use crate::items::capacity::Report;
 use crate::items::expressions::{Parameters, condition, unused};
@@ -102,17 +102,6 @@ pub fn partition_values(
     let source = Source::take(&mut fields, table, consistency)?;
     let keys = terms.bind(&source.keys()).map_err(|error| unbound(error, by_expression))?;
     Ok(keys.partition)
-}
-
-/// Words a key condition that does not fit the keys. What is wrong with a value that no key can have
-/// is said of the expression, if there is one.
-fn unbound(error: ExpressionError, by_expression: bool) -> ApiError {
-    match error {
-        ExpressionError::Key(error) if by_expression => {
-            invalid(format!("Invalid KeyConditionExpression: {error}"))
-        }
-        other => expression(other),
-    }
 }
 
 /// Checks `ExclusiveStartKey` against the key condition and its bounds; returns its bytes.

@@ -9,21 +9,19 @@
 //! Tested by `cluster_tests/backup/jobs.rs`.
 
 use crate::archive::Archive;
+use crate::jobs::data_files::{DataFiles, Selection};
 use crate::jobs::files::Files;
 use crate::jobs::{Attempts, Stop};
 use crate::objects::{ObjectError, Objects};
 use crate::restore::reading::{PartitionReader, archived_times};
 use meridian_api::import_export::exports;
-use meridian_archive::{
-    ArchiveError, ArchivedItem, Difference, KeyHistory, Lineage, Part, Subject, TableMeta,
-};
-use meridian_base::PartitionId;
-use meridian_base::codec::Reader;
+use meridian_api::import_export::filter::ExportFilter;
+use meridian_archive::{ArchiveError, KeyHistory, Lineage, Part, Subject, TableMeta};
 use meridian_control::region::{Command, ExportCommand, ExportOutcome, ExportRecord, ExportScope};
 use meridian_control::stored::Stored;
 use meridian_control::table::TableDefinition;
-use meridian_interchange::{Change, DataFile, ExportLayout, FileEntry, checksum, files_manifest};
-use meridian_model::{Item, KeyRange, KeySchema, decode_item, item_bytes};
+use meridian_interchange::{ExportLayout, checksum, files_manifest};
+use meridian_model::KeyRange;
 use meridian_raft::rt;
 use meridian_replica::tasks::task::Task;
 use std::sync::Arc;
@@ -86,22 +84,6 @@ impl Times {
     }
 }
 
-/// The data files of an export.
-struct Written {
-    layout: ExportLayout,
-    files: Vec<FileEntry>,
-    items: u64,
-    /// Bytes of the items, as the service counts them.
-    bytes: u64,
-}
-
-/// The files of one partition.
-struct Output {
-    partition: PartitionId,
-    number: u32,
-    file: DataFile,
-}
-
 impl Exporter {
     /// Starts to export; ends with the task.
     pub fn start(self) -> Task {
@@ -143,19 +125,19 @@ impl Exporter {
         let objects = objects.ok_or_else(|| Stop::again("this node keeps no archive"))?;
         let (times, meta, lineage) = self.reached(objects).await?;
         let definition = TableDefinition::decode(&meta.definition).map_err(Stop::again)?;
-        let mut written = Written { layout, files: Vec::new(), items: 0, bytes: 0 };
-        for part in &lineage.parts_at(times.last_read_ms()) {
-            match times {
-                Times::Full { at_ms } => {
-                    self.full(objects, &files, part, at_ms, &mut written).await?;
-                }
-                Times::Incremental { .. } => {
-                    let key = &definition.key;
-                    self.incremental(objects, &files, part, times, key, &mut written).await?;
-                }
+        let filter = ExportFilter::from_stored(self.export.request.filter.as_deref());
+        let unusable = |error| Stop::again(format!("cannot compile the filter: {error:?}"));
+        let filter = filter.map_err(unusable)?;
+        let range = filter.bind(&definition.key).map_err(unusable)?;
+        let old_images = matches!(times, Times::Incremental { old_images: true, .. });
+        let selection = Selection { filter, key: definition.key, old_images };
+        let mut data = DataFiles::new(&files, &layout, selection);
+        for part in lineage.parts_at(times.last_read_ms()) {
+            if let Some(part) = part.within(&range) {
+                write_part(objects, &part, times, &mut data).await?;
             }
         }
-        self.end(&files, &written, times.last_ms()).await
+        self.end(&files, &layout, &data, times.last_ms()).await
     }
 
     /// Waits until the archive has all of the time; gives what the table was then.
@@ -218,60 +200,50 @@ impl Exporter {
         }
     }
 
-    /// Writes the items of a partition as they were at a time.
-    async fn full(
-        &self,
-        objects: &Objects,
-        files: &Files,
-        part: &Part,
-        at_ms: u64,
-        written: &mut Written,
-    ) -> Result<(), Stop> {
-        let mut reader = PartitionReader::at(objects, part, at_ms).await?;
-        let mut output = Output { partition: part.partition, number: 0, file: DataFile::default() };
-        while let Some(keys) = reader.next_batch().await? {
-            let items = keys.into_iter().filter_map(KeyHistory::into_item).collect();
-            output = add_items(files, output, items, written).await?;
-        }
-        store(files, output, written).await.map(drop)
-    }
-
-    /// Writes what was written to a partition between two times.
-    async fn incremental(
-        &self,
-        objects: &Objects,
-        files: &Files,
-        part: &Part,
-        times: Times,
-        key: &KeySchema,
-        written: &mut Written,
-    ) -> Result<(), Stop> {
-        let Times::Incremental { from_ms, to_ms, old_images } = times else { return Ok(()) };
-        let mut reader = PartitionReader::between(objects, part, from_ms..to_ms).await?;
-        let mut output = Output { partition: part.partition, number: 0, file: DataFile::default() };
-        while let Some(keys) = reader.next_batch().await? {
-            let found = keys.into_iter().filter_map(KeyHistory::into_difference).collect();
-            output = add_changes(files, output, found, (key, old_images), written).await?;
-        }
-        store(files, output, written).await.map(drop)
-    }
-
     async fn end(
         &self,
         files: &Files,
-        written: &Written,
+        layout: &ExportLayout,
+        data: &DataFiles<'_>,
         last_ms: u64,
     ) -> Result<ExportOutcome, Stop> {
-        let Written { layout, items, .. } = written;
-        let listed = files_manifest(&written.files);
+        let items = data.stored.iter().map(|file| file.items).sum();
+        let listed = files_manifest(&data.stored);
         put_manifest(files, &layout.files(), listed, layout.files_checksums()).await?;
-        let billed_bytes = exports::billed_bytes(&self.export, written.bytes);
+        let billed_bytes = exports::billed_bytes(&self.export, data.billed_bytes);
         let (region, ended_ms) = (&self.node.options.region, self.node.options.clock.now_ms());
         let summary =
-            exports::summary(region, &self.export, last_ms, ended_ms, *items, billed_bytes);
+            exports::summary(region, &self.export, last_ms, ended_ms, items, billed_bytes);
         put_manifest(files, &layout.summary(), summary, layout.summary_checksums()).await?;
-        Ok(ExportOutcome::Completed { items: *items, billed_bytes, last_ms: Some(last_ms) })
+        Ok(ExportOutcome::Completed { items, billed_bytes, last_ms: Some(last_ms) })
     }
+}
+
+/// Writes the data files of one partition.
+async fn write_part(
+    objects: &Objects,
+    part: &Part,
+    times: Times,
+    data: &mut DataFiles<'_>,
+) -> Result<(), Stop> {
+    let mut open = data.open(part.partition);
+    match times {
+        Times::Full { at_ms } => {
+            let mut reader = PartitionReader::at(objects, part, at_ms).await?;
+            while let Some(keys) = reader.next_batch().await? {
+                let items = keys.into_iter().filter_map(KeyHistory::into_item).collect();
+                open = data.add(open, items, Selection::add_item).await?;
+            }
+        }
+        Times::Incremental { from_ms, to_ms, .. } => {
+            let mut reader = PartitionReader::between(objects, part, from_ms..to_ms).await?;
+            while let Some(keys) = reader.next_batch().await? {
+                let changes = keys.into_iter().filter_map(KeyHistory::into_difference).collect();
+                open = data.add(open, changes, Selection::add_change).await?;
+            }
+        }
+    }
+    data.store(open).await
 }
 
 async fn put_manifest(
@@ -286,112 +258,4 @@ async fn put_manifest(
         files.put(&key, sum.clone()).await?;
     }
     Ok(())
-}
-
-fn item(image: &[u8]) -> Result<Item, Stop> {
-    decode_item(&mut Reader::new(image)).map_err(Stop::again)
-}
-
-/// Adds items to the files of a partition, in order; each is full before the next one is begun.
-async fn add_items(
-    files: &Files,
-    mut output: Output,
-    items: Vec<ArchivedItem>,
-    written: &mut Written,
-) -> Result<Output, Stop> {
-    let mut left = items.into_iter();
-    while !left.as_slice().is_empty() {
-        let Output { partition, number, mut file } = output;
-        let added = rt::blocking(move || {
-            let mut bytes = 0;
-            while !file.is_full()
-                && let Some(archived) = left.next()
-            {
-                let item = item(&archived.image)?;
-                bytes += item_bytes(&item) as u64;
-                file.add_item(&item);
-            }
-            Ok::<_, Stop>((file, left, bytes))
-        });
-        let (file, rest, bytes) = added.await?;
-        written.bytes += bytes;
-        left = rest;
-        output = next_if_full(files, Output { partition, number, file }, written).await?;
-    }
-    Ok(output)
-}
-
-async fn add_changes(
-    files: &Files,
-    mut output: Output,
-    found: Vec<Difference>,
-    (key, old_images): (&KeySchema, bool),
-    written: &mut Written,
-) -> Result<Output, Stop> {
-    for one in found {
-        let keys = key.decode_key(&one.key).map_err(Stop::again)?.to_item(key);
-        let old = one.old.as_deref().filter(|_| old_images).map(item).transpose()?;
-        let new = one.new.as_deref().map(item).transpose()?;
-        let sizes = [&old, &new].into_iter().flatten().map(item_bytes).sum::<usize>();
-        written.bytes += sizes as u64;
-        let (old, new) = (old.as_ref(), new.as_ref());
-        output.file.add_change(Change {
-            written_micros: one.written_ms.saturating_mul(1000),
-            keys: &keys,
-            old,
-            new,
-        });
-        output = next_if_full(files, output, written).await?;
-    }
-    Ok(output)
-}
-
-async fn next_if_full(
-    files: &Files,
-    output: Output,
-    written: &mut Written,
-) -> Result<Output, Stop> {
-    if output.file.is_full() { store(files, output, written).await } else { Ok(output) }
-}
-
-/// Stores a file; gives the next one of the partition.
-async fn store(files: &Files, output: Output, written: &mut Written) -> Result<Output, Stop> {
-    let Output { partition, number, file } = output;
-    let finished = rt::blocking(move || file.finish()).await;
-    let key = written.layout.data(partition.0, number);
-    written.items += finished.items;
-    written.files.push(FileEntry::of(key.clone(), &finished));
-    files.put(&key, finished.bytes).await?;
-    let number = number.saturating_add(1);
-    Ok(Output { partition, number, file: DataFile::default() })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use meridian_base::{Hlc, RegionId, Version};
-    use meridian_interchange::FINISHED_PLAIN_BYTES;
-    use meridian_model::{AttributeValue, encode_item};
-    use object_store::memory::InMemory;
-
-    #[tokio::test]
-    async fn a_file_ends_when_it_is_full_however_much_comes_at_once() {
-        const ITEM_BYTES: usize = 1024 * 1024;
-        let item = Item::from([("a".to_owned(), AttributeValue::S("x".repeat(ITEM_BYTES)))]);
-        let mut image = Vec::new();
-        encode_item(&item, &mut image);
-        let version = Version { hlc: Hlc::from_ms(1), region: RegionId::default() };
-        let archived = ArchivedItem { key: vec![1], image: image.into(), version };
-        let full = FINISHED_PLAIN_BYTES as usize / ITEM_BYTES;
-        let items = vec![archived; 2 * full + 1];
-
-        let files = Files::new(Arc::new(InMemory::new()));
-        let layout = ExportLayout::new(None, "id", false);
-        let mut written = Written { layout, files: Vec::new(), items: 0, bytes: 0 };
-        let output = Output { partition: PartitionId(1), number: 0, file: DataFile::default() };
-        let output = add_items(&files, output, items, &mut written).await.ok().unwrap();
-        assert_eq!((output.number, written.items), (2, 2 * full as u64));
-        let output = store(&files, output, &mut written).await.ok().unwrap();
-        assert_eq!((output.number, written.items), (3, 2 * full as u64 + 1));
-    }
 }

@@ -8,6 +8,7 @@
 //!
 //! Tested by `cluster_tests/backup/jobs.rs`.
 
+mod data_files;
 mod exporter;
 mod files;
 mod importer;

@@ -27,6 +27,8 @@ pub const JOBS_KEPT_MS: u64 = 90 * 24 * 3600 * 1000;
 pub const TOKEN_KEPT_MS: u64 = 8 * 3600 * 1000;
 /// Most exports under way (AWS: service quotas).
 pub const EXPORTS_MAX: usize = 300;
+/// The total size of the stored export filters, which every node keeps in memory.
+pub const EXPORT_FILTERS_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// Most imports under way (AWS: service quotas).
 pub const IMPORTS_MAX: usize = 50;
 /// Most jobs of a kind that are kept: the oldest that ended go before their time.
@@ -109,6 +111,21 @@ pub enum ExportScope {
     },
 }
 
+/// `ExportFormat`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub enum ExportFormat {
+    #[default]
+    DynamoDbJson,
+    /// Requires `Feature::Ion`.
+    Ion,
+}
+
+impl ExportFormat {
+    fn is_default(&self) -> bool {
+        *self == ExportFormat::default()
+    }
+}
+
 /// What ExportTableToPointInTime states.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExportRequest {
@@ -124,6 +141,11 @@ pub struct ExportRequest {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sse_key: Option<String>,
     pub scope: ExportScope,
+    #[serde(default, skip_serializing_if = "ExportFormat::is_default")]
+    pub format: ExportFormat,
+    /// `FilterSpecification` in JSON. Requires `Feature::FilteredExports`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub filter: Option<String>,
 }
 
 /// What became of an export.
@@ -160,6 +182,8 @@ pub struct ExportRecord {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ImportFormat {
     DynamoDbJson,
+    /// Requires `Feature::Ion`.
+    Ion,
     Csv {
         /// `Delimiter`.
         delimiter: Option<char>,
@@ -370,6 +394,23 @@ impl Jobs {
         before(&self.exports, after).filter(wanted).take(limit).cloned().collect()
     }
 
+    /// Removes the oldest ended exports with filters until a new filter fits. A refusal removes none.
+    fn make_room_for_filter(&mut self, new_bytes: usize) -> Result<(), Refusal> {
+        let bytes = |export: &ExportRecord| export.request.filter.as_ref().map_or(0, String::len);
+        let running = self.exports.values().filter(|export| export.ended.is_none());
+        if new_bytes + running.map(bytes).sum::<usize>() > EXPORT_FILTERS_BYTES_MAX {
+            return Err(Refusal::LimitExceeded);
+        }
+        let mut total = new_bytes + self.exports.values().map(bytes).sum::<usize>();
+        self.exports.retain(|_, export| {
+            let is_surplus = total > EXPORT_FILTERS_BYTES_MAX && export.ended.is_some();
+            let freed = if is_surplus { bytes(export) } else { 0 };
+            total -= freed;
+            freed == 0
+        });
+        Ok(())
+    }
+
     /// Up to `limit` imports, into one name or all, the newest first, those before `after`.
     pub fn imports_before(
         &self,
@@ -413,6 +454,9 @@ impl RegionState {
         let table_name = self.table_by_id(table).ok_or(Refusal::TableNotFound)?.name.clone();
         if under_way(&self.jobs.exports) >= EXPORTS_MAX || self.jobs.exports.contains_key(&id) {
             return Err(Refusal::LimitExceeded);
+        }
+        if let Some(filter) = &request.filter {
+            self.jobs.make_room_for_filter(filter.len())?;
         }
         forget(&mut self.jobs.exports, id.at_ms);
         let request = request.clone();

@@ -21,6 +21,8 @@ fn export_request(token: Option<&str>) -> ExportRequest {
         sse_algorithm: None,
         sse_key: None,
         scope: ExportScope::Full { at_ms: None },
+        format: ExportFormat::DynamoDbJson,
+        filter: None,
     }
 }
 
@@ -241,4 +243,32 @@ fn jobs_are_stored_with_the_state() {
         assert_eq!(CommandResult::decode(&answer.encode()), Ok(answer));
     }
     assert!(region.answer(&create("t", placed(1, &[1]))).is_err());
+}
+
+#[test]
+fn the_total_size_of_export_filters_is_limited() {
+    let mut region = Region::with_nodes(3);
+    let table = region.active_table("t");
+    let filtered = |at_ms, thirds: usize| {
+        let filter = Some("x".repeat(EXPORT_FILTERS_BYTES_MAX / 3 * thirds));
+        export(table, at_ms, ExportRequest { filter, ..export_request(None) })
+    };
+    region.done(export(table, 1, export_request(None)));
+    for at_ms in 2..=4 {
+        region.done(filtered(at_ms, 1));
+    }
+    for at_ms in [1, 3, 4] {
+        region.done(end_export(at_ms, 5));
+    }
+    assert_eq!(region.refused(filtered(6, 3)), Refusal::LimitExceeded);
+    region.done(filtered(7, 1));
+    let kept: Vec<u64> = region.state.jobs().exports.keys().map(|id| id.at_ms).collect();
+    assert_eq!(kept, [1, 2, 4, 7]);
+}
+
+#[test]
+fn a_plain_export_is_stored_as_by_earlier_releases() {
+    let stored = r#"{"to":{"bucket":"bucket","prefix":"p"},"scope":{"Full":{"at_ms":null}}}"#;
+    assert_eq!(serde_json::to_string(&export_request(None)).unwrap(), stored);
+    assert_eq!(serde_json::from_str::<ExportRequest>(stored).unwrap(), export_request(None));
 }

@@ -52,10 +52,10 @@ pub use catalog::Catalog;
 pub use command::{Command, CommandResult, Done, PartitionPlacement, Refusal};
 pub use fencing::Sharing;
 pub use jobs::{
-    BucketPlace, EXPORTS_MAX, ExportCommand, ExportOutcome, ExportRecord, ExportRequest,
-    ExportScope, Failure, IMPORTS_MAX, ImportCommand, ImportCompression, ImportCounts,
-    ImportFormat, ImportRecord, ImportRequest, JOBS_KEPT_MAX, JOBS_KEPT_MS, JobId, Jobs,
-    TOKEN_KEPT_MS,
+    BucketPlace, EXPORT_FILTERS_BYTES_MAX, EXPORTS_MAX, ExportCommand, ExportFormat, ExportOutcome,
+    ExportRecord, ExportRequest, ExportScope, Failure, IMPORTS_MAX, ImportCommand,
+    ImportCompression, ImportCounts, ImportFormat, ImportRecord, ImportRequest, JOBS_KEPT_MAX,
+    JOBS_KEPT_MS, JobId, Jobs, TOKEN_KEPT_MS,
 };
 pub use kinesis::{KinesisChange, KinesisDestination, KinesisStatus, Precision};
 pub use local_settings::{

@@ -8,7 +8,7 @@
 //! - The rows do not depend on how the input is divided into pieces.
 //! - Parsing takes linear time. The length, nesting and memory of a row are limited.
 //!
-//! Tested by `ion/tests.rs`, and against `amazon.ion` by an end-to-end test.
+//! Tested by `ion/tests.rs`, and against `amazon.ion` by `test_ion.py`.
 
 mod binary;
 mod cursor;
@@ -19,8 +19,7 @@ mod symbols;
 mod tests;
 mod text;
 mod value;
-#[cfg(test)]
-mod write;
+pub mod write;
 
 use crate::rows::{ROW_BYTES_MAX, RowError, RowResult, too_long};
 use binary::BinaryStream;

@@ -1,7 +1,7 @@
 //! Tests of reading: what an export wrote, CSV, compression, and bytes that are neither.
 
 use super::*;
-use crate::data::DataFile;
+use crate::data::{DataFile, OutputFormat};
 use flate2::write::GzEncoder;
 use meridian_model::{AttributeValue, Item, KeyKind, Number, value_bytes};
 use proptest::prelude::*;
@@ -332,11 +332,15 @@ fn items() -> impl Strategy<Value = Vec<Item>> {
 
 proptest! {
     #[test]
-    fn what_an_export_writes_is_read_back_equal(items in items(), at_a_time in 1usize..200) {
-        let mut file = DataFile::default();
+    fn what_an_export_writes_is_read_back_equal(items in items(), at_a_time in 1usize..200, is_ion: bool) {
+        let (output, input) = match is_ion {
+            true => (OutputFormat::Ion, Format::Ion),
+            false => (OutputFormat::DynamoDbJson, Format::DynamoDbJson),
+        };
+        let mut file = DataFile::new(output);
         items.iter().for_each(|item| file.add_item(item));
         let bytes = file.finish().bytes;
-        let rows = read(&Format::DynamoDbJson, Compression::Gzip, &bytes, at_a_time);
+        let rows = read(&input, Compression::Gzip, &bytes, at_a_time);
         let read: Vec<Item> = rows.into_iter().map(|row| row.item.unwrap()).collect();
         prop_assert_eq!(read, items);
     }

@@ -6,6 +6,7 @@ mod backups;
 mod damaged;
 mod golden;
 mod index_reads;
+mod job_levels;
 mod jobs;
 mod legacy;
 mod partiql;

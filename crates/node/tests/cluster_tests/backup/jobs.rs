@@ -15,9 +15,9 @@ use meridian_backup::buckets::{Buckets, Place};
 use meridian_backup::jobs::RUNNING_MAX;
 use meridian_base::GroupId;
 use meridian_control::region::{
-    BucketPlace, Command, ExportOutcome, ExportRecord, ExportRequest, ExportScope, Failure,
-    ImportCommand, ImportCompression, ImportCounts, ImportFormat, ImportRecord, ImportRequest,
-    JobId, Refusal,
+    BucketPlace, Command, ExportFormat, ExportOutcome, ExportRecord, ExportRequest, ExportScope,
+    Failure, ImportCommand, ImportCompression, ImportCounts, ImportFormat, ImportRecord,
+    ImportRequest, JobId, Refusal,
 };
 use meridian_control::table::{
     GlobalIndexDefinition, IndexStatus, OnDemandMaximum, TableDefinition, TableStatus,
@@ -33,7 +33,7 @@ use object_store::{
     CopyOptions, GetOptions, GetResult, ListResult, MultipartUpload, ObjectMeta, ObjectStore,
     ObjectStoreExt, PutMultipartOptions, PutOptions, PutPayload, PutResult,
 };
-use serde_json::Value;
+use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::io::Read as _;
@@ -48,7 +48,15 @@ fn place(prefix: &str) -> BucketPlace {
 }
 
 pub(crate) fn export_of(scope: ExportScope, prefix: &str) -> ExportRequest {
-    ExportRequest { token: None, to: place(prefix), sse_algorithm: None, sse_key: None, scope }
+    ExportRequest {
+        token: None,
+        to: place(prefix),
+        sse_algorithm: None,
+        sse_key: None,
+        scope,
+        format: ExportFormat::DynamoDbJson,
+        filter: None,
+    }
 }
 
 pub(crate) fn import_of(table: &str, prefix: &str) -> ImportRequest {
@@ -127,6 +135,16 @@ pub(crate) async fn lines(region: &Region, export: &ExportRecord) -> Vec<Value> 
         lines.extend(found);
     }
     lines
+}
+
+/// The old and new image of each key in a filtered incremental export.
+async fn filtered_changes(region: &Region, scope: ExportScope, filter: Value) -> Value {
+    let request =
+        ExportRequest { filter: Some(filter.to_string()), ..export_of(scope, "filtered") };
+    let ended = exported(region.node(1), begin_export(region.node(1), request).await).await;
+    let lines = lines(region, &ended).await;
+    let key = |line: &Value| line["Keys"]["pk"]["S"].as_str().unwrap().to_owned();
+    lines.iter().map(|line| (key(line), json!([line["OldImage"], line["NewImage"]]))).collect()
 }
 
 async fn content(node: &Node, table: &str, keys: impl Iterator<Item = &String>) -> Content {
@@ -264,6 +282,25 @@ async fn an_incremental_export_shows_what_was_written_in_between() {
             ("twice".to_owned(), (old("still before"), new("and again"))),
         ]);
         assert_eq!(found, expected);
+
+        // `changed` had the value "before" too, but only a deleted item is tested by its old image.
+        let filter = json!({
+            "FilterExpression": "v IN (:a, :b)",
+            "ProjectionExpression": "v",
+            "ExpressionAttributeValues": {":a": {"S": "before"}, ":b": {"S": "and again"}},
+        });
+        let image = |value: Option<String>| value.map(|value| json!({"v": {"S": value}}));
+        let expected = json!({
+            "deleted": [image(old("before")), null],
+            "twice": [image(old("still before")), image(new("and again"))],
+        });
+        assert_eq!(filtered_changes(&region, scope, filter).await, expected);
+        let filter = json!({
+            "KeyConditionExpression": "pk = :k",
+            "ExpressionAttributeValues": {":k": {"S": "new"}},
+        });
+        let expected = json!({"new": [null, {"pk": {"S": "new"}, "v": {"S": "in between"}}]});
+        assert_eq!(filtered_changes(&region, scope, filter).await, expected);
     }
     region.stop().await;
 }
