@@ -9,10 +9,11 @@ use crate::document::PolicyError;
 use crate::pattern::Wildcards;
 
 /// All of them, also those that this server never checks: policies that were written for AWS name them.
-const NAMES: [&str; 82] = [
+const NAMES: [&str; 84] = [
     "AssociateTableReplica",
     "BatchGetItem",
     "BatchWriteItem",
+    "BulkPutItems",
     "CancelBulkOperation",
     "ConditionCheckItem",
     "CreateBackup",
@@ -77,6 +78,7 @@ const NAMES: [&str; 82] = [
     "Scan",
     "SearchVectors",
     "StartAwsBackupJob",
+    "StartBulkOperation",
     "StartBulkPutItems",
     "TagResource",
     "UntagResource",
@@ -181,6 +183,13 @@ impl Actions {
     pub fn are_of_other_services(self) -> bool {
         self.0 == 0
     }
+}
+
+/// Whether a pattern matches no action of DynamoDB except those of bulk put. Older versions refuse such a pattern.
+pub fn is_only_bulk_put(stated: &str) -> bool {
+    let bulk_put = named_in(SERVICE, "BulkPutItems") | named_in(SERVICE, "StartBulkOperation");
+    let named = matching(stated, false).unwrap_or_default() & ((1 << NAMES.len()) - 1);
+    named != 0 && named & !bulk_put == 0
 }
 
 /// The actions that a text with wildcards names. Case does not matter, and other services have actions too.

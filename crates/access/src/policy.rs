@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::action::{Action, Actions};
+use crate::action::{Action, Actions, is_only_bulk_put};
 use crate::condition::Condition;
 use crate::context::{Context, Facts, Key};
 use crate::document::{Members, PolicyError, texts};
@@ -55,6 +55,7 @@ struct Statement {
     /// None in the policy of an identity.
     principals: Option<Principals>,
     actions: Actions,
+    names_bulk_put: bool,
     resources: Vec<Pattern>,
     /// All resources but those: `NotResource`.
     all_but: bool,
@@ -115,6 +116,11 @@ impl Policy {
     /// the policy of a resource they are all about other services, and have no effect.
     pub fn extended_statements(&self) -> &[usize] {
         &self.extended
+    }
+
+    /// Whether a statement names an action of bulk put in a way that older versions refuse.
+    pub fn names_bulk_put(&self) -> bool {
+        self.statements.iter().any(|statement| statement.names_bulk_put)
     }
 
     /// Whether a condition or a variable asks about a key.
@@ -179,7 +185,9 @@ impl Statement {
             Kind::Identity => None,
         };
         let (json, all_but) = one_of(&mut members, "Action")?;
-        let actions = Actions::parse(&texts(json, "Action")?, all_but)?;
+        let names = texts(json, "Action")?;
+        let actions = Actions::parse(&names, all_but)?;
+        let names_bulk_put = names.iter().any(|pattern| is_only_bulk_put(pattern));
         let (json, all_but) = one_of(&mut members, "Resource")?;
         let resources = texts(json, "Resource")?;
         resources.iter().try_for_each(|text| check_resource(text))?;
@@ -195,7 +203,15 @@ impl Statement {
         members.finish()?;
         let read = patterns(&resources).and_then(|resources| {
             let conditions = parse_conditions(conditions)?;
-            let read = Statement { effect, principals, actions, resources, all_but, conditions };
+            let read = Statement {
+                effect,
+                principals,
+                actions,
+                names_bulk_put,
+                resources,
+                all_but,
+                conditions,
+            };
             read.check_keys(kind, version).map(|()| read)
         });
         if actions.are_of_other_services() { Ok(read.ok()) } else { read.map(Some) }

@@ -22,10 +22,11 @@ use meridian_base::{BackupId, LogIndex, NodeId, PartitionId, Position, RegionId,
 use meridian_control::NodeAddresses;
 use meridian_control::feature_level::FeatureLevel;
 use meridian_control::region::{
-    BackupRecord, Command, ExportRecord, ExportRequest, ImportRecord, ImportRequest, JobId,
-    KinesisChange, LocalChange, PartitionPlacement, RegionState, RestoreSource, TableRecord,
-    TableSettings,
+    BackupRecord, BulkCaller, BulkPuts, BulkRecord, BulkRequest, Command, ExportRecord,
+    ExportRequest, ImportRecord, ImportRequest, JobId, KinesisChange, LocalChange,
+    PartitionPlacement, RegionState, RestoreSource, TableRecord, TableSettings,
 };
+use meridian_control::shared::Shared;
 use meridian_control::table::{BillingMode, OnDemandMaximum, TableDefinition};
 use meridian_model::{Key, KeyAttribute, KeyKind, KeyRange, KeySchema};
 use meridian_partition::{Done, GetOutcome, Page, PageRequest, Write, WriteOutcome};
@@ -170,6 +171,22 @@ impl Backend for Nowhere {
 
     fn imports(&self, _: Option<&str>, _: Option<JobId>, _: usize) -> Vec<ImportRecord> {
         Vec::new()
+    }
+
+    async fn start_bulk_put(
+        &self,
+        _: BulkRequest,
+        _: Option<BulkCaller>,
+    ) -> Result<BulkRecord, ChangeError> {
+        Err(NOT_HERE.into())
+    }
+
+    async fn cancel_bulk_put(&self, _: JobId) -> Result<(), ChangeError> {
+        Err(NOT_HERE.into())
+    }
+
+    fn bulk_puts(&self) -> Shared<BulkPuts> {
+        Shared::default()
     }
 
     async fn delete_table(&self, _: &str) -> Result<Arc<TableRecord>, ChangeError> {
@@ -325,7 +342,12 @@ const POLICY: &str = r#"{"Version":"2012-10-17","Statement":{"Effect":"Allow",
 fn sender(policies: Option<Vec<Arc<Policy>>>) -> Sender {
     let user = User::new("000000000000", "artist").expect("a name");
     let identity = Arc::new(Identity { user, policies });
-    Sender { identity, address: std::net::Ipv4Addr::LOCALHOST.into(), is_encrypted: false }
+    Sender {
+        identity,
+        access_key: String::new(),
+        address: std::net::Ipv4Addr::LOCALHOST.into(),
+        is_encrypted: false,
+    }
 }
 
 fn put_item(c: &mut Criterion) {

@@ -23,9 +23,11 @@ use meridian_base::NodeId;
 use meridian_base::{BackupId, PartitionId, Position, TableId};
 use meridian_control::feature_level::FeatureLevel;
 use meridian_control::region::{
-    BackupRecord, ExportRecord, ExportRequest, ImportRecord, ImportRequest, JobId, KinesisChange,
-    LocalChange, RestoreSource, TableRecord, TableSettings,
+    BackupRecord, BulkCaller, BulkPuts, BulkRecord, BulkRequest, ExportRecord, ExportRequest,
+    ImportRecord, ImportRequest, JobId, KinesisChange, LocalChange, RestoreSource, TableRecord,
+    TableSettings,
 };
+use meridian_control::shared::Shared;
 use meridian_control::table::TableDefinition;
 use meridian_model::Key;
 use meridian_partition::{GetOutcome, Page, PageRequest, Write, WriteOutcome};
@@ -320,6 +322,18 @@ pub trait Backend: Send + Sync {
 
     /// Returns up to `limit` imports, into one name or all, the newest first, those before `after`.
     fn imports(&self, into: Option<&str>, after: Option<JobId>, limit: usize) -> Vec<ImportRecord>;
+
+    /// Starts a bulk put, or finds the one that the same token started.
+    async fn start_bulk_put(
+        &self,
+        request: BulkRequest,
+        caller: Option<BulkCaller>,
+    ) -> Result<BulkRecord, ChangeError>;
+
+    /// Fails with `JobNotFound` if the operation has ended.
+    async fn cancel_bulk_put(&self, id: JobId) -> Result<(), ChangeError>;
+
+    fn bulk_puts(&self) -> Shared<BulkPuts>;
 
     /// Begins to delete a table; returns it DELETING.
     async fn delete_table(&self, name: &str) -> Result<Arc<TableRecord>, ChangeError>;

@@ -237,6 +237,9 @@ fn by_region(refusal: region::Refusal, table: &str) -> ApiError {
         Refusal::IndexBusy => one_index_at_a_time(),
         Refusal::IndexUpdating => still_in_use(&format!("Index is being updated. Table: {table}")),
         Refusal::IndexNotFound => not_found(),
+        Refusal::BulkPutRunning => {
+            still_in_use(&format!("A bulk operation is in progress. Table: {table}"))
+        }
         Refusal::TooManyTags => tags::too_many(),
         Refusal::OtherPolicy => resource_policy::not_found(table),
         Refusal::OtherParameters => invalid(refusal.to_string()),

@@ -21,7 +21,7 @@
 //! one of the last `TableArn` that was answered. `@until` waits until a table has a status, or is
 //! `GONE`, or `INDEXED`: neither it nor an index or a replica of it is changing; or is `RESTORABLE`:
 //! there is a time to which it can be restored; or is `BACKED-UP`: its backups are available; or is
-//! `EXPORTED` or `IMPORTED`: the last export or import that was begun has ended; or until its Kinesis
+//! `EXPORTED`, `IMPORTED` or `LOADED`: the last export, import or bulk put has ended; or until its Kinesis
 //! destination is `ENABLE_FAILED`.
 //!
 //! Those of `tests/golden/regions` need three regions, and run in process only.
@@ -45,9 +45,10 @@ use meridian_wire::{Fault, Operation};
 const ATTEMPTS_MAX: u32 = 40;
 
 /// Members whose last value requests can name.
-pub const KEPT: [&str; 13] = [
+pub const KEPT: [&str; 14] = [
     "BackupArn",
     "BackupCreationDateTime",
+    "BulkOperationArn",
     "ExportArn",
     "ExportId",
     "ImportArn",
@@ -223,7 +224,11 @@ pub async fn run(parts: &[Part], answering: &mut dyn Answering) -> Result<Vec<Pa
         match part {
             Part::Comment(_) => {}
             Part::Until { status, table } => {
-                let job = if status == "EXPORTED" { "ExportArn" } else { "ImportArn" };
+                let job = match status.as_str() {
+                    "EXPORTED" => "ExportArn",
+                    "LOADED" => "BulkOperationArn",
+                    _ => "ImportArn",
+                };
                 until(answering, status, table, kept.get(job)).await?;
             }
             Part::Exchange(exchange) => {
@@ -313,11 +318,15 @@ async fn until(
         "ENABLE_FAILED" => Operation::DescribeKinesisStreamingDestination,
         "EXPORTED" => Operation::DescribeExport,
         "IMPORTED" => Operation::DescribeImport,
+        "LOADED" => Operation::DescribeBulkOperation,
         _ => Operation::DescribeTable,
     };
     let body = match (asks, job) {
         (Operation::DescribeExport, Some(arn)) => format!("{{\"ExportArn\":\"{arn}\"}}"),
         (Operation::DescribeImport, Some(arn)) => format!("{{\"ImportArn\":\"{arn}\"}}"),
+        (Operation::DescribeBulkOperation, Some(arn)) => {
+            format!("{{\"BulkOperationArn\":\"{arn}\"}}")
+        }
         _ => body,
     };
     let (wanted, unwanted) = match status {
@@ -325,7 +334,7 @@ async fn until(
         "BACKED-UP" => ("\"AVAILABLE\"".to_owned(), Some("\"CREATING\"")),
         "ENABLE_FAILED" => (status.to_owned(), None),
         "GONE" => ("ResourceNotFoundException".to_owned(), None),
-        "EXPORTED" | "IMPORTED" => ("\"EndTime\":".to_owned(), None),
+        "EXPORTED" | "IMPORTED" | "LOADED" => ("\"EndTime\":".to_owned(), None),
         "INDEXED" => ("\"TableStatus\":\"ACTIVE\"".to_owned(), Some("ING\"")),
         status => (format!("\"TableStatus\":\"{status}\""), None),
     };
@@ -353,7 +362,7 @@ pub fn status_of(fault: Fault) -> u16 {
 }
 
 /// Members whose value differs from run to run.
-const MASKED: [&str; 36] = [
+const MASKED: [&str; 38] = [
     "Address",
     "ApproximateCreationDateTime",
     "BackupCreationDateTime",
@@ -377,6 +386,7 @@ const MASKED: [&str; 36] = [
     "LatestStreamLabel",
     "NextShardIterator",
     "NumberOfDecreasesToday",
+    "ProcessedInputBytes",
     "RestoreDateTime",
     "RevisionId",
     "SequenceNumber",
@@ -388,6 +398,7 @@ const MASKED: [&str; 36] = [
     "TableCreationDateTime",
     "TableId",
     "TableSizeBytes",
+    "TotalInputBytes",
     "awsRegion",
     "eventID",
 ];
@@ -423,8 +434,8 @@ fn mask_folders(text: &str) -> String {
     out
 }
 
-/// What tokens of pages of exports and of imports begin with, and how long they are.
-const PAGES: [&str; 2] = ["6578706f7274", "696d706f7274"];
+/// What tokens of pages of exports, imports and bulk puts begin with, and how long they are.
+const PAGES: [&str; 3] = ["6578706f7274", "696d706f7274", "62756c6b2d6f"];
 const PAGE_CHARACTERS: usize = 128;
 
 /// Masks tokens of pages, which name an export or import.
@@ -485,7 +496,9 @@ fn mask_arns(text: &str) -> String {
             let label = if matches!(kind, "stream" | "backup") { "label" } else { "id" };
             Some(format!("{table}/{kind}/<{label}>"))
         });
-        let resource = named.unwrap_or_else(|| resource.to_owned());
+        let bulk =
+            resource.starts_with("bulk-operation/").then(|| "bulk-operation/<id>".to_owned());
+        let resource = named.or(bulk).unwrap_or_else(|| resource.to_owned());
         let _ = write!(out, "{ARN}<region>:<account>:{resource}{rest}");
     }
     out

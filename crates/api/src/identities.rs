@@ -16,3 +16,6 @@ pub struct KnownKey {
     /// What it is good for at the admin listener.
     pub admin: BTreeSet<AdminPermission>,
 }
+
+/// Finds an access key in the current contents of the credentials file.
+pub type FileKeys = Arc<dyn Fn(&str) -> Option<Arc<KnownKey>> + Send + Sync>;

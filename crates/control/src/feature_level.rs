@@ -93,6 +93,8 @@ pub enum Feature {
     Ion,
     /// The filter in the record of an export.
     FilteredExports,
+    /// Bulk puts: their commands, their records, and the names of their actions in policies.
+    BulkPut,
     /// Backup plans, copies in vaults and restore tests: their commands and their records.
     BackupPlans,
     /// Stream shards that roll over and carry their creation time, and the request that closes them.
@@ -124,6 +126,7 @@ impl Feature {
             Feature::Bundles => FeatureLevel(3),
             Feature::Ion => FeatureLevel(3),
             Feature::FilteredExports => FeatureLevel(3),
+            Feature::BulkPut => FeatureLevel(3),
             Feature::BackupPlans => FeatureLevel(3),
             Feature::ShardRollover => FeatureLevel(3),
             Feature::Delivery => FeatureLevel(3),
@@ -152,6 +155,7 @@ impl Feature {
             Feature::Bundles => "bundling the uploads to the archive",
             Feature::Ion => "the ION format",
             Feature::FilteredExports => "FilterSpecification",
+            Feature::BulkPut => "bulk put",
             Feature::BackupPlans => "a backup plan or a vault",
             Feature::ShardRollover => "rolling stream shards over",
             Feature::Delivery => "a trigger or a Kinesis destination",

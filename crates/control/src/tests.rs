@@ -3,6 +3,7 @@
 //! A sample file holds one value a line, each as its versioned bytes. Files of version 1 never
 //! change: a changed format gets a version, a reader for the old one and files of its own.
 
+mod bulk_puts;
 mod delivery_samples;
 mod fencing_samples;
 mod model;

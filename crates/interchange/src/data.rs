@@ -110,6 +110,11 @@ impl DataFile {
         self.end_line(end);
     }
 
+    pub(crate) fn add_line(&mut self, line: &[u8]) {
+        self.line.extend(line);
+        self.end_line("\n");
+    }
+
     fn member(&mut self, before: &str, name: &str, item: &Item) {
         let (quote, write): (_, fn(&mut Vec<u8>, &Item)) = match self.format {
             OutputFormat::DynamoDbJson => ("\"", write_item),

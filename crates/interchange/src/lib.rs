@@ -13,6 +13,8 @@
 //!
 //! Tested beside the code, and by an independent Python reader in `tests/sdk/exported.py`.
 
+mod bulk_output;
+mod bulk_row;
 mod checksum;
 mod data;
 mod decode;
@@ -23,10 +25,11 @@ mod report;
 mod rows;
 mod source;
 
+pub use bulk_output::{BulkLayout, Processed, RejectedRow, add_manifest_line};
 pub use checksum::{checksum, etag};
 pub use data::{Change, DataFile, FINISHED_PLAIN_BYTES, Finished, OutputFormat};
 pub use layout::ExportLayout;
 pub use manifest::{Exported, FileEntry, Summary, files_manifest};
 pub use report::{ErrorReport, IMPORT_ERRORS_FOLDER, REPORTED_MAX, report_key};
-pub use rows::{Row, RowError};
+pub use rows::{Row, RowCondition, RowError};
 pub use source::{Compression, CsvOptions, Format, ObjectReader, check_header};

@@ -12,15 +12,18 @@
 //!
 //! Tested by `source/tests.rs`.
 
+#[cfg(test)]
+mod condition_tests;
 mod csv;
 mod encoding;
 mod json;
+mod json_bulk_row;
 #[cfg(test)]
 mod tests;
 
 use crate::decode::{Decoder, PIECE_BYTES};
 use crate::ion::IonRows;
-use crate::rows::{ROW_BYTES_MAX, Row, RowError, RowResult, too_long};
+use crate::rows::{ROW_BYTES_MAX, Row, RowCondition, RowError, RowResult, too_long};
 use csv::CsvRows;
 pub use csv::check_header;
 use encoding::Beginning;
@@ -106,6 +109,17 @@ impl ObjectReader {
         ObjectReader { decoder, beginning, rows, next: 0, plain_bytes: 0 }
     }
 
+    /// Begins an object of a bulk put, whose rows may have conditions but no unknown fields.
+    pub fn with_conditions(format: &Format, compression: Compression) -> Self {
+        let mut reader = ObjectReader::new(format, compression, &[]);
+        match &mut reader.rows {
+            Rows::Json(rows) => rows.has_conditions = true,
+            Rows::Ion(rows) => rows.has_conditions = true,
+            Rows::Csv(_) => {}
+        }
+        reader
+    }
+
     /// Bytes that were read so far, without their compression.
     pub fn plain_bytes(&self) -> u64 {
         self.plain_bytes
@@ -188,7 +202,11 @@ impl ObjectReader {
     }
 }
 
-fn number(item: RowResult, next: &mut u64, rows: &mut Vec<Row>) {
-    rows.push(Row { index: *next, item });
+fn number(row: RowResult, next: &mut u64, rows: &mut Vec<Row>) {
+    let (item, condition) = match row {
+        Ok((item, condition)) => (Ok(item), condition),
+        Err(error) => (Err(error), RowCondition::default()),
+    };
+    rows.push(Row { index: *next, item, condition });
     *next += 1;
 }

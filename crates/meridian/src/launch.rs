@@ -138,7 +138,18 @@ pub async fn options(
     }
     let (buckets, vaults) = (buckets::of(config)?, archive::vaults(config).await?);
     let destinations = crate::destinations::of(config)?;
-    Ok(NodeOptions { options, archive, buckets, vaults, destinations, master_key, named_keys })
+    let credentials = config.credentials.clone();
+    let file_keys = Arc::new(move |id: &str| credentials.as_ref()?.get(id));
+    Ok(NodeOptions {
+        options,
+        archive,
+        buckets,
+        vaults,
+        destinations,
+        master_key,
+        named_keys,
+        file_keys,
+    })
 }
 
 /// What a node for development takes: little of it as long as little is written and read.

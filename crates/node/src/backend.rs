@@ -20,10 +20,11 @@ use meridian_control::feature_level::FeatureLevel;
 use meridian_control::global;
 use meridian_control::global::Command as GlobalCommand;
 use meridian_control::region::{
-    BackupCommand, BackupRecord, Command, Done, ExportRecord, ExportRequest, ImportRecord,
-    ImportRequest, JobId, KinesisChange, LocalChange, Refusal, RestoreSource, TableRecord,
-    TableSettings,
+    BackupCommand, BackupRecord, BulkCaller, BulkCommand, BulkPuts, BulkRecord, BulkRequest,
+    Command, Done, ExportRecord, ExportRequest, ImportRecord, ImportRequest, JobId, KinesisChange,
+    LocalChange, Refusal, RestoreSource, TableRecord, TableSettings,
 };
+use meridian_control::shared::Shared;
 use meridian_control::table::{IndexStatus, ReplicaStatus, TableDefinition, TableStatus};
 use meridian_model::Key;
 use meridian_partition::{GetOutcome, Page, PageRequest, Write, WriteOutcome};
@@ -206,6 +207,10 @@ impl Backend for Node {
         name: &str,
         changes: Vec<ReplicaChange>,
     ) -> Result<Arc<TableRecord>, ChangeError> {
+        if changes.iter().any(ReplicaChange::is_create) {
+            // The region group checks only the first replica, because the global group adds the others.
+            self.control.region_state().check_no_bulk_put(self.record(name)?.id)?;
+        }
         self.replication.change_replicas(name, changes).await?;
         Ok(with_status(&*self.record(name)?, TableStatus::Updating))
     }
@@ -331,6 +336,22 @@ impl Backend for Node {
 
     fn imports(&self, into: Option<&str>, after: Option<JobId>, limit: usize) -> Vec<ImportRecord> {
         self.control.region_state().jobs().imports_before(into, after, limit)
+    }
+
+    async fn start_bulk_put(
+        &self,
+        request: BulkRequest,
+        caller: Option<BulkCaller>,
+    ) -> Result<BulkRecord, ChangeError> {
+        self.archive.start_bulk_put(request, caller).await
+    }
+
+    async fn cancel_bulk_put(&self, id: JobId) -> Result<(), ChangeError> {
+        self.change(&Command::BulkPut(BulkCommand::Cancel { id })).await.map(drop)
+    }
+
+    fn bulk_puts(&self) -> Shared<BulkPuts> {
+        self.control.region_state().bulk_puts().clone()
     }
 
     async fn delete_table(&self, name: &str) -> Result<Arc<TableRecord>, ChangeError> {

@@ -11,6 +11,7 @@ use crate::recovery::snapshot_arrivals::Rebuilds;
 use crate::startup::freshness::FreshnessCell;
 use crate::startup::start_counter::StartCounter;
 use crate::throughput::prefetch::TokensAhead;
+use meridian_api::identities::FileKeys;
 use meridian_backup::archive::Archive;
 use meridian_base::{GroupId, LogIndex, NodeId, PartitionId};
 use meridian_control::global::GlobalState;
@@ -53,6 +54,7 @@ pub struct Node {
     pub(crate) delivery: Arc<Delivery>,
     /// The access keys that the cluster keeps.
     pub identities: KnownKeys,
+    pub(crate) file_keys: FileKeys,
     pub(crate) table_keys: TableKeys,
     pub(crate) tokens_ahead: TokensAhead,
     pub(crate) recent_requests: RecentRequests,

@@ -1,4 +1,4 @@
-//! The permissions on its bucket that an import or export needs.
+//! The permissions on buckets that an import, export or bulk put needs.
 //!
 //! # Invariants
 //!
@@ -9,10 +9,10 @@
 //! Source: AWS, DynamoDB developer guide, "Requesting a table import" and "Requesting a table export".
 
 use meridian_access::{Context, Key};
-use meridian_interchange::ExportLayout;
+use meridian_interchange::{BulkLayout, ExportLayout};
 use meridian_wire::{Fields, Node, Operation};
 
-use super::rights::text;
+use super::rights::{member, text};
 
 const EXPORT_ACTIONS: [&str; 3] = ["s3:PutObject", "s3:PutObjectAcl", "s3:AbortMultipartUpload"];
 
@@ -23,24 +23,49 @@ pub struct Permission {
     pub context: Context,
 }
 
-/// The permissions that a request needs; none unless it is an import or an export.
+/// The permissions that a request needs.
 pub fn needed(operation: Operation, fields: &Fields) -> Vec<Permission> {
-    let bucket_arn = |fields| format!("arn:aws:s3:::{}", text(fields, "S3Bucket"));
-    let on = |action, arn| Permission { action, arn, context: Context::default() };
-    if operation == Operation::ExportTableToPointInTime {
-        let root = ExportLayout::root(Some(text(fields, "S3Prefix")));
-        let objects = format!("{}/{root}", bucket_arn(fields));
-        return EXPORT_ACTIONS.map(|action| on(action, objects.clone())).into();
+    let place = |name| match member(fields, name) {
+        Some(Node::Fields(place)) if place.has("S3Bucket") => {
+            Some((text(place, "S3Bucket"), Some(text(place, "S3KeyPrefix"))))
+        }
+        _ => None,
+    };
+    let input =
+        |name| place(name).map(|(bucket, prefix)| to_read(bucket, prefix)).unwrap_or_default();
+    match operation {
+        Operation::ExportTableToPointInTime => {
+            let root = ExportLayout::root(Some(text(fields, "S3Prefix")));
+            EXPORT_ACTIONS.map(|action| on_objects(action, text(fields, "S3Bucket"), &root)).into()
+        }
+        Operation::ImportTable => input("S3BucketSource"),
+        Operation::StartBulkPutItems => {
+            let output =
+                place("OutputS3Configuration").map(|(bucket, prefix)| to_report(bucket, prefix));
+            input("InputS3Configuration").into_iter().chain(output).collect()
+        }
+        _ => Vec::new(),
     }
-    if operation == Operation::ImportTable
-        && let Some(Node::Fields(source)) = fields.get("S3BucketSource")
-    {
-        let prefix = text(source, "S3KeyPrefix").trim_start_matches('/');
-        let context = Context::default().with(Key::S3Prefix, prefix);
-        return vec![
-            Permission { action: "s3:ListBucket", arn: bucket_arn(source), context },
-            on("s3:GetObject", format!("{}/{prefix}", bucket_arn(source))),
-        ];
+}
+
+pub fn to_read(bucket: &str, prefix: Option<&str>) -> Vec<Permission> {
+    let prefix = prefix.unwrap_or_default().trim_start_matches('/');
+    let context = Context::default().with(Key::S3Prefix, prefix);
+    vec![
+        Permission { action: "s3:ListBucket", arn: format!("arn:aws:s3:::{bucket}"), context },
+        on_objects("s3:GetObject", bucket, prefix),
+    ]
+}
+
+/// The permission to write the output of a bulk put.
+pub fn to_report(bucket: &str, prefix: Option<&str>) -> Permission {
+    on_objects("s3:PutObject", bucket, &BulkLayout::root(prefix))
+}
+
+fn on_objects(action: &'static str, bucket: &str, prefix: &str) -> Permission {
+    Permission {
+        action,
+        arn: format!("arn:aws:s3:::{bucket}/{prefix}"),
+        context: Context::default(),
     }
-    Vec::new()
 }

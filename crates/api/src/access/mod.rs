@@ -14,6 +14,7 @@
 //! Tested by `api_tests/authorization/access.rs` of `meridian-node`, and the decisions themselves by `meridian-access`.
 
 mod buckets;
+mod bulk_puts;
 mod items;
 mod rights;
 mod statements;
@@ -21,19 +22,22 @@ mod statements;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use meridian_access::{Action, Context, Identity, Key, Policy, Request, Why};
+use meridian_access::{Action, Context, Identity, Key, Policy, Refusal, Request, Why};
 use meridian_control::time::iso_label;
 use meridian_wire::{ApiError, Fields, Node, Operation};
 
 use crate::backend::Backend;
 use crate::request::context::RequestContext;
 use buckets::Permission;
+pub use bulk_puts::{BulkAccess, check_bulk_put};
 use rights::{Needs, RequiredPermission, Resource};
 
 /// Who sent a request, as its signature proves.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Sender {
     pub identity: Arc<Identity>,
+    /// The id under which a bulk put looks the identity up again. It is empty at the admin listener.
+    pub access_key: String,
     /// The address that the request came from: the router's, if there is one without TLS.
     pub address: IpAddr,
     /// Whether it came over TLS.
@@ -56,7 +60,14 @@ pub fn check(
     needs.add(operation, fields);
     let check = Check { region, sender, now_ms: backend.now_ms() };
     needs.permissions.into_iter().try_for_each(|permission| check.permission(permission))?;
-    check.bucket(buckets::needed(operation, fields), context.require_s3_permissions)?;
+    let tolerated =
+        check.bucket(buckets::needed(operation, fields), context.require_s3_permissions)?;
+    if let Some(refusal) = tolerated {
+        tracing::warn!(
+            reason = refusal.to_string(),
+            "an import or export would be refused with `require_s3_permissions = true`"
+        );
+    }
     if operation == Operation::PutResourcePolicy { check.keeps_access(fields) } else { Ok(()) }
 }
 
@@ -117,8 +128,13 @@ impl Check<'_> {
         permission.fault.map_or(Ok(()), Err)
     }
 
-    /// Refuses what is denied on a bucket, and what is not allowed if `is_allow_required`.
-    fn bucket(&self, needed: Vec<Permission>, is_allow_required: bool) -> Result<(), ApiError> {
+    /// Refuses what is denied on a bucket, and what is not allowed if `is_allow_required`. Returns the first
+    /// refusal that was tolerated.
+    fn bucket(
+        &self,
+        needed: Vec<Permission>,
+        is_allow_required: bool,
+    ) -> Result<Option<Refusal>, ApiError> {
         let mut tolerated = None;
         for Permission { action, arn, mut context } in needed {
             let action = Action::named(action).ok_or(ApiError::InternalServerError)?;
@@ -130,13 +146,7 @@ impl Check<'_> {
             }
             tolerated.get_or_insert(refusal);
         }
-        if let Some(refusal) = tolerated {
-            tracing::warn!(
-                reason = refusal.to_string(),
-                "an import or export would be refused with `require_s3_permissions = true`"
-            );
-        }
-        Ok(())
+        Ok(tolerated)
     }
 
     fn decide(

@@ -18,6 +18,7 @@ use super::{items, statements};
 use crate::backend::Backend;
 use crate::backups::backup_records;
 use crate::errors::not_found;
+use crate::import_export::bulk_puts;
 use crate::streams::ShardIterator;
 
 /// What a table is filled with and read by, when it is restored or replicated.
@@ -217,6 +218,13 @@ impl Needs<'_> {
             Operation::DescribeImport => {
                 self.on(action, Resource::Other(text(fields, "ImportArn").to_owned()));
             }
+            Operation::CancelBulkOperation | Operation::DescribeBulkOperation => {
+                self.on(action, Resource::Other(text(fields, "BulkOperationArn").to_owned()));
+            }
+            Operation::StartBulkPutItems => {
+                self.on("StartBulkOperation", Resource::Other(bulk_puts::arn(self.region, "*")));
+                self.on("BulkPutItems", table(fields, "TableName"));
+            }
             Operation::ImportTable => {
                 if let Some(Node::Fields(made)) = fields.get("TableCreationParameters") {
                     self.on(action, table(made, "TableName"));
@@ -238,16 +246,13 @@ impl Needs<'_> {
             Operation::DescribeEndpoints
             | Operation::DescribeLimits
             | Operation::ListBackups
+            | Operation::ListBulkOperations
             | Operation::ListContributorInsights
             | Operation::ListExports
             | Operation::ListGlobalTables
             | Operation::ListImports => self.on(action, Resource::Other("*".to_owned())),
-            // They are not built, and refused by name.
-            Operation::CancelBulkOperation
-            | Operation::DescribeBulkOperation
-            | Operation::ListBulkOperations
-            | Operation::SearchVectors
-            | Operation::StartBulkPutItems => {}
+            // It is not built, and refused by name.
+            Operation::SearchVectors => {}
         }
     }
 

@@ -3,14 +3,14 @@
 //! Tested by `imports.txt` and `cluster_tests/backup/jobs.rs`.
 
 use meridian_control::region::{
-    ImportCompression, ImportFormat, ImportRecord, ImportRequest, Refusal,
+    BucketPlace, ImportCompression, ImportFormat, ImportRecord, ImportRequest, Refusal,
 };
 use meridian_control::table::TableDefinition;
 use meridian_interchange::{Compression, CsvOptions, Format};
 use meridian_model::{Item, Key};
-use meridian_wire::ApiError;
 use meridian_wire::arn::{ACCOUNT_ID, table_arn};
 use meridian_wire::json::{Array, Object, string};
+use meridian_wire::{ApiError, Fields};
 
 use crate::backend::ChangeError;
 use crate::errors;
@@ -55,8 +55,8 @@ pub fn checked(definition: &TableDefinition, item: &Item) -> Result<Key, String>
 }
 
 /// Returns how the objects of an import are read.
-pub fn format(request: &ImportRequest) -> (Format, Compression) {
-    let format = match &request.format {
+pub fn format(format: &ImportFormat, compression: ImportCompression) -> (Format, Compression) {
+    let format = match format {
         ImportFormat::DynamoDbJson => Format::DynamoDbJson,
         ImportFormat::Ion => Format::Ion,
         ImportFormat::Csv { delimiter, header } => {
@@ -64,7 +64,7 @@ pub fn format(request: &ImportRequest) -> (Format, Compression) {
             Format::Csv(CsvOptions { delimiter, header: header.clone() })
         }
     };
-    let compression = match request.compression {
+    let compression = match compression {
         ImportCompression::None => Compression::None,
         ImportCompression::Gzip => Compression::Gzip,
         ImportCompression::Zstd => Compression::Zstd,
@@ -81,21 +81,41 @@ pub fn status(import: &ImportRecord) -> &'static str {
     }
 }
 
-fn format_name(request: &ImportRequest) -> &'static str {
-    match request.format {
+pub(crate) fn format_name(format: &ImportFormat) -> &'static str {
+    match format {
         ImportFormat::DynamoDbJson => "DYNAMODB_JSON",
         ImportFormat::Ion => "ION",
         ImportFormat::Csv { .. } => "CSV",
     }
 }
 
+pub(crate) fn take_compression(fields: &mut Fields) -> ImportCompression {
+    match fields.take_text("InputCompressionType").as_deref() {
+        Some("GZIP") => ImportCompression::Gzip,
+        Some("ZSTD") => ImportCompression::Zstd,
+        Some(_) | None => ImportCompression::None,
+    }
+}
+
+pub(crate) fn compression_name(compression: ImportCompression) -> &'static str {
+    match compression {
+        ImportCompression::None => "NONE",
+        ImportCompression::Gzip => "GZIP",
+        ImportCompression::Zstd => "ZSTD",
+    }
+}
+
+pub(crate) fn write_place(object: &mut Object<'_>, place: &BucketPlace) {
+    object.text("S3Bucket", &place.bucket);
+    object.text("S3BucketOwner", place.owner.as_deref().unwrap_or(ACCOUNT_ID));
+    if let Some(prefix) = &place.prefix {
+        object.text("S3KeyPrefix", prefix);
+    }
+}
+
 fn source(object: &mut Object<'_>, request: &ImportRequest) {
     let mut source = Object::open(object.key("S3BucketSource"));
-    source.text("S3Bucket", &request.from.bucket);
-    source.text("S3BucketOwner", request.from.owner.as_deref().unwrap_or(ACCOUNT_ID));
-    if let Some(prefix) = &request.from.prefix {
-        source.text("S3KeyPrefix", prefix);
-    }
+    write_place(&mut source, &request.from);
     source.close();
 }
 
@@ -138,13 +158,8 @@ pub fn describe(context: &RequestContext, import: &ImportRecord) -> Vec<u8> {
     shown.text("ImportArn", &import_arn(&context.region, import));
     shown.text("ImportStatus", status(import));
     shown.number("ImportedItemCount", counts.imported);
-    let compression = match request.compression {
-        ImportCompression::None => "NONE",
-        ImportCompression::Gzip => "GZIP",
-        ImportCompression::Zstd => "ZSTD",
-    };
-    shown.text("InputCompressionType", compression);
-    shown.text("InputFormat", format_name(request));
+    shown.text("InputCompressionType", compression_name(request.compression));
+    shown.text("InputFormat", format_name(&request.format));
     options(&mut shown, &request.format);
     shown.number("ProcessedItemCount", counts.processed);
     shown.number("ProcessedSizeBytes", counts.bytes);
@@ -166,7 +181,7 @@ pub fn summarize(out: &mut Vec<u8>, context: &RequestContext, import: &ImportRec
     }
     one.text("ImportArn", &import_arn(&context.region, import));
     one.text("ImportStatus", status(import));
-    one.text("InputFormat", format_name(&import.request));
+    one.text("InputFormat", format_name(&import.request.format));
     source(&mut one, &import.request);
     one.seconds("StartTime", import.id.at_ms);
     one.text("TableArn", &table_arn(&context.region, &import.request.table_name));

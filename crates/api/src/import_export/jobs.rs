@@ -1,4 +1,4 @@
-//! What exports and imports share: ARNs, buckets and pagination tokens.
+//! What exports, imports and bulk puts share: ARNs, buckets and pagination tokens.
 //!
 //! Tested by `exports.txt`, `imports.txt` and `cluster_tests/backup/jobs.rs`; the texts are the service's.
 
@@ -18,11 +18,12 @@ const BUCKET_PATTERN: &str = r"^[a-z0-9A-Z]+[\.\-\w]*[a-z0-9A-Z]+$";
 /// That of a client's token.
 const TOKEN_PATTERN: &str = r"^[^\$]+$";
 
-/// Which of the two a job is.
+/// The kind of a job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     Export,
     Import,
+    BulkOperation,
 }
 
 impl Kind {
@@ -31,6 +32,7 @@ impl Kind {
         match self {
             Kind::Export => "export",
             Kind::Import => "import",
+            Kind::BulkOperation => "bulk-operation",
         }
     }
 
@@ -39,6 +41,7 @@ impl Kind {
         match self {
             Kind::Export => "Export",
             Kind::Import => "Import",
+            Kind::BulkOperation => "Bulk operation",
         }
     }
 
@@ -47,6 +50,9 @@ impl Kind {
         match self {
             Kind::Export => ApiError::ExportNotFound(text),
             Kind::Import => ApiError::ImportNotFound(text),
+            Kind::BulkOperation => {
+                ApiError::ResourceNotFound(format!("Requested resource not found: {why}"))
+            }
         }
     }
 
@@ -124,6 +130,18 @@ pub fn take_token(fields: &mut Fields) -> Result<Option<String>, ApiError> {
         }
         Some(_) | None => Ok(token),
     }
+}
+
+/// Takes `S3SseAlgorithm` and `S3SseKmsKeyId`.
+pub fn take_encryption(fields: &mut Fields) -> Result<(Option<String>, Option<String>), ApiError> {
+    let (sse_algorithm, sse_key) =
+        (fields.take_text("S3SseAlgorithm"), fields.take_text("S3SseKmsKeyId"));
+    if sse_key.is_some() && sse_algorithm.as_deref() != Some("KMS") {
+        return Err(invalid(
+            "Invalid Request: KMS Key Id is not supported for this encryption type",
+        ));
+    }
+    Ok((sse_algorithm, sse_key))
 }
 
 /// True for a name that a bucket can have.

@@ -1,5 +1,6 @@
-//! Imports and exports of tables.
+//! Imports, exports and bulk puts.
 
+pub mod bulk_puts;
 pub mod echo;
 pub mod exports;
 pub mod filter;

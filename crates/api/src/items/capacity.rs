@@ -19,7 +19,7 @@ use meridian_wire::json::{Array, Object};
 use crate::backend::Consistency;
 
 const READ_UNIT_BYTES: usize = 4096;
-const WRITE_UNIT_BYTES: usize = 1024;
+pub const WRITE_UNIT_BYTES: usize = 1024;
 
 /// `ReturnConsumedCapacity`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -4,14 +4,18 @@ use std::sync::Arc;
 
 use meridian_base::limits::ITEM_BYTES_MAX;
 use meridian_control::region::TableRecord;
-use meridian_expression::Update;
-use meridian_model::{Item, item_bytes, value_bytes};
+use meridian_control::table::TableDefinition;
+use meridian_expression::{Condition, Update};
+use meridian_model::{Item, Key, item_bytes, value_bytes};
 use meridian_partition::{Action, Done, Refusal, Write, WriteOutcome};
 use meridian_wire::shape::ATTRIBUTE_CHARACTERS_MAX;
 use meridian_wire::{ApiError, Fields};
 
 use crate::backend::Backend;
-use crate::errors::{backend as backend_error, invalid, invalid_parameter};
+use crate::errors::{
+    backend as backend_error, expression, invalid, invalid_parameter, key as key_error,
+};
+use crate::indexes::index_definitions;
 
 /// `ReturnValues`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -64,6 +68,20 @@ pub fn check_put(item: &Item) -> Result<(), ApiError> {
         )));
     }
     Ok(())
+}
+
+/// Validates an item and its condition against the schema of a table, and returns the item's key.
+pub fn key_of_put(
+    definition: &TableDefinition,
+    item: &Item,
+    condition: Option<&Condition>,
+) -> Result<Key, ApiError> {
+    let key = definition.key.key_of_item(item).map_err(key_error)?;
+    if let Some(condition) = condition {
+        condition.check_keys(&definition.key).map_err(expression)?;
+    }
+    index_definitions::check_item(definition, item)?;
+    Ok(key)
 }
 
 /// Says what is wrong with an update of which a value alone is larger than any item: that is so

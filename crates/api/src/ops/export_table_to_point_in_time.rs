@@ -22,7 +22,7 @@ use crate::backups::point_in_time;
 use crate::backups::timestamps::milliseconds;
 use crate::errors::invalid;
 use crate::import_export::filter::ExportFilter;
-use crate::import_export::jobs::{read_table_arn, take_place, take_token};
+use crate::import_export::jobs::{read_table_arn, take_encryption, take_place, take_token};
 use crate::import_export::{echo, exports};
 use crate::request::context::RequestContext;
 use crate::request::features;
@@ -112,13 +112,7 @@ fn request(
     } else {
         ExportFormat::DynamoDbJson
     };
-    let (sse_algorithm, sse_key) =
-        (fields.take_text("S3SseAlgorithm"), fields.take_text("S3SseKmsKeyId"));
-    if sse_key.is_some() && sse_algorithm.as_deref() != Some("KMS") {
-        return Err(invalid(
-            "Invalid Request: KMS Key Id is not supported for this encryption type",
-        ));
-    }
+    let (sse_algorithm, sse_key) = take_encryption(fields)?;
     let to = take_place(fields, "S3Prefix", "s3Bucket")?;
     Ok(ExportRequest { token, to, sse_algorithm, sse_key, scope, format, filter })
 }

@@ -6,7 +6,7 @@
 //! Tested by `imports.txt` and `cluster_tests/backup/jobs.rs`.
 
 use meridian_control::feature_level::Feature;
-use meridian_control::region::{ImportCompression, ImportFormat, ImportRequest};
+use meridian_control::region::{ImportFormat, ImportRequest};
 use meridian_interchange::check_header;
 use meridian_wire::{ApiError, Fields, Node, Operation};
 
@@ -37,11 +37,7 @@ pub async fn run(
     if format == ImportFormat::Ion {
         features::require(backend, Feature::Ion)?;
     }
-    let compression = match fields.take_text("InputCompressionType").as_deref() {
-        Some("GZIP") => ImportCompression::Gzip,
-        Some("ZSTD") => ImportCompression::Zstd,
-        Some(_) | None => ImportCompression::None,
-    };
+    let compression = imports::take_compression(&mut fields);
     let stated = fields.take_fields("TableCreationParameters");
     let stated = stated.expect("TableCreationParameters is required by the constraints");
     unsupported::parameters(&stated, &["VectorIndexes"])?;

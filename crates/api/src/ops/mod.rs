@@ -3,6 +3,7 @@
 pub mod batch_execute_statement;
 pub mod batch_get_item;
 pub mod batch_write_item;
+pub mod bulk_operations;
 pub mod create_backup;
 pub mod create_global_table;
 pub mod create_table;
@@ -46,6 +47,7 @@ pub mod query;
 pub mod restore_table_from_backup;
 pub mod restore_table_to_point_in_time;
 pub mod scan;
+pub mod start_bulk_put_items;
 pub mod tag_resource;
 pub mod transact_get_items;
 pub mod transact_write_items;

@@ -7,13 +7,12 @@ use meridian_wire::json::Object;
 use meridian_wire::{ApiError, Fields, Wording, write_item};
 
 use crate::backend::Backend;
-use crate::errors::{enveloped, expression, key as key_error};
-use crate::indexes::index_definitions;
+use crate::errors::enveloped;
 use crate::items::capacity::{Consumed, Report};
 use crate::items::collections::Collections;
 use crate::items::expressions::{Parameters, condition, unused};
 use crate::items::legacy;
-use crate::items::writes::{ReturnValues, check_put, old_on_failure, write};
+use crate::items::writes::{ReturnValues, check_put, key_of_put, old_on_failure, write};
 use crate::tables::table_lookup;
 
 const PARAMETERS: Parameters = Parameters {
@@ -28,12 +27,7 @@ pub async fn run(backend: &dyn Backend, mut fields: Fields) -> Result<Vec<u8>, A
     let report = Report::take(&mut fields);
     let collections = Collections::take(&mut fields);
     let table = table_lookup::serving(backend, &name)?;
-    let schema = &table.definition.key;
-    let key = schema.key_of_item(&request.item).map_err(key_error)?;
-    if let Some(condition) = &request.condition {
-        condition.check_keys(schema).map_err(expression)?;
-    }
-    index_definitions::check_item(&table.definition, &request.item)?;
+    let key = key_of_put(&table.definition, &request.item, request.condition.as_ref())?;
     let partition = key.partition.clone();
     let action = Action::Put(request.item);
     let put = Write { key, action, condition: request.condition, returns: request.returns };

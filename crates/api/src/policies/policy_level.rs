@@ -11,6 +11,13 @@ use serde_json::{Map, Value};
 
 /// Refuses a policy that not every node of a cluster at this level can parse.
 pub fn check(policy: &Policy, level: FeatureLevel) -> Result<(), NotFinalized> {
+    if policy.names_bulk_put() {
+        level.require(Feature::BulkPut)?;
+    }
+    check_extended(policy, level)
+}
+
+fn check_extended(policy: &Policy, level: FeatureLevel) -> Result<(), NotFinalized> {
     match policy.extended_statements() {
         [] => Ok(()),
         [_, ..] => level.require(Feature::ExtendedPolicies),
@@ -20,7 +27,8 @@ pub fn check(policy: &Policy, level: FeatureLevel) -> Result<(), NotFinalized> {
 /// Returns an equivalent of an archived resource policy that may be stored at this level; none if the
 /// policy itself may be. A restore must not depend on finalizing an upgrade.
 pub fn downgraded(text: &str, level: FeatureLevel) -> Option<String> {
-    let policy = Policy::of_resource(text).ok().filter(|policy| check(policy, level).is_err())?;
+    let policy =
+        Policy::of_resource(text).ok().filter(|policy| check_extended(policy, level).is_err())?;
     let mut document: Map<String, Value> = serde_json::from_str(text).ok()?;
     // A statement that is not in a list is the only one, and so the extended one.
     if let Some(Value::Array(statements)) = document.remove("Statement") {
@@ -39,6 +47,19 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn the_actions_of_bulk_put_require_its_level_unless_a_pattern_also_matches_older_ones() {
+        for (action, is_new) in
+            [("BulkPutItems", true), ("startbulkop*", true), ("*Bulk*", false), ("*", false)]
+        {
+            let statement =
+                json!({"Effect": "Deny", "Action": format!("dynamodb:{action}"), "Resource": "*"});
+            let policy = Policy::of_identity(&json!({"Statement": statement}).to_string()).unwrap();
+            assert_eq!(check(&policy, FeatureLevel(2)).is_err(), is_new, "{action}");
+            assert_eq!(check(&policy, FeatureLevel::LATEST), Ok(()));
+        }
+    }
 
     #[test]
     fn a_downgraded_policy_loses_only_the_statements_that_older_nodes_cannot_parse() {

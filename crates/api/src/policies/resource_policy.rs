@@ -22,9 +22,10 @@ const PRINCIPAL_CHARACTERS_MIN: usize = 12;
 const NO_POLICY: &str = "NO_POLICY";
 
 /// Actions that a policy of a table can be about (AWS: operations supported by resource-based policies).
-const TABLE_ACTIONS: [&str; 37] = [
+const TABLE_ACTIONS: [&str; 38] = [
     "BatchGetItem",
     "BatchWriteItem",
+    "BulkPutItems",
     "ConditionCheckItem",
     "CreateBackup",
     "DeleteItem",

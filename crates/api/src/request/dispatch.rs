@@ -167,6 +167,16 @@ async fn attempt(
             ops::update_table_replica_auto_scaling::run(backend, context, fields).await
         }
         Operation::UpdateTimeToLive => ops::update_time_to_live::run(backend, fields).await,
+        Operation::StartBulkPutItems => {
+            ops::start_bulk_put_items::run(backend, context, sender, fields).await
+        }
+        Operation::CancelBulkOperation => {
+            ops::bulk_operations::cancel(backend, context, fields).await
+        }
+        Operation::DescribeBulkOperation => {
+            ops::bulk_operations::describe(backend, context, fields)
+        }
+        Operation::ListBulkOperations => ops::bulk_operations::list(backend, context, fields),
         Operation::DescribeExport => ops::describe_export::run(backend, context, fields),
         Operation::DescribeImport => ops::describe_import::run(backend, context, fields),
         Operation::ExportTableToPointInTime => {
@@ -175,10 +185,6 @@ async fn attempt(
         Operation::ImportTable => ops::import_table::run(backend, context, fields).await,
         Operation::ListExports => ops::list_exports::run(backend, context, fields),
         Operation::ListImports => ops::list_imports::run(backend, context, fields),
-        Operation::CancelBulkOperation
-        | Operation::DescribeBulkOperation
-        | Operation::ListBulkOperations
-        | Operation::SearchVectors
-        | Operation::StartBulkPutItems => Err(crate::request::unsupported::operation(operation)),
+        missing @ Operation::SearchVectors => Err(crate::request::unsupported::operation(missing)),
     }
 }

@@ -37,6 +37,8 @@ pub fn replica_regions(
 fn tables_of(fields: &Fields) -> BTreeSet<String> {
     let mut resources = BTreeSet::new();
     add(&mut resources, fields);
+    // A bulk operation is not a resource of its table.
+    resources.retain(|name| !name.contains(":bulk-operation/"));
     resources.iter().filter_map(|name| name.split('/').next()).map(str::to_owned).collect()
 }
 
@@ -50,7 +52,7 @@ pub fn add(resources: &mut BTreeSet<String>, fields: &Fields) {
             (
                 "TableName" | "SourceTableName" | "TargetTableName" | "GlobalTableName"
                 | "TableArn" | "SourceTableArn" | "ResourceArn" | "StreamArn" | "BackupArn"
-                | "ExportArn" | "ImportArn",
+                | "ExportArn" | "ImportArn" | "BulkOperationArn",
                 Node::Text(text),
             ) => name(text),
             ("RequestItems", Node::Map(tables)) => tables.iter().for_each(|(text, _)| name(text)),

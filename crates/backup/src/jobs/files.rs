@@ -115,17 +115,16 @@ impl Files {
 
     /// Lists the non-empty objects with this prefix in name order. Some tools represent a folder as
     /// an empty object such as `in/2024/`, which cannot be read under its listed name.
-    pub async fn under(&self, prefix: &str) -> Result<Vec<(Path, u64)>, Stop> {
+    pub async fn under(&self, prefix: &str) -> Result<Vec<ObjectMeta>, Stop> {
         let prefix = prefix.trim_start_matches('/');
         // The store lists whole folders, which may hold much else: the limit is for each answer of it.
         let folder = prefix.rsplit_once('/').map(|(folder, _)| path(folder)).transpose()?;
         let select = |one: ObjectMeta| {
-            (one.size > 0 && one.location.as_ref().starts_with(prefix))
-                .then_some((one.location, one.size))
+            (one.size > 0 && one.location.as_ref().starts_with(prefix)).then_some(one)
         };
         let mut found =
             self.store.list(&folder.unwrap_or_default(), None, select).await.map_err(stop)?;
-        found.sort_unstable();
+        found.sort_unstable_by(|a, b| a.location.cmp(&b.location));
         Ok(found)
     }
 
@@ -183,7 +182,7 @@ mod tests {
         }
         let found = files.under("in/").await.unwrap();
         assert_eq!(
-            found.iter().map(|(path, _)| path.as_ref()).collect::<Vec<_>>(),
+            found.iter().map(|object| object.location.as_ref()).collect::<Vec<_>>(),
             ["in/2024/a", "in/b"]
         );
     }

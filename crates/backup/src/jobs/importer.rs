@@ -13,7 +13,7 @@
 
 use crate::archive::Archive;
 use crate::jobs::files::Files;
-use crate::jobs::{Attempts, Stop};
+use crate::jobs::{Attempts, OBJECTS_MAX, Stop};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use meridian_api::backend::BackendError;
@@ -34,8 +34,6 @@ use object_store::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Most objects of an import (AWS: 50,000).
-const OBJECTS_MAX: usize = 50_000;
 /// The assumed size of the items in a compressed file, as a multiple of its size.
 const COMPRESSION_RATIO: u64 = 3;
 /// Writes under way at a time.
@@ -196,14 +194,14 @@ impl Importer {
         let files = self.files().await?;
         let prefix = self.import.request.from.prefix.as_deref();
         let mut objects = files.under(prefix.unwrap_or_default()).await?;
-        objects.retain(|(path, _)| !path.as_ref().starts_with(IMPORT_ERRORS_FOLDER));
+        objects.retain(|object| !object.location.as_ref().starts_with(IMPORT_ERRORS_FOLDER));
         if objects.len() > OBJECTS_MAX {
             let what = format!("There are more than {OBJECTS_MAX} objects to import");
             return Err(Stop::failed("LimitExceeded", what));
         }
-        self.make_table(objects.iter().map(|(_, bytes)| bytes).sum()).await?;
-        for (path, _) in &objects {
-            self.read(&files, path, progress).await?;
+        self.make_table(objects.iter().map(|object| object.size).sum()).await?;
+        for object in &objects {
+            self.read(&files, &object.location, progress).await?;
         }
         Ok(())
     }
@@ -241,7 +239,8 @@ impl Importer {
             self.count(progress, path, 0, Err("The object is gone".to_owned()));
             return Ok(());
         };
-        let (format, compression) = imports::format(&self.import.request);
+        let request = &self.import.request;
+        let (format, compression) = imports::format(&request.format, request.compression);
         let attributes = &self.import.request.definition.attributes;
         let mut reader = ObjectReader::new(&format, compression, attributes);
         let (mut in_flight, mut permit) = (FuturesUnordered::new(), None);

@@ -1,17 +1,20 @@
-//! Runs exports and imports on the leader of the region group.
+//! Runs exports, imports and bulk puts on the leader of the region group.
 //!
 //! # Invariants
 //!
 //! - Only the leader runs jobs. A new leader restarts a job under the same id and writes the same
-//!   output.
+//!   output. A bulk put resumes from its checkpoint.
 //! - At most [`RUNNING_MAX`] of a kind run at a time, the oldest first.
 //!
 //! Tested by `cluster_tests/backup/jobs.rs`.
 
+mod bulk_put;
 mod data_files;
 mod exporter;
 mod files;
 mod importer;
+
+pub use bulk_put::Authorizer;
 
 use crate::archive::Archive;
 use exporter::Exporter;
@@ -31,6 +34,8 @@ use std::time::Duration;
 
 /// Jobs of a kind that run at a time.
 pub const RUNNING_MAX: usize = 4;
+/// The maximum number of input objects of a job, as in DynamoDB.
+const OBJECTS_MAX: usize = 50_000;
 /// Interval between leadership checks.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Initial and maximum backoff after a failure.
@@ -61,14 +66,17 @@ impl Stop {
 }
 
 /// Runs until the node stops.
-pub async fn run(node: Arc<Archive>) {
+pub async fn run(node: Arc<Archive>, authorizer: Arc<dyn Authorizer>) {
     let mut state = node.control.watch_region();
     let mut running = Running::default();
     loop {
         let leads = node.hosting.group(GroupId::Region).and_then(|group| group.leading());
         let now = Arc::clone(&state.borrow_and_update());
         match leads {
-            Some(term) => running.follow(&node, term, &now),
+            Some(term) => {
+                running.follow(&node, term, &now);
+                running.follow_bulk_puts(&node, &authorizer, &now);
+            }
             None => running = Running::default(),
         }
         tokio::select! {
@@ -85,6 +93,7 @@ struct Running {
     term: u64,
     exports: BTreeMap<JobId, Task>,
     imports: BTreeMap<JobId, Task>,
+    bulk_puts: BTreeMap<JobId, Task>,
 }
 
 impl Running {
@@ -110,6 +119,31 @@ impl Running {
                 Importer { node, term, import }.start()
             };
             self.imports.entry(import.id).or_insert_with(start);
+        }
+    }
+
+    fn follow_bulk_puts(
+        &mut self,
+        node: &Arc<Archive>,
+        authorizer: &Arc<dyn Authorizer>,
+        state: &RegionState,
+    ) {
+        self.bulk_puts
+            .retain(|id, _| state.bulk_puts().get(id).is_some_and(|it| it.ended_ms.is_none()));
+        for record in state.unfinished_bulk_puts() {
+            // A cancellation does not wait for the operation's turn.
+            if self.bulk_puts.len() < RUNNING_MAX || record.is_cancelled {
+                self.bulk_puts.entry(record.id).or_insert_with(|| {
+                    let (node, authorizer) = (Arc::clone(node), Arc::clone(authorizer));
+                    let operation = bulk_put::Operation {
+                        node,
+                        authorizer,
+                        term: self.term,
+                        record: record.clone(),
+                    };
+                    Task::start_background(bulk_put::run(operation))
+                });
+            }
         }
     }
 }

@@ -131,6 +131,7 @@ impl RegionState {
             Command::SwapTables { first, second } => self.swap_tables(first, second),
             Command::Export(command) => self.export(command),
             Command::Import(command) => self.import(command),
+            Command::BulkPut(command) => self.change_bulk_put(command),
             Command::IndexFilled { index, partition } => self.index_filled(*index, *partition),
             Command::ChangeOwn { name, change, at_ms } => self.change_own(name, change, *at_ms),
             Command::SetGlobal { table, global } => self.set_global(*table, global.as_ref()),

@@ -144,6 +144,8 @@ pub enum Command {
     },
     Export(ExportCommand),
     Import(ImportCommand),
+    /// Requires `Feature::BulkPut`.
+    BulkPut(super::BulkCommand),
     /// All items of a table's partition are in an index.
     IndexFilled {
         /// The table that keeps the index's entries.
@@ -363,6 +365,8 @@ pub enum Refusal {
     /// No such export or import, or it is over.
     #[error("no such export or import")]
     JobNotFound,
+    #[error("a bulk operation on the table is in progress")]
+    BulkPutRunning,
     /// A table was to change names with itself.
     #[error("the two tables are the same one")]
     SameTable,

@@ -110,6 +110,7 @@ impl RegionState {
         decided: u64,
         commands: &[global::Command],
     ) -> CommandResult {
+        self.check_no_bulk_put(id)?;
         let attempt = self.last_share.max(decided).saturating_add(1);
         let table = self.table_mut(id)?;
         if !table.serves() {

@@ -315,8 +315,8 @@ pub struct Jobs {
     pub imports: BTreeMap<JobId, ImportRecord>,
 }
 
-/// What both kinds of jobs have.
-trait Job {
+/// What all kinds of jobs have.
+pub(super) trait Job {
     fn token(&self) -> Option<&str>;
     fn ended_ms(&self) -> Option<u64>;
 
@@ -348,7 +348,7 @@ impl Job for ImportRecord {
 }
 
 /// The job that a token began, the newest of several.
-fn of_token<'a, J: Job>(
+pub(super) fn of_token<'a, J: Job>(
     jobs: &'a BTreeMap<JobId, J>,
     token: Option<&str>,
     at_ms: u64,
@@ -358,7 +358,7 @@ fn of_token<'a, J: Job>(
 }
 
 /// Lets jobs go whose time is over, and the oldest that ended where there are too many.
-fn forget<J: Job>(jobs: &mut BTreeMap<JobId, J>, at_ms: u64) {
+pub(super) fn forget<J: Job>(jobs: &mut BTreeMap<JobId, J>, at_ms: u64) {
     jobs.retain(|_, job| {
         job.ended_ms().is_none_or(|ended| ended.saturating_add(JOBS_KEPT_MS) > at_ms)
     });

@@ -18,6 +18,7 @@ mod apply_nodes;
 #[cfg(test)]
 mod backup_tests;
 mod backups;
+mod bulk_puts;
 mod catalog;
 mod command;
 mod fencing;
@@ -47,6 +48,10 @@ pub(crate) mod tests;
 pub use apply::origin_of;
 pub use backups::{
     BackupCommand, BackupKind, BackupPart, BackupRecord, LastBackup, SYSTEM_BACKUP_KEPT_MS,
+};
+pub use bulk_puts::{
+    BULK_PUTS_MAX, BulkCaller, BulkCommand, BulkInput, BulkOutput, BulkProgress, BulkPuts,
+    BulkRecord, BulkRequest, BulkUsage, ObjectEnd,
 };
 pub use catalog::Catalog;
 pub use command::{Command, CommandResult, Done, PartitionPlacement, Refusal};
@@ -388,6 +393,9 @@ pub struct RegionState {
     pub(crate) last_backup: u64,
     #[serde(default, skip_serializing_if = "Jobs::is_empty")]
     pub(crate) jobs: Jobs,
+    /// Separate from `jobs`, whose changes wake the tasks of all tables, because checkpoints are frequent.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) bulk_puts: Shared<BulkPuts>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) handover_fences: BTreeMap<String, u64>,
     /// The highest revision of the global state from which an applied command was derived.

@@ -57,6 +57,7 @@ impl RegionState {
         if table.is_shared() {
             return Err(Refusal::Replicated);
         }
+        self.check_no_bulk_put(table.id)?;
         Ok(table)
     }
 }

@@ -22,7 +22,7 @@ pub fn from_row(row: Value) -> Result<Item, String> {
     }
 }
 
-fn map(fields: Vec<(String, Value)>, level: usize) -> Result<Item, String> {
+pub fn map(fields: Vec<(String, Value)>, level: usize) -> Result<Item, String> {
     let mut map = Item::new();
     for (name, value) in fields {
         if name.is_empty() {

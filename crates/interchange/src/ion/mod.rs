@@ -11,6 +11,7 @@
 //! Tested by `ion/tests.rs`, and against `amazon.ion` by `test_ion.py`.
 
 mod binary;
+mod bulk_row;
 mod cursor;
 mod item;
 mod literals;
@@ -21,7 +22,7 @@ mod text;
 mod value;
 pub mod write;
 
-use crate::rows::{ROW_BYTES_MAX, RowError, RowResult, too_long};
+use crate::rows::{ROW_BYTES_MAX, RowError, RowResult, too_long, unconditional};
 use binary::BinaryStream;
 use text::TextStream;
 use value::Step;
@@ -34,6 +35,7 @@ enum Stream {
 /// The rows of one object.
 #[derive(Default)]
 pub struct IonRows {
+    pub has_conditions: bool,
     /// None until the first byte has shown the encoding.
     stream: Option<Stream>,
     unparsed: Vec<u8>,
@@ -77,7 +79,11 @@ impl IonRows {
                 Step::Parsed { bytes, row } => {
                     rest = rest.get(bytes..).unwrap_or_default();
                     if let Some(row) = row {
-                        found(item::from_row(row).map_err(RowError::Invalid));
+                        found(if self.has_conditions {
+                            bulk_row::read(row)
+                        } else {
+                            item::from_row(row).map(unconditional).map_err(RowError::Invalid)
+                        });
                     }
                 }
                 Step::Incomplete { .. } if is_capped => return Err(too_long()),

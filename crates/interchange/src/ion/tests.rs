@@ -7,7 +7,7 @@ fn read_in_pieces(bytes: &[u8], piece_bytes: usize) -> Vec<String> {
     let mut reader = ObjectReader::new(&Format::Ion, Compression::None, &[]);
     let mut rows: Vec<_> = bytes.chunks(piece_bytes).flat_map(|it| reader.push(it)).collect();
     rows.extend(reader.finish());
-    let show = |row: RowResult| match row {
+    let show = |row: Result<_, RowError>| match row {
         Ok(item) => {
             let mut out = Vec::new();
             write::item(&mut out, &item);

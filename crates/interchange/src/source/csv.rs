@@ -1,7 +1,7 @@
 //! CSV: a row an item, with the names of the attributes in a header.
 
 use super::{CsvOptions, ROW_BYTES_MAX, RowResult, too_long};
-use crate::rows::RowError;
+use crate::rows::{RowError, unconditional};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use csv_core::{ReadRecordResult, Reader, ReaderBuilder};
@@ -81,7 +81,7 @@ impl CsvRows {
                 }
                 ReadRecordResult::Record => {
                     if let Some(row) = self.end_row() {
-                        found(row);
+                        found(row.map(unconditional));
                     }
                 }
                 ReadRecordResult::End => return,
@@ -90,7 +90,7 @@ impl CsvRows {
     }
 
     /// Makes a row of what was read; none of a header or a blank line.
-    fn end_row(&mut self) -> Option<RowResult> {
+    fn end_row(&mut self) -> Option<Result<Item, RowError>> {
         let (filled, ended) = (std::mem::take(&mut self.filled), std::mem::take(&mut self.ended));
         let text = self.fields.get(..filled).unwrap_or_default();
         let Ok(text) = std::str::from_utf8(text) else {
@@ -162,7 +162,7 @@ fn item(
     kinds: &BTreeMap<String, KeyKind>,
     fields: &[&str],
     delimiter: u8,
-) -> RowResult {
+) -> Result<Item, RowError> {
     if fields.len() != header.len() {
         let (columns, count) = (header.len(), fields.len());
         let mut what = format!("The row has {count} fields, and the header {columns} columns");

@@ -1,7 +1,7 @@
 //! DynamoDB JSON: an item a line, or several behind one another.
 
-use super::{ROW_BYTES_MAX, RowResult, too_long};
-use crate::rows::RowError;
+use super::{ROW_BYTES_MAX, RowResult, json_bulk_row, too_long};
+use crate::rows::{RowError, unconditional};
 use meridian_model::Item;
 use meridian_wire::json::Reader;
 use meridian_wire::shape::{Place, ReadError};
@@ -11,6 +11,7 @@ use meridian_wire::{Checked, Wording};
 /// The lines of one object.
 #[derive(Default)]
 pub struct JsonRows {
+    pub has_conditions: bool,
     /// The beginning of a line whose end did not come yet.
     line: Vec<u8>,
 }
@@ -43,7 +44,11 @@ impl JsonRows {
         if self.line.len() > ROW_BYTES_MAX {
             found(Err(RowError::Invalid(too_long())));
         } else if !self.line.trim_ascii().is_empty() {
-            items(&self.line, found);
+            if self.has_conditions {
+                found(json_bulk_row::read(&self.line));
+            } else {
+                items(&self.line, found);
+            }
         }
         self.line.clear();
     }
@@ -70,7 +75,9 @@ fn item(mut reader: Reader<'_>) -> RowResult {
         ReadError::Type(text) => RowError::Invalid(text),
     })?;
     let item = read.ok_or_else(|| RowError::Invalid("The line has no member Item".to_owned()))?;
-    item.into_value().map_err(|fault| RowError::Invalid(fault.text(Wording::Current)))
+    item.into_value()
+        .map(unconditional)
+        .map_err(|fault| RowError::Invalid(fault.text(Wording::Current)))
 }
 
 fn read(reader: &mut Reader<'_>) -> Result<Option<Checked<Item>>, ReadError> {

@@ -9,7 +9,9 @@ use meridian_admin::types::{Operation, OperationState, Operations};
 use meridian_base::NodeId;
 use meridian_control::global::operations::{self as recorded, Executor, Kind, Outcome, Work};
 use meridian_control::node::Intent;
-use meridian_control::region::{ExportOutcome, Failure, RegionState, TableRecord};
+use meridian_control::region::{
+    BulkCommand, Command, ExportOutcome, Failure, JobId, RegionState, TableRecord,
+};
 use meridian_control::table::{IndexStatus, ReplicaStatus, TableStatus};
 use meridian_replica::errors::refused;
 
@@ -22,6 +24,7 @@ enum Cancellation {
     End(Executor),
     CancelDrain(NodeId),
     DropTable(String),
+    BulkPut(JobId),
 }
 
 type Entry = (Operation, Option<Cancellation>);
@@ -73,6 +76,9 @@ impl Node {
             }
             Some(Cancellation::CancelDrain(node)) => self.cancel_drain(node).await?,
             Some(Cancellation::DropTable(name)) => drop(self.table_drop(&name).await?),
+            Some(Cancellation::BulkPut(id)) => {
+                refused(self.control.region(&Command::BulkPut(BulkCommand::Cancel { id })).await)?;
+            }
             None if operation.state == OperationState::Cancelled => return Ok(operation),
             None => {
                 return Err(AdminError::Refused(format!(
@@ -100,6 +106,7 @@ impl Node {
         let mut entries = self.of_nodes(&state);
         entries.extend(state.tables().values().flat_map(|table| of_table(&state, table)));
         entries.extend(of_jobs(&state).into_iter().map(|job| (job, None)));
+        entries.extend(of_bulk_puts(&state));
         let now_ms = self.options.clock.now_ms();
         entries.retain(|(it, _)| {
             it.ended_ms.is_none_or(|ended| now_ms.saturating_sub(ended) < LISTED_MS)
@@ -253,6 +260,22 @@ fn of_jobs(state: &RegionState) -> Vec<Operation> {
         )
     });
     backups.chain(exports).chain(imports).collect()
+}
+
+fn of_bulk_puts(state: &RegionState) -> impl Iterator<Item = Entry> {
+    state.bulk_puts().values().map(|it| {
+        let progress = format!(
+            "table {}, {} items processed",
+            it.request.table_name, it.progress.processed_items
+        );
+        let end = it.ended_ms.map(|at_ms| (at_ms, it.failure.clone()));
+        let mut operation =
+            timed(running(state, "bulk-put", &it.id.to_string(), progress), it.id.at_ms, end);
+        if it.is_cancelled && it.ended_ms.is_some() {
+            operation.state = OperationState::Cancelled;
+        }
+        (operation, it.ended_ms.is_none().then_some(Cancellation::BulkPut(it.id)))
+    })
 }
 
 fn timed(operation: Operation, started_ms: u64, end: Option<(u64, Option<Failure>)>) -> Operation {

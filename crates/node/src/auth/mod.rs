@@ -1,4 +1,5 @@
 //! Authentication: the cluster's identities and access keys, as this node knows them.
 
+mod bulk_puts;
 pub(crate) mod identities;
 pub(crate) mod known_keys;

@@ -83,7 +83,9 @@ pub fn start(node: &Arc<Node>) {
     node.spawn_restartable("backup metrics", node, |node, _| protection::publish(node));
     node.spawn_restartable("vault copies", archive, |node, _| copier::run(node));
     node.spawn_restartable("restore progress", archive, |node, _| progress::show(node));
-    node.spawn_restartable("exports and imports", archive, |node, _| jobs::run(node));
+    node.spawn_restartable("exports and imports", node, |node, _| {
+        jobs::run(Arc::clone(&node.archive), node)
+    });
     node.spawn_restartable("sleeping watermarks", archive, |node, _| {
         meridian_backup::sleep::watermarks::run(node)
     });

@@ -1,6 +1,7 @@
 //! The startup options of a node.
 
 use crate::delivery::destination::Destination;
+use meridian_api::identities::FileKeys;
 use meridian_archive::MasterKey;
 use meridian_backup::archive::{ArchiveOptions, Vault};
 use meridian_backup::buckets::Buckets;
@@ -22,6 +23,7 @@ pub struct NodeOptions {
     pub master_key: Option<MasterKey>,
     /// The same for the tables that name one of them. They need a master key.
     pub named_keys: BTreeMap<String, MasterKey>,
+    pub file_keys: FileKeys,
 }
 
 impl Deref for NodeOptions {

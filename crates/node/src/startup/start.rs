@@ -126,6 +126,7 @@ impl Node {
         listener: Listener,
     ) -> Result<Arc<Node>, StartError> {
         let NodeOptions {
+            file_keys,
             mut options,
             archive,
             buckets,
@@ -245,6 +246,7 @@ impl Node {
             archive: Arc::new(Archive::new(Arc::clone(&context), archive, buckets, vaults)),
             delivery: Arc::new(Delivery { node: Arc::clone(&context), destinations }),
             identities: known_keys,
+            file_keys,
             table_keys: TableKeys::new(key_names, keys.numbers()),
             comparisons: crate::comparison::state::Comparisons::open(&context.options),
             tokens_ahead: TokensAhead::default(),

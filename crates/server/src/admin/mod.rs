@@ -247,7 +247,12 @@ impl AdminEdge {
     fn hides_keys(&self, key: &KnownKey, caller: Caller, action: &Action) -> Option<HttpResponse> {
         let Action::Call(AdminCall::HotKeys { table, index }) = action else { return None };
         let Origin { address, is_encrypted } = caller.into();
-        let sender = Sender { identity: Arc::clone(&key.identity), address, is_encrypted };
+        let sender = Sender {
+            identity: Arc::clone(&key.identity),
+            access_key: String::new(),
+            address,
+            is_encrypted,
+        };
         let checked = self.scan_check.as_ref().map(|check| check(&sender, table, index.as_deref()));
         let reason = checked
             .unwrap_or_else(|| Err("this listener cannot check policies".to_owned()))

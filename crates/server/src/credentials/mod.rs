@@ -38,7 +38,7 @@ impl Credentials {
         file::parse(&text, folder).map(|keys| Credentials(Arc::new(RwLock::new(keys))))
     }
 
-    fn get(&self, key: &str) -> Option<Arc<KnownKey>> {
+    pub fn get(&self, key: &str) -> Option<Arc<KnownKey>> {
         self.0.read().unwrap_or_else(PoisonError::into_inner).get(key).cloned()
     }
 

@@ -330,6 +330,7 @@ impl DynamoEdge {
         let Origin { address, is_encrypted } = origin;
         let sender = signed.map(|signed| Sender {
             identity: Arc::clone(&signed.key.identity),
+            access_key: signed.access_key,
             address,
             is_encrypted,
         });

@@ -25,7 +25,12 @@ pub(crate) fn sender(name: &str, policy: Option<&str>) -> Sender {
     let read = |text: &str| vec![Arc::new(Policy::of_identity(text).unwrap())];
     let user = User::new("000000000000", name).unwrap();
     let identity = Arc::new(Identity { user, policies: policy.map(read) });
-    Sender { identity, address: IpAddr::V4(Ipv4Addr::LOCALHOST), is_encrypted: false }
+    Sender {
+        identity,
+        access_key: name.to_owned(),
+        address: IpAddr::V4(Ipv4Addr::LOCALHOST),
+        is_encrypted: false,
+    }
 }
 
 async fn ask_as(
@@ -132,13 +137,7 @@ async fn a_tenant_reaches_no_item_of_another_one_by_any_operation() {
     served.cluster.stop().await;
 }
 
-const NOT_BUILT: [Operation; 5] = [
-    Operation::CancelBulkOperation,
-    Operation::DescribeBulkOperation,
-    Operation::ListBulkOperations,
-    Operation::SearchVectors,
-    Operation::StartBulkPutItems,
-];
+const NOT_BUILT: [Operation; 1] = [Operation::SearchVectors];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_tenant_reads_and_writes_its_own_items() {

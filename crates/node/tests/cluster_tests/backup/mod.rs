@@ -3,6 +3,7 @@
 pub(crate) mod archive;
 pub(crate) mod archive_handover;
 pub(crate) mod backups;
+pub(crate) mod bulk_puts;
 pub(crate) mod bundles;
 pub(crate) mod catalogue;
 pub(crate) mod jobs;

@@ -69,6 +69,7 @@ pub fn options(id: u64, peer: String) -> NodeOptions {
         alone: false,
     };
     NodeOptions {
+        file_keys: Arc::new(|_| None),
         options,
         archive: None,
         buckets: Buckets::default(),

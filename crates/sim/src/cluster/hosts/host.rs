@@ -277,6 +277,7 @@ impl Host {
             storage_class: None,
         };
         NodeOptions {
+            file_keys: Arc::new(|_| None),
             options,
             archive: Some(archive),
             buckets: Default::default(),

@@ -1,0 +1,86 @@
+//! A running bulk put, and the conditions under which it may continue.
+
+use crate::archive::Archive;
+use crate::jobs::Stop;
+use async_trait::async_trait;
+use meridian_api::BulkAccess;
+use meridian_api::import_export::bulk_puts::CANCELLED;
+use meridian_base::GroupId;
+use meridian_control::region::{
+    BulkCaller, BulkCommand, BulkRecord, BulkRequest, Command, RegionState, TableRecord,
+};
+use meridian_control::shared::Shared;
+use std::sync::Arc;
+
+/// Checks the caller of a bulk put against the current access keys and policies.
+#[async_trait]
+pub trait Authorizer: Send + Sync {
+    async fn authorize(
+        &self,
+        request: &BulkRequest,
+        caller: &BulkCaller,
+        access: BulkAccess,
+    ) -> Result<(), Stop>;
+}
+
+pub struct Operation {
+    pub node: Arc<Archive>,
+    pub authorizer: Arc<dyn Authorizer>,
+    /// The term in which this node leads the region group.
+    pub term: u64,
+    /// The state in which this node found the operation.
+    pub record: Shared<BulkRecord>,
+}
+
+impl Operation {
+    /// Returns the table if the operation may continue to write to it.
+    pub(super) async fn check(&self) -> Result<Arc<TableRecord>, Stop> {
+        let table = self.target(&self.node.control.region_state())?;
+        self.authorize(BulkAccess::Load).await?;
+        Ok(table)
+    }
+
+    pub(super) async fn authorize(&self, access: BulkAccess) -> Result<(), Stop> {
+        let term = self.node.hosting.group(GroupId::Region).and_then(|group| group.leading());
+        if term != Some(self.term) {
+            return Err(Stop::again("this node no longer leads the region group"));
+        }
+        let Some(caller) = &self.record.caller else { return Ok(()) };
+        self.authorizer.authorize(&self.record.request, caller, access).await
+    }
+
+    fn target(&self, state: &RegionState) -> Result<Arc<TableRecord>, Stop> {
+        if state.bulk_puts().get(&self.record.id).is_some_and(|record| record.is_cancelled) {
+            return Err(Stop::failed(CANCELLED.0, CANCELLED.1));
+        }
+        let table = state.tables().get(&self.record.request.table_name);
+        let table = table.filter(|table| table.id == self.record.table && table.serves());
+        table.map(Shared::arc).ok_or_else(|| {
+            Stop::failed("TableNotFound", "The table was deleted during the operation")
+        })
+    }
+
+    /// Drops `work` if the operation is cancelled or its table is deleted.
+    pub(super) async fn interruptible<T>(
+        &self,
+        work: impl Future<Output = Result<T, Stop>>,
+    ) -> Result<T, Stop> {
+        let mut states = self.node.control.watch_region();
+        let interrupted = async {
+            loop {
+                self.target(&states.borrow_and_update())?;
+                states.changed().await.map_err(Stop::again)?;
+            }
+        };
+        tokio::select! {
+            biased;
+            stop = interrupted => stop,
+            result = work => result,
+        }
+    }
+
+    /// Does not return if another node has taken over.
+    pub(super) async fn commit(&self, command: BulkCommand) {
+        self.node.report_job(self.term, &Command::BulkPut(command)).await;
+    }
+}

@@ -1,0 +1,148 @@
+//! Writes the rows of a bulk put in chunks, under background admission and the operation's rate limit.
+//!
+//! # Invariants
+//!
+//! - Rows with the same key are in different chunks, and are therefore written in input order.
+//! - Unlike a client's write, a write with an unknown outcome is sent again. If its condition then fails on an item
+//!   that equals the row, the row counts as written.
+//!
+//! Tested by `cluster_tests/backup/bulk_puts`.
+
+use super::operation::Operation;
+use crate::jobs::Stop;
+use futures_util::future::join_all;
+use meridian_api::import_export::bulk_puts;
+use meridian_api::items::capacity::WRITE_UNIT_BYTES;
+use meridian_control::region::TableRecord;
+use meridian_interchange::Row;
+use meridian_model::Item;
+use meridian_partition::{Action, Done, Write, WriteOutcome};
+use meridian_raft::rt;
+use meridian_replica::admission::Chunk;
+use meridian_replica::messages::items::{ItemAnswer, ItemRequest, put_bytes_of};
+use meridian_replica::pacer::Pacer;
+use meridian_replica::refused::ItemError;
+use meridian_replica::tasks::backoff::Backoff;
+use std::collections::{BTreeSet, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The writes that are in flight together.
+const CHUNK_MAX: Chunk = Chunk { items: 256, bytes: 1 << 20 };
+/// How long a write is retried before the operation fails.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(600);
+const BACKOFF_MIN: Duration = Duration::from_millis(50);
+const BACKOFF_MAX: Duration = Duration::from_secs(2);
+
+/// A valid row, or the reason why it is invalid.
+pub type Validated = Result<Arc<Write>, String>;
+
+pub enum Outcome {
+    Written(Done),
+    ConditionFailed { new: Option<Item>, old: Option<Item> },
+    Invalid(String),
+}
+
+pub fn validate(table: &TableRecord, row: Row) -> Validated {
+    let item = row.item.map_err(|error| error.to_string())?;
+    let write = bulk_puts::write_of(&table.definition, item, row.condition);
+    write.map(Arc::new).map_err(|error| error.message().unwrap_or_default())
+}
+
+pub fn write_units(item_bytes: usize) -> u64 {
+    item_bytes.div_ceil(WRITE_UNIT_BYTES) as u64
+}
+
+pub struct Writer<'o> {
+    operation: &'o Operation,
+    /// Counts write units.
+    pacer: Option<Pacer>,
+}
+
+impl<'o> Writer<'o> {
+    pub fn new(operation: &'o Operation) -> Self {
+        Writer { operation, pacer: operation.record.request.write_units_per_s_max.map(Pacer::new) }
+    }
+
+    /// Removes a chunk from the front of `rows`, and returns its outcomes in order. `is_repeated` means that an
+    /// earlier attempt may have written the rows.
+    pub async fn write_chunk(
+        &self,
+        rows: &mut VecDeque<Validated>,
+        is_repeated: bool,
+    ) -> Result<Vec<Outcome>, Stop> {
+        let admission = &self.operation.node.hosting.admission;
+        let chunk = take_chunk(rows, admission.chunk(CHUNK_MAX));
+        if let Some(pacer) = &self.pacer {
+            let units = chunk.iter().flatten().map(|write| write_units(put_bytes_of(write))).sum();
+            rt::sleep_until(pacer.reserve(units)).await;
+        }
+        let _permit = admission.background(self.operation.record.table).await;
+        let table = self.operation.check().await?;
+        let writes = chunk.into_iter().map(|row| self.write(&table, row, is_repeated));
+        join_all(writes).await.into_iter().collect()
+    }
+
+    async fn write(
+        &self,
+        table: &Arc<TableRecord>,
+        row: Validated,
+        mut is_repeated: bool,
+    ) -> Result<Outcome, Stop> {
+        let write = match row {
+            Ok(write) => write,
+            Err(message) => return Ok(Outcome::Invalid(message)),
+        };
+        let request = ItemRequest::Write(Arc::clone(&write));
+        let (began, mut backoff) = (rt::now(), Backoff::new(BACKOFF_MIN, BACKOFF_MAX));
+        loop {
+            let reason = match self.operation.node.items.in_write_region(table, &request).await {
+                Ok(ItemAnswer::Write(outcome)) => match outcome {
+                    WriteOutcome::Done(done) => return Ok(Outcome::Written(done)),
+                    WriteOutcome::Refused(refusal) => {
+                        return Ok(Outcome::Invalid(refusal.to_string()));
+                    }
+                    WriteOutcome::ConditionFailed { old, old_bytes } => {
+                        let new = if let Action::Put(item) = &write.action {
+                            Some(item.clone())
+                        } else {
+                            None
+                        };
+                        return Ok(if is_repeated && old == new {
+                            Outcome::Written(Done { new_bytes: old_bytes, ..Done::default() })
+                        } else {
+                            Outcome::ConditionFailed { new, old }
+                        });
+                    }
+                    WriteOutcome::Conflict => "a transaction holds the item".to_owned(),
+                },
+                Ok(_) => return Err(Stop::again("unexpected response to a write")),
+                Err(error) => {
+                    is_repeated |= matches!(error, ItemError::Unknown | ItemError::Broken(_));
+                    error.to_string()
+                }
+            };
+            if began.elapsed() >= WRITE_TIMEOUT {
+                let message = format!(
+                    "An item could not be written for {} seconds: {reason}",
+                    WRITE_TIMEOUT.as_secs()
+                );
+                return Err(Stop::failed("TableUnavailable", message));
+            }
+            backoff.wait().await;
+            self.operation.check().await?;
+        }
+    }
+}
+
+fn take_chunk(rows: &mut VecDeque<Validated>, limit: Chunk) -> Vec<Validated> {
+    let (mut keys, mut bytes) = (BTreeSet::new(), 0);
+    let fits = |row: &&Validated| {
+        let Ok(write) = row else { return true };
+        let has_room = bytes < limit.bytes;
+        bytes += put_bytes_of(write);
+        has_room && keys.insert(write.key.encode().into_bytes())
+    };
+    let count = rows.iter().take(limit.items).take_while(fits).count();
+    rows.drain(..count).collect()
+}
