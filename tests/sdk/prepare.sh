@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Installs the clients of journeys.sh into a folder. Needs Python 3 with venv, Node.js 18 or newer
+# Installs the clients of journeys.sh into a folder. Needs Python 3 with venv, Node.js 20 or newer
 # with npm, and cargo. With `tls` the one in Rust speaks it too, which takes longer to build; `no-rust` omits it.
 # Usage: tests/sdk/prepare.sh FOLDER [tls|no-rust]
 set -euo pipefail

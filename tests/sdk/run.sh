@@ -3,7 +3,8 @@
 # against one node in each region of a playground, and tests access keys and TLS. The AWS CLI is slow to start, so it
 # uses only `dev`. With `every-node`, every client uses every node and a `dev` with access keys, and the AWS SDK for
 # Rust, which takes minutes to build, is included.
-# Needs Python 3 with venv, and Node.js 18 or newer with npm; `every-node` also needs cargo.
+# Finally, boto3 and the AWS SDK for JavaScript each call every operation.
+# Needs Python 3 with venv, and Node.js 20 or newer with npm; `every-node` also needs cargo.
 # Usage: tests/sdk/run.sh PATH_OF_MERIDIAN [every-node]
 set -euo pipefail
 program=$(realpath "$1")
@@ -75,3 +76,8 @@ through() {
 through_each() { for number in 0 1 2; do through "$number"; done; }
 if $every_node; then beside through_each; else WITHOUT="AWS CLI" beside through 0; fi
 together
+
+echo "-- boto3 and the AWS SDK for JavaScript, every operation"
+every_operation() { PYTHONPATH=$tests "$work/clients/bin/python" "$here/every_operation.py" "$program" "$work/clients"; }
+# As in journeys.sh, an election can make a client repeat a request that had succeeded.
+every_operation || every_operation
