@@ -234,9 +234,10 @@ impl<'o> Loader<'o> {
         let mut reasons =
             input.objects.iter().zip(&self.finished).filter_map(|(object, end)| match end {
                 ObjectEnd::Rows(_) => None,
-                ObjectEnd::MalformedAt(row) => {
-                    Some(format!("{} is malformed at item {row}", object.location))
-                }
+                ObjectEnd::MalformedAt(row) => Some(format!(
+                    "{} is malformed at item {row}; the ERROR output gives the reason",
+                    object.location
+                )),
                 ObjectEnd::Missing => Some(format!("{} no longer exists", object.location)),
             });
         let (first, count) = (reasons.next()?, reasons.count() + 1);
