@@ -275,7 +275,13 @@ impl RegionSelector {
         }
         let known = region.record.as_ref();
         region.is_rebuilt |= known.is_some_and(|known| known.incarnation < record.incarnation);
+        let forgotten = known
+            .filter(|it| {
+                it.incarnation == record.incarnation && it.restored_ms > record.restored_ms
+            })
+            .cloned();
         region.record = Some(record);
+        forgotten.inspect(|record| self.preserve_failback(at, record));
         self.observe_drain(at);
         self.review_abandonment(at);
     }

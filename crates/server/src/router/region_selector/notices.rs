@@ -156,6 +156,21 @@ impl RegionSelector {
         }
     }
 
+    /// A global group that replaces another can lack its last failback, which would revive the notices that the failback
+    /// has voided. A withdrawal supersedes them, also on the routers and nodes that never saw the failback.
+    pub(super) fn preserve_failback(&mut self, at: usize, forgotten: &Record) {
+        let (group, region) = (self.group(), &mut self.regions[at]);
+        region.notice.get_or_insert_with(|| Notice {
+            group,
+            region: region.name.clone(),
+            incarnation: forgotten.incarnation,
+            restored_ms: forgotten.restored_ms,
+            sequence: 1,
+            withdrawn: true,
+            reason: "failback".to_owned(),
+        });
+    }
+
     /// Issues a notice about an abandoned region. The nodes need one for a degraded region even if no router follows.
     fn publish(&mut self, at: usize, withdrawn: bool) {
         let group = self.group();
@@ -166,6 +181,9 @@ impl RegionSelector {
             && (self.policy.follow_routers || left.is_degraded())
         {
             let known = region.notice.as_ref();
+            // See `preserve_failback`.
+            let latest = known.filter(|it| it.incarnation == incarnation).map(|it| it.restored_ms);
+            let restored_ms = restored_ms.max(latest.unwrap_or(0));
             let notice = Notice {
                 group,
                 region: region.name.clone(),

@@ -59,7 +59,7 @@ impl Region {
     /// Whether its abandonment has ended without a failback since the previous decision.
     fn is_readmitted(&self) -> bool {
         !self.is_left()
-            && self.record.as_ref().is_some_and(|it| self.seen.abandoned_at == Some(it.restored_ms))
+            && self.record.as_ref().is_some_and(|it| self.seen.abandoned_at >= Some(it.restored_ms))
     }
 }
 

@@ -97,3 +97,15 @@ fn routers_meet_in_the_first_region_if_every_region_has_a_notice() {
     assert_eq!(first.run(12_000, "abc").moved(), [(9_100, "a")]);
     assert_eq!(second.hear(&first).abandoned(), "bc");
 }
+
+#[test]
+fn a_failback_that_the_global_group_forgets_revives_no_notice() {
+    let (mut stale, mut s) = (publisher(), Script::settled(true));
+    let before = s.choice.regions[0].record.clone().unwrap();
+    s.hear(&stale).run(6_000, "abc").restore("a", 2).run(7_000, "abc");
+    s.choice.recorded("a", Record { epoch: 1_000_001, ..before });
+    assert_eq!(s.hear(&stale).run(9_000, "abc").choice.current(), 0);
+    assert_eq!(stale.hear(&s).run(10_000, "abc").choice.current(), 0);
+    s.run(12_000, "bc");
+    assert_eq!(stale.hear(&s).run(11_000, "abc").choice.current(), 1, "a new notice counts");
+}
