@@ -39,6 +39,7 @@ BLOCKS = {
     # tests/deploy/terraform runs the example from which these blocks are taken.
     "terraform": "sh hcl",
     "testing": "python",
+    "vector-search": "python python",
 }
 # Where Debian installs the sources of Go libraries.
 DEBIAN_GOPATH = "/usr/share/gocode"
@@ -309,6 +310,14 @@ def test_reproducing_a_conflict(meridian, folder, monkeypatch):
         winner = {"artist": {"S": name}, "country": {"S": "Ethiopia"}}
         until("the later write has won", lambda: all(artist(region, name) == winner for region in regions))
         until("the conflict is listed", lambda: name in run(folder, "sh", "-ec", list_conflicts))
+
+
+@pytest.mark.soak
+@pytest.mark.requires(modules=["onnxruntime"])
+def test_semantic_search(db, capsys):
+    page = load(*sources("vector-search", "python"))
+    assert capsys.readouterr().out == "The disk of the database server is almost full.\n"
+    assert page.search("ops", "lunch")[0] == "Order pizza for Friday."
 
 
 @pytest.mark.ci

@@ -69,9 +69,8 @@ def check(sdk):
         return response
 
     call_everything(call, name.lower())
-    missing = set(sdk.operations) - succeeded
-    assert missing == {"SearchVectors"}, f"{name} did not call {missing}"
-    return f"{name} called {len(succeeded)} operations"
+    assert succeeded == set(sdk.operations), f"{name} did not call {set(sdk.operations) - succeeded}"
+    return f"{name} called all {len(succeeded)} operations"
 
 
 def main(program, clients, held):

@@ -33,6 +33,7 @@ def call_everything(call, name):
     backups(call, name)
     files(call, name, table["TableArn"])
     global_tables(call, f"{name}-global")
+    vectors(call, f"{name}-vectors")
     assert call("DeleteTable", TableName=name)["TableDescription"]["TableStatus"] == "DELETING"
 
 
@@ -213,3 +214,18 @@ def global_tables(call, name):
     )
     on_global("UpdateGlobalTable", ReplicaUpdates=[{"Delete": group[1]}])
     assert REGIONS[1] not in [it["RegionName"] for it in active(call, name).get("Replicas", [])]
+
+
+def vectors(call, name):
+    index = {
+        "IndexName": "by-position",
+        "VectorAttribute": {"AttributeName": "position"},
+        "Dimensions": 2,
+        "DistanceFunction": "EUCLIDEAN",
+        "Projection": {"ProjectionType": "ALL"},
+    }
+    create(call, name, VectorIndexes=[index])
+    call("PutItem", TableName=name, Item={**KEY, "position": {"L": [{"N": "3"}, {"N": "4"}]}})
+    search = {"TableName": name, "IndexName": "by-position", "SearchVector": [{"N": "0"}] * 2, "TopK": 1}
+    until("the item is indexed", lambda: call("SearchVectors", **search)["SearchResults"])
+    assert call("SearchVectors", **search)["SearchResults"] == [{"Item": KEY, "Score": 5}]

@@ -23,12 +23,13 @@ use meridian_control::NodeAddresses;
 use meridian_control::feature_level::FeatureLevel;
 use meridian_control::region::{
     BackupRecord, BulkCaller, BulkPuts, BulkRecord, BulkRequest, Command, ExportRecord,
-    ExportRequest, ImportRecord, ImportRequest, JobId, KinesisChange, LocalChange,
+    ExportRequest, ImportRecord, ImportRequest, IndexRecord, JobId, KinesisChange, LocalChange,
     PartitionPlacement, RegionState, RestoreSource, TableRecord, TableSettings,
 };
 use meridian_control::shared::Shared;
 use meridian_control::table::{BillingMode, OnDemandMaximum, TableDefinition};
 use meridian_model::{Key, KeyAttribute, KeyKind, KeyRange, KeySchema};
+use meridian_partition::vectors::{SearchPage, SearchRequest};
 use meridian_partition::{Done, GetOutcome, Page, PageRequest, Write, WriteOutcome};
 
 /// One table; a write is done at once, and nothing else is.
@@ -227,6 +228,15 @@ impl Backend for Nowhere {
         _: Consistency,
     ) -> Result<Page, BackendError> {
         black_box(request);
+        Err(NOT_HERE)
+    }
+
+    async fn search_vectors(
+        &self,
+        _: &TableRecord,
+        _: &IndexRecord,
+        _: SearchRequest,
+    ) -> Result<SearchPage, BackendError> {
         Err(NOT_HERE)
     }
 

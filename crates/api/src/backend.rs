@@ -24,12 +24,13 @@ use meridian_base::{BackupId, PartitionId, Position, TableId};
 use meridian_control::feature_level::FeatureLevel;
 use meridian_control::region::{
     BackupRecord, BulkCaller, BulkPuts, BulkRecord, BulkRequest, ExportRecord, ExportRequest,
-    ImportRecord, ImportRequest, JobId, KinesisChange, LocalChange, RestoreSource, TableRecord,
-    TableSettings,
+    ImportRecord, ImportRequest, IndexRecord, JobId, KinesisChange, LocalChange, RestoreSource,
+    TableRecord, TableSettings,
 };
 use meridian_control::shared::Shared;
 use meridian_control::table::TableDefinition;
 use meridian_model::Key;
+use meridian_partition::vectors::{SearchPage, SearchRequest};
 use meridian_partition::{GetOutcome, Page, PageRequest, Write, WriteOutcome};
 
 /// How fresh a read must be.
@@ -361,6 +362,14 @@ pub trait Backend: Send + Sync {
         request: PageRequest,
         consistency: Consistency,
     ) -> Result<Page, BackendError>;
+
+    /// Returns the nearest entries of a vector index.
+    async fn search_vectors(
+        &self,
+        table: &TableRecord,
+        index: &IndexRecord,
+        request: SearchRequest,
+    ) -> Result<SearchPage, BackendError>;
 
     /// Does all of some writes, or none. They are of different items.
     async fn transact_write(

@@ -75,9 +75,10 @@ impl From<ApiError> for WriteFault {
 impl From<KeyError> for WriteFault {
     fn from(error: KeyError) -> Self {
         match error {
-            KeyError::Missing(_) | KeyError::Mismatch { .. } | KeyError::NotTheSchema => {
-                WriteFault::Key(error.to_string())
-            }
+            KeyError::Missing(_)
+            | KeyError::Mismatch { .. }
+            | KeyError::NotTheSchema
+            | KeyError::Vector(..) => WriteFault::Key(error.to_string()),
             KeyError::EmptyString(_)
             | KeyError::EmptyBinary(_)
             | KeyError::PartitionTooLong

@@ -203,7 +203,8 @@ impl Exchange {
 
     /// Tells whether the answer may be older than what was acknowledged before.
     fn is_eventual_read(&self) -> bool {
-        let reads = ["GetItem", "BatchGetItem", "Query", "Scan", "ExecuteStatement"];
+        let reads =
+            ["GetItem", "BatchGetItem", "Query", "Scan", "SearchVectors", "ExecuteStatement"];
         reads.contains(&self.target.as_str()) && !self.request.contains("\"ConsistentRead\":true")
     }
 

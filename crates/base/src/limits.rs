@@ -30,6 +30,8 @@ pub const BODY_BYTES_MAX: usize = 16 * 1024 * 1024;
 pub const LOCAL_INDEXES_MAX: usize = 5;
 /// Most global secondary indexes of a table (AWS: Service quotas, default).
 pub const GLOBAL_INDEXES_MAX: usize = 20;
+/// The largest total size of the items that a vector search returns (AWS: service quotas).
+pub const SEARCH_RESPONSE_BYTES_MAX: usize = 16 << 20;
 /// Most tables of a region (AWS: Service quotas, default).
 pub const TABLES_MAX: usize = 2500;
 /// How far in the future of the local clock a replicated version may be before it is parked, ms.

@@ -87,6 +87,8 @@ pub enum Feature {
     ResizedConversions,
     /// Deferring commit notices, to which a follower of an older version would not subscribe.
     DeferredCommitNotices,
+    /// Vector indexes: their definitions, their entries and the request that searches them.
+    VectorIndexes,
     /// Bundles in the archive, which older versions do not read.
     Bundles,
     /// The Ion format in the records of exports and imports.
@@ -123,6 +125,7 @@ impl Feature {
             Feature::ReadLeases => FeatureLevel(3),
             Feature::DeferredCommitNotices => FeatureLevel(3),
             Feature::ResizedConversions => FeatureLevel(3),
+            Feature::VectorIndexes => FeatureLevel(3),
             Feature::Bundles => FeatureLevel(3),
             Feature::Ion => FeatureLevel(3),
             Feature::FilteredExports => FeatureLevel(3),
@@ -152,6 +155,7 @@ impl Feature {
             Feature::ReadLeases => "`read_leases`",
             Feature::ResizedConversions => "splitting a partition of a formerly strong table",
             Feature::DeferredCommitNotices => "deferring commit notices",
+            Feature::VectorIndexes => "a vector index",
             Feature::Bundles => "bundling the uploads to the archive",
             Feature::Ion => "the ION format",
             Feature::FilteredExports => "FilterSpecification",

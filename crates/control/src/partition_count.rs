@@ -104,7 +104,12 @@ mod tests {
 
         let keys = KeyAttributes { partition: vec![table.key.partition.clone()], sort: Vec::new() };
         table.global_indexes.push(GlobalIndexDefinition {
-            index: GlobalIndex { name: "i".to_owned(), keys, projection: IndexProjection::All },
+            index: GlobalIndex {
+                name: "i".to_owned(),
+                keys,
+                projection: IndexProjection::All,
+                vector: None,
+            },
             throughput: units(1, 9_000),
             on_demand: OnDemandMaximum::default(),
             warm: None,

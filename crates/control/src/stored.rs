@@ -15,8 +15,8 @@ use meridian_base::codec::DecodeError;
 use meridian_base::hex::{decode as from_hex, encode as to_hex};
 use meridian_base::{BackupId, LogIndex, NodeId, PartitionId, RegionId, TableId};
 use meridian_model::{
-    GlobalIndex, IndexProjection, KeyAttribute, KeyAttributes, KeyKind, KeyRange, KeySchema,
-    LocalIndex,
+    DistanceFunction, GlobalIndex, IndexProjection, KeyAttribute, KeyAttributes, KeyKind, KeyRange,
+    KeySchema, LocalIndex, VectorSpec,
 };
 use serde::de::{DeserializeOwned, Error};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -321,6 +321,17 @@ pub(crate) mod global_index {
         partition: Vec<StoredAttribute>,
         sort: Vec<StoredAttribute>,
         projection: StoredProjection,
+        /// Requires `Feature::VectorIndexes`.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        vector: Option<StoredVector>,
+    }
+
+    #[derive(Serialize, Deserialize)]
+    struct StoredVector {
+        attribute: String,
+        dimensions: usize,
+        distance: String,
+        search_schema: Vec<StoredAttribute>,
     }
 
     pub fn serialize<S: Serializer>(index: &GlobalIndex, s: S) -> Result<S::Ok, S::Error> {
@@ -328,6 +339,12 @@ pub(crate) mod global_index {
             name: index.name.clone(),
             partition: index.keys.partition.iter().map(StoredAttribute::of).collect(),
             sort: index.keys.sort.iter().map(StoredAttribute::of).collect(),
+            vector: index.vector.as_ref().map(|vector| StoredVector {
+                attribute: vector.attribute.clone(),
+                dimensions: vector.dimensions,
+                distance: vector.distance.name().to_owned(),
+                search_schema: vector.search_schema.iter().map(StoredAttribute::of).collect(),
+            }),
             projection: StoredProjection::of(&index.projection),
         };
         stored.serialize(s)
@@ -338,7 +355,19 @@ pub(crate) mod global_index {
         let read = |list: Vec<StoredAttribute>| -> Result<Vec<KeyAttribute>, D::Error> {
             list.into_iter().map(StoredAttribute::read).collect()
         };
+        let vector = |stored: StoredVector| -> Result<Box<VectorSpec>, D::Error> {
+            let StoredVector { attribute, dimensions, distance, search_schema } = stored;
+            let distance = DistanceFunction::from_name(&distance)
+                .ok_or_else(|| serde::de::Error::custom("unknown distance function"))?;
+            Ok(Box::new(VectorSpec {
+                attribute,
+                dimensions,
+                distance,
+                search_schema: read(search_schema)?,
+            }))
+        };
         Ok(GlobalIndex {
+            vector: stored.vector.map(vector).transpose()?,
             name: stored.name,
             keys: KeyAttributes { partition: read(stored.partition)?, sort: read(stored.sort)? },
             projection: stored.projection.read(),

@@ -10,12 +10,13 @@
 //!
 //! Tested beside the code and by `region/tests.rs`.
 
+use crate::feature_level::{Feature, FeatureLevel, NotFinalized};
 use crate::replica_settings::{Dimension, ReplicaOverrides, Scaling};
 use crate::rpo_limit::RpoLimit;
 use crate::stored;
 use crate::strong::{Phase, Strong};
 use crate::table_route::WriteRegion;
-use meridian_model::{GlobalIndex, KeyAttribute, KeyKind, KeySchema, LocalIndex};
+use meridian_model::{GlobalIndex, KeyAttribute, KeyKind, KeySchema, LocalIndex, VectorSpec};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -111,7 +112,7 @@ pub struct TableDefinition {
     /// `LocalSecondaryIndexes`: as many as there ever will be.
     #[serde(with = "stored::local_indexes", default, skip_serializing_if = "Vec::is_empty")]
     pub local_indexes: Vec<LocalIndex>,
-    /// `GlobalSecondaryIndexes`: those that the table is to have.
+    /// `GlobalSecondaryIndexes` and `VectorIndexes`: those that the table is to have.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub global_indexes: Vec<GlobalIndexDefinition>,
     /// `BillingMode`.
@@ -173,6 +174,22 @@ impl TableDefinition {
         self.global_indexes.iter().find(|one| one.index.name == name)
     }
 
+    /// The global indexes that are not vector indexes.
+    pub fn global_secondary_indexes(&self) -> impl Iterator<Item = &GlobalIndexDefinition> {
+        self.global_indexes.iter().filter(|one| !one.index.is_vector())
+    }
+
+    pub fn vector_indexes(&self) -> impl Iterator<Item = (&GlobalIndex, &VectorSpec)> {
+        self.global_indexes
+            .iter()
+            .filter_map(|one| Some((&one.index, one.index.vector.as_deref()?)))
+    }
+
+    /// Refuses a definition that some nodes might misread.
+    pub fn check_level(&self, level: FeatureLevel) -> Result<(), NotFinalized> {
+        self.vector_indexes().try_for_each(|_| level.require(Feature::VectorIndexes))
+    }
+
     /// The names of all indexes.
     pub fn index_names(&self) -> impl Iterator<Item = &str> {
         let local = self.local_indexes.iter().map(|index| index.name.as_str());
@@ -182,7 +199,7 @@ impl TableDefinition {
     /// The key attributes of the table and of all indexes; some come several times.
     pub fn keys(&self) -> impl Iterator<Item = &KeyAttribute> {
         let local = self.local_indexes.iter().map(|index| &index.sort);
-        let global = self.global_indexes.iter().flat_map(|one| one.index.keys.all());
+        let global = self.global_indexes.iter().flat_map(|one| one.index.attributes());
         self.key.attributes().chain(local).chain(global)
     }
 

@@ -17,6 +17,8 @@ pub enum ExpressionKind {
     KeyCondition,
     /// `ProjectionExpression`.
     Projection,
+    /// `SearchConditionExpression`.
+    SearchCondition,
     /// `UpdateExpression`.
     Update,
 }
@@ -28,6 +30,7 @@ impl ExpressionKind {
             ExpressionKind::Filter => "FilterExpression",
             ExpressionKind::KeyCondition => "KeyConditionExpression",
             ExpressionKind::Projection => "ProjectionExpression",
+            ExpressionKind::SearchCondition => "SearchConditionExpression",
             ExpressionKind::Update => "UpdateExpression",
         }
     }

@@ -73,6 +73,7 @@ pub fn config(args: &DevArgs) -> anyhow::Result<NodeConfig> {
         named_keys: std::collections::BTreeMap::new(),
         engine_memory_bytes: None,
         engine_cache_bytes: None,
+        vector_cache_bytes: None,
         request_memory_bytes: None,
         partitions: args.partitions,
         split_bytes: args.split_bytes,

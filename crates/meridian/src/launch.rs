@@ -96,6 +96,7 @@ pub async fn options(
         cipher: None,
         engine_memory_bytes: usize::try_from(memory.written)?,
         engine_cache_bytes: memory.read,
+        vector_cache_bytes: config.vector_cache_bytes.unwrap_or(memory.read),
         partitions: config.partitions,
         splits: meridian_replica::options::SplitLimits {
             bytes: config.split_bytes,

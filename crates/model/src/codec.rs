@@ -126,6 +126,15 @@ pub fn visit_item(
     reader.end()
 }
 
+/// The name and the value of the first attribute of an encoded item, which must be binary.
+pub(crate) fn first_binary(image: &[u8]) -> Result<(&str, &[u8]), DecodeError> {
+    let mut reader = Reader::new(image);
+    match (reader.var()?, reader.str()?, reader.u8()?) {
+        (1.., name, B) => Ok((name, reader.bytes()?)),
+        _ => Err(DecodeError::Unknown("value tag")),
+    }
+}
+
 pub fn decode_value(reader: &mut Reader<'_>) -> Result<AttributeValue, DecodeError> {
     read_value(reader, DEPTH_MAX)
 }

@@ -2,6 +2,7 @@
 //!
 //! An entry's key is `hash | partition values, each escaped and ended | sort values, each escaped and
 //! ended | key of the item`: an index is partitioned by its own key, as a table is.
+//! A vector index has no sort attribute. If it has no partition attribute either, an entry has the key of its item.
 //!
 //! # Invariants
 //!
@@ -9,6 +10,8 @@
 //! - Entries stand in the order of the index's sort values, one after the other.
 //!
 //! Tested below.
+
+use std::borrow::Cow;
 
 use xxhash_rust::xxh64::xxh64;
 
@@ -22,12 +25,13 @@ use crate::schema::{
     not_empty,
 };
 use crate::value::{AttributeValue, Item};
+use crate::vector_index::{PACKED_VECTOR, VectorSpec};
 
 /// The key attributes of what is queried: a table has one partition attribute and at most one sort
 /// attribute, a global index up to four of each.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KeyAttributes {
-    /// Those whose values together name a partition key; at least one.
+    /// Those whose values together name a partition key; at least one, except in a vector index.
     pub partition: Vec<KeyAttribute>,
     /// Those by which items are sorted, the most significant first.
     pub sort: Vec<KeyAttribute>,
@@ -62,13 +66,14 @@ impl KeyNames for KeyAttributes {
     }
 }
 
-/// A global secondary index.
+/// A global secondary index or a vector index.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GlobalIndex {
     pub name: String,
     pub keys: KeyAttributes,
     /// Which attributes it shows.
     pub projection: IndexProjection,
+    pub vector: Option<Box<VectorSpec>>,
 }
 
 impl SecondaryIndex for GlobalIndex {
@@ -81,7 +86,7 @@ impl SecondaryIndex for GlobalIndex {
             let Some(value) = item.get(&key.name) else { continue };
             check_index_value(key, value, SORT_KEY_BYTES_MAX)?;
         }
-        Ok(())
+        self.vector.as_ref().map_or(Ok(()), |vector| vector.check(item))
     }
 
     fn entry(&self, encoded: &[u8], item: &Item) -> Option<Vec<u8>> {
@@ -90,18 +95,51 @@ impl SecondaryIndex for GlobalIndex {
         };
         let (partition, sort) = (values(&self.keys.partition)?, values(&self.keys.sort)?);
         self.check(item).ok()?;
-        let mut entry = entry_prefix(&partition);
+        if self.vector.as_ref().is_some_and(|vector| !item.contains_key(&vector.attribute)) {
+            return None;
+        }
+        let mut entry = if partition.is_empty() { Vec::new() } else { entry_prefix(&partition) };
         sort.iter().for_each(|value| put_value(&mut entry, value));
         entry.extend_from_slice(encoded);
         Some(entry)
     }
 
     fn shown(&self, table: &KeySchema) -> Option<Vec<String>> {
-        names_shown(&self.projection, table.attributes().chain(self.keys.all()))
+        names_shown(&self.projection, table.attributes().chain(self.attributes()))
     }
 }
 
 impl GlobalIndex {
+    pub fn is_vector(&self) -> bool {
+        self.vector.is_some()
+    }
+
+    /// The attributes of a vector index's search schema, except for its partition key.
+    pub fn inline_filters(&self) -> impl Iterator<Item = &KeyAttribute> {
+        let schema = self.vector.iter().flat_map(|vector| &vector.search_schema);
+        schema.filter(|attribute| !self.keys.partition.contains(attribute))
+    }
+
+    /// The attributes that need a definition.
+    pub fn attributes(&self) -> impl Iterator<Item = &KeyAttribute> {
+        self.keys.all().chain(self.inline_filters())
+    }
+
+    /// The attributes that the entry of an item holds.
+    pub fn content<'i>(&self, table: &KeySchema, item: &'i Item) -> Cow<'i, Item> {
+        let (shown, vector) = (self.shown(table), self.vector.as_deref());
+        if shown.is_none() && vector.is_none() {
+            return Cow::Borrowed(item);
+        }
+        let kept = item.iter().filter(|(name, _)| {
+            shown.as_ref().is_none_or(|shown| shown.contains(name))
+                && vector.is_none_or(|vector| vector.attribute != **name)
+        });
+        let mut content: Item = kept.map(|(name, value)| (name.clone(), value.clone())).collect();
+        content.extend(vector.and_then(|it| Some((PACKED_VECTOR.to_owned(), it.packed(item)?))));
+        Cow::Owned(content)
+    }
+
     /// The key attributes of an entry, of table and index: a `LastEvaluatedKey`.
     pub fn key_of_entry(&self, table: &KeySchema, entry: &[u8]) -> Result<Item, DecodeError> {
         let mut rest = entry.get(HASH_BYTES..).ok_or(DecodeError::Short)?;
@@ -168,7 +206,12 @@ mod tests {
             partition: vec![attribute("a", KeyKind::S), attribute("b", KeyKind::N)],
             sort: vec![attribute("c", KeyKind::S), attribute("d", KeyKind::N)],
         };
-        GlobalIndex { name: "abcd".to_owned(), keys, projection: IndexProjection::KeysOnly }
+        GlobalIndex {
+            name: "abcd".to_owned(),
+            keys,
+            projection: IndexProjection::KeysOnly,
+            vector: None,
+        }
     }
 
     fn number(value: i32) -> AttributeValue {

@@ -46,6 +46,12 @@ impl KeyRange {
         begins_before(self, other) && begins_before(other, self)
     }
 
+    /// The keys that both ranges contain; possibly none.
+    pub fn intersection(&self, other: &KeyRange) -> KeyRange {
+        let end = self.end.iter().chain(&other.end).min().cloned();
+        KeyRange { start: (&self.start).max(&other.start).clone(), end }
+    }
+
     /// Tells whether no key can lie within.
     pub fn is_empty(&self) -> bool {
         self.end.as_ref().is_some_and(|end| *end <= self.start)

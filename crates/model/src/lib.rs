@@ -19,6 +19,7 @@ pub mod number;
 pub mod schema;
 pub mod size;
 pub mod value;
+pub mod vector_index;
 
 pub use codec::{decode_item, decode_value, encode_item, encode_value, item_of};
 pub use global_index::{GlobalIndex, KeyAttributes};
@@ -31,3 +32,4 @@ pub use number::{Number, NumberError};
 pub use schema::{KeyAttribute, KeyError, KeyKind, KeyNames, KeySchema};
 pub use size::{depth, item_bytes, value_bytes};
 pub use value::{AttributeValue, Item};
+pub use vector_index::{DistanceFunction, VectorSpec};

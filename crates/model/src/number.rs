@@ -101,6 +101,17 @@ impl Number {
         u64::try_from(whole).ok()
     }
 
+    /// Rounds to `f64` and then to `f32`; none beyond that range. The result is the same on every platform.
+    pub fn to_f32(&self) -> Option<f32> {
+        let magnitude = match self.exponent {
+            -38..=0 => {
+                self.coefficient as f64 / 10u128.pow(self.exponent.unsigned_abs().into()) as f64
+            }
+            _ => format!("{}e{}", self.coefficient, self.exponent).parse().ok()?,
+        } as f32;
+        magnitude.is_finite().then_some(if self.negative { -magnitude } else { magnitude })
+    }
+
     /// Reads a decimal text: sign, digits with an optional point, exponent; no space around it.
     pub fn parse(text: &str) -> Result<Self, NumberError> {
         text::parse(text)

@@ -135,6 +135,22 @@ pub enum KeyError {
         /// The greatest length, bytes.
         max: usize,
     },
+    /// The named attribute is not a vector of the index on it.
+    #[error("One or more parameter values were invalid: Invalid vector in attribute {0}: {1}.")]
+    Vector(String, VectorError),
+}
+
+/// Why a value is not a vector of an index.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum VectorError {
+    #[error("a vector must be a list of numbers, but the value has type {0}")]
+    NotAList(&'static str),
+    #[error("the index has {expected} dimensions, but the vector has {actual}")]
+    Dimensions { expected: usize, actual: usize },
+    #[error("element {0} must be a number, but has type {1}")]
+    NotANumber(usize, &'static str),
+    #[error("element {0} is outside the range of a 32-bit floating-point number")]
+    OutOfRange(usize),
 }
 
 impl KeySchema {

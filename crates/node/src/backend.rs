@@ -21,12 +21,13 @@ use meridian_control::global;
 use meridian_control::global::Command as GlobalCommand;
 use meridian_control::region::{
     BackupCommand, BackupRecord, BulkCaller, BulkCommand, BulkPuts, BulkRecord, BulkRequest,
-    Command, Done, ExportRecord, ExportRequest, ImportRecord, ImportRequest, JobId, KinesisChange,
-    LocalChange, Refusal, RestoreSource, TableRecord, TableSettings,
+    Command, Done, ExportRecord, ExportRequest, ImportRecord, ImportRequest, IndexRecord, JobId,
+    KinesisChange, LocalChange, Refusal, RestoreSource, TableRecord, TableSettings,
 };
 use meridian_control::shared::Shared;
 use meridian_control::table::{IndexStatus, ReplicaStatus, TableDefinition, TableStatus};
 use meridian_model::Key;
+use meridian_partition::vectors::{SearchPage, SearchRequest};
 use meridian_partition::{GetOutcome, Page, PageRequest, Write, WriteOutcome};
 use meridian_raft::rt;
 use meridian_replica::admission::{Class, NO_TABLE};
@@ -392,6 +393,15 @@ impl Backend for Node {
     ) -> Result<Page, BackendError> {
         let index = index.map(|name| table.index(name).ok_or(BackendError::ResourceNotFound));
         self.read_page(table, index.transpose()?, request, consistency).await
+    }
+
+    async fn search_vectors(
+        &self,
+        table: &TableRecord,
+        index: &IndexRecord,
+        request: SearchRequest,
+    ) -> Result<SearchPage, BackendError> {
+        self.search_index(table, index, request).await
     }
 
     async fn transact_write(

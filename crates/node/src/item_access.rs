@@ -18,11 +18,13 @@ use meridian_api::transactions::transact::{
 use meridian_base::TableId;
 use meridian_control::region::{IndexRecord, TableRecord};
 use meridian_model::Key;
+use meridian_partition::vectors::{SearchPage, SearchRequest};
 use meridian_partition::{Get, GetOutcome, Page, PageRequest, Write, WriteOutcome};
 use meridian_replica::admission::{self, Class, Overloaded, Permit};
 use meridian_replica::errors::item_error;
 use meridian_replica::messages::items::{ItemAnswer, ItemRequest, put_bytes_of};
 use meridian_replica::throughput_buckets::Access;
+use meridian_replica::vectors::fan_out;
 use std::sync::Arc;
 
 fn is_throttled<T>(result: &Result<T, BackendError>) -> bool {
@@ -147,6 +149,22 @@ impl Node {
         }
         .await;
         self.account((table.id, Access::Read), key, is_throttled(&result));
+        result
+    }
+
+    pub(crate) async fn search_index(
+        &self,
+        table: &TableRecord,
+        index: &IndexRecord,
+        request: SearchRequest,
+    ) -> Result<SearchPage, BackendError> {
+        let result = async {
+            self.hosting.admission.pass(Class::Point, table.id).await.map_err(overloaded)?;
+            await_writes(self, table, index).await;
+            fan_out::search(&self.context, index.id, request).await.map_err(item_error)
+        }
+        .await;
+        self.account((table.id, Access::Read), None, is_throttled(&result));
         result
     }
 

@@ -38,6 +38,7 @@ pub mod split;
 #[cfg(test)]
 mod testing;
 pub mod transact;
+pub mod vectors;
 
 pub use checkpoint::{Checkpoint, CheckpointEntry, CheckpointKey, Subscriber};
 pub use command::{Batch, Command, ItemMutation, Mutation, Note};

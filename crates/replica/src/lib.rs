@@ -31,4 +31,5 @@ pub mod refused;
 pub mod sleep;
 pub mod tasks;
 pub mod throughput_buckets;
+pub mod vectors;
 pub mod volume;

@@ -106,6 +106,8 @@ pub struct Options {
     pub engine_memory_bytes: usize,
     /// What it may keep of what was read, bytes.
     pub engine_cache_bytes: u64,
+    /// The memory for the derived structures of vector indexes.
+    pub vector_cache_bytes: u64,
     /// Partitions of a new table.
     pub partitions: u32,
     pub splits: SplitLimits,

@@ -21,7 +21,7 @@ use meridian_wire::{ApiError, Checked, Fields, Node, Operation, Wording, table_n
 
 use super::rights::{Needs, RequestContext, Resource, member, shared, table, table_or_index, text};
 use crate::errors::{expression, key as key_error};
-use crate::ops::query;
+use crate::ops::{query, search_vectors};
 
 /// Adds the permissions that an item operation requires.
 pub fn add(needs: &mut Needs<'_>, operation: Operation, fields: &Fields) {
@@ -61,7 +61,7 @@ pub fn add(needs: &mut Needs<'_>, operation: Operation, fields: &Fields) {
                 });
             }
         }
-        Operation::Query | Operation::Scan => {
+        Operation::Query | Operation::Scan | Operation::SearchVectors => {
             needs.add_with_context(action, table_or_index(fields), |request_context| {
                 request_context.context = shared(fields, None);
                 add_page_context(request_context, operation, fields)
@@ -136,7 +136,7 @@ fn add_batch_context(
     Ok(())
 }
 
-/// What Query and Scan tell.
+/// Adds the context of a Query, Scan or SearchVectors.
 fn add_page_context(
     request_context: &mut RequestContext<'_>,
     operation: Operation,
@@ -149,7 +149,18 @@ fn add_page_context(
     };
     request_context.context.set(Key::Select, vec![select.to_owned()]);
     if request_context.with_attributes {
-        request_context.context.set(Key::Attributes, attributes(fields)?.into_iter().collect());
+        let mut named = attributes(fields)?;
+        // Scores reveal the vector.
+        let table = request_context.serving().ok();
+        let index = table.and_then(|it| it.definition.global_index(text(fields, "IndexName")));
+        named.extend(index.and_then(|it| Some(it.index.vector.as_ref()?.attribute.clone())));
+        request_context.context.set(Key::Attributes, named.into_iter().collect());
+    }
+    if operation == Operation::SearchVectors
+        && let Some(value) =
+            search_vectors::partition_value(request_context.serving()?, fields.clone())?
+    {
+        request_context.context.set(Key::LeadingKeys, vec![text_of(&value)]);
     }
     if operation == Operation::Query {
         let values = query::partition_values(request_context.serving()?, fields.clone())?;

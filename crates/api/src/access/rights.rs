@@ -164,6 +164,7 @@ impl Needs<'_> {
             | Operation::DeleteItem
             | Operation::Query
             | Operation::Scan
+            | Operation::SearchVectors
             | Operation::BatchGetItem
             | Operation::BatchWriteItem
             | Operation::TransactGetItems
@@ -251,8 +252,6 @@ impl Needs<'_> {
             | Operation::ListExports
             | Operation::ListGlobalTables
             | Operation::ListImports => self.on(action, Resource::Other("*".to_owned())),
-            // It is not built, and refused by name.
-            Operation::SearchVectors => {}
         }
     }
 

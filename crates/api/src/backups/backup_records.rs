@@ -119,9 +119,9 @@ fn source(
 }
 
 fn features(object: &mut Object<'_>, context: &RequestContext, definition: &TableDefinition) {
-    if !definition.global_indexes.is_empty() {
+    if definition.global_secondary_indexes().next().is_some() {
         let mut list = Array::open(object.key("GlobalSecondaryIndexes"));
-        for one in &definition.global_indexes {
+        for one in definition.global_secondary_indexes() {
             let mut shown = Object::open(list.element());
             shown.text("IndexName", &one.index.name);
             describe::key_schema(&mut shown, &one.index.keys);
@@ -157,4 +157,5 @@ fn features(object: &mut Object<'_>, context: &RequestContext, definition: &Tabl
         shown.text("AttributeName", attribute).text("TimeToLiveStatus", "ENABLED");
         shown.close();
     }
+    describe::vector_indexes::write_definitions(object, definition);
 }

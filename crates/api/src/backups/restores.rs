@@ -21,7 +21,7 @@ use meridian_model::{GlobalIndex, IndexProjection, KeyAttributes, LocalIndex};
 use meridian_wire::{ApiError, Fields, Node};
 
 use crate::errors::invalid;
-use crate::indexes::index_definitions;
+use crate::indexes::{index_definitions, vector_definitions};
 use crate::tables::key_schema::Element;
 use crate::tables::{key_schema, settings};
 
@@ -54,6 +54,7 @@ pub struct Overrides {
     encryption: Setting<Encryption>,
     global: StatedIndexes,
     local: StatedIndexes,
+    vector: Option<Vec<Node>>,
 }
 
 impl Overrides {
@@ -66,6 +67,7 @@ impl Overrides {
             encryption: settings::encryption_member(fields, "SSESpecificationOverride")?,
             global: stated(fields, "GlobalSecondaryIndexOverride")?,
             local: stated(fields, "LocalSecondaryIndexOverride")?,
+            vector: fields.take_list("VectorIndexOverride"),
         })
     }
 
@@ -81,13 +83,14 @@ impl Overrides {
                 stated.into_iter().map(matching).collect::<Result<_, _>>()?
             }
         };
-        let global_indexes = match self.global {
-            None => billing.unchanged(&source.global_indexes)?,
+        let mut global_indexes = match self.global {
+            None => billing.unchanged(source)?,
             Some(stated) => {
                 let matching = |one| global_index(one, source, billing);
                 stated.into_iter().map(matching).collect::<Result<_, _>>()?
             }
         };
+        global_indexes.extend(vector_indexes(self.vector, source)?);
         check_names(&local_indexes, &global_indexes)?;
         let encryption = match self.encryption {
             Setting::Keep => source.encryption.clone(),
@@ -186,10 +189,7 @@ impl Billing {
     }
 
     /// The source's global indexes, billed as the restored table is.
-    fn unchanged(
-        self,
-        indexes: &[GlobalIndexDefinition],
-    ) -> Result<Vec<GlobalIndexDefinition>, ApiError> {
+    fn unchanged(self, source: &TableDefinition) -> Result<Vec<GlobalIndexDefinition>, ApiError> {
         let billed = |one: &GlobalIndexDefinition| {
             let (throughput, on_demand) = match self.mode() {
                 BillingMode::PayPerRequest => (None, one.on_demand),
@@ -201,7 +201,7 @@ impl Billing {
             let index = one.index.clone();
             Ok(GlobalIndexDefinition { index, throughput, on_demand, warm: None })
         };
-        indexes.iter().map(billed).collect()
+        source.global_secondary_indexes().map(billed).collect()
     }
 }
 
@@ -236,7 +236,7 @@ fn global_index(
     source: &TableDefinition,
     billing: Billing,
 ) -> Result<GlobalIndexDefinition, ApiError> {
-    let known = source.global_indexes.iter().find(|known| {
+    let known = source.global_secondary_indexes().find(|known| {
         matches_keys(&stated.keys, &known.index.keys)
             && matches_projection(&stated.projection, &known.index.projection)
     });
@@ -256,6 +256,24 @@ fn global_index(
         throughput: stated.throughput,
         warm: None,
     })
+}
+
+fn vector_indexes(
+    stated: Option<Vec<Node>>,
+    source: &TableDefinition,
+) -> Result<Vec<GlobalIndexDefinition>, ApiError> {
+    let known = || source.global_indexes.iter().filter(|one| one.index.is_vector());
+    let Some(stated) = stated else { return Ok(known().cloned().collect()) };
+    let matching = |node: Node| {
+        let stated = vector_definitions::parse(node.into_fields(), &source.attributes)?;
+        let GlobalIndex { name, keys, projection, vector } = &stated.index;
+        let exists = known().map(|one| &one.index).any(|known| {
+            (&known.keys, &known.vector) == (keys, vector)
+                && matches_projection(projection, &known.projection)
+        });
+        if exists { Ok(stated) } else { Err(no_such_index(name)) }
+    };
+    stated.into_iter().map(matching).collect()
 }
 
 fn matches_keys(stated: &[Element], known: &KeyAttributes) -> bool {

@@ -407,7 +407,7 @@ fn merged(
     asked.read.over(&mut known.read);
     known.class = asked.class.or(known.class);
     for (name, read) in asked.indexes {
-        if table.definition.global_index(&name).is_none() {
+        if !table.definition.global_secondary_indexes().any(|it| it.index.name == name) {
             return Err(ApiError::ResourceNotFound(format!(
                 "Requested resource not found: Index {name} for table {}",
                 table.name

@@ -177,7 +177,7 @@ pub fn answer(context: &RequestContext, table: &TableRecord, global: &GlobalSnap
     for (region, known) in &global.replicas {
         let mut one = Object::open(list.element());
         let mut indexes = Array::open(one.key("GlobalSecondaryIndexes"));
-        for index in &table.indexes {
+        for index in table.global_secondary_indexes() {
             let mut shown = Object::open(indexes.element());
             shown.text("IndexName", index.name());
             shown.text("IndexStatus", index_status_name(index.status));

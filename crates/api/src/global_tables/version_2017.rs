@@ -106,11 +106,11 @@ pub fn settings(context: &RequestContext, table: &TableRecord, global: &GlobalSn
 }
 
 fn index_settings(replica: &mut Object<'_>, table: &TableRecord) {
-    if table.indexes.is_empty() {
+    if table.global_secondary_indexes().next().is_none() {
         return;
     }
     let mut list = Array::open(replica.key("ReplicaGlobalSecondaryIndexSettings"));
-    for index in &table.indexes {
+    for index in table.global_secondary_indexes() {
         let units = index.definition.throughput;
         let mut one = Object::open(list.element());
         one.text("IndexName", &index.definition.index.name);

@@ -160,6 +160,15 @@ fn usage(out: &mut Vec<u8>, record: &BulkRecord) {
     index_usage(&mut shown, "LocalSecondaryIndexes", &used.local_indexes);
     used_bytes(shown.key("Table"), used.table);
     shown.text("TableName", &record.request.table_name);
+    if !used.vector_indexes.is_empty() {
+        let mut indexes = Object::open(shown.key("VectorIndexes"));
+        for (name, bytes) in &used.vector_indexes {
+            let mut index = Object::open(indexes.key(name));
+            index.number("BulkPutVectorBytes", *bytes);
+            index.close();
+        }
+        indexes.close();
+    }
     shown.close();
     tables.close();
 }

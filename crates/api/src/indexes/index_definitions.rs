@@ -172,7 +172,7 @@ pub fn global_index(
     let at_first = settings::warm_at_first(billing, throughput);
     let warm = settings::warm(warm, at_first, billing, Asking::Create, of)?;
     Ok(GlobalIndexDefinition {
-        index: GlobalIndex { name, keys, projection },
+        index: GlobalIndex { name, keys, projection, vector: None },
         throughput,
         on_demand: on_demand.applied_to(OnDemandMaximum::default()),
         warm,
@@ -263,6 +263,7 @@ fn refused(index: &str, error: KeyError) -> WriteFault {
             "One or more parameter values were invalid: Type mismatch for Index Key {name} \
              Expected: {expected} Actual: {actual} IndexName: {index}"
         )),
+        KeyError::Vector(..) => WriteFault::Key(format!("{error} IndexName: {index}")),
         KeyError::EmptyString(key) => empty("string", key),
         KeyError::EmptyBinary(key) => empty("binary", key),
         KeyError::IndexTooLong { .. } => {

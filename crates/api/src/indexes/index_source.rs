@@ -22,6 +22,10 @@ use crate::items::reads::Select;
 const UNKNOWN_INDEX: &str = "The table does not have the specified index";
 const BACKFILLING_INDEX: &str = "Cannot read from backfilling global secondary index";
 
+pub fn unknown_index(name: &str) -> ApiError {
+    ApiError::IndexNotReadable(format!("{UNKNOWN_INDEX}: {name}"))
+}
+
 #[derive(Debug, Clone, Copy)]
 enum Read<'a> {
     Table,
@@ -58,9 +62,12 @@ impl<'a> Source<'a> {
         if let Some((number, index)) = local {
             return Ok(Source { definition, read: Read::Local(number, index) });
         }
-        let unknown = || ApiError::IndexNotReadable(format!("{UNKNOWN_INDEX}: {name}"));
+        let unknown = || unknown_index(name);
         let index = table.index(name).ok_or_else(unknown)?;
         match index.status {
+            _ if index.definition.index.is_vector() => {
+                Err(invalid(format!("A vector index can be read only with SearchVectors: {name}")))
+            }
             _ if consistency == Consistency::Strong => {
                 Err(invalid("Consistent reads are not supported on global secondary indexes"))
             }

@@ -1,4 +1,4 @@
-//! `GlobalSecondaryIndexUpdates` of UpdateTable.
+//! `GlobalSecondaryIndexUpdates` and `VectorIndexUpdates` of UpdateTable.
 //!
 //! Tested by `global_indexes.txt`; the texts are the service's where they are known.
 
@@ -14,6 +14,7 @@ use meridian_wire::{ApiError, Fields, Node};
 
 use crate::errors::{invalid, invalid_parameter, one_index_at_a_time, still_in_use};
 use crate::indexes::index_definitions::{self, Stated};
+use crate::indexes::vector_definitions;
 use crate::tables::in_use::IndexAction;
 use crate::tables::settings::{self, Asking, Of};
 use crate::tables::{change_limits, quotas};
@@ -26,23 +27,41 @@ pub enum IndexUpdate {
     Update(Fields),
     /// `Delete`, with the index's name.
     Delete(String),
+    CreateVector(Fields),
+    DeleteVector(String),
 }
 
 impl IndexUpdate {
     /// The index, and what is to be done to it.
     pub fn named(&self) -> (String, IndexAction) {
         match self {
-            IndexUpdate::Create(create) => (name_of(create), IndexAction::Create),
+            IndexUpdate::Create(create) | IndexUpdate::CreateVector(create) => {
+                (name_of(create), IndexAction::Create)
+            }
             IndexUpdate::Update(update) => (name_of(update), IndexAction::Update),
-            IndexUpdate::Delete(name) => (name.clone(), IndexAction::Delete),
+            IndexUpdate::Delete(name) | IndexUpdate::DeleteVector(name) => {
+                (name.clone(), IndexAction::Delete)
+            }
         }
     }
 }
 
-/// Takes `GlobalSecondaryIndexUpdates`.
+/// Takes both lists.
 pub fn take(fields: &mut Fields) -> Result<Vec<IndexUpdate>, ApiError> {
     let list = fields.take_list("GlobalSecondaryIndexUpdates").unwrap_or_default();
-    list.into_iter().map(|node| one(node.into_fields())).collect()
+    let vector = fields.take_list("VectorIndexUpdates").unwrap_or_default();
+    let vector = vector.into_iter().map(|node| one_vector(node.into_fields()));
+    list.into_iter().map(|node| one(node.into_fields())).chain(vector).collect()
+}
+
+fn one_vector(mut update: Fields) -> Result<IndexUpdate, ApiError> {
+    match (update.take_fields("Create"), update.take_fields("Delete")) {
+        (Some(create), None) => Ok(IndexUpdate::CreateVector(create)),
+        (None, Some(delete)) => Ok(IndexUpdate::DeleteVector(name_of(&delete))),
+        _ => {
+            Err(invalid_parameter("A VectorIndexUpdate must have exactly one of Create and Delete"))
+        }
+    }
 }
 
 fn one(mut update: Fields) -> Result<IndexUpdate, ApiError> {
@@ -83,8 +102,10 @@ pub fn changes(
         }
         changes.push(change);
     }
-    let is_created = |change: &IndexChange| matches!(change, IndexChange::Create(_));
-    if changes.iter().any(is_created) && table.definition.global_indexes.len() >= GLOBAL_INDEXES_MAX
+    let is_created =
+        |change: &IndexChange| matches!(change, IndexChange::Create(new) if !new.index.is_vector());
+    if changes.iter().any(is_created)
+        && table.definition.global_secondary_indexes().count() >= GLOBAL_INDEXES_MAX
     {
         return Err(ApiError::LimitExceeded(format!(
             "Subscriber limit exceeded: Number of global secondary indexes exceeds per-table limit \
@@ -96,7 +117,7 @@ pub fn changes(
     }
     let used = |attribute: &KeyAttribute| {
         changes.iter().any(|change| match change {
-            IndexChange::Create(new) => new.index.keys.all().any(|key| key == attribute),
+            IndexChange::Create(new) => new.index.attributes().any(|key| key == attribute),
             IndexChange::Delete(_) | IndexChange::Update { .. } => false,
         })
     };
@@ -110,7 +131,7 @@ fn check_together(updates: &[IndexUpdate], states_attributes: bool) -> Result<()
     let mut named = BTreeMap::new();
     for update in updates {
         let (name, action) = update.named();
-        if action == IndexAction::Create && !states_attributes {
+        if matches!(update, IndexUpdate::Create(_)) && !states_attributes {
             return Err(invalid_parameter(format!(
                 "AttributeDefinitions is not specified for index: {name}"
             )));
@@ -168,7 +189,7 @@ pub fn check_decreases(
 
 /// Refuses to leave an index of a provisioned table without throughput.
 fn check_throughputs(changes: &[IndexChange], table: &TableRecord) -> Result<(), ApiError> {
-    for one in table.definition.global_indexes.iter().filter(|one| one.throughput.is_none()) {
+    for one in table.definition.global_secondary_indexes().filter(|one| one.throughput.is_none()) {
         let stated = changes.iter().any(|change| match change {
             IndexChange::Delete(name) => *name == one.index.name,
             IndexChange::Update { name, throughput, .. } => {
@@ -196,7 +217,7 @@ fn all_attributes(stated: &[KeyAttribute], table: &TableRecord) -> Vec<KeyAttrib
 
 /// Refuses a new index whose keys are stated with other types than the table knows.
 fn check_types(new: &GlobalIndexDefinition, stated: &[KeyAttribute]) -> Result<(), ApiError> {
-    for key in new.index.keys.all() {
+    for key in new.index.attributes() {
         if let Some(other) = stated.iter().find(|one| one.name == key.name && one.kind != key.kind)
         {
             return Err(invalid_parameter(format!(
@@ -224,9 +245,15 @@ fn no_index(index: &str, table: &TableRecord) -> ApiError {
     ))
 }
 
+fn is_vector(index: &str, table: &TableRecord) -> bool {
+    table.definition.vector_indexes().any(|(known, _)| known.name == index)
+}
+
 /// Refuses what is no global index of the table; `action` would be done to it.
 fn check_global(index: &str, action: &str, table: &TableRecord) -> Result<(), ApiError> {
-    if table.definition.local_indexes.iter().any(|local| local.name == index) {
+    if table.definition.local_indexes.iter().any(|local| local.name == index)
+        || is_vector(index, table)
+    {
         return Err(invalid(format!(
             "Cannot {action} an index that is not a GlobalSecondaryIndex: {index}"
         )));
@@ -253,15 +280,25 @@ fn change(
     billing: BillingMode,
 ) -> Result<IndexChange, ApiError> {
     let known = |name: &str| table.definition.index_names().any(|known| known == name);
+    let created = |new: GlobalIndexDefinition| {
+        if known(&new.index.name) || table.index(&new.index.name).is_some() {
+            return Err(invalid("Attempting to create an index which already exists"));
+        }
+        Ok(IndexChange::Create(new))
+    };
     match update {
         IndexUpdate::Create(create) => {
             let stated = Stated::take(create);
-            let new = index_definitions::global_index(stated, attributes, billing, Asking::Update)?;
-            if known(&new.index.name) || table.index(&new.index.name).is_some() {
-                return Err(invalid("Attempting to create an index which already exists"));
-            }
-            Ok(IndexChange::Create(new))
+            created(index_definitions::global_index(stated, attributes, billing, Asking::Update)?)
         }
+        IndexUpdate::CreateVector(create) => {
+            created(vector_definitions::parse(create, attributes)?)
+        }
+        IndexUpdate::DeleteVector(name) if is_vector(&name, table) => Ok(IndexChange::Delete(name)),
+        IndexUpdate::DeleteVector(name) if known(&name) => {
+            Err(invalid(format!("Cannot delete an index that is not a vector index: {name}")))
+        }
+        IndexUpdate::DeleteVector(name) => Err(no_index(&name, table)),
         IndexUpdate::Delete(name) => {
             check_global(&name, "delete", table)?;
             let known = table.index(&name).ok_or_else(|| no_index(&name, table))?;

@@ -10,7 +10,6 @@
 
 use std::collections::BTreeMap;
 
-use meridian_base::TableId;
 use meridian_control::region::TableRecord;
 use meridian_partition::{Done, Page, WriteOutcome};
 use meridian_wire::Fields;
@@ -94,6 +93,15 @@ impl Report {
             part(&mut object, "Table", units.table, kind);
         }
         object.text("TableName", table);
+        if self == Report::Indexes && !units.vector.is_empty() {
+            let mut indexes = Object::open(object.key("VectorIndexes"));
+            for (name, bytes) in &units.vector {
+                let mut index = Object::open(indexes.key(name));
+                index.decimal("VectorWriteRequestBytes", *bytes);
+                index.close();
+            }
+            indexes.close();
+        }
         told(&mut object, Units::Write, all, kind);
         object.close();
     }
@@ -146,6 +154,8 @@ pub struct Consumed {
     pub local: BTreeMap<String, f64>,
     /// Units of global indexes, by name.
     pub global: BTreeMap<String, f64>,
+    /// `VectorWriteRequestBytes` of vector indexes, by name. A transaction does not double them.
+    pub vector: BTreeMap<String, f64>,
 }
 
 impl Consumed {
@@ -153,14 +163,17 @@ impl Consumed {
     pub fn of_write(table: &TableRecord, done: &Done) -> Self {
         let local = table.definition.local_indexes.iter().map(|index| index.name.clone());
         let local = local.zip(done.local_units.iter().copied());
-        let named = |(id, units): &(TableId, u32)| {
-            let index = table.indexes.iter().find(|index| index.id == *id)?;
-            Some((index.name().to_owned(), *units))
+        let global = |is_vector: bool| {
+            touched(done.global_units.iter().filter_map(|(id, units)| {
+                let index = &table.indexes.iter().find(|index| index.id == *id)?.definition.index;
+                (index.is_vector() == is_vector).then(|| (index.name.clone(), *units))
+            }))
         };
         Consumed {
             table: write_units(done.old_bytes, done.new_bytes),
             local: touched(local),
-            global: touched(done.global_units.iter().filter_map(named)),
+            global: global(false),
+            vector: global(true),
         }
     }
 
@@ -195,7 +208,11 @@ impl Consumed {
 
     pub fn add(&mut self, other: Consumed) {
         self.table += other.table;
-        let parts = [(&mut self.local, other.local), (&mut self.global, other.global)];
+        let parts = [
+            (&mut self.local, other.local),
+            (&mut self.global, other.global),
+            (&mut self.vector, other.vector),
+        ];
         for (own, other) in parts {
             for (name, units) in other {
                 *own.entry(name).or_default() += units;

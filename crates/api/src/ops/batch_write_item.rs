@@ -167,6 +167,7 @@ fn batch_key_error(error: KeyError) -> ApiError {
     key_error(match error {
         KeyError::Missing(_) | KeyError::Mismatch { .. } => KeyError::NotTheSchema,
         KeyError::NotTheSchema
+        | KeyError::Vector(..)
         | KeyError::EmptyString(_)
         | KeyError::EmptyBinary(_)
         | KeyError::PartitionTooLong

@@ -3,22 +3,23 @@
 //! Tested by the golden transcripts; the order of the checks is the service's.
 
 use meridian_control::region::{ExpectedPolicy, LocalChange};
-use meridian_control::table::{BillingMode, OnDemandMaximum, TableDefinition, TableStatus};
+use meridian_control::table::{
+    BillingMode, GlobalIndexDefinition, OnDemandMaximum, TableDefinition, TableStatus,
+};
 use meridian_model::{KeyAttribute, KeySchema};
 use meridian_wire::{ApiError, Fields};
 
 use crate::backend::{Backend, TableSize};
 use crate::errors::{being_used, change, in_use, invalid_parameter};
-use crate::indexes::index_definitions;
 use crate::indexes::index_definitions::Stated;
+use crate::indexes::{index_definitions, vector_definitions};
 use crate::policies::resource_policy;
 use crate::request::context::RequestContext;
 use crate::request::unsupported;
 use crate::tables::settings::{Asking, Of};
 use crate::tables::{describe, key_schema, named_keys, quotas, settings, table_lookup, tags};
 
-const UNBUILT: [&str; 3] =
-    ["VectorIndexes", "GlobalTableSourceArn", "GlobalTableSettingsReplicationMode"];
+const UNBUILT: [&str; 2] = ["GlobalTableSourceArn", "GlobalTableSettingsReplicationMode"];
 
 pub async fn run(
     backend: &dyn Backend,
@@ -27,6 +28,7 @@ pub async fn run(
 ) -> Result<Vec<u8>, ApiError> {
     let name = table_lookup::take_name(&mut fields);
     let mut definition = definition(&mut fields)?;
+    vector_definitions::check(backend, &definition)?;
     let own = own(backend, &mut fields)?;
     let known = backend.table(&name);
     if let Some(known) = known.filter(|known| known.status == TableStatus::Creating) {
@@ -61,9 +63,11 @@ pub fn definition(fields: &mut Fields) -> Result<TableDefinition, ApiError> {
     unsupported::parameters(fields, &UNBUILT)?;
     let local = index_definitions::stated(fields, "LocalSecondaryIndexes")?;
     let global = index_definitions::stated(fields, "GlobalSecondaryIndexes")?;
-    check_keys(&attributes, &key, &local, &global)?;
+    let vector_indexes = vector_definitions::take(fields, &attributes)?;
+    check_keys(&attributes, &key, &local, &global, &vector_indexes)?;
     let local_indexes = index_definitions::local(local, &attributes, &key)?;
-    let global_indexes = index_definitions::global(global, &attributes, billing)?;
+    let mut global_indexes = index_definitions::global(global, &attributes, billing)?;
+    global_indexes.extend(vector_indexes);
     index_definitions::check_together(&local_indexes, &global_indexes)?;
     let stream = settings::stream(fields, Asking::Create)?.and_then(|stream| stream.view);
     let on_demand = settings::some_of(fields, "OnDemandThroughput");
@@ -97,12 +101,15 @@ fn check_keys(
     key: &KeySchema,
     local: &[Stated],
     global: &[Stated],
+    vector: &[GlobalIndexDefinition],
 ) -> Result<(), ApiError> {
     local.iter().try_for_each(|one| key_schema::check_elements(&one.keys, attributes))?;
     global.iter().try_for_each(|one| key_schema::index_keys(&one.keys, attributes).map(drop))?;
     // Each once, in order of their first use.
     let mut used: Vec<&str> = Vec::new();
     let stated = local.iter().chain(global).flat_map(|one| &one.keys).map(|one| &one.name);
+    let stated =
+        stated.chain(vector.iter().flat_map(|one| one.index.attributes()).map(|one| &one.name));
     for name in key.attributes().map(|attribute| &attribute.name).chain(stated) {
         if !used.contains(&name.as_str()) {
             used.push(name);
@@ -111,7 +118,7 @@ fn check_keys(
     if attributes.len() == used.len() {
         return Ok(());
     }
-    if local.is_empty() && global.is_empty() {
+    if local.is_empty() && global.is_empty() && vector.is_empty() {
         return Err(invalid_parameter(
             "Number of attributes in KeySchema does not exactly match number of attributes \
              defined in AttributeDefinitions",

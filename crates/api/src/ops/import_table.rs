@@ -15,8 +15,9 @@ use crate::backend::Backend;
 use crate::errors::invalid;
 use crate::import_export::jobs::{mismatch, take_place, take_token};
 use crate::import_export::{echo, imports};
+use crate::indexes::vector_definitions;
 use crate::request::context::RequestContext;
-use crate::request::{features, unsupported};
+use crate::request::features;
 use crate::tables::{named_keys, quotas, table_lookup};
 
 /// The constraint of a delimiter, as the service tells it.
@@ -40,11 +41,11 @@ pub async fn run(
     let compression = imports::take_compression(&mut fields);
     let stated = fields.take_fields("TableCreationParameters");
     let stated = stated.expect("TableCreationParameters is required by the constraints");
-    unsupported::parameters(&stated, &["VectorIndexes"])?;
     let parameters = echo::to_json(&stated);
     let mut stated = stated.moved_to(Operation::CreateTable);
     let table_name = table_lookup::take_name(&mut stated);
     let mut definition = Box::new(create_table::definition(&mut stated)?);
+    vector_definitions::check(backend, &definition)?;
     quotas::check_new(&definition, &context.region)?;
     named_keys::choose_for(backend, &context.region, &mut definition)?;
     let request = ImportRequest {

@@ -13,8 +13,8 @@ use crate::backend::{Backend, ChangeError, TableSize};
 use crate::backups::backup_records;
 use crate::backups::restores::{Overrides, taken};
 use crate::errors::change;
+use crate::indexes::vector_definitions;
 use crate::request::context::RequestContext;
-use crate::request::unsupported;
 use crate::tables::{describe, named_keys, quotas};
 
 pub async fn run(
@@ -27,9 +27,9 @@ pub async fn run(
     if !backup.is_available() {
         return Err(ApiError::BackupInUse(format!("Backup is being created: {arn}")));
     }
-    unsupported::parameters(&fields, &["VectorIndexOverride"])?;
     let source = backup.definition.in_region(&context.region);
     let mut definition = Overrides::take(&mut fields)?.applied_to(&source)?;
+    vector_definitions::check(backend, &definition)?;
     let target = fields.take_text("TargetTableName").unwrap_or_default();
     if let Some(table) = backend.table(&target) {
         return Err(taken(&target, Some(&table)));

@@ -25,8 +25,8 @@ use crate::backups::point_in_time::{ArchivedTable, Restorable};
 use crate::backups::restores::{Overrides, taken};
 use crate::backups::timestamps::milliseconds;
 use crate::errors::{backend as unanswered, change, invalid, invalid_parameter};
+use crate::indexes::vector_definitions;
 use crate::request::context::RequestContext;
-use crate::request::unsupported;
 use crate::tables::{describe, named_keys, quotas};
 
 /// Which time is asked for, ms since the Unix epoch.
@@ -42,9 +42,9 @@ pub async fn run(
 ) -> Result<Vec<u8>, ApiError> {
     let asked = asked(&mut fields)?;
     let source = source(backend, context, &mut fields).await?;
-    unsupported::parameters(&fields, &["VectorIndexOverride"])?;
     let at_ms = moment(&source, backend, &asked).await?;
     let mut definition = Overrides::take(&mut fields)?.applied_to(&source.definition(context))?;
+    vector_definitions::check(backend, &definition)?;
     let target = fields.take_text("TargetTableName").unwrap_or_default();
     if let Some(table) = backend.table(&target) {
         return Err(taken(&target, Some(&table)));

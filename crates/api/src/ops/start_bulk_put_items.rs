@@ -34,6 +34,13 @@ pub async fn run(
         require_s3_permissions: context.require_s3_permissions,
     });
     let table = request.table_name.clone();
+    if request.is_accelerated
+        && backend.table(&table).is_some_and(|it| it.definition.vector_indexes().next().is_some())
+    {
+        return Err(invalid(
+            "Invalid Request: A table with a vector index cannot use the PerformanceTier ACCELERATED",
+        ));
+    }
     let started = backend.start_bulk_put(request, caller).await;
     let record = started.map_err(|error| refused(error, &table))?;
     Ok(bulk_puts::describe(&context.region, &record))

@@ -9,6 +9,7 @@ use meridian_wire::{ApiError, Fields};
 use crate::backend::Backend;
 use crate::errors::{change, in_use, invalid_parameter};
 use crate::global_tables::version_2017;
+use crate::indexes::vector_definitions;
 use crate::request::context::RequestContext;
 use crate::request::unsupported;
 use crate::tables::settings;
@@ -64,6 +65,7 @@ pub async fn run(
     if table.status != TableStatus::Active {
         return Err(in_use(table.status, &name));
     }
+    vector_definitions::check(backend, &changed.applied_to(&table.definition))?;
     let changed = backend.update_table(&name, changed).await;
     let table = changed.map_err(|error| change(error, &name))?;
     Ok(version_2017::settings(context, &table, &global))

@@ -16,6 +16,7 @@ use crate::errors::{change, invalid, invalid_parameter, table_not_found};
 use crate::global_tables::replica_updates::{self, ReplicaUpdates};
 use crate::global_tables::strong::ModeUpdate;
 use crate::indexes::index_updates::{self, IndexUpdate};
+use crate::indexes::vector_definitions;
 use crate::request::context::RequestContext;
 use crate::request::unsupported;
 use crate::tables::describe::encryption_key;
@@ -24,8 +25,8 @@ use crate::tables::{
     change_limits, describe, in_use, key_schema, named_keys, quotas, settings, table_lookup,
 };
 
-const UNBUILT: [&str; 3] =
-    ["GlobalTableSettingsReplicationMode", "DisassociationProtectionEnabled", "VectorIndexUpdates"];
+const UNBUILT: [&str; 2] =
+    ["GlobalTableSettingsReplicationMode", "DisassociationProtectionEnabled"];
 
 pub async fn run(
     backend: &dyn Backend,
@@ -62,6 +63,7 @@ pub async fn run(
             }
             let own = known.in_region(&context.region);
             let mut settings = asked.settings(&own, context, backend.now_ms())?;
+            vector_definitions::check(backend, &settings.applied_to(&own.definition))?;
             if let Setting::Set(asked) = &mut settings.encryption {
                 named_keys::choose_instead(backend, &context.region, &mut asked.key)?;
             }

@@ -98,7 +98,7 @@ fn of_replica(
 
 fn index_name(update: &mut Fields, table: &TableRecord) -> Result<String, ApiError> {
     let name = update.take_text("IndexName").unwrap_or_default();
-    match table.definition.global_index(&name) {
+    match table.definition.global_secondary_indexes().find(|it| it.index.name == name) {
         Some(_) => Ok(name),
         None => Err(ApiError::ResourceNotFound(format!(
             "Requested resource not found: Index {name} for table {}",

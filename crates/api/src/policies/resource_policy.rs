@@ -22,7 +22,7 @@ const PRINCIPAL_CHARACTERS_MIN: usize = 12;
 const NO_POLICY: &str = "NO_POLICY";
 
 /// Actions that a policy of a table can be about (AWS: operations supported by resource-based policies).
-const TABLE_ACTIONS: [&str; 38] = [
+const TABLE_ACTIONS: [&str; 39] = [
     "BatchGetItem",
     "BatchWriteItem",
     "BulkPutItems",
@@ -52,6 +52,7 @@ const TABLE_ACTIONS: [&str; 38] = [
     "Query",
     "RestoreTableToPointInTime",
     "Scan",
+    "SearchVectors",
     "TagResource",
     "UntagResource",
     "UpdateContinuousBackups",

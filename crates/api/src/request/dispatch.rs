@@ -146,6 +146,7 @@ async fn attempt(
             ops::restore_table_to_point_in_time::run(backend, context, fields).await
         }
         Operation::Scan => ops::scan::run(backend, fields).await,
+        Operation::SearchVectors => ops::search_vectors::run(backend, fields).await,
         Operation::TagResource => ops::tag_resource::run(backend, fields).await,
         Operation::ExecuteTransaction => ops::execute_transaction::run(backend, fields).await,
         Operation::TransactGetItems => ops::transact_get_items::run(backend, fields).await,
@@ -185,6 +186,5 @@ async fn attempt(
         Operation::ImportTable => ops::import_table::run(backend, context, fields).await,
         Operation::ListExports => ops::list_exports::run(backend, context, fields),
         Operation::ListImports => ops::list_imports::run(backend, context, fields),
-        missing @ Operation::SearchVectors => Err(crate::request::unsupported::operation(missing)),
     }
 }

@@ -2,14 +2,7 @@
 //!
 //! `docs/reference/compatibility.md` lists the same.
 
-use meridian_wire::{ApiError, Fields, Operation};
-
-pub fn operation(operation: Operation) -> ApiError {
-    ApiError::Validation(format!(
-        "The operation {} is not supported by this server.",
-        operation.name()
-    ))
-}
+use meridian_wire::{ApiError, Fields};
 
 /// Refuses a request that uses one of the named parameters.
 pub fn parameters(fields: &Fields, names: &[&str]) -> Result<(), ApiError> {

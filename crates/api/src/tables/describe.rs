@@ -6,6 +6,7 @@
 //! Tested by the golden transcripts of the table operations.
 
 pub mod replicas;
+pub mod vector_indexes;
 
 use std::collections::BTreeSet;
 
@@ -13,8 +14,8 @@ use meridian_control::change_history::decreases_today;
 use meridian_control::key_name;
 use meridian_control::region::TableRecord;
 use meridian_control::table::{
-    BillingMode, Encryption, IndexStatus, OnDemandMaximum, StreamView, TableClass, TableStatus,
-    Throughput,
+    BillingMode, Encryption, GlobalIndexDefinition, IndexStatus, OnDemandMaximum, StreamView,
+    TableClass, TableStatus, Throughput,
 };
 use meridian_model::key::partition_hash;
 use meridian_model::{AttributeValue, IndexProjection, KeyAttributes};
@@ -118,6 +119,9 @@ fn write(
     object.text("TableName", &table.name);
     object.number("TableSizeBytes", size.table.bytes);
     object.text("TableStatus", status_name(replicas::table_status(context, table)));
+    if whole.is_some() {
+        vector_indexes::write(&mut object, context, table, &size);
+    }
     let definition = &table.definition;
     let capacity = (definition.billing, definition.throughput);
     let is_active = table.status == TableStatus::Active && !underway.warm;
@@ -172,7 +176,49 @@ pub fn warm(
     shown.close();
 }
 
-/// The indexes that there are, and those that are still to be made.
+/// A global index with its `IndexStatus` and `Backfilling`.
+struct ListedIndex<'t> {
+    definition: &'t GlobalIndexDefinition,
+    status: IndexStatus,
+    backfilling: Option<bool>,
+}
+
+impl<'t> ListedIndex<'t> {
+    /// The indexes of one kind that exist, and those that are still to be created.
+    fn all(table: &'t TableRecord, is_vector: bool) -> Vec<Self> {
+        let known = table.indexes.iter().map(|it| (&it.definition, it.status, it.backfilling));
+        let missing = table
+            .definition
+            .global_indexes
+            .iter()
+            .filter(|it| table.index(&it.index.name).is_none());
+        let all = known.chain(missing.map(|it| (it, IndexStatus::Creating, false)));
+        let listed = all.map(|(definition, status, backfilling)| {
+            let is_online =
+                status == IndexStatus::Creating && table.status != TableStatus::Creating;
+            ListedIndex { definition, status, backfilling: is_online.then_some(backfilling) }
+        });
+        listed.filter(|it| it.definition.index.is_vector() == is_vector).collect()
+    }
+
+    fn write_state(
+        &self,
+        object: &mut Object<'_>,
+        context: &RequestContext,
+        table: &str,
+        size: &TableSize,
+    ) {
+        let name = &self.definition.index.name;
+        let size = size.indexes.get(name).copied().unwrap_or_default();
+        if let Some(backfilling) = self.backfilling {
+            object.flag("Backfilling", backfilling);
+        }
+        object.text("IndexArn", &index_arn(&context.region, table, name));
+        object.text("IndexName", name).number("IndexSizeBytes", size.bytes);
+        object.text("IndexStatus", index_status_name(self.status)).number("ItemCount", size.items);
+    }
+}
+
 fn global_indexes(
     object: &mut Object<'_>,
     context: &RequestContext,
@@ -180,30 +226,17 @@ fn global_indexes(
     size: &TableSize,
     underway: &Underway,
 ) {
-    let missing = table.definition.global_indexes.iter();
-    let missing: Vec<_> = missing.filter(|one| table.index(&one.index.name).is_none()).collect();
-    if table.indexes.is_empty() && missing.is_empty() {
+    let all = ListedIndex::all(table, false);
+    if all.is_empty() {
         return;
     }
-    let is_new = table.status == TableStatus::Creating;
-    let missing =
-        missing.into_iter().map(|one| (one, IndexStatus::Creating, (!is_new).then_some(false)));
-    let known = table.indexes.iter().map(|index| {
-        let is_online = index.status == IndexStatus::Creating && !is_new;
-        (&index.definition, index.status, is_online.then_some(index.backfilling))
-    });
     let now_ms = size.at_ms;
     let mut list = Array::open(object.key("GlobalSecondaryIndexes"));
-    for (definition, status, backfilling) in known.chain(missing) {
+    for listed in all {
+        let ListedIndex { definition, status, .. } = listed;
         let index = &definition.index;
-        let size = size.indexes.get(&index.name).copied().unwrap_or_default();
         let mut one = Object::open(list.element());
-        if let Some(backfilling) = backfilling {
-            one.flag("Backfilling", backfilling);
-        }
-        one.text("IndexArn", &index_arn(&context.region, &table.name, &index.name));
-        one.text("IndexName", &index.name).number("IndexSizeBytes", size.bytes);
-        one.text("IndexStatus", index_status_name(status)).number("ItemCount", size.items);
+        listed.write_state(&mut one, context, &table.name, size);
         key_schema(&mut one, &index.keys);
         let dropped = underway.dropped_of_indexes.get(&index.name).copied().unwrap_or_default();
         on_demand_changed(&mut one, definition.on_demand, dropped);

@@ -30,7 +30,8 @@ pub fn table(
 /// An index that is to be made is not known before it is filled.
 fn is_known(table: &TableRecord, index: &str) -> bool {
     table
-        .index(index)
+        .global_secondary_indexes()
+        .find(|known| known.name() == index)
         .is_some_and(|known| known.status != IndexStatus::Creating || known.backfilling)
 }
 

@@ -73,6 +73,9 @@ pub struct BulkUsage {
     pub table: u64,
     pub local_indexes: BTreeMap<String, u64>,
     pub global_indexes: BTreeMap<String, u64>,
+    /// In bytes.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub vector_indexes: BTreeMap<String, u64>,
 }
 
 /// How the processing of an input object ended.

@@ -16,6 +16,7 @@ pub(super) fn indexed(region: &mut Region) -> TableId {
     (definition.billing, definition.throughput) = (BillingMode::Provisioned, throughput(1));
     definition.global_indexes.push(GlobalIndexDefinition {
         index: GlobalIndex {
+            vector: None,
             name: "idx".to_owned(),
             keys: KeyAttributes {
                 partition: vec![KeyAttribute::new("at", KeyKind::N)],
@@ -120,4 +121,37 @@ fn a_change_of_billing_is_one_of_the_table_and_of_its_indexes() {
     region.done(update(provisioned));
     let index = region.state.tables()["t"].index("idx").unwrap().clone();
     assert!(index.definition.on_demand.is_none(), "what is billed otherwise has no such limit");
+}
+
+#[test]
+fn a_region_that_missed_the_deletion_of_an_index_follows_its_new_definition() {
+    let mut region = Region::with_nodes(1);
+    indexed(&mut region);
+    let with = |name: &str, kind, projection| {
+        let mut definition = region.state.tables()["t"].definition.clone();
+        let (index, key) = (&mut definition.global_indexes[0].index, KeyAttribute::new("x", kind));
+        (index.name, index.keys.sort, index.projection) =
+            (name.to_owned(), vec![key.clone()], projection);
+        definition.attributes.push(key);
+        definition
+    };
+    for wanted in [
+        with("idx", KeyKind::S, IndexProjection::KeysOnly),
+        with("other", KeyKind::N, IndexProjection::All),
+    ] {
+        let mut local = with("idx", KeyKind::S, IndexProjection::All);
+        for _ in 0..2 {
+            local = TableSettings::between(&local, &wanted).applied_to(&local);
+            assert_eq!(local.check(), Ok(()));
+        }
+        assert_eq!(local, wanted);
+    }
+}
+
+#[test]
+fn a_vector_index_matches_its_sample() {
+    let sample = include_str!("../../samples/vector-index-1.json").trim_end();
+    let definition: GlobalIndexDefinition = serde_json::from_str(sample).unwrap();
+    assert!(definition.index.inline_filters().eq([&KeyAttribute::new("year", KeyKind::N)]));
+    assert_eq!(serde_json::to_string(&definition).unwrap(), sample);
 }

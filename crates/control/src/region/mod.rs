@@ -209,6 +209,11 @@ impl TableRecord {
         self.indexes.iter().find(|index| index.name() == name)
     }
 
+    /// The global indexes that are not vector indexes.
+    pub fn global_secondary_indexes(&self) -> impl Iterator<Item = &IndexRecord> {
+        self.indexes.iter().filter(|one| !one.definition.index.is_vector())
+    }
+
     /// Only a global table can have one.
     pub fn rpo_limit(&self) -> Option<RpoLimit> {
         self.global.as_ref()?.rpo_limit

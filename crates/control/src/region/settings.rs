@@ -168,7 +168,23 @@ pub struct TableSettings {
 
 impl TableSettings {
     /// What makes `from` equal to `to` in the settings that all replicas of a global table share.
+    ///
+    /// If an index or an attribute was deleted and defined differently in between, only the deletions are returned. The
+    /// rest follows once they have been applied.
     pub fn between(from: &TableDefinition, to: &TableDefinition) -> Self {
+        let is_redefined = |old: &&GlobalIndexDefinition| {
+            to.global_index(&old.index.name).is_some_and(|new| new.index != old.index)
+                || old
+                    .index
+                    .attributes()
+                    .any(|key| to.kind_of(&key.name).is_some_and(|it| it != key.kind))
+        };
+        let redefined = from.global_indexes.iter().filter(is_redefined);
+        let indexes: Vec<_> =
+            redefined.map(|old| IndexChange::Delete(old.index.name.clone())).collect();
+        if !indexes.is_empty() {
+            return TableSettings { indexes, ..TableSettings::default() };
+        }
         TableSettings {
             billing: (from.billing != to.billing).then_some(to.billing),
             throughput: to.throughput.filter(|_| from.throughput != to.throughput),

@@ -48,8 +48,9 @@ async fn names(region: &Region, table: &str) -> anyhow::Result<Vec<String>> {
     else {
         return Ok(Vec::new());
     };
-    let listed = answer["Table"]["GlobalSecondaryIndexes"].as_array();
-    let names = listed.into_iter().flatten().map(|one| one["IndexName"].as_str());
+    let listed =
+        ["GlobalSecondaryIndexes", "VectorIndexes"].map(|kind| answer["Table"][kind].as_array());
+    let names = listed.into_iter().flatten().flatten().map(|one| one["IndexName"].as_str());
     Ok(names.flatten().map(str::to_owned).collect())
 }
 

@@ -88,9 +88,10 @@ impl<'a> Parser<'a> {
             return Err(Problem::TooManyOperators);
         }
         let keywords: &[&str] = match kind {
-            ExpressionKind::Condition | ExpressionKind::Filter | ExpressionKind::KeyCondition => {
-                &["AND", "OR", "NOT", "BETWEEN", "IN"]
-            }
+            ExpressionKind::Condition
+            | ExpressionKind::Filter
+            | ExpressionKind::SearchCondition
+            | ExpressionKind::KeyCondition => &["AND", "OR", "NOT", "BETWEEN", "IN"],
             ExpressionKind::Update => &["SET", "REMOVE", "ADD", "DELETE"],
             ExpressionKind::Projection => &[],
         };

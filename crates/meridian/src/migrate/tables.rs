@@ -81,14 +81,25 @@ impl Description {
         request["BillingMode"] =
             if is_provisioned { "PROVISIONED" } else { "PAY_PER_REQUEST" }.into();
         let mut keys = list(&self.0["KeySchema"]).to_vec();
-        for (kind, is_global) in
-            [("GlobalSecondaryIndexes", true), ("LocalSecondaryIndexes", false)]
-        {
+        let settings = [
+            "IndexName",
+            "KeySchema",
+            "Projection",
+            "VectorAttribute",
+            "Dimensions",
+            "DistanceFunction",
+            "SearchSchema",
+        ];
+        for (kind, is_global) in [
+            ("GlobalSecondaryIndexes", true),
+            ("LocalSecondaryIndexes", false),
+            ("VectorIndexes", false),
+        ] {
             let kept = list(&self.0[kind]).iter().filter(|it| it["IndexStatus"] != "DELETING");
-            let indexes: Vec<Value> = kept
-                .map(|it| copy(it, &["IndexName", "KeySchema", "Projection"], is_global))
-                .collect();
-            keys.extend(indexes.iter().flat_map(|index| list(&index["KeySchema"])).cloned());
+            let indexes: Vec<Value> = kept.map(|it| copy(it, &settings, is_global)).collect();
+            for schema in ["KeySchema", "SearchSchema"] {
+                keys.extend(indexes.iter().flat_map(|index| list(&index[schema])).cloned());
+            }
             if !indexes.is_empty() {
                 request[kind] = indexes.into();
             }
@@ -109,7 +120,6 @@ impl Description {
         let features = [
             (!list(&self.0["Replicas"]).is_empty(), "replicas in other regions"),
             (self.0["SSEDescription"]["KMSMasterKeyArn"].is_string(), "the encryption key"),
-            (!list(&self.0["VectorIndexes"]).is_empty(), "vector indexes"),
         ];
         features.into_iter().filter(|(has, _)| *has).map(|(_, name)| name.to_owned()).collect()
     }
@@ -285,9 +295,12 @@ mod tests {
             json!({ "IndexName": name, "KeySchema": key(name), "Projection": {}, "IndexStatus": status,
                 "ProvisionedThroughput": unused, "ItemCount": 3 })
         };
+        let vector = json!({ "IndexName": "near", "VectorAttribute": { "AttributeName": "e" }, "Dimensions": 2,
+            "DistanceFunction": "COSINE", "SearchSchema": [{ "AttributeName": "tenant" }] });
         let table = Description(json!({
             "KeySchema": key("id"),
-            "AttributeDefinitions": [attribute("id"), attribute("kept"), attribute("dropped")],
+            "VectorIndexes": [vector],
+            "AttributeDefinitions": [attribute("id"), attribute("tenant"), attribute("kept"), attribute("dropped")],
             "GlobalSecondaryIndexes": [index("kept", "ACTIVE"), index("dropped", "DELETING")],
             "LocalSecondaryIndexes": [],
             "ProvisionedThroughput": unused,
@@ -297,7 +310,8 @@ mod tests {
             "TableName": "copy",
             "BillingMode": "PAY_PER_REQUEST",
             "KeySchema": key("id"),
-            "AttributeDefinitions": [attribute("id"), attribute("kept")],
+            "VectorIndexes": [vector],
+            "AttributeDefinitions": [attribute("id"), attribute("tenant"), attribute("kept")],
             "GlobalSecondaryIndexes": [{ "IndexName": "kept", "KeySchema": key("kept"), "Projection": {} }],
             "OnDemandThroughput": { "MaxWriteRequestUnits": 50 },
         });

@@ -176,6 +176,7 @@ impl Shape {
             named_keys: std::collections::BTreeMap::new(),
             engine_memory_bytes: None,
             engine_cache_bytes: None,
+            vector_cache_bytes: None,
             request_memory_bytes: None,
             partitions: self.partitions,
             split_bytes: meridian_base::limits::SPLIT_BYTES_DEFAULT,

@@ -313,6 +313,9 @@ impl Node {
                 restored.map_err(|why| AdminError::Refused(why.message().unwrap_or_default()))?;
             (restored, Vec::new(), LaterSettings::default())
         };
+        definition
+            .check_level(self.feature_level())
+            .map_err(|error| AdminError::Refused(error.to_string()))?;
         let (table, backup) = match found.subject {
             Subject::Table(id) => (id, None),
             Subject::Backup(id) => (own_backup(self, id).unwrap_or_default(), Some(id)),

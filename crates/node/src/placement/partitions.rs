@@ -277,6 +277,9 @@ pub async fn open(
         had_parent: record.parent.is_some(),
     });
     let replica = SharedReplica::with_view(replica, view);
+    if node.hosting.vector_caches.contains(record.id) {
+        replica.lock().record_changed_keys();
+    }
     let closed = Closed { record: record.clone(), table: table.clone(), spec, replica };
     let machine = PartitionMachine::new(closed.replica.clone());
     let machine: Box<dyn StateMachine> =

@@ -50,6 +50,9 @@ pub fn start(node: &Arc<Node>) {
     node.spawn_restartable("splits", node, |node, _| splits::run(node));
     node.spawn_restartable("planner", node, |node, _| planner::run(node));
     node.spawn_restartable("comparison", node, |node, _| crate::comparison::coordinator::run(node));
+    node.spawn_restartable("vector caches", context, |node, _| {
+        meridian_replica::vectors::builder::run(node)
+    });
     // Sleeping partitions.
     node.spawn_critical("sleep", node, |node, _| sleep::put_to_sleep(node));
     node.spawn_critical("wake", node, |node, _| sleep::wake(node));

@@ -160,7 +160,7 @@ async fn ask_in(
     Ok(String::from_utf8(answer).expect("answers are JSON"))
 }
 
-fn context(region: usize) -> RequestContext {
+pub(crate) fn context(region: usize) -> RequestContext {
     RequestContext {
         region: REGIONS[region].to_owned(),
         endpoint: "localhost:8000".to_owned(),

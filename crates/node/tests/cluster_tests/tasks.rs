@@ -64,6 +64,7 @@ async fn admin_tasks_lists_all_tasks_and_a_stop_ends_them() {
         "global tables",
         "handover fences",
         "hot partitions",
+        "vector caches",
         "identities",
         "identity upkeep",
         "kinesis destinations",

@@ -17,10 +17,13 @@ use crate::record::{decode_item_record, item_of};
 use crate::request::Refusal;
 use meridian_base::limits::ITEM_BYTES_MAX;
 use meridian_model::local_index::item_of_entry;
-use meridian_model::{Item, KeyError, KeySchema, LocalIndex, SecondaryIndex, item_bytes};
+use meridian_model::{
+    GlobalIndex, Item, KeyError, KeySchema, LocalIndex, SecondaryIndex, item_bytes,
+};
 use meridian_storage::{Control, Range, View};
 
 const WRITE_UNIT_BYTES: usize = 1024;
+const VECTOR_WRITE_BYTES_MIN: usize = 1024;
 
 /// Refuses an updated item whose index key attribute cannot be one.
 pub fn check<'i>(
@@ -29,6 +32,7 @@ pub fn check<'i>(
 ) -> Result<(), Refusal> {
     let checked = indexes.try_for_each(|index| index.check(item));
     checked.map_err(|error| match error {
+        KeyError::Vector(..) => Refusal::Expression(error.to_string()),
         KeyError::EmptyString(_) => Refusal::IndexKeyEmpty("string"),
         KeyError::EmptyBinary(_) => Refusal::IndexKeyEmpty("binary"),
         KeyError::IndexTooLong { .. } | KeyError::SortTooLong | KeyError::PartitionTooLong => {
@@ -52,7 +56,33 @@ pub fn write_units(
     let entry = |item: Option<&Item>| {
         item.and_then(|item| Some((index.entry(key, item)?, projected(schema, index, item))))
     };
-    match (entry(before), entry(after)) {
+    change_cost(entry(before), entry(after), units)
+}
+
+/// The same for a global index. For a vector index, it is `VectorWriteRequestBytes`.
+pub fn global_write_cost(
+    schema: &KeySchema,
+    index: &GlobalIndex,
+    key: &[u8],
+    images: [Option<&Item>; 2],
+) -> u32 {
+    let [before, after] =
+        images.map(|item| Some((index.entry(key, item?)?, index.content(schema, item?))));
+    change_cost(before, after, |content| match index.vector {
+        None => units(content),
+        Some(_) => {
+            u32::try_from(item_bytes(content).max(VECTOR_WRITE_BYTES_MIN)).unwrap_or(u32::MAX)
+        }
+    })
+}
+
+/// The cost of replacing one entry, given as its key and content, with another.
+fn change_cost<T: PartialEq>(
+    before: Option<(Vec<u8>, T)>,
+    after: Option<(Vec<u8>, T)>,
+    units: impl Fn(&T) -> u32,
+) -> u32 {
+    match (before, after) {
         (None, None) => 0,
         (Some((_, item)), None) | (None, Some((_, item))) => units(&item),
         (Some((old_key, old)), Some((new_key, new))) if old_key == new_key => {

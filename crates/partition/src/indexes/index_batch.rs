@@ -21,7 +21,7 @@ mod tests;
 use crate::PartitionError;
 use crate::command::{ItemMutation, Note};
 use crate::evaluator::{Evaluated, Evaluator};
-use crate::indexes::index::{retained, stored};
+use crate::indexes::index::stored;
 use crate::record::{ChangeRecord, Image, ItemState, item_of};
 use meridian_base::change::{put_image, read_image};
 use meridian_base::codec::{DecodeError, Reader, put_bytes, put_var, put_version};
@@ -152,8 +152,7 @@ fn entry_of(
     (position, version): (Position, Version),
 ) -> Option<IndexEntry> {
     let key = index.entry(key, item)?;
-    let shown = index.shown(schema).map(|names| retained(item, &names));
-    let shown = shown.as_ref().unwrap_or(item);
+    let shown = &*index.content(schema, item);
     let mut image = Vec::new();
     encode_item(shown, &mut image);
     Some(IndexEntry {

@@ -11,6 +11,7 @@
 //!
 //! Tested by `replica/tests.rs`.
 
+use super::changed_keys::ChangedKeys;
 use super::{ApplyOutcome, Entry, PartitionReplica, Payload};
 use crate::PartitionError;
 use crate::command::{Batch, Command, ItemMutation, Mutation, Note};
@@ -55,6 +56,8 @@ impl PartitionReplica {
         }
         if staged.header.applied != self.header.applied {
             staged.write(self)?;
+        } else {
+            self.changed_keys = staged.changed_keys;
         }
         Ok(outcomes)
     }
@@ -76,12 +79,13 @@ struct Staged {
     membership: Option<Vec<u8>>,
     last_delete: Position,
     owns_items: bool,
+    changed_keys: Option<ChangedKeys>,
     /// The membership as applied before these entries.
     stored_membership: Option<Arc<[u8]>>,
 }
 
 impl Staged {
-    fn new(replica: &PartitionReplica) -> Self {
+    fn new(replica: &mut PartitionReplica) -> Self {
         Staged {
             batch: storage::Batch::new(),
             header: replica.header,
@@ -89,6 +93,7 @@ impl Staged {
             membership: None,
             last_delete: replica.last_delete,
             owns_items: replica.owns_items,
+            changed_keys: replica.changed_keys.take(),
             stored_membership: replica.membership.clone(),
         }
     }
@@ -108,6 +113,7 @@ impl Staged {
         replica.marks = self.marks;
         replica.last_delete = self.last_delete;
         replica.owns_items = self.owns_items;
+        replica.changed_keys = self.changed_keys;
         if let Some(membership) = self.membership {
             replica.membership = Some(membership.into());
         }
@@ -294,6 +300,7 @@ impl Staged {
         self.header.position = position;
         self.header.last = self.header.last.max(item.version.hlc);
         self.count(&item);
+        self.changed_keys = self.changed_keys.take().and_then(|keys| keys.with(&item.key));
         let origin = item.origin.unwrap_or(Origin {
             region: self.header.region,
             partition: spec.partition,

@@ -10,6 +10,7 @@
 //! Tested by `replica/tests.rs` (fence, equal bytes, installs cut short) and by every simulation.
 
 mod apply;
+mod changed_keys;
 mod install;
 #[cfg(test)]
 mod tests;
@@ -19,6 +20,7 @@ use crate::header::{Header, LogPosition, Marks};
 use crate::layout::{self, PartitionSpec};
 use crate::{PartitionError, SnapshotReader, ownership};
 pub(crate) use apply::TRIM_MAX;
+use changed_keys::ChangedKeys;
 use install::Installing;
 use meridian_base::Position;
 use meridian_storage::{Engine, View};
@@ -85,6 +87,8 @@ pub struct PartitionReplica {
     installing: Option<Installing>,
     /// False once the table keys of its range belong to its children.
     owns_items: bool,
+    /// None unless a cache has requested them.
+    changed_keys: Option<ChangedKeys>,
 }
 
 impl PartitionReplica {
@@ -137,6 +141,7 @@ impl PartitionReplica {
             last_delete: Position(0),
             installing: None,
             owns_items: true,
+            changed_keys: None,
         }
     }
 
@@ -194,6 +199,18 @@ impl PartitionReplica {
     /// time since this value was the same.
     pub fn last_delete(&self) -> Position {
         self.last_delete
+    }
+
+    /// Records the keys of the following changes in memory.
+    pub fn record_changed_keys(&mut self) {
+        self.changed_keys = Some(ChangedKeys::after(self.header.position));
+    }
+
+    /// The keys that have changed since a position; none unless all were recorded. Recording then starts again.
+    pub fn take_changed_keys(&mut self, after: Position) -> Option<Vec<Vec<u8>>> {
+        let recorded = self.changed_keys.take();
+        self.record_changed_keys();
+        recorded?.between(after, self.header.position)
     }
 
     /// Returns when everything applied so far is on disk.

@@ -310,7 +310,7 @@ fn read_item(reader: &mut Reader<'_>) -> Result<Option<Item>, DecodeError> {
     if read_flag(reader)? { decode_item(reader).map(Some) } else { Ok(None) }
 }
 
-fn put_condition(out: &mut Vec<u8>, condition: Option<&Condition>) {
+pub(crate) fn put_condition(out: &mut Vec<u8>, condition: Option<&Condition>) {
     match condition {
         None => out.push(0),
         Some(condition) => {
@@ -325,7 +325,7 @@ fn read_update(reader: &mut Reader<'_>) -> Result<Update, DecodeError> {
         .map_err(|_| DecodeError::Unknown("expression"))
 }
 
-fn read_condition(reader: &mut Reader<'_>) -> Result<Option<Condition>, DecodeError> {
+pub(crate) fn read_condition(reader: &mut Reader<'_>) -> Result<Option<Condition>, DecodeError> {
     if !read_flag(reader)? {
         return Ok(None);
     }

@@ -6,7 +6,7 @@
 //!
 //! Tested by `request/tests.rs`.
 
-mod codec;
+pub(crate) mod codec;
 #[cfg(test)]
 mod tests;
 
@@ -82,6 +82,7 @@ pub struct Done {
     /// What the write cost in each local index, write capacity units.
     pub local_units: Vec<u32>,
     /// What it cost in each global index, by the table that keeps the index's entries.
+    /// For a vector index, the number counts bytes.
     pub global_units: Vec<(TableId, u32)>,
 }
 

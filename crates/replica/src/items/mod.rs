@@ -278,7 +278,7 @@ impl Items {
         }
     }
 
-    async fn anywhere(
+    pub(crate) async fn anywhere(
         &self,
         mut partition: Arc<PartitionRecord>,
         request: &ItemRequest,
@@ -340,7 +340,7 @@ fn record_of(
 
 async fn decoded(request: &ItemRequest, response: &[u8]) -> Result<Answered, DecodeError> {
     match request {
-        ItemRequest::Page(..) if is_long_work(0, response.len()) => {
+        ItemRequest::Page(..) | ItemRequest::Search(_) if is_long_work(0, response.len()) => {
             rt::long_work::run(|| decode_answer(response)).await
         }
         _ => decode_answer(response),
@@ -415,6 +415,8 @@ async fn on_replica(
             hosted.close_shard(*end_ms).await.map(ItemAnswer::ShardClosed)
         }
         // Answered before it comes here.
-        ItemRequest::Token(_) | ItemRequest::Lease(_) => Err(Refused::Retry),
+        ItemRequest::Search(_) | ItemRequest::Token(_) | ItemRequest::Lease(_) => {
+            Err(Refused::Retry)
+        }
     }
 }

@@ -75,7 +75,7 @@ impl Items {
     }
 
     /// The same for a range of keys, in order.
-    pub(super) fn route_range(
+    pub(crate) fn route_range(
         &self,
         table: TableId,
         range: &KeyRange,

@@ -15,6 +15,7 @@ use meridian_api::fencing::{self, Hold};
 use meridian_api::timing;
 use meridian_api::trace::Span;
 use meridian_base::{PartitionId, Position, TableId, boxed};
+use meridian_partition::vectors::SearchRequest;
 use meridian_raft::rt;
 use std::sync::Arc;
 
@@ -101,7 +102,7 @@ impl Items {
                 self.admit_write(Class::Forwarded, &[table], cost).await.map(Some)
             }
             Some(cost) => admission.admit(Class::Forwarded, table, cost).await.map(Some),
-            None if matches!(request, ItemRequest::Page(..)) => {
+            None if matches!(request, ItemRequest::Page(..) | ItemRequest::Search(_)) => {
                 admission.pass(Class::Forwarded, table).await.map(|()| None)
             }
             None => Ok(None),
@@ -118,8 +119,12 @@ impl Items {
         let mut hosted = self.hosting.partition(id);
         if hosted.is_none() {
             if let Some(sleeping) = self.hosting.sleeping_partition(id)
-                && let Some(answer) =
-                    Box::pin(sleeping.answer(&self.hosting.admission, request)).await
+                && let Some(answer) = Box::pin(sleeping.answer(
+                    &self.hosting.admission,
+                    &self.hosting.vector_caches,
+                    request,
+                ))
+                .await
             {
                 let current = || self.hosting.sleeping_partition(id);
                 return (unless_replaced(answer, &sleeping, current), sleeping.position);
@@ -184,12 +189,28 @@ impl Items {
             leads()?;
             return Ok(ItemAnswer::Leased(self.buckets.give(hosted.spec.partition, *lease)));
         }
+        if let ItemRequest::Search(search) = request {
+            return Box::pin(self.search_here(hosted, search)).await;
+        }
         let guard = self.guard(hosted, request).await?;
         match on_replica(hosted, request, guard).await {
             Err(Refused::Held(freeze)) => Box::pin(self.forward(hosted, freeze, request)).await,
             Err(Refused::RpoLimit) => Err(self.rpo_refusal(hosted)),
             answer => answer,
         }
+    }
+
+    async fn search_here(
+        &self,
+        hosted: &HostedPartition,
+        request: &SearchRequest,
+    ) -> Result<ItemAnswer, Refused> {
+        hosted.group.refresh_for_read().await;
+        let caches = &self.hosting.vector_caches;
+        caches
+            .search(&hosted.admission, hosted.vector_source(), request)
+            .await
+            .map(ItemAnswer::Search)
     }
 
     /// A leader that has had no chance to be acknowledged makes the sender wait instead. One that is falling asleep
@@ -240,7 +261,8 @@ fn unless_replaced<T>(
     read: &Arc<T>,
     current: impl FnOnce() -> Option<Arc<T>>,
 ) -> Result<ItemAnswer, Refused> {
-    let is_range = matches!(answer, Ok(ItemAnswer::Page(_) | ItemAnswer::Changes(_)));
+    let is_range =
+        matches!(answer, Ok(ItemAnswer::Page(_) | ItemAnswer::Search(_) | ItemAnswer::Changes(_)));
     if is_range && current().is_none_or(|current| !Arc::ptr_eq(&current, read)) {
         return Err(Refused::Retry);
     }

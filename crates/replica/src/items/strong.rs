@@ -45,6 +45,7 @@ fn is_unsupported(request: &ItemRequest) -> bool {
         ItemRequest::Write(_)
         | ItemRequest::Get(..)
         | ItemRequest::Page(..)
+        | ItemRequest::Search(_)
         | ItemRequest::CloseShard(_)
         | ItemRequest::Changes(..)
         | ItemRequest::Token(_)

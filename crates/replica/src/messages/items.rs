@@ -14,6 +14,7 @@ use meridian_model::{Key, item_bytes};
 use meridian_partition::evaluator::ReplicatedOutcome;
 use meridian_partition::read::{Stamp, Stamped};
 use meridian_partition::transact::{Transact, TransactAnswer};
+use meridian_partition::vectors::{SearchPage, SearchRequest};
 use meridian_partition::{
     Action, ChangeRecord, Get, GetOutcome, IndexBatch, Page, PageRequest, Replicated,
     StrandedOutcome, Write, WriteOutcome,
@@ -60,6 +61,8 @@ pub enum ItemRequest {
     Token(TokenUse),
     /// Give tokens of a throughput limit.
     Lease(Lease),
+    /// Search a vector index. Requires `Feature::VectorIndexes`.
+    Search(Box<SearchRequest>),
 }
 
 impl ItemRequest {
@@ -69,6 +72,7 @@ impl ItemRequest {
             ItemRequest::Get(..)
             | ItemRequest::Page(..)
             | ItemRequest::Stamped(_)
+            | ItemRequest::Search(_)
             | ItemRequest::CloseShard(_)
             | ItemRequest::Changes(..) => true,
             // Repeating it does no harm.
@@ -89,6 +93,7 @@ impl ItemRequest {
             ItemRequest::Transact(step) => step.writes().is_some(),
             ItemRequest::Replicate(..)
             | ItemRequest::IndexBatch(_)
+            | ItemRequest::Search(_)
             | ItemRequest::CloseShard(_)
             | ItemRequest::Changes(..)
             | ItemRequest::Token(_)
@@ -179,12 +184,19 @@ pub enum ItemAnswer {
     Changes(ChangesAnswer),
     /// A position after which the shard has no change; none while the leader's clock is before its end.
     ShardClosed(Option<Position>),
+    Search(SearchPage),
 }
 
 impl ItemAnswer {
     /// Whether encoding it takes long. Other responses are small, or consist of a few large byte strings.
     pub fn is_long_work(&self) -> bool {
-        matches!(self, ItemAnswer::Page(page) if !page.items.is_empty() && is_long_work(page.items.len(), page.bytes))
+        match self {
+            ItemAnswer::Page(page) => {
+                !page.items.is_empty() && is_long_work(page.items.len(), page.bytes)
+            }
+            ItemAnswer::Search(page) => is_long_work(page.hits.len(), page.bytes()),
+            _ => false,
+        }
     }
 
     /// What to say where this kind of answer was not asked for.
@@ -266,6 +278,10 @@ pub fn encode_request(to: Destination, request: &ItemRequest) -> Vec<u8> {
             put_var(&mut out, after.0);
             put_var(&mut out, *limit as u64);
         }
+        ItemRequest::Search(search) => {
+            out.push(12);
+            out.extend(search.encode());
+        }
         ItemRequest::Lease(lease) => {
             out.push(9);
             lease.encode(&mut out);
@@ -342,6 +358,7 @@ pub fn decode_request(bytes: &[u8]) -> Result<(Destination, ItemRequest), Decode
             ItemRequest::Changes(after, usize::try_from(reader.var()?).unwrap_or(usize::MAX))
         }
         11 => ItemRequest::CloseShard(reader.var()?),
+        12 => ItemRequest::Search(Box::new(SearchRequest::decode(reader.rest())?)),
         _ => return Err(DecodeError::Unknown("request")),
     };
     Ok((to, request))
@@ -439,6 +456,10 @@ pub fn encode_answer_after(
             put_var(&mut out, outcomes.len() as u64);
             outcomes.iter().for_each(|outcome| put_replicated(&mut out, outcome));
         }
+        Ok(ItemAnswer::Search(page)) => {
+            out.push(12);
+            out.extend(page.encode());
+        }
         Ok(ItemAnswer::Indexed) => out.push(4),
         Ok(ItemAnswer::Transact(answer)) => {
             out.push(5);
@@ -522,6 +543,7 @@ fn read_answer(reader: &mut Reader<'_>) -> Result<Result<ItemAnswer, Refused>, D
             Ok(ItemAnswer::Changes(ChangesAnswer { kept_after, end, records }))
         }
         11 => Ok(ItemAnswer::ShardClosed(reader.var()?.checked_sub(1).map(Position))),
+        12 => Ok(ItemAnswer::Search(SearchPage::decode(reader.rest())?)),
         16 => {
             let hint = reader.var()?;
             Err(Refused::NotLeader { hint: (hint != 0).then_some(NodeId(hint)) })

@@ -18,6 +18,7 @@ use crate::partitions::pipeline::{Order, TableSettings, Work};
 use crate::partitions::range_reads::RangeReads;
 use crate::partitions::rpo_gate::RpoGate;
 use crate::partitions::strong::StrongReplica;
+use crate::partitions::vector_caches::{Source, VectorCaches};
 use crate::refused::Refused;
 use crate::sleep::closed_replicas::SleepingPartition;
 use crate::sleep::sleep_state::SleepState;
@@ -277,6 +278,7 @@ pub struct Hosting {
     /// Notified when a replica becomes sealed, so that its children can be opened.
     pub seals: watch::Sender<()>,
     pub admission: Arc<Admission>,
+    pub vector_caches: VectorCaches,
 }
 
 impl Hosting {
@@ -403,6 +405,14 @@ impl Hosting {
             Place::Open(hosted) => hosted.spec.clone(),
             Place::Asleep(sleeping) => sleeping.spec.clone(),
         })
+    }
+
+    /// None unless the replica owns its items.
+    pub(crate) fn vector_source(&self, id: PartitionId) -> Option<Source> {
+        match self.places().get(&id)? {
+            Place::Open(hosted) => hosted.replica.owns_items().then(|| hosted.vector_source()),
+            Place::Asleep(sleeping) => sleeping.vector_source(),
+        }
     }
 
     /// The marks of the replica of a partition, open or not.
@@ -549,6 +559,7 @@ impl Hosting {
         self.close_group(id);
         let mut places = self.partitions.write().expect("no holder panics");
         places.remove(&id);
+        self.vector_caches.remove(id);
         self.next_edition();
     }
 }

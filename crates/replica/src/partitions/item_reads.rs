@@ -5,8 +5,8 @@
 //! - A strong read begins under a read lease or after a ReadIndex round, and a lease is checked again afterwards.
 
 use crate::partitions::hosting::HostedPartition;
-use crate::partitions::partition_machine::Access;
 use crate::partitions::range_reads::time_read;
+use crate::partitions::vector_caches::Source;
 use crate::refused::Refused;
 use meridian_model::Key;
 use meridian_partition::read::Stamped;
@@ -49,27 +49,17 @@ impl HostedPartition {
 
     /// Must follow a read, or the opening of its view.
     fn check_view(&self, confirmed: Confirmed) -> Result<(), Refused> {
-        self.check_access()?;
+        self.replica.check_access()?;
         match confirmed {
             Confirmed::ByLease if !self.group.holds_read_lease() => Err(Refused::Retry),
             Confirmed::ByLease | Confirmed::Finally => Ok(()),
         }
     }
 
-    /// Refuses a read of items that are not this replica's. It must both precede and follow the read, or the opening of
-    /// the view, because a seal or a snapshot may intervene.
-    fn check_access(&self) -> Result<(), Refused> {
-        match self.replica.access() {
-            Access::Owner => Ok(()),
-            Access::Empty => Err(Refused::NotLeader { hint: None }),
-            Access::Disowned => Err(Refused::Elsewhere),
-        }
-    }
-
     /// Reads one item: the newest, if this replica leads, or what is applied here.
     pub async fn get(&self, get: &Get, strong: bool) -> Result<GetOutcome, Refused> {
         let confirmed = self.confirm_read(strong).await?;
-        self.check_access()?;
+        self.replica.check_access()?;
         let (found, _) = time_read(|| read::get(self.engine.as_ref(), &self.spec, get));
         self.check_view(confirmed)?;
         found.map_err(|e| broken(&e))
@@ -78,11 +68,16 @@ impl HostedPartition {
     pub async fn page(&self, request: &PageRequest, strong: bool) -> Result<Page, Refused> {
         let confirmed = self.confirm_read(strong).await?;
         let open = || {
-            self.check_access()?;
+            self.replica.check_access()?;
             let view = self.engine.view().map_err(|e| Refused::Broken(e.to_string()))?;
             self.check_view(confirmed).map(|()| view)
         };
         self.range_reads.page(&self.admission, open, &self.spec, request).await
+    }
+
+    pub(crate) fn vector_source(&self) -> Source {
+        let (spec, engine) = (self.spec.clone(), Arc::clone(&self.engine));
+        Source { spec, engine, open: Some(self.replica.clone()), position: self.replica.end() }
     }
 
     /// Reads items for a transaction, if this replica leads, each with a stamp.

@@ -36,7 +36,9 @@ impl Load {
                     self.count(writes, |one| one.key.encode().into_bytes());
                 }
             }
-            ItemRequest::CloseShard(_)
+            // A search would visit both halves after a split.
+            ItemRequest::Search(_)
+            | ItemRequest::CloseShard(_)
             | ItemRequest::Changes(..)
             | ItemRequest::Token(_)
             | ItemRequest::Lease(_) => {}

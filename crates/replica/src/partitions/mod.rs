@@ -16,3 +16,4 @@ pub mod range_reads;
 pub mod rpo_gate;
 mod steward;
 pub mod strong;
+pub mod vector_caches;

@@ -8,6 +8,7 @@
 
 use crate::partitions::marked_views::MarkedViews;
 use crate::partitions::pipeline::Order;
+use crate::refused::Refused;
 use bytes::Bytes;
 use meridian_base::Position;
 use meridian_partition::ConsumerView;
@@ -127,6 +128,16 @@ impl SharedReplica {
 
     pub fn access(&self) -> Access {
         self.shown().access
+    }
+
+    /// Refuses a read of items that are not this replica's. It must both precede and follow the read, or the opening of
+    /// the view, because a seal or a snapshot may intervene.
+    pub(crate) fn check_access(&self) -> Result<(), Refused> {
+        match self.access() {
+            Access::Owner => Ok(()),
+            Access::Empty => Err(Refused::NotLeader { hint: None }),
+            Access::Disowned => Err(Refused::Elsewhere),
+        }
     }
 
     /// Whether what was read from the engine before this call was this replica's.

@@ -30,7 +30,7 @@ pub struct RangeReads {
     is_slow: AtomicBool,
 }
 
-fn broken(error: impl ToString) -> Refused {
+pub(crate) fn broken(error: impl ToString) -> Refused {
     Refused::Broken(error.to_string())
 }
 

@@ -13,6 +13,7 @@ use crate::messages::regions::{Contents, Sleeper};
 use crate::partitions::pipeline::TableSettings;
 use crate::partitions::range_reads::RangeReads;
 use crate::partitions::rpo_gate::Acknowledged;
+use crate::partitions::vector_caches::{Source, VectorCaches};
 use crate::refused::Refused;
 use meridian_base::{GroupId, Hlc, LogIndex, NodeId, PartitionId, Position, Received, TableId};
 use meridian_control::region::{STREAM_KEPT_MS, TableRecord};
@@ -222,10 +223,17 @@ impl SleepingPartition {
                 && (!table.keeps_changes(now_ms) || oldest_change_ms.is_some_and(is_old))
     }
 
+    /// None if its items belong to its children.
+    pub(crate) fn vector_source(&self) -> Option<Source> {
+        let (spec, engine) = (self.spec.clone(), Arc::clone(&self.engine));
+        (!self.is_sealed).then_some(Source { spec, engine, open: None, position: self.position })
+    }
+
     /// Answers what any replica may answer; none where a leader is asked for.
     pub async fn answer(
         &self,
         admission: &Admission,
+        caches: &VectorCaches,
         request: &ItemRequest,
     ) -> Option<Result<ItemAnswer, Refused>> {
         let answer = match request {
@@ -244,6 +252,14 @@ impl SleepingPartition {
                         .page(admission, open, &self.spec, page)
                         .await
                         .map(ItemAnswer::Page),
+                );
+            }
+            ItemRequest::Search(search) => {
+                let Some(source) = self.vector_source() else {
+                    return Some(Err(Refused::Elsewhere));
+                };
+                return Some(
+                    caches.search(admission, source, search).await.map(ItemAnswer::Search),
                 );
             }
             _ => return None,

@@ -46,6 +46,7 @@ struct RawNodeConfig {
     engine: Field<String>,
     engine_memory_bytes: Field<u64>,
     engine_cache_bytes: Field<u64>,
+    vector_cache_bytes: Field<u64>,
     request_memory_bytes: Field<u64>,
     partitions: Field<u32>,
     split_bytes: Field<u64>,
@@ -130,6 +131,7 @@ pub struct NodeConfig {
     pub engine_memory_bytes: Option<u64>,
     /// How much of what was read.
     pub engine_cache_bytes: Option<u64>,
+    pub vector_cache_bytes: Option<u64>,
     /// Memory for requests that are under way, where that is set.
     pub request_memory_bytes: Option<u64>,
     /// Partitions of a new table.
@@ -277,6 +279,7 @@ fn validate(raw: RawNodeConfig, kinds: &dyn StoreKinds) -> Result<NodeConfig, Co
     };
     let engine_memory_bytes = bytes("engine_memory_bytes", raw.engine_memory_bytes, 4 << 20);
     let engine_cache_bytes = bytes("engine_cache_bytes", raw.engine_cache_bytes, 1 << 20);
+    let vector_cache_bytes = bytes("vector_cache_bytes", raw.vector_cache_bytes, 1 << 20);
     let backup_memory_bytes = bytes("backup_memory_bytes", raw.backup_memory_bytes, 64 << 20);
     let least = REQUEST_MEMORY_BYTES_MIN as u64;
     let request_memory_bytes = bytes("request_memory_bytes", raw.request_memory_bytes, least);
@@ -391,6 +394,7 @@ fn validate(raw: RawNodeConfig, kinds: &dyn StoreKinds) -> Result<NodeConfig, Co
             named_keys,
             engine_memory_bytes,
             engine_cache_bytes,
+            vector_cache_bytes,
             request_memory_bytes,
             partitions,
             split_bytes,

@@ -78,6 +78,12 @@ pub const NODE_FIELDS: &[FieldDoc] = &[
         "With `lsm`: memory for cached blocks and Bloom filters.",
     ),
     doc(
+        "vector_cache_bytes",
+        "an integer from 1048576",
+        "an eighth of the machine's memory, at most 4 GiB",
+        "Memory that speeds up vector searches. It is used only for indexes that are searched.",
+    ),
+    doc(
         "request_memory_bytes",
         "an integer from 67108864",
         "an eighth of the machine's memory, 64 MiB to 2 GiB",

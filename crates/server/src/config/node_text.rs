@@ -56,6 +56,7 @@ impl NodeConfig {
         let sizes = [
             ("engine_memory_bytes", self.engine_memory_bytes),
             ("engine_cache_bytes", self.engine_cache_bytes),
+            ("vector_cache_bytes", self.vector_cache_bytes),
             ("request_memory_bytes", self.request_memory_bytes),
             ("backup_memory_bytes", self.backup_memory_bytes),
             ("archive_interval_s", self.archive_interval_s),

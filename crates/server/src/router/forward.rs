@@ -216,7 +216,13 @@ async fn attempt(
     let mut course = shared.course.subscribe();
     let region_gone = course.wait_for(|c: &Course| c.gone == Some(node.region));
     let attempt_deadline = Instant::now() + READ_ATTEMPT_TIMEOUT + shared.config.latency;
-    let until = if read { deadline.min(attempt_deadline) } else { deadline };
+    // A search is not paginated, and would take as long at the next node.
+    let is_search = || {
+        head.headers
+            .get("x-amz-target")
+            .is_some_and(|it| it.as_bytes().ends_with(b".SearchVectors"))
+    };
+    let until = if read && !is_search() { deadline.min(attempt_deadline) } else { deadline };
     let is_out = AtomicBool::new(false);
     // A write that is delayed for longer may arrive after a failover.
     let delay_max = shared.config.leave_after.max(WRITE_DELAY_MIN);

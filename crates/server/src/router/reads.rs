@@ -6,7 +6,7 @@ use serde_json::Value;
 /// Whether an operation changes nothing, so that it may be sent twice.
 pub(super) fn is_read(target: &str) -> bool {
     let operation = target.rsplit_once('.').map_or("", |(_, operation)| operation);
-    ["Get", "BatchGet", "TransactGet", "Query", "Scan", "Describe", "List"]
+    ["Get", "BatchGet", "TransactGet", "Query", "Scan", "Search", "Describe", "List"]
         .iter()
         .any(|prefix| operation.starts_with(prefix))
 }

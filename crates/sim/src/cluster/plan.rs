@@ -170,6 +170,7 @@ impl Plan {
         for (shape, name) in [
             (Event::BackupPlan, "backup plan"),
             (Event::Triggers, "triggers"),
+            (Event::VectorIndex, "vector index"),
             (Event::ShardRollover, "rollover"),
         ] {
             let is_drawn = Dice::new(seed, xxh64(name.as_bytes(), 0)).chance(300);

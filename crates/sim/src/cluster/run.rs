@@ -18,7 +18,9 @@ use crate::cluster::record::log_capture::capture;
 use crate::cluster::workload::client::{Client, Route};
 use crate::cluster::workload::stream::Consumer;
 use crate::cluster::workload::tables::{ITEMS, REGISTERS, SESSIONS, STRONG};
-use crate::cluster::workload::{accounts, counters, expiry, fixed, global, moves, registers};
+use crate::cluster::workload::{
+    accounts, counters, expiry, fixed, global, moves, registers, vectors,
+};
 use crate::cluster::world::World;
 use crate::environment::disk;
 use crate::environment::runtime::simulate;
@@ -141,6 +143,11 @@ async fn scenario(world: Arc<World>) {
         (1..=3).map(|number| rt::spawn(registers::run(at_home(), REGISTERS, number))).collect();
     let receipts = (0..2).map(|_| rt::spawn(accounts::run(at_home()))).collect();
     rt::spawn(fixed::read(at_home()));
+    if plan.enables(Event::VectorIndex) {
+        for region in plan.regions() {
+            rt::spawn(vectors::read(client(Route::Region(region))));
+        }
+    }
     let mut consumers = vec![rt::spawn(Consumer::run(at_home(), ITEMS))];
     let mut operators = vec![
         rt::spawn(regions::run(Arc::clone(&world), items)),

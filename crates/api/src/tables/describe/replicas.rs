@@ -75,9 +75,9 @@ fn replica(
 /// What a replica reads otherwise than the table here, and all indexes with what they do. Seen from a
 /// region with settings of its own, it is the others that have them.
 fn replica_reads(object: &mut Object<'_>, there: &TableDefinition, here: &TableDefinition) {
-    if !there.global_indexes.is_empty() {
+    if there.global_secondary_indexes().next().is_some() {
         let mut list = Array::open(object.key("GlobalSecondaryIndexes"));
-        for (there, here) in there.global_indexes.iter().zip(&here.global_indexes) {
+        for (there, here) in there.global_secondary_indexes().zip(here.global_secondary_indexes()) {
             let mut one = Object::open(list.element());
             one.text("IndexName", &there.index.name);
             let on_demand = (there.on_demand, here.on_demand);

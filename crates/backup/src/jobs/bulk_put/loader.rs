@@ -256,9 +256,11 @@ impl<'o> Loader<'o> {
 fn add_usage(usage: &mut BulkUsage, table: &TableRecord, done: &Done) {
     usage.table += write_units(done.new_bytes);
     let consumed = Consumed::of_write(table, done);
-    for (totals, added) in
-        [(&mut usage.local_indexes, consumed.local), (&mut usage.global_indexes, consumed.global)]
-    {
+    for (totals, added) in [
+        (&mut usage.local_indexes, consumed.local),
+        (&mut usage.global_indexes, consumed.global),
+        (&mut usage.vector_indexes, consumed.vector),
+    ] {
         for (index, units) in added {
             *totals.entry(index).or_default() += units as u64;
         }

@@ -59,6 +59,13 @@ pub async fn page(visit: &Visit<'_>) -> Result<Page, Refusal> {
 }
 
 fn key(table: &Value, of: &Value) -> String {
+    if let Some(name) = of["VectorAttribute"]["AttributeName"].as_str() {
+        return format!(
+            "{name} ({} dimensions, {})",
+            of["Dimensions"],
+            text(of, "DistanceFunction")
+        );
+    }
     let attributes =
         key_names(of).into_iter().map(|name| format!("{name} ({})", key_type(table, name)));
     attributes.collect::<Vec<_>>().join(", ")
@@ -127,11 +134,13 @@ fn replicas(visit: &Visit, own: &str, table: &Value) -> Markup {
 }
 
 fn index_list(table: &Value) -> Markup {
-    if indexes(table).next().is_none() {
+    let vector = table["VectorIndexes"].as_array().into_iter().flatten().map(|it| ("vector", it));
+    let all: Vec<_> = indexes(table).chain(vector).collect();
+    if all.is_empty() {
         return widgets::empty("The table has no secondary indexes.");
     }
     let rows = html! {
-        @for (kind, index) in indexes(table) {
+        @for (kind, index) in all {
             tr {
                 th.value scope="row" { (text(index, "IndexName")) }
                 td { (kind) }

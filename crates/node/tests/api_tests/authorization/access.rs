@@ -129,15 +129,12 @@ async fn a_tenant_reaches_no_item_of_another_one_by_any_operation() {
             assert_eq!(of_absent, text.replace("shared", "absent"), "{operation:?}");
         }
     }
-    // All others are not built.
-    for operation in Operation::ALL.into_iter().filter(|one| !tried.contains(one.name())) {
-        assert!(NOT_BUILT.contains(&operation), "{operation:?} is not tried");
+    for operation in Operation::ALL {
+        assert!(tried.contains(operation.name()), "{operation:?} is not tried");
     }
     assert_eq!(told(&served, Operation::Scan, r#"{"TableName":"shared"}"#).await, before);
     served.cluster.stop().await;
 }
-
-const NOT_BUILT: [Operation; 1] = [Operation::SearchVectors];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_tenant_reads_and_writes_its_own_items() {
@@ -305,5 +302,27 @@ async fn a_backup_is_not_reached_by_the_name_of_another_table() {
         let error = ask_as(&served, &alice, operation, &body).await.unwrap_err();
         assert_eq!(error, ApiError::BackupNotFound(format!("Backup not found: {arn}")));
     }
+    served.cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_tenant_searches_only_its_own_vectors() {
+    let served = shared().await;
+    let index = json!({"IndexName": "near", "VectorAttribute": {"AttributeName": "e"}, "Dimensions": 1,
+        "SearchSchema": [{"AttributeName": "tenant", "SearchSchemaElementType": "HASH"}],
+        "DistanceFunction": "COSINE", "Projection": {"ProjectionType": "ALL"}});
+    let body = json!({"TableName": "shared", "VectorIndexUpdates": [{"Create": index}]});
+    told(&served, Operation::UpdateTable, &body.to_string()).await;
+    let policy = TENANT.replace("Query", "SearchVectors").replace("shared", "shared/index/near");
+    let alice = sender("alice", Some(&policy));
+    let search = async |sender: &Sender, tenant: &str| {
+        let body = json!({"TableName": "shared", "IndexName": "near", "SearchVector": [{"N": "1"}], "TopK": 1,
+            "SearchConditionExpression": "tenant = :t", "ExpressionAttributeValues": {":t": {"S": tenant}}});
+        ask_as(&served, sender, Operation::SearchVectors, &body.to_string()).await
+    };
+    crate::cluster_tests::harness::testing::answered(async || search(&alice, "alice").await).await;
+    refusal(search(&alice, "bob").await, "a search of another tenant");
+    let policy = policy.replace("LeadingKeys", "Attributes").replace("${aws:username}", "tenant");
+    refusal(search(&sender("alice", Some(&policy)), "alice").await, "a search of a hidden vector");
     served.cluster.stop().await;
 }

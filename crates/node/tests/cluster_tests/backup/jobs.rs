@@ -589,7 +589,12 @@ async fn an_import_has_ended_when_its_indexes_hold_everything() {
     store.put(&Path::from("in/late"), row.into()).await.unwrap();
     let key = KeyAttribute::new("v", KeyKind::S);
     let keys = KeyAttributes { partition: vec![key.clone()], sort: Vec::new() };
-    let index = GlobalIndex { name: "by-v".to_owned(), keys, projection: IndexProjection::All };
+    let index = GlobalIndex {
+        name: "by-v".to_owned(),
+        keys,
+        projection: IndexProjection::All,
+        vector: None,
+    };
     let on_demand = OnDemandMaximum::default();
     let index = GlobalIndexDefinition { index, throughput: None, on_demand, warm: None };
     let mut wanted = TableDefinition { global_indexes: vec![index], ..definition() };

@@ -48,6 +48,7 @@ pub fn options(id: u64, peer: String) -> NodeOptions {
         cipher: None,
         engine_memory_bytes: 4 << 20,
         engine_cache_bytes: 1 << 20,
+        vector_cache_bytes: 1 << 20,
         partitions: 2,
         secret: None,
         encryption: None,

@@ -17,7 +17,8 @@ use std::ops::Bound;
 pub(crate) fn added(name: &str) -> TableSettings {
     let key = KeyAttribute::new("v", KeyKind::S);
     let keys = KeyAttributes { partition: vec![key.clone()], sort: Vec::new() };
-    let index = GlobalIndex { name: name.to_owned(), keys, projection: IndexProjection::All };
+    let index =
+        GlobalIndex { name: name.to_owned(), keys, projection: IndexProjection::All, vector: None };
     let on_demand = OnDemandMaximum::default();
     let new = GlobalIndexDefinition { index, throughput: None, on_demand, warm: None };
     TableSettings {

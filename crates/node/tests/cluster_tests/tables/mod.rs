@@ -7,3 +7,4 @@ pub(crate) mod reads;
 pub(crate) mod streams;
 pub(crate) mod throughput_limits;
 pub(crate) mod transact;
+mod vectors;

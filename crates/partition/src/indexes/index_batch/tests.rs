@@ -22,7 +22,7 @@ fn index() -> GlobalIndex {
         sort: vec![KeyAttribute::new("s", KeyKind::N)],
     };
     let projection = IndexProjection::Include(vec!["w".to_owned()]);
-    GlobalIndex { name: "by-v".to_owned(), keys, projection }
+    GlobalIndex { name: "by-v".to_owned(), keys, projection, vector: None }
 }
 
 /// A table's partition and the one partition of its index.

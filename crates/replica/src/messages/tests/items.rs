@@ -18,6 +18,7 @@ use meridian_expression::{Condition, ExpressionKind, Placeholders, Update};
 use meridian_model::{AttributeValue, Item, Key, LazyItem, Number, encode_item};
 use meridian_partition::read::{Stamp, Stamped};
 use meridian_partition::transact::{Blame, Place, Token, TokenRecord, TransactId, TransactRef};
+use meridian_partition::vectors::{Cost, Hit, Query, SearchPage, SearchRequest};
 use meridian_partition::{
     Action, ChangeRecord, Done, Freeze, Get, GetOutcome, IndexBatch, IndexEntry, IndexRead, Page,
     PageRequest, Refusal, Replicated, ReplicatedOutcome, Returns, StrandedOutcome, Transact,
@@ -165,6 +166,16 @@ fn requests() -> Vec<ItemRequest> {
         ItemRequest::Stamped(vec![key(), Key { partition: text("k"), sort: None }]),
         ItemRequest::Changes(Position(9), 100),
         ItemRequest::CloseShard(9),
+        ItemRequest::Search(Box::new(SearchRequest {
+            range: meridian_model::KeyRange { start: vec![1], end: Some(vec![2]) },
+            query: Query::new(meridian_model::DistanceFunction::Cosine, vec![1.5]).unwrap(),
+            top_k: 10,
+            is_exact: true,
+            is_resumed: false,
+            inline_filters: vec!["f".to_owned()],
+            condition: None,
+            attributes: vec!["a".to_owned()],
+        })),
         ItemRequest::Lease(lease(Access::Read, true)),
         ItemRequest::Lease(lease(Access::Write, false)),
     ];
@@ -237,6 +248,7 @@ fn every_item_request_has_a_sample() {
         ItemRequest::Stamped(_),
         ItemRequest::Changes(..),
         ItemRequest::CloseShard(_),
+        ItemRequest::Search(_),
         ItemRequest::Token(TokenUse { phase: TokenPhase::Begins, .. }),
         ItemRequest::Token(TokenUse { phase: TokenPhase::Done, .. }),
         ItemRequest::Token(TokenUse { phase: TokenPhase::Failed, .. }),
@@ -380,6 +392,12 @@ fn responses() -> Vec<ItemAnswer> {
         ItemAnswer::Changes(changes),
         ItemAnswer::ShardClosed(Some(Position(0))),
         ItemAnswer::ShardClosed(None),
+        ItemAnswer::Search(SearchPage {
+            hits: [Some(vec![0]), None]
+                .map(|item| Hit { cost: Cost(2.0), key: vec![1], item })
+                .into(),
+            resume: Some(vec![2]),
+        }),
     ];
     responses.extend(write_outcomes().into_iter().map(ItemAnswer::Write));
     responses.extend(transaction_responses().into_iter().map(ItemAnswer::Transact));
@@ -445,6 +463,7 @@ fn every_item_response_has_a_sample() {
         ItemAnswer::Leased(_),
         ItemAnswer::Changes(_),
         ItemAnswer::ShardClosed(_),
+        ItemAnswer::Search(_),
     );
     let stamps = select!(responses, ItemAnswer::Stamped(list) => list).flatten();
     assert_every_variant!(

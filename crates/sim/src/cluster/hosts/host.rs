@@ -246,6 +246,7 @@ impl Host {
             cipher: None,
             engine_memory_bytes: 0,
             engine_cache_bytes: 0,
+            vector_cache_bytes: 8 << 10,
             partitions: plan.partitions,
             secret: None,
             encryption: None,

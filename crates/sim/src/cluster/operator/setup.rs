@@ -68,8 +68,11 @@ async fn set_up(world: &Arc<World>) {
         .chain(has_expiry.then_some(SESSIONS))
     {
         let exists = || world.table(home, name).is_some();
-        ensure(&operator, &mut client, (Operation::CreateTable, tables::create(name)), exists)
-            .await;
+        let mut body = tables::create(name);
+        if name == ITEMS && world.plan.enables(Event::VectorIndex) {
+            body["VectorIndexes"] = vec![tables::vector_index()].into();
+        }
+        ensure(&operator, &mut client, (Operation::CreateTable, body), exists).await;
     }
     for region in
         world.plan.regions().filter(|region| *region != home).map(|region| REGIONS[region])

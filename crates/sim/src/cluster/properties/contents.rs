@@ -9,7 +9,8 @@ use crate::cluster::operator::session::{Session, decode};
 use crate::cluster::plan::{REGIONS, Site};
 use crate::cluster::record::event::Event;
 use crate::cluster::workload::client::{Client, Route, values};
-use crate::cluster::workload::tables::{INDEX, MOVED, SCRATCH, SESSIONS, STRONG};
+use crate::cluster::workload::tables::{INDEX, MOVED, SCRATCH, SESSIONS, STRONG, VECTOR_INDEX};
+use crate::cluster::workload::vectors;
 use crate::cluster::world::World;
 use crate::violation::Violation;
 use meridian_admin::backend::{AdminBackend, AdminCall};
@@ -72,6 +73,11 @@ pub async fn check(world: &Arc<World>) -> Result<(), Violation> {
             is_correct
                 .and_then(|()| compare(world, table.id, &found, first))
                 .map_err(|why| violated("convergence", why))?;
+            if table.index(VECTOR_INDEX).is_some() {
+                vectors::check(&mut client, &items)
+                    .await
+                    .map_err(|why| violated("indexes", why))?;
+            }
             if table.index(INDEX).is_some() {
                 let entries = client.scan(name, Some(INDEX)).await.map_err(unreadable)?;
                 let indexed = values(items.iter().filter(|item| item.get("g").is_some()));

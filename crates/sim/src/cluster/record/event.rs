@@ -47,6 +47,7 @@ events! {
         BackupPlan
         Triggers
         ShardRollover
+        VectorIndex
     }
     Fault {
         Kill

@@ -10,3 +10,4 @@ pub mod moves;
 pub mod registers;
 pub mod stream;
 pub mod tables;
+pub mod vectors;

@@ -22,6 +22,8 @@ pub const SESSIONS: &str = "sessions";
 /// In some seeds, a global table of counters whose write region the operator moves.
 pub const MOVED: &str = "moved";
 pub const INDEX: &str = "by-g";
+/// In some seeds, an index of [`ITEMS`] on `e`, whose only component is the value.
+pub const VECTOR_INDEX: &str = "by-e";
 
 pub fn key(key: &str) -> Value {
     json!({"pk": {"S": key}})
@@ -32,6 +34,7 @@ pub fn item(key: &str, value: u64) -> Value {
     let mut item = json!({"pk": {"S": key}, "v": {"S": value.to_string()}});
     if !value.is_multiple_of(4) {
         item["g"] = json!({"S": (value % 7).to_string()});
+        item["e"] = json!({"L": [{"N": value.to_string()}]});
     }
     item
 }
@@ -55,6 +58,11 @@ fn key_schema(name: &str) -> Value {
 
 fn index() -> Value {
     json!({"IndexName": INDEX, "KeySchema": key_schema("g"), "Projection": {"ProjectionType": "ALL"}})
+}
+
+pub fn vector_index() -> Value {
+    json!({"IndexName": VECTOR_INDEX, "VectorAttribute": {"AttributeName": "e"}, "Dimensions": 1,
+        "DistanceFunction": "DOT_PRODUCT", "Projection": {"ProjectionType": "ALL"}})
 }
 
 /// The body of CreateTable.

@@ -1,0 +1,14 @@
+//! Searches one partition of a vector index. See `docs/internals/vectors.md`.
+
+mod cache;
+mod entries;
+mod nearest;
+mod request;
+mod search;
+#[cfg(test)]
+mod tests;
+
+pub use cache::{Sample, VectorCache};
+pub use nearest::{Cost, Query, Training};
+pub use request::{Hit, SearchPage, SearchRequest};
+pub use search::search;

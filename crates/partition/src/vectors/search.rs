@@ -1,0 +1,133 @@
+//! Finds the nearest entries of a partition: among the candidates of its cache, and by a scan where that ends.
+//!
+//! # Invariants
+//!
+//! - Every hit is read from the view and checked against the condition there. A cache that is stale can therefore omit
+//!   an entry, but cannot produce a deleted one or a wrong score.
+//! - One call reads a bounded number of entries.
+//!
+//! Tested by `vectors/tests.rs`.
+
+use super::cache::VectorCache;
+use super::entries::{self, Entry};
+use super::nearest::{Cost, InvertedLists, Probe};
+use super::request::{Hit, SearchPage, SearchRequest};
+use crate::PartitionError;
+use meridian_model::vector_index::PACKED_VECTOR;
+use meridian_model::{KeyRange, encode_item, item_of};
+use meridian_storage::View;
+use std::collections::BTreeMap;
+
+/// An exact search with more candidates, which are then nearly tied, scans instead.
+const EXACT_RERANKS_MAX: usize = 8192;
+/// An approximate search that has all its results reranks at most this many candidates.
+const APPROXIMATE_RERANKS_MAX: usize = 512;
+/// The distinct values of inline filters for which a search remembers the result of its condition.
+const MEMOIZED_MAX: usize = 256;
+
+/// Scans at most about `scan_bytes_max`, and then returns a page that says where to resume.
+pub fn search(
+    view: &dyn View,
+    cache: &VectorCache,
+    request: &SearchRequest,
+    scan_bytes_max: usize,
+) -> Result<SearchPage, PartitionError> {
+    let range = request.range.intersection(&cache.range);
+    let mut search = Search { view, cache, request, nearest: BTreeMap::new() };
+    let mut unsearched = cache.uncached().map(|uncached| uncached.intersection(&range));
+    for lists in cache.lists() {
+        if request.is_resumed || !search.rerank(lists, &range)? {
+            unsearched = Some(range.clone());
+        }
+    }
+    let mut page = SearchPage::default();
+    if let Some(range) = unsearched {
+        let mut offer = |key: &[u8], entry| search.offer(key, entry);
+        page.resume = entries::scan(view, (cache.table, &range), scan_bytes_max, &mut offer)?;
+    }
+    // The next page would return these again.
+    search.nearest.retain(|(_, key), _| page.resume.as_ref().is_none_or(|resume| key < resume));
+    page.merge(search.hits()?, request.top_k);
+    Ok(page)
+}
+
+struct Search<'a> {
+    view: &'a dyn View,
+    cache: &'a VectorCache,
+    request: &'a SearchRequest,
+    nearest: BTreeMap<(Cost, Vec<u8>), Entry>,
+}
+
+impl Search<'_> {
+    /// The cost of the last result, once there are enough.
+    fn threshold(&self) -> Option<Cost> {
+        let ((cost, _), _) = self.nearest.last_key_value()?;
+        (self.nearest.len() >= self.request.top_k).then_some(*cost)
+    }
+
+    fn offer(&mut self, key: &[u8], entry: Entry) -> Result<(), PartitionError> {
+        let query = &self.request.query;
+        let cost = query.cost(&entry.vector(query.vector().len())?);
+        if self.threshold().is_some_and(|threshold| cost > threshold) {
+            return Ok(());
+        }
+        if let Some(condition) = &self.request.condition
+            && !condition.matches(&entry.item()?)
+        {
+            return Ok(());
+        }
+        self.nearest.insert((cost, key.to_vec()), entry);
+        if self.nearest.len() > self.request.top_k {
+            self.nearest.pop_last();
+        }
+        Ok(())
+    }
+
+    /// Returns false if there are too many candidates.
+    fn rerank(&mut self, lists: &InvertedLists, range: &KeyRange) -> Result<bool, PartitionError> {
+        let SearchRequest { query, top_k, is_exact, condition, .. } = self.request;
+        let mut memoized = BTreeMap::<&[u8], bool>::new();
+        let mut filter = |attributes| {
+            let Some(condition) = condition else { return true };
+            memoized.get(attributes).copied().unwrap_or_else(|| {
+                let matches = item_of(attributes).is_ok_and(|item| condition.matches(&item));
+                if memoized.len() < MEMOIZED_MAX {
+                    memoized.insert(attributes, matches);
+                }
+                matches
+            })
+        };
+        let probe = Probe { query, range, top_k: *top_k, is_exact: *is_exact };
+        let candidates = lists.candidates(&probe, &mut filter);
+        let (is_exact, mut reranked) = (candidates.is_exact, 0);
+        for candidate in candidates {
+            let has_enough = !is_exact && reranked >= APPROXIMATE_RERANKS_MAX;
+            if self.threshold().is_some_and(|cost| has_enough || candidate.lower_bound > cost) {
+                break;
+            }
+            if reranked == EXACT_RERANKS_MAX {
+                return Ok(false);
+            }
+            if filter(candidate.attributes) {
+                reranked += 1;
+                let entry = entries::get(self.view, self.cache.table, candidate.key)?;
+                entry.map_or(Ok(()), |entry| self.offer(candidate.key, entry))?;
+            }
+        }
+        Ok(true)
+    }
+
+    fn hits(self) -> Result<Vec<Hit>, PartitionError> {
+        let wanted = &self.request.attributes;
+        let hit = |((cost, key), entry): (_, Entry)| {
+            let mut item = entry.item()?;
+            item.retain(|name, _| {
+                wanted.contains(name) || wanted.is_empty() && name != PACKED_VECTOR
+            });
+            let mut image = Vec::new();
+            encode_item(&item, &mut image);
+            Ok(Hit { cost, key, item: Some(image) })
+        };
+        self.nearest.into_iter().map(hit).collect()
+    }
+}
