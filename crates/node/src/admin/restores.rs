@@ -305,7 +305,7 @@ impl Node {
                 own => LocalSettings::decode(own).map_err(unavailable)?,
             };
             let AllSettings { definition, mut own, later } = AllSettings::of(&definition, &own);
-            self.downgrade_policy(to, &mut own);
+            self.downgrade_policy(to, &mut own)?;
             (definition, own, later)
         } else {
             let restored = restored_as_usual(&definition);
@@ -346,12 +346,11 @@ impl Node {
         })
     }
 
-    /// Fits the resource policy of a table that is restored to this cluster's feature level.
-    fn downgrade_policy(&self, table: &str, own: &mut [LocalChange]) {
+    /// Fits the resource policy of a table that is restored to this cluster's feature level, or refuses it.
+    fn downgrade_policy(&self, table: &str, own: &mut [LocalChange]) -> Result<(), AdminError> {
         for change in own {
-            if let LocalChange::SetPolicy { text, .. } = change
-                && let Some(downgraded) = policy_level::downgraded(text, self.feature_level())
-            {
+            let LocalChange::SetPolicy { text, .. } = change else { continue };
+            if let Some(downgraded) = policy_level::downgraded(text, self.feature_level()) {
                 *text = downgraded;
                 tracing::warn!(
                     table,
@@ -359,7 +358,13 @@ impl Node {
                      which have no effect and which older nodes cannot parse"
                 );
             }
+            if let Ok(policy) = meridian_access::Policy::of_resource(text) {
+                policy_level::check(&policy, self.feature_level()).map_err(|error| {
+                    AdminError::Refused(format!("cannot restore the resource policy: {error}"))
+                })?;
+            }
         }
+        Ok(())
     }
 
     /// How far a table is restored.

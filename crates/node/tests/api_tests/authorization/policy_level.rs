@@ -114,14 +114,7 @@ async fn a_restore_before_finalizing_keeps_the_statements_that_have_an_effect() 
     node.change_own("table", set).await.unwrap();
     recover(&served, 0, "table").await;
     let restored_policy = async |to: &str| {
-        let from = ArchivedSource {
-            source: "table".into(),
-            is_backup: false,
-            cluster: None,
-            region: None,
-            vault: None,
-        };
-        node.begin_restore(&from, to, None, RestoreKind::AllSettings).await.unwrap();
+        node.begin_restore(&archived(), to, None, RestoreKind::AllSettings).await.unwrap();
         eventually("the table exists", async || node.table(to).is_some()).await;
         node.table(to).unwrap().own.policy.clone().unwrap().text
     };
@@ -129,4 +122,32 @@ async fn a_restore_before_finalizing_keeps_the_statements_that_have_an_effect() 
     finalize(&served).await;
     assert_eq!(restored_policy("after").await, extended);
     served.cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restore_before_finalizing_refuses_a_policy_about_bulk_put() {
+    let served = start().await;
+    make_table(&served, "table").await;
+    served.settled().await;
+    let deny = json!({"Effect": "Deny", "Principal": "*", "Action": "dynamodb:BulkPutItems", "Resource": "*"});
+    let set = LocalChange::SetPolicy {
+        text: json!({"Statement": [deny]}).to_string(),
+        expected: ExpectedPolicy::Any,
+    };
+    served.node().change_own("table", set).await.unwrap();
+    recover(&served, 0, "table").await;
+    let result =
+        served.node().begin_restore(&archived(), "copy", None, RestoreKind::AllSettings).await;
+    assert!(matches!(result, Err(AdminError::Refused(text)) if text.contains("feature level 3")));
+    served.cluster.stop().await;
+}
+
+fn archived() -> ArchivedSource {
+    ArchivedSource {
+        source: "table".into(),
+        is_backup: false,
+        cluster: None,
+        region: None,
+        vault: None,
+    }
 }
