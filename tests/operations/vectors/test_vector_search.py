@@ -166,7 +166,7 @@ def test_splits_a_kill_and_a_failover(program, folder, held, vectors=12_000):
         """Deletes and moves the items that the queries have just found."""
         keys = sorted({key for found in table.nearest(asked) for key in found})
         table.delete(keys[::2])
-        table.put(keys[1::2], [-table.vectors[key] for key in keys[1::2]])
+        table.put(keys[1::2], [table.vectors[key] + 100 for key in keys[1::2]])
         expected = table.nearest(asked, top_k=100)
 
         def is_current():
