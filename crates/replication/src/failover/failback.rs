@@ -77,12 +77,13 @@ impl Replication {
             RegionStatus::Recovering => last.and_then(|(_, work)| work.away_since_ms),
             RegionStatus::Active | RegionStatus::Draining { .. } => None,
         };
-        // What was stranded before the last return was listed then.
-        let work = operations::Failback {
-            force,
-            stranded_since_ms: known.restored_ms.unwrap_or(0),
-            away_since_ms,
+        // What was stranded before the last return was listed then, but a repeated command may have missed that list.
+        let is_repeated = !force && known.status.is_active() && !self.notices.is_abandoned(region);
+        let stranded_since_ms = match last {
+            Some((_, previous)) if is_repeated => previous.stranded_since_ms,
+            _ => known.restored_ms.unwrap_or(0),
         };
+        let work = operations::Failback { force, stranded_since_ms, away_since_ms };
         if let Some(previous) = self.unless_needed(&global, region, work, &execution).await? {
             return Ok(previous);
         }

@@ -295,8 +295,16 @@ async fn an_unproven_failback_leaves_the_traffic_unless_it_is_forced() {
 
 /// Delivers a deletion of the counter to region 1, as if the clock of region 2 were ahead.
 async fn park_deletion(cluster: &Cluster, ahead_ms: u64) {
-    let (node, region) = (cluster.node(1), cluster.node(2).region_id().unwrap());
-    let table = node.table(TABLES[0]).unwrap().id;
+    deliver_deletion([cluster.node(2), cluster.node(1)], TABLES[0], ahead_ms, false).await;
+}
+
+pub(super) async fn deliver_deletion(
+    [origin, node]: [&crate::node::Node; 2],
+    table: &str,
+    ahead_ms: u64,
+    is_late: bool,
+) {
+    let (region, table) = (origin.region_id().unwrap(), node.table(table).unwrap().id);
     let key = Key { partition: AttributeValue::S("a".into()), sort: None }.encode().into_bytes();
     let partition = node.catalog().partition_at(table, &key).unwrap().id;
     let commit_ms = node.now_ms() + ahead_ms;
@@ -309,7 +317,7 @@ async fn park_deletion(cluster: &Cluster, ahead_ms: u64) {
         cause: Cause::Write,
         commit_ms,
     };
-    let replicate = ItemRequest::Replicate(vec![change], false, None);
+    let replicate = ItemRequest::Replicate(vec![change], is_late, None);
     answered(async || node.items.at_key(table, &key, &replicate).await).await;
 }
 

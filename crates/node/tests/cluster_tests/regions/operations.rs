@@ -1,5 +1,6 @@
 //! Operations on regions whose command or executor stops.
 
+use super::handover::deliver_deletion;
 use super::region_members::empty_node;
 use crate::cluster_tests::harness::testing::{
     Cluster, answered, definition, eventually, get, pause_replication,
@@ -81,10 +82,16 @@ async fn an_interrupted_failback_completes_and_keeps_its_stranded_writes() {
         (true, 1, (RegionStatus::Active, 4))
     );
 
+    // A node that has not seen the end of the failback yet sends another write as stranded.
+    let restored_ms = node.control.global_state().regions()[REGION].restored_ms;
+    eventually("the clock has advanced", async || Some(node.now_ms()) > restored_ms).await;
+    deliver_deletion([cluster.node(1), node], "t", 0, true).await;
+    assert!(answered(failback).await.stranded.contains(&again.stranded[0]));
+
     // A router without `follow_routers` leaves the region.
     let restored_ms = node.control.global_state().regions()[REGION].restored_ms.unwrap();
     node.notices.add_abandoned([(REGION.into(), restored_ms)].into());
-    assert_eq!(answered(failback).await.epoch, 5);
+    assert_eq!(answered(failback).await.epoch, 6);
     assert!(answered(failback).await.unchanged);
     cluster.stop().await;
 }
