@@ -70,6 +70,8 @@ async fn an_interrupted_failback_completes_and_keeps_its_stranded_writes() {
     let node = cluster.node(2);
     cluster.node(1).set_network_faults(&[pause_replication(1)]);
     cluster.put(1, "k", "stranded").await;
+    // Exceeds the tolerance for clocks, within which the next failback would list the write in any case.
+    meridian_raft::rt::sleep(std::time::Duration::from_millis(1100)).await;
     answered(async || node.region_fail(REGION, None, true).await).await;
     cluster.node(1).set_network_faults(&[]);
     let failback = async || node.replication.fail_back(REGION, false).await;
