@@ -38,7 +38,7 @@ def call(endpoint, operation, body, timeout=10, service="DynamoDB"):
         text = answer.read().decode()
         if answer.status != 200:
             raise Failed(answer.status, text)
-        return json.loads(text)
+        return json.loads(text or "{}")
     except http.client.HTTPException as error:
         raise OSError(str(error)) from error
     finally:

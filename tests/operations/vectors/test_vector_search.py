@@ -32,7 +32,7 @@ def await_index(table):
     until("the index has caught up", lambda: count() == len(table.vectors), 600)
 
 
-@pytest.mark.soak(minutes=8)
+@pytest.mark.soak(minutes=5)
 @pytest.mark.requires(modules=["faiss"])
 def test_against_faiss(program, folder, held, vectors=200_000, queries=200, partitions=4):
     """Prints the times, and checks the recall. The node, its client and faiss share one core."""

@@ -5,7 +5,9 @@ use super::query::normalize;
 use meridian_model::DistanceFunction;
 
 const SAMPLES_PER_LIST: usize = 24;
-const ITERATIONS: usize = 6;
+const ITERATIONS: usize = 4;
+/// Bounds the time to insert a vector.
+const LISTS_MAX: usize = 1024;
 /// The sample vectors that one step assigns.
 const STEP_VECTORS: usize = 512;
 
@@ -27,10 +29,11 @@ pub struct Training {
 }
 
 impl Training {
-    /// The size of a sample for as many lists as the square root of `vectors`, or as fit.
+    /// The size of a sample for a partition of so many vectors, which determines the number of lists.
     pub fn sample_size(vectors: usize, dimensions: usize, bytes_max: usize) -> usize {
         let vector_bytes = 4 * dimensions + size_of::<Vec<f32>>() + size_of::<usize>();
-        (vectors.isqrt() * SAMPLES_PER_LIST).min(bytes_max / vector_bytes).max(1)
+        let lists = (4 * vectors.isqrt()).min(LISTS_MAX);
+        (lists * SAMPLES_PER_LIST).min(bytes_max / vector_bytes).max(1)
     }
 
     pub fn new(distance: DistanceFunction, dimensions: usize, mut sample: Vec<Vec<f32>>) -> Self {
