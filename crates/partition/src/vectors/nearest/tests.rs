@@ -33,7 +33,9 @@ fn number(key: &[u8]) -> usize {
 
 fn lists(distance: DistanceFunction, vectors: &[Vec<f32>]) -> InvertedLists {
     let dimensions = vectors[0].len();
-    let sample = vectors.iter().take(Training::sample_size(vectors.len(), dimensions, 640 << 10));
+    // Fewer lists than in production keep the training short without vectorization.
+    let sample =
+        vectors.iter().take(Training::sample_size(vectors.len(), dimensions, usize::MAX) / 4);
     let mut training = Training::new(distance, dimensions, sample.cloned().collect());
     while !training.step() {}
     let mut lists = InvertedLists::new(training);
