@@ -11,8 +11,6 @@
 //!
 //! Tested below.
 
-use std::borrow::Cow;
-
 use xxhash_rust::xxh64::xxh64;
 
 use meridian_base::codec::DecodeError;
@@ -25,7 +23,7 @@ use crate::schema::{
     not_empty,
 };
 use crate::value::{AttributeValue, Item};
-use crate::vector_index::{PACKED_VECTOR, VectorSpec};
+use crate::vector_index::VectorSpec;
 
 /// The key attributes of what is queried: a table has one partition attribute and at most one sort
 /// attribute, a global index up to four of each.
@@ -107,6 +105,10 @@ impl SecondaryIndex for GlobalIndex {
     fn shown(&self, table: &KeySchema) -> Option<Vec<String>> {
         names_shown(&self.projection, table.attributes().chain(self.attributes()))
     }
+
+    fn vector(&self) -> Option<&VectorSpec> {
+        self.vector.as_deref()
+    }
 }
 
 impl GlobalIndex {
@@ -123,21 +125,6 @@ impl GlobalIndex {
     /// The attributes that need a definition.
     pub fn attributes(&self) -> impl Iterator<Item = &KeyAttribute> {
         self.keys.all().chain(self.inline_filters())
-    }
-
-    /// The attributes that the entry of an item holds.
-    pub fn content<'i>(&self, table: &KeySchema, item: &'i Item) -> Cow<'i, Item> {
-        let (shown, vector) = (self.shown(table), self.vector.as_deref());
-        if shown.is_none() && vector.is_none() {
-            return Cow::Borrowed(item);
-        }
-        let kept = item.iter().filter(|(name, _)| {
-            shown.as_ref().is_none_or(|shown| shown.contains(name))
-                && vector.is_none_or(|vector| vector.attribute != **name)
-        });
-        let mut content: Item = kept.map(|(name, value)| (name.clone(), value.clone())).collect();
-        content.extend(vector.and_then(|it| Some((PACKED_VECTOR.to_owned(), it.packed(item)?))));
-        Cow::Owned(content)
     }
 
     /// The key attributes of an entry, of table and index: a `LastEvaluatedKey`.

@@ -9,12 +9,15 @@
 //!
 //! Tested below.
 
+use std::borrow::Cow;
+
 use meridian_base::codec::DecodeError;
 use meridian_base::limits::SORT_KEY_BYTES_MAX;
 
 use crate::key::{escape, read_value, split_prefix, unescape, value_bytes};
 use crate::schema::{KeyAttribute, KeyError, KeyKind, KeySchema, check_index_value};
 use crate::value::{AttributeValue, Item};
+use crate::vector_index::{PACKED_VECTOR, VectorSpec};
 
 /// Which attributes an index shows.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -35,6 +38,25 @@ pub trait SecondaryIndex {
 
     /// What the index shows of an item, keys included; none when it shows all.
     fn shown(&self, table: &KeySchema) -> Option<Vec<String>>;
+
+    fn vector(&self) -> Option<&VectorSpec> {
+        None
+    }
+
+    /// The attributes that the entry of an item holds.
+    fn content<'i>(&self, table: &KeySchema, item: &'i Item) -> Cow<'i, Item> {
+        let (shown, vector) = (self.shown(table), self.vector());
+        if shown.is_none() && vector.is_none() {
+            return Cow::Borrowed(item);
+        }
+        let kept = item.iter().filter(|(name, _)| {
+            shown.as_ref().is_none_or(|shown| shown.contains(name))
+                && vector.is_none_or(|vector| vector.attribute != **name)
+        });
+        let mut content: Item = kept.map(|(name, value)| (name.clone(), value.clone())).collect();
+        content.extend(vector.and_then(|it| Some((PACKED_VECTOR.to_owned(), it.packed(item)?))));
+        Cow::Owned(content)
+    }
 }
 
 /// A local secondary index.

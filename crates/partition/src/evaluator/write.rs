@@ -217,9 +217,10 @@ impl Evaluator {
         let nothing = unchanged && (after.is_none() || !self.marks.is_global());
         let new = after.as_ref().and_then(|after| after.item.as_ref());
         let old = before.item.as_ref();
-        let units = |index| index::write_units(&self.spec.schema, index, key, old, new);
-        let local_units = self.spec.local.iter().map(|index| units(index)).collect();
-        let cost = |index| index::global_write_cost(&self.spec.schema, index, key, [old, new]);
+        let cost = |index: &dyn SecondaryIndex| {
+            index::write_cost(&self.spec.schema, index, key, [old, new])
+        };
+        let local_units = self.spec.local.iter().map(|index| cost(index)).collect();
         let global_units = self.global.iter().map(|(id, index)| (*id, cost(index))).collect();
         let expiry = self.expiry_move(old, new);
         let new_bytes = after.as_ref().map_or(0, |after| after.bytes);

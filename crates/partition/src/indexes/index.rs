@@ -17,9 +17,7 @@ use crate::record::{decode_item_record, item_of};
 use crate::request::Refusal;
 use meridian_base::limits::ITEM_BYTES_MAX;
 use meridian_model::local_index::item_of_entry;
-use meridian_model::{
-    GlobalIndex, Item, KeyError, KeySchema, LocalIndex, SecondaryIndex, item_bytes,
-};
+use meridian_model::{Item, KeyError, KeySchema, LocalIndex, SecondaryIndex, item_bytes};
 use meridian_storage::{Control, Range, View};
 
 const WRITE_UNIT_BYTES: usize = 1024;
@@ -44,31 +42,17 @@ pub fn check<'i>(
     })
 }
 
-/// What a write costs in an index, write capacity units (AWS: provisioned throughput considerations
-/// for local secondary indexes; the same for global ones).
-pub fn write_units(
+/// The cost of a write in an index: write capacity units, or `VectorWriteRequestBytes` for a vector index
+/// (AWS: provisioned throughput considerations for secondary indexes).
+pub fn write_cost(
     schema: &KeySchema,
     index: &dyn SecondaryIndex,
-    key: &[u8],
-    before: Option<&Item>,
-    after: Option<&Item>,
-) -> u32 {
-    let entry = |item: Option<&Item>| {
-        item.and_then(|item| Some((index.entry(key, item)?, projected(schema, index, item))))
-    };
-    change_cost(entry(before), entry(after), units)
-}
-
-/// The same for a global index. For a vector index, it is `VectorWriteRequestBytes`.
-pub fn global_write_cost(
-    schema: &KeySchema,
-    index: &GlobalIndex,
     key: &[u8],
     images: [Option<&Item>; 2],
 ) -> u32 {
     let [before, after] =
         images.map(|item| Some((index.entry(key, item?)?, index.content(schema, item?))));
-    change_cost(before, after, |content| match index.vector {
+    change_cost(before, after, |content| match index.vector() {
         None => units(content),
         Some(_) => {
             u32::try_from(item_bytes(content).max(VECTOR_WRITE_BYTES_MIN)).unwrap_or(u32::MAX)
@@ -109,21 +93,13 @@ pub fn are_too_large<'i>(
         return false;
     }
     let entries = local.filter(|index| index.entry(key, item).is_some());
-    let entries = entries.map(|index| item_bytes(&projected(schema, index, item)));
+    let entries = entries.map(|index| item_bytes(&index.content(schema, item)));
     bytes + entries.sum::<usize>() > ITEM_BYTES_MAX
-}
-
-/// The part of an item that an index shows.
-fn projected(schema: &KeySchema, index: &dyn SecondaryIndex, item: &Item) -> Item {
-    match index.shown(schema) {
-        None => item.clone(),
-        Some(names) => retained(item, &names),
-    }
 }
 
 /// The size of the part of an item that an index shows, bytes.
 pub fn projected_bytes(schema: &KeySchema, index: &dyn SecondaryIndex, item: &Item) -> u64 {
-    item_bytes(&projected(schema, index, item)) as u64
+    item_bytes(&index.content(schema, item)) as u64
 }
 
 /// The attributes of an item that are named.
