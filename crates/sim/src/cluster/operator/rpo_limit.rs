@@ -7,7 +7,7 @@ use crate::cluster::faults::Partition;
 use crate::cluster::hosts::host::Host;
 use crate::cluster::operator::session::Session;
 use crate::cluster::plan::REGIONS;
-use crate::cluster::properties::rpo_limit::BOUNDED;
+use crate::cluster::properties::rpo_limit::{BOUNDED, sample_waivers};
 use crate::cluster::record::event::Event;
 use crate::cluster::workload::client::{Client, Route};
 use crate::cluster::workload::global::{Told, put_new, wake};
@@ -128,6 +128,8 @@ async fn check_stop(world: &Arc<World>, region: usize, cause: &str, has_lasted: 
     let writes = BOUNDED
         .map(async |table| put_new(&mut Client::new(world, Route::Region(region)), table).await);
     let told = join_all(writes).await;
+    // A waiver may have begun since the monitor's last sample.
+    sample_waivers(world);
     // A node that was added meanwhile is neither cut off nor informed, and a wrong clock may have closed the future.
     let is_conclusive = has_lasted()
         && newest == newest_host()

@@ -20,9 +20,8 @@ fn is_alone(global: &GlobalState, region: usize, table: &str) -> bool {
     })
 }
 
-/// Checks the writes since the last call.
-pub fn check(world: &World) {
-    let Some(limit) = world.plan.rpo_limit else { return };
+/// Records the regions in which the limit is waived at present.
+pub fn sample_waivers(world: &World) {
     for host in world.hosts() {
         let Some(node) = host.node() else { continue };
         let (global, region) = (node.control.global_state(), node.control.region_state());
@@ -35,6 +34,12 @@ pub fn check(world: &World) {
             world.waivers.note(host.site.region);
         }
     }
+}
+
+/// Checks the writes since the last call.
+pub fn check(world: &World) {
+    let Some(limit) = world.plan.rpo_limit else { return };
+    sample_waivers(world);
     for exposure in world.changes.take_exposures() {
         if exposure.span_ms() > limit.ms() && !world.waivers.apply(exposure.site.region, rt::now())
         {
