@@ -270,22 +270,20 @@ impl Regions {
 
 #[async_trait]
 impl RegionGate for Regions {
-    async fn drained(&self, partition: PartitionId, freeze: &Freeze) {
+    async fn drained(&self, partition: PartitionId, freeze: &Freeze) -> bool {
         let target = freeze.target.number;
-        loop {
-            let arrived = self.hosting.partition(partition).is_none_or(|hosted| {
-                let acked =
-                    self.replication_progress.progress(partition, target).map(|known| known.acked);
-                let marks = hosted.replica.marks();
-                let stored = marks.cursors.get(&Consumer::Region(target)).copied();
-                let is_copied = !marks.cursors.contains_key(&Consumer::Copy(target));
-                is_copied && acked.max(stored).is_some_and(|position| position >= freeze.position)
-            });
-            if arrived {
-                return;
+        while let Some(marks) = self.hosting.partition(partition).map(|it| it.replica.marks())
+            && marks.freeze == Some(*freeze)
+        {
+            let acked = self.replication_progress.progress(partition, target).map(|it| it.acked);
+            let stored = marks.cursors.get(&Consumer::Region(target)).copied();
+            let is_copied = !marks.cursors.contains_key(&Consumer::Copy(target));
+            if is_copied && acked.max(stored).is_some_and(|position| position >= freeze.position) {
+                return true;
             }
             rt::sleep(POLL_INTERVAL).await;
         }
+        false
     }
 
     fn is_over(&self, table: TableId, freeze: &Freeze) -> bool {
@@ -306,7 +304,17 @@ impl RegionGate for Regions {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use meridian_base::{Hlc, Position};
     use std::sync::mpsc;
+
+    #[tokio::test]
+    async fn a_replica_that_has_moved_away_does_not_count_as_drained() {
+        let (_state, global) = channel::channel(Arc::default());
+        let regions = Regions::new("own".to_owned(), Arc::default(), global);
+        let target = RegionId { number: 2, incarnation: 0 };
+        let freeze = Freeze { epoch: 1, target, position: Position(1), closed: Hlc(1) };
+        assert!(!regions.drained(PartitionId(16), &freeze).await);
+    }
 
     #[test]
     fn reading_the_lost_regions_does_not_deadlock_with_a_change_of_state() {

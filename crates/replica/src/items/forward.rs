@@ -4,6 +4,8 @@
 //!
 //! - A request is forwarded only once the target region has everything that was written here, so no condition is
 //!   evaluated on stale state.
+//! - It is forwarded only once the freeze is applied. Until then, this region serves strong reads, and a new leader may
+//!   lack the freeze and accept writes.
 //! - It carries this region's fencing token, so the handover that thaws the partition stops it first.
 //!
 //! Tested by `cluster_tests/regions/handover.rs` of `meridian-node`.
@@ -27,8 +29,9 @@ use std::sync::Mutex;
 /// The state of the region's evacuation, as item requests need it.
 #[async_trait]
 pub trait RegionGate: Send + Sync {
-    /// Returns when the target region has everything that the frozen partition wrote.
-    async fn drained(&self, partition: PartitionId, freeze: &Freeze);
+    /// Returns when the target region has everything that the frozen partition wrote, or false if the freeze
+    /// ends or the replica is closed first.
+    async fn drained(&self, partition: PartitionId, freeze: &Freeze) -> bool;
 
     /// Whether the region serves again since a freeze, so that the partition is about to be thawed.
     fn is_over(&self, table: TableId, freeze: &Freeze) -> bool;
@@ -99,8 +102,14 @@ impl Items {
             _ if senders.is_some() => return Err(Refused::Moving(Hold::Drain)),
             _ => return Err(Refused::Retry),
         };
+        let Some(freeze) = hosted.replica.marks().freeze.filter(|it| it.epoch == freeze.epoch)
+        else {
+            return Err(Refused::Retry);
+        };
         let drained = self.gate.drained(hosted.spec.partition, &freeze);
-        if rt::timeout(REQUEST_TIMEOUT, drained).await.is_err() {
+        if !rt::timeout(REQUEST_TIMEOUT, drained).await.unwrap_or(false)
+            || self.gate.is_over(hosted.spec.table, &freeze)
+        {
             return Err(Refused::Retry);
         }
         let senders = senders.filter(|tokens| !tokens.is_empty());

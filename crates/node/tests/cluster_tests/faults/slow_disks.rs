@@ -1,7 +1,8 @@
 //! Nodes and regions whose disks hang or fill up, and what load balancers are told.
 
+use crate::cluster_tests::harness::hung_disk::HungDisk;
 use crate::cluster_tests::harness::region::{FREE_MIN, Region};
-use crate::cluster_tests::harness::testing::{Cluster, TIMEOUT, eventually, put, strong_get};
+use crate::cluster_tests::harness::testing::{Cluster, eventually, put, strong_get};
 use crate::cluster_tests::sleep::idle::fall_asleep;
 use crate::node::Node;
 use meridian_admin::Body;
@@ -9,26 +10,6 @@ use meridian_admin::notice::Notice;
 use meridian_control::health::{Cause, Condition, RegionHealth, Verdict};
 use meridian_replica::options::DataDir;
 use meridian_storage::EngineKind;
-use meridian_storage::fault::{Slowdown, set_slow};
-use std::path::PathBuf;
-use std::time::Instant;
-
-/// Blocks the syncs of a node until it is dropped.
-struct HungDisk(PathBuf);
-
-impl HungDisk {
-    fn of(node: &Node) -> HungDisk {
-        let DataDir::Path(dir) = &node.options.data else { panic!("the node has no disk") };
-        set_slow(dir, vec![Slowdown { delay: None, deadline: Instant::now() + 10 * TIMEOUT }]);
-        HungDisk(dir.clone())
-    }
-}
-
-impl Drop for HungDisk {
-    fn drop(&mut self) {
-        set_slow(&self.0, Vec::new());
-    }
-}
 
 fn leads(node: &Node) -> usize {
     node.hosting.groups().iter().filter(|group| group.leading().is_some()).count()

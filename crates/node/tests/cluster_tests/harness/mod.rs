@@ -4,5 +4,7 @@ pub(crate) mod accounts;
 pub(crate) mod faulty_store;
 pub(crate) mod fleet;
 pub(crate) mod handler;
+pub(crate) mod hung_disk;
 pub(crate) mod region;
+pub(crate) mod stale_routing;
 pub(crate) mod testing;

@@ -3,6 +3,7 @@
 use crate::cluster_tests::harness::accounts::{
     KEYS, Request, TABLES, add, balance, deposit, key, send, start, succeeds,
 };
+use crate::cluster_tests::harness::hung_disk::HungDisk;
 use crate::cluster_tests::harness::testing::{
     Cluster, answered, change, eventually, pause_replication, put, region_fault, strong_get,
 };
@@ -19,11 +20,16 @@ use meridian_control::global::{Command, RegionRecord, RegionStatus};
 use meridian_model::{AttributeValue, Key};
 use meridian_partition::transact::{Place, Transact, TransactId, TransactRef};
 use meridian_partition::{Action, Returns, Write};
+use meridian_replica::items::RegionGate;
 use meridian_replica::messages::items::ItemRequest;
 use meridian_replica::messages::regions::RegionsRequest;
+use meridian_replica::options::DataDir;
+use meridian_replica::partitions::hosting::HostedPartition;
+use meridian_replica::partitions::pipeline::Order;
 use meridian_wire::{ApiError, Operation};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
@@ -153,6 +159,58 @@ async fn a_failback_loses_no_forwarded_increment() {
         };
         assert_eq!(lost_during(&cluster, failback).await, 0);
     }
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_write_is_forwarded_before_its_freeze_is_committed() {
+    let dir = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start_with(2, |options| {
+        options.data = DataDir::Path(dir.path().join(options.node.to_string()));
+        options.partitions = 1;
+    });
+    let cluster = cluster.await;
+    cluster.make_table().await;
+    cluster.add_replica(2).await;
+    cluster.put(1, "k", "before").await;
+    cluster.shows(2, "k", "before").await;
+
+    let hosted = cluster.node(1).hosting.partitions().remove(0);
+    // The leader does not thaw a freeze of a future epoch.
+    let (epoch, target) = (record(&cluster).epoch + 1, cluster.node(2).region_id().unwrap());
+    let disk = HungDisk::of(cluster.node(1));
+    let observe = async {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        assert_eq!(hosted.replica.marks().freeze, None);
+        assert_eq!(cluster.get(2, "k").await.as_deref(), Some("before"));
+        drop(disk);
+    };
+    let freeze = answered(async || hosted.order(Order::Freeze { epoch, target }).await);
+    tokio::join!(biased; freeze, cluster.put(1, "k", "after"), observe);
+    cluster.shows(2, "k", "after").await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_write_that_was_held_until_an_abort_stays_in_its_region() {
+    let cluster = two_regions().await;
+    cluster.node(2).set_network_faults(&[pause_replication(2)]);
+    succeeds(&cluster, 1, &increment()).await;
+    drain(&cluster).await;
+    let node = cluster.node(1);
+    let written = |it: &Arc<HostedPartition>| {
+        let freeze = it.replica.marks().freeze.filter(|freeze| freeze.position > Position(0))?;
+        Some((it.spec.partition, freeze))
+    };
+    let (partition, freeze) = node.hosting.partitions().iter().find_map(written).unwrap();
+    let abort = async {
+        admin(&cluster, evacuate(true, false)).await;
+        succeeds(&cluster, 1, &increment()).await;
+        cluster.node(2).set_network_faults(&[]);
+    };
+    let (may_forward, ()) =
+        tokio::join!(node.replication.regions.drained(partition, &freeze), abort);
+    assert!(!may_forward);
     cluster.stop().await;
 }
 

@@ -2,27 +2,12 @@
 
 use super::conversion::undo;
 use super::{await_voters, convert, is_led_from, isolate, three_replicas};
+use crate::cluster_tests::harness::stale_routing::routing_by;
 use crate::cluster_tests::harness::testing::{answered, eventually};
-use crate::node::Node;
 use meridian_base::Position;
-use meridian_control::region::Catalog;
-use meridian_replica::control::control_client::ControlClient;
-use meridian_replica::items::Items;
 use meridian_replica::messages::items::ItemRequest;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use tokio::sync::watch;
-
-/// The node's request routing, with a catalog that never changes.
-fn routing_by(node: &Node, catalog: Arc<Catalog>) -> Items {
-    let (global, region) = (node.control.watch_global(), node.control.watch_region());
-    let (hosting, peers) = (node.hosting.clone(), node.peers.clone());
-    let catalog = watch::channel(catalog).1;
-    let control =
-        ControlClient::new(node.id(), hosting.clone(), peers.clone(), global, region, catalog);
-    let gate = node.replication.regions.clone();
-    Items::new(&node.options, hosting, peers, control, gate, Arc::default(), Arc::default())
-}
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_stream_is_read_in_its_own_region_while_the_catalog_lags_behind_a_conversion() {

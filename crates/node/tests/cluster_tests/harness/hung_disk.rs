@@ -1,0 +1,25 @@
+//! A disk whose syncs do not return.
+
+use crate::cluster_tests::harness::testing::TIMEOUT;
+use crate::node::Node;
+use meridian_replica::options::DataDir;
+use meridian_storage::fault::{Slowdown, set_slow};
+use std::path::PathBuf;
+use std::time::Instant;
+
+/// Blocks the syncs of a node until it is dropped.
+pub struct HungDisk(PathBuf);
+
+impl HungDisk {
+    pub fn of(node: &Node) -> HungDisk {
+        let DataDir::Path(dir) = &node.options.data else { panic!("the node has no disk") };
+        set_slow(dir, vec![Slowdown { delay: None, deadline: Instant::now() + 10 * TIMEOUT }]);
+        HungDisk(dir.clone())
+    }
+}
+
+impl Drop for HungDisk {
+    fn drop(&mut self) {
+        set_slow(&self.0, Vec::new());
+    }
+}

@@ -1,0 +1,19 @@
+//! Requests through a node whose catalog lags.
+
+use crate::node::Node;
+use meridian_control::region::Catalog;
+use meridian_replica::control::control_client::ControlClient;
+use meridian_replica::items::Items;
+use std::sync::Arc;
+use tokio::sync::watch;
+
+/// The node's request routing, with a catalog that never changes.
+pub fn routing_by(node: &Node, catalog: Arc<Catalog>) -> Items {
+    let (global, region) = (node.control.watch_global(), node.control.watch_region());
+    let (hosting, peers) = (node.hosting.clone(), node.peers.clone());
+    let catalog = watch::channel(catalog).1;
+    let control =
+        ControlClient::new(node.id(), hosting.clone(), peers.clone(), global, region, catalog);
+    let gate = node.replication.regions.clone();
+    Items::new(&node.options, hosting, peers, control, gate, Arc::default(), Arc::default())
+}
