@@ -33,6 +33,8 @@ pub(super) struct Return {
     pub(super) is_overridden: bool,
     /// The token comes from the state file.
     pub(super) is_resumed: bool,
+    /// The token comes from a record that this process has read.
+    is_renewed: bool,
     /// Since when a completed handover has covered the token.
     released_since: Option<Duration>,
 }
@@ -50,7 +52,7 @@ impl Return {
     pub(super) fn renew(&mut self) {
         let record = self.record.take();
         let token = record.as_ref().map_or(0, |record| record.epoch);
-        *self = Return { record, token, ..Return::default() };
+        *self = Return { is_renewed: record.is_some(), record, token, ..Return::default() };
     }
 }
 
@@ -227,13 +229,14 @@ impl RegionSelector {
             if would_return && now < since + self.policy.leave_after {
                 continue;
             }
-            // A router that has just started was not part of that handover.
-            let was_there = self.regions[at].last_ok.is_some();
+            // A router that has started without a token since the handover was not part of it.
+            let Return { is_resumed, is_renewed, .. } = self.regions[released].handover;
+            let took_part = is_resumed || is_renewed || self.regions[at].last_ok.is_some();
             self.regions[released].handover.renew();
-            if was_there && self.is_preferred(at) && self.refuses(at).is_none() {
+            if took_part && self.is_preferred(at) && self.refuses(at).is_none() {
                 self.declined_returns += 1;
             }
-            if was_there && would_return {
+            if took_part && would_return {
                 self.abandon(at, Reason::Silent);
                 let (from, to) = (at, self.current);
                 return Some(Move { from, to, reason: Reason::Silent, is_last_resort: false });

@@ -85,3 +85,17 @@ fn an_override_ends_for_every_region_once_an_outcome_is_read() {
     s.choice.handover_recorded("b", Handover { epoch: 1, ..Handover::default() });
     assert_eq!(s.tokens(), "a=5,b=1");
 }
+
+#[test]
+fn a_restarted_router_that_never_reached_the_restored_region_fails_over_again() {
+    for restarts_before_the_handover in [false, true] {
+        let mut s = away().restarted();
+        s.activate();
+        if restarts_before_the_handover {
+            s.handover(5, Some((4, true))).run(2_000, "bc");
+        }
+        s.restore("a", 2).handover(6, Some((5, true))).run(5_000, "bc");
+        assert_eq!((s.choice.declined_returns(), s.tokens().as_str()), (1, "a=6"));
+        assert_eq!((s.last_reason(), s.choice.notices().len()), (Reason::Silent, 1));
+    }
+}
