@@ -16,8 +16,11 @@ use async_trait::async_trait;
 use futures_util::FutureExt;
 use futures_util::future::join_all;
 use meridian_partition::layout;
-use meridian_partition::transact::{Decision, Transact, TransactAnswer, TransactRef, Unfinished};
+use meridian_partition::transact::{
+    Decision, Place, Transact, TransactAnswer, TransactRef, Unfinished,
+};
 use meridian_raft::rt;
+use meridian_replica::messages::items::{ItemAnswer, ItemRequest};
 use meridian_replica::partitions::hosting::HostedPartition;
 use meridian_replica::refused::ItemError;
 use meridian_replica::tasks::leader_tasks::{LeaderTask, Next};
@@ -114,12 +117,21 @@ impl Recovery {
         self.has_decisions || self.token_records != Remaining::Nothing
     }
 
-    /// Has every place do what it holds of a transaction that was committed here.
+    /// Sends a step to a partition that another node has named, and that this node's catalog may not show yet.
+    async fn send(&self, to: Place, step: Transact) -> Result<TransactAnswer, ItemError> {
+        let request = ItemRequest::Transact(Box::new(step));
+        match self.node.items.at_partition_confirmed(to.table, to.partition, &request).await? {
+            ItemAnswer::Transact(answer) => Ok(answer),
+            other => Err(other.unexpected()),
+        }
+    }
+
+    /// Resolves the intents of a transaction that was committed here.
     async fn finish(&self, committed: &Unfinished) -> Result<(), String> {
         let id = committed.id;
         for place in &committed.places {
             let step = Transact::Resolve(id, Some(committed.at_ms));
-            match self.node.transact_at(*place, step).await {
+            match self.send(*place, step).await {
                 Ok(_) | Err(ItemError::NoTable | ItemError::Moved) => {}
                 Err(error) => return Err(error.to_string()),
             }
@@ -128,13 +140,13 @@ impl Recovery {
         finished.map(|_| ()).map_err(|e| e.to_string())
     }
 
-    /// Asks a transaction's home how it was decided, which aborts it if it was not; does so here.
+    /// Resolves this partition's intents as the home partition has decided. An undecided transaction is aborted.
     async fn settle(&self, head: TransactRef) -> Result<(), String> {
-        let committed_ms = match self.node.transact_at(head.home, Transact::Abort(head)).await {
+        let committed_ms = match self.send(head.home, Transact::Abort(head)).await {
             Ok(TransactAnswer::Committed(at_ms)) => Some(at_ms),
             Ok(TransactAnswer::Aborted) => None,
             Ok(other) => return Err(format!("no decision: {other:?}")),
-            // Nobody will ever commit in a deleted table, and a parent is removed only without decisions.
+            // The decisions of a deleted table are lost, and a parent is removed only without decisions.
             Err(ItemError::NoTable | ItemError::Moved) => None,
             Err(error) => return Err(error.to_string()),
         };

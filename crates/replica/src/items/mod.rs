@@ -162,6 +162,25 @@ impl Items {
         self.to_leader(|catalog| record_of(catalog, table, partition), request, rt::now()).await
     }
 
+    /// As [`Items::at_partition`], for ids that do not come from this node's catalog. [`ItemError::NoTable`] and
+    /// [`ItemError::Moved`] are final, and never the effect of a catalog that lags.
+    #[boxed]
+    pub async fn at_partition_confirmed(
+        &self,
+        table: TableId,
+        partition: PartitionId,
+        request: &ItemRequest,
+    ) -> Result<ItemAnswer, ItemError> {
+        let answer = self.at_partition(table, partition, request).await;
+        if !matches!(answer, Err(ItemError::NoTable | ItemError::Moved)) {
+            return answer;
+        }
+        if !self.control.confirm_catalog().await {
+            return Err(ItemError::Unavailable);
+        }
+        self.at_partition(table, partition, request).await
+    }
+
     /// `waited` is the time that the request has spent in search of a leader.
     async fn attempt(
         &self,

@@ -65,12 +65,13 @@ impl Barrier {
         Barrier { queue, group, alone_in: Arc::new(AtomicU64::new(NO_TERM)) }
     }
 
-    /// As [`Barrier::pass`].
-    pub async fn pass_with(&self, urgency: Urgency) -> Result<(), Refused> {
-        if urgency == Urgency::Batched && self.group.batched_read_barrier().await {
-            return Ok(());
+    /// As [`Barrier::pass`], for a result that was computed in `term`. A round of a later term does not confirm it,
+    /// because another leader may have written in between.
+    pub async fn pass_in(&self, term: u64, urgency: Urgency) -> Result<(), Refused> {
+        if urgency == Urgency::Immediate || !self.group.batched_read_barrier().await {
+            self.pass().await?;
         }
-        self.pass().await
+        if self.group.leading() == Some(term) { Ok(()) } else { Err(Refused::Retry) }
     }
 
     /// Returns when this replica leads and has applied everything acknowledged before the call.

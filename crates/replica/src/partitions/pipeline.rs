@@ -417,7 +417,13 @@ impl Pipeline {
                 self.settle(evaluated, reply);
             }
             Work::Abandoned(began_ms, reply) => {
-                let _ = reply.send(Ok(self.options.evaluator.abandoned(began_ms)));
+                let evaluator = &self.options.evaluator;
+                let (outcome, after) = (evaluator.abandoned(began_ms), evaluator.pending());
+                if outcome.unfinished.is_empty() || after.is_none() {
+                    return drop(reply.send(Ok(outcome)));
+                }
+                // A decision that is still in flight may be lost, so no participant may act on it yet.
+                self.settle(Ok(Evaluated::Answer { outcome, after }), reply);
             }
             Work::IndexBatch(feed, reply) => {
                 let evaluated = self.options.evaluator.feed(feed);
@@ -543,9 +549,12 @@ impl Pipeline {
         if after == Some(self.options.evaluator.open_sequence()) {
             return self.answers.add(reply, outcome);
         }
+        let State::Leading { term } = self.state else {
+            return drop(reply.send(Err(Refused::Retry)));
+        };
         let after = after.map(|sequence| Settled { incarnation: self.incarnation, sequence });
         let (barrier, settled) = (self.options.barrier.clone(), self.settled.subscribe());
-        rt::spawn(settle_later(barrier, urgency, settled, after, outcome, reply));
+        rt::spawn(settle_later(barrier, term, urgency, settled, after, outcome, reply));
     }
 }
 

@@ -3,10 +3,14 @@
 use crate::backend::CATALOG_TIMEOUT;
 use crate::cluster_tests::harness::accounts::{key, send_to};
 use crate::cluster_tests::harness::region::Region;
-use crate::cluster_tests::harness::testing::{answered, change, definition, eventually};
+use crate::cluster_tests::harness::stale_routing::routing_by;
+use crate::cluster_tests::harness::testing::{Cluster, answered, change, definition, eventually};
 use meridian_admin::fault::{Fault, FaultKind, Target};
 use meridian_api::backend::Backend;
-use meridian_base::GroupId;
+use meridian_base::{GroupId, PartitionId, TableId};
+use meridian_partition::transact::{Transact, TransactId};
+use meridian_replica::messages::items::ItemRequest;
+use meridian_replica::refused::ItemError;
 use meridian_storage::EngineKind;
 use meridian_wire::{ApiError, Operation};
 use std::time::Instant;
@@ -33,4 +37,23 @@ async fn a_node_whose_catalog_lags_does_not_deny_a_new_table() {
     assert!(matches!(result, Err(ApiError::ResourceNotFound(_))), "{result:?}");
     drop(group);
     region.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn recovery_does_not_take_a_new_table_for_a_deleted_one() {
+    let cluster = Cluster::start(1).await;
+    let node = cluster.node(1);
+    let lagging = routing_by(node, node.catalog());
+    cluster.make_table().await;
+    let table = node.table("t").unwrap();
+    let resolve = ItemRequest::Transact(Box::new(Transact::Resolve(TransactId(1), None)));
+    let answer = lagging.at_partition_confirmed(table.id, table.partitions[0], &resolve).await;
+    assert!(matches!(answer, Err(ItemError::Unavailable)), "{answer:?}");
+    eventually("a confirmed catalog denies a table", async || {
+        let answer = node.items.at_partition_confirmed(TableId(9), PartitionId(9), &resolve).await;
+        matches!(answer, Err(ItemError::NoTable))
+    })
+    .await;
+    drop(lagging);
+    cluster.stop().await;
 }

@@ -2,8 +2,9 @@
 //! simulation checks them under load and faults.
 
 use crate::cluster_tests::backup::archive::{latest_ms, restore};
+use crate::cluster_tests::harness::hung_disk::HungDisk;
 use crate::cluster_tests::harness::region::{FREE_MIN, Region};
-use crate::cluster_tests::harness::testing::{answered, eventually, set_recovery};
+use crate::cluster_tests::harness::testing::{Cluster, answered, eventually, set_recovery};
 use crate::node::Node;
 use meridian_api::backend::Backend;
 use meridian_api::transactions::transact::{
@@ -14,8 +15,12 @@ use meridian_expression::{Condition, ExpressionKind, Placeholders, Update};
 use meridian_model::{AttributeValue, Item, Key, Number};
 use meridian_partition::transact::{Place, Transact, TransactAnswer, TransactId, TransactRef};
 use meridian_partition::{Action, ChangeRecord, ReadLimits, Returns, Write, read_changes};
+use meridian_replica::options::DataDir;
+use meridian_replica::partitions::barrier::Urgency;
+use meridian_replica::partitions::hosting::HostedPartition;
 use meridian_storage::EngineKind;
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -260,4 +265,47 @@ async fn what_a_coordinator_leaves_behind_is_finished_even_on_full_disks() {
         }
     }
     region.stop().await;
+}
+
+/// One node with a disk, and the only partition of its table.
+async fn single_partition(dir: &Path) -> (Cluster, Arc<HostedPartition>) {
+    let cluster = Cluster::start_with(1, |options| {
+        options.data = DataDir::Path(dir.join("node"));
+        options.partitions = 1;
+    });
+    let cluster = cluster.await;
+    cluster.make_table().await;
+    cluster.put(1, "k", "v").await;
+    let hosted = cluster.node(1).hosting.partitions().remove(0);
+    (cluster, hosted)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn recovery_sees_no_decision_before_it_is_committed() {
+    let dir = tempfile::tempdir().unwrap();
+    let (cluster, hosted) = single_partition(dir.path()).await;
+    let home = Place { table: hosted.spec.table, partition: hosted.spec.partition };
+    let head = TransactRef { id: TransactId(1), home, began_ms: cluster.node(1).now_ms() };
+    let disk = HungDisk::of(cluster.node(1));
+    let observe = async {
+        let listed = tokio::time::timeout(Duration::from_secs(1), hosted.abandoned(u64::MAX)).await;
+        assert!(!matches!(&listed, Ok(Ok(left)) if !left.unfinished.is_empty()), "{listed:?}");
+        drop(disk);
+    };
+    let commit = hosted.transact(Transact::Commit(head, None, vec![home], head.began_ms));
+    let (committed, ()) = tokio::join!(biased; commit, observe);
+    assert!(matches!(committed, Ok(TransactAnswer::Committed(_))), "{committed:?}");
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_result_is_confirmed_only_in_the_term_that_computed_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let (cluster, hosted) = single_partition(dir.path()).await;
+    let term = hosted.group.leading().unwrap();
+    for urgency in [Urgency::Immediate, Urgency::Batched] {
+        answered(async || hosted.barrier.pass_in(term, urgency).await).await;
+        assert!(hosted.barrier.pass_in(term - 1, urgency).await.is_err());
+    }
+    cluster.stop().await;
 }

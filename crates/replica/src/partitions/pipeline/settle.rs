@@ -34,16 +34,17 @@ impl Answers {
     }
 }
 
-/// Answers once leadership was confirmed and the decision depended on, if any, is applied.
+/// Responds once the leadership in `term` is confirmed and the decision depended on, if any, is applied.
 pub async fn settle_later<T>(
     barrier: Barrier,
+    term: u64,
     urgency: Urgency,
     mut settled: watch::Receiver<Settled>,
     after: Option<Settled>,
     outcome: T,
     reply: Reply<T>,
 ) {
-    if let Err(refused) = barrier.pass_with(urgency).await {
+    if let Err(refused) = barrier.pass_in(term, urgency).await {
         let _ = reply.send(Err(refused));
         return;
     }
