@@ -32,7 +32,7 @@ const SIMULATION_INTERVAL: Duration = Duration::from_secs(4 * 60);
 const REGRESSION_SEEDS: &str = "32,110,114,117,277,3020,3058,4015,20525,30802,50022,60012,70457,\
     70846,72043,72059,80409,90449,102877,103631,103681,107240,111685,114081,133667,190019,191008,\
     230012,233671,265610,400020,610026,630107,720381,760110,9300026,9400035,9800145,9800170,\
-    30001826";
+    30001826,30006297,30007905,30008279,40001127,40001353,40001993";
 /// How long the search for the cluster simulation's planted bugs usually takes.
 const SEARCH_TIME: Duration = Duration::from_secs(6 * 60);
 /// A shorter soak skips that search and those seeds.

@@ -15,6 +15,8 @@ use meridian_archive::MasterKey;
 use meridian_backup::archive::{ArchiveOptions, Vault};
 use meridian_base::NodeId;
 use meridian_control::NodeAddresses;
+use meridian_control::global::GlobalState;
+use meridian_control::region::RegionState;
 use meridian_node::{Node, NodeOptions};
 use meridian_raft::rt;
 use meridian_replica::options::{DataDir, Options, PREDECESSOR_SILENCE, ROLLBACK_CHECK_TIMEOUT};
@@ -34,11 +36,19 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 /// The free space below which a node is short of disk.
 const RESERVE_BYTES: u64 = 1 << 20;
 
+type ControlStates = (Arc<GlobalState>, Arc<RegionState>);
+
+fn control_states(node: &Node) -> ControlStates {
+    (node.control.global_state(), node.control.region_state())
+}
+
 struct State {
     disks: Disks,
     /// The latest process, until its end has been applied to the disks.
     life: Option<Arc<Lifeline>>,
     node: Option<Arc<Node>>,
+    /// The last states of the processes that have ended since the previous sample.
+    unsampled: Vec<ControlStates>,
     starts: u64,
     /// The number of faults that keep it from restarting.
     holds: u32,
@@ -73,6 +83,7 @@ impl Host {
             disks: Disks::empty(),
             life: None,
             node: None,
+            unsampled: Vec::new(),
             starts: 0,
             holds: 0,
             fuse: None,
@@ -94,6 +105,13 @@ impl Host {
     /// Its node, from the end of its startup until its process ends.
     pub fn node(&self) -> Option<Arc<Node>> {
         self.life().and(self.state().node.clone())
+    }
+
+    /// The latest control states of each process that has run since the previous call.
+    pub fn sample_control_states(&self) -> Vec<ControlStates> {
+        let mut state = self.state();
+        let current = state.node.as_deref().map(control_states);
+        state.unsampled.drain(..).chain(current).collect()
     }
 
     /// What a health probe would find.
@@ -153,6 +171,8 @@ impl Host {
         if let Some(life) = state.life.take() {
             life.die();
         }
+        let last = state.node.as_deref().map(control_states);
+        state.unsampled.extend(last);
         (state.node, state.is_paused) = (None, false);
         let State { disks, dice, .. } = &mut *state;
         disks.outlive_process(is_power_loss, dice);

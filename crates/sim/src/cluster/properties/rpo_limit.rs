@@ -20,18 +20,19 @@ fn is_alone(global: &GlobalState, region: usize, table: &str) -> bool {
     })
 }
 
-/// Records the regions in which the limit is waived at present.
+/// Records the regions in which the limit is waived, or was until a process ended since the previous sample.
 pub fn sample_waivers(world: &World) {
     for host in world.hosts() {
-        let Some(node) = host.node() else { continue };
-        let (global, region) = (node.control.global_state(), node.control.region_state());
-        let is_regional = |table: &str| {
-            !global.tables().contains_key(table)
-                && region.tables().get(table).is_some_and(|it| it.global.is_none())
-        };
-        let is_unbounded = |it: &&str| is_alone(&global, host.site.region, it) || is_regional(it);
-        if world.lacks_rpo_limit.load(Relaxed) || BOUNDED.iter().any(is_unbounded) {
-            world.waivers.note(host.site.region);
+        for (global, region) in host.sample_control_states() {
+            let is_regional = |table: &str| {
+                !global.tables().contains_key(table)
+                    && region.tables().get(table).is_some_and(|it| it.global.is_none())
+            };
+            let is_unbounded =
+                |it: &&str| is_alone(&global, host.site.region, it) || is_regional(it);
+            if world.lacks_rpo_limit.load(Relaxed) || BOUNDED.iter().any(is_unbounded) {
+                world.waivers.note(host.site.region);
+            }
         }
     }
 }
