@@ -106,7 +106,8 @@ impl Tester<'_> {
         let room = rooms.values().try_fold(0u64, |sum, room| Some(sum.saturating_add((*room)?)));
         let needed = test.backup.bytes.saturating_mul(DISK_BYTES_PER_BYTE);
         if let Some(room) = room.filter(|room| *room < needed) {
-            return Err(AdminError::Refused(format!(
+            // The sum omits the nodes that did not respond, and space may be freed.
+            return Err(unavailable(format!(
                 "the scratch table needs {needed} bytes of disk space, and the region has {room}"
             )));
         }

@@ -2,7 +2,7 @@
 
 use crate::cluster_tests::backup::vaults::{backups, cluster, copies, fill};
 use crate::cluster_tests::harness::faulty_store::FaultyStore;
-use crate::cluster_tests::harness::region::Region;
+use crate::cluster_tests::harness::region::{FREE_MIN, Region};
 use crate::cluster_tests::harness::testing::{answered, eventually};
 use crate::node::Node;
 use meridian_admin::Body;
@@ -12,6 +12,7 @@ use meridian_admin::types::{
 };
 use meridian_api::backend::Backend;
 use meridian_control::time::iso_label;
+use meridian_replica::health::observe::{Scope, observe_region};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -165,5 +166,30 @@ async fn a_restore_test_that_two_leaders_begin_passes() {
     })
     .await;
     drop(testers);
+    region.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restore_test_waits_for_disk_space() {
+    let region = cluster(7, &Arc::new(FaultyStore::new())).await;
+    let node = region.node(1);
+    fill(node).await;
+    let plan = plan(node, 7);
+    let plan = BackupPlan { restore_test: plan.schedules.first().cloned(), ..plan };
+    answered(async || node.call(apply(&plan, false)).await).await;
+    (1..=3).for_each(|id| region.set_free(id, FREE_MIN + 1));
+    eventually("no node has room", async || {
+        observe_region(node, &Scope::All).await.room_bytes.into_values().eq([Some(1); 3])
+    })
+    .await;
+    region.pass(DAY_MS).await;
+    eventually("the test waits", async || {
+        assert_eq!(protection(node).await.restore_test_error, None);
+        let tasks = region.node(region.region_leader().await).call(AdminCall::Tasks).await;
+        tasks.is_ok_and(|tasks| tasks.to_string().contains("the scratch table needs"))
+    })
+    .await;
+    (1..=3).for_each(|id| region.set_free(id, 1_000 * FREE_MIN));
+    eventually("the test passes", async || protection(node).await.restore_ms.is_some()).await;
     region.stop().await;
 }
