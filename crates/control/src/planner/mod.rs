@@ -134,6 +134,8 @@ pub struct View<'a> {
     pub silent_ms: BTreeMap<NodeId, u64>,
     /// Nodes that are short of disk, evicted, or whose clock is wrong: they get nothing new and no leaderships.
     pub held_back: BTreeSet<NodeId>,
+    /// Nodes that may not have joined the cluster yet. They get no vote in a new partition.
+    pub unconfirmed: BTreeSet<NodeId>,
     /// What the leader of each partition says. Partitions without a leader are missing.
     pub groups: BTreeMap<PartitionId, Observed>,
     /// The moves that have stalled, by partition and target node: see [`Stalls`].

@@ -172,6 +172,7 @@ impl Model {
             state: &self.region.state,
             silent_ms: self.silent_ms.clone(),
             held_back: self.held_back.clone(),
+            unconfirmed: BTreeSet::new(),
             groups: self.groups.iter().filter_map(observed).collect(),
             stalled: BTreeSet::new(),
             limits: self.limits,

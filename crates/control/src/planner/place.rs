@@ -4,7 +4,7 @@
 //!
 //! - A new partition has min(replicas, eligible nodes) replicas on different nodes. A majority of
 //!   them, including the first leader, are live and have free disk space. A dead node is eligible
-//!   only as the third.
+//!   only as the third, and an unconfirmed one never.
 //!
 //! Tested by `planner/tests.rs`.
 
@@ -68,8 +68,12 @@ fn place_partition(
     range: &KeyRange,
 ) -> Result<PartitionPlacement, PlaceError> {
     let mut voters = BTreeSet::new();
+    let is_confirmed = |node: &NodeId| !view.unconfirmed.contains(node);
     while voters.len() < view.limits.replicas {
-        let Some(node) = best(view, loads, None, view.fit_nodes(), &voters) else { break };
+        let Some(node) = best(view, loads, None, view.fit_nodes().filter(is_confirmed), &voters)
+        else {
+            break;
+        };
         voters.insert(node);
     }
     if !has_quorum(&voters, |node| view.takes_more(node)) {
@@ -78,7 +82,7 @@ fn place_partition(
     // A dead node as the third voter costs nothing, and lets the group form if it returns and another is lost.
     if voters.len() == 2 && view.limits.replicas > 2 {
         let dead = view.state.nodes().keys().copied().filter(|node| view.takes_replicas(*node));
-        voters.extend(best(view, loads, None, dead, &voters));
+        voters.extend(best(view, loads, None, dead.filter(is_confirmed), &voters));
     }
     let able = voters.iter().copied().filter(|node| view.takes_more(*node));
     // Among equals the last one leads, so that a region's first node, which often leads the control

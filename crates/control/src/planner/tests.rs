@@ -593,7 +593,15 @@ fn place_table_total(state: &RegionState) -> usize {
     let limits = Limits::default();
     let held_back = BTreeSet::new();
     let (groups, stalled) = (BTreeMap::new(), BTreeSet::new());
-    let view =
-        View { state, silent_ms, held_back, groups, stalled, usage: Usage::default(), limits };
+    let view = View {
+        state,
+        silent_ms,
+        held_back,
+        unconfirmed: BTreeSet::new(),
+        groups,
+        stalled,
+        usage: Usage::default(),
+        limits,
+    };
     place_table(&view, &[KeyRange::full()]).unwrap()[0].voters.len()
 }

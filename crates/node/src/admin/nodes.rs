@@ -114,10 +114,7 @@ impl Node {
 
     /// Whether a node votes in a group, or has an incarnation that an empty data directory lacks.
     fn needs_its_data(&self, node: NodeId) -> bool {
-        let state = self.control.region_state();
-        state.partitions().values().any(|one| one.replicas.voters.contains(&node))
-            || self.voted_group(node).is_some()
-            || self.identity.latest_incarnation(node) > 0
+        self.has_vote(node) || self.identity.latest_incarnation(node) > 0
     }
 
     /// Refuses a node that must not be registered. Its version and its data may have changed since it called.

@@ -14,7 +14,7 @@ use meridian_base::{GroupId, NodeId};
 use meridian_control::NodeState;
 use meridian_control::node::{Intent, Lifecycle};
 use meridian_control::region::Command;
-use meridian_raft::{Group, rt};
+use meridian_raft::rt;
 use meridian_replica::errors::refused;
 use meridian_replica::identity::BootstrapNode;
 use std::sync::Arc;
@@ -130,12 +130,5 @@ impl Node {
             return Some(format!("replicas of {held} partitions"));
         }
         self.voted_group(node).map(|group| format!("a vote in the {group} group"))
-    }
-
-    /// A control group in which a node votes.
-    pub(crate) fn voted_group(&self, node: NodeId) -> Option<GroupId> {
-        let votes = |group: &Group| group.status().configs.iter().any(|c| c.contains(&node));
-        let groups = [self.hosting.group(GroupId::Region), self.hosting.global()].into_iter();
-        groups.flatten().find(votes).map(|group| group.id())
     }
 }

@@ -188,8 +188,9 @@ async fn plan_region(
     if state.region().is_none() {
         return false;
     }
-    let Seen { groups: observed, mut held_back, room_bytes, .. } =
-        observe_region(node, &if is_whole { Scope::All } else { unsettled(state) }).await;
+    let seen = observe_region(node, &if is_whole { Scope::All } else { unsettled(state) }).await;
+    let unconfirmed = node.unconfirmed_members(state, &seen);
+    let Seen { groups: observed, mut held_back, room_bytes, .. } = seen;
     held_back.extend(node.performance.evicted());
     let mut groups: BTreeMap<PartitionId, Observed> = BTreeMap::new();
     let mut own = None;
@@ -202,8 +203,16 @@ async fn plan_region(
     }
     let (limits, silent_ms, stalled) = (planner_limits(node), silent_ms(node), BTreeSet::new());
     let usage = Usage::default();
-    let mut view =
-        View { state, silent_ms: silent_ms.clone(), held_back, groups, stalled, usage, limits };
+    let mut view = View {
+        state,
+        silent_ms: silent_ms.clone(),
+        held_back,
+        unconfirmed,
+        groups,
+        stalled,
+        usage,
+        limits,
+    };
     if is_whole {
         let is_missing =
             |id: NodeId| is_live(&silent_ms, id, &limits) && !room_bytes.contains_key(&id);

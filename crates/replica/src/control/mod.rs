@@ -5,3 +5,4 @@ pub mod control_client;
 pub mod control_machine;
 pub mod table_size;
 pub mod tables;
+mod votes;

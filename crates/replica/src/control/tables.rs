@@ -98,13 +98,14 @@ impl NodeContext {
     pub async fn placement(&self, ranges: &[KeyRange]) -> Option<Vec<PartitionPlacement>> {
         let state = self.control.region_state();
         let seen = observe_region(self, &Scope::Some(Vec::new())).await;
-        // An empty process counts as dead: once it is a voter, `node add` must refuse it.
+        // An empty process counts towards no majority.
         let mut silent_ms = silent_ms(self);
         silent_ms.extend(seen.without_cluster.iter().map(|node| (*node, u64::MAX)));
         let mut view = View {
             state: &state,
             silent_ms,
             held_back: seen.held_back.iter().copied().chain(self.performance.evicted()).collect(),
+            unconfirmed: self.unconfirmed_members(&state, &seen),
             groups: BTreeMap::new(),
             stalled: Default::default(),
             usage: Default::default(),

@@ -1,13 +1,17 @@
 //! What a node tells clients while it cannot know the tables and the access keys of its cluster.
 
 use crate::cluster_tests::harness::fleet::Fleet;
-use crate::cluster_tests::harness::testing::{TIMEOUT, answered, definition, eventually};
+use crate::cluster_tests::harness::testing::{
+    TIMEOUT, answered, definition, eventually, make_table,
+};
+use crate::cluster_tests::tables::indexes::{added, update};
 use crate::membership::bootstrap;
 use crate::node::Node;
 use meridian_admin::backend::{AdminBackend, AdminCall, IdentityCall};
 use meridian_api::RequestContext;
 use meridian_api::backend::Backend;
 use meridian_control::identities::{Change, Holder, Kind};
+use meridian_control::region::Command;
 use meridian_raft::rt;
 use meridian_replica::health::observe::{Scope, observe_region};
 use std::collections::BTreeSet;
@@ -130,5 +134,28 @@ async fn a_new_table_avoids_a_node_whose_addition_was_interrupted() {
     .await;
     answered(async || member.node_add(4).await).await;
     fleet.is_ready().await;
+    fleet.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_uninvited_node_gets_no_vote_although_it_is_active() {
+    let mut fleet = Fleet::bootstrap(&[1, 2]).await;
+    fleet.start(3, &[1]).await;
+    let (node, new) = (fleet.node(3).id(), fleet.node(3).founder());
+    // Below feature level 3, an addition that is interrupted before the invitation leaves these records.
+    let register = bootstrap::upsert_command(node, &new);
+    let join = Command::JoinNode { node, zone: new.zone, addresses: new.addresses };
+    answered(async || fleet.node(1).control.region(&join).await).await.unwrap();
+    answered(async || fleet.node(1).control.global(&register).await).await.unwrap();
+    make_table(fleet.node(1)).await;
+    fleet.stop_node(3).await;
+    update(fleet.node(1), &added("by-v")).await;
+    eventually("the index is placed", async || {
+        fleet.node(1).table("t").unwrap().index("by-v").is_some()
+    })
+    .await;
+    assert!(!fleet.node(1).has_vote(node));
+    fleet.add(3).await;
+    fleet.has_three_voters().await;
     fleet.stop().await;
 }
