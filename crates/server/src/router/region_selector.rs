@@ -256,6 +256,7 @@ impl RegionSelector {
         for region in &mut self.regions {
             // A probe may have succeeded since the stall ended.
             region.last_ok = region.last_ok.map(|last| now.min(last + pause));
+            region.handover.discount_stall(pause, now);
         }
     }
 

@@ -49,6 +49,10 @@ impl Return {
         completed.is_some_and(|completed| completed.epoch >= self.token)
     }
 
+    pub(super) fn discount_stall(&mut self, pause: Duration, now: Duration) {
+        self.released_since = self.released_since.map(|since| now.min(since + pause));
+    }
+
     pub(super) fn renew(&mut self) {
         let record = self.record.take();
         let token = record.as_ref().map_or(0, |record| record.epoch);
@@ -226,12 +230,15 @@ impl RegionSelector {
             }
             let since = *self.regions[released].handover.released_since.get_or_insert(now);
             let would_return = self.would_return(at, now);
-            if would_return && now < since + self.policy.leave_after {
+            // The first probe of a process also needs a new connection.
+            let has_responded = self.regions[at].last_ok.is_some();
+            let timeout = self.policy.leave_after * if has_responded { 1 } else { 2 };
+            if would_return && now < since + timeout {
                 continue;
             }
             // A router that has started without a token since the handover was not part of it.
             let Return { is_resumed, is_renewed, .. } = self.regions[released].handover;
-            let took_part = is_resumed || is_renewed || self.regions[at].last_ok.is_some();
+            let took_part = is_resumed || is_renewed || has_responded;
             self.regions[released].handover.renew();
             if took_part && self.is_preferred(at) && self.refuses(at).is_none() {
                 self.declined_returns += 1;

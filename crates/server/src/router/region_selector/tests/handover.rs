@@ -99,3 +99,13 @@ fn a_restarted_router_that_never_reached_the_restored_region_fails_over_again() 
         assert_eq!((s.last_reason(), s.choice.notices().len()), (Reason::Silent, 1));
     }
 }
+
+#[test]
+fn a_slow_first_probe_or_a_stall_does_not_abandon_the_restored_region() {
+    let mut s = away().restarted();
+    s.activate().restore("a", 2).handover(6, Some((5, true))).run(1_500, "bc");
+    s.now += 5_000;
+    s.choice.discount_stall(ms(5_000), ms(s.now));
+    assert_eq!(s.run(6_700, "bc").run(7_000, "abc").moved(), [(6_800, "a")]);
+    assert_eq!(s.choice.declined_returns(), 0);
+}
