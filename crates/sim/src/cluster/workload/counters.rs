@@ -11,7 +11,7 @@ use crate::cluster::workload::tables::{self, ITEMS};
 use crate::cluster::world::World;
 use futures_util::future::join_all;
 use meridian_control::feature_level::Feature;
-use meridian_control::global::RegionStatus;
+use meridian_control::global::{GlobalState, RegionStatus};
 use meridian_wire::Operation;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -41,6 +41,15 @@ fn unplanned(world: &World) -> u64 {
     UNPLANNED.iter().filter_map(|event| counts.get(event)).sum()
 }
 
+/// Whether a return without a proof may still be in progress: nodes that have not applied it forward requests unfenced.
+fn is_returning_unproven(world: &World, region: usize) -> bool {
+    let epoch = |global: Arc<GlobalState>| global.regions().get(REGIONS[region]).map(|it| it.epoch);
+    let latest = world.global().and_then(epoch);
+    let mut nodes = world.hosts_of(region).into_iter().filter_map(|host| host.node());
+    world.journal.has_occurred(Event::HandoverOverridden)
+        && nodes.any(|node| epoch(node.control.global_state()) < latest)
+}
+
 pub async fn run(world: Arc<World>) {
     let mut waiting = Client::new(&world, Route::Router);
     let mut has_handovers = world.plan.feature_level.allows(Feature::Handovers);
@@ -54,6 +63,9 @@ pub async fn run(world: Arc<World>) {
             continue;
         }
         let Some(region) = world.routers.common_region().filter(is_active) else { continue };
+        if is_returning_unproven(&world, region) {
+            continue;
+        }
         let (counter, before) = (Counter::new(&world, ITEMS, "counters"), unplanned(&world));
         world.journal.note(format_args!("counter {} begins in {}", counter.key, REGIONS[region]));
         let is_valid = || unplanned(&world) == before;
