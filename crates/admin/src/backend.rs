@@ -12,7 +12,7 @@ use crate::error::{ErrorCode, ErrorResponse};
 use crate::notice::Notices;
 use crate::types::{
     ApplyPlanRequest, BackupPlan, CopyBackupRequest, CreateTriggerRequest, DeleteTriggerRequest,
-    MoveRequest, ShareReadsRequest, UpdateTriggerRequest,
+    MoveRequest, ShareReadsRequest, TableSplitRequest, UpdateTriggerRequest,
 };
 use async_trait::async_trait;
 use meridian_control::global::operations::Selection;
@@ -297,6 +297,7 @@ pub enum AdminCall {
         table: String,
         partition: u64,
     },
+    TableSplit(TableSplitRequest),
     /// The progress and results of the region's background comparisons.
     Comparisons {
         keys: bool,
@@ -371,6 +372,7 @@ impl AdminCall {
             | AdminCall::TableMove(_)
             | AdminCall::TableShareReads(_)
             | AdminCall::PartitionSplit { .. }
+            | AdminCall::TableSplit(_)
             | AdminCall::ClusterInit { .. }
             | AdminCall::FinalizeUpgrade
             | AdminCall::RegionFail { .. }

@@ -163,6 +163,8 @@ routes! {
     post_notices(): POST "/admin/notices", Notices => Empty;
     /// Splits a partition, and returns when its children serve requests.
     split_partition(): POST "/admin/partition/split", SplitRequest => Split;
+    /// Starts or follows the split of every partition of a table. Requires feature level 3.
+    split_table(): POST "/admin/table/split", TableSplitRequest => TableSplit;
     /// The progress and results of the background comparisons of the node's region.
     comparisons(): GET "/admin/comparisons", ComparisonsQuery => Comparisons;
     /// Makes the comparisons of the node's region due now.

@@ -548,3 +548,30 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn a_table_split_and_a_closing_table_match_their_samples() {
+    use region::{Command, TableSplitChange};
+    let mut region = region::tests::Region::with_nodes(3);
+    let table = region.active_table("t");
+    let split = |change| Command::TableSplit { table, number: 1, change };
+    let delete = Command::DeleteTable { name: "t".into(), force: false, backup: None };
+    let commands = [
+        split(TableSplitChange::Start { at_ms: 5 }),
+        split(TableSplitChange::End { at_ms: 6, outcome: global::operations::Outcome::Cancelled }),
+        split(TableSplitChange::Acknowledge),
+        Command::AtRevision { revision: 1, command: Box::new(delete) },
+    ];
+    commands.iter().for_each(|command| _ = region.done(command.clone()));
+    assert!(region.state.tables()["t"].is_closing);
+    check(
+        "table-split-commands-1",
+        include_bytes!("../samples/table-split-commands-1.bin"),
+        &commands,
+    );
+    check(
+        "table-split-state-1",
+        include_bytes!("../samples/table-split-state-1.bin"),
+        &[region.state],
+    );
+}

@@ -2,13 +2,13 @@
 //!
 //! Tested by `samples.rs`.
 
-use super::{Consistency, PartitionState, ReplicaState, TableState};
+use super::{Consistency, OperationState, PartitionState, ReplicaState, TableState};
 use crate::body::{requests, responses};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-requests!(SplitRequest, SetRpoRequest, SwapRequest, DropRequest);
-responses!(Tables, Partitions, Replicas, Split, RpoLimitSet, Swapped, Dropped);
+requests!(SplitRequest, TableSplitRequest, SetRpoRequest, SwapRequest, DropRequest);
+responses!(Tables, Partitions, Replicas, Split, TableSplit, RpoLimitSet, Swapped, Dropped);
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
@@ -121,6 +121,30 @@ pub struct SplitRequest {
 pub struct Split {
     pub partition: u64,
     pub children: Vec<u64>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct TableSplitRequest {
+    pub table: String,
+    /// The split to wait for, for up to a second. If absent, one starts, unless one is running or has completed
+    /// unacknowledged within a day.
+    pub number: Option<u64>,
+    /// Confirms that the outcome of `number` was received.
+    #[serde(default)]
+    pub acknowledge: bool,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct TableSplit {
+    pub number: u64,
+    pub state: OperationState,
+    /// Why it failed.
+    pub failure: Option<String>,
+    pub splits: Vec<Split>,
+    /// The partitions that are not split yet.
+    pub pending: Vec<u64>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -135,6 +135,9 @@ impl RegionState {
             Command::IndexFilled { index, partition } => self.index_filled(*index, *partition),
             Command::ChangeOwn { name, change, at_ms } => self.change_own(name, change, *at_ms),
             Command::SetGlobal { table, global } => self.set_global(*table, global.as_ref()),
+            Command::TableSplit { table, number, change } => {
+                self.change_table_split(*table, *number, change)
+            }
             Command::RollShards(rollover) => self.roll_shards(*rollover),
             Command::Kinesis { table, change } => self.change_kinesis(*table, change),
             Command::Run(command) => self.change_runs(command),
@@ -245,6 +248,8 @@ impl RegionState {
             index_of: None,
             restore,
             import: None,
+            is_closing: false,
+            requested_split: None,
             sharing: Sharing { revision: new.global.map_or(0, |_| self.followed), request: None },
         };
         record.follow_stream(new.created_ms, self.shard_interval_ms);
@@ -391,6 +396,7 @@ impl RegionState {
         force: bool,
         backup: Option<LastBackup>,
     ) -> CommandResult {
+        let is_fenced = self.is_fenced();
         let table = self.tables.get_mut(name).ok_or(Refusal::TableNotFound)?;
         match table.status {
             // DynamoDB answers a second DeleteTable as it did the first.
@@ -408,9 +414,10 @@ impl RegionState {
             return Err(Refusal::DeletionProtected);
         }
         // A request to share can precede the region's first fence.
-        if !force && (table.sharing.request.is_some() || self.followed > 0 && table.is_shared()) {
+        if !force && (table.sharing.request.is_some() || is_fenced && table.is_shared()) {
             return Err(Refusal::InUse { status: TableStatus::Updating });
         }
+        table.is_closing = is_fenced && table.serves();
         table.status = TableStatus::Deleting;
         let id = table.id;
         if let Some(backup) = backup {

@@ -99,6 +99,8 @@ impl RegionState {
             index_of: Some(id),
             restore: None,
             import: None,
+            is_closing: false,
+            requested_split: None,
             sharing: super::Sharing::default(),
             ..table.clone()
         };

@@ -207,6 +207,11 @@ impl RegionState {
         self.backups_under_way(table).next().is_some()
     }
 
+    /// Whether a table is being deleted, and neither a backup nor a transaction needs its replicas.
+    pub fn is_disposable(&self, table: &TableRecord) -> bool {
+        table.status == TableStatus::Deleting && !table.is_closing && !self.is_held(table.id)
+    }
+
     pub(super) fn change_backups(&mut self, command: &BackupCommand) -> CommandResult {
         match command {
             BackupCommand::Create { table, backup, items, bytes, at_ms } => {

@@ -136,6 +136,13 @@ pub enum Command {
     Run(super::RunCommand),
     /// Makes the shards of all enabled and future streams roll over. Requires `Feature::ShardRollover`.
     RollShards(super::Rollover),
+    /// Requires `Feature::Fencing`.
+    TableSplit {
+        #[serde(with = "stored::id")]
+        table: TableId,
+        number: u64,
+        change: super::TableSplitChange,
+    },
     /// Requires `Feature::Delivery`.
     Kinesis {
         #[serde(with = "stored::id")]

@@ -42,6 +42,7 @@ mod strong;
 mod swap;
 #[cfg(test)]
 mod swap_tests;
+mod table_splits;
 #[cfg(test)]
 pub(crate) mod tests;
 
@@ -68,13 +69,15 @@ pub use local_settings::{
     TAGS_MAX,
 };
 pub use restores::{
-    AllSettings, ArchiveOwner, HistoryRead, LaterSettings, Restore, RestoreSource, Restored,
+    AllSettings, ArchiveOwner, HistoryRead, LaterSettings, Restore, RestoreOptions, RestoreSource,
+    Restored,
 };
 pub use runs::{NewRun, RunCommand, ScheduledRun, TableRuns, TestResult, VaultCopy};
 pub use settings::{IndexChange, OnDemandChange, Setting, TableSettings};
 pub use splits::{FINDINGS_KEPT_MS, Sealed, Split, SplitCommand, Stage};
 pub use streams::{Rollover, STREAM_KEPT_MS, StreamRecord};
 pub use strong::StrongCommand;
+pub use table_splits::{SplitParent, TableSplit, TableSplitChange};
 
 use crate::node::{Lifecycle, NodeAddresses, NodeState};
 use crate::rpo_limit::RpoLimit;
@@ -164,6 +167,12 @@ pub struct TableRecord {
     pub import: Option<JobId>,
     #[serde(default, skip_serializing_if = "stored::is_default")]
     pub sharing: Sharing,
+    /// The table is DELETING, and keeps its replicas until its transactions are closed. Requires feature level 3.
+    #[serde(default, skip_serializing_if = "stored::is_default")]
+    pub is_closing: bool,
+    /// The latest request to split all its partitions.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub requested_split: Option<TableSplit>,
 }
 
 impl HasTableId for Shared<TableRecord> {

@@ -104,3 +104,34 @@ fn parents_are_removed_oldest_first_and_with_their_table() {
     region.done(Command::TableGone { table });
     assert!(region.state.partitions().is_empty());
 }
+
+#[test]
+fn a_failed_table_split_resumes_and_ignores_delayed_changes() {
+    use crate::global::operations::Outcome;
+    use TableSplitChange::{Acknowledge, End, Start};
+    let mut region = with_table();
+    let change = |region: &mut Region, number, change| {
+        region.done(Command::TableSplit { table: region.t().id, number, change });
+        assert_eq!(RegionState::decode(&region.state.encode()).unwrap(), region.state);
+        region.t().requested_split.clone().unwrap()
+    };
+    let (start, end) = (|| Start { at_ms: 1 }, |outcome| End { at_ms: 1, outcome });
+    assert_eq!(change(&mut region, 1, start()).pending, [FIRST, SECOND]);
+    region.done(region.begin(FIRST, 0x40));
+    region.finish(FIRST);
+    change(&mut region, 1, end(Outcome::Failed("no leader".to_owned())));
+    let resumed = change(&mut region, 2, start());
+    assert_eq!((resumed.pending.as_slice(), resumed.done.len()), (&[SECOND][..], 1));
+    for (number, late) in
+        [(1, start()), (3, start()), (1, end(Outcome::Cancelled)), (2, Acknowledge)]
+    {
+        assert_eq!(change(&mut region, number, late), resumed);
+    }
+    region.done(region.begin(SECOND, 0xc0));
+    region.finish(SECOND);
+    let completed = change(&mut region, 2, end(Outcome::Completed));
+    assert_eq!(change(&mut region, 3, start()), completed);
+    assert!(!completed.is_current(25 * 3_600_000));
+    change(&mut region, 2, Acknowledge);
+    assert_eq!(change(&mut region, 3, start()).pending.len(), 4);
+}

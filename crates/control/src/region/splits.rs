@@ -265,6 +265,9 @@ impl RegionState {
         let split = table.splits.get_mut(&parent.id).ok_or(Refusal::PartitionNotFound)?;
         split.sealed = Some(sealed);
         let children = split.children;
+        if let Some(requested) = &mut table.requested_split {
+            requested.record(parent.id, children);
+        }
         if table.streams.iter().any(|stream| stream.rollover.is_some()) {
             table.births_ms.extend(children.map(|child| (child, sealed.at_ms.saturating_add(1))));
         }

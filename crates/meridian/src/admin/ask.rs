@@ -13,6 +13,7 @@ use meridian_admin::types::{
 };
 use meridian_admin::{Body, members};
 use meridian_client::{AccessKey, Secret, cluster_file};
+use meridian_control::feature_level::FeatureLevel;
 use meridian_drill::cluster::url::is_confidential;
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -294,6 +295,10 @@ impl Cluster {
         let inside = self.regions.iter().filter(|(name, _)| concerns(name));
         let nodes = outside.chain(inside).flat_map(|(_, nodes)| nodes);
         self.change_by(nodes, call, |_| false).await
+    }
+
+    pub(super) async fn feature_level(&self) -> anyhow::Result<FeatureLevel> {
+        Ok(self.first(&calls::status()).await?.feature_level.map(FeatureLevel).unwrap_or_default())
     }
 
     /// How long a change may take.

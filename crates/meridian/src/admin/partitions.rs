@@ -1,19 +1,69 @@
 //! `admin partition`: lists and splits the partitions of a table.
 
 use super::args::PartitionCommand;
-use super::ask::Cluster;
-use anyhow::Context;
+use super::ask::{self, Cluster};
+use anyhow::{Context, bail};
 use meridian_admin::calls;
-use meridian_admin::types::SplitRequest;
+use meridian_admin::types::{OperationState, SplitRequest, TableSplitRequest};
+use meridian_control::feature_level::Feature;
 use serde_json::{Value, json};
+use std::time::{Duration, Instant};
+
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 pub(super) async fn run(cluster: &Cluster, command: &PartitionCommand) -> anyhow::Result<Value> {
     match command {
         PartitionCommand::List { table } => cluster.listing(calls::partitions(table)).await,
         PartitionCommand::Split { table, partition } => {
-            split(cluster.only()?, table, *partition).await
+            let cluster = cluster.only()?;
+            if partition.is_none() && cluster.feature_level().await?.allows(Feature::Fencing) {
+                return split_table(cluster, table).await;
+            }
+            split(cluster, table, *partition).await
         }
     }
+}
+
+/// Has the cluster split every partition, and waits. The timeout applies to each partition.
+async fn split_table(cluster: &Cluster, table: &str) -> anyhow::Result<Value> {
+    let send = async |number: Option<u64>, acknowledge: bool| {
+        let request = TableSplitRequest { table: table.to_owned(), number, acknowledge };
+        cluster.change(&calls::split_table(&request), None).await
+    };
+    let (mut split, mut advanced) = (send(None, false).await?, Instant::now());
+    while split.state == OperationState::Running {
+        let failure = match send(Some(split.number), false).await {
+            Ok(latest) if latest == split => "no partition was split in time".to_owned(),
+            Ok(latest) => {
+                (split, advanced) = (latest, Instant::now());
+                continue;
+            }
+            Err(error) if ask::is_not_found(&error) => return Err(error),
+            Err(error) => {
+                tokio::time::sleep(RETRY_INTERVAL).await;
+                format!("{error:#}")
+            }
+        };
+        if advanced.elapsed() >= cluster.time() {
+            bail!(
+                "{failure}; the split of table {table} continues: repeat the command to wait for it"
+            );
+        }
+    }
+    if let Err(error) = send(Some(split.number), true).await {
+        eprintln!(
+            "warning: the next split of table {table} may only report this one again: {error:#}"
+        );
+    }
+    if split.state != OperationState::Completed {
+        let (done, rest) = (split.splits.len(), &split.pending);
+        bail!(
+            "{done} of {} partitions of table {table} were split; use --partition for the others, {rest:?}: {}",
+            done + rest.len(),
+            split.failure.as_deref().unwrap_or("the operation was cancelled")
+        );
+    }
+    Ok(json!({ "table": table, "splits": split.splits }))
 }
 
 /// Splits one partition at a time, so that writes pause in only one.

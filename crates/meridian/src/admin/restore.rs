@@ -12,7 +12,7 @@ use meridian_admin::types::{
     TableState,
 };
 use meridian_admin::{Body, ErrorCode, calls};
-use meridian_control::feature_level::{Feature, FeatureLevel};
+use meridian_control::feature_level::Feature;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -51,8 +51,7 @@ pub(super) async fn begin(
 
 /// A node of an earlier release would ignore the vault in a request, and read the archive instead.
 async fn require_vaults(cluster: &Cluster) -> anyhow::Result<()> {
-    let level = cluster.first(&calls::status()).await?.feature_level.map(FeatureLevel);
-    Ok(level.unwrap_or_default().require(Feature::BackupPlans)?)
+    Ok(cluster.feature_level().await?.require(Feature::BackupPlans)?)
 }
 
 async fn list(cluster: &Cluster, vault: Option<&String>) -> anyhow::Result<Value> {

@@ -86,6 +86,7 @@ impl AdminBackend for Node {
             }
             AdminCall::Replicas { table } => self.list_replicas(&table)?.to_json(),
             AdminCall::Partitions { table } => self.list_partitions(&table).await?.to_json(),
+            AdminCall::TableSplit(request) => self.table_split(&request).await?.to_json(),
             AdminCall::PartitionSplit { table, partition } => {
                 self.partition_split(&table, partition).await?.to_json()
             }

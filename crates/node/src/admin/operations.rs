@@ -6,11 +6,11 @@ use crate::node::Node;
 use futures_util::future::join_all;
 use meridian_admin::backend::AdminError;
 use meridian_admin::types::{Operation, OperationState, Operations};
-use meridian_base::NodeId;
+use meridian_base::{NodeId, TableId};
 use meridian_control::global::operations::{self as recorded, Executor, Kind, Outcome, Work};
 use meridian_control::node::Intent;
 use meridian_control::region::{
-    BulkCommand, Command, ExportOutcome, Failure, JobId, RegionState, TableRecord,
+    BulkCommand, Command, ExportOutcome, Failure, JobId, RegionState, TableRecord, TableSplitChange,
 };
 use meridian_control::table::{IndexStatus, ReplicaStatus, TableStatus};
 use meridian_replica::errors::refused;
@@ -25,6 +25,7 @@ enum Cancellation {
     CancelDrain(NodeId),
     DropTable(String),
     BulkPut(JobId),
+    TableSplit { table: TableId, number: u64 },
 }
 
 type Entry = (Operation, Option<Cancellation>);
@@ -78,6 +79,13 @@ impl Node {
             Some(Cancellation::DropTable(name)) => drop(self.table_drop(&name).await?),
             Some(Cancellation::BulkPut(id)) => {
                 refused(self.control.region(&Command::BulkPut(BulkCommand::Cancel { id })).await)?;
+            }
+            Some(Cancellation::TableSplit { table, number }) => {
+                let change = TableSplitChange::End {
+                    at_ms: self.options.clock.now_ms(),
+                    outcome: Outcome::Cancelled,
+                };
+                refused(self.control.region(&Command::TableSplit { table, number, change }).await)?;
             }
             None if operation.state == OperationState::Cancelled => return Ok(operation),
             None => {
@@ -167,17 +175,22 @@ impl Node {
     }
 }
 
+/// The state of a recorded operation, and the reason of its failure.
+pub(super) fn state_of(ended: Option<&(u64, Outcome)>) -> (OperationState, Option<String>) {
+    match ended {
+        None => (OperationState::Running, None),
+        Some((_, Outcome::Completed)) => (OperationState::Completed, None),
+        Some((_, Outcome::Cancelled)) => (OperationState::Cancelled, None),
+        Some((_, Outcome::Failed(reason))) => (OperationState::Failed, Some(reason.clone())),
+    }
+}
+
 fn of_record(record: &recorded::Operation) -> Operation {
-    let (state, progress) = match &record.ended {
-        None => (OperationState::Running, String::new()),
-        Some((_, Outcome::Completed)) => (OperationState::Completed, String::new()),
-        Some((_, Outcome::Cancelled)) => (OperationState::Cancelled, String::new()),
-        Some((_, Outcome::Failed(reason))) => (OperationState::Failed, reason.clone()),
-    };
-    let progress = match &record.work {
-        Work::Move(work) if progress.is_empty() => Vec::from_iter(work.tables.clone()).join(", "),
-        _ => progress,
-    };
+    let (state, failure) = state_of(record.ended.as_ref());
+    let progress = failure.unwrap_or_else(|| match &record.work {
+        Work::Move(work) => Vec::from_iter(work.tables.clone()).join(", "),
+        _ => String::new(),
+    });
     Operation {
         id: operation_id(&record.region, &record.work),
         region: record.region.clone(),
@@ -222,6 +235,7 @@ fn of_table(state: &RegionState, table: &TableRecord) -> Vec<Entry> {
         ));
     }
     let mut entries: Vec<Entry> = found.into_iter().map(|operation| (operation, None)).collect();
+    entries.extend(of_table_split(state, table));
     if let Some(restore) = table.restore.as_ref().filter(|_| table.status != TableStatus::Deleting)
     {
         let progress = restore
@@ -236,6 +250,22 @@ fn of_table(state: &RegionState, table: &TableRecord) -> Vec<Entry> {
         entries.push((operation, is_running.then(|| Cancellation::DropTable(name.clone()))));
     }
     entries
+}
+
+fn of_table_split(region: &RegionState, table: &TableRecord) -> Option<Entry> {
+    let split = table.requested_split.as_ref()?;
+    let ((state, failure), done) = (state_of(split.ended.as_ref()), split.done.len());
+    let progress = failure.unwrap_or_else(|| {
+        format!("{done} of {} partitions are split", done + split.pending.len())
+    });
+    let operation = Operation {
+        state,
+        started_ms: Some(split.started_ms),
+        ended_ms: split.ended.as_ref().map(|(at_ms, _)| *at_ms),
+        ..running(region, "split-table", &table.name, progress)
+    };
+    let cancellation = Cancellation::TableSplit { table: table.id, number: split.number };
+    Some((operation, split.is_running().then_some(cancellation)))
 }
 
 /// The backups that are being taken, and the exports and imports.

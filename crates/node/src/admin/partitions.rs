@@ -1,15 +1,26 @@
 //! Lists and splits the partitions of a table.
 
+use super::operations::state_of;
 use crate::node::Node;
+use crate::splits::procedure::catalog_obstacle;
 use crate::strong::members::by_region;
 use meridian_admin::backend::AdminError;
-use meridian_admin::types::{Partition, PartitionState, Partitions, Split, StrongPlacement};
+use meridian_admin::types::{
+    Partition, PartitionState, Partitions, Split, StrongPlacement, TableSplit, TableSplitRequest,
+};
 use meridian_base::{GroupId, PartitionId, hex};
+use meridian_control::feature_level::Feature;
 use meridian_control::planner::Observed;
-use meridian_control::region::{PartitionRecord, Stage};
+use meridian_control::region::{Command, PartitionRecord, RegionState, Stage, TableSplitChange};
 use meridian_model::key::HASH_BYTES;
+use meridian_raft::rt;
+use meridian_replica::errors::{refused, unavailable};
 use meridian_replica::health::observe::{Scope, observe_region};
 use std::sync::Weak;
+use std::time::Duration;
+
+/// How long a call waits for the split of a table to end.
+const POLL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Only the hash of a boundary is shown. The rest is an item's key, which the read permission does not reveal.
 fn hash_of(boundary: &[u8]) -> String {
@@ -121,6 +132,65 @@ impl Node {
         let node = self.this.get().and_then(Weak::upgrade).expect("a node that serves has started");
         let children = node.split_partition(id).await.map_err(AdminError::Refused)?;
         Ok(Split { partition, children: children.map(|child| child.0).to_vec() })
+    }
+
+    pub(crate) async fn table_split(
+        &self,
+        request: &TableSplitRequest,
+    ) -> Result<TableSplit, AdminError> {
+        let allowed = self.feature_level().require(Feature::Fencing);
+        allowed.map_err(|error| AdminError::Refused(error.to_string()))?;
+        let state = self
+            .region_as_of_now()
+            .await
+            .ok_or_else(|| unavailable("the region group has no quorum"))?;
+        let name = &request.table;
+        let table = state.tables().get(name).ok_or_else(|| self.no_table(name))?.id;
+        let latest = |state: &RegionState| state.table_by_id(table)?.requested_split.clone();
+        let at_ms = self.options.clock.now_ms();
+        let (number, change) = match (request.number, latest(&state)) {
+            (Some(number), Some(split)) if number == split.number => {
+                (number, request.acknowledge.then_some(TableSplitChange::Acknowledge))
+            }
+            (Some(number), _) => {
+                return Err(AdminError::NotFound(format!(
+                    "split {number} is not the latest of table {name}; see `meridian admin operations`"
+                )));
+            }
+            (None, _) if request.acknowledge => {
+                return Err(AdminError::Invalid("`acknowledge` requires `number`".to_owned()));
+            }
+            (None, Some(split)) if split.is_current(at_ms) => (split.number, None),
+            (None, split) => {
+                let mut records = state.tables()[name]
+                    .partitions
+                    .iter()
+                    .filter_map(|id| state.partitions().get(id));
+                if let Some(why) = records.find_map(|record| catalog_obstacle(self, &state, record))
+                {
+                    return Err(AdminError::Refused(format!("cannot split table {name}: {why}")));
+                }
+                (split.map_or(1, |it| it.number + 1), Some(TableSplitChange::Start { at_ms }))
+            }
+        };
+        if let Some(change) = change {
+            refused(self.control.region(&Command::TableSplit { table, number, change }).await)?;
+        } else {
+            let mut states = self.control.watch_region();
+            let ended = states.wait_for(|state| latest(state).is_none_or(|it| !it.is_running()));
+            let _ = rt::timeout(POLL_TIMEOUT, ended).await;
+        }
+        let split = latest(&self.control.region_state()).filter(|it| it.number == number);
+        let split = split.ok_or_else(|| {
+            unavailable("the catalog does not show the split; repeat the command")
+        })?;
+        let (state, failure) = state_of(split.ended.as_ref());
+        let splits = split.done.iter().map(|it| Split {
+            partition: it.parent.0,
+            children: it.children.map(|id| id.0).to_vec(),
+        });
+        let pending = split.pending.iter().map(|id| id.0).collect();
+        Ok(TableSplit { number, state, failure, splits: splits.collect(), pending })
     }
 
     fn no_table(&self, table: &str) -> AdminError {

@@ -10,7 +10,7 @@ use meridian_api::backend::{Backend, ChangeError};
 use meridian_api::backups::point_in_time::Restorable;
 use meridian_api::backups::restores::restored_as_usual;
 use meridian_api::policies::policy_level;
-use meridian_archive::Subject;
+use meridian_archive::{Lineage, Subject};
 use meridian_backup::inventory::{InventoryEntry, content, subject};
 use meridian_backup::objects::{ObjectError, Objects};
 use meridian_backup::vaults::cold_objects;
@@ -18,7 +18,7 @@ use meridian_base::{BackupId, TableId};
 use meridian_control::feature_level::Feature;
 use meridian_control::region::{
     AllSettings, ArchiveOwner, Command, LaterSettings, LocalChange, LocalSettings, Refusal,
-    RestoreSource, ScheduledRun, TableRecord,
+    RestoreOptions, RestoreSource, ScheduledRun, TableRecord,
 };
 use meridian_control::stored::Stored;
 use meridian_control::table::{TableDefinition, TableStatus};
@@ -85,6 +85,20 @@ async fn require_retrieved(found: &Found, at_ms: u64) -> Result<(), AdminError> 
         named.join(", "),
         if cold.len() > named.len() { ", and more" } else { "" }
     )))
+}
+
+fn options_of(at_ms: Option<u64>, kind: RestoreKind) -> RestoreOptions {
+    RestoreOptions { at_ms, all_settings: kind == RestoreKind::AllSettings }
+}
+
+fn started(table: &str, at_ms: u64, lineage: &Lineage) -> RestoreStarted {
+    let partitions = lineage.parts_at(at_ms).iter().map(|part| part.partition.0).collect();
+    RestoreStarted {
+        table: table.to_owned(),
+        at: format!("{}Z", iso_label(at_ms)),
+        at_ms,
+        partitions,
+    }
 }
 
 impl Node {
@@ -262,12 +276,42 @@ impl Node {
     ) -> Result<RestoreStarted, AdminError> {
         check_name(to)?;
         if let Some(table) = Backend::table(self, to) {
-            return Err(AdminError::Refused(format!(
-                "`to`: table {to} exists, {}",
-                TableState::from(table.status)
-            )));
+            return self.join_restore(&table, from, at_ms, kind).await;
         }
         self.restore_found(self.archived_source(from).await?, to, at_ms, kind, None).await
+    }
+
+    /// Attaches a repeated request to its running restore. A table that serves may have changed, so it is refused.
+    async fn join_restore(
+        &self,
+        table: &TableRecord,
+        from: &ArchivedSource,
+        at_ms: Option<u64>,
+        kind: RestoreKind,
+    ) -> Result<RestoreStarted, AdminError> {
+        let exists =
+            format!("`to`: table {} exists, {}", table.name, TableState::from(table.status));
+        let restore = table.restore.as_ref().filter(|_| table.status != TableStatus::Deleting);
+        let Some(source) = restore.map(|it| &it.source) else {
+            return Err(AdminError::Refused(exists));
+        };
+        if !table.serves()
+            && source.is_scratch == (kind == RestoreKind::Scratch)
+            && source.options == Some(options_of(at_ms, kind))
+            && let Ok(found) = self.archived_source(from).await
+            && found.subject == source.backup.map_or(Subject::Table(source.table), Subject::Backup)
+            && Some(found.owner) == source.owner.clone().or_else(|| self.archive.own_archive())
+        {
+            let history = found.objects.history(source.at_ms, &KeyRange::full()).await;
+            let (_, lineage) = history.map_err(from_object)?.ok_or_else(nothing_yet)?;
+            return Ok(started(&table.name, source.at_ms, &lineage));
+        }
+        Err(AdminError::Refused(format!(
+            "{exists}: its restore from {} as of {}Z {}",
+            source.table_name,
+            iso_label(source.at_ms),
+            if table.serves() { "has completed" } else { "is running" }
+        )))
     }
 
     pub(crate) async fn restore_found(
@@ -279,6 +323,8 @@ impl Node {
         test: Option<ScheduledRun>,
     ) -> Result<RestoreStarted, AdminError> {
         let times = self.times_of(&found).await?;
+        let options =
+            self.feature_level().allows(Feature::Fencing).then_some(options_of(at_ms, kind));
         let at_ms = at_ms.unwrap_or(times.latest_ms);
         if !(times.earliest_ms..=times.latest_ms).contains(&at_ms) {
             return Err(AdminError::TimeNotArchived(format!(
@@ -331,19 +377,13 @@ impl Node {
             at_ms,
             later,
             is_scratch: kind == RestoreKind::Scratch,
+            options,
             test,
         };
         let ranges = self.archive.ranges_for_restore(&definition, &source).await;
         let made = self.make_table(to, definition, TableOrigin::Restore(source, own, ranges)).await;
         made.map_err(not_made)?.map_err(|refusal| AdminError::Refused(refusal.to_string()))?;
-        let partitions: Vec<u64> =
-            lineage.parts_at(at_ms).iter().map(|part| part.partition.0).collect();
-        Ok(RestoreStarted {
-            table: to.to_owned(),
-            at: format!("{}Z", iso_label(at_ms)),
-            at_ms,
-            partitions,
-        })
+        Ok(started(to, at_ms, &lineage))
     }
 
     /// Fits the resource policy of a table that is restored to this cluster's feature level, or refuses it.

@@ -84,16 +84,20 @@ impl Node {
         self.finalize_at(FeatureLevel::LATEST).await
     }
 
-    /// Raises the level of a global group that replaced one in which it was raised. A region that has followed the
-    /// earlier group refuses the commands of the lower level.
-    pub(crate) async fn restore_feature_level(&self) {
-        let (state, stored) = (self.control.global_state(), self.identity_file.feature_level());
-        let is_successor = !self.identity_file.global_group().is_first() && !state.is_predecessor();
-        if is_successor
-            && state.feature_level() < stored
+    /// Raises the cluster's level to the one that this node has stored. It is lower after an interrupted finalization,
+    /// and in a global group that replaced a finalized one.
+    pub(crate) async fn resume_finalization(&self) {
+        let stored = self.identity_file.feature_level();
+        // An outdated list of members could omit a node that runs an older version.
+        if self.feature_level() >= stored || !self.replication.confirm_global().await {
+            return;
+        }
+        let state = self.control.global_state();
+        if !state.is_predecessor()
+            && state.members().any(|member| member == self.id())
             && let Err(error) = self.finalize_at(stored).await
         {
-            tracing::debug!(%error, level = %stored, "the feature level is not restored yet");
+            tracing::debug!(%error, level = %stored, "the finalization will be retried");
         }
     }
 
@@ -126,7 +130,8 @@ impl Node {
         };
         raised.await.map_err(|why| {
             AdminError::Unavailable(format!(
-                "{why}; some nodes can no longer be rolled back: run `meridian admin upgrade finalize` again"
+                "{why}; some nodes can no longer be rolled back, and complete the finalization once all nodes respond; \
+                 run `meridian admin upgrade finalize` again to confirm it"
             ))
         })?;
         tracing::info!(%level, "the upgrade is finalized");

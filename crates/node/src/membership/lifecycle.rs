@@ -28,10 +28,9 @@ const INVITATION_GRACE_MS: u64 = 3_000;
 pub async fn run(node: Arc<Node>) {
     loop {
         rt::sleep(INTERVAL).await;
-        let leads =
-            node.hosting.group(GroupId::Region).is_some_and(|group| group.leading().is_some());
+        node.resume_finalization().await;
+        let leads = node.region_term().is_some();
         if leads {
-            node.restore_feature_level().await;
             crate::streams::enable_rollover(&node).await;
         }
         if !leads || !node.control.global_state().is_fenced() {

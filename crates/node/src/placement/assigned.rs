@@ -4,7 +4,6 @@ use crate::node::Node;
 use meridian_base::PartitionId;
 use meridian_control::changes::Changed;
 use meridian_control::region::{Catalog, PartitionRecord, TableRecord};
-use meridian_control::table::TableStatus;
 use meridian_partition::PartitionSpec;
 use std::collections::BTreeMap;
 
@@ -31,12 +30,11 @@ pub fn held<'a>(
 
 /// Whether this node is to hold a replica of a partition.
 pub fn is_held(node: &Node, catalog: &Catalog, record: &PartitionRecord) -> bool {
-    let stays = |table: &TableRecord| {
-        table.status != TableStatus::Deleting || catalog.state().is_held(table.id)
-    };
     record.replicas.holds(node.id())
         && !node.table_keys.refuses(&node.log, catalog, record)
-        && catalog.table_by_id(record.table).is_some_and(|table| stays(table))
+        && catalog
+            .table_by_id(record.table)
+            .is_some_and(|table| !catalog.state().is_disposable(table))
 }
 
 /// What a partition is, as its replica here needs to know it.

@@ -3,9 +3,11 @@
 pub(crate) mod assigned;
 pub mod children;
 pub(crate) mod confirm;
+mod deletions;
 mod floor;
 pub(crate) mod orphans;
 pub mod ownership;
 pub(crate) mod partitions;
 pub(crate) mod planner;
 mod promotion;
+mod table_tasks;

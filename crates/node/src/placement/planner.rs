@@ -9,6 +9,7 @@
 
 use crate::membership::incarnations;
 use crate::node::Node;
+use crate::placement::table_tasks::TableTasks;
 use crate::placement::{confirm, floor};
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -18,8 +19,7 @@ use meridian_control::planner::{
     Limits, Observed, Stalls, Step, Usage, UsageHistory, View, global_members, leaderless,
     member_step, plan, plan_tables, region_members,
 };
-use meridian_control::region::{Command as RegionCommand, RegionNode, RegionState, TableRecord};
-use meridian_control::table::TableStatus;
+use meridian_control::region::{Command as RegionCommand, RegionNode, RegionState};
 use meridian_raft::rt;
 use meridian_replica::health::observe::{
     Scope, Seen, observe, observe_region, planner_limits, silent_ms, to_observed,
@@ -51,10 +51,12 @@ const STRONG_STEPS_TIMEOUT: Duration = Duration::from_millis(500);
 pub async fn run(node: Arc<Node>) {
     let mut state = node.control.watch_region();
     let (mut last, mut memory) = (FullSurvey::default(), Memory::new());
+    let mut table_tasks = TableTasks::default();
     loop {
         if !is_suspended(&node) {
             let now = node.control.region_state();
-            if !leads_region(&node) {
+            table_tasks.start(&node, &now);
+            if node.region_term().is_none() {
                 // The next leader does not know what moves.
                 (last, memory) = (FullSurvey::default(), Memory::new());
             } else if last.is_over(&now) {
@@ -156,9 +158,7 @@ const fn is_suspended(_: &Node) -> bool {
 }
 
 fn is_pending(state: &RegionState) -> bool {
-    let is_going =
-        |table: &TableRecord| table.status == TableStatus::Deleting && !state.is_held(table.id);
-    state.tables().values().any(|table| table.is_settling() || is_going(table))
+    state.tables().values().any(|table| table.is_settling() || state.is_disposable(table))
 }
 
 /// The groups of tables that are being made or changed, and the region's own.
@@ -171,10 +171,6 @@ fn unsettled(state: &RegionState) -> Scope {
 /// Keeps the planning for a large region off the threads that serve requests and Raft.
 async fn run_in_proportion<T>(partitions: usize, work: impl FnOnce() -> T) -> T {
     if partitions > PARTITIONS_IN_PLACE_MAX { rt::long_work::run(work).await } else { work() }
-}
-
-fn leads_region(node: &Node) -> bool {
-    node.hosting.group(GroupId::Region).is_some_and(|group| group.leading().is_some())
 }
 
 /// Returns true if any surveyed replica or leadership is about to move. Plans for all partitions if
@@ -233,8 +229,7 @@ async fn plan_region(
     let mut is_moving = has_move
         || is_whole && state.partitions().values().any(|one| !one.replicas.learners.is_empty());
     // Nodes close and remove what the catalog no longer names.
-    let deleting = state.tables().values().filter(|t| t.status == TableStatus::Deleting);
-    let going = deleting.filter(|table| !state.is_held(table.id));
+    let going = state.tables().values().filter(|table| state.is_disposable(table));
     steps.extend(going.map(|t| Step::Propose(RegionCommand::TableGone { table: t.id })));
     if let Some(said) = own.filter(|said| all_known(said, |id| state.nodes().contains_key(&id))) {
         let desired = region_members(state, &said.voters(), &silent_ms, &view.limits);
@@ -323,6 +318,11 @@ async fn plan_global(node: &Arc<Node>) {
 }
 
 impl Node {
+    /// The term in which this node leads the region group.
+    pub(crate) fn region_term(&self) -> Option<u64> {
+        self.hosting.group(GroupId::Region)?.leading()
+    }
+
     /// The voters of the global group as this node knows them, and whether they are those that there should be.
     pub(crate) fn global_voters(&self) -> (BTreeSet<NodeId>, bool) {
         let Some(status) = self.hosting.global().map(|group| group.status()) else {
@@ -358,7 +358,7 @@ pub(crate) async fn carry_out(node: &Node, step: Step, leaders: &BTreeMap<GroupI
 }
 
 async fn propose(node: &Node, command: &RegionCommand, leaders: &BTreeMap<GroupId, NodeId>) {
-    let term = node.hosting.group(GroupId::Region).and_then(|group| group.leading());
+    let term = node.region_term();
     let Some(withdrawn) = withdrawn_learners(&node.control.region_state(), command) else {
         return tracing::debug!(?command, "the record has changed since the command was planned");
     };

@@ -1,6 +1,6 @@
 //! Splits a partition at an operator's request.
 
-use super::procedure::{Cause, Splitter};
+use super::procedure::{Cause, IN_PROGRESS, INDIVISIBLE, Splitter};
 use crate::node::Node;
 use bytes::Bytes;
 use meridian_base::PartitionId;
@@ -68,13 +68,11 @@ impl Node {
         if hosted.close().await.is_err() {
             return Ok(ControlAnswer::NotLeader { hint: None });
         }
-        let splitter =
-            Splitter::claim(self, &hosted).ok_or("the partition is being split already")?;
+        let splitter = Splitter::claim(self, &hosted).ok_or(IN_PROGRESS)?;
         // It runs to its end even if the caller is gone.
         let split = rt::spawn(async move { splitter.split(Cause::Manual).await });
         let children = split.await.map_err(|error| error.to_string())??;
-        let children = children
-            .ok_or("the partition holds a single item or item collection that cannot be divided")?;
+        let children = children.ok_or(INDIVISIBLE)?;
         Ok(ControlAnswer::Split { children: children.map(|child| child.0) })
     }
 }

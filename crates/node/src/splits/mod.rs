@@ -7,6 +7,7 @@ mod manual;
 mod overdue;
 mod policy;
 pub mod procedure;
+pub mod whole_table;
 
 use crate::delivery::progress::has_recent_discard;
 use crate::delivery::subscription::is_delivered;

@@ -51,6 +51,39 @@ impl Cause {
     }
 }
 
+const TABLE_BUSY: &str = "the table is being created, deleted, filled or backed up, or one of its indexes is being built";
+const COPYING: &str = "the partition is being copied to another region or to a backup";
+const MOVING: &str = "a replica of the partition is being moved";
+const NOT_ACTIVE: &str = "the region is not Active, or its replica of the table is being removed";
+const STRONG: &str =
+    "the table is strongly consistent across regions, or was converted to that in another region";
+pub(super) const IN_PROGRESS: &str = "the partition is being split already";
+pub(super) const INDIVISIBLE: &str =
+    "the partition holds a single item or item collection that cannot be divided";
+
+/// Whether a refusal ends by itself. Other nodes send it only as text.
+pub(super) fn is_temporary(refusal: &str) -> bool {
+    [TABLE_BUSY, COPYING, MOVING, IN_PROGRESS].iter().any(|reason| refusal.contains(reason))
+}
+
+/// The part of [`obstacle`] that any node can check.
+pub fn catalog_obstacle(
+    node: &Node,
+    state: &RegionState,
+    record: &PartitionRecord,
+) -> Option<&'static str> {
+    let global = node.control.global_state();
+    let is_active =
+        global.regions().get(&node.options.region).is_some_and(|own| own.status.is_active());
+    if state.is_fixed_by_conversion(record) {
+        Some(STRONG)
+    } else if !state.table_by_id(record.table).is_some_and(|table| state.may_split(table)) {
+        Some(TABLE_BUSY)
+    } else {
+        (!is_active).then_some(NOT_ACTIVE)
+    }
+}
+
 /// Why a partition cannot begin to split now.
 pub fn obstacle(
     node: &Node,
@@ -66,10 +99,7 @@ pub fn obstacle(
     {
         return Some(error.to_string());
     }
-    let (marks, members, global) =
-        (hosted.replica.marks(), hosted.group.status(), node.control.global_state());
-    let is_active =
-        global.regions().get(&node.options.region).is_some_and(|own| own.status.is_active());
+    let (marks, members) = (hosted.replica.marks(), hosted.group.status());
     let is_moving = !record.replicas.learners.is_empty()
         || !members.members_settled
         || members.configs.len() != 1
@@ -77,16 +107,16 @@ pub fn obstacle(
         || members.voters != record.replicas.voters;
     let why = if record.stage != Stage::Active {
         "the partition is being split, or was split already"
-    } else if state.is_fixed_by_conversion(record) || hosted.strong.is_some() {
-        "the table is strongly consistent across regions, or was converted to that in another region"
-    } else if !state.table_by_id(record.table).is_some_and(|table| state.may_split(table)) {
-        "the table is being created, deleted, filled or backed up, or one of its indexes is being built"
-    } else if !is_active || marks.freeze.is_some() {
-        "the region is not Active, or its replica of the table is being removed"
+    } else if hosted.strong.is_some() {
+        STRONG
+    } else if let Some(why) = catalog_obstacle(node, state, record) {
+        why
+    } else if marks.freeze.is_some() {
+        NOT_ACTIVE
     } else if marks.is_being_copied() {
-        "the partition is being copied to another region or to a backup"
+        COPYING
     } else if is_moving {
-        "a replica of the partition is being moved"
+        MOVING
     } else {
         return None;
     };

@@ -87,6 +87,13 @@ fn unavailable() -> BackendError {
     BackendError::Unavailable { maybe_applied: false }
 }
 
+fn answer_to_step(answer: ItemAnswer) -> Result<TransactAnswer, ItemError> {
+    match answer {
+        ItemAnswer::Transact(answer) => Ok(answer),
+        other => Err(other.unexpected()),
+    }
+}
+
 impl Node {
     /// Does all of some writes, or none.
     pub(crate) async fn coordinate(
@@ -203,12 +210,13 @@ impl Node {
     }
 
     /// Sends a step to a partition.
-    async fn transact_at(&self, place: Place, step: Transact) -> Result<TransactAnswer, ItemError> {
+    pub(crate) async fn transact_at(
+        &self,
+        place: Place,
+        step: Transact,
+    ) -> Result<TransactAnswer, ItemError> {
         let request = ItemRequest::Transact(Box::new(step));
-        match self.items.at_partition(place.table, place.partition, &request).await? {
-            ItemAnswer::Transact(answer) => Ok(answer),
-            other => Err(other.unexpected()),
-        }
+        answer_to_step(self.items.at_partition(place.table, place.partition, &request).await?)
     }
 }
 

@@ -10,6 +10,7 @@
 //!
 //! Tested by `cluster_tests/tables/transact.rs`.
 
+use super::answer_to_step;
 use super::token_expiry::{Remaining, TokenExpiry};
 use crate::node::Node;
 use async_trait::async_trait;
@@ -20,7 +21,7 @@ use meridian_partition::transact::{
     Decision, Place, Transact, TransactAnswer, TransactRef, Unfinished,
 };
 use meridian_raft::rt;
-use meridian_replica::messages::items::{ItemAnswer, ItemRequest};
+use meridian_replica::messages::items::ItemRequest;
 use meridian_replica::partitions::hosting::HostedPartition;
 use meridian_replica::refused::ItemError;
 use meridian_replica::tasks::leader_tasks::{LeaderTask, Next};
@@ -88,7 +89,11 @@ impl Recovery {
         // Whatever is held keeps this awake, also what a wrong clock dated in the future.
         let left = self.hosted.abandoned(u64::MAX).await.map_err(|e| e.to_string())?;
         let is_left = !left.unfinished.is_empty() || !left.held.is_empty();
-        let before = now_ms.saturating_sub(COMMITTED_TIMEOUT_MS);
+        // A deletion waits for these, including those that a wrong clock dated in the future.
+        let is_closing =
+            self.node.catalog().table_by_id(self.hosted.spec.table).is_some_and(|it| it.is_closing);
+        let before =
+            if is_closing { u64::MAX } else { now_ms.saturating_sub(COMMITTED_TIMEOUT_MS) };
         let mut attempts = Vec::new();
         for unfinished in left.unfinished.iter().filter(|one| one.at_ms < before) {
             attempts.push(self.finish(unfinished).boxed());
@@ -120,10 +125,9 @@ impl Recovery {
     /// Sends a step to a partition that another node has named, and that this node's catalog may not show yet.
     async fn send(&self, to: Place, step: Transact) -> Result<TransactAnswer, ItemError> {
         let request = ItemRequest::Transact(Box::new(step));
-        match self.node.items.at_partition_confirmed(to.table, to.partition, &request).await? {
-            ItemAnswer::Transact(answer) => Ok(answer),
-            other => Err(other.unexpected()),
-        }
+        answer_to_step(
+            self.node.items.at_partition_confirmed(to.table, to.partition, &request).await?,
+        )
     }
 
     /// Resolves the intents of a transaction that was committed here.
@@ -146,7 +150,7 @@ impl Recovery {
             Ok(TransactAnswer::Committed(at_ms)) => Some(at_ms),
             Ok(TransactAnswer::Aborted) => None,
             Ok(other) => return Err(format!("no decision: {other:?}")),
-            // The decisions of a deleted table are lost, and a parent is removed only without decisions.
+            // Tables and parents are removed only after their committed transactions are resolved everywhere.
             Err(ItemError::NoTable | ItemError::Moved) => None,
             Err(error) => return Err(error.to_string()),
         };

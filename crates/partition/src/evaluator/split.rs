@@ -75,6 +75,7 @@ impl Evaluator {
         children: [PartitionId; 2],
     ) -> Option<Sequence> {
         let is_possible = self.transactions.is_quiet()
+            && !self.transactions.is_closed
             && self.parked.is_empty()
             && self.marks.freeze.is_none()
             && self.marks.seal.is_none()

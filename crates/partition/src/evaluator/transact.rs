@@ -23,6 +23,9 @@ use meridian_base::{Cause, Hlc, Sequence, Version};
 use meridian_storage::Control;
 use std::collections::{BTreeMap, VecDeque};
 
+/// The id under which [`Transact::Close`] stores its abort.
+const ALL_UNDECIDED: TransactId = TransactId(u128::MAX);
+
 /// What an action does to the item of an encoded key.
 type KeyedEvaluation = (Vec<u8>, Evaluation);
 
@@ -38,6 +41,8 @@ pub(super) struct Transactions {
     unfinished: BTreeMap<TransactId, Decision>,
     /// Until then new transactions are turned away: the partition waits to be frozen or sealed.
     pub(super) refused_until_ms: u64,
+    /// Whether [`ALL_UNDECIDED`] has a decision.
+    pub(super) is_closed: bool,
 }
 
 impl Transactions {
@@ -97,6 +102,7 @@ impl Evaluator {
             Decision::decode(value),
         ) {
             (Some(id), Ok(decision)) => {
+                transactions.is_closed |= id == ALL_UNDECIDED;
                 if !decision.places.is_empty() {
                     transactions.unfinished.insert(id, decision);
                 }
@@ -160,6 +166,7 @@ impl Evaluator {
             }
             Transact::Abort(head) => self.abort(head, now_ms),
             Transact::Resolve(id, committed_ms) => self.resolve(id, committed_ms, now_ms),
+            Transact::Close => Ok(self.close_transactions()),
             Transact::Finish(id) => self.finish(id),
             Transact::Forget(ids) => self.forget(&ids, now_ms),
             Transact::StoreTokenRecords(records) => self.store_token_records(records, now_ms),
@@ -387,6 +394,9 @@ impl Evaluator {
         {
             return Ok(self.answered(before));
         }
+        if self.transactions.is_closed {
+            return Ok(self.answered(TransactAnswer::Aborted));
+        }
         // Whoever asked before, and was told that it is aborted, may have been forgotten by then.
         if head.began_ms.saturating_add(COMMIT_MS_MAX) < at_ms {
             return Ok(self.answered(TransactAnswer::Aborted));
@@ -416,6 +426,19 @@ impl Evaluator {
                 Ok(Evaluated::Write { outcome: TransactAnswer::Aborted, sequence })
             }
         }
+    }
+
+    fn close_transactions(&mut self) -> Evaluated<TransactAnswer> {
+        let outcome = TransactAnswer::Closed {
+            is_finished: self.transactions.unfinished.is_empty(),
+            is_sealed: self.marks.seal.is_some(),
+        };
+        if std::mem::replace(&mut self.transactions.is_closed, true) {
+            return self.answered(outcome);
+        }
+        // With this time, it never expires.
+        let abort = Decision { committed: false, at_ms: u64::MAX, token: None, places: Vec::new() };
+        Evaluated::Write { outcome, sequence: self.decide_transaction(ALL_UNDECIDED, abort) }
     }
 
     fn resolve(

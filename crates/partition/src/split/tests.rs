@@ -120,6 +120,25 @@ fn a_preparation_ends_when_its_records_exceed_the_memory_limit() {
 }
 
 #[test]
+fn closing_the_transactions_reports_a_seal_or_prevents_it() {
+    for is_sealed in [false, true] {
+        let mut parent = filled(Leader::new(1), (0..4).map(|n| put(n, "v")));
+        let boundary = prepared(&mut parent).unwrap();
+        if is_sealed {
+            sealed(&mut parent, boundary.clone());
+        }
+        let closed = parent.evaluator.transact(Transact::Close, parent.now_ms).unwrap();
+        let Evaluated::Write { outcome, .. } = closed else { panic!("{closed:?}") };
+        assert_eq!(
+            outcome,
+            crate::transact::TransactAnswer::Closed { is_finished: true, is_sealed }
+        );
+        parent.flush();
+        assert_eq!(parent.evaluator.seal_for_split(boundary, CHILDREN), None);
+    }
+}
+
+#[test]
 fn a_seal_needs_a_preparation_and_waits_for_intents() {
     let mut parent = filled(Leader::new(1), (0..4).map(|n| put(n, "v")));
     let boundary = prepared(&mut parent).unwrap();

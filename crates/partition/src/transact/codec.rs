@@ -190,6 +190,7 @@ impl Transact {
                 out.push(9);
                 put_list(&mut out, records, |out, record| record.put(out));
             }
+            Transact::Close => out.push(12),
             Transact::Recall(token, keys) => {
                 out.push(11);
                 token.put(&mut out);
@@ -248,6 +249,7 @@ impl Transact {
                 Token::read(reader)?,
                 read_list(reader, |reader| Ok(reader.bytes()?.to_vec()))?,
             ),
+            12 => Transact::Close,
             _ => return Err(DecodeError::Unknown("transaction message")),
         };
         reader.end()?;
@@ -320,6 +322,9 @@ impl TransactAnswer {
             TransactAnswer::DoneBefore(finished) => out.extend([4, u8::from(*finished)]),
             TransactAnswer::OtherParameters => out.push(5),
             TransactAnswer::Noted => out.push(6),
+            TransactAnswer::Closed { is_finished, is_sealed } => {
+                out.extend([10, u8::from(*is_finished), u8::from(*is_sealed)]);
+            }
             TransactAnswer::Records(records) => {
                 out.push(9);
                 put_list(&mut out, records, |out, record| record.put(out));
@@ -352,6 +357,10 @@ impl TransactAnswer {
             7 => TransactAnswer::Held(read_list(reader, read_done)?, reader.var()?),
             8 => TransactAnswer::Recorded(read_flag(reader)?),
             9 => TransactAnswer::Records(read_list(reader, TokenRecord::read)?),
+            10 => TransactAnswer::Closed {
+                is_finished: read_flag(reader)?,
+                is_sealed: read_flag(reader)?,
+            },
             _ => return Err(DecodeError::Unknown("transaction answer")),
         };
         reader.end()?;

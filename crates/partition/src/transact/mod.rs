@@ -111,6 +111,8 @@ pub enum Transact {
     DropTokenRecords(Vec<(Position, TokenRecord)>),
     /// Asks a sealed parent for the decision of a token, or else for its records of these encoded keys.
     Recall(Token, Vec<Vec<u8>>),
+    /// Aborts every undecided and future transaction of this home, whose table is being deleted. Requires feature level 3.
+    Close,
 }
 
 impl Transact {
@@ -161,6 +163,13 @@ pub enum TransactAnswer {
     Noted,
     /// To `Recall`, if the token has no decision there.
     Records(Vec<TokenRecord>),
+    /// To `Close`.
+    Closed {
+        /// Every committed transaction is resolved everywhere.
+        is_finished: bool,
+        /// The partition has split. Otherwise it never will.
+        is_sealed: bool,
+    },
 }
 
 /// What an item becomes when the transaction commits.

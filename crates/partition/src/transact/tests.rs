@@ -114,6 +114,27 @@ fn a_token_commits_once() {
 }
 
 #[test]
+fn a_closed_home_keeps_its_decisions_and_commits_nothing_new() {
+    let mut leader = Leader::new(1);
+    let commit = |id, began_ms| {
+        Transact::Commit(TransactRef { began_ms, ..head(id) }, None, vec![head(id).home], 0)
+    };
+    let closed = |is_finished| TransactAnswer::Closed { is_finished, is_sealed: false };
+    let now_ms = leader.now_ms;
+    step(&mut leader, commit(1, now_ms));
+    assert_eq!(step(&mut leader, Transact::Close), closed(false));
+    assert_eq!(step(&mut leader, commit(1, now_ms)), TransactAnswer::Committed(now_ms));
+    assert_eq!(step(&mut leader, commit(2, now_ms)), TransactAnswer::Aborted);
+    step(&mut leader, Transact::Finish(TransactId(1)));
+    assert_eq!(step(&mut leader, Transact::Close), closed(true));
+
+    leader.now_ms += 2 * KEPT_MS;
+    step(&mut leader, Transact::Forget(vec![TransactId(u128::MAX)]));
+    leader.begin();
+    assert_eq!(step(&mut leader, commit(3, now_ms + 2 * KEPT_MS)), TransactAnswer::Aborted);
+}
+
+#[test]
 fn a_decision_stays() {
     let mut leader = Leader::new(1);
     let place = Place { table: TableId(8), partition: PartitionId(17) };

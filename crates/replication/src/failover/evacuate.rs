@@ -366,7 +366,9 @@ impl Replication {
                 "the replica of table {name} in {target} is still being backfilled: repeat the command once it is Active"
             )));
         }
-        let stuck = unmovable(&global, &replication_status, region, target);
+        let mut stuck = unmovable(&global, &replication_status, region, target);
+        // The drain waits for the end of a deletion.
+        stuck.retain(|table| !replication_status.deleting.contains(table));
         if stuck.is_empty() || keep_regional {
             return Ok(());
         }

@@ -64,7 +64,12 @@ pub const NODE_FIELDS: &[FieldDoc] = &[
         "Whether this node serves strong reads under a [leader lease](../internals/requests.md#read-leases), which saves a round of messages. It takes effect at feature level 3, and assumes that no node's clock runs 25 % faster than another's. Leave it off if a hypervisor can pause a machine without advancing its clock.",
     ),
     doc("data_dir", "a path", "", "Data directory. It cannot be reused by another node."),
-    doc("engine", "`\"lsm\"` or `\"sled\"`", "`\"lsm\"`", "Storage engine."),
+    doc(
+        "engine",
+        "`\"lsm\"` or `\"sled\"`",
+        "`\"lsm\"`",
+        "Storage engine. `sled` has no encryption at rest, and does not survive a simultaneous power loss on all nodes of a region.",
+    ),
     doc(
         "engine_memory_bytes",
         "an integer from 4194304",

@@ -42,14 +42,23 @@ async fn finalizing_requires_every_node_and_otherwise_changes_nothing() {
     assert!(status["nodes"][2]["version"].is_null(), "{status}");
 
     cluster.node(3).options.switch.set(false);
-    // As after an interrupted attempt.
-    cluster.node(2).store_feature_level(FeatureLevel::LATEST).unwrap();
     eventually("it is finalized", async || node.call(AdminCall::FinalizeUpgrade).await.is_ok())
         .await;
     for node in &cluster.nodes {
         assert_eq!(node.identity_file.feature_level(), FeatureLevel::LATEST);
         eventually("the level is known", async || has_level(node, FeatureLevel::LATEST)).await;
     }
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_interrupted_finalization_completes_unaided() {
+    let cluster = Cluster::start_at(FeatureLevel::BASELINE, 3, |_| ()).await;
+    cluster.node(2).store_feature_level(FeatureLevel::LATEST).unwrap();
+    for node in &cluster.nodes {
+        eventually("it is finalized", async || has_level(node, FeatureLevel::LATEST)).await;
+    }
+    assert_eq!(cluster.node(1).call(AdminCall::FinalizeUpgrade).await.unwrap()["raised"], false);
     cluster.stop().await;
 }
 

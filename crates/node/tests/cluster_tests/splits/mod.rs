@@ -2,6 +2,7 @@
 
 mod consumers;
 mod replicas;
+mod whole_table;
 
 use crate::cluster_tests::harness::testing::{answered, eventually, put, strong_get};
 use crate::node::Node;

@@ -7,4 +7,5 @@ pub(crate) mod reads;
 pub(crate) mod streams;
 pub(crate) mod throughput_limits;
 pub(crate) mod transact;
+mod transact_deletion;
 mod vectors;

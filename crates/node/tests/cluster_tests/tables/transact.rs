@@ -223,13 +223,7 @@ async fn what_a_coordinator_leaves_behind_is_finished_even_on_full_disks() {
     };
     let home = place_of(0);
     let elsewhere = (1..ACCOUNTS).find(|n| place_of(*n) != home).unwrap();
-    let send = async |place: Place, step: Transact| {
-        let request = meridian_replica::messages::items::ItemRequest::Transact(Box::new(step));
-        match node.items.at_partition(place.table, place.partition, &request).await {
-            Ok(meridian_replica::messages::items::ItemAnswer::Transact(answer)) => answer,
-            other => panic!("{other:?}"),
-        }
-    };
+    let send = async |place: Place, step: Transact| node.transact_at(place, step).await.unwrap();
     let set_short_of_disk = async |is_short: bool| {
         (1..=3).for_each(|id| region.set_free(id, if is_short { 0 } else { 100 * FREE_MIN }));
         let all = async || region.nodes.values().all(|node| node.disk_space.refuses() == is_short);
@@ -264,6 +258,8 @@ async fn what_a_coordinator_leaves_behind_is_finished_even_on_full_disks() {
             assert!(matches!(done, Ok(TransactWriteOutcome::Done(_))), "{done:?}");
         }
     }
+    set_short_of_disk(true).await;
+    answered(async || node.transact_at(home, Transact::Close).await).await;
     region.stop().await;
 }
 

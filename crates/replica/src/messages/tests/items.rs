@@ -129,6 +129,7 @@ fn transaction_steps() -> Vec<Transact> {
         Transact::StoreTokenRecords(vec![record()]),
         Transact::DropTokenRecords(vec![(Position(9), record())]),
         Transact::Recall(token(), vec![vec![5]]),
+        Transact::Close,
     ]
 }
 
@@ -280,6 +281,7 @@ fn every_item_request_has_a_sample() {
         Transact::StoreTokenRecords(_),
         Transact::DropTokenRecords(_),
         Transact::Recall(..),
+        Transact::Close,
     );
 }
 
@@ -331,6 +333,7 @@ fn transaction_responses() -> Vec<TransactAnswer> {
         TransactAnswer::Recorded(true),
         TransactAnswer::Recorded(false),
         TransactAnswer::Noted,
+        TransactAnswer::Closed { is_finished: true, is_sealed: false },
         TransactAnswer::Records(vec![TokenRecord {
             token: token(),
             key: vec![5],
@@ -498,6 +501,7 @@ fn every_item_response_has_a_sample() {
         TransactAnswer::Recorded(_),
         TransactAnswer::Noted,
         TransactAnswer::Records(_),
+        TransactAnswer::Closed { .. },
     );
 }
 

@@ -1,0 +1,70 @@
+//! Requests to split a whole table, which the cluster executes without their command.
+
+use crate::cluster_tests::harness::region::Region;
+use crate::cluster_tests::harness::testing::{Cluster, answered, eventually};
+use crate::node::Node;
+use meridian_admin::types::{OperationState, TableSplit, TableSplitRequest};
+use meridian_api::backend::Backend;
+use meridian_storage::EngineKind;
+use std::sync::atomic::Ordering;
+
+async fn send(node: &Node, number: Option<u64>, acknowledge: bool) -> TableSplit {
+    let request = TableSplitRequest { table: "t".to_owned(), number, acknowledge };
+    answered(async || node.table_split(&request).await).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_table_split_outlives_its_executor_and_is_reported_once() {
+    let mut region = Region::start(EngineKind::Memory).await;
+    let leader = region.region_leader().await;
+    let parents = send(region.node(leader), None, false).await;
+    let parents = parents.pending.len() + parents.splits.len();
+    region.stop_node(leader).await;
+    let node = region.node(leader % 3 + 1);
+    eventually("it has ended", async || {
+        send(node, Some(1), false).await.state != OperationState::Running
+    })
+    .await;
+    let again = send(node, None, false).await;
+    assert_eq!(
+        (again.number, again.state, again.splits.len()),
+        (1, OperationState::Completed, parents)
+    );
+    assert_eq!(node.table("t").unwrap().partitions.len(), 2 * parents);
+    send(node, Some(1), true).await;
+    assert_eq!(send(node, None, false).await.number, 2);
+    region.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_table_split_is_listed_and_can_be_cancelled() {
+    let cluster = Cluster::start(1).await;
+    cluster.make_table().await;
+    let node = cluster.node(1);
+    node.planner_suspended.store(true, Ordering::Relaxed);
+    send(node, None, false).await;
+    let listed = node.list_operations().await.operations.remove(0);
+    assert_eq!((listed.id.as_str(), listed.cancellable), ("split-table/region-1/t", true));
+    answered(async || node.cancel_operation(&listed.id).await).await;
+    node.planner_suspended.store(false, Ordering::Relaxed);
+    tokio::time::sleep(std::time::Duration::from_secs(2)).await;
+    let split = send(node, Some(1), false).await;
+    assert_eq!((split.state, split.splits), (OperationState::Cancelled, Vec::new()));
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_evacuation_fails_a_table_split_and_prevents_the_next() {
+    let cluster = Cluster::global_table(2).await;
+    let node = cluster.node(1);
+    node.planner_suspended.store(true, Ordering::Relaxed);
+    send(node, None, false).await;
+    answered(async || node.replication.evacuate("region-1", None, false).await).await;
+    node.planner_suspended.store(false, Ordering::Relaxed);
+    let failure =
+        answered(async || send(node, Some(1), false).await.failure.ok_or("no failure")).await;
+    assert!(failure.contains("the region is not Active"), "{failure}");
+    let request = TableSplitRequest { table: "t".to_owned(), ..Default::default() };
+    assert!(node.table_split(&request).await.is_err());
+    cluster.stop().await;
+}

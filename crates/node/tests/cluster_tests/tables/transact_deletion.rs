@@ -1,0 +1,71 @@
+//! Deleting the table that holds a transaction's decision leaves the transaction atomic in the other tables.
+
+use crate::cluster_tests::harness::accounts;
+use crate::cluster_tests::harness::testing::{Cluster, answered, change, eventually, strong_get};
+use crate::node::Node;
+use meridian_api::backend::Backend;
+use meridian_control::feature_level::FeatureLevel;
+use meridian_model::{AttributeValue, Item, Key};
+use meridian_partition::transact::{Place, Transact, TransactAnswer, TransactId, TransactRef};
+use meridian_partition::{Action, Returns, Write};
+
+const TABLES: [&str; 3] = ["home", "second", "third"];
+
+async fn start() -> Cluster {
+    let cluster = accounts::start(FeatureLevel::LATEST, 1, 1, &TABLES).await;
+    eventually("it is fenced", async || cluster.node(1).control.region_state().is_fenced()).await;
+    cluster
+}
+
+async fn delete_home(node: &Node) {
+    let is_deleted = || node.table("home").is_none_or(|table| !table.serves());
+    change(async || node.delete_table("home").await, is_deleted).await;
+    eventually("the table is removed", async || node.table("home").is_none()).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_deletion_waits_for_the_transactions_that_its_table_has_committed() {
+    let cluster = start().await;
+    let node = cluster.node(1);
+    let text = |text: &str| AttributeValue::S(text.to_owned());
+    let key = Key { partition: text("k"), sort: None };
+    let places = TABLES.map(|name| {
+        let (table, key) = (node.table(name).unwrap().id, key.encode().into_bytes());
+        Place { table, partition: node.catalog().partition_at(table, &key).unwrap().id }
+    });
+    let item = Item::from([("pk".to_owned(), text("k")), ("v".to_owned(), text("new"))]);
+    let put =
+        Write { key, action: Action::Put(item), condition: None, returns: Returns::default() };
+    let send = async |place, step: Transact| {
+        answered(async || node.transact_at(place, step.clone()).await).await
+    };
+    // A time in the future defers the recovery until the deletion has begun.
+    let head =
+        TransactRef { id: TransactId(1), home: places[0], began_ms: node.now_ms() + 600_000 };
+    for place in places {
+        send(place, Transact::Prepare(head, vec![put.clone()])).await;
+    }
+    let decision =
+        send(head.home, Transact::Commit(head, None, places.into(), head.began_ms)).await;
+    let TransactAnswer::Committed(at_ms) = decision else { panic!("{decision:?}") };
+    send(places[1], Transact::Resolve(head.id, Some(at_ms))).await;
+
+    delete_home(node).await;
+    for table in &TABLES[1..] {
+        assert_eq!(strong_get(node, table, "k").await.as_deref(), Some("new"), "{table}");
+    }
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_table_with_an_unavailable_partition_can_be_deleted() {
+    let cluster = start().await;
+    let node = cluster.node(1);
+    let hosted = node.hosting.partition(node.table("home").unwrap().partitions[0]).unwrap();
+    eventually("its pipeline has stopped", async || hosted.stop_if_idle().await).await;
+    drop(hosted);
+    let began = std::time::Instant::now();
+    delete_home(node).await;
+    assert!(began.elapsed().as_secs() >= 30, "the deletion did not wait");
+    cluster.stop().await;
+}
