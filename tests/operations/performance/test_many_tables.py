@@ -104,7 +104,9 @@ def measure(figures, program, folder, nodes, tables, followed, idle_seconds):
     figures.check("restart of a node", timed(start), 10, "s")
     first = [timed(lambda name=name: put(url, name, "a")) for name in some]
     figures.check("first write to a table", median_ms(first), 500, "ms")
-    for step, limit_s in [("evacuate", 30), ("failback", 30)] if followed else []:
+    if followed:
+        until("all partitions sleep again", lambda: not any(awake(node) for node in nodes), 600)
+    for step, limit_s in [("evacuate", 15), ("failback", 30)] if followed else []:
         figures.check(step, admin(program, folder, "region", step, "a")["took_ms"] / 1000, limit_s, "s")
 
 

@@ -2,35 +2,23 @@
 operation must end unaided, and the same command must then report its outcome."""
 
 import contextlib
-import json
 import os
 import signal
-import subprocess
 import time
 
 import pytest
 
 from support.console import REGIONS, Visitor, playground
-from support.meridian import get, has, insist, put, until
+from support.meridian import has, insist, put, until
+from support.operations import nodes, operations, restart, start
 from support.servers import new_nodes
 
 REGION = REGIONS[0]
 TABLE = "music"
 
 
-def nodes(cluster):
-    listed = json.loads((cluster.data / "cluster.json").read_text())["regions"]
-    return {node["id"]: node for region in listed for node in region["nodes"]}
-
-
 def operation(node, name):
-    listed = json.loads(get(f"{node['admin']}/admin/operations"))["operations"]
-    return next((one for one in listed if one["id"] == name), {})
-
-
-def start(cluster, node, *words):
-    command = [cluster.program, "admin", "--endpoint", node["admin"], *map(str, words)]
-    return subprocess.Popen(command, stdout=subprocess.DEVNULL)
+    return next((one for one in operations(node) if one["id"] == name), {})
 
 
 def in_phase(node, name, phase):
@@ -49,8 +37,7 @@ def killed(cluster, node, name, phase, command):
     yield
     print(f"{name} ended {time.monotonic() - began:.1f} s after it was interrupted at {phase!r}")
     command.wait()
-    until("the node restarts", lambda: cluster.admin("node", "start", victim["id"]))
-    until("it is ready", lambda: get(f"{victim['admin']}/health/ready"))
+    restart(cluster, victim)
 
 
 def await_end(cluster, name, state="Completed"):
@@ -75,12 +62,13 @@ def test_interrupted_evacuation_and_failback(cluster):
     node = cluster.cluster["regions"][2]["nodes"][0]
     evacuate, failback = ("region", "evacuate", REGION), ("region", "failback", REGION)
     evacuation, recovery = f"evacuate/{REGION}", f"failback/{REGION}"
-    with killed(cluster, node, evacuation, "", start(cluster, node, *evacuate)):
-        await_end(cluster, evacuation)
-        assert cluster.admin(*evacuate)["state"] == "Evacuated"
-    cluster.admin(*failback)
+    for phase in ("", "frozen"):
+        with killed(cluster, node, evacuation, phase, start(cluster, node, *evacuate)):
+            await_end(cluster, evacuation)
+            assert cluster.admin(*evacuate)["state"] == "Evacuated"
+        cluster.admin(*failback)
 
-    for phase in ("", "listing", "handing"):
+    for phase in ("", "catching up", "listing", "handing"):
         cluster.admin("fault", "start", "pause-replication", "--region", REGION, "--for", "2m")
         put(cluster.endpoint(), TABLE, f"at {phase}", ask=insist)
         cluster.admin("region", "fail", REGION, "--force")
@@ -135,13 +123,11 @@ def test_interrupted_rebuild(cluster, folder):
     # This node has no vote in the global group, which needs all its other voters while the region is lost.
     node, name, rebuild = regions[2]["nodes"][2], f"rebuild/{REGION}", ("region", "rebuild", REGION)
     put(cluster.endpoint(1), TABLE, "kept", ask=insist)
-    # In a playground, a node's peer port is 200 above its client port.
-    seeds = [f"127.0.0.1:{int(node['endpoint'].rsplit(':', 1)[1]) + 200}"]
     old = [one["pid"] for one in regions[0]["nodes"]]
     for new_id, phase in enumerate(("inviting", "region group", "are filled"), 101):
         for pid in old:
             os.kill(pid, signal.SIGKILL)
-        old = [one.pid for one in new_nodes(cluster.program, folder, REGION, [new_id], seeds)]
+        old = [one.pid for one in new_nodes(cluster.program, folder, REGION, [new_id], seeds_of(node))]
         until("the region is Lost", lambda: cluster.admin("region", "fail", REGION))
         until("the survivors are equal", lambda: region(cluster).get("survivors_equal"))
         with killed(cluster, node, name, phase, start(cluster, node, *rebuild)):
@@ -151,8 +137,27 @@ def test_interrupted_rebuild(cluster, folder):
         assert (again["nodes"], [table["name"] for table in again["tables"]]) == ([new_id], [TABLE])
 
 
-def region(cluster):
-    return next(one for one in cluster.admin("regions")["regions"] if one["name"] == REGION)
+def seeds_of(node):
+    """In a playground, a node's peer port is 200 above its client port."""
+    return [f"127.0.0.1:{int(node['endpoint'].rsplit(':', 1)[1]) + 200}"]
+
+
+@pytest.mark.soak(minutes=2)
+def test_interrupted_addition_of_a_region(cluster, folder):
+    node = cluster.cluster["regions"][2]["nodes"][2]
+    put(cluster.endpoint(), TABLE, "kept", ask=insist)
+    for new_id, phase in enumerate(("inviting", "region group", "are filled"), 101):
+        new = f"new-{new_id}"
+        new_nodes(cluster.program, folder, new, [new_id], seeds_of(node))
+        name, add = f"add-region/{new}", ("region", "add", new, "--tables", TABLE)
+        with killed(cluster, node, name, phase, start(cluster, node, *add)):
+            await_end(cluster, name)
+        assert has(f"http://{region(cluster, new)['endpoints'][0]['client']}", TABLE, "kept")
+        assert cluster.admin(*add)["nodes"] == [new_id]
+
+
+def region(cluster, name=REGION):
+    return next(one for one in cluster.admin("regions")["regions"] if one["name"] == name)
 
 
 @pytest.mark.soak(minutes=1)
@@ -174,3 +179,29 @@ def test_interrupted_node_removal(program, folder):
             pass
         await_end(cluster, "remove-node/3")
         assert cluster.admin(*remove)["state"] == "Removed"
+
+
+@pytest.mark.soak(minutes=1)
+def test_interrupted_node_addition_and_drain(program, folder):
+    with playground(program, folder, regions=1, nodes=3) as cluster:
+
+        def holders():
+            partitions = cluster.admin("partition", "list", TABLE)["partitions"]
+            return {holder for one in partitions for holder in one["replicas"]}
+
+        cluster.create_global_table(TABLE)
+        put(cluster.endpoint(), TABLE, "kept", ask=insist)
+        cluster.admin("node", "start", 4)
+        node = nodes(cluster)[1]
+        for verb, words, outcome, is_done in [
+            ("add-node/4", ("node", "add", 4), ("added", False), lambda: 4 in holders()),
+            ("drain/3", ("node", "drain", 3), ("state", "Draining"), lambda: holders() == {1, 2, 4}),
+        ]:
+            cluster.admin(
+                "fault", "start", "slow-disk", "--delay", "250ms", "--region", REGION, "--for", "10s"
+            )
+            with killed(cluster, node, verb, "", start(cluster, node, *words)):
+                pass
+            until(f"{verb} has moved the replicas", is_done, 180)
+            assert outcome in cluster.admin(*words).items()
+        assert has(cluster.endpoint(), TABLE, "kept")
