@@ -74,12 +74,37 @@ pub fn exists(path: &Path) -> Result<bool, StorageError> {
     path.try_exists().map_err(|e| StorageError::io("access", path, e))
 }
 
-/// Creates a directory unless it exists. `create_dir_all` alone reports a failed `stat` as "File exists".
+/// Creates a directory unless it exists, and makes its name and its entries durable. A process that was killed may
+/// have left either unsynced.
 pub fn ensure_dir(dir: &Path) -> Result<(), StorageError> {
-    if exists(dir)? {
-        return Ok(());
+    let dir = &std::path::absolute(Path::new(".").join(dir))
+        .map_err(|e| StorageError::io("access", dir, e))?;
+    let mut missing = 0;
+    // `create_dir_all` alone reports a failed `stat` as "File exists".
+    for ancestor in dir.ancestors() {
+        if exists(ancestor)? {
+            break;
+        }
+        missing += 1;
     }
-    std::fs::create_dir_all(dir).map_err(|e| StorageError::io("create", dir, e))
+    if missing > 0 {
+        std::fs::create_dir_all(dir).map_err(|e| StorageError::io("create", dir, e))?;
+    }
+    for ancestor in dir.ancestors().take(1 + missing.max(1)) {
+        let Err(error) = File::open(ancestor).and_then(|opened| opened.sync_all()) else {
+            continue;
+        };
+        // The parent of a mount point may be unreadable, or on a read-only file system.
+        use io::ErrorKind::{InvalidInput, PermissionDenied, ReadOnlyFilesystem, Unsupported};
+        let is_foreign = matches!(
+            error.kind(),
+            InvalidInput | PermissionDenied | ReadOnlyFilesystem | Unsupported
+        );
+        if ancestor == dir || !is_foreign {
+            return Err(StorageError::io("sync", ancestor, error));
+        }
+    }
+    Ok(())
 }
 
 /// Takes the lock file of a directory; the lock ends with the handle.

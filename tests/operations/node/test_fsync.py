@@ -1,4 +1,4 @@
-"""`dev` syncs each write of a single client to disk separately, as strace shows."""
+"""`dev` syncs each write of a single client to disk separately, and its directories, as strace shows."""
 
 import pytest
 
@@ -21,3 +21,14 @@ def test_every_write_is_synced(program, folder):
         for number in range(PUTS):
             put(endpoint, "notes", str(number))
         assert calls.read_text().count("fdatasync(") - before >= PUTS
+
+
+@pytest.mark.soak(minutes=1)
+@pytest.mark.requires("strace")
+def test_every_start_syncs_the_directories_and_their_names(program, folder):
+    data = folder / "data"
+    for calls in (folder / "first", folder / "second"):
+        trace = ["-D", "-f", "-qq", "-y", "-e", "trace=fsync", "-o", calls]
+        with Running("strace", *trace, program, "dev", "--listen", "127.0.0.1:0", "--data-dir", data):
+            for directory in (folder, data, data / "log", data / "engine"):
+                assert f"<{directory}>" in calls.read_text(), calls

@@ -56,7 +56,8 @@ impl Ledger {
             _lock: lock_dir(dir)?,
             persisted: Mutex::new(0),
             begun: AtomicU64::new(0),
-            dirty: AtomicBool::new(false),
+            // The recovered state may be only in the page cache.
+            dirty: AtomicBool::new(true),
             poisoned: AtomicBool::new(false),
             damage: OnceLock::new(),
         };
@@ -263,4 +264,19 @@ pub(super) fn disk_bytes(dir: &Path) -> u64 {
             Err(_) => 0,
         })
         .sum()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_first_persist_syncs_without_a_write() {
+        let dir = tempfile::tempdir().unwrap();
+        let ledger = Ledger::open(dir.path(), Owner::Sled).unwrap();
+        for _ in 0..2 {
+            ledger.persist(|_| Ok(())).unwrap();
+            assert_eq!(Mark::read(dir.path()).unwrap().unwrap().number, 1);
+        }
+    }
 }

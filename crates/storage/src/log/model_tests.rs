@@ -91,6 +91,8 @@ enum Step {
     Encrypt,
     Crash(u64),
     CrashBySector(u64),
+    /// A trim and then the recovery each stop after some syncs, and the power fails.
+    CrashInRecovery([u64; 2], u64),
 }
 
 fn steps() -> impl Strategy<Value = Vec<Step>> {
@@ -107,6 +109,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
         1 => Just(Step::Encrypt),
         3 => any::<u64>().prop_map(Step::Crash),
         3 => any::<u64>().prop_map(Step::CrashBySector),
+        3 => ([0..3u64, 0..3u64], any::<u64>()).prop_map(|(syncs, seed)| Step::CrashInRecovery(syncs, seed)),
     ];
     proptest::collection::vec(step, 1..60)
 }
@@ -234,6 +237,14 @@ impl Run {
             Step::Encrypt => {
                 self.options.cipher = Some(cipher(1));
                 self.kill();
+            }
+            Step::CrashInRecovery([in_trim, in_recovery], seed) => {
+                self.disk.fail_syncs_after(*in_trim);
+                let _ = self.log.trim();
+                self.disk = self.disk.kill();
+                self.disk.fail_syncs_after(*in_recovery);
+                let _ = SegmentedLog::open(Arc::new(self.disk.clone()), self.options.clone());
+                self.step(&Step::CrashBySector(*seed));
             }
             Step::Crash(seed) => {
                 let mut random = random(*seed);

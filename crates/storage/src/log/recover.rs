@@ -5,6 +5,7 @@
 //!
 //! - Everything returned is durable. Bytes that may never have been synced are rewritten and
 //!   synced, even if an earlier failed sync left them marked clean in the page cache.
+//! - A trimmed segment is deleted only after its trim record is durable.
 //! - Only the tail is ever truncated, and only if [`segment::is_torn`] allows it.
 //! - An encrypted log is not modified if its keys are missing.
 //!
@@ -44,13 +45,16 @@ pub(super) fn open(
     }
     let tail = store.tail(&segments)?;
     let first = first_segment(&store, tail)?;
-    drop_trimmed(&store, &mut segments, first)?;
+    check_complete(&store, &segments, first)?;
 
     let mut replay = Replay::default();
     for segment in first..tail {
         replay.sealed(&store, segment, segment + 1 == tail)?;
     }
     let active = replay.tail(&store, tail)?;
+    // The previous process may have ended before it synced the tail's name, or the record that trims these segments.
+    disk.sync_dir().map_err(|e| StorageError::io("sync", disk.path(), e))?;
+    segments.range(..first).try_for_each(|trimmed| store.remove(*trimmed))?;
     let files = Files::new(Arc::clone(&disk), options.cipher.clone());
     files.insert(tail, Arc::clone(&active.file));
     let Replay { live, groups, lengths: sealed, last_plain, keys, .. } = replay;
@@ -119,17 +123,13 @@ fn first_segment(store: &Store<'_>, tail: u64) -> Result<u64, StorageError> {
     Ok(first)
 }
 
-/// Removes segments that a crash kept from being removed, and checks that none is missing.
-fn drop_trimmed(
+/// Checks that no segment from `first` on is missing.
+fn check_complete(
     store: &Store<'_>,
-    segments: &mut BTreeSet<u64>,
+    segments: &BTreeSet<u64>,
     first: u64,
 ) -> Result<(), StorageError> {
-    let kept = segments.split_off(&first);
-    for old in std::mem::replace(segments, kept) {
-        store.remove(old)?;
-    }
-    for (expected, found) in (first..).zip(segments.iter()) {
+    for (expected, found) in (first..).zip(segments.range(first..)) {
         if *found != expected {
             return Err(StorageError::corrupt(store.path(expected), 0, "the segment is missing"));
         }
@@ -297,7 +297,9 @@ impl Replay {
                 return Err(StorageError::corrupt(path, bytes_u64(at), why));
             }
         };
-        let file = store.harden(segment, &bytes, scanned.synced, end, cut)?;
+        // Only a record proves that the header was synced.
+        let synced = if scanned.records == 0 { 0 } else { scanned.synced };
+        let file = store.harden(segment, &bytes, synced, end, cut)?;
         let allocated = if cut { end } else { bytes.len() };
         let sequence = self.sequence.unwrap_or(0);
         Ok(Active { segment, file, end, synced: end, allocated, sequence })

@@ -362,3 +362,41 @@ fn entries_have_the_key_of_their_group_and_go_when_another_is_chosen() {
     log.trim().unwrap();
     assert_eq!((SegmentedLog::data_keys(&disk).unwrap(), log.plain_bytes()), ([1, 3].into(), 0));
 }
+
+#[test]
+fn a_log_whose_creation_was_interrupted_survives_a_later_power_loss() {
+    for syncs in 0..2 {
+        let disk = SimDisk::default();
+        disk.fail_syncs_after(syncs);
+        assert!(open(&disk).is_err());
+        let disk = disk.kill();
+        disk.set_fail_syncs(false);
+        let (mut log, _) = open(&disk).unwrap();
+        log.append(&[entry(1, 1, b"a")]).unwrap();
+        log.sync().unwrap();
+        let (_, groups) = open(&disk.crash(|_| 0)).unwrap();
+        assert_eq!(groups.get(&1).map(indexes), Some(vec![1]), "after {syncs} syncs");
+    }
+}
+
+#[test]
+fn recovery_deletes_no_segment_before_its_trim_record_is_durable() {
+    for syncs in 0..3 {
+        let disk = SimDisk::default();
+        let (mut log, _) = open(&disk).unwrap();
+        for index in 1..=10 {
+            log.append(&[entry(1, index, &[7; 200])]).unwrap();
+        }
+        log.append(&[purge(1, 9)]).unwrap();
+        log.sync().unwrap();
+        disk.fail_syncs_after(syncs);
+        let _ = log.trim();
+        let disk = disk.kill();
+        disk.set_fail_syncs(true);
+        assert!(open(&disk).is_err());
+        // Changes of names survive, and unsynced bytes do not.
+        let disk = disk.crash(|unsynced| usize::from(unsynced == 1));
+        disk.set_fail_syncs(false);
+        assert_eq!(indexes(&open(&disk).unwrap().1[&1]), [10], "after {syncs} syncs");
+    }
+}

@@ -193,6 +193,16 @@ pub fn numbers(names: &[String], prefix: &str) -> BTreeSet<u64> {
     names.iter().filter_map(number).collect()
 }
 
+/// Syncs the manifests among `names` in place, which needs no free space.
+fn sync_manifests(files: &Files, names: &[String]) -> Result<(), StorageError> {
+    for name in names.iter().filter(|name| name.starts_with(NAME)) {
+        if let Some(file) = files.open_optional(name)? {
+            file.sync().map_err(|e| StorageError::io("sync", &files.path(name), e))?;
+        }
+    }
+    files.sync_names()
+}
+
 impl Manifest {
     /// Reads the newest manifest and starts a new one with its state. Creates an empty one if there
     /// is none.
@@ -235,12 +245,21 @@ impl Manifest {
         }
         let named: BTreeSet<u64> =
             listed.run_set.pieces().map(|piece| piece.table.number).collect();
-        for orphan in tables.difference(&named) {
-            files.remove_table(*orphan)?;
-        }
+        let remove_orphans =
+            || tables.difference(&named).try_for_each(|it| files.remove_table(*it));
         listed.next_table = listed.next_table.max(tables.last().map_or(1, |last| last + 1));
         let number = lists.last().map_or(1, |last| last + 1);
-        Manifest::begin(files, number, listed, change)
+        // The edit that made a table an orphan may not be durable yet.
+        match Manifest::begin(files, number, listed.clone(), change) {
+            Err(StorageError::Full { .. }) => {
+                sync_manifests(files, &names)?;
+                remove_orphans()?;
+                // The file system may release their space only now.
+                files.sync_names()?;
+                Manifest::begin(files, number, listed, change)
+            }
+            begun => begun.and_then(|manifest| remove_orphans().map(|()| manifest)),
+        }
     }
 
     fn begin(

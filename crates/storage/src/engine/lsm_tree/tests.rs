@@ -61,8 +61,8 @@ enum Step {
     Scans,
     /// Replaces the keys of a kind.
     Load(u8, Vec<u16>),
-    /// Loses what was not synced, but for some of it.
-    Crash(u64),
+    /// Loses what was not synced, but for some of it. With a number, first stops a recovery after that many syncs.
+    Crash(u64, Option<u64>),
     Kill,
     /// The next processes encrypt.
     Encrypt,
@@ -84,7 +84,7 @@ fn step() -> impl Strategy<Value = Step> {
         3 => Just(Step::Scans),
         1 => Just(Step::DropView),
         1 => (0u8..3, proptest::collection::vec(0u16..100, 0..60)).prop_map(|(k, n)| Step::Load(k, n)),
-        2 => any::<u64>().prop_map(Step::Crash),
+        3 => (any::<u64>(), proptest::option::of(0..3u64)).prop_map(|(seed, syncs)| Step::Crash(seed, syncs)),
         1 => Just(Step::Kill),
         1 => Just(Step::Encrypt),
         2 => (0u8..3, 1u32..4).prop_map(|(kind, number)| Step::Choose(kind, number)),
@@ -182,8 +182,13 @@ fn run(steps: &[Step]) {
                     tree = reopen(&disk, tree, &mut model, &cipher);
                 }
             }
-            Step::Crash(seed) => {
+            Step::Crash(seed, syncs) => {
                 views.clear();
+                if let Some(syncs) = syncs {
+                    disk = disk.kill();
+                    disk.fail_syncs_after(*syncs);
+                    let _ = open_with(&disk, cipher.clone());
+                }
                 let mut seed = *seed | 1;
                 let keep = |most: usize| {
                     seed ^= seed << 13;
@@ -479,4 +484,36 @@ fn indexes_hold_short_separators_and_keys_between_blocks_are_handled() {
             }
         }
     }
+}
+
+#[test]
+fn recovery_deletes_no_table_before_its_manifest_is_durable() {
+    let replace_all = |tree: &Arc<Tree>| {
+        let mut load = tree.load(&[Range::all()]);
+        load.push(&key(1), b"v")?;
+        load.finish(None)
+    };
+    for syncs in 0..5 {
+        let disk = SimDisk::new("tree");
+        let tree = open(&disk).unwrap();
+        replace_all(&tree).unwrap();
+        disk.fail_syncs_after(syncs);
+        let _ = replace_all(&tree);
+        let disk = disk.kill();
+        disk.set_fail_syncs(true);
+        assert!(open(&disk).is_err());
+        // Changes of names survive, and unsynced bytes do not.
+        let disk = disk.crash(|unsynced| usize::from(unsynced == 1));
+        disk.set_fail_syncs(false);
+        assert_eq!(map(&open(&disk).unwrap()).len(), 1, "after {syncs} syncs");
+    }
+}
+
+#[test]
+fn a_tree_opens_on_a_disk_that_an_unlisted_table_has_filled() {
+    let disk = SimDisk::new("tree");
+    drop(open(&disk).unwrap());
+    disk.set_contents("table-9", vec![0; 10_000]);
+    disk.set_capacity(Some(10_000));
+    assert!(map(&open(&disk).unwrap()).is_empty());
 }
