@@ -95,7 +95,16 @@ pub async fn node(
         None => None,
     };
     if kind == Kind::Dev {
-        running.ready().await;
+        // This also installs the signal handlers before a script can react to the `ready` line.
+        tokio::select! {
+            biased;
+            signal = &mut stop => {
+                tracing::info!(signal = signal?, "node stops");
+                running.stop().await;
+                return Ok(());
+            }
+            () = running.ready() => {}
+        }
         if let Err(error) = crate::dev_triggers::apply(&running.node, &destinations).await {
             running.stop().await;
             return Err(error);

@@ -29,6 +29,7 @@ def test_every_start_syncs_the_directories_and_their_names(program, folder):
     data = folder / "data"
     for calls in (folder / "first", folder / "second"):
         trace = ["-D", "-f", "-qq", "-y", "-e", "trace=fsync", "-o", calls]
-        with Running("strace", *trace, program, "dev", "--listen", "127.0.0.1:0", "--data-dir", data):
+        with Running("strace", *trace, program, "dev", "--listen", "127.0.0.1:0", "--data-dir", data) as dev:
             for directory in (folder, data, data / "log", data / "engine"):
                 assert f"<{directory}>" in calls.read_text(), calls
+        assert dev.process.returncode == 0, "a signal directly after the ready line stops it cleanly"
