@@ -3,7 +3,7 @@ idle node, the restart of a node, and the first write to a table.
 
 A *followed* table has point-in-time recovery and a replica in a second region. With such tables, the test
 also checks the lag of the archive and the replica while a node is down, and times evacuation and failback.
-The limits are several times the values in `docs/reference/figures.md`, for up to as many tables as there.
+Most limits are several times the values in `docs/reference/figures.md`, for up to as many tables as there.
 """
 
 import json
@@ -39,6 +39,10 @@ def awake(node):
     lines = get(f"{node['admin']}/metrics").splitlines()
     shown = dict(line.rsplit(" ", 1) for line in lines if line.startswith("meridian_partitions"))
     return float(shown["meridian_partitions"]) - float(shown["meridian_partitions_asleep"])
+
+
+def await_sleep(nodes):
+    until("all partitions sleep", lambda: not any(awake(node) for node in nodes), 600)
 
 
 def admin(program, folder, *words):
@@ -87,7 +91,7 @@ def measure(figures, program, folder, nodes, tables, followed, idle_seconds):
     first_ms, last_ms = median_ms(made[:SOME]), median_ms(made[-SOME:])
     figures.check("creating one of the first tables", first_ms, 10_000 if followed else 1000, "ms")
     figures.check("creating one of the last tables", last_ms, 3 * first_ms + 100, "ms")
-    until("all partitions sleep", lambda: not any(awake(node) for node in nodes), 600)
+    await_sleep(nodes)
     check_idle(figures, nodes, idle_seconds)
     figures.check("awake after the idle period", sum(map(awake, nodes)), 0, "replicas")
     os.kill(away["pid"], signal.SIGTERM)
@@ -102,12 +106,14 @@ def measure(figures, program, folder, nodes, tables, followed, idle_seconds):
         until("it is ready", lambda: get(f"{away['admin']}/health/ready"), 600)
 
     figures.check("restart of a node", timed(start), 10, "s")
+    if followed:
+        await_sleep(nodes)
+        for step, limit_s in [("evacuate", 15), ("failback", 30)]:
+            figures.check(step, admin(program, folder, "region", step, "a")["took_ms"] / 1000, limit_s, "s")
+        await_sleep(nodes)
+    # These come last, because the archive lets a node put only two written partitions a minute back to sleep.
     first = [timed(lambda name=name: put(url, name, "a")) for name in some]
     figures.check("first write to a table", median_ms(first), 500, "ms")
-    if followed:
-        until("all partitions sleep again", lambda: not any(awake(node) for node in nodes), 600)
-    for step, limit_s in [("evacuate", 15), ("failback", 30)] if followed else []:
-        figures.check(step, admin(program, folder, "region", step, "a")["took_ms"] / 1000, limit_s, "s")
 
 
 def run(program, folder, tables, followed, idle_seconds):
