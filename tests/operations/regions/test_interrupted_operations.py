@@ -194,7 +194,7 @@ def test_interrupted_node_addition_and_drain(program, folder):
         cluster.admin("node", "start", 4)
         node = nodes(cluster)[1]
         for verb, words, outcome, is_done in [
-            ("add-node/4", ("node", "add", 4), ("added", False), lambda: 4 in holders()),
+            ("add-node/4", ("node", "add", 4), ("added", True), lambda: 4 in holders()),
             ("drain/3", ("node", "drain", 3), ("state", "Draining"), lambda: holders() == {1, 2, 4}),
         ]:
             cluster.admin(
