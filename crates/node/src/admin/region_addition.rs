@@ -62,7 +62,7 @@ impl Node {
     ) -> Result<RegionAdded, AdminError> {
         self.own_founding()?;
         // On a stale state, new nodes would be added to the region that they are to replace.
-        let global = self.confirmed_global().await.map_err(unavailable)?;
+        let global = self.await_confirmed_global().await.map_err(unavailable)?;
         let has_nodes = global.nodes_of(region).next().is_some();
         let previous = global.last_addition(region).filter(|_| has_nodes);
         let unfinished = previous.filter(|it| !it.has_joined);

@@ -31,7 +31,7 @@ impl Node {
         region: &str,
         force: bool,
     ) -> Result<RegionRemoved, AdminError> {
-        let global = self.confirmed_global().await.map_err(unavailable)?;
+        let global = self.await_confirmed_global().await.map_err(unavailable)?;
         let previous =
             global.last_removal(region).filter(|_| global.nodes_of(region).next().is_none());
         if previous.is_none() {

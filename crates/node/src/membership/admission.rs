@@ -93,6 +93,13 @@ impl Node {
         Ok(self.control.global_state())
     }
 
+    /// As [`Node::confirmed_global`], for an operator's command, which nothing retries.
+    pub(crate) async fn await_confirmed_global(&self) -> Result<Arc<GlobalState>, String> {
+        // After a timeout, the confirmation reports the error.
+        let _ = self.replication.await_global_quorum().await;
+        self.confirmed_global().await
+    }
+
     /// Fails unless this node can admit `node` to `region`.
     fn check_place(&self, global: &GlobalState, node: NodeId, region: &str) -> Result<(), String> {
         match global.nodes().get(&node) {

@@ -61,7 +61,7 @@ impl Replication {
         &self,
         feature: Feature,
     ) -> Result<std::sync::Arc<GlobalState>, AdminError> {
-        if !self.confirm_global().await {
+        if self.await_global_quorum().await.is_err() {
             return Err(unavailable(
                 "nothing was changed, because this node cannot reach a majority of the global group; \
                  see `meridian admin status`",

@@ -29,8 +29,8 @@ fn record_of<'g>(global: &'g GlobalState, table: &TableRecord) -> Option<&'g Glo
 }
 
 impl Replication {
-    /// The current global state.
-    pub(super) async fn await_global_quorum(&self) -> Result<Arc<GlobalState>, ChangeError> {
+    /// The current global state. Waits for an election, or for a node that has just started to find the leader.
+    pub async fn await_global_quorum(&self) -> Result<Arc<GlobalState>, ChangeError> {
         let began = rt::now();
         while !self.confirm_global().await {
             if began.elapsed() >= ELECTION_TIMEOUT {

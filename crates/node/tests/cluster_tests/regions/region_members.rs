@@ -161,13 +161,14 @@ async fn with_a_witness_either_of_two_regions_can_be_lost() {
 async fn regions_are_not_rebuilt_or_removed_on_an_unconfirmed_global_state() {
     let cluster = Cluster::start(3).await;
     futures_util::future::join(cluster.node(2).stop(), cluster.node(3).stop()).await;
-    let node = cluster.node(1);
+    let (node, began) = (cluster.node(1), std::time::Instant::now());
     for done in [
         node.region_add("region-2", true).await.map(drop),
         node.region_remove("region-2", false).await.map(drop),
     ] {
         assert!(done.unwrap_err().to_string().contains("the global group has no quorum"));
     }
+    assert!(began.elapsed().as_secs() >= 10, "each command waits 5 s for an election");
     node.stop().await;
 }
 
