@@ -26,6 +26,7 @@ use meridian_replica::tasks::backoff::Backoff;
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::Mutex;
 
 /// The writes that are in flight together.
 const CHUNK_MAX: Chunk = Chunk { items: 256, bytes: 1 << 20 };
@@ -57,11 +58,17 @@ pub struct Writer<'o> {
     operation: &'o Operation,
     /// Counts write units.
     pacer: Option<Pacer>,
+    /// When the last successful confirmation of the leadership began.
+    confirmed: Mutex<Option<rt::Instant>>,
 }
 
 impl<'o> Writer<'o> {
     pub fn new(operation: &'o Operation) -> Self {
-        Writer { operation, pacer: operation.record.request.write_units_per_s_max.map(Pacer::new) }
+        Writer {
+            operation,
+            pacer: operation.record.request.write_units_per_s_max.map(Pacer::new),
+            confirmed: Mutex::default(),
+        }
     }
 
     /// Removes a chunk from the front of `rows`, and returns its outcomes in order. `is_repeated` means that an
@@ -78,9 +85,27 @@ impl<'o> Writer<'o> {
             rt::sleep_until(pacer.reserve(units)).await;
         }
         let _permit = admission.background(self.operation.record.table).await;
-        let table = self.operation.check().await?;
+        let table = self.confirm().await?;
         let writes = chunk.into_iter().map(|row| self.write(&table, row, is_repeated));
         join_all(writes).await.into_iter().collect()
+    }
+
+    /// As [`Operation::check`], but a quorum confirms the leadership: a successor may have ended the operation, and
+    /// clients may have written newer items since. Concurrent calls share a confirmation.
+    async fn confirm(&self) -> Result<Arc<TableRecord>, Stop> {
+        let called = rt::now();
+        let mut confirmed = self.confirmed.lock().await;
+        while confirmed.is_none_or(|began| began < called) {
+            let began = rt::now();
+            if self.operation.node.region_as_of_now().await.is_some() {
+                *confirmed = Some(began);
+            } else {
+                self.operation.check().await?;
+                rt::sleep(BACKOFF_MIN).await;
+            }
+        }
+        drop(confirmed);
+        self.operation.check().await
     }
 
     async fn write(
@@ -130,7 +155,7 @@ impl<'o> Writer<'o> {
                 return Err(Stop::failed("TableUnavailable", message));
             }
             backoff.wait().await;
-            self.operation.check().await?;
+            self.confirm().await?;
         }
     }
 }

@@ -8,6 +8,7 @@ use crate::cluster_tests::harness::accounts::add_replica;
 use crate::cluster_tests::harness::faulty_store::Fault;
 use crate::cluster_tests::harness::region::Region;
 use crate::cluster_tests::harness::testing::{Cluster, answered, change, eventually};
+use meridian_admin::fault::{self, FaultKind, Target, Traffic};
 use meridian_api::Backend;
 use meridian_control::feature_level::FeatureLevel;
 use meridian_storage::EngineKind;
@@ -15,9 +16,7 @@ use meridian_wire::{ApiError, Operation};
 use object_store::ObjectStoreExt;
 use serde_json::{Value, json};
 
-/// Stops the leader when it has written the second of two batches, but cannot upload its report. Of 5,000 rows, every
-/// hundredth is invalid, and the next one has a false condition. The condition of the others holds only once.
-async fn interrupt(meanwhile: impl AsyncFnOnce(&Bucket)) -> (Region, u64, Bucket, Value) {
+async fn region_with_bucket() -> (Region, Bucket) {
     let (mut region, bucket) = (Region::start(EngineKind::Lsm).await, Bucket::new());
     region.stop_nodes().await;
     region.buckets = bucket.configuration();
@@ -25,6 +24,13 @@ async fn interrupt(meanwhile: impl AsyncFnOnce(&Bucket)) -> (Region, u64, Bucket
         region.start_node(id).await;
     }
     region.is_ready().await;
+    (region, bucket)
+}
+
+/// Stops the leader when it has written the second of two batches, but cannot upload its report. Of 5,000 rows, every
+/// hundredth is invalid, and the next one has a false condition. The condition of the others holds only once.
+async fn interrupt(meanwhile: impl AsyncFnOnce(&Bucket)) -> (Region, u64, Bucket, Value) {
+    let (mut region, bucket) = region_with_bucket().await;
     let rows = (0..5000).map(|key| match key % 100 {
         0 => row(key, "x").replace("pk", "other"),
         1 => row_with(key, "x", r#","ConditionExpression":"attribute_exists(pk)""#),
@@ -198,4 +204,26 @@ async fn an_unfinalized_cluster_refuses_the_operation_by_name() {
         call(cluster.node(1), None, Operation::StartBulkPutItems, &request()).await.unwrap_err();
     assert!(error.message().unwrap().starts_with("bulk put requires feature level 3"), "{error:?}");
     cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_without_a_quorum_writes_no_further_chunk() {
+    let (region, bucket) = region_with_bucket().await;
+    create_table(region.node(1)).await;
+    start_slow(region.node(1), None, &bucket).await;
+    // No node can succeed the leader, so every later write is its own.
+    let kind = FaultKind::Isolate { traffic: Traffic::Control };
+    let faults = [1, 2, 3].map(|node| fault::Fault {
+        id: format!("f{node}"),
+        kind: kind.clone(),
+        target: Target::Node { node },
+    });
+    (1..=3).for_each(|id| region.node(id).set_network_faults(&faults));
+    let before = item_count(region.node(1)).await;
+    tokio::time::sleep(std::time::Duration::from_secs(3)).await;
+    let after = item_count(region.node(1)).await;
+    assert!(after <= before + 256, "{before} items became {after}");
+    (1..=3).for_each(|id| region.node(id).set_network_faults(&[]));
+    eventually("it continues", async || item_count(region.node(1)).await > after + 256).await;
+    region.stop().await;
 }
