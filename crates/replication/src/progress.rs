@@ -99,11 +99,14 @@ pub enum Elsewhere {
     Asleep,
 }
 
+/// The numbers of a lost region and of the region to which its changes are relayed.
+pub type RelayId = (u16, u16);
+
 /// Both ends of this node's streams.
 pub struct ReplicationProgress {
     progress: Mutex<BTreeMap<(PartitionId, u16), Progress>>,
-    /// What a partition received of a lost region, the first one, and another region has as well.
-    relayed: Mutex<BTreeSet<(PartitionId, (u16, u16))>>,
+    /// The position in the change log up to which each relay has delivered.
+    relayed: Mutex<BTreeMap<(PartitionId, RelayId), Position>>,
     origins: Mutex<BTreeMap<OriginId, OriginProgress>>,
     /// The term in which a partition that leads here has applied all that was before it.
     begun: Mutex<BTreeMap<PartitionId, u64>>,
@@ -150,21 +153,21 @@ impl ReplicationProgress {
         own.map(|((_, region), progress)| (*region, *progress)).collect()
     }
 
-    /// Notes that a region has what a partition received of a lost region; both by their numbers, the lost one first.
-    pub fn relayed(&self, partition: PartitionId, relay: (u16, u16)) {
-        held(&self.relayed).insert((partition, relay));
+    /// Records that a relay has delivered a partition's changes up to a position.
+    pub fn relayed(&self, partition: PartitionId, relay: RelayId, upto: Position) {
+        held(&self.relayed).insert((partition, relay), upto);
     }
 
-    /// All of these of a partition.
-    pub fn relays_of(&self, partition: PartitionId) -> Vec<(u16, u16)> {
+    /// The relays of a partition that have caught up at least once, with their positions.
+    pub fn relays_of(&self, partition: PartitionId) -> BTreeMap<RelayId, Position> {
         let all = held(&self.relayed);
         let own = all.range((partition, (0, 0))..=(partition, (u16::MAX, u16::MAX)));
-        own.map(|(_, relay)| *relay).collect()
+        own.map(|((_, relay), upto)| (*relay, *upto)).collect()
     }
 
     /// Forgets those of a partition that are not wanted.
-    pub fn keep_relayed(&self, partition: PartitionId, is_wanted: impl Fn(&(u16, u16)) -> bool) {
-        held(&self.relayed).retain(|(known, relay)| *known != partition || is_wanted(relay));
+    pub fn keep_relayed(&self, partition: PartitionId, is_wanted: impl Fn(&RelayId) -> bool) {
+        held(&self.relayed).retain(|(known, relay), _| *known != partition || is_wanted(relay));
     }
 
     /// Notes that a partition leads here and shows all that was acknowledged before this term.

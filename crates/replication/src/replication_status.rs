@@ -270,7 +270,9 @@ impl Replication {
             ReceivedStatus { table: heard.table.0, received, silent_ms }
         });
         let led = |id| match self.hosting.partition(id) {
-            Some(hosted) => self.led(&hosted),
+            Some(hosted) => self
+                .led(&hosted)
+                .map(|led| LeaderStatus { relayed: self.drained_relays(&hosted), ..led }),
             None => self.led_asleep(&*self.hosting.sleeping_partition(id)?),
         };
         let partitions = self.partition_status(tables, led);
@@ -345,7 +347,12 @@ impl Replication {
             frozen_at: marks.freeze.map(|freeze| (freeze.position.0, freeze.epoch)),
             acked,
             backfilling,
-            relayed: self.regions.replication_progress.relays_of(spec.partition),
+            relayed: self
+                .regions
+                .replication_progress
+                .relays_of(spec.partition)
+                .into_keys()
+                .collect(),
             is_sealed: marks.seal.is_some(),
             generations: marks.generations.of.clone(),
         })

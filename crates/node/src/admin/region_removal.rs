@@ -86,7 +86,8 @@ impl Node {
         if !force && !self.await_equal_survivors(global, region).await {
             return Err(AdminError::Unavailable(format!(
                 "the other regions still give each other what they had of {region}: try again in some \
-                 seconds, or once no replica of its tables is CREATING. `admin regions` shows when they are equal, and \
+                 seconds, or once no replica of its tables is CREATING. If its clock was ahead, this lasts until the time \
+                 of its last write. `admin regions` shows when they are equal, and \
                  `admin tasks` what fails; --force does not wait"
             )));
         }

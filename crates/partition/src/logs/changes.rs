@@ -214,3 +214,18 @@ fn copied(
         commit_ms,
     })
 }
+
+/// Whether a change that the region with this number wrote is parked. One that cannot be decoded counts as such.
+pub fn has_parked_from(
+    engine: &dyn Engine,
+    partition: PartitionId,
+    region: u16,
+) -> Result<bool, PartitionError> {
+    let mut is_found = false;
+    engine.scan(layout::parked(partition), &mut |_, value| {
+        is_found =
+            !ParkedChange::decode(value).is_ok_and(|it| it.change.version.region.number != region);
+        if is_found { Control::Break(()) } else { Control::Continue(()) }
+    })?;
+    Ok(is_found)
+}

@@ -11,13 +11,15 @@
 //! Tested by `cluster_tests/regions/survivors.rs` of `meridian-node`.
 
 use crate::context::Replication;
+use crate::progress::RelayId;
 use crate::replicator::copy::{copy, send_with_retries};
 use crate::replicator::{BACKOFF_MAX, BACKOFF_MIN, READ, Replicator, idempotency_tokens};
 use futures_util::future::join_all;
 use meridian_base::{Cause, Change, Position, TableId, boxed};
 use meridian_control::global::{GlobalState, RegionRecord, RegionStatus};
 use meridian_control::table::ReplicaStatus;
-use meridian_partition::{ChangeRecord, Consumer, read_changes};
+use meridian_partition::{ChangeRecord, Consumer, has_parked_from, read_changes};
+use meridian_replica::partitions::hosting::HostedPartition;
 use meridian_replica::tasks::attempts::Retries;
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -57,7 +59,7 @@ impl Relay {
         loop {
             after = self.follow(after).await?;
             let progress = &self.feed.node.regions.replication_progress;
-            progress.relayed(hosted.spec.partition, (self.lost, self.feed.target.number));
+            progress.relayed(hosted.spec.partition, (self.lost, self.feed.target.number), after);
             position.changed().await.map_err(|_| "the replica is closed".to_owned())?;
         }
     }
@@ -118,6 +120,25 @@ pub fn absent_from_relay<'g>(global: &'g GlobalState, lost: &str) -> Option<&'g 
 }
 
 impl Replication {
+    /// The relays of a partition that have nothing left to deliver. A handover does not wait for this, because a Lost
+    /// region that keeps writing would prevent it.
+    pub(crate) fn drained_relays(&self, hosted: &HostedPartition) -> Vec<RelayId> {
+        let (engine, partition) = (hosted.engine.as_ref(), hosted.spec.partition);
+        let mut relays = self.regions.replication_progress.relays_of(partition);
+        relays.retain(|(lost, _), upto| {
+            // A parked change moves into the change log, which is therefore read second.
+            if has_parked_from(engine, partition, *lost).unwrap_or(true) {
+                return false;
+            }
+            let end = hosted.replica.state().0.position;
+            read_changes(engine, partition, *upto, READ).is_ok_and(|page| {
+                let mut changes = page.records.into_iter().map(ChangeRecord::into_change);
+                page.upto >= end && changes.all(|it| it.version.region.number != *lost)
+            })
+        });
+        relays.into_keys().collect()
+    }
+
     /// Whether each region has what any of them received of a lost one, as far as their nodes say.
     #[boxed]
     pub async fn survivors_are_equal(&self, global: &GlobalState, lost: &str) -> bool {

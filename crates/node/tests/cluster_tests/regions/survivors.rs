@@ -269,3 +269,28 @@ async fn a_removed_replica_without_generations_is_not_added_again_while_a_third_
     cluster.shows(2, "k", "from 3").await;
     cluster.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn survivors_differ_until_a_late_or_parked_change_is_relayed() {
+    let cluster = Cluster::global_table(3).await;
+    let (lost, node) = (cluster.node(1), cluster.node(2));
+    cluster.put(2, "a", "before").await;
+    cluster.shows(3, "a", "before").await;
+    lost.options.switch.set(true);
+    answered(async || node.region_fail("region-1", None, true).await).await;
+    let are_equal = async || {
+        node.replication.survivors_are_equal(&node.control.global_state(), "region-1").await
+    };
+    eventually("they are equal", are_equal).await;
+
+    node.set_network_faults(&[pause_replication(3)]);
+    super::handover::deliver_deletion([lost, node], "t", 0, false).await;
+    let with_late_change = are_equal().await;
+    node.set_network_faults(&[]);
+    eventually("it is relayed", async || cluster.get(3, "a").await.is_none() && are_equal().await)
+        .await;
+
+    super::handover::deliver_deletion([lost, node], "t", 3_600_000, false).await;
+    assert_eq!((with_late_change, are_equal().await), (false, false));
+    cluster.stop().await;
+}
