@@ -27,3 +27,7 @@ def restart(cluster: Started, *victims: Any) -> None:
     for node in victims:
         until("the node restarts", lambda node=node: cluster.admin("node", "start", node["id"]))
     until("the nodes are ready", lambda: all(get(f"{node['admin']}/health/ready") for node in victims))
+
+
+def router_region(known: Any) -> str:
+    return json.loads(get(f"{known['router_admin']}/admin/router/status"))["region"]

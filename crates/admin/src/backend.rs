@@ -12,7 +12,8 @@ use crate::error::{ErrorCode, ErrorResponse};
 use crate::notice::Notices;
 use crate::types::{
     ApplyPlanRequest, BackupPlan, CopyBackupRequest, CreateTriggerRequest, DeleteTriggerRequest,
-    MoveRequest, ShareReadsRequest, TableSplitRequest, UpdateTriggerRequest,
+    MoveRequest, RestoreJobId, RestoreJobRequest, ShareReadsRequest, TableSplitRequest,
+    UpdateTriggerRequest,
 };
 use async_trait::async_trait;
 use meridian_control::global::operations::Selection;
@@ -298,6 +299,11 @@ pub enum AdminCall {
         partition: u64,
     },
     TableSplit(TableSplitRequest),
+    StartRestoreJob(Box<RestoreJobRequest>),
+    RestoreJob {
+        id: RestoreJobId,
+        acknowledge: bool,
+    },
     /// The progress and results of the region's background comparisons.
     Comparisons {
         keys: bool,
@@ -373,6 +379,8 @@ impl AdminCall {
             | AdminCall::TableShareReads(_)
             | AdminCall::PartitionSplit { .. }
             | AdminCall::TableSplit(_)
+            | AdminCall::StartRestoreJob(_)
+            | AdminCall::RestoreJob { .. }
             | AdminCall::ClusterInit { .. }
             | AdminCall::FinalizeUpgrade
             | AdminCall::RegionFail { .. }

@@ -207,6 +207,12 @@ routes! {
     rewrap(): POST "/admin/rewrap", RewrapRequest => Rewrapped;
     /// Creates a table and starts filling it from an archive.
     restore(): POST "/admin/restore", RestoreRequest => RestoreStarted;
+    /// Starts a restore, rebuild or verification that ends without its caller, or continues an equal one. Requires feature level 3.
+    start_restore_job(): POST "/admin/restore-jobs/start", RestoreJobRequest => RestoreJob;
+    /// The progress or outcome of a restore job.
+    restore_job(): GET "/admin/restore-jobs", RestoreJobId => RestoreJob;
+    /// Confirms that the outcome of a restore job was received, so that an equal request no longer reports it.
+    acknowledge_restore_job(): POST "/admin/restore-jobs/acknowledge", RestoreJobId => RestoreJob;
     /// The progress of a restore.
     restore_progress(table): GET "/admin/restoring/{table}" => RestoreProgress;
     /// Compares an archived partition with a restored table and with the live table.

@@ -7,6 +7,7 @@ mod bulk_puts;
 mod delivery_samples;
 mod fencing_samples;
 mod model;
+mod restore_jobs;
 
 use crate::feature_level::FeatureLevel;
 use crate::global::{self, GlobalState, RegionStatus};

@@ -149,7 +149,12 @@ impl Node {
             let responses = self.fill_from_all(region, wanted.clone()).await;
             let mut progress = FillProgress::of(&responses, wanted.as_deref());
             // A former table may have been deleted since.
-            progress.missing.retain(|_| work.tables != Selection::Former);
+            let global = self.control.global_state();
+            let former = global.last_removal(region).filter(|_| work.is_rebuild);
+            progress.missing.retain(|name| {
+                work.tables != Selection::Former
+                    && former.is_none_or(|it| !it.tables.contains(*name))
+            });
             if progress.is_complete() {
                 return progress
                     .failure()

@@ -91,6 +91,11 @@ impl NodeContext {
         Ok(confirms_leadership(&group).await)
     }
 
+    /// The term in which this node leads the region group.
+    pub fn region_term(&self) -> Option<u64> {
+        self.hosting.group(GroupId::Region)?.leading()
+    }
+
     /// The region's state with everything that was decided before this call, where this node's own may be
     /// older; none as long as it cannot be had.
     #[boxed]

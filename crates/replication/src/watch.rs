@@ -63,7 +63,7 @@ async fn keep_replicas(node: Arc<Replication>) {
         if leads(node.hosting.group(GroupId::Region)) {
             evacuate::end_abandoned(&node).await;
         }
-        let is_busy = match node.hosting.group(GroupId::Region).and_then(|group| group.leading()) {
+        let is_busy = match node.region_term() {
             Some(term) => replicas::step(&node, term).await || is_pending(&node),
             None => false,
         };

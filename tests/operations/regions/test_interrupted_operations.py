@@ -10,7 +10,7 @@ import pytest
 
 from support.console import REGIONS, Visitor, playground
 from support.meridian import has, insist, put, until
-from support.operations import nodes, operations, restart, start
+from support.operations import nodes, operations, restart, router_region, start
 from support.servers import new_nodes
 
 REGION = REGIONS[0]
@@ -133,6 +133,7 @@ def test_interrupted_rebuild(cluster, folder):
         with killed(cluster, node, name, phase, start(cluster, node, *rebuild)):
             await_end(cluster, name)
         assert has(f"http://{region(cluster)['endpoints'][0]['client']}", TABLE, "kept")
+        until("the router has returned", lambda: router_region(cluster.cluster) == REGION)
         again = cluster.admin(*rebuild)
         assert (again["nodes"], [table["name"] for table in again["tables"]]) == ([new_id], [TABLE])
 

@@ -1,116 +1,254 @@
-"""Kills the command and every node of the region during each long operation on a table, because the leaders
-of its partitions and of the region group share the work. After their restart, it must complete unaided."""
+"""Kills the command and every node in each phase of the long operations on tables, because the leaders of
+partitions and control groups share the work. After their restart, the operation must complete unaided.
+
+A phase ends with an entry in the log of a control group. Each operation is run repeatedly, and is interrupted
+one entry later each time, until it has ended before the interruption."""
 
 import contextlib
+import itertools
+import json
 import os
-import re
 import signal
+import threading
+import time
 
 import pytest
 
 from support.console import REGIONS, playground
-from support.meridian import call, create_table, insist, put, until
+from support.meridian import call, create_table, get, insist, put, until
 from support.operations import nodes, operations, restart, start
 from support.servers import all_items
 
-TABLE, PARTITIONS = "music", 4
-ITEMS = {f"item-{number}" for number in range(200)}
+TABLE, PARTITIONS = "music", 2
+ITEMS = {f"item-{number}" for number in range(50)}
 KEY = {
     "KeySchema": [{"AttributeName": "id", "KeyType": "HASH"}],
     "AttributeDefinitions": [{"AttributeName": "id", "AttributeType": "S"}],
 }
 
 
-@contextlib.contextmanager
-def with_items(program, folder, regions):
-    with playground(program, folder, "--partitions", PARTITIONS, regions=regions, nodes=3) as cluster:
-        create_table(cluster.endpoint(), TABLE)
-        for item in ITEMS:
-            put(cluster.endpoint(), TABLE, item, ask=insist)
-        yield cluster
+@pytest.fixture
+def cluster(program, folder):
+    with playground(program, folder, "--partitions", PARTITIONS, regions=1, nodes=3) as started:
+        fill(started, TABLE)
+        yield started
 
 
-def running(node, verb):
-    return [it for it in operations(node) if it["id"].startswith(f"{verb}/") and it["state"] == "Running"]
+@pytest.fixture
+def three_regions(program, folder):
+    with playground(program, folder, "--partitions", 1) as started:
+        yield started
 
 
-def slow_down(cluster, region=0):
-    """Otherwise an operation can end between two polls. Returns the region's nodes."""
-    cluster.admin(
-        "fault", "start", "slow-disk", "--delay", "100ms", "--region", REGIONS[region], "--for", "2m"
-    )
-    return [nodes(cluster)[it["id"]] for it in cluster.cluster["regions"][region]["nodes"]]
+def fill(cluster, table, size=100):
+    create_table(cluster.endpoint(), table)
+    for item in ITEMS:
+        put(cluster.endpoint(), table, item, size=size, ask=insist)
 
 
-def interrupt(cluster, verb, begin, region=0, phase=""):
-    """`begin` returns a response or a process. Returns that, once the operation has ended."""
-    victims = slow_down(cluster, region)
-    begun = begin()
-    until(f"{verb} runs", lambda: any(re.match(phase, it["progress"]) for it in running(victims[0], verb)))
-    if not isinstance(begun, dict):
-        begun.kill()
-        begun.wait()
-    for node in victims:
-        os.kill(node["pid"], signal.SIGKILL)
-    restart(cluster, *victims)
-    until("the fault has stopped", lambda: cluster.admin("fault", "stop"))
-    until(f"{verb} ends", lambda: not any(running(node, verb) for node in victims), 180)
-    assert all(it["state"] != "Failed" for it in operations(victims[0]))
-    return begun
+def archive(cluster, table):
+    recovery = {"PointInTimeRecoverySpecification": {"PointInTimeRecoveryEnabled": True}}
+    insist(cluster.endpoint(), "UpdateContinuousBackups", {"TableName": table, **recovery})
+    until(f"{table} is archived", lambda: archived_until(cluster, table))
 
 
-def accepted(cluster, operation, body):
-    return lambda: until(f"{operation} is accepted", lambda: call(cluster.endpoint(), operation, body))
+def archived_until(cluster, table):
+    rows = cluster.admin("archive", "list")["archived"]
+    return next((row["latest"] for row in rows if row["name"] == table), None)
 
 
-def describe(cluster, region=0, table=TABLE):
+def running(listed, verb):
+    return [it for it in listed if it["id"].startswith(f"{verb}/") and it["state"] == "Running"]
+
+
+def observe(cluster, verb):
+    """The total length of the control logs, and the running operations."""
+    regions = [
+        [json.loads(get(f"{node['admin']}/admin/operations")) for node in region["nodes"]]
+        for region in cluster.cluster["regions"]
+    ]
+    latest = [max(region, key=lambda it: it["region_revision"]) for region in regions]
+    length = sum(it["region_revision"] for it in latest) + max(it["revision"] for it in latest)
+    return length, [one for it in latest for one in running(it["operations"], verb)]
+
+
+class Phase:
+    def __init__(self, cluster, entries):
+        self.cluster, self.entries, self.name, self.is_last = cluster, entries, f"phase-{entries}", True
+
+    def command(self, verb, *words):
+        self.slow_down()
+        with start(self.cluster, nodes(self.cluster)[1], *words) as process:
+            try:
+                until(f"{verb} runs", lambda: observe(self.cluster, verb)[1])
+            finally:
+                process.kill()
+        self.interrupt(verb)
+
+    def request(self, verb, operation, body):
+        """The request can outlast several phases. It is retried only until the operation has begun."""
+        self.slow_down()
+        begun = threading.Event()
+
+        def send():
+            return begun.is_set() or call(self.cluster.endpoint(), operation, body, 60)
+
+        threading.Thread(target=until, args=(f"{operation} is accepted", send), daemon=True).start()
+        until(f"{verb} runs", lambda: observe(self.cluster, verb)[1])
+        begun.set()
+        self.interrupt(verb)
+
+    def slow_down(self):
+        """Otherwise a phase can end between two polls."""
+        for region in self.cluster.cluster["regions"]:
+            fault = ("slow-disk", "--delay", "100ms", "--region", region["name"], "--for", "2m")
+            self.cluster.admin("fault", "start", *fault)
+
+    def interrupt(self, verb):
+        cluster, victims = self.cluster, nodes(self.cluster).values()
+        length, listed = observe(cluster, verb)
+        target, deadline = length + self.entries, time.monotonic() + 120
+        while listed and length < target:
+            assert time.monotonic() < deadline, listed
+            time.sleep(0.01)
+            length, listed = observe(cluster, verb)
+        for node in victims:
+            os.kill(node["pid"], signal.SIGKILL)
+        self.is_last &= not listed
+        print(f"{verb} killed after {self.entries} entries: {[it['progress'] for it in listed]}")
+        restart(cluster, *victims)
+        until("the fault has stopped", lambda: cluster.admin("fault", "stop"))
+
+        def has_ended():
+            is_replayed = observe(cluster, verb)[0] >= length
+            return is_replayed and not any(running(operations(node), verb) for node in victims)
+
+        until(f"{verb} ends", has_ended, 180)
+        assert not [it for node in victims for it in operations(node) if it["state"] == "Failed"]
+
+
+def phases(cluster):
+    for entries in itertools.count():
+        phase = Phase(cluster, entries)
+        yield phase
+        if phase.is_last and entries > 0:
+            return
+
+
+def describe(cluster, table, region=0):
     return call(cluster.endpoint(region), "DescribeTable", {"TableName": table})["Table"]
 
 
-@pytest.mark.soak(minutes=1)
-def test_interrupted_split_and_index(program, folder):
-    with with_items(program, folder, 1) as cluster:
-        node, split = nodes(cluster)[1], ("partition", "split", TABLE)
-        for parents, phase in [(PARTITIONS, ""), (2 * PARTITIONS, "[2-7] of")]:
-            interrupt(cluster, "split-table", lambda: start(cluster, node, *split), phase=phase)
-            assert len(cluster.admin(*split)["splits"]) == parents
-            assert len(cluster.admin("partition", "list", TABLE)["partitions"]) == 2 * parents
-        assert all_items(cluster.endpoint(), table=TABLE) == ITEMS
+def await_absence(cluster, table):
+    until(f"{table} is gone", lambda: table not in call(cluster.endpoint(), "ListTables", {})["TableNames"])
 
-        index = {"IndexName": "copy", "KeySchema": KEY["KeySchema"], "Projection": {"ProjectionType": "ALL"}}
+
+def delete(cluster, table):
+    until(f"{table} is deleted", lambda: call(cluster.endpoint(), "DeleteTable", {"TableName": table}))
+    await_absence(cluster, table)
+
+
+@pytest.mark.soak(minutes=2)
+def test_interrupted_split(cluster):
+    for phase in phases(cluster):
+        fill(cluster, phase.name)
+        split = ("partition", "split", phase.name)
+        phase.command("split-table", *split)
+        assert len(cluster.admin(*split)["splits"]) == PARTITIONS
+        assert len(cluster.admin("partition", "list", phase.name)["partitions"]) == 2 * PARTITIONS
+        assert all_items(cluster.endpoint(), table=phase.name) == ITEMS
+        delete(cluster, phase.name)
+
+
+@pytest.mark.soak(minutes=1)
+def test_interrupted_index(cluster):
+    for phase in phases(cluster):
+        index = {"KeySchema": KEY["KeySchema"], "Projection": {"ProjectionType": "ALL"}}
         update = {
             "TableName": TABLE,
             "AttributeDefinitions": KEY["AttributeDefinitions"],
-            "GlobalSecondaryIndexUpdates": [{"Create": index}],
+            "GlobalSecondaryIndexUpdates": [{"Create": {"IndexName": phase.name, **index}}],
         }
-        interrupt(cluster, "add-index", lambda: insist(cluster.endpoint(), "UpdateTable", update))
-        scan = {"TableName": TABLE, "IndexName": "copy"}
-        until("the index is complete", lambda: call(cluster.endpoint(), "Scan", scan)["Count"] == len(ITEMS))
+        phase.request("add-index", "UpdateTable", update)
+        scan = {"TableName": TABLE, "IndexName": phase.name}
+        until(
+            "it is complete", lambda scan=scan: call(cluster.endpoint(), "Scan", scan)["Count"] == len(ITEMS)
+        )
 
 
-@pytest.mark.soak(minutes=1)
-def test_interrupted_backup_and_restore(program, folder):
-    with with_items(program, folder, 1) as cluster:
-        node, request = nodes(cluster)[1], {"TableName": TABLE, "BackupName": "first"}
-        interrupt(cluster, "backup", lambda: insist(cluster.endpoint(), "CreateBackup", request))
-        restore = ("restore", "--backup", TABLE)
-        interrupt(cluster, "restore", lambda: start(cluster, node, *restore, "copy"))
+@pytest.mark.soak(minutes=2)
+def test_interrupted_backup_and_restore(cluster):
+    for phase in phases(cluster):
+        fill(cluster, phase.name)
+        phase.request("backup", "CreateBackup", {"TableName": phase.name, "BackupName": "first"})
+        restore = ("restore", "--backup", phase.name, "copy")
+        phase.command("restore", *restore)
         assert all_items(cluster.endpoint(), table="copy") == ITEMS
-        with pytest.raises(OSError, match=f"its restore from {TABLE} as of .* has completed"):
-            cluster.admin(*restore, "copy")
+        assert cluster.admin(*restore)["status"] == "Active"
+        with pytest.raises(OSError, match=f"its restore from {phase.name} as of .* has completed"):
+            cluster.admin(*restore)
+        delete(cluster, "copy")
+
+
+@pytest.mark.soak(minutes=2)
+def test_interrupted_verification(cluster):
+    archive(cluster, TABLE)
+    verify = ("backup", "verify", TABLE)
+    for phase in phases(cluster):
+        phase.command("verify-backup", *verify)
+        await_absence(cluster, f"{TABLE}.verify")
+        before, result = cluster.admin("operations")["operations"], cluster.admin(*verify)
+        assert (result["partitions"], result["items_restored"], result["wrong"]) == (
+            PARTITIONS,
+            len(ITEMS),
+            0,
+        )
+        assert cluster.admin("operations")["operations"] == before, "it has started another verification"
+
+
+@contextlib.contextmanager
+def after_a_loss(program, folder, tables):
+    """Yields a new cluster that has the archive of a lost one, and the command that restores its tables."""
+    old, new = folder / "old", folder / "new"
+    old.mkdir()
+    (new / "data").mkdir(parents=True)
+    with playground(program, old, "--partitions", 1, regions=1) as lost:
+        for table in tables:
+            fill(lost, table)
+            archive(lost, table)
+        last = archived_until(lost, tables[-1])
+        until("they have a common time", lambda: all(archived_until(lost, it) > last for it in tables))
+        source = ("--from-cluster", lost.admin("status")["cluster_id"], "--from-region", REGIONS[0])
+    for kept in ["archive", "archive.key"]:
+        (old / "data" / kept).rename(new / "data" / kept)
+    with playground(program, new, "--partitions", 1, regions=1, nodes=3) as cluster:
+        yield cluster, ("archive", "rebuild", *source)
+
+
+@pytest.mark.soak(minutes=3)
+def test_interrupted_rebuild_from_the_archive(program, folder):
+    tables = ["films", TABLE]
+    with after_a_loss(program, folder, tables) as (cluster, rebuild):
+        for phase in phases(cluster):
+            phase.command("rebuild-archive", *rebuild)
+            assert all(all_items(cluster.endpoint(), table=table) == ITEMS for table in tables)
+            made = cluster.admin(*rebuild)["made"]
+            assert [it["table"] for it in made] == tables and made[0]["at"] == made[1]["at"]
+            with pytest.raises(OSError, match="2 of 2 tables were not made"):
+                cluster.admin(*rebuild)
+            for table in tables:
+                delete(cluster, table)
 
 
 @pytest.mark.soak(minutes=1)
 def test_a_repeated_restore_waits_for_the_running_one(program, folder):
     with playground(program, folder, "--restore-bytes-per-s-max", 100_000, regions=1) as cluster:
-        create_table(cluster.endpoint(), TABLE)
-        for item in ITEMS:
-            put(cluster.endpoint(), TABLE, item, size=5_000, ask=insist)
+        fill(cluster, TABLE, size=20_000)
         node, restore = nodes(cluster)[1], ("restore", "--backup", TABLE, "copy")
         insist(cluster.endpoint(), "CreateBackup", {"TableName": TABLE, "BackupName": "first"})
-        until("the backup is available", lambda: not running(node, "backup"))
+        until("the backup is available", lambda: not running(operations(node), "backup"))
         with start(cluster, node, *restore) as command:
-            until("the restore runs", lambda: running(node, "restore"))
+            until("the restore runs", lambda: describe(cluster, "copy"))
             command.kill()
         for other in [("--all-settings",), ("--from-region", "elsewhere")]:
             with pytest.raises(OSError, match=r"table copy exists, Creating: .* is running"):
@@ -119,50 +257,58 @@ def test_a_repeated_restore_waits_for_the_running_one(program, folder):
         assert all_items(cluster.endpoint(), table="copy") == ITEMS
 
 
-@pytest.mark.soak(minutes=1)
-def test_interrupted_export_and_import(program, folder):
-    with with_items(program, folder, 1) as cluster:
-        (cluster.data / "buckets" / "lake").mkdir(parents=True)
-        recovery = {"PointInTimeRecoverySpecification": {"PointInTimeRecoveryEnabled": True}}
-        insist(cluster.endpoint(), "UpdateContinuousBackups", {"TableName": TABLE, **recovery})
-
-        def run(kind, operation, request):
-            (job,) = interrupt(cluster, kind.lower(), accepted(cluster, operation, request)).values()
-            (job,) = call(cluster.endpoint(), f"Describe{kind}", {f"{kind}Arn": job[f"{kind}Arn"]}).values()
-            assert job[f"{kind}Status"] == "COMPLETED"
-            return job
-
-        source = {"TableArn": describe(cluster)["TableArn"], "S3Bucket": "lake"}
-        manifest = run("Export", "ExportTableToPointInTime", source)["ExportManifest"]
+@pytest.mark.soak(minutes=2)
+def test_interrupted_export_and_import(cluster):
+    (cluster.data / "buckets" / "lake").mkdir(parents=True)
+    archive(cluster, TABLE)
+    source = {"TableArn": describe(cluster, TABLE)["TableArn"], "S3Bucket": "lake"}
+    for phase in phases(cluster):
+        export = ("ExportTableToPointInTime", {**source, "ClientToken": phase.name})
+        phase.request("export", *export)
+        manifest = insist(cluster.endpoint(), *export)["ExportDescription"]["ExportManifest"]
         request = {
             "S3BucketSource": {"S3Bucket": "lake", "S3KeyPrefix": f"{os.path.dirname(manifest)}/data/"},
             "InputFormat": "DYNAMODB_JSON",
             "InputCompressionType": "GZIP",
-            "TableCreationParameters": {"TableName": "copy", "BillingMode": "PAY_PER_REQUEST", **KEY},
+            "TableCreationParameters": {"TableName": phase.name, "BillingMode": "PAY_PER_REQUEST", **KEY},
         }
-        run("Import", "ImportTable", request)
-        assert all_items(cluster.endpoint(), table="copy") == ITEMS
+        phase.request("import", "ImportTable", request)
+        imports = call(cluster.endpoint(), "ListImports", {})["ImportSummaryList"]
+        assert [it["ImportStatus"] for it in imports] == ["COMPLETED"] * (phase.entries + 1)
+        until("the table serves", lambda it=phase.name: describe(cluster, it)["TableStatus"] == "ACTIVE")
+        assert all_items(cluster.endpoint(), table=phase.name) == ITEMS
+
+
+def update_replicas(phase, verb, action, regions, **more):
+    updates = [{action: {"RegionName": region}} for region in regions]
+    phase.request(verb, "UpdateTable", {"TableName": phase.name, "ReplicaUpdates": updates, **more})
 
 
 @pytest.mark.soak(minutes=2)
-def test_interrupted_changes_of_replicas(program, folder):
-    with with_items(program, folder, 3) as cluster:
+def test_interrupted_changes_of_replicas(three_regions):
+    cluster = three_regions
+    for phase in phases(cluster):
+        table = phase.name
+        fill(cluster, table)
+        update_replicas(phase, "add-replica", "Create", REGIONS[1:2])
+        until("the replica is active", lambda it=table: cluster.is_settled(it))
+        assert all_items(cluster.endpoint(1), table=table) == ITEMS
+        put(cluster.endpoint(1), table, "last", ask=insist)
+        update_replicas(phase, "remove-replica", "Delete", REGIONS[1:2])
+        until("the table is regional", lambda it=table: not describe(cluster, it).get("Replicas"))
+        assert all_items(cluster.endpoint(), table=table) == ITEMS | {"last"}
 
-        def update(action, regions, **more):
-            updates = [{action: {"RegionName": region}} for region in regions]
-            return accepted(cluster, "UpdateTable", {"TableName": TABLE, "ReplicaUpdates": updates, **more})
 
-        interrupt(cluster, "add-replica", update("Create", REGIONS[1:2]), region=1)
-        until("the replica is active", lambda: cluster.is_settled(TABLE))
-        assert all_items(cluster.endpoint(1), table=TABLE) == ITEMS
-        put(cluster.endpoint(1), TABLE, "last", ask=insist)
-        interrupt(cluster, "remove-replica", update("Delete", REGIONS[1:2]), region=1)
-        until("the table is regional", lambda: not describe(cluster).get("Replicas"))
-        assert all_items(cluster.endpoint(), table=TABLE) == ITEMS | {"last"}
-
-        create_table(cluster.endpoint(), "strong")
-        convert = update("Create", REGIONS[1:], TableName="strong", MultiRegionConsistency="STRONG")
-        interrupt(cluster, "convert", convert)
-        until("the table is strong", lambda: describe(cluster, 2, "strong")["TableStatus"] == "ACTIVE")
-        put(cluster.endpoint(), "strong", "first", ask=insist)
-        assert all_items(cluster.endpoint(2), table="strong") == {"first"}
+@pytest.mark.soak(minutes=5)
+def test_interrupted_conversion_and_reversal(three_regions):
+    cluster = three_regions
+    for phase in phases(cluster):
+        table = phase.name
+        create_table(cluster.endpoint(), table)
+        update_replicas(phase, "convert", "Create", REGIONS[1:], MultiRegionConsistency="STRONG")
+        until("the table is strong", lambda it=table: describe(cluster, it, 2)["TableStatus"] == "ACTIVE")
+        put(cluster.endpoint(1), table, "first", ask=insist)
+        assert all_items(cluster.endpoint(2), table=table) == {"first"}
+        update_replicas(phase, "convert", "Delete", REGIONS[1:])
+        until("the table is regional", lambda it=table: not describe(cluster, it).get("Replicas"))
+        assert all_items(cluster.endpoint(), table=table) == {"first"}

@@ -14,7 +14,8 @@ import time
 
 import pytest
 
-from support.meridian import Failed, create_table, get, insist, playground, until
+from support.meridian import Failed, create_table, insist, playground, until
+from support.operations import router_region
 from support.servers import new_nodes
 
 REGIONS = "us-east-1,eu-west-1,ap-northeast-1"
@@ -116,10 +117,6 @@ def verify(program, cluster, when):
     done = subprocess.run(command, capture_output=True, text=True, timeout=300)
     print(f"{when}: {done.stdout.strip()}{done.stderr.strip()}")
     assert done.returncode == 0, f"verify finds differences {when}"
-
-
-def router_region(known):
-    return json.loads(get(f"{known['router_admin']}/admin/router/status"))["region"]
 
 
 def is_active(router, table):

@@ -22,6 +22,9 @@ pub struct Operations {
     pub operations: Vec<Operation>,
     /// The revision of the responding node's global state. Of two reports of an operation, the higher one is current.
     pub revision: u64,
+    /// The log index of its region group, which decides between equal revisions.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub region_revision: Option<u64>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -49,7 +52,9 @@ pub struct CancelRequest {
 impl Operations {
     /// Combines the responses of several nodes. Running operations come first, and then the most recent ones.
     pub fn merged(mut responses: Vec<Operations>) -> Operations {
-        responses.sort_by_key(|response| std::cmp::Reverse(response.revision));
+        responses.sort_by_key(|response| {
+            std::cmp::Reverse((response.revision, response.region_revision))
+        });
         let revision = responses.first().map_or(0, |response| response.revision);
         let mut operations: Vec<_> =
             responses.into_iter().flat_map(|response| response.operations).collect();
@@ -58,6 +63,6 @@ impl Operations {
         operations.sort_by_key(|it| {
             (it.state != OperationState::Running, std::cmp::Reverse(it.ended_ms))
         });
-        Operations { operations, revision }
+        Operations { operations, revision, region_revision: None }
     }
 }

@@ -54,6 +54,9 @@ pub struct Region {
     /// Increases with every rebuild.
     #[serde(default)]
     pub incarnation: u64,
+    /// A rebuild has filled the tables of this incarnation, so routers may return to it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub rebuild_completed: bool,
     /// Null below feature level 3.
     pub handover: Option<Handover>,
     /// Where a Draining region sends its traffic.

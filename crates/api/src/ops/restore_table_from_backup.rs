@@ -46,7 +46,7 @@ pub async fn run(
         at_ms: backup.at_ms,
         later: LaterSettings::default(),
         is_scratch: false,
-        options: None,
+        job: None,
         test: None,
     };
     let made = backend.restore_table(&target, definition, source).await;

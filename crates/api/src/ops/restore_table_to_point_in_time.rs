@@ -135,7 +135,7 @@ impl Source {
             at_ms,
             later: LaterSettings::default(),
             is_scratch: false,
-            options: None,
+            job: None,
             test: None,
         }
     }

@@ -44,7 +44,7 @@ fn a_table_reports_its_restore_progress() {
         at_ms: 1,
         later: LaterSettings::default(),
         is_scratch: false,
-        options: None,
+        job: None,
         test: None,
     };
     let restored = Restored { items: 3, bytes: 25, bytes_total: 100 };

@@ -12,7 +12,7 @@
 use crate::archive::{Archive, backup_subject};
 use crate::objects::ObjectError;
 use meridian_archive::Subject;
-use meridian_base::{GroupId, boxed};
+use meridian_base::boxed;
 use meridian_control::region::{BackupCommand, BackupRecord, Command};
 use meridian_raft::rt;
 use meridian_replica::tasks::task_board::Report;
@@ -26,7 +26,7 @@ const INTERVAL: Duration = Duration::from_secs(2);
 #[boxed]
 pub async fn run(node: Arc<Archive>, report: Arc<Report>) {
     while node.is_kept() {
-        let leads = node.hosting.group(GroupId::Region).is_some_and(|g| g.leading().is_some());
+        let leads = node.region_term().is_some();
         let outcome = if leads { tick(&node).await } else { Ok(()) };
         report.outcome(outcome);
         rt::sleep(INTERVAL).await;

@@ -15,7 +15,7 @@ use crate::bundles::queue::fingerprint;
 use crate::objects::{ObjectError, Objects, as_put, note_damaged};
 use futures_util::{StreamExt, stream};
 use meridian_archive::{ArchiveError, ObjectName, Subject, Watermark};
-use meridian_base::{GroupId, NodeId, PartitionId, Position, TableId, boxed};
+use meridian_base::{NodeId, PartitionId, Position, TableId, boxed};
 use meridian_control::feature_level::Feature;
 use meridian_raft::rt;
 use meridian_replica::tasks::task_board::Report;
@@ -77,7 +77,7 @@ async fn sweep_all(
     swept: &mut BTreeMap<NodeId, Swept>,
 ) -> Result<(), ObjectError> {
     region.workspace().bundles.evict_unused();
-    let leads = node.hosting.group(GroupId::Region).is_some_and(|it| it.leading().is_some());
+    let leads = node.region_term().is_some();
     let state = node.control.region_state();
     let is_mine = |id: &NodeId| *id == node.id() || leads && !node.answers(*id);
     swept.retain(|id, _| is_mine(id));

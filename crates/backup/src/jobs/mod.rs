@@ -20,7 +20,7 @@ use crate::archive::Archive;
 use exporter::Exporter;
 use importer::Importer;
 use meridian_api::backend::{BackendError, ChangeError};
-use meridian_base::{GroupId, TableId, boxed};
+use meridian_base::{TableId, boxed};
 use meridian_control::region::{
     Command, Done, ExportCommand, ExportRecord, ExportRequest, Failure, ImportCommand,
     ImportRecord, ImportRequest, JobId, RegionState,
@@ -70,7 +70,7 @@ pub async fn run(node: Arc<Archive>, authorizer: Arc<dyn Authorizer>) {
     let mut state = node.control.watch_region();
     let mut running = Running::default();
     loop {
-        let leads = node.hosting.group(GroupId::Region).and_then(|group| group.leading());
+        let leads = node.region_term();
         let now = Arc::clone(&state.borrow_and_update());
         match leads {
             Some(term) => {

@@ -13,7 +13,7 @@ use crate::objects::{OBJECT_BYTES, ObjectError};
 use crate::restore::reading::backup_objects;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use meridian_archive::{ObjectName, Subject, TableMeta, Watermark};
-use meridian_base::{GroupId, boxed};
+use meridian_base::boxed;
 use meridian_control::region::{BackupRecord, Command, RegionState, RunCommand};
 use meridian_raft::rt;
 use meridian_replica::tasks::backoff::Backoff;
@@ -51,7 +51,7 @@ fn pending(state: &RegionState) -> impl Iterator<Item = (&String, &BackupRecord)
 pub async fn run(node: Arc<Archive>) {
     let mut running: BTreeMap<String, Task> = BTreeMap::new();
     loop {
-        let leads = node.hosting.group(GroupId::Region).is_some_and(|it| it.leading().is_some());
+        let leads = node.region_term().is_some();
         let state = node.control.region_state();
         let wanted: BTreeSet<&String> = match leads {
             true => pending(&state).map(|(vault, _)| vault).collect(),

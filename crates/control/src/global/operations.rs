@@ -11,9 +11,13 @@
 use super::{CommandResult, Completion, Done, GlobalState, Refusal, RegionStatus};
 use crate::node::NodeAddresses;
 use crate::stored;
+use crate::table::ReplicaStatus;
 use meridian_base::NodeId;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
+
+/// How long after its end a repeated command refers to the same operation on a table, ms.
+pub(crate) const REPEATABLE_MS: u64 = 24 * 3_600_000;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Operation {
@@ -205,6 +209,15 @@ impl GlobalState {
     pub fn last_addition(&self, region: &str) -> Option<&Add> {
         let Work::Add(addition) = &self.operation(region, Kind::Add)?.work else { return None };
         Some(addition)
+    }
+
+    /// Whether the latest addition of a region was a rebuild that has filled its tables.
+    pub fn has_completed_rebuild(&self, region: &str) -> bool {
+        self.operation(region, Kind::Add).is_some_and(Operation::is_completed)
+            && self
+                .last_addition(region)
+                .is_some_and(|it| it.is_rebuild && it.tables != Selection::None)
+            && self.tables_of(region).all(|(.., replica)| replica.status != ReplicaStatus::Creating)
     }
 
     /// What the latest removal of a region took away.

@@ -13,7 +13,8 @@ use super::command::{Command, CommandResult, Done, PartitionPlacement, Refusal};
 use super::local_settings::{LocalChange, LocalSettings};
 use super::settings::TableSettings;
 use super::{
-    PartitionRecord, RegionState, Replicas, Restore, RestoreSource, Sharing, Stage, TableRecord,
+    CreatedTable, PartitionRecord, RegionState, Replicas, Restore, RestoreSource, Sharing, Stage,
+    TableRecord,
 };
 use crate::change_history;
 use crate::partition_count::INITIAL_PARTITIONS_MAX;
@@ -138,6 +139,7 @@ impl RegionState {
             Command::TableSplit { table, number, change } => {
                 self.change_table_split(*table, *number, change)
             }
+            Command::RestoreJob { number, change } => self.change_restore_job(*number, change),
             Command::RollShards(rollover) => self.roll_shards(*rollover),
             Command::Kinesis { table, change } => self.change_kinesis(*table, change),
             Command::Run(command) => self.change_runs(command),
@@ -198,6 +200,11 @@ impl RegionState {
         {
             return Err(Refusal::Stale);
         }
+        let job = new.restore.and_then(|source| source.job);
+        if job.is_some_and(|number| !self.restore_job(number).is_some_and(|it| it.is_pending(name)))
+        {
+            return Err(Refusal::Stale);
+        }
         let known = || self.tables.values().filter(|table| table.index_of.is_none()).count();
         let is_full = self.tables.len() >= TABLES_MAX && known() >= TABLES_MAX;
         if is_full || new.partitions.len() > INITIAL_PARTITIONS_MAX as usize {
@@ -254,6 +261,11 @@ impl RegionState {
         };
         record.follow_stream(new.created_ms, self.shard_interval_ms);
         self.tables.insert(record.name.clone(), Shared::new(record));
+        if let Some((job, source)) =
+            job.and_then(|number| self.restore_jobs.get_mut(&number)).zip(new.restore)
+        {
+            job.created.insert(name.to_owned(), CreatedTable { id, at_ms: source.at_ms });
+        }
         Ok(Done::Table(id))
     }
 
@@ -390,7 +402,7 @@ impl RegionState {
         Ok(Done::Table(id))
     }
 
-    fn delete_table(
+    pub(super) fn delete_table(
         &mut self,
         name: &str,
         force: bool,

@@ -143,6 +143,11 @@ pub enum Command {
         number: u64,
         change: super::TableSplitChange,
     },
+    /// Requires `Feature::Fencing`.
+    RestoreJob {
+        number: u64,
+        change: super::RestoreJobChange,
+    },
     /// Requires `Feature::Delivery`.
     Kinesis {
         #[serde(with = "stored::id")]

@@ -29,6 +29,7 @@ mod jobs;
 mod jobs_tests;
 mod kinesis;
 mod local_settings;
+mod restore_jobs;
 #[cfg(test)]
 mod restore_tests;
 mod restores;
@@ -68,9 +69,12 @@ pub use local_settings::{
     ExpectedPolicy, Insights, InsightsMode, LocalChange, LocalSettings, Recovery, ResourcePolicy,
     TAGS_MAX,
 };
+pub use restore_jobs::{
+    CreatedTable, RestoreJob, RestoreJobChange, RestorePlan, RestorePurpose, RestoreStep,
+    Verification,
+};
 pub use restores::{
-    AllSettings, ArchiveOwner, HistoryRead, LaterSettings, Restore, RestoreOptions, RestoreSource,
-    Restored,
+    AllSettings, ArchiveOwner, HistoryRead, LaterSettings, Restore, RestoreSource, Restored,
 };
 pub use runs::{NewRun, RunCommand, ScheduledRun, TableRuns, TestResult, VaultCopy};
 pub use settings::{IndexChange, OnDemandChange, Setting, TableSettings};
@@ -410,6 +414,8 @@ pub struct RegionState {
     /// Separate from `jobs`, whose changes wake the tasks of all tables, because checkpoints are frequent.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) bulk_puts: Shared<BulkPuts>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) restore_jobs: Shared<BTreeMap<u64, Shared<RestoreJob>>>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) handover_fences: BTreeMap<String, u64>,
     /// The highest revision of the global state from which an applied command was derived.

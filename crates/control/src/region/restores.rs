@@ -56,20 +56,12 @@ pub struct RestoreSource {
     /// It is for a comparison only.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_scratch: bool,
-    /// Those of an admin request. Requires `Feature::Fencing`.
+    /// The number of the job that creates the table. Requires `Feature::Fencing`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub options: Option<RestoreOptions>,
+    pub job: Option<u64>,
     /// The restore test that it is for, which hides it from clients. Requires `Feature::BackupPlans`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub test: Option<super::ScheduledRun>,
-}
-
-/// With the source, these identify a repetition of the request.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RestoreOptions {
-    /// None for the latest time.
-    pub at_ms: Option<u64>,
-    pub all_settings: bool,
 }
 
 /// What makes a restored table all that its source was.

@@ -8,13 +8,10 @@
 
 use super::RegionState;
 use super::command::{CommandResult, Done};
-use crate::global::operations::Outcome;
+use crate::global::operations::{Outcome, REPEATABLE_MS};
 use crate::stored;
 use meridian_base::{PartitionId, TableId};
 use serde::{Deserialize, Serialize};
-
-/// How long after its end a repeated command refers to the same request, ms.
-const REPEATABLE_MS: u64 = 24 * 3_600_000;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TableSplit {

@@ -59,7 +59,7 @@ pub(crate) fn restore_source() -> RestoreSource {
         at_ms: 1_700_000_000_000,
         later: LaterSettings::default(),
         is_scratch: false,
-        options: None,
+        job: None,
         test: None,
     }
 }

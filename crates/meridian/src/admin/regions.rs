@@ -78,9 +78,16 @@ pub(super) async fn run(cluster: &Cluster, command: &RegionCommand) -> anyhow::R
                 ),
             };
             let tables = fill(cluster, region, tables, are_named).await?;
-            cluster.return_at_router(region).await.with_context(|| {
-                format!("{region} is rebuilt, but the router was not told to return to it")
-            })?;
+            match cluster.return_at_router(region).await {
+                // Routers accept no access keys, and see the completed operation themselves.
+                Err(error)
+                    if answer.operation.is_some()
+                        && cluster.uses_access_key()
+                        && is_denied(&error) => {}
+                told => told.with_context(|| {
+                    format!("{region} is rebuilt, but the router was not told to return to it")
+                })?,
+            }
             added(&answer, &tables)
         }
         RegionCommand::Remove { region, force } => {

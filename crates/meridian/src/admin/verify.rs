@@ -8,12 +8,13 @@
 use super::archive_args::VerifyArgs;
 use super::ask::Cluster;
 use super::restore::{begin, request, wait};
+use super::restore_jobs;
 use crate::cli::Shell;
 use crate::output;
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use meridian_admin::calls;
 use meridian_admin::types::{
-    CompareRequest, Comparison, DropRequest, RestoreRequest, RestoreStarted,
+    CompareRequest, DropRequest, RestorePurpose, RestoreRequest, RestoreStarted, Verification,
 };
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -56,33 +57,60 @@ pub(super) async fn run(cluster: &Cluster, args: &VerifyArgs, shell: &Shell) -> 
 
 async fn once(cluster: &Cluster, args: &VerifyArgs) -> anyhow::Result<(Value, u64)> {
     let table = scratch(&args.from.source, args.from.backup);
-    remove(cluster, &table).await?;
-    let source = RestoreRequest { scratch: true, ..request(&args.from, &table) };
-    let begun = begin(cluster, &source).await?;
-    let compared = compare(cluster, source, &begun).await;
-    remove(cluster, &table).await.with_context(|| {
-        format!("the scratch table is still there; `meridian admin table drop {table}` deletes it")
-    })?;
-    let whole = compared?;
+    let (at, totals) = if restore_jobs::are_supported(cluster).await? {
+        as_job(cluster, args, &table).await?
+    } else {
+        step_by_step(cluster, args, &table).await?
+    };
     let answer = json!({
         "source": args.from.source,
-        "at": begun.at,
-        "partitions": begun.partitions.len(),
-        "items_archived": whole.items,
-        "items_restored": whole.restored,
-        "items_live": whole.live,
-        "written_since": whole.written_since,
-        "wrong": whole.wrong,
-        "wrong_items": whole.named,
+        "at": at,
+        "partitions": totals.partitions,
+        "items_archived": totals.items_archived,
+        "items_restored": totals.items_restored,
+        "items_live": totals.items_live,
+        "written_since": totals.written_since,
+        "wrong": totals.wrong,
+        "wrong_items": totals.wrong_items,
     });
-    Ok((answer, whole.wrong))
+    Ok((answer, totals.wrong))
+}
+
+/// Returns the restored time and the totals.
+async fn as_job(
+    cluster: &Cluster,
+    args: &VerifyArgs,
+    table: &str,
+) -> anyhow::Result<(String, Verification)> {
+    let request = restore_jobs::request(RestorePurpose::Verify, &args.from, table);
+    let job = restore_jobs::run(cluster, &request).await?;
+    ensure!(job.tables.iter().all(|it| it.status.is_none()), not_deleted(table));
+    Ok((restore_jobs::restored_time(&job), job.verification.context(job.progress)?))
+}
+
+/// As [`as_job`], in a cluster without restore jobs.
+async fn step_by_step(
+    cluster: &Cluster,
+    args: &VerifyArgs,
+    table: &str,
+) -> anyhow::Result<(String, Verification)> {
+    remove(cluster, table).await?;
+    let source = RestoreRequest { scratch: true, ..request(&args.from, table) };
+    let begun = begin(cluster, &source).await?;
+    let compared = compare(cluster, source, &begun).await;
+    remove(cluster, table).await.with_context(|| not_deleted(table))?;
+    Ok((begun.at, compared?))
+}
+
+fn not_deleted(table: &str) -> String {
+    format!("the scratch table is still there; `meridian admin table drop {table}` deletes it")
 }
 
 async fn compare(
     cluster: &Cluster,
     restore: RestoreRequest,
     begun: &RestoreStarted,
-) -> anyhow::Result<Comparison> {
+) -> anyhow::Result<Verification> {
     wait(cluster, &begun.table).await?;
     let RestoreRequest { source, backup, region, vault, .. } = restore;
     let mut request = CompareRequest {
@@ -95,16 +123,10 @@ async fn compare(
         restored: begun.table.clone(),
         partition: 0,
     };
-    let mut whole = Comparison { live: Some(0), ..Comparison::default() };
+    let mut whole = Verification::default();
     for partition in &begun.partitions {
         request.partition = *partition;
-        let part = cluster.change(&calls::compare(&request), None).await?;
-        whole.items += part.items;
-        whole.restored += part.restored;
-        whole.live = whole.live.zip(part.live).map(|(sum, more)| sum + more);
-        whole.written_since += part.written_since;
-        whole.wrong += part.wrong;
-        whole.named.extend(part.named);
+        whole.add(cluster.change(&calls::compare(&request), None).await?);
     }
     Ok(whole)
 }

@@ -172,6 +172,22 @@ impl Node {
         self.compare_part(&found, &part, (table, live), at_ms).await
     }
 
+    /// Compares the partition at `position` of a table's source. Also returns the number of these partitions.
+    pub(super) async fn compare_with_source(
+        &self,
+        restored: &TableRecord,
+        position: usize,
+    ) -> Result<(Comparison, usize), AdminError> {
+        let missing =
+            || AdminError::Refused(format!("the source of {} is incomplete", restored.name));
+        let source = &restored.restore.as_ref().ok_or_else(missing)?.source;
+        let found = self.source_of(source)?;
+        let parts = parts_of(&found, source.at_ms).await?;
+        let part = parts.get(position).ok_or_else(missing)?;
+        let tables = (Arc::new(restored.clone()), self.live_table(&found).filter(|it| it.serves()));
+        Ok((self.compare_part(&found, part, tables, source.at_ms).await?, parts.len()))
+    }
+
     /// The number of items in which a restored table differs from the archive.
     pub(crate) async fn count_differences(
         &self,
@@ -179,11 +195,8 @@ impl Node {
         restored: Arc<TableRecord>,
         at_ms: u64,
     ) -> Result<u64, AdminError> {
-        let history = found.objects.history(at_ms, &KeyRange::full()).await.map_err(from_object)?;
-        let missing =
-            || AdminError::Refused(format!("{} has no meta object", found.objects.prefix()));
         let mut wrong = 0;
-        for part in history.ok_or_else(missing)?.1.parts_at(at_ms) {
+        for part in parts_of(found, at_ms).await? {
             wrong +=
                 self.compare_part(found, &part, (Arc::clone(&restored), None), at_ms).await?.wrong;
         }
@@ -302,6 +315,12 @@ impl Node {
         }
         Ok(Some(keys))
     }
+}
+
+async fn parts_of(found: &Found, at_ms: u64) -> Result<Vec<Part>, AdminError> {
+    let history = found.objects.history(at_ms, &KeyRange::full()).await.map_err(from_object)?;
+    let missing = || AdminError::Refused(format!("{} has no meta object", found.objects.prefix()));
+    Ok(history.ok_or_else(missing)?.1.parts_at(at_ms))
 }
 
 /// The item that stands first, if it has this key.

@@ -16,12 +16,13 @@ mod refound;
 mod region_addition;
 mod region_removal;
 mod regions;
+pub(crate) mod restore_jobs;
 mod restores;
 mod rpo_limit;
 mod table_routes;
 mod tasks;
 
-pub(crate) use restores::Found;
+pub(crate) use restores::{Found, Requester};
 
 use crate::delivery::triggers;
 use crate::node::Node;
@@ -31,9 +32,30 @@ use meridian_admin::types::UntimedFaults;
 use meridian_admin::{Body, Empty};
 use meridian_control::feature_level::Feature;
 use meridian_control::health::ProbeHealth;
+use meridian_control::region::RegionState;
+use meridian_raft::rt;
+use meridian_replica::errors::unavailable;
 use serde_json::Value;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How long a command waits for the region group to elect a leader.
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 impl Node {
+    /// The confirmed state of the region, for an operator's command, which nothing retries.
+    async fn await_region_quorum(&self) -> Result<Arc<RegionState>, AdminError> {
+        let began = rt::now();
+        loop {
+            match self.region_as_of_now().await {
+                Some(state) => return Ok(state),
+                None if began.elapsed() < ELECTION_TIMEOUT => rt::sleep(POLL_INTERVAL).await,
+                None => return Err(unavailable("the region group has no quorum")),
+            }
+        }
+    }
+
     /// Authorizes `/admin/fault`; the fault registry then applies it.
     fn fault(
         &self,
@@ -122,6 +144,12 @@ impl AdminBackend for Node {
             AdminCall::Rewrap { cluster, region } => self.rewrap(cluster, region).await?.to_json(),
             AdminCall::Restore { from, to, at_ms, kind } => {
                 self.begin_restore(&from, &to, at_ms, kind).await?.to_json()
+            }
+            AdminCall::StartRestoreJob(request) => {
+                restore_jobs::start(self, *request).await?.to_json()
+            }
+            AdminCall::RestoreJob { id, acknowledge } => {
+                restore_jobs::follow(self, id, acknowledge).await?.to_json()
             }
             AdminCall::Restoring { table } => self.restore_progress(&table)?.to_json(),
             AdminCall::Compare { from, restored, partition, at_ms } => {

@@ -2,6 +2,7 @@
 //!
 //! Tested by `cluster_tests/regions/operations.rs` and `cluster_tests/membership/lifecycle.rs`.
 
+use super::restore_jobs;
 use crate::node::Node;
 use futures_util::future::join_all;
 use meridian_admin::backend::AdminError;
@@ -10,7 +11,8 @@ use meridian_base::{NodeId, TableId};
 use meridian_control::global::operations::{self as recorded, Executor, Kind, Outcome, Work};
 use meridian_control::node::Intent;
 use meridian_control::region::{
-    BulkCommand, Command, ExportOutcome, Failure, JobId, RegionState, TableRecord, TableSplitChange,
+    BulkCommand, Command, ExportOutcome, Failure, JobId, RegionState, RestoreJob, RestoreJobChange,
+    RestorePurpose, TableRecord, TableSplitChange,
 };
 use meridian_control::table::{IndexStatus, ReplicaStatus, TableStatus};
 use meridian_replica::errors::refused;
@@ -25,6 +27,7 @@ enum Cancellation {
     CancelDrain(NodeId),
     DropTable(String),
     BulkPut(JobId),
+    RestoreJob(u64),
     TableSplit { table: TableId, number: u64 },
 }
 
@@ -47,10 +50,11 @@ pub(super) fn operation_id(region: &str, work: &Work) -> String {
 impl Node {
     pub(crate) async fn list_operations(&self) -> Operations {
         let revision = self.control.global_state().revision();
+        let region_revision = Some(self.control.region_state().applied().0);
         let entries = self.entries().await.into_iter();
         let operations = entries
             .map(|(it, cancellation)| Operation { cancellable: cancellation.is_some(), ..it });
-        Operations { operations: operations.collect(), revision }
+        Operations { operations: operations.collect(), revision, region_revision }
     }
 
     pub(crate) async fn cancel_operation(&self, id: &str) -> Result<Operation, AdminError> {
@@ -79,6 +83,11 @@ impl Node {
             Some(Cancellation::DropTable(name)) => drop(self.table_drop(&name).await?),
             Some(Cancellation::BulkPut(id)) => {
                 refused(self.control.region(&Command::BulkPut(BulkCommand::Cancel { id })).await)?;
+            }
+            Some(Cancellation::RestoreJob(number)) => {
+                let now_ms = self.options.clock.now_ms();
+                let change = RestoreJobChange::Abort { now_ms, outcome: Outcome::Cancelled };
+                refused(self.control.region(&Command::RestoreJob { number, change }).await)?;
             }
             Some(Cancellation::TableSplit { table, number }) => {
                 let change = TableSplitChange::End {
@@ -115,6 +124,7 @@ impl Node {
         entries.extend(state.tables().values().flat_map(|table| of_table(&state, table)));
         entries.extend(of_jobs(&state).into_iter().map(|job| (job, None)));
         entries.extend(of_bulk_puts(&state));
+        entries.extend(state.restore_jobs().filter_map(|job| of_restore_job(&state, job)));
         let now_ms = self.options.clock.now_ms();
         entries.retain(|(it, _)| {
             it.ended_ms.is_none_or(|ended| now_ms.saturating_sub(ended) < LISTED_MS)
@@ -266,6 +276,29 @@ fn of_table_split(region: &RegionState, table: &TableRecord) -> Option<Entry> {
     };
     let cancellation = Cancellation::TableSplit { table: table.id, number: split.number };
     Some((operation, split.is_running().then_some(cancellation)))
+}
+
+fn of_restore_job(region: &RegionState, job: &RestoreJob) -> Option<Entry> {
+    let (name, (state, failure)) = (job.plan.sources.keys().next()?, state_of(job.ended.as_ref()));
+    let progress = failure.unwrap_or_else(|| restore_jobs::progress(region, job));
+    let number = job.number;
+    let operation = match job.plan.purpose {
+        // The table's own entry represents it.
+        RestorePurpose::Restore if !job.created.is_empty() => return None,
+        RestorePurpose::Restore => {
+            running(region, "restore", &format!("{name}/{number}"), progress)
+        }
+        RestorePurpose::Rebuild => {
+            running(region, "rebuild-archive", &number.to_string(), progress)
+        }
+        RestorePurpose::Verify => {
+            running(region, "verify-backup", &format!("{name}/{number}"), progress)
+        }
+    };
+    let (started_ms, ended_ms) =
+        (Some(job.started_ms), job.ended.as_ref().map(|(at_ms, _)| *at_ms));
+    let cancellation = job.is_running().then_some(Cancellation::RestoreJob(number));
+    Some((Operation { state, started_ms, ended_ms, ..operation }, cancellation))
 }
 
 /// The backups that are being taken, and the exports and imports.

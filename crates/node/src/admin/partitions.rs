@@ -140,10 +140,7 @@ impl Node {
     ) -> Result<TableSplit, AdminError> {
         let allowed = self.feature_level().require(Feature::Fencing);
         allowed.map_err(|error| AdminError::Refused(error.to_string()))?;
-        let state = self
-            .region_as_of_now()
-            .await
-            .ok_or_else(|| unavailable("the region group has no quorum"))?;
+        let state = self.await_region_quorum().await?;
         let name = &request.table;
         let table = state.tables().get(name).ok_or_else(|| self.no_table(name))?.id;
         let latest = |state: &RegionState| state.table_by_id(table)?.requested_split.clone();

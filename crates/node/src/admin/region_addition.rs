@@ -30,7 +30,7 @@ use meridian_replica::messages::regions::{RegionsAnswer, RegionsRequest};
 use meridian_replication::executions::Execution;
 use meridian_replication::operations::take_over;
 use meridian_replication::regions::record;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// How long a newly bootstrapped region may take to respond.
@@ -41,6 +41,21 @@ type Callers = BTreeMap<u64, Heard>;
 
 fn is_lost(region: &RegionRecord) -> bool {
     matches!(region.status, RegionStatus::Lost | RegionStatus::Recovering)
+}
+
+/// An addition that takes over a rebuild must also fill the rebuild's tables.
+fn union(global: &GlobalState, region: &str, selections: [Selection; 2]) -> Selection {
+    let mut names = BTreeSet::new();
+    for selection in selections {
+        match selection {
+            Selection::None => {}
+            Selection::All => return Selection::All,
+            Selection::Named(named) => names.extend(named),
+            Selection::Former => names
+                .extend(global.last_removal(region).into_iter().flat_map(|it| it.tables.clone())),
+        }
+    }
+    Selection::Named(Vec::from_iter(names))
 }
 
 impl Node {
@@ -99,7 +114,13 @@ impl Node {
             founder: founder
                 .map(|it| Founder { node: it.node, directory: it.directory })
                 .or(inherited.and_then(|it| it.founder)),
-            tables: running.filter(|_| !fills).map_or(tables, |it| it.tables.clone()),
+            tables: match running {
+                Some(running) if !fills => running.tables.clone(),
+                Some(running) if running.is_rebuild && !rebuild => {
+                    union(&global, region, [running.tables.clone(), tables])
+                }
+                _ => tables,
+            },
             has_joined: inherited.is_some_and(|it| it.has_joined),
         };
         let former = match gives_up {

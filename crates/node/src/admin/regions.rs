@@ -53,6 +53,7 @@ impl Node {
                 since_ms: region.since_ms,
                 restored_ms: region.restored_ms,
                 incarnation: region.id.incarnation.into(),
+                rebuild_completed: global.has_completed_rebuild(name),
                 handover: has_handovers.then_some(&region.handover).map(Into::into),
                 target,
                 silent_to: silent,

@@ -18,7 +18,7 @@ use meridian_base::{BackupId, TableId};
 use meridian_control::feature_level::Feature;
 use meridian_control::region::{
     AllSettings, ArchiveOwner, Command, LaterSettings, LocalChange, LocalSettings, Refusal,
-    RestoreOptions, RestoreSource, ScheduledRun, TableRecord,
+    RestoreSource, ScheduledRun, TableRecord,
 };
 use meridian_control::stored::Stored;
 use meridian_control::table::{TableDefinition, TableStatus};
@@ -37,6 +37,14 @@ pub(crate) struct Found {
     pub(super) owner: ArchiveOwner,
     pub(super) subject: Subject,
     pub(super) objects: Arc<Objects>,
+}
+
+/// What a restore is recorded as a part of.
+#[derive(Clone, Copy)]
+pub(crate) enum Requester {
+    Call,
+    Job(u64),
+    Test(ScheduledRun),
 }
 
 /// What an object that cannot be had is to an operator.
@@ -61,7 +69,7 @@ fn nothing_yet() -> AdminError {
 }
 
 /// As the service's table names: 3 to 255 letters, digits, `_`, `-` and `.`.
-fn check_name(name: &str) -> Result<(), AdminError> {
+pub(super) fn check_name(name: &str) -> Result<(), AdminError> {
     let plain = |c: char| c.is_ascii_alphanumeric() || "_-.".contains(c);
     if (3..=255).contains(&name.len()) && name.chars().all(plain) {
         return Ok(());
@@ -87,8 +95,16 @@ async fn require_retrieved(found: &Found, at_ms: u64) -> Result<(), AdminError> 
     )))
 }
 
-fn options_of(at_ms: Option<u64>, kind: RestoreKind) -> RestoreOptions {
-    RestoreOptions { at_ms, all_settings: kind == RestoreKind::AllSettings }
+pub(super) fn name_is_taken(table: &TableRecord) -> AdminError {
+    let exists = format!("`to`: table {} exists, {}", table.name, TableState::from(table.status));
+    let restore = table.restore.as_ref().filter(|_| table.status != TableStatus::Deleting);
+    let Some(source) = restore.map(|it| &it.source) else { return AdminError::Refused(exists) };
+    AdminError::Refused(format!(
+        "{exists}: its restore from {} as of {}Z {}",
+        source.table_name,
+        iso_label(source.at_ms),
+        if table.serves() { "has completed" } else { "is running" }
+    ))
 }
 
 fn started(table: &str, at_ms: u64, lineage: &Lineage) -> RestoreStarted {
@@ -276,55 +292,25 @@ impl Node {
     ) -> Result<RestoreStarted, AdminError> {
         check_name(to)?;
         if let Some(table) = Backend::table(self, to) {
-            return self.join_restore(&table, from, at_ms, kind).await;
+            return Err(name_is_taken(&table));
         }
-        self.restore_found(self.archived_source(from).await?, to, at_ms, kind, None).await
+        self.restore_found(self.archived_source(from).await?, to, at_ms, kind, Requester::Call)
+            .await
     }
 
-    /// Attaches a repeated request to its running restore. A table that serves may have changed, so it is refused.
-    async fn join_restore(
-        &self,
-        table: &TableRecord,
-        from: &ArchivedSource,
-        at_ms: Option<u64>,
-        kind: RestoreKind,
-    ) -> Result<RestoreStarted, AdminError> {
-        let exists =
-            format!("`to`: table {} exists, {}", table.name, TableState::from(table.status));
-        let restore = table.restore.as_ref().filter(|_| table.status != TableStatus::Deleting);
-        let Some(source) = restore.map(|it| &it.source) else {
-            return Err(AdminError::Refused(exists));
-        };
-        if !table.serves()
-            && source.is_scratch == (kind == RestoreKind::Scratch)
-            && source.options == Some(options_of(at_ms, kind))
-            && let Ok(found) = self.archived_source(from).await
-            && found.subject == source.backup.map_or(Subject::Table(source.table), Subject::Backup)
-            && Some(found.owner) == source.owner.clone().or_else(|| self.archive.own_archive())
-        {
-            let history = found.objects.history(source.at_ms, &KeyRange::full()).await;
-            let (_, lineage) = history.map_err(from_object)?.ok_or_else(nothing_yet)?;
-            return Ok(started(&table.name, source.at_ms, &lineage));
-        }
-        Err(AdminError::Refused(format!(
-            "{exists}: its restore from {} as of {}Z {}",
-            source.table_name,
-            iso_label(source.at_ms),
-            if table.serves() { "has completed" } else { "is running" }
-        )))
+    /// The source from which a table was restored, whatever its name is now.
+    pub(super) fn source_of(&self, source: &RestoreSource) -> Result<Found, AdminError> {
+        let owner = source.owner.clone().map_or_else(|| self.owner_of(None, None), Ok)?;
+        self.found_in(owner, source.backup.map_or(Subject::Table(source.table), Subject::Backup))
     }
 
-    pub(crate) async fn restore_found(
+    /// The requested time if it is archived, or the latest one if none is requested.
+    pub(super) async fn restore_time(
         &self,
-        found: Found,
-        to: &str,
+        found: &Found,
         at_ms: Option<u64>,
-        kind: RestoreKind,
-        test: Option<ScheduledRun>,
-    ) -> Result<RestoreStarted, AdminError> {
-        let times = self.times_of(&found).await?;
-        let options =
-            self.feature_level().allows(Feature::Fencing).then_some(options_of(at_ms, kind));
+    ) -> Result<u64, AdminError> {
+        let times = self.times_of(found).await?;
         let at_ms = at_ms.unwrap_or(times.latest_ms);
         if !(times.earliest_ms..=times.latest_ms).contains(&at_ms) {
             return Err(AdminError::TimeNotArchived(format!(
@@ -334,6 +320,18 @@ impl Node {
                 iso_label(times.latest_ms)
             )));
         }
+        Ok(at_ms)
+    }
+
+    pub(crate) async fn restore_found(
+        &self,
+        found: Found,
+        to: &str,
+        at_ms: Option<u64>,
+        kind: RestoreKind,
+        requester: Requester,
+    ) -> Result<RestoreStarted, AdminError> {
+        let at_ms = self.restore_time(&found, at_ms).await?;
         if found.owner.vault.is_some() {
             require_retrieved(&found, at_ms).await?;
         }
@@ -366,6 +364,11 @@ impl Node {
             Subject::Table(id) => (id, None),
             Subject::Backup(id) => (own_backup(self, id).unwrap_or_default(), Some(id)),
         };
+        let (job, test) = match requester {
+            Requester::Call => (None, None),
+            Requester::Job(number) => (Some(number), None),
+            Requester::Test(run) => (None, Some(run)),
+        };
         let source = RestoreSource {
             table_arn: table_arn(&found.owner.region, &meta.name),
             owner: Some(found.owner)
@@ -377,7 +380,7 @@ impl Node {
             at_ms,
             later,
             is_scratch: kind == RestoreKind::Scratch,
-            options,
+            job,
             test,
         };
         let ranges = self.archive.ranges_for_restore(&definition, &source).await;

@@ -5,10 +5,10 @@ pub(crate) mod restore_tests;
 pub(crate) mod scheduler;
 
 use crate::node::Node;
-use meridian_base::{Clock, GroupId};
+use meridian_base::Clock;
 
 /// The term in which this node leads its region, provided that its clock has been found to agree with the others.
 fn leading_term(node: &Node) -> Option<u64> {
-    let term = node.hosting.group(GroupId::Region)?.leading()?;
+    let term = node.region_term()?;
     (node.clock.is_sure() && !node.clock.is_wrong()).then_some(term)
 }

@@ -10,7 +10,7 @@
 //! Tested by `cluster_tests/backup/plans.rs`.
 
 use super::leading_term;
-use crate::admin::Found;
+use crate::admin::{Found, Requester};
 use crate::node::Node;
 use meridian_admin::backend::{AdminError, RestoreKind};
 use meridian_archive::Subject;
@@ -74,8 +74,8 @@ impl Tester<'_> {
             has_tests.then(|| Planning::new(&global, &region, node.options.clock.now_ms()));
         if let Some(test) = planning.as_ref().and_then(Planning::due_test)
             && let Err(error) = self.begin(&test).await
-// A previous leader, or an attempt with an unknown outcome, may have begun the test.
-&& !self.confirmed_state().await?.tables().contains_key(SCRATCH_TABLE)
+            // A previous leader, or an attempt with an unknown outcome, may have begun the test.
+            && !self.confirmed_state().await?.tables().contains_key(SCRATCH_TABLE)
         {
             self.fail(test.backup, test.run, error).await?;
         }
@@ -115,7 +115,10 @@ impl Tester<'_> {
             return Err(unavailable("the backup is being restored or copied"));
         }
         let (source, kind) = (self.source(test.backup, test.vault)?, RestoreKind::Scratch);
-        self.node.restore_found(source, SCRATCH_TABLE, None, kind, Some(test.run)).await.map(drop)
+        self.node
+            .restore_found(source, SCRATCH_TABLE, None, kind, Requester::Test(test.run))
+            .await
+            .map(drop)
     }
 
     async fn follow(&mut self, scratch: Arc<TableRecord>) -> Result<(), AdminError> {

@@ -10,7 +10,6 @@ use super::batch::{Entry, Undelivered, write_records};
 use super::destination::{CallError, Delivery, Destination};
 use super::progress;
 use super::subscription::KINESIS;
-use meridian_base::GroupId;
 use meridian_control::region::{
     Command, KinesisChange, KinesisDestination, KinesisStatus, TableRecord,
 };
@@ -120,7 +119,7 @@ pub async fn complete_transitions(delivery: Arc<Delivery>) {
     loop {
         rt::sleep(INTERVAL).await;
         let (state, before) = (node.control.region_state(), std::mem::take(&mut seen));
-        if node.hosting.group(GroupId::Region).is_none_or(|it| it.leading().is_none()) {
+        if node.region_term().is_none() {
             continue;
         }
         for table in state.tables().values() {

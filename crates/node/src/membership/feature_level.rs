@@ -117,7 +117,7 @@ impl Node {
             return Err(AdminError::Refused(format!("nothing was changed: {obstacles}")));
         }
         // Without a quorum the last step would fail, when a rollback is no longer possible.
-        if !self.global_standing().await.works {
+        if self.await_confirmed_global().await.is_err() {
             let text =
                 "nothing was changed: the global group has no quorum; see `meridian admin status`";
             return Err(AdminError::Unavailable(text.into()));

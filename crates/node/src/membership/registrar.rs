@@ -115,7 +115,7 @@ async fn register_in_region(node: &Node) -> bool {
     }
     let state = node.control.region_state();
     if state.region().is_none() {
-        let leads = node.hosting.group(GroupId::Region).is_some_and(|g| g.leading().is_some());
+        let leads = node.region_term().is_some();
         if leads {
             let name = node.options.region.clone();
             let command = RegionCommand::InitRegion { region: region.id, name };
@@ -123,7 +123,7 @@ async fn register_in_region(node: &Node) -> bool {
         }
         return false;
     }
-    let leads = node.hosting.group(GroupId::Region).is_some_and(|g| g.leading().is_some());
+    let leads = node.region_term().is_some();
     if leads && !register_region_peers(node).await {
         return false;
     }

@@ -7,6 +7,7 @@
 //! - A learner leaves its group before it leaves the record, and both happen in one term of the region group. Its
 //!   node then deletes the replica, so no change of voters may still promote it; see `promotion`.
 
+use crate::admin::restore_jobs::RestoreExecutors;
 use crate::membership::incarnations;
 use crate::node::Node;
 use crate::placement::table_tasks::TableTasks;
@@ -52,10 +53,12 @@ pub async fn run(node: Arc<Node>) {
     let mut state = node.control.watch_region();
     let (mut last, mut memory) = (FullSurvey::default(), Memory::new());
     let mut table_tasks = TableTasks::default();
+    let mut restore_executors = RestoreExecutors::default();
     loop {
         if !is_suspended(&node) {
             let now = node.control.region_state();
             table_tasks.start(&node, &now);
+            restore_executors.update(&node, &now);
             if node.region_term().is_none() {
                 // The next leader does not know what moves.
                 (last, memory) = (FullSurvey::default(), Memory::new());
@@ -318,11 +321,6 @@ async fn plan_global(node: &Arc<Node>) {
 }
 
 impl Node {
-    /// The term in which this node leads the region group.
-    pub(crate) fn region_term(&self) -> Option<u64> {
-        self.hosting.group(GroupId::Region)?.leading()
-    }
-
     /// The voters of the global group as this node knows them, and whether they are those that there should be.
     pub(crate) fn global_voters(&self) -> (BTreeSet<NodeId>, bool) {
         let Some(status) = self.hosting.global().map(|group| group.status()) else {

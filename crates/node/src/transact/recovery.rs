@@ -150,7 +150,8 @@ impl Recovery {
             Ok(TransactAnswer::Committed(at_ms)) => Some(at_ms),
             Ok(TransactAnswer::Aborted) => None,
             Ok(other) => return Err(format!("no decision: {other:?}")),
-            // Tables and parents are removed only after their committed transactions are resolved everywhere.
+            // Parents are removed only after their committed transactions are resolved everywhere. From feature
+            // level 3 so are tables, unless their deletion times out.
             Err(ItemError::NoTable | ItemError::Moved) => None,
             Err(error) => return Err(error.to_string()),
         };

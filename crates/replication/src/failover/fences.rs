@@ -10,7 +10,7 @@
 use crate::context::Replication;
 use crate::progress::ALL_TABLES;
 use futures_util::future::join_all;
-use meridian_base::{GroupId, Position, TableId};
+use meridian_base::{Position, TableId};
 use meridian_control::region::Command;
 use meridian_partition::Marks;
 use meridian_raft::rt;
@@ -167,7 +167,7 @@ pub(crate) async fn cancel_abandoned(node: Arc<Replication>) {
         if rt::timeout(FENCE_TIMEOUT, ended).await.is_ok() {
             continue;
         }
-        let leads = node.hosting.group(GroupId::Region).is_some_and(|it| it.leading().is_some());
+        let leads = node.region_term().is_some();
         for (name, fence) in open.into_iter().filter(|(name, fence)| leads && is_open(name, *fence))
         {
             tracing::warn!(region = name, "a handover did not end in time and is cancelled");

@@ -10,8 +10,8 @@ use meridian_admin::types::CancelRequest;
 use meridian_admin::types::{
     AddRegionRequest, BlackholeRequest, CompareRequest, DropRequest, EvacuateRequest, FailRequest,
     FailbackRequest, FillRequest, HandoverRequest, InitRequest, NodeRequest, RemoveNodeRequest,
-    RemovePlanRequest, RemoveRegionRequest, RestoreRequest, RewrapRequest, SetRpoRequest,
-    SplitRequest, SwapRequest, UntimedFaults,
+    RemovePlanRequest, RemoveRegionRequest, RestoreJobId, RestoreRequest, RewrapRequest,
+    SetRpoRequest, SplitRequest, SwapRequest, UntimedFaults,
 };
 use meridian_admin::{Body, InvalidBody};
 use meridian_control::global::operations::Selection;
@@ -97,6 +97,12 @@ fn reading(path: &[&str], query: &Query<'_>) -> Result<AdminCall, Unroutable> {
         ["admin", "backups"] => AdminCall::Backups,
         ["admin", "backup-plans"] => AdminCall::BackupPlans,
         ["admin", "identities"] => AdminCall::Identities(IdentityCall::List),
+        ["admin", "restore-jobs"] => {
+            let named = query.text("region").zip(query.number("number")?);
+            let (region, number) =
+                named.ok_or_else(|| invalid("`region` and `number` are needed"))?;
+            AdminCall::RestoreJob { id: RestoreJobId { region, number }, acknowledge: false }
+        }
         ["admin", "restoring", table] => AdminCall::Restoring { table: table.to_owned() },
         ["admin", "conflicts", table] => AdminCall::Conflicts { table: table.to_owned() },
         ["admin", "digest", table] => {
@@ -163,6 +169,12 @@ fn doing(path: &[&str], body: &Value) -> Result<AdminCall, Unroutable> {
             AdminCall::RemovePlan { name: RemovePlanRequest::from_json(body)?.name }
         }
         ["admin", "restore"] => restore(Body::from_json(body)?)?,
+        ["admin", "restore-jobs", "start"] => {
+            AdminCall::StartRestoreJob(Box::new(Body::from_json(body)?))
+        }
+        ["admin", "restore-jobs", "acknowledge"] => {
+            AdminCall::RestoreJob { id: Body::from_json(body)?, acknowledge: true }
+        }
         ["admin", "compare"] => {
             let CompareRequest {
                 source,

@@ -212,6 +212,8 @@ pub(super) fn absorb(shared: &Shared, response: &Value) {
         let mut choice = shared.choice();
         let before = (choice.abandoned(), choice.notices());
         records.into_iter().for_each(|(name, record)| choice.recorded(&name, record));
+        completed_rebuilds(response)
+            .for_each(|(name, incarnation)| choice.rebuild_completed(name, incarnation));
         handovers(response).for_each(|(name, record)| choice.handover_recorded(name, record));
         notices.into_iter().for_each(|notice| choice.noticed(notice));
         (choice.abandoned(), choice.notices()) != before
@@ -235,6 +237,12 @@ fn records(answer: &Value) -> Vec<(String, Record)> {
         Some((text("name")?.to_owned(), Record { status, epoch, restored_ms, incarnation, target }))
     };
     regions.filter_map(record).collect()
+}
+
+fn completed_rebuilds(response: &Value) -> impl Iterator<Item = (&str, u64)> {
+    let regions = response["regions"].as_array().into_iter().flatten();
+    let rebuilt = regions.filter(|it| it["rebuild_completed"] == true);
+    rebuilt.filter_map(|it| Some((it["name"].as_str()?, it["incarnation"].as_u64()?)))
 }
 
 fn handovers(response: &Value) -> impl Iterator<Item = (&str, Handover)> {

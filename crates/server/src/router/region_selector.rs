@@ -7,8 +7,8 @@
 //! - A region is abandoned only for another that can take over at once.
 //! - An abandoned region receives no traffic until it is restored, either because its record has
 //!   advanced and is Active again or because an operator returned it, unless it is the last resort.
-//! - A rebuilt region receives no traffic until an operator returns it, because only the operator
-//!   knows when its backfill is complete.
+//! - A rebuilt region receives no traffic until the cluster reports that its backfill is complete,
+//!   or an operator returns it.
 //! - Draining keeps its traffic; Evacuated, Lost and Recovering take none.
 //!
 //! `order` ranks the regions, `handover` decides when traffic returns to a preferred one, and `rejoin` when the router

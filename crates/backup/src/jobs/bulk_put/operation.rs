@@ -5,7 +5,6 @@ use crate::jobs::Stop;
 use async_trait::async_trait;
 use meridian_api::BulkAccess;
 use meridian_api::import_export::bulk_puts::CANCELLED;
-use meridian_base::GroupId;
 use meridian_control::region::{
     BulkCaller, BulkCommand, BulkRecord, BulkRequest, Command, RegionState, TableRecord,
 };
@@ -41,7 +40,7 @@ impl Operation {
     }
 
     pub(super) async fn authorize(&self, access: BulkAccess) -> Result<(), Stop> {
-        let term = self.node.hosting.group(GroupId::Region).and_then(|group| group.leading());
+        let term = self.node.region_term();
         if term != Some(self.term) {
             return Err(Stop::again("this node no longer leads the region group"));
         }

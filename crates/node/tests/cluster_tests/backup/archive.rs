@@ -53,7 +53,7 @@ pub(crate) fn source_at(node: &Node, at_ms: u64) -> RestoreSource {
         at_ms,
         later: LaterSettings::default(),
         is_scratch: false,
-        options: None,
+        job: None,
         test: None,
     }
 }

@@ -57,7 +57,7 @@ pub(crate) async fn restore(node: &Node, name: &str, backup: BackupId) {
         at_ms: record.at_ms,
         later: LaterSettings::default(),
         is_scratch: false,
-        options: None,
+        job: None,
         test: None,
     };
     restore_from(node, name, source).await;

@@ -58,7 +58,7 @@ pub(crate) async fn restored(
 }
 
 /// A table of 20 items whose archive holds all of them; gives what it holds, and when it did.
-async fn archived(region: &Region) -> (Content, u64) {
+pub(crate) async fn archived(region: &Region) -> (Content, u64) {
     let node = region.node(1);
     let mut now = Content::new();
     set_recovery(node, Some(9)).await;

@@ -8,6 +8,7 @@ pub(crate) mod bundles;
 pub(crate) mod catalogue;
 pub(crate) mod jobs;
 pub(crate) mod plans;
+pub(crate) mod restore_jobs;
 pub(crate) mod restore_progress;
 pub(crate) mod sizing;
 pub(crate) mod splits;

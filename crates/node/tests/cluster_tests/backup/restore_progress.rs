@@ -32,7 +32,7 @@ fn a_table_is_shown_while_it_is_restored_and_then_that_nothing_is_left() {
         at_ms: 0,
         later: LaterSettings::default(),
         is_scratch: false,
-        options: None,
+        job: None,
         test: None,
     };
     let (range, voters, first_leader) = (KeyRange::full(), vec![NodeId(1)], NodeId(1));

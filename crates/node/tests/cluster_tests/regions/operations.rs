@@ -132,15 +132,37 @@ async fn an_interrupted_rebuild_restores_exactly_the_former_tables() {
     await_state(&node, "rebuild/region-1", OperationState::Completed).await;
     assert_eq!(get(&new, "k").await.as_deref(), Some("kept"));
     assert_eq!(new.table_names(None, 9), ["t"]);
+    assert!(node.control.global_state().has_completed_rebuild(REGION));
     assert_eq!(answered(rebuild).await.tables.unwrap(), ["t"]);
 
     let misspelled = || Selection::Named(vec!["none".into()]);
     answered(async || node.region_add_and_fill(REGION, true, misspelled()).await).await;
     await_state(&node, "rebuild/region-1", OperationState::Failed).await;
+    assert!(!node.control.global_state().has_completed_rebuild(REGION));
     assert_eq!(
         node.status().await.incomplete_regions[0].progress,
         "no other region has a table none"
     );
+    cluster.nodes.push(new);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_addition_during_a_rebuild_keeps_the_former_tables() {
+    let mut cluster = Cluster::global_table(3).await;
+    let node = Arc::clone(cluster.node(2));
+    cluster.nodes.remove(0).stop().await;
+    answered(async || node.region_fail(REGION, None, true).await).await;
+    let new = empty_node(11, REGION, &node).await;
+    let rebuild = async || node.region_add_and_fill(REGION, true, Selection::Former).await;
+    interrupt(&node, Kind::Add, rebuild).await;
+    answered(async || node.region_add_and_fill(REGION, false, Selection::Named(Vec::new())).await)
+        .await;
+    eventually("it has ended", async || {
+        node.control.global_state().running_operation(REGION, Kind::Add).is_none()
+    })
+    .await;
+    assert_eq!(new.table_names(None, 9), ["t"]);
     cluster.nodes.push(new);
     cluster.stop().await;
 }

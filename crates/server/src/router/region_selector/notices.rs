@@ -25,7 +25,7 @@ pub struct Abandoned {
     pub incarnation: Option<u64>,
     /// Why it was left. An earlier release did not save it.
     pub reason: Option<String>,
-    /// It was rebuilt, and waits for an operator instead of a failback.
+    /// It was rebuilt, and waits for its backfill or an operator instead of a failback.
     #[serde(default)]
     pub rebuilt: bool,
 }
@@ -101,6 +101,18 @@ impl RegionSelector {
         self.regions[at].is_rebuilt = false;
         self.take_back(at);
         true
+    }
+
+    /// The cluster has filled an incarnation of a region. If that has failed since, it still needs a failback.
+    pub fn rebuild_completed(&mut self, name: &str, incarnation: u64) {
+        let Some(at) = self.position(name) else { return };
+        let region = &mut self.regions[at];
+        if region.is_rebuilt
+            && region.record.as_ref().is_some_and(|it| it.incarnation == incarnation)
+        {
+            region.is_rebuilt = false;
+            region.abandoned.take_if(|it| it.incarnation != Some(incarnation));
+        }
     }
 
     /// The region order, which identifies the routers that follow each other.

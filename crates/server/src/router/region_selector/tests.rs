@@ -254,6 +254,27 @@ fn a_rebuilt_region_is_entered_only_when_it_is_returned() {
 }
 
 #[test]
+fn a_completed_rebuild_returns_its_incarnation_but_ends_no_later_abandonment() {
+    for restarts in [false, true] {
+        let mut s = Script::new();
+        s.record("a", Status::Active, 1).run(2_000, "abc").run(5_000, "bc");
+        s.incarnation = 2;
+        s.restore("a", 4);
+        if restarts {
+            s = s.restarted();
+            s.incarnation = 2;
+            s.restore("a", 4);
+        }
+        s.choice.rebuild_completed("a", 1);
+        assert_eq!(s.run(20_000, "abc").choice.current(), 1);
+        s.choice.rebuild_completed("a", 2);
+        assert_eq!(s.run(22_000, "abc").choice.current(), 0);
+        s.run(25_000, "bc").choice.rebuild_completed("a", 2);
+        assert_eq!(s.run(40_000, "abc").choice.current(), 1);
+    }
+}
+
+#[test]
 fn a_pause_of_the_router_does_not_delay_a_later_failover() {
     let mut s = Script::new();
     s.run(5_000, "abc");

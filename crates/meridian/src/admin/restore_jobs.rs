@@ -1,0 +1,74 @@
+//! Has a region execute a restore job, and waits for its outcome.
+
+use super::archive_args::SourceArgs;
+use super::ask::{self, Cluster};
+use super::restore::{progress_bar, with_hint};
+use anyhow::bail;
+use meridian_admin::calls;
+use meridian_admin::types::{
+    OperationState, RestoreJob, RestoreJobRequest, RestorePurpose, RestoredTable, TableState,
+};
+use meridian_control::feature_level::Feature;
+use std::time::Duration;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Without jobs, the command executes each step itself.
+pub(super) async fn are_supported(cluster: &Cluster) -> anyhow::Result<bool> {
+    Ok(cluster.feature_level().await?.allows(Feature::Fencing))
+}
+
+pub(super) fn request(purpose: RestorePurpose, from: &SourceArgs, to: &str) -> RestoreJobRequest {
+    RestoreJobRequest {
+        purpose,
+        sources: [(to.to_owned(), from.source.clone())].into(),
+        backup: from.backup,
+        cluster: from.from_cluster.clone(),
+        region: from.from_region.clone(),
+        vault: from.vault.clone(),
+        at_ms: from.at,
+        ..RestoreJobRequest::default()
+    }
+}
+
+/// Returns the job once it has completed or failed, and its scratch table is gone.
+pub(super) async fn run(
+    cluster: &Cluster,
+    request: &RestoreJobRequest,
+) -> anyhow::Result<RestoreJob> {
+    let mut job =
+        cluster.change(&calls::start_restore_job(request), None).await.map_err(with_hint)?;
+    if job.continued {
+        eprintln!("an earlier command has started this operation; its outcome follows");
+    }
+    let bar = progress_bar();
+    let is_deleting_scratch = |table: &RestoredTable| {
+        request.purpose == RestorePurpose::Verify && table.status == Some(TableState::Deleting)
+    };
+    while job.state == OperationState::Running || job.tables.iter().any(is_deleting_scratch) {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        match cluster.first(&calls::restore_job(&job.id)).await {
+            Ok(latest) => {
+                job = latest;
+                bar.set_message(job.progress.clone());
+                bar.set_length(job.bytes_total.max(job.bytes));
+                bar.set_position(job.bytes);
+            }
+            Err(error) if ask::is_not_found(&error) || ask::is_denied(&error) => return Err(error),
+            Err(_) => bar.set_message("waiting for the region to respond"),
+        }
+    }
+    bar.finish_and_clear();
+    if let Err(error) = cluster.first(&calls::acknowledge_restore_job(&job.id)).await {
+        eprintln!("warning: repeating this command may only report the same outcome: {error:#}");
+    }
+    if job.state == OperationState::Cancelled {
+        bail!("the operation was cancelled: {}", job.progress);
+    }
+    Ok(job)
+}
+
+/// The time that the only table of a job restores.
+pub(super) fn restored_time(job: &RestoreJob) -> String {
+    job.tables.first().and_then(|table| table.at.clone()).unwrap_or_default()
+}
