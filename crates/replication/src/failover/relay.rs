@@ -18,7 +18,7 @@ use futures_util::future::join_all;
 use meridian_base::{Cause, Change, Position, TableId, boxed};
 use meridian_control::global::{GlobalState, RegionRecord, RegionStatus};
 use meridian_control::table::ReplicaStatus;
-use meridian_partition::{ChangeRecord, Consumer, has_parked_from, read_changes};
+use meridian_partition::{ChangeRecord, ChangesPage, Consumer, has_parked_from, read_changes};
 use meridian_replica::partitions::hosting::HostedPartition;
 use meridian_replica::tasks::attempts::Retries;
 use std::collections::BTreeMap;
@@ -68,19 +68,13 @@ impl Relay {
         change.version.region.number == self.lost
     }
 
-    /// Sends what came of the lost region after a position; gives the end of the change log. The log is kept since
-    /// that region has read it last.
+    /// Sends the lost region's changes after a position, and returns the end of the change log.
     async fn follow(&self, mut after: Position) -> Result<Position, String> {
         let hosted = &self.feed.hosted;
         loop {
-            let page = read_changes(hosted.engine.as_ref(), hosted.spec.partition, after, READ);
-            let page = page.map_err(|e| e.to_string())?;
-            let Some(first) = page.records.first() else { return Ok(after) };
-            if first.position != after.next() {
-                return Err(format!(
-                    "the change log after {after} begins only at {}",
-                    first.position
-                ));
+            let page = read_complete(hosted, after)?;
+            if page.records.is_empty() {
+                return Ok(after);
             }
             let replicated = page.records.into_iter().filter(|one| one.cause == Cause::Replicated);
             let changes = replicated.map(ChangeRecord::into_change);
@@ -92,6 +86,20 @@ impl Relay {
             after = page.upto;
         }
     }
+}
+
+/// Fails if the log is trimmed beyond `after`. Only the lost region's cursor retains it, and advances if that still runs.
+fn read_complete(hosted: &HostedPartition, after: Position) -> Result<ChangesPage, String> {
+    let page = read_changes(hosted.engine.as_ref(), hosted.spec.partition, after, READ);
+    let page = page.map_err(|error| error.to_string())?;
+    let first = page
+        .records
+        .first()
+        .map_or_else(|| hosted.replica.state().0.trimmed.next(), |it| it.position);
+    if first > after.next() {
+        return Err(format!("the change log after {after} begins only at {first}"));
+    }
+    Ok(page)
 }
 
 /// The regions that have or are creating a replica of a table.
@@ -131,7 +139,7 @@ impl Replication {
                 return false;
             }
             let end = hosted.replica.state().0.position;
-            read_changes(engine, partition, *upto, READ).is_ok_and(|page| {
+            read_complete(hosted, *upto).is_ok_and(|page| {
                 let mut changes = page.records.into_iter().map(ChangeRecord::into_change);
                 page.upto >= end && changes.all(|it| it.version.region.number != *lost)
             })

@@ -283,6 +283,8 @@ async fn survivors_differ_until_a_late_or_parked_change_is_relayed() {
     };
     eventually("they are equal", are_equal).await;
 
+    // The version of a new leader's write can be ahead of the clock.
+    tokio::time::sleep(std::time::Duration::from_secs(1)).await;
     node.set_network_faults(&[pause_replication(3)]);
     super::handover::deliver_deletion([lost, node], "t", 0, false).await;
     let with_late_change = are_equal().await;
