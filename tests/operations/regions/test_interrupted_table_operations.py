@@ -206,6 +206,21 @@ def test_interrupted_verification(cluster):
         assert cluster.admin("operations")["operations"] == before, "it has started another verification"
 
 
+@pytest.mark.soak(minutes=1)
+def test_a_failed_verification_names_the_object_and_deletes_its_table(cluster):
+    insist(cluster.endpoint(), "CreateBackup", {"TableName": TABLE, "BackupName": "first"})
+    until("the backup is available", lambda: not running(operations(nodes(cluster)[1]), "backup"))
+    objects = [it for it in (cluster.data / "archive").rglob("*") if it.is_file() and "/backups/" in str(it)]
+    largest, verify = max(objects, key=lambda it: it.stat().st_size), ("backup", "verify", "--backup", TABLE)
+    content = largest.read_bytes()
+    largest.write_bytes(content[:-20] + bytes(20))
+    with pytest.raises(OSError, match=largest.name):
+        cluster.admin(*verify)
+    await_absence(cluster, f"backup-{TABLE}.verify")
+    largest.write_bytes(content)
+    assert cluster.admin(*verify)["items_restored"] == len(ITEMS)
+
+
 @contextlib.contextmanager
 def after_a_loss(program, folder, tables):
     """Yields a new cluster that has the archive of a lost one, and the command that restores its tables."""
@@ -299,7 +314,7 @@ def test_interrupted_changes_of_replicas(three_regions):
         assert all_items(cluster.endpoint(), table=table) == ITEMS | {"last"}
 
 
-@pytest.mark.soak(minutes=5)
+@pytest.mark.soak(minutes=10)
 def test_interrupted_conversion_and_reversal(three_regions):
     cluster = three_regions
     for phase in phases(cluster):
@@ -312,3 +327,4 @@ def test_interrupted_conversion_and_reversal(three_regions):
         update_replicas(phase, "convert", "Delete", REGIONS[1:])
         until("the table is regional", lambda it=table: not describe(cluster, it).get("Replicas"))
         assert all_items(cluster.endpoint(), table=table) == {"first"}
+        delete(cluster, table)

@@ -36,7 +36,7 @@ pub struct RestoreJobRequest {
     pub region: Option<String>,
     /// Restore the copies of the backups in this vault.
     pub vault: Option<String>,
-    /// The time to restore, since the Unix epoch.
+    /// The time to restore, since the Unix epoch. In a rebuild from backups, it only distinguishes requests.
     pub at_ms: Option<u64>,
     /// Applies without `at_ms`, and may differ in a repeated request. The latest time of each source if absent.
     pub default_at_ms: Option<u64>,

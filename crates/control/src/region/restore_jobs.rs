@@ -286,6 +286,9 @@ impl RegionState {
             return Err(Refusal::Stale);
         }
         let created = previous.map(|it| it.inheritance(self, now_ms)).unwrap_or_default();
+        // The time of a rebuild from backups has only selected them: each has a time of its own.
+        let has_one_time = plan.purpose != RestorePurpose::Rebuild || !plan.is_backup;
+        let at_ms = plan.at_ms.or(default_at_ms).filter(|_| has_one_time);
         // Transactions stay atomic only if the remaining tables are restored to the same time.
         let continued = previous.filter(|_| !created.is_empty());
         let mut extended = plan.clone();
@@ -294,7 +297,7 @@ impl RegionState {
         let job = RestoreJob {
             number,
             plan: Shared::new(extended),
-            at_ms: continued.map_or(plan.at_ms.or(default_at_ms), |it| it.at_ms),
+            at_ms: continued.map_or(at_ms, |it| it.at_ms),
             started_ms: now_ms,
             created,
             ..RestoreJob::default()

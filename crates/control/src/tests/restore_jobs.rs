@@ -108,6 +108,17 @@ fn a_rebuild_of_a_whole_region_is_recognized_after_the_archive_has_changed() {
 }
 
 #[test]
+fn a_rebuild_from_earlier_backups_is_no_repetition() {
+    let mut region = Region::with_nodes(3);
+    let until = |at_ms| RestorePlan { is_backup: true, at_ms, ..plan(Rebuild, &["a"]) };
+    for command in [start(1, &until(None), 5), restore(1, "a"), start(2, &until(Some(1)), 6)] {
+        region.done(command);
+    }
+    let second = region.state.restore_job(2).unwrap();
+    assert_eq!((second.at_ms, second.created.len()), (None, 0));
+}
+
+#[test]
 fn a_verification_counts_each_partition_once_and_deletes_its_table() {
     let (mut region, plan) = (Region::with_nodes(3), plan(Verify, &["scratch"]));
     region.done(start(1, &plan, 5));

@@ -217,7 +217,7 @@ pub(super) async fn run(
         cluster: Some(args.from_cluster.clone()),
         region: Some(args.from_region.clone()),
         vault: args.vault.clone(),
-        at_ms: args.at.filter(|_| args.vault.is_none()),
+        at_ms: args.at,
         default_at_ms: args.vault.is_none().then_some(at_ms),
         all_settings: true,
     };
@@ -256,7 +256,7 @@ async fn restore_each(cluster: &Cluster, job: &RestoreJobRequest) -> Vec<Restore
             region: job.region.clone(),
             backup: job.backup,
             vault: job.vault.clone(),
-            at_ms: job.at_ms.or(job.default_at_ms),
+            at_ms: job.at_ms.or(job.default_at_ms).filter(|_| !job.backup),
             to: name.clone(),
             all_settings: job.all_settings,
             scratch: false,

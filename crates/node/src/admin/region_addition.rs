@@ -115,8 +115,10 @@ impl Node {
                 .map(|it| Founder { node: it.node, directory: it.directory })
                 .or(inherited.and_then(|it| it.founder)),
             tables: match running {
-                Some(running) if !fills => running.tables.clone(),
-                Some(running) if running.is_rebuild && !rebuild => {
+                Some(running) if !fills || tables == running.tables => running.tables.clone(),
+                Some(running)
+                    if running.is_rebuild && (!rebuild || tables == Selection::Former) =>
+                {
                     union(&global, region, [running.tables.clone(), tables])
                 }
                 _ => tables,

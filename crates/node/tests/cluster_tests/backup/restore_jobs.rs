@@ -3,7 +3,7 @@
 use super::catalogue::archived;
 use crate::admin::restore_jobs::{follow, start};
 use crate::cluster_tests::harness::region::Region;
-use crate::cluster_tests::harness::testing::{answered, eventually};
+use crate::cluster_tests::harness::testing::{answered, change, eventually};
 use crate::node::Node;
 use meridian_admin::backend::AdminError;
 use meridian_admin::types::{
@@ -88,7 +88,8 @@ async fn a_job_can_be_cancelled_and_an_impossible_one_is_not_recorded() {
     assert_eq!(begin(node, &verify(&[("copy", "t")])).await, 1);
     let listed = node.list_operations().await.operations;
     let listed = listed.iter().find(|it| it.id.starts_with("verify-backup/")).unwrap();
-    answered(async || node.cancel_operation(&listed.id).await).await;
+    let has_ended = || !node.control.region_state().restore_job(1).unwrap().is_running();
+    change(async || node.cancel_operation(&listed.id).await, has_ended).await;
     assert_eq!(outcome(node, 1, true).await.state, OperationState::Cancelled);
     assert!(follow(node, RestoreJobId { region: "other".into(), number: 1 }, false).await.is_err());
     region.stop().await;
