@@ -110,8 +110,7 @@ def test_archive_of_an_older_release_survives_splits(released, program, folder):
             assert items_of(endpoint, name) == expected, name
         cluster = answer(program, home, "status")["cluster_id"]
 
-    with contextlib.ExitStack() as held:
-        _, endpoint = start(released, folder / "old", held, archive)
+        _, old_endpoint = start(released, folder / "old", held, archive)
         number = next(archive.glob("*/*/tables/*/splits")).parent.name
         source = ["--from-cluster", cluster, "--from-region", REGIONS[0]]
         done = admin(released, folder / "old", "restore", number, "again", *source)
@@ -119,4 +118,7 @@ def test_archive_of_an_older_release_survives_splits(released, program, folder):
             assert done.returncode != 0 and "its format is unknown" in done.stderr, done
         else:
             assert done.returncode == 0, done
-            assert until("the table is readable", lambda: items_of(endpoint, "again")) == moments[-1][1]
+            # Release 0.3.0 ignores bundles, so its latest restorable time can be earlier.
+            answer(program, home, "restore", TABLE, "again", "--at", json.loads(done.stdout)["at"])
+            restored = until("the table is readable", lambda: items_of(old_endpoint, "again"))
+            assert moments[0][1] <= restored == items_of(endpoint, "again")
