@@ -7,7 +7,7 @@ use crate::cluster::workload::tables::{ACCOUNTS, ITEMS, REGISTERS};
 use meridian_raft::rt::Planted;
 
 /// How many seeds a search may take.
-const SEARCH_SEEDS_MAX: usize = 40;
+const SEARCH_SEEDS_MAX: usize = 160;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Bug {
