@@ -19,7 +19,7 @@ impl FeatureLevel {
     /// The level of a cluster that was created by a version without feature levels.
     pub const BASELINE: FeatureLevel = FeatureLevel(1);
     /// The highest level that this version supports.
-    pub const LATEST: FeatureLevel = FeatureLevel(3);
+    pub const LATEST: FeatureLevel = FeatureLevel(4);
 
     pub fn is_baseline(&self) -> bool {
         *self == FeatureLevel::BASELINE

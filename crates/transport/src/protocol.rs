@@ -47,6 +47,8 @@ pub const HANDOVERS: u32 = 5;
 pub const REQUEST_TIMING: u32 = 5;
 /// From this version on a node can ask only about the groups that it shares with a peer.
 pub const SHARED_OBSERVATIONS: u32 = 5;
+/// From this version on nodes support feature level 4.
+pub const TAKEOVERS: u32 = 6;
 
 /// The versions of `proto/peer.proto` that a node speaks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -58,7 +60,7 @@ pub(crate) struct Protocols {
 impl Protocols {
     /// The versions that this release supports. All include the messages of version 1; the
     /// constants above describe the additions.
-    pub(crate) const OURS: Protocols = Protocols { oldest: 1, newest: HANDOVERS };
+    pub(crate) const OURS: Protocols = Protocols { oldest: 1, newest: TAKEOVERS };
 
     /// Those that a peer says it speaks.
     pub(crate) fn said(protocol: u32, nonce: &[u8]) -> Protocols {

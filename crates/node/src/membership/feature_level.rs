@@ -25,7 +25,7 @@ use meridian_replica::identity::IdentityFile;
 use meridian_replica::messages::control::{
     ControlAnswer, ControlRequest, NodeVersion, decode, encode,
 };
-use meridian_transport::{FEATURE_LEVELS, HANDOVERS, Identity, Kind};
+use meridian_transport::{FEATURE_LEVELS, HANDOVERS, Identity, Kind, TAKEOVERS};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -43,8 +43,8 @@ pub fn own_version() -> NodeVersion {
 }
 
 /// Each level above the baseline with the first peer protocol that supports it, the highest first.
-const PROTOCOLS: [(FeatureLevel, u32); 2] =
-    [(FeatureLevel(3), HANDOVERS), (FeatureLevel(2), FEATURE_LEVELS)];
+const PROTOCOLS: [(FeatureLevel, u32); 3] =
+    [(FeatureLevel(4), TAKEOVERS), (FeatureLevel(3), HANDOVERS), (FeatureLevel(2), FEATURE_LEVELS)];
 
 /// The highest level that a node is known to support from its peer protocol alone.
 pub fn level_of_protocol(protocol: u32) -> FeatureLevel {
