@@ -12,8 +12,8 @@ use crate::error::{ErrorCode, ErrorResponse};
 use crate::notice::Notices;
 use crate::types::{
     ApplyPlanRequest, BackupPlan, CopyBackupRequest, CreateTriggerRequest, DeleteTriggerRequest,
-    MoveRequest, RestoreJobId, RestoreJobRequest, ShareReadsRequest, TableSplitRequest,
-    UpdateTriggerRequest,
+    MoveRequest, PromoteRequest, RestoreJobId, RestoreJobRequest, ShareReadsRequest,
+    TableSplitRequest, UpdateTriggerRequest,
 };
 use async_trait::async_trait;
 use meridian_control::global::operations::Selection;
@@ -186,6 +186,7 @@ pub enum AdminCall {
     },
     TableMove(MoveRequest),
     TableShareReads(ShareReadsRequest),
+    TablePromote(PromoteRequest),
     /// Bootstraps the cluster from the nodes that have discovered each other.
     ClusterInit {
         /// Refuses unless exactly this many nodes are known.
@@ -377,6 +378,7 @@ impl AdminCall {
             | AdminCall::TableSetRpo { .. }
             | AdminCall::TableMove(_)
             | AdminCall::TableShareReads(_)
+            | AdminCall::TablePromote(_)
             | AdminCall::PartitionSplit { .. }
             | AdminCall::TableSplit(_)
             | AdminCall::StartRestoreJob(_)

@@ -177,6 +177,8 @@ routes! {
     move_tables(): POST "/admin/table/move", MoveRequest => TablesMoved;
     /// Has routers send a percentage of the eventually consistent reads of global tables to a region.
     share_reads(): POST "/admin/table/share-reads", ShareReadsRequest => ReadsShared;
+    /// Lets the partial replicas of a table serve that has lost its last complete one.
+    promote_table(): POST "/admin/table/promote", PromoteRequest => Promoted;
     /// Exchanges the names of two tables.
     swap_tables(): POST "/admin/table/swap", SwapRequest => Swapped;
     /// Deletes a scratch table, or a table that is being restored.

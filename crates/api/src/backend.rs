@@ -118,6 +118,12 @@ pub enum BackendError {
         /// Whether that region does not serve the transaction's other tables either.
         is_divided: bool,
     },
+    /// This region's replica is being backfilled, and the request was not forwarded; surely not applied.
+    #[error("the replica is being backfilled")]
+    Incomplete {
+        /// The region that could serve the request.
+        region: Option<String>,
+    },
     /// The table is gone.
     #[error("no such table")]
     ResourceNotFound,
@@ -180,6 +186,11 @@ pub trait Backend: Send + Sync {
 
     /// The feature level of the cluster, as far as this node knows it.
     fn feature_level(&self) -> FeatureLevel;
+
+    /// False while this region's replica of a table is being backfilled.
+    async fn is_complete(&self, _table: &TableRecord) -> bool {
+        true
+    }
 
     /// Why this node may not know all tables of its region; none once it does.
     fn unconfirmed_catalog(&self) -> Option<String> {

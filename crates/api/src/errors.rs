@@ -125,6 +125,12 @@ pub fn backend(error: BackendError) -> ApiError {
             "The write region of table {table} is {region}, and another table of the transaction is served \
              elsewhere. Give them one write region with `meridian admin table move`."
         )),
+        BackendError::Incomplete { region } => ApiError::ServiceUnavailable(format!(
+            "This region's replica of the table is still being backfilled. Nothing was applied: try again{}.",
+            region.map_or(", or use a region whose replica is ACTIVE".to_owned(), |region| {
+                format!(" later, or send the request to {region} or through a router")
+            })
+        )),
         BackendError::RpoLimit => ApiError::RpoLimitReached(
             "The table's RPO limit is reached: no other region has acknowledged this region's writes recently \
              enough. Nothing was written: try again, or write in another region."
@@ -275,6 +281,9 @@ fn by_global(refusal: global::Refusal, table: &str) -> ApiError {
         Refusal::ReplicaInUse { .. } => ApiError::ResourceInUse(format!(
             "Attempt to change a resource which is still in use: Table is being updated: {table}"
         )),
+        Refusal::Partial => {
+            invalid(format!("Cannot change the replicas of table {table}: {refusal}."))
+        }
         Refusal::Strong => invalid(format!(
             "The change is not possible for global tables with MultiRegionConsistency set to STRONG. \
              Table: {table}"

@@ -9,7 +9,7 @@
 //!
 //! Tested below, and by `cluster_tests/regions/handover.rs` of `meridian-node`.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::future::Future;
@@ -43,6 +43,10 @@ impl Tokens {
         let token = Arc::make_mut(&mut self.0).entry(region.to_owned()).or_insert(epoch);
         *token = epoch.min(*token);
         self
+    }
+
+    pub fn merged(self, other: &Tokens) -> Tokens {
+        other.0.iter().fold(self, |all, (name, epoch)| all.with(name, *epoch))
     }
 
     /// Whether one of these fences refuses the request.
@@ -102,8 +106,31 @@ impl Hold {
     }
 }
 
+/// Where the sender must resend a request that had no effect, because this region can neither serve nor forward it. The
+/// text form is `us-east-1;table/orders=3`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Redirect {
+    pub region: String,
+    /// The tokens to add, with which that region refuses the request once this one has taken over.
+    pub tokens: Tokens,
+}
+
+impl Redirect {
+    pub fn parse(text: &str) -> Option<Redirect> {
+        let (region, tokens) = text.split_once(';')?;
+        Some(Redirect { region: region.to_owned(), tokens: tokens.parse().ok()? })
+    }
+}
+
+impl fmt::Display for Redirect {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{};{}", self.region, self.tokens)
+    }
+}
+
 struct Scope {
     tokens: Tokens,
+    redirect: RefCell<Option<Redirect>>,
     hold: Cell<Option<Hold>>,
 }
 
@@ -114,7 +141,7 @@ tokio::task_local! {
 /// Runs a request with its sender's tokens. Also returns whether a part of it was refused for a move.
 pub async fn scope<F: Future>(tokens: Option<Tokens>, request: F) -> (F::Output, Option<Hold>) {
     let Some(tokens) = tokens else { return (request.await, None) };
-    let scope = Scope { tokens, hold: Cell::new(None) };
+    let scope = Scope { tokens, redirect: RefCell::new(None), hold: Cell::new(None) };
     SCOPE.scope(scope, async { (request.await, hold()) }).await
 }
 
@@ -138,6 +165,16 @@ pub fn set_hold(hold: Hold) {
 /// What [`set_hold`] has recorded for the current request.
 pub fn hold() -> Option<Hold> {
     SCOPE.try_with(|scope| scope.hold.get()).ok().flatten()
+}
+
+/// Records where the current request must go instead.
+pub fn set_redirect(redirect: Redirect) {
+    // Without a scope, nobody would follow it.
+    let _ = SCOPE.try_with(|scope| scope.redirect.replace(Some(redirect)));
+}
+
+pub fn take_redirect() -> Option<Redirect> {
+    SCOPE.try_with(|scope| scope.redirect.take()).ok().flatten()
 }
 
 #[cfg(test)]

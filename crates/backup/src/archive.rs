@@ -296,6 +296,10 @@ impl Archive {
         else {
             return Ok(None);
         };
+        // Earlier releases enabled recovery during a backfill.
+        if self.control.region_state().is_incomplete(table) {
+            return Ok(None);
+        }
         let range = self.archived_window(&objects, table.id).await.map_err(|why| {
             tracing::warn!(table = table.name, %why, "the archive cannot be read");
             BackendError::Internal

@@ -103,6 +103,8 @@ pub enum Feature {
     ShardRollover,
     /// Triggers and Kinesis destinations: their commands, their records and their checkpoints.
     Delivery,
+    /// Forwarding from a replica that is being backfilled, its takeover, and keeping a partial replica unpromoted.
+    Takeovers,
 }
 
 impl Feature {
@@ -135,6 +137,7 @@ impl Feature {
             Feature::Delivery => FeatureLevel(3),
             Feature::ReservedVersions => FeatureLevel(3),
             Feature::RegionRetirement => FeatureLevel(3),
+            Feature::Takeovers => FeatureLevel(4),
         }
     }
 
@@ -168,6 +171,7 @@ impl Feature {
             Feature::Handovers => "returning traffic to a region without losing updates",
             Feature::ReservedVersions => "reserving the versions of a transaction",
             Feature::RegionRetirement => "removing a region atomically",
+            Feature::Takeovers => "forwarding from a replica that is being backfilled",
         }
     }
 }

@@ -9,8 +9,8 @@ pub struct WriteRegion {
     pub region: Option<String>,
     /// While it is true, no region does.
     pub is_moving: bool,
-    /// The revision at which the latest move began or a successor was named; 0 if neither has happened. An epoch has
-    /// only one outcome, so it serves as the fencing token of forwarded requests.
+    /// The revision at which the latest move began, a successor was named or a replica became complete; 0 before any of
+    /// these. An epoch has only one outcome, so it serves as the fencing token of forwarded requests.
     pub epoch: u64,
 }
 

@@ -22,7 +22,7 @@ use meridian_control::global::Command as GlobalCommand;
 use meridian_control::region::{
     BackupCommand, BackupRecord, BulkCaller, BulkCommand, BulkPuts, BulkRecord, BulkRequest,
     Command, Done, ExportRecord, ExportRequest, ImportRecord, ImportRequest, IndexRecord, JobId,
-    KinesisChange, LocalChange, Refusal, RestoreSource, TableRecord, TableSettings,
+    KinesisChange, LocalChange, Refusal, RegionState, RestoreSource, TableRecord, TableSettings,
 };
 use meridian_control::shared::Shared;
 use meridian_control::table::{IndexStatus, ReplicaStatus, TableDefinition, TableStatus};
@@ -130,6 +130,19 @@ impl Backend for Node {
         // It stays until the other regions have what was written here.
         let is_going = own == Some(&ReplicaStatus::Deleting);
         Some(if is_going { with_status(&table, TableStatus::Deleting) } else { table })
+    }
+
+    async fn is_complete(&self, table: &TableRecord) -> bool {
+        let is_complete = |state: &RegionState| {
+            state.table_by_id(table.id).is_none_or(|table| !state.is_incomplete(table))
+        };
+        let global = self.control.global_state();
+        let status = global.table_by_id(table.id).and_then(|it| it.status_in(&self.options.region));
+        // Other regions report the replica as ACTIVE before it has taken over.
+        let timeout =
+            if status == Some(ReplicaStatus::Creating) { Duration::ZERO } else { ACTIVE_TIMEOUT };
+        let mut state = self.control.watch_region();
+        matches!(rt::timeout(timeout, state.wait_for(|it| is_complete(it))).await, Ok(Ok(_)))
     }
 
     fn has_resource_policies(&self) -> bool {

@@ -97,11 +97,11 @@ impl Node {
             self.admit(table, None, Access::Read).await?;
             let _permit = self.admit_points(table.id, 1).await?;
             let answer = match consistency {
-                Consistency::Strong => {
-                    self.items.in_write_region(table, &ItemRequest::Get(get, true)).await
-                }
-                Consistency::Eventual => {
+                Consistency::Eventual if self.items.is_readable(table) => {
                     self.items.read_anywhere(table.id, &get.key.encode().into_bytes(), get).await
+                }
+                Consistency::Strong | Consistency::Eventual => {
+                    self.items.in_write_region(table, &ItemRequest::Get(get, true)).await
                 }
             };
             match answer.map_err(item_error)? {
@@ -131,9 +131,10 @@ impl Node {
             self.admit(table, index, Access::Read).await?;
             self.hosting.admission.pass(Class::Point, table.id).await.map_err(overloaded)?;
             if let Some(index) = index {
+                self.items.check_readable(table.id).await?;
                 await_writes(self, table, index).await;
             }
-            let page = if strong && index.is_none() {
+            let page = if index.is_none() && (strong || !self.items.is_readable(table)) {
                 let request = ItemRequest::Page(Box::new(request), true);
                 match self.items.in_write_region(table, &request).await.map_err(item_error)? {
                     ItemAnswer::Page(page) => page,
@@ -160,6 +161,7 @@ impl Node {
     ) -> Result<SearchPage, BackendError> {
         let result = async {
             self.hosting.admission.pass(Class::Point, table.id).await.map_err(overloaded)?;
+            self.items.check_readable(table.id).await?;
             await_writes(self, table, index).await;
             fan_out::search(&self.context, index.id, request).await.map_err(item_error)
         }

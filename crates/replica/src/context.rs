@@ -216,8 +216,11 @@ impl NodeContext {
 
     /// Whether a node lives, as far as this one hears.
     pub fn answers(&self, node: NodeId) -> bool {
-        let link = self.peers.link(node);
-        let is_heard = link.silent.is_some_and(|silent| silent <= ALIVE_MAX);
-        node == self.id() || link.connected && is_heard
+        node == self.id() || is_alive(&self.peers, node)
     }
+}
+
+pub(crate) fn is_alive(peers: &Peers, node: NodeId) -> bool {
+    let link = peers.link(node);
+    link.connected && link.silent.is_some_and(|silent| silent <= ALIVE_MAX)
 }

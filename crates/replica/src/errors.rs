@@ -17,6 +17,7 @@ pub fn item_error(error: ItemError) -> BackendError {
         ItemError::Overloaded => BackendError::Overloaded,
         ItemError::RpoLimit => BackendError::RpoLimit,
         ItemError::NoQuorum => BackendError::NoQuorum,
+        ItemError::Incomplete => BackendError::Incomplete { region: None },
         ItemError::Broken(_) => BackendError::Internal,
     }
 }

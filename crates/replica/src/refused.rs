@@ -76,6 +76,9 @@ pub enum ItemError {
     /// This region does not serve the table's writes now; it was surely not applied.
     #[error("the table has another write region, or is being moved")]
     WriteRegion,
+    /// This region's replica is being backfilled, and cannot forward to a complete one; it was surely not applied.
+    #[error("the replica is being backfilled")]
+    Incomplete,
     /// A replica is broken.
     #[error("{0}")]
     Broken(String),

@@ -33,6 +33,8 @@ use std::time::Duration;
 const DELAY_PER_PARTITION: Duration = Duration::from_micros(250);
 /// How long one request of a peer keeps adding replicas, so that the response is in time.
 const FILL_BUDGET: Duration = Duration::from_secs(3);
+/// A larger backlog of one partition could outlast the hold of a takeover.
+const BACKLOG_CHANGES_MAX: u64 = 10_000;
 /// Records in one answer.
 const FINDINGS_MAX: usize = 2_000;
 
@@ -100,10 +102,14 @@ impl RegionReplicationStatus {
         of_table.map(|(_, (received, _))| received.clone()).collect()
     }
 
-    /// Whether the leaders of a table, over its whole key space, have completed the backfill of a region.
+    /// Whether the leaders of a table, over its whole key space, have completed the backfill of a region and sent it
+    /// most of what was written meanwhile.
     pub fn has_backfilled(&self, table: TableId, region: u16) -> bool {
         let mut partitions = self.partitions.iter().filter(|(_, of)| **of == table).peekable();
-        let is_done = |led: &LeaderStatus| !led.is_sealed && led.acked.contains_key(&region);
+        let is_done = |led: &LeaderStatus| {
+            let backlog = led.acked.get(&region).map(|acked| led.position.saturating_sub(*acked));
+            !led.is_sealed && backlog.is_some_and(|changes| changes <= BACKLOG_CHANGES_MAX)
+        };
         partitions.peek().is_some()
             && partitions.all(|(id, _)| self.led.get(id).is_some_and(is_done))
     }
@@ -171,7 +177,12 @@ impl Replication {
                 Ok(RegionsAnswer::ReplicationStatus(Box::new(status)))
             }
             RegionsRequest::FenceTables { tables, epoch, target } => {
-                let status = Box::pin(self.fence_tables(&tables, epoch, &target)).await?;
+                let epochs = tables.into_iter().map(|table| (table, epoch)).collect();
+                let status = Box::pin(self.fence_tables(&epochs, &target)).await?;
+                Ok(RegionsAnswer::ReplicationStatus(Box::new(status)))
+            }
+            RegionsRequest::FenceEpochs { epochs, target } => {
+                let status = Box::pin(self.fence_tables(&epochs, &target)).await?;
                 Ok(RegionsAnswer::ReplicationStatus(Box::new(status)))
             }
             RegionsRequest::Merged => {

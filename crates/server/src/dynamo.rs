@@ -8,7 +8,7 @@ use meridian_admin::backend::AdminBackend;
 use meridian_api::leader_hint::LeaderHint;
 use meridian_api::timing::{FinishedRequest, RequestTiming};
 use meridian_api::trace::Span;
-use meridian_api::{Backend, RequestContext, Sender, replica_regions};
+use meridian_api::{Backend, RequestContext, Sender, fencing, replica_regions};
 use meridian_base::NodeId;
 use meridian_control::health::ProbeHealth;
 use meridian_wire::{ApiError, Operation};
@@ -62,7 +62,10 @@ impl RequestHandler for ApiHandler {
             Err(error @ (ApiError::RpoLimitReached(_) | ApiError::NoQuorum(_))) => {
                 HttpAnswer { resend_to: self.resend_to(target, &body), ..HttpAnswer::of(&error) }
             }
-            Err(error) => HttpAnswer::of(&error),
+            Err(error) => {
+                let redirect = fencing::take_redirect().and_then(|it| it.to_string().parse().ok());
+                HttpAnswer { resend_to: redirect, ..HttpAnswer::of(&error) }
+            }
         }
     }
 

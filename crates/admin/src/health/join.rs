@@ -42,6 +42,8 @@ fn add_status(mut whole: ClusterStatus, other: ClusterStatus) -> ClusterStatus {
     whole.backups.extend(other.backups);
     whole.triggers.retain(|it| !other.triggers.contains(it));
     whole.triggers.extend(other.triggers);
+    whole.table_findings.retain(|it| !other.table_findings.contains(it));
+    whole.table_findings.extend(other.table_findings);
     whole.archive_failures.extend(other.archive_failures);
     whole
 }

@@ -12,6 +12,7 @@ pub mod replicas;
 pub mod replication;
 mod report;
 pub mod routers;
+mod tables;
 mod triggers;
 
 pub use evidence::Evidence;

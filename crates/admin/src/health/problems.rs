@@ -40,6 +40,7 @@ pub fn find(status: &ClusterStatus, evidence: &Evidence, silent: &[&str], report
     super::differences::find(status, report);
     super::backups::find(status, report);
     super::triggers::find(status, report);
+    super::tables::find(status, report);
     status.trimmed_streams.iter().for_each(|stream| of_trimmed_stream(stream, report));
 }
 

@@ -51,6 +51,8 @@ pub struct ClusterStatus {
     pub archive_failures: Vec<super::ArchiveFailure>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub triggers: Vec<super::TriggerProgress>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub table_findings: Vec<super::TableFinding>,
 }
 
 /// A control group.

@@ -20,6 +20,7 @@ use crate::backups::backup_records;
 use crate::errors::not_found;
 use crate::import_export::bulk_puts;
 use crate::streams::ShardIterator;
+use crate::tables::table_lookup;
 
 /// What a table is filled with and read by, when it is restored or replicated.
 const DATA_ACTIONS: [&str; 7] =
@@ -108,7 +109,7 @@ pub struct RequestContext<'t> {
 impl RequestContext<'_> {
     /// The table, if it serves items.
     pub fn serving(&self) -> Result<&TableRecord, ApiError> {
-        self.table.filter(|table| table.serves()).ok_or_else(not_found)
+        self.table.filter(|table| table_lookup::takes_items(table)).ok_or_else(not_found)
     }
 }
 

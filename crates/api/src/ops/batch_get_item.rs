@@ -190,6 +190,7 @@ impl Answer {
                     | BackendError::RpoLimit
                     | BackendError::NoQuorum
                     | BackendError::WriteRegion { .. }
+                    | BackendError::Incomplete { .. }
                     | BackendError::Unavailable { .. }),
                 ) => {
                     self.failed = Some(error);

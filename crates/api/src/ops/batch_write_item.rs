@@ -211,6 +211,7 @@ impl Answer {
                     | BackendError::RpoLimit
                     | BackendError::NoQuorum
                     | BackendError::WriteRegion { .. }
+                    | BackendError::Incomplete { .. }
                     | BackendError::Unavailable { maybe_applied: false }),
                 ) => {
                     self.refused = Some(error);

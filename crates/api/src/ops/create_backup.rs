@@ -29,7 +29,7 @@ pub async fn run(
         |known: &Arc<TableRecord>| known.status != TableStatus::Creating || known.restore.is_none();
     let record = backend.table(&table).filter(known);
     let record = record.ok_or_else(|| point_in_time::not_found(&table))?;
-    if record.status == TableStatus::Creating {
+    if record.status == TableStatus::Creating || !backend.is_complete(&record).await {
         return Err(point_in_time::being_enabled(&table));
     }
     if !backend.archives() {

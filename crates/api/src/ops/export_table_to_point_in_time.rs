@@ -172,6 +172,12 @@ async fn check(
             table.name
         ))
     })?;
+    if !backend.is_complete(table).await {
+        return Err(ApiError::PointInTimeRecoveryUnavailable(format!(
+            "The replica of table '{}' in this region is still being backfilled",
+            table.name
+        )));
+    }
     let asked_ms = match scope {
         ExportScope::Full { at_ms: None } => return Ok(()),
         ExportScope::Full { at_ms: Some(at_ms) } => at_ms,

@@ -37,7 +37,7 @@ pub async fn run(backend: &dyn Backend, mut fields: Fields) -> Result<Vec<u8>, A
     let going = |table: &Arc<TableRecord>| table.status == TableStatus::Deleting && !enabled;
     let table = point_in_time::known(backend, &name).or_else(|| backend.table(&name).filter(going));
     let table = table.ok_or_else(|| point_in_time::not_found(&name))?;
-    if table.status == TableStatus::Creating {
+    if table.status == TableStatus::Creating || enabled && !backend.is_complete(&table).await {
         return Err(point_in_time::being_enabled(&name));
     }
     if enabled && !backend.archives() {

@@ -9,11 +9,13 @@
 use std::sync::Arc;
 
 use meridian_control::region::TableRecord;
+use meridian_control::table::{ReplicaStatus, TableStatus};
 use meridian_wire::arn::arn_region;
 use meridian_wire::{ApiError, Fields, Node, table_name};
 
 use crate::backend::Backend;
 use crate::errors::{enveloped, invalid, not_found};
+use crate::fencing;
 
 /// Takes `TableName` out of a request; it may be an ARN.
 pub fn take_name(fields: &mut Fields) -> String {
@@ -55,5 +57,16 @@ fn elsewhere<'f>(backend: &dyn Backend, fields: &'f Fields) -> Option<&'f str> {
 
 /// Returns a table that serves items, by its name or ARN.
 pub fn serving(backend: &dyn Backend, stated: &str) -> Result<Arc<TableRecord>, ApiError> {
-    backend.table(table_name(stated)).filter(|table| table.serves()).ok_or_else(not_found)
+    backend.table(table_name(stated)).filter(|table| takes_items(table)).ok_or_else(not_found)
+}
+
+/// Whether a table accepts item requests. A replica that is being added forwards them. So does one that is being removed,
+/// for a router, which would otherwise turn to another replica before that has the last writes of this one.
+pub fn takes_items(table: &TableRecord) -> bool {
+    let Some(global) = table.global.as_ref().filter(|global| global.strong.is_none()) else {
+        return table.serves();
+    };
+    table.status != TableStatus::Deleting
+        || fencing::current().is_some()
+            && global.replicas.values().any(|status| *status == ReplicaStatus::Active)
 }

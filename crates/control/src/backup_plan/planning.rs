@@ -90,8 +90,14 @@ impl<'a> Planning<'a> {
     }
 
     fn tables(&self) -> impl Iterator<Item = &'a TableRecord> + use<'a> {
-        let tables = self.region.tables().values().map(|table| &**table);
-        tables.filter(|table| table.is_visible() && table.serves() && !table.is_scratch())
+        let region = self.region;
+        let tables = region.tables().values().map(|table| &**table);
+        tables.filter(|table| {
+            table.is_visible()
+                && table.serves()
+                && !table.is_scratch()
+                && !region.is_incomplete(table)
+        })
     }
 
     fn is_selected(plan: &Plan, table: &TableRecord) -> bool {

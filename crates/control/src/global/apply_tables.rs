@@ -42,11 +42,17 @@ impl GlobalState {
                 self.create_global_table(name, *table, definition, (region, home))
             }
             Command::AddReplica { name, region, at_ms } => self.add_replica(name, region, *at_ms),
+            Command::ReplicaActive { name, region, at_ms } if self.has_takeovers() => {
+                self.activate_replica(name, region, *at_ms)
+            }
             Command::ReplicaActive { name, region, at_ms } => {
                 self.finish_replica(name, region, ReplicaStatus::Active, *at_ms)
             }
             Command::ReplicaFailed { name, region, at_ms } => {
                 self.finish_replica(name, region, ReplicaStatus::CreationFailed, *at_ms)
+            }
+            Command::RemoveReplica { name, region, at_ms } if self.is_unfilled(name, region) => {
+                self.remove_unfilled_replica(name, region, *at_ms)
             }
             Command::RemoveReplica { name, region, at_ms } => {
                 self.remove_replica(name, region, *at_ms)
@@ -116,6 +122,7 @@ impl GlobalState {
             former_replicas: BTreeSet::new(),
             generations: BTreeMap::new(),
             drained: BTreeSet::new(),
+            unfilled: BTreeSet::new(),
             version: 1,
             rpo_limit: None,
             strong: None,
@@ -132,10 +139,14 @@ impl GlobalState {
             return Err(Refusal::IllegalMove { from: record.status.clone() });
         }
         let is_understood = self.feature_level().allows(Feature::DeletedReplicaRemoval);
+        let keeps_partial = self.has_takeovers();
         let table = self.tables.get_mut(name).filter(|it| !(is_understood && it.is_deleting()));
         let table = table.ok_or(Refusal::TableNotFound)?;
         if let Some(replica) = table.replicas.get(region) {
             return Err(Refusal::ReplicaInUse { status: replica.status });
+        }
+        if keeps_partial && table.is_partial() {
+            return Err(Refusal::Partial);
         }
         let replica = Replica { status: ReplicaStatus::Creating, since_ms: at_ms };
         table.replicas.insert(region.to_owned(), replica);
@@ -143,7 +154,7 @@ impl GlobalState {
         Ok(table.changed())
     }
 
-    fn finish_replica(
+    pub(super) fn finish_replica(
         &mut self,
         name: &str,
         region: &str,
@@ -227,7 +238,7 @@ impl GlobalState {
         id: Option<(TableId, u64)>,
     ) -> CommandResult {
         let is_understood = self.feature_level().allows(Feature::DeletedReplicaRemoval);
-        let is_fenced = self.is_fenced();
+        let (is_fenced, keeps_partial) = (self.is_fenced(), self.has_takeovers());
         let table =
             self.tables.get_mut(name).filter(|known| id.is_none_or(|id| id.0 == known.table));
         let table = table.ok_or(Refusal::TableNotFound)?;
@@ -243,11 +254,15 @@ impl GlobalState {
         }
         table.replicas.remove(region);
         table.drained.remove(region);
+        table.unfilled.remove(region);
         if is_understood && !is_fenced {
             table.former_replicas.insert(region.to_owned());
         }
         table.definition.drop_replica(region);
-        let is_discarding = if status == ReplicaStatus::Active && is_fenced {
+        let is_discarding = if status == ReplicaStatus::Active && keeps_partial {
+            table.keep_undrained_replicas();
+            table.is_deleting()
+        } else if status == ReplicaStatus::Active && is_fenced {
             table.keep_last_copies();
             table.is_deleting()
         } else if status == ReplicaStatus::Active {
@@ -256,7 +271,7 @@ impl GlobalState {
             is_understood && table.is_deleting()
         };
         // Without the record, the last replica would stay as a regional table.
-        if table.replicas.len() > 1 || is_discarding {
+        if table.replicas.len() > 1 || is_discarding || keeps_partial && table.is_partial() {
             return Ok(table.changed());
         }
         self.tables.remove(name);
@@ -299,7 +314,7 @@ impl GlobalState {
 }
 
 impl GlobalTable {
-    fn has_replica(&self, status: ReplicaStatus) -> bool {
+    pub(super) fn has_replica(&self, status: ReplicaStatus) -> bool {
         self.replicas.values().any(|replica| replica.status == status)
     }
 
@@ -309,7 +324,8 @@ impl GlobalTable {
             && self.replicas.values().all(|replica| replica.status == ReplicaStatus::Deleting)
     }
 
-    /// Without an Active replica, those that are incomplete or not yet drained hold all that is left of the table.
+    /// Without an Active replica, those that are incomplete or not yet drained hold all that is left of the table. Below
+    /// `Feature::Takeovers`, they all become Active.
     fn keep_last_copies(&mut self) {
         if self.has_replica(ReplicaStatus::Active) {
             return;

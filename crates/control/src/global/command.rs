@@ -385,6 +385,10 @@ pub enum Refusal {
     StalePlan,
     #[error("the trigger was created, changed or deleted during the command; repeat it")]
     StaleTrigger,
+    #[error(
+        "the table has lost its last complete replica; delete it, or accept what is left with `meridian admin table promote`"
+    )]
+    Partial,
 }
 
 /// The answer to a command.

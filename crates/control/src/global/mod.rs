@@ -7,7 +7,7 @@
 //!
 //! - A region's epoch increases by one with each status transition, and every transition is legal.
 //! - Once a region exists, at least one region accepts traffic.
-//! - A global table has at least one replica that is Active.
+//! - A global table has at least one replica that is Active, unless its last complete replica was removed with a region.
 //! - Region numbers and node ids are never reused.
 //!
 //! Tested by `global/tests.rs`, over random command sequences too.
@@ -17,6 +17,7 @@ mod apply_tables;
 mod backup_plans;
 mod claims;
 mod command;
+mod completeness;
 mod fencing;
 mod handover;
 mod lifecycle;
@@ -148,6 +149,9 @@ pub struct GlobalTable {
     /// The Deleting replicas whose writes the others have. This decision is final.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub drained: BTreeSet<String>,
+    /// The Deleting replicas that were never complete. Requires `Feature::Takeovers`.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub unfilled: BTreeSet<String>,
     #[serde(default, skip_serializing_if = "WriteRegion::is_unused")]
     pub write_region: WriteRegion,
     #[serde(default, skip_serializing_if = "Option::is_none")]

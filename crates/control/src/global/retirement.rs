@@ -51,7 +51,7 @@ impl GlobalState {
             return vec![self.removal_of(name, region)];
         }
         let mut steps = Vec::new();
-        if table.other_replica(region, ReplicaStatus::Active).is_none() {
+        if table.other_replica(region, ReplicaStatus::Active).is_none() && !self.has_takeovers() {
             // They hold all that is left of the table, and would be discarded once the rebuilt region reports it missing.
             steps.extend(table.other_replicas(region, ReplicaStatus::Creating).map(|other| {
                 Command::ReplicaActive { name: name.to_owned(), region: other.clone(), at_ms }
@@ -80,7 +80,11 @@ impl GlobalState {
         }
         let mut next = self.clone();
         next.record_removal(region, at_ms);
-        for (name, _, _) in self.tables_of(region) {
+        for (name, table, _) in self.tables_of(region) {
+            if self.has_takeovers() && table.is_partial() && table.is_lost_with(region) {
+                // The next incarnation would create an empty replica that nothing can fill.
+                next.tables.remove(name);
+            }
             while let steps @ [_, ..] = next.retirement_steps(name, region, at_ms).as_slice() {
                 steps.iter().try_for_each(|step| next.apply_to_tables(step).map(drop))?;
             }
@@ -143,7 +147,7 @@ mod tests {
 
     #[test]
     fn one_command_removes_the_replicas_and_nodes_and_fences_a_failback() {
-        let mut cluster = with_lost_region(FeatureLevel::LATEST);
+        let mut cluster = with_lost_region(FeatureLevel(3));
         cluster.done(retire(2));
         assert_eq!(cluster.state.nodes_of("a").count(), 0);
         assert_eq!(cluster.state.members().count(), 4);

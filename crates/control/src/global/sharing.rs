@@ -59,6 +59,9 @@ impl GlobalState {
     }
 
     pub(super) fn release(&mut self, name: &str, keeper: &str) -> CommandResult {
+        if self.is_unfilled(name, keeper) {
+            return Err(Refusal::Partial);
+        }
         let table = self.tables.get_mut(name).ok_or(Refusal::TableNotFound)?;
         for (region, replica) in &table.replicas {
             let stays = matches!(replica.status, ReplicaStatus::Creating | ReplicaStatus::Active);

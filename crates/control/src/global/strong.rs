@@ -83,6 +83,7 @@ impl GlobalState {
                 former_replicas: BTreeSet::new(),
                 generations: BTreeMap::new(),
                 drained: BTreeSet::new(),
+                unfilled: BTreeSet::new(),
                 version: 0,
                 rpo_limit: None,
                 strong: Some(Strong::clone(strong)),

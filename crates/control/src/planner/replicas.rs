@@ -179,7 +179,8 @@ impl Here<'_> {
             (ReplicaStatus::Creating, None, Some(_)) => Some(self.decline()),
             (ReplicaStatus::Creating, Some(local), _) => {
                 let is_filled = is_proved(&ripe.filled);
-                let ready = local.status == TableStatus::Active && is_filled;
+                let is_held = self.table.write_region.is_moving && self.global.has_takeovers();
+                let ready = local.status == TableStatus::Active && is_filled && !is_held;
                 self.follow(local).or_else(|| ready.then(|| self.active()))
             }
             (ReplicaStatus::Active, Some(local), _) => self.follow(local),

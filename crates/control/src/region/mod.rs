@@ -89,7 +89,7 @@ use crate::shared::Shared;
 use crate::shared_map::SharedMap;
 use crate::stored;
 use crate::table::{
-    GlobalIndexDefinition, GlobalSnapshot, IndexStatus, TableDefinition, TableStatus,
+    GlobalIndexDefinition, GlobalSnapshot, IndexStatus, ReplicaStatus, TableDefinition, TableStatus,
 };
 use crate::table_map::{HasTableId, TableMap};
 use crate::table_route::WriteRegion;
@@ -235,6 +235,11 @@ impl TableRecord {
     /// Only a global table has this record.
     pub fn write_region(&self) -> Option<&WriteRegion> {
         Some(&self.global.as_ref()?.write_region)
+    }
+
+    /// The status of a region's replica, if the table is replicated asynchronously.
+    pub fn replica_status(&self, region: &str) -> Option<ReplicaStatus> {
+        self.global.as_ref().filter(|it| it.strong.is_none())?.replicas.get(region).copied()
     }
 
     /// `LatestStreamLabel`: when the latest stream was turned on, in ISO 8601.
@@ -473,6 +478,12 @@ impl RegionState {
     /// The table of that id.
     pub fn table_by_id(&self, id: TableId) -> Option<&TableRecord> {
         self.tables.by_id(id).map(|table| &**table)
+    }
+
+    /// Whether this region's replica of a table is being backfilled. It then lacks items, and may lack the last writes
+    /// that it has forwarded.
+    pub fn is_incomplete(&self, table: &TableRecord) -> bool {
+        table.replica_status(&self.name) == Some(ReplicaStatus::Creating)
     }
 
     /// The table of which `table` holds a global index, or else `table` itself.

@@ -200,6 +200,13 @@ pub enum TableCommand {
     },
     /// List the tables that have a write region or a read share.
     Routes,
+    /// Let a partial replica serve after the last complete one was lost.
+    ///
+    /// The items that its backfill had not copied are missing afterwards.
+    Promote {
+        /// Name of the table.
+        table: String,
+    },
 }
 
 /// An RPO limit, or none for `off`.

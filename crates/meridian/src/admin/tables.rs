@@ -3,8 +3,8 @@
 use super::archive_args::TableCommand;
 use super::ask::Cluster;
 use meridian_admin::types::{
-    DropRequest, MoveRequest, ReadShare, RegionsQuery, SetRpoRequest, ShareReadsRequest,
-    SwapRequest, Tables,
+    DropRequest, MoveRequest, PromoteRequest, ReadShare, RegionsQuery, SetRpoRequest,
+    ShareReadsRequest, SwapRequest, Tables,
 };
 use meridian_admin::{Body, calls};
 use meridian_control::rpo_limit::RpoLimit;
@@ -36,6 +36,10 @@ pub(super) async fn run(cluster: &Cluster, command: &TableCommand) -> anyhow::Re
             let read_share = share.map(|(region, percent)| ReadShare { region, percent });
             let body = ShareReadsRequest { tables: tables.clone(), read_share };
             cluster.change(&calls::share_reads(&body).verbatim(), None).await
+        }
+        TableCommand::Promote { table } => {
+            let call = calls::promote_table(&PromoteRequest { table: table.clone() });
+            cluster.change_where_known(&call.verbatim()).await
         }
         TableCommand::Routes => Ok(
             json!({"table_routes": cluster.regions(&RegionsQuery::default()).await?.table_routes}),

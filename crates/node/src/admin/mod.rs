@@ -19,6 +19,7 @@ mod regions;
 pub(crate) mod restore_jobs;
 mod restores;
 mod rpo_limit;
+mod table_findings;
 mod table_routes;
 mod tasks;
 
@@ -167,6 +168,9 @@ impl AdminBackend for Node {
             }
             AdminCall::TableShareReads(request) => {
                 table_routes::share_reads(self, request).await?.to_json()
+            }
+            AdminCall::TablePromote(request) => {
+                table_findings::promote(self, request).await?.to_json()
             }
             AdminCall::ClusterInit { nodes } => self.cluster_init(nodes).await?.to_json(),
             AdminCall::FinalizeUpgrade => self.finalize_upgrade().await?.to_json(),

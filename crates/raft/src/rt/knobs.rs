@@ -74,6 +74,14 @@ pub enum Planted {
     ForwardWithoutToken,
     /// A table gets its new write region as soon as the move has begun.
     MoveWithoutProof,
+    /// A replica that is being backfilled evaluates requests.
+    IncompleteReplicaServes,
+    /// A backfilled replica takes over without waiting for the writes that it has forwarded.
+    TakeoverWithoutProof,
+    /// A table that an Evacuated region has kept is never frozen.
+    KeptTableNeverFrozen,
+    /// Partitions accept the writes of a job's earlier attempts.
+    UnfencedJobWrites,
     /// An item expires without waiting for the renewals of other regions.
     EarlyExpiry,
     /// A read lease is renewed when a heartbeat is sent.

@@ -10,6 +10,7 @@
 //! - No request waits for a control group, because the catalog is a local replica. The exception is the first one
 //!   with fencing tokens in a leader's term, whose wait is bounded.
 
+mod backfill;
 mod forward;
 mod not_leader_retry;
 mod pages;

@@ -151,7 +151,7 @@ impl Items {
         let done = self.attempt_routed(table, &request).await;
         done.map_err(|error| match error {
             ItemError::Unavailable => fencing::hold().map_or(Refused::Retry, Refused::Moving),
-            ItemError::NoTable | ItemError::Moved => Refused::Retry,
+            ItemError::NoTable | ItemError::Moved | ItemError::Incomplete => Refused::Retry,
             ItemError::WriteRegion => Refused::Moving(Hold::Table),
             ItemError::ShortOfDisk => Refused::ShortOfDisk,
             ItemError::Overloaded => Refused::Overloaded,

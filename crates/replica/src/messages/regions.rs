@@ -56,6 +56,8 @@ pub enum RegionsRequest {
     Execution { tag: u64 },
     /// Gives a region replicas of these tables of the receiver's region, or of all. Requires `Feature::Fencing`.
     Fill { region: String, tables: Option<Vec<String>> },
+    /// As `FenceTables`, with an epoch for each table. Requires `Feature::Takeovers`.
+    FenceEpochs { epochs: BTreeMap<u64, u64>, target: String },
 }
 
 /// A replica that sleeps: its partition, its term and its last log index.

@@ -4,7 +4,7 @@ use crate::notices::NoticeStore;
 use crate::refused::Refused;
 use meridian_api::fencing::{Hold, Tokens};
 use meridian_base::TableId;
-use meridian_control::region::Catalog;
+use meridian_control::region::{Catalog, TableRecord};
 use meridian_partition::header::Marks;
 use meridian_raft::rt;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -16,6 +16,11 @@ use tokio::sync::{Mutex, watch};
 pub const HOLD_MAX: Duration = Duration::from_secs(3);
 /// Refusals that are further apart belong to different holds.
 pub(crate) const REFUSAL_GAP_MAX: Duration = Duration::from_secs(1);
+
+/// Whether this region's replica must evaluate no request, because it is being backfilled.
+pub(crate) fn is_incomplete(catalog: &Catalog, table: &TableRecord) -> bool {
+    catalog.state().is_incomplete(table) && !rt::is_planted(rt::Planted::IncompleteReplicaServes)
+}
 
 #[derive(Default)]
 pub struct Guard {

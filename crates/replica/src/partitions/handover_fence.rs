@@ -11,13 +11,14 @@
 
 use crate::control::control_client::ControlClient;
 use crate::messages::items::ItemRequest;
-use crate::partitions::guard::{FenceGuard, Guard, HOLD_MAX, RouteGuard};
+use crate::partitions::guard::{FenceGuard, Guard, HOLD_MAX, RouteGuard, is_incomplete};
 use crate::partitions::hosting::HostedPartition;
 use crate::partitions::parked_hold::Keys;
 use crate::partitions::pipeline::{Order, Unfinished, Work};
 use crate::refused::Refused;
 use meridian_api::fencing::{self, Hold, Tokens};
 use meridian_base::Position;
+use meridian_control::table::ReplicaStatus;
 use meridian_partition::Due;
 use meridian_raft::rt;
 use std::sync::Arc;
@@ -56,8 +57,16 @@ impl HostedPartition {
         let known = Arc::clone(&catalog.borrow());
         let epoch = match known.table_by_id(id).and_then(|it| Some((it, it.write_region()?))) {
             Some((table, writer)) => {
-                if !writer.admits(known.region_name(), fencing::table_token(&table.name)) {
+                if !writer.admits(known.region_name(), fencing::table_token(&table.name))
+                    || is_incomplete(&known, table)
+                {
                     return Err(Refused::Moving(Hold::Table));
+                }
+                // A replica that is being removed only forwards, because it may never have been complete.
+                if table.replica_status(known.region_name()) == Some(ReplicaStatus::Deleting)
+                    && self.replica.marks().freeze.is_none()
+                {
+                    return Err(Refused::Retry);
                 }
                 writer.epoch
             }

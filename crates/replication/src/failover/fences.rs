@@ -49,12 +49,11 @@ impl Replication {
         Ok(self.status_with(|hosted| self.stopped(hosted, target), |_, _| true).await)
     }
 
-    /// Responds to `RegionsRequest::FenceTables`. The fence is the move's record in the catalog, and a partition enforces
+    /// Responds to `FenceTables` and `FenceEpochs`. The fence is a table's epoch in the catalog, and a partition enforces
     /// it under every later leader once its marks have that revision.
     pub(crate) async fn fence_tables(
         &self,
-        tables: &[u64],
-        epoch: u64,
+        epochs: &BTreeMap<u64, u64>,
         target: &str,
     ) -> Result<ReplicationStatus, String> {
         let global = self.control.global_state();
@@ -62,23 +61,25 @@ impl Replication {
         let mut catalog = self.control.watch_catalog();
         let shown = catalog.wait_for(|catalog| {
             let writer = |id: &u64| catalog.table_by_id(TableId(*id))?.write_region();
-            tables.iter().all(|id| writer(id).is_some_and(|it| it.epoch >= epoch))
+            epochs.iter().all(|(id, epoch)| writer(id).is_some_and(|it| it.epoch >= *epoch))
         });
         if !matches!(rt::timeout(FLUSH_TIMEOUT, shown).await, Ok(Ok(_))) {
-            return Err("the catalog does not show the move yet".to_owned());
+            return Err("the catalog does not show the new epoch yet".to_owned());
         }
-        let is_fenced = |marks: &Marks| marks.generations.revision >= epoch;
+        let is_fenced = |table: TableId, marks: &Marks| {
+            epochs.get(&table.0).is_some_and(|epoch| marks.generations.revision >= *epoch)
+        };
         let report = |hosted: Arc<HostedPartition>| async move {
-            tables.contains(&hosted.spec.table.0).then_some(())?;
+            epochs.get(&hosted.spec.table.0)?;
             let fenced = async {
-                while !is_fenced(&hosted.replica.marks()) {
+                while !is_fenced(hosted.spec.table, &hosted.replica.marks()) {
                     rt::sleep(POLL_INTERVAL).await;
                 }
             };
             rt::timeout(ACKNOWLEDGEMENT_TIMEOUT, fenced).await.ok()?;
             self.stopped(hosted, target).await
         };
-        Ok(self.status_with(report, |_, marks| is_fenced(marks)).await)
+        Ok(self.status_with(report, is_fenced).await)
     }
 
     /// The status of a leader, with the position at which the fenced traffic has stopped.

@@ -10,3 +10,4 @@ mod handover_proof;
 pub mod relay;
 mod stranded;
 pub mod table_move;
+pub(crate) mod takeover;

@@ -6,6 +6,7 @@
 //! Tested by `cluster_tests/regions/delayed_steps.rs` of `meridian-node`.
 
 use crate::context::Replication;
+use crate::failover::takeover::is_takeover;
 use meridian_api::backend::{BackendError, ChangeError};
 use meridian_control::global::{self, Command as GlobalCommand, GlobalState, GlobalTable};
 use meridian_control::region::{Command, Refusal, TableRecord};
@@ -143,7 +144,13 @@ impl Replication {
     pub(super) async fn note_global(&self, table: &TableRecord) -> Result<(), ChangeError> {
         let global = self.control.global_state();
         let Some(known) = record_of(&global, table) else { return Ok(()) };
-        let show = Command::SetGlobal { table: table.id, global: Some(known.snapshot()) };
+        let snapshot = known.snapshot();
+        if global.has_takeovers() && is_takeover(&self.control.region_state(), table.id, &snapshot)
+        {
+            // Only the region's leader has the proof.
+            return self.await_table(table, |it| it.sharing.revision >= known.version).await;
+        }
+        let show = Command::SetGlobal { table: table.id, global: Some(snapshot) };
         match self.change(&show.derived_from(&global)).await {
             // The region's leader is ahead of this node.
             Err(ChangeError::Region(Refusal::Stale)) => {

@@ -9,12 +9,13 @@
 
 use crate::context::Replication;
 use crate::failover::evacuate::frozen_partition;
+use crate::failover::takeover;
 use meridian_base::{TableId, boxed};
 use meridian_control::global::{
     Command as GlobalCommand, GlobalState, GlobalTable, RegionRecord, RegionStatus,
 };
 use meridian_control::planner::{Proofs, ReplicaStep, Ripe, replica_steps};
-use meridian_control::region::{Command, RegionState};
+use meridian_control::region::{Command, RegionState, TableRecord};
 use meridian_control::table::{ReplicaStatus, TableStatus};
 use meridian_geo::{ReceivedTimestamps, evacuated};
 use meridian_raft::rt;
@@ -30,6 +31,8 @@ use std::time::Duration;
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 /// The delay after the region group has refused a step.
 const REFUSAL_BACKOFF: Duration = Duration::from_millis(50);
+/// Replicas that become Active together. The first one holds its requests until the last is proposed.
+const ACTIVATIONS_MAX: usize = 8;
 
 /// Takes the next steps as the region's leader in `term`. Returns whether there were any.
 #[boxed]
@@ -37,6 +40,9 @@ pub async fn step(node: &Replication, term: u64) -> bool {
     let (mut global, mut state) = (node.control.global_state(), node.control.region_state());
     if state.region().is_none() || global.cluster().is_none() {
         return false;
+    }
+    if take_over(node, (&global, &state), term).await {
+        return true;
     }
     let mut ripe = Ripe {
         filled: filled(node, &global).await,
@@ -58,10 +64,51 @@ pub async fn step(node: &Replication, term: u64) -> bool {
         steps = replica_steps(&global, &state, &ripe, now_ms);
     }
     let any = !steps.is_empty();
-    for step in steps {
-        carry_out(node, step, (&global, &state), term).await;
+    // A replica holds its requests from its activation until the next call has proven its takeover.
+    let (activations, others): (Vec<_>, Vec<_>) = steps.into_iter().partition(is_activation);
+    for step in others.into_iter().chain(activations.into_iter().take(ACTIVATIONS_MAX)) {
+        if takeover_of(&step, (&global, &state)).is_none() {
+            carry_out(node, step, (&global, &state), term).await;
+        }
     }
     any
+}
+
+fn is_activation(step: &ReplicaStep) -> bool {
+    matches!(step, ReplicaStep::Global(GlobalCommand::If { commands, .. })
+        if matches!(commands.as_slice(), [GlobalCommand::ReplicaActive { .. }]))
+}
+
+/// The table that a step would make serve, if that needs a proof.
+fn takeover_of<'s>(
+    step: &ReplicaStep,
+    (global, state): (&GlobalState, &'s RegionState),
+) -> Option<&'s TableRecord> {
+    let ReplicaStep::Region(Command::SetGlobal { table, global: Some(next) }) = step else {
+        return None;
+    };
+    let is_due = global.has_takeovers() && takeover::is_takeover(state, *table, next);
+    state.table_by_id(*table).filter(|_| is_due)
+}
+
+/// Shows the replicas as Active that the global group has activated. Returns whether there were any.
+async fn take_over(
+    node: &Replication,
+    (global, state): (&Arc<GlobalState>, &RegionState),
+    term: u64,
+) -> bool {
+    if !state.tables().values().any(|table| state.is_incomplete(table)) {
+        return false;
+    }
+    let steps = replica_steps(global, state, &Ripe::default(), node.options.clock.now_ms());
+    let due =
+        steps.into_iter().filter_map(|step| Some((takeover_of(&step, (global, state))?, step)));
+    let (tables, steps): (Vec<_>, Vec<_>) = due.unzip();
+    takeover::prove(node, global, &tables).await;
+    for step in steps {
+        carry_out(node, step, (global, state), term).await;
+    }
+    !tables.is_empty()
 }
 
 fn needs_confirmation(step: &ReplicaStep, global: &GlobalState, state: &RegionState) -> bool {
@@ -152,9 +199,11 @@ async fn filled(node: &Replication, global: &GlobalState) -> Proofs {
     'tables: for (_, table, _) in creating {
         let (heard, sources) =
             (replication_status.received_of(table.table), sources(global, table));
-        if !sources.iter().all(|(_, it)| {
-            ReceivedTimestamps::new(&heard).closed(it.id.number, &[], None).is_some()
-        }) {
+        let has_delivered = |(_, source): &(&String, &RegionRecord)| {
+            ReceivedTimestamps::new(&heard).closed(source.id.number, &[], None).is_some()
+                && !node.regions.pauses.is_paused(table.table, source.id.number)
+        };
+        if sources.is_empty() && global.has_takeovers() || !sources.iter().all(has_delivered) {
             continue;
         }
         // A node may still remember an announcement to an earlier generation, so the senders must confirm it.

@@ -97,11 +97,14 @@ impl Replication {
         let name = &table.name;
         self.check_not_strong(name, table)?;
         self.confirm_replicas(name, table.id).await?;
-        let is_global = self.control.global_state().table_by_id(table.id).is_some();
+        let global = self.control.global_state();
+        let is_global = global.table_by_id(table.id).is_some();
         if is_global && table.definition.deletion_protection {
             return Err(Refusal::DeletionProtected.into());
         }
-        if self.has_replicas(name, table.id) {
+        // A release would make a partial replica serve until it is deleted.
+        let is_partial = global.table_by_id(table.id).is_some_and(GlobalTable::is_partial);
+        if self.has_replicas(name, table.id) || is_partial {
             return self.leave_replicas(table).await;
         }
         if self.is_awaited(name, table.id) {

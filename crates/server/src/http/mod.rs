@@ -61,7 +61,7 @@ pub struct HttpAnswer {
     pub body: Bytes,
     /// The name of the error, if it is one.
     pub error: Option<&'static str>,
-    /// With a refusal by an RPO limit or for lack of a quorum: the value of [`RESEND_TO`].
+    /// With a refusal by an RPO limit, for lack of a quorum or during a backfill: the value of [`RESEND_TO`].
     pub resend_to: Option<HeaderValue>,
     /// With a refusal because traffic is moving: the value of [`HOLD`].
     pub hold: Option<Hold>,

@@ -56,6 +56,10 @@ fn is_resendable(answer: &Response<Bytes>) -> bool {
     answer.status() == StatusCode::SERVICE_UNAVAILABLE && answer.headers().contains_key(&RESEND_TO)
 }
 
+fn is_redirect(answer: &Response<Bytes>) -> bool {
+    table_routes::redirect_of(answer).is_some()
+}
+
 /// How one attempt ended.
 enum Attempt {
     Answer(Response<Bytes>),
@@ -80,7 +84,7 @@ pub(super) async fn forward(
     let mut course = shared.course.subscribe();
     let mut risen = shared.risen.subscribe();
     let mut tried: Vec<Arc<Node>> = Vec::new();
-    let mut sent = false;
+    let (mut sent, mut redirect) = (false, None);
     let for_leader = operation.and_then(|operation| LeaderRequest::of(operation, &body));
     match for_leader {
         Some(_) => head.headers.insert(LEADER.clone(), HeaderValue::from_static("?")),
@@ -88,8 +92,10 @@ pub(super) async fn forward(
     };
     loop {
         let Course { region: current, held_for, tokens, .. } = course.borrow_and_update().clone();
-        let detour =
-            table_routes::detour(shared, operation.filter(|_| chosen == Route::Current), &body);
+        let is_redirected = redirect.is_some();
+        let detour = redirect.take().or_else(|| {
+            table_routes::detour(shared, operation.filter(|_| chosen == Route::Current), &body)
+        });
         let (route, tokens) = match &detour {
             Some(detour) => (Route::Owner(detour.region), detour.tokens.clone()),
             None => (chosen, tokens.filter(|_| chosen == Route::Current)),
@@ -143,6 +149,13 @@ pub(super) async fn forward(
             continue;
         }
         match attempt(shared, &node, route, head, body.clone(), (read, deadline)).await {
+            Attempt::Answer(answer) if !is_redirected && is_redirect(&answer) => {
+                redirect = table_routes::redirect(shared, head, &answer);
+                if redirect.is_none() || Instant::now() >= deadline {
+                    return Ok((region, answer));
+                }
+                continue;
+            }
             Attempt::Answer(answer) if route == Route::Current && is_resendable(&answer) => {
                 head.headers.remove(&FENCING);
                 return Box::pin(resend::elsewhere(

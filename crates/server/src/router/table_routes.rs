@@ -10,9 +10,12 @@
 
 use super::Shared;
 use super::reads::is_eventual_read;
-use http::HeaderValue;
+use crate::http::{FENCING, RESEND_TO};
+use bytes::Bytes;
+use http::request::Parts;
+use http::{HeaderValue, Response, StatusCode};
 use meridian_admin::types::TableRoute;
-use meridian_api::fencing::Tokens;
+use meridian_api::fencing::{Redirect, Tokens};
 use meridian_api::named_tables;
 use meridian_wire::Operation;
 use serde::Deserialize;
@@ -86,4 +89,21 @@ pub(super) fn detour(shared: &Shared, operation: Option<Operation>, body: &[u8])
         .fold(Tokens::default(), |tokens, (route, _)| tokens.with_table(&route.table, route.epoch));
     let tokens = tokens.to_string().parse().ok().filter(|_| is_reachable)?;
     Some(Detour { region, tokens: Some(tokens) })
+}
+
+pub(super) fn redirect_of(response: &Response<Bytes>) -> Option<Redirect> {
+    let header = response.headers().get(&RESEND_TO)?.to_str().ok()?;
+    Redirect::parse(header).filter(|_| response.status() == StatusCode::SERVICE_UNAVAILABLE)
+}
+
+/// The detour of a request that a replica could not forward during its backfill. It keeps the request's tokens.
+pub(super) fn redirect(
+    shared: &Shared,
+    request: &Parts,
+    response: &Response<Bytes>,
+) -> Option<Detour> {
+    let Redirect { region, tokens } = redirect_of(response)?;
+    let region = shared.position(&region).filter(|it| shared.has_healthy_node(*it))?;
+    let own: Tokens = request.headers.get(&FENCING)?.to_str().ok()?.parse().ok()?;
+    Some(Detour { region, tokens: Some(own.merged(&tokens).to_string().parse().ok()?) })
 }

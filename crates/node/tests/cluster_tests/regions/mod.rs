@@ -1,5 +1,6 @@
 //! Tests of replication between regions, and of regions that are lost or added.
 
+mod backfills;
 pub(crate) mod delayed_steps;
 pub(crate) mod handover;
 pub(crate) mod housekeeping;

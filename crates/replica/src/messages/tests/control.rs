@@ -99,6 +99,7 @@ fn control_requests_match_their_samples() {
         RegionsRequest::IsRegional { .. },
         RegionsRequest::Fence { .. },
         RegionsRequest::FenceTables { .. },
+        RegionsRequest::FenceEpochs { .. },
         RegionsRequest::Merged,
     );
 }

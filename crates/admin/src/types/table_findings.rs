@@ -1,0 +1,37 @@
+//! Tables that need an operator, and the commands that resolve that.
+
+use crate::body::{requests, responses};
+use crate::open_enum::open_enum;
+use serde::{Deserialize, Serialize};
+
+requests!(PromoteRequest);
+responses!(Promoted);
+
+open_enum! {
+    pub enum TableFindingKind {
+        PartialReplica = "PartialReplica",
+    }
+}
+
+/// Something that one region's copy of a table lacks.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct TableFinding {
+    pub region: String,
+    pub table: String,
+    pub kind: TableFindingKind,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct PromoteRequest {
+    pub table: String,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct Promoted {
+    pub table: String,
+    /// The regions whose partial replicas now serve. Empty if the table had none.
+    pub regions: Vec<String>,
+}

@@ -1,0 +1,141 @@
+//! Replicas that are being backfilled: what they forward and refuse, their takeover, and the loss of their source.
+
+use super::handover::{increment, lost_among};
+use crate::cluster_tests::harness::accounts::{
+    KEYS, TABLES, add, balance, deposit, key, send, start, succeeds,
+};
+use crate::cluster_tests::harness::testing::{
+    Cluster, answered, change, eventually, pause_replication, region_fault,
+};
+use meridian_admin::backend::{AdminBackend, AdminCall, AdminError};
+use meridian_admin::fault::FaultKind;
+use meridian_admin::types::PromoteRequest;
+use meridian_api::backend::{Backend, ReplicaChange};
+use meridian_api::fencing::{self, Tokens};
+use meridian_control::feature_level::FeatureLevel;
+use meridian_control::table::ReplicaStatus;
+use meridian_wire::{ApiError, Operation};
+use serde_json::json;
+
+const TABLE: &str = TABLES[0];
+
+pub(super) fn status(cluster: &Cluster, region: usize) -> Option<ReplicaStatus> {
+    cluster.node(region).table(TABLE)?.replica_status(&format!("region-{region}"))
+}
+
+/// Adds a replica whose backfill lasts until the region's faults are removed.
+pub(super) async fn begin_backfill(cluster: &Cluster, region: usize) {
+    cluster.node(region).set_network_faults(&[pause_replication(region as u64)]);
+    let create = vec![ReplicaChange::Create(format!("region-{region}"))];
+    let add = async || cluster.node(1).update_replicas(TABLE, create.clone()).await;
+    change(add, || status(cluster, region).is_some()).await;
+    eventually("it has partitions", async || cluster.node(region).table(TABLE).unwrap().serves())
+        .await;
+}
+
+pub(super) async fn finish_backfill(cluster: &Cluster, region: usize) {
+    let delay = region_fault(FaultKind::Delay { delay_ms: 60 }, region as u64);
+    cluster.node(region).set_network_faults(&[delay]);
+    eventually("it takes over", async || status(cluster, region) == Some(ReplicaStatus::Active))
+        .await;
+}
+
+/// The last region is being backfilled, and the others have account "b".
+async fn backfilling(level: FeatureLevel, regions: usize) -> Cluster {
+    let cluster = start(level, regions as u64, regions - 1, &[TABLE]).await;
+    succeeds(&cluster, 1, &(Operation::UpdateItem, add(TABLE, "b"))).await;
+    eventually("it is replicated", async || {
+        balance(&cluster, regions - 1, TABLE, "b").await.is_some()
+    })
+    .await;
+    begin_backfill(&cluster, regions).await;
+    cluster
+}
+
+async fn is_refused(
+    cluster: &Cluster,
+    region: usize,
+    request: &(Operation, serde_json::Value),
+) -> bool {
+    let refusal = send(cluster, region, request).await;
+    matches!(refusal, Err(ApiError::ServiceUnavailable(text)) if text.contains("backfilled"))
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn requests_are_forwarded_and_the_takeover_loses_no_increment() {
+    let cluster = backfilling(FeatureLevel::LATEST, 2).await;
+    let before = balance(&cluster, 1, TABLE, "b").await.unwrap().to_string();
+    let get = succeeds(&cluster, 2, &(Operation::GetItem, key(TABLE, "b"))).await;
+    assert_eq!(get["Item"]["n"]["N"], before);
+    assert_eq!(
+        succeeds(&cluster, 2, &(Operation::Scan, json!({"TableName": TABLE}))).await["Count"],
+        1
+    );
+
+    let transaction = async {
+        assert!(is_refused(&cluster, 2, &deposit("first", &KEYS)).await);
+        fencing::take_redirect().unwrap()
+    };
+    let (redirect, _) = fencing::scope(Some(Tokens::default()), transaction).await;
+    assert_eq!(redirect.to_string(), "region-1;table/accounts=0");
+    assert!(!cluster.node(2).is_complete(&cluster.node(2).table(TABLE).unwrap()).await);
+
+    assert_eq!(lost_among(&cluster, &[2], finish_backfill(&cluster, 2)).await, 0);
+    let (late, _) = fencing::scope(Some(redirect.tokens), send(&cluster, 1, &increment())).await;
+    assert!(matches!(late, Err(ApiError::ServiceUnavailable(_))), "{late:?}");
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_cluster_that_is_not_finalized_refuses_requests() {
+    let cluster = backfilling(FeatureLevel(3), 2).await;
+    let scan = (Operation::Scan, json!({"TableName": TABLE}));
+    for request in
+        [increment(), (Operation::GetItem, key(TABLE, "b")), scan, deposit("first", &KEYS)]
+    {
+        assert!(is_refused(&cluster, 2, &request).await, "{request:?}");
+    }
+    finish_backfill(&cluster, 2).await;
+    assert!(balance(&cluster, 2, TABLE, "b").await.is_some());
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn another_complete_replica_serves_when_the_source_fails() {
+    let cluster = backfilling(FeatureLevel::LATEST, 3).await;
+    cluster.node(1).stop().await;
+    assert!(balance(&cluster, 3, TABLE, "b").await.is_some());
+    succeeds(&cluster, 3, &increment()).await;
+    answered(async || cluster.node(2).region_fail("region-1", None, true).await).await;
+    assert_eq!(lost_among(&cluster, &[3], finish_backfill(&cluster, 3)).await, 0);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_last_partial_replica_serves_only_after_its_promotion() {
+    let cluster = start(FeatureLevel::LATEST, 3, 1, &[TABLE]).await;
+    begin_backfill(&cluster, 2).await;
+    let node = cluster.node(2);
+    let promote =
+        async || node.call(AdminCall::TablePromote(PromoteRequest { table: TABLE.into() })).await;
+    eventually("a backfill with a source is not promoted", async || {
+        matches!(promote().await, Err(AdminError::Refused(_)))
+    })
+    .await;
+
+    cluster.node(1).stop().await;
+    answered(async || node.region_fail("region-1", None, true).await).await;
+    answered(async || node.region_remove("region-1", true).await).await;
+    node.set_network_faults(&[]);
+    let findings = async || node.call(AdminCall::Status).await.unwrap()["table_findings"].clone();
+    assert_eq!(
+        findings().await,
+        json!([{"region": "region-2", "table": TABLE, "kind": "PartialReplica"}])
+    );
+    assert!(is_refused(&cluster, 2, &increment()).await);
+
+    answered(async || promote().await).await;
+    succeeds(&cluster, 2, &increment()).await;
+    assert!(findings().await.is_null());
+    cluster.stop().await;
+}

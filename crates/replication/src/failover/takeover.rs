@@ -1,0 +1,98 @@
+//! Lets a backfilled replica take over the requests that it has forwarded, with the proof of a handover.
+//!
+//! The global group makes the replica Active in a new epoch of its table. The other regions then refuse what it forwards,
+//! and its nodes hold their requests. The region shows the replica as Active only after the proof, which releases them.
+//!
+//! # Invariants
+//!
+//! - The other regions' own clients are not held.
+//! - A source that has failed delays the takeover by at most [`TIMEOUT`]. Its last writes may then be overwritten, as in a
+//!   failover.
+//!
+//! Tested by `cluster_tests/regions/backfills.rs` of `meridian-node`, and by the simulation's `cold-items`.
+
+use crate::context::Replication;
+use crate::failover::handover::count;
+use crate::failover::handover_proof::Proof;
+use futures_util::future::join_all;
+use meridian_base::TableId;
+use meridian_control::global::GlobalState;
+use meridian_control::region::{RegionState, TableRecord};
+use meridian_control::table::{GlobalSnapshot, ReplicaStatus};
+use meridian_raft::rt;
+use meridian_replica::messages::regions::RegionsRequest;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// How long a source that responds may fail to provide its part of the proof.
+const TIMEOUT: Duration = Duration::from_secs(10);
+/// Between attempts, a source that has stopped responding is given up.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(2_500);
+
+/// Whether showing `next` in the catalog would make an incomplete replica serve.
+pub(crate) fn is_takeover(state: &RegionState, table: TableId, next: &GlobalSnapshot) -> bool {
+    state.table_by_id(table).is_some_and(|table| state.is_incomplete(table))
+        && next.replicas.get(state.name()) == Some(&ReplicaStatus::Active)
+}
+
+/// Returns once this region has every write that it has forwarded to these tables, or their sources have failed.
+pub(crate) async fn prove(node: &Replication, global: &GlobalState, tables: &[&TableRecord]) {
+    if tables.is_empty() || rt::is_planted(rt::Planted::TakeoverWithoutProof) {
+        return;
+    }
+    let own = node.regions.own();
+    let mut by_source: BTreeMap<String, BTreeMap<u64, u64>> = BTreeMap::new();
+    for local in tables {
+        let Some(table) = global.table_by_id(local.id) else { continue };
+        // The catalog names the regions to which requests can have gone. Another new replica may be waiting for this one.
+        let was_source = |region: &String| {
+            matches!(
+                local.replica_status(region),
+                Some(ReplicaStatus::Active | ReplicaStatus::Deleting)
+            )
+        };
+        for source in global.move_sources(table, own).into_iter().filter(was_source) {
+            by_source.entry(source).or_default().insert(local.id.0, table.write_region.epoch);
+        }
+    }
+    let proofs = by_source.into_iter().map(|(source, epochs)| delivered(node, source, epochs));
+    let mut failures: Vec<_> =
+        join_all(proofs.collect::<Vec<_>>()).await.into_iter().filter_map(Result::err).collect();
+    let ids = tables.iter().map(|table| table.id).collect();
+    let merged =
+        async { Proof::new(node, global, own, ATTEMPT_TIMEOUT)?.only(&ids).merged().await };
+    failures.extend(merged.await.err());
+    let names: Vec<_> = tables.iter().map(|table| table.name.as_str()).collect();
+    if failures.is_empty() {
+        count("proven").increment(1);
+        tracing::info!(tables = ?names, "backfilled replicas take over their requests");
+    } else {
+        count("unproven").increment(1);
+        tracing::warn!(event = "takeover_unproven", tables = ?names, reason = failures.join("; "),
+            "backfilled replicas take over without a proof; the last forwarded writes may be overwritten");
+    }
+}
+
+async fn delivered(
+    node: &Replication,
+    source: String,
+    mut epochs: BTreeMap<u64, u64>,
+) -> Result<(), String> {
+    let (own, deadline) = (node.regions.own(), rt::now() + TIMEOUT);
+    loop {
+        let global = node.control.global_state();
+        // The source may have been drained or marked Lost meanwhile.
+        epochs.retain(|id, _| {
+            let table = global.table_by_id(TableId(*id));
+            table.is_some_and(|table| global.move_sources(table, own).contains(&source))
+        });
+        let ids: BTreeSet<_> = epochs.keys().copied().map(TableId).collect();
+        let request =
+            RegionsRequest::FenceEpochs { epochs: epochs.clone(), target: own.to_owned() };
+        let proof = Proof::new(node, &global, own, ATTEMPT_TIMEOUT)?.only(&ids);
+        match proof.delivered_from(&source, &request).await {
+            Err(_) if node.region_answers(&source) && rt::now() < deadline => {}
+            outcome => return outcome,
+        }
+    }
+}
