@@ -105,6 +105,8 @@ pub enum Feature {
     Delivery,
     /// Forwarding from a replica that is being backfilled, its takeover, and keeping a partial replica unpromoted.
     Takeovers,
+    /// The RPO limit and write region that a table retains while it has one replica.
+    RetainedRoutes,
 }
 
 impl Feature {
@@ -138,6 +140,7 @@ impl Feature {
             Feature::ReservedVersions => FeatureLevel(3),
             Feature::RegionRetirement => FeatureLevel(3),
             Feature::Takeovers => FeatureLevel(4),
+            Feature::RetainedRoutes => FeatureLevel(4),
         }
     }
 
@@ -172,6 +175,7 @@ impl Feature {
             Feature::ReservedVersions => "reserving the versions of a transaction",
             Feature::RegionRetirement => "removing a region atomically",
             Feature::Takeovers => "forwarding from a replica that is being backfilled",
+            Feature::RetainedRoutes => "retaining the routes of a table with one replica",
         }
     }
 }

@@ -1,5 +1,6 @@
 //! Where the requests of an asynchronously replicated table are served.
 
+use crate::rpo_limit::RpoLimit;
 use serde::{Deserialize, Serialize};
 
 /// Which region serves a table's writes and strong reads.
@@ -29,6 +30,20 @@ impl WriteRegion {
         !self.is_moving
             && (self.region.is_none() || self.is(region))
             && token.is_none_or(|token| token == self.epoch)
+    }
+}
+
+/// What a table retains while it has one replica, and gets back with its second.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct RetainedRoute {
+    pub rpo_limit: Option<RpoLimit>,
+    /// The remaining region becomes the write region.
+    pub has_write_region: bool,
+}
+
+impl RetainedRoute {
+    pub fn is_empty(&self) -> bool {
+        *self == RetainedRoute::default()
     }
 }
 

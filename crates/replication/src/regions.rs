@@ -56,6 +56,40 @@ pub fn misses_move(global: &GlobalState, table: TableId, marks: &Marks) -> bool 
     global.table_by_id(table).is_some_and(|it| it.write_region.epoch > marks.generations.revision)
 }
 
+/// What a partition of an Evacuated region must do about its freeze.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum KeptChange {
+    /// Its table was kept, and this region can serve it now.
+    Freeze(RegionId),
+    /// No other region has its table any more.
+    Thaw,
+}
+
+/// Derived from the state alone, so that it does not matter when a table got or lost its other replicas.
+pub fn kept_change(
+    global: &GlobalState,
+    own: &str,
+    table: TableId,
+    marks: &Marks,
+) -> Option<KeptChange> {
+    global.regions().get(own).filter(|own| own.status == RegionStatus::Evacuated)?;
+    let table = global.table_by_id(table).filter(|table| table.replicas.contains_key(own));
+    if marks.freeze.is_some() {
+        let is_elsewhere = table.is_some_and(|table| {
+            table.status_in(own) == Some(ReplicaStatus::Deleting)
+                || table
+                    .replicas
+                    .iter()
+                    .any(|(name, it)| name != own && it.status == ReplicaStatus::Active)
+        });
+        return (!is_elsewhere).then_some(KeptChange::Thaw);
+    }
+    // Other regions forward to a write region, so it must be moved first.
+    let table = table.filter(|table| !table.write_region.is(own))?;
+    let (_, heir) = global.heir(table, own)?;
+    (!rt::is_planted(rt::Planted::KeptTableNeverFrozen)).then_some(KeptChange::Freeze(heir.id))
+}
+
 /// A region that a table's changes go to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Target {
@@ -210,7 +244,8 @@ impl Regions {
             RegionStatus::Lost => false,
             RegionStatus::Evacuated => {
                 let target = region.handover.evacuated_to.as_ref();
-                !is_active || target.is_some_and(|target| !known.replicas.contains_key(target))
+                !is_active
+                    || target.is_some_and(|it| known.status_in(it) != Some(ReplicaStatus::Active))
             }
             RegionStatus::Active | RegionStatus::Draining { .. } | RegionStatus::Recovering => true,
         };

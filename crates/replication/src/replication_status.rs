@@ -301,12 +301,14 @@ impl Replication {
         mut led: impl FnMut(PartitionId) -> Option<LeaderStatus>,
     ) -> ReplicationStatus {
         let state = self.control.region_state();
-        // Each region fills its own global indexes.
+        // Each region fills its own global indexes, and no client depends on a scratch table.
         let is_meant = |table: TableId| {
             tables.contains(&table)
-                && state
-                    .table_by_id(table)
-                    .is_none_or(|one| one.index_of.is_none() && one.strong().is_none())
+                && state.table_by_id(table).is_none_or(|one| {
+                    one.index_of.is_none()
+                        && one.strong().is_none()
+                        && (one.global.is_some() || !one.is_scratch())
+                })
         };
         let partitions = || state.partitions().values().filter(|one| is_meant(one.table));
         let at_stage = |stages: &[Stage]| {
@@ -383,8 +385,9 @@ impl Replication {
         let (spec, marks) = (&sleeping.spec, sleeping.marks());
         let acked = cursors(&marks);
         // The freeze of an earlier evacuation proves nothing: a leader may be about to end it.
-        let freeze =
-            marks.freeze.filter(|_| !self.freeze_is_due(&self.control.global_state(), &marks));
+        let freeze = marks
+            .freeze
+            .filter(|_| !self.freeze_is_due(&self.control.global_state(), spec.table, &marks));
         let mut lost = self.regions.lost(spec.table);
         lost.retain(|lost| self.everywhere(spec, &marks, *lost) >= sleeping.newest);
         let relayed = lost.iter().flat_map(|lost| acked.keys().map(|to| (*lost, *to))).collect();

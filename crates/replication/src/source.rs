@@ -4,13 +4,14 @@
 //! # Invariants
 //!
 //! - Replicators run only while the replica is the leader, one for each region that has the table.
-//! - A partition is frozen while its region drains, and accepts writes again only once the region
-//!   is Active. It is frozen permanently when its region's replica of the table is removed.
+//! - A partition is frozen while its region is Draining or Evacuated and the target has a complete replica. It accepts
+//!   writes again once the region is Active, or no other region has the table. It is frozen permanently
+//!   when its region's replica of the table is removed.
 
 use crate::context::Replication;
 use crate::failover::relay::Relay;
 use crate::housekeeping;
-use crate::regions::{Target, misses_move};
+use crate::regions::{KeptChange, Target, kept_change, misses_move};
 use crate::replicator::Replicator;
 use async_trait::async_trait;
 use meridian_base::{Clock, Hlc};
@@ -205,10 +206,11 @@ impl Source {
         }
         let order = match (&own.status, frozen) {
             (RegionStatus::Draining { target }, frozen) => {
+                // A table without a complete replica there stays in service here.
+                let table = global.table_by_id(self.hosted.spec.table);
+                let moves =
+                    table.is_some_and(|it| it.status_in(target) == Some(ReplicaStatus::Active));
                 let Some(target) = global.regions().get(target) else { return true };
-                // What has no replica there stays where it is.
-                let targets = self.node.regions.targets(self.hosted.spec.table);
-                let moves = targets.iter().any(|known| known.number == target.id.number);
                 let is_new = frozen.is_none_or(|freeze| freeze.epoch < own.epoch);
                 (moves && is_new).then_some(Order::Freeze { epoch: own.epoch, target: target.id })
             }
@@ -222,12 +224,37 @@ impl Source {
                 return false;
             }
             (RegionStatus::Active, Some(_)) => Some(Order::Thaw { epoch: own.epoch }),
-            (RegionStatus::Active, None)
-            | (RegionStatus::Evacuated | RegionStatus::Lost | RegionStatus::Recovering, _) => None,
+            (RegionStatus::Evacuated, _) => match self.kept_change() {
+                Some(KeptChange::Freeze(target)) => {
+                    Some(Order::Freeze { epoch: own.epoch, target })
+                }
+                Some(KeptChange::Thaw) => return self.thaw_if_kept().await,
+                None => None,
+            },
+            (RegionStatus::Active, None) | (RegionStatus::Lost | RegionStatus::Recovering, _) => {
+                None
+            }
         };
         let Some(order) = order else { return true };
         // A freeze that waits for transactions changes nothing yet.
         self.hosted.order(order).await.is_ok_and(|changed| changed)
+    }
+
+    fn kept_change(&self) -> Option<KeptChange> {
+        let (global, marks) = (self.node.control.global_state(), self.hosted.replica.marks());
+        kept_change(&global, self.node.regions.own(), self.hosted.spec.table, &marks)
+    }
+
+    /// A state that lags could precede the replica for which the partition was frozen.
+    async fn thaw_if_kept(&self) -> bool {
+        let Some(freeze) = self.hosted.replica.marks().freeze else { return true };
+        if !self.node.confirm_global().await {
+            rt::sleep(CONFIRM_INTERVAL).await;
+            return false;
+        }
+        let thaw = Order::Thaw { epoch: freeze.epoch + 1 };
+        self.kept_change() != Some(KeptChange::Thaw)
+            || self.hosted.order(thaw).await.is_ok_and(|changed| changed)
     }
 
     /// Only the removal of a replica freezes a partition in an epoch in which its region is Active. If this node does not

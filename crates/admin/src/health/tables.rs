@@ -1,19 +1,25 @@
-//! Tables that lack items or settings after the loss of a region.
+//! Tables that lack items or protections after the loss of a region.
 
 use super::report::{NextStep, Report, Runbook};
 use crate::types::{ClusterStatus, TableFinding, TableFindingKind};
 
 pub(super) fn find(status: &ClusterStatus, report: &mut Report) {
     for TableFinding { region, table, kind } in &status.table_findings {
-        if *kind == TableFindingKind::PartialReplica {
-            report.problem(
+        match kind {
+            TableFindingKind::PartialReplica => report.problem(
                 Runbook::LostRegion,
                 format!("table {table} has lost its last complete replica, and the partial one in {region} serves nothing"),
                 NextStep::admin(
                     "fail back a region that has the table, restore it, or accept the loss of the missing items",
                     format!("table promote {table}"),
                 ),
-            );
+            ),
+            TableFindingKind::SuspendedRpoLimit => report.warning(
+                Runbook::LostRegion,
+                format!("the RPO limit of table {table} is suspended, because its only replica is in {region}"),
+                NextStep::admin("add a replica, or remove the limit", format!("table set-rpo {table} off")),
+            ),
+            _ => {}
         }
     }
 }

@@ -10,6 +10,7 @@ responses!(Promoted);
 open_enum! {
     pub enum TableFindingKind {
         PartialReplica = "PartialReplica",
+        SuspendedRpoLimit = "SuspendedRpoLimit",
     }
 }
 

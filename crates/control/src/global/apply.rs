@@ -61,6 +61,9 @@ impl GlobalState {
             Command::Operation(command) => self.change_operation(command),
             Command::CompleteMove { executor, at_ms } => self.complete_move(*executor, *at_ms),
             Command::ShareReads { name, share } => self.share_reads(name, share.as_ref()),
+            Command::RestoreRoute { name, region, route } => {
+                self.restore_route(name, region, *route)
+            }
             Command::BackupPlan(command) => self.change_plan(command),
             Command::Trigger { name, change } => self.change_trigger(name, change),
             Command::Refound { state } => self.refound(state),

@@ -73,6 +73,7 @@ impl GlobalState {
             | Command::Operation(_)
             | Command::CompleteMove { .. }
             | Command::ShareReads { .. }
+            | Command::RestoreRoute { .. }
             | Command::BackupPlan(_)
             | Command::Trigger { .. }
             | Command::Refound { .. }

@@ -13,7 +13,7 @@ use crate::node::{Lifecycle, NodeAddresses};
 use crate::rpo_limit::RpoLimit;
 use crate::stored;
 use crate::table::{DefinitionError, ReplicaStatus, TableDefinition};
-use crate::table_route::{ReadShare, RouteRefusal};
+use crate::table_route::{ReadShare, RetainedRoute, RouteRefusal};
 use meridian_base::{NodeId, RegionId, TableId};
 use serde::{Deserialize, Serialize};
 
@@ -251,6 +251,12 @@ pub enum Command {
     Trigger {
         name: String,
         change: Box<super::TriggerChange>,
+    },
+    /// Gives a new record the route that its table has retained in `region`. Requires `Feature::RetainedRoutes`.
+    RestoreRoute {
+        name: String,
+        region: String,
+        route: RetainedRoute,
     },
 }
 

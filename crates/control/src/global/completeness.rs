@@ -71,8 +71,16 @@ impl GlobalState {
             return Err(RouteRefusal::Moving { table: name.to_owned() }.into());
         }
         let done = self.finish_replica(name, region, ReplicaStatus::Active, at_ms)?;
+        let inherits = self.tables.get(name).is_some_and(|table| {
+            let heir = table.write_region.region.as_ref().and_then(|it| self.heir(table, it));
+            heir.is_some_and(|(heir, _)| heir == region)
+        });
         let Some(table) = self.tables.get_mut(name).filter(|_| is_new) else { return Ok(done) };
         table.write_region.epoch = revision;
+        if inherits {
+            // The Evacuated write region is about to freeze the table. The takeover proves the move.
+            table.write_region.region = Some(region.to_owned());
+        }
         if table.replicas.len() == 1 {
             self.tables.remove(name);
             return Ok(Done::Changed);

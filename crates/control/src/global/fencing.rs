@@ -35,6 +35,7 @@ impl Command {
                 | Command::Release { .. }
                 | Command::CompleteMove { .. }
                 | Command::ShareReads { .. }
+                | Command::RestoreRoute { .. }
                 | Command::DrainNode { .. }
                 | Command::RemoveNode { .. }
         )

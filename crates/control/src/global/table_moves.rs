@@ -3,15 +3,17 @@
 //! # Invariants
 //!
 //! - A table is moving exactly while the operation whose id is its epoch runs.
-//! - A write region changes only by a completed move, unless it is Lost or has lost its replica.
+//! - A write region changes only by a completed move, unless it is Lost, has lost its replica, or is Evacuated and its
+//!   heir takes over.
 //! - A region does not begin to drain while it is the write region of a table that would be frozen.
 //!
 //! Tested by `table_move_tests.rs`.
 
 use super::operations::{Executor, Kind, Outcome, TableMove, Work};
-use super::{CommandResult, Done, GlobalState, GlobalTable, Refusal, RegionStatus};
+use super::{CommandResult, Done, GlobalState, GlobalTable, Refusal, RegionRecord, RegionStatus};
+use crate::feature_level::Feature;
 use crate::table::ReplicaStatus;
-use crate::table_route::{ReadShare, RouteRefusal};
+use crate::table_route::{ReadShare, RetainedRoute, RouteRefusal};
 use std::collections::BTreeSet;
 
 impl GlobalState {
@@ -62,8 +64,43 @@ impl GlobalState {
         sources.map(|(name, _)| name.clone()).collect()
     }
 
+    /// The region that serves a table for an Evacuated one: the first target along its evacuations that has a complete
+    /// replica. Without one, the Evacuated region keeps the table.
+    pub fn heir(&self, table: &GlobalTable, region: &str) -> Option<(&String, &RegionRecord)> {
+        self.regions.get(region).filter(|it| it.status == RegionStatus::Evacuated)?;
+        let target = |name: &str| self.regions.get(name)?.handover.evacuated_to.as_ref();
+        let mut targets =
+            std::iter::successors(target(region), |name| target(name)).take(self.regions.len());
+        let heir = targets.find(|name| table.status_in(name) == Some(ReplicaStatus::Active))?;
+        self.regions.get_key_value(heir).filter(|_| heir != region)
+    }
+
+    /// No other region has written or forwarded yet, so the write region needs no proof.
+    pub(super) fn restore_route(
+        &mut self,
+        name: &str,
+        region: &str,
+        route: RetainedRoute,
+    ) -> CommandResult {
+        if !self.feature_level.allows(Feature::RetainedRoutes) {
+            return Err(Refusal::NotFinalized);
+        }
+        let revision = self.revision();
+        let table = self.tables.get_mut(name).ok_or(Refusal::TableNotFound)?;
+        // A concurrent request has created the record, with the same route.
+        if table.replicas.keys().any(|other| other != region) {
+            return Ok(Done::Changed);
+        }
+        table.rpo_limit = route.rpo_limit;
+        if route.has_write_region {
+            (table.write_region.region, table.write_region.epoch) =
+                (Some(region.to_owned()), revision);
+        }
+        Ok(table.changed())
+    }
+
     /// Whether the evacuation of a region froze a table, because its target had a replica before it began.
-    fn was_frozen(&self, table: &GlobalTable, region: &str) -> bool {
+    pub fn was_frozen(&self, table: &GlobalTable, region: &str) -> bool {
         let began = self.operation(region, Kind::Evacuate).map_or(0, |it| it.id);
         let heir = self.regions.get(region).and_then(|it| it.handover.evacuated_to.as_ref());
         let heir = heir.and_then(|heir| self.regions.get(heir));
@@ -137,7 +174,9 @@ impl GlobalState {
                 self.regions.get(current).is_none_or(|it| it.status == RegionStatus::Lost);
             if is_lost || !has_replica(current) {
                 // If no region can take over, the table waits for the Lost one.
-                let fallback = has_replica(current).then(|| current.to_owned());
+                // A partial table keeps it too, so that its promotion names a successor.
+                let waits = has_replica(current) || self.has_takeovers() && table.is_partial();
+                let fallback = waits.then(|| current.to_owned());
                 writer.region = self.successor(table).or(fallback);
             }
         }

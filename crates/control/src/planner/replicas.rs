@@ -88,7 +88,14 @@ pub fn replica_steps(
             && local.strong().is_none()
             && !is_replica(global, state.name(), local)
     });
-    steps.extend(left.map(|local| set_global(local.id, None)));
+    steps.extend(left.map(|local| {
+        let retains = global.feature_level().allows(Feature::RetainedRoutes)
+            && !local.retainable_route().is_empty();
+        match retains {
+            true => ReplicaStep::Region(region::Command::Unshare { table: local.id }),
+            false => set_global(local.id, None),
+        }
+    }));
     steps
 }
 

@@ -136,6 +136,8 @@ impl RegionState {
             Command::IndexFilled { index, partition } => self.index_filled(*index, *partition),
             Command::ChangeOwn { name, change, at_ms } => self.change_own(name, change, *at_ms),
             Command::SetGlobal { table, global } => self.set_global(*table, global.as_ref()),
+            Command::Unshare { table } => self.unshare(*table),
+            Command::Retain { table, expected, route } => self.retain(*table, *expected, *route),
             Command::TableSplit { table, number, change } => {
                 self.change_table_split(*table, *number, change)
             }
@@ -257,6 +259,7 @@ impl RegionState {
             import: None,
             is_closing: false,
             requested_split: None,
+            retained: Default::default(),
             sharing: Sharing { revision: new.global.map_or(0, |_| self.followed), request: None },
         };
         record.follow_stream(new.created_ms, self.shard_interval_ms);
@@ -398,6 +401,8 @@ impl RegionState {
         table.sharing.revision = followed;
         if global.is_none() {
             table.leave_replicas(&own);
+        } else if table.replica_status(&own).is_some() {
+            table.retained = Default::default();
         }
         Ok(Done::Table(id))
     }

@@ -15,6 +15,7 @@ use super::{Replicas, RestoreSource, Restored};
 use crate::node::{Intent, NodeAddresses};
 use crate::stored;
 use crate::table::{DefinitionError, GlobalSnapshot, TableDefinition, TableStatus};
+use crate::table_route::RetainedRoute;
 use meridian_base::{BackupId, NodeId, PartitionId, RegionId, TableId};
 use meridian_model::KeyRange;
 use serde::{Deserialize, Serialize};
@@ -305,6 +306,19 @@ pub enum Command {
         expected_version: u64,
         intent: Intent,
         at_ms: u64,
+    },
+    /// As `SetGlobal` without a record, but the table retains its route. This and the next command require
+    /// `Feature::RetainedRoutes`.
+    Unshare {
+        #[serde(with = "stored::id")]
+        table: TableId,
+    },
+    /// Changes what a regional table retains.
+    Retain {
+        #[serde(with = "stored::id")]
+        table: TableId,
+        expected: RetainedRoute,
+        route: RetainedRoute,
     },
 }
 

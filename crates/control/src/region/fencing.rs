@@ -12,6 +12,7 @@
 use super::{Command, CommandResult, Done, Refusal, RegionState, TableRecord};
 use crate::global::{self, GlobalState, ShareRequest};
 use crate::table::{GlobalSnapshot, TableStatus};
+use crate::table_route::RetainedRoute;
 use meridian_base::TableId;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -63,6 +64,7 @@ impl RegionState {
             command,
             Command::CreateTable { global: Some(_), .. }
                 | Command::SetGlobal { .. }
+                | Command::Unshare { .. }
                 | Command::DeleteTable { .. }
                 | Command::Strong(_)
                 | Command::Share { .. }
@@ -122,6 +124,27 @@ impl RegionState {
         table.sharing.request = Some(ShareRequest { attempt, commands: commands.to_vec() });
         self.last_share = attempt;
         Ok(Done::Epoch(attempt))
+    }
+
+    pub(super) fn unshare(&mut self, id: TableId) -> CommandResult {
+        let route = self.table_mut(id)?.retainable_route();
+        let done = self.set_global(id, None)?;
+        self.table_mut(id)?.retained = route;
+        Ok(done)
+    }
+
+    pub(super) fn retain(
+        &mut self,
+        id: TableId,
+        expected: RetainedRoute,
+        route: RetainedRoute,
+    ) -> CommandResult {
+        let table = self.table_mut(id)?;
+        if table.is_shared() || table.retained != expected {
+            return Err(Refusal::Stale);
+        }
+        table.retained = route;
+        Ok(Done::Table(id))
     }
 
     pub(super) fn share_decided(

@@ -92,7 +92,7 @@ use crate::table::{
     GlobalIndexDefinition, GlobalSnapshot, IndexStatus, ReplicaStatus, TableDefinition, TableStatus,
 };
 use crate::table_map::{HasTableId, TableMap};
-use crate::table_route::WriteRegion;
+use crate::table_route::{RetainedRoute, WriteRegion};
 use crate::time::iso_label;
 use meridian_base::{BackupId, GroupId, LogIndex, NodeId, PartitionId, RegionId, TableId};
 use meridian_model::KeyRange;
@@ -177,6 +177,9 @@ pub struct TableRecord {
     /// The latest request to split all its partitions.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub requested_split: Option<TableSplit>,
+    /// Empty while the table is replicated asynchronously. Requires `Feature::RetainedRoutes`.
+    #[serde(default, skip_serializing_if = "RetainedRoute::is_empty")]
+    pub retained: RetainedRoute,
 }
 
 impl HasTableId for Shared<TableRecord> {
@@ -235,6 +238,14 @@ impl TableRecord {
     /// Only a global table has this record.
     pub fn write_region(&self) -> Option<&WriteRegion> {
         Some(&self.global.as_ref()?.write_region)
+    }
+
+    /// What the table retains, or would retain if it lost its other replicas.
+    pub fn retainable_route(&self) -> RetainedRoute {
+        self.global.as_ref().filter(|it| it.strong.is_none()).map_or(self.retained, |global| {
+            let has_write_region = global.write_region.region.is_some();
+            RetainedRoute { rpo_limit: global.rpo_limit, has_write_region }
+        })
     }
 
     /// The status of a region's replica, if the table is replicated asynchronously.

@@ -3,7 +3,7 @@
 //! # Invariants
 //!
 //! - A name always resolves to exactly one of the tables, because a single command renames both.
-//! - Everything but the names stays with the table: its id, items, indexes, stream and archive.
+//! - The id, items, indexes, stream and archive stay with the table. The retained route stays with the name.
 //!
 //! Tested by `swap_tests.rs`.
 
@@ -37,6 +37,9 @@ impl RegionState {
         for table in renamed.collect::<Vec<_>>() {
             self.tables.insert(table.name.clone(), table);
         }
+        let route = self.table_mut(one)?.retained;
+        self.table_mut(one)?.retained =
+            std::mem::replace(&mut self.table_mut(other)?.retained, route);
         Ok(Done::Table(one))
     }
 

@@ -25,7 +25,7 @@ pub(super) async fn run(cluster: &Cluster, command: &TableCommand) -> anyhow::Re
         TableCommand::SetRpo { table, limit } => set_rpo(cluster, table, limit.0).await,
         TableCommand::Move { tables, to, anywhere: _ } => {
             let body = MoveRequest { tables: tables.clone(), write_region: to.clone() };
-            let moved = cluster.change(&calls::move_tables(&body), None).await?;
+            let moved = cluster.change_where_known(&calls::move_tables(&body)).await?;
             if moved.took_ms.is_none() {
                 eprintln!("nothing was changed: the tables already have this write region");
             }

@@ -153,7 +153,7 @@ impl Node {
             partitions,
             unrouted_partitions: unrouted,
             rpo_limits: enforced_limits(&state),
-            table_findings: super::table_findings::list(&global),
+            table_findings: super::table_findings::list(&global, &state),
             trimmed_streams: trimmed.collect(),
             differing_replicas: compared.differing_replicas,
             differing_items: compared.differing_items,

@@ -164,7 +164,7 @@ impl AdminBackend for Node {
                 self.table_set_rpo(&table, limit).await?.to_json()
             }
             AdminCall::TableMove(request) => {
-                self.replication.move_tables(request.tables, request.write_region).await?.to_json()
+                table_routes::move_tables(self, request).await?.to_json()
             }
             AdminCall::TableShareReads(request) => {
                 table_routes::share_reads(self, request).await?.to_json()

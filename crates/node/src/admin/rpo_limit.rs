@@ -1,5 +1,6 @@
 //! Sets and lists the RPO limits of global tables.
 
+use super::table_routes;
 use crate::node::Node;
 use meridian_admin::backend::AdminError;
 use meridian_admin::types::{EnforcedRpoLimit, RpoLimitSet};
@@ -8,6 +9,7 @@ use meridian_control::global::{Command, RegionStatus};
 use meridian_control::region::RegionState;
 use meridian_control::rpo_limit::RpoLimit;
 use meridian_control::table::ReplicaStatus;
+use meridian_control::table_route::RetainedRoute;
 use meridian_replica::errors::refused;
 
 impl Node {
@@ -18,6 +20,11 @@ impl Node {
         name: &str,
         limit: Option<RpoLimit>,
     ) -> Result<RpoLimitSet, AdminError> {
+        let retain = |route| RetainedRoute { rpo_limit: limit, ..route };
+        if table_routes::change_retained(self, name, retain).await? {
+            let rpo_limit_ms = limit.map(RpoLimit::ms);
+            return Ok(RpoLimitSet { table: name.to_owned(), rpo_limit_ms, regions: Vec::new() });
+        }
         // A stale state would refuse a table that has just become global.
         let global = self.replication.confirmed_state_with(Feature::RpoLimit).await?;
         let Some(table) = global.tables().get(name) else { return Err(self.not_global(name)) };

@@ -5,10 +5,11 @@ use meridian_admin::backend::AdminError;
 use meridian_admin::types::{PromoteRequest, Promoted, TableFinding, TableFindingKind};
 use meridian_control::feature_level::Feature;
 use meridian_control::global::{Command, Expected, GlobalState};
+use meridian_control::region::RegionState;
 use meridian_control::table::ReplicaStatus;
 use meridian_replica::errors::refused;
 
-pub(super) fn list(global: &GlobalState) -> Vec<TableFinding> {
+pub(super) fn list(global: &GlobalState, state: &RegionState) -> Vec<TableFinding> {
     let partial = global.tables().iter().flat_map(|(name, table)| {
         global.stranded_backfills(table).into_iter().map(|region| TableFinding {
             region: region.clone(),
@@ -16,7 +17,13 @@ pub(super) fn list(global: &GlobalState) -> Vec<TableFinding> {
             kind: TableFindingKind::PartialReplica,
         })
     });
-    partial.collect()
+    let suspended = state.tables().values().filter(|table| table.retained.rpo_limit.is_some());
+    let suspended = suspended.map(|table| TableFinding {
+        region: state.name().to_owned(),
+        table: table.name.clone(),
+        kind: TableFindingKind::SuspendedRpoLimit,
+    });
+    partial.chain(suspended).collect()
 }
 
 /// Promotes all partial replicas together, so that they exchange the items that they have.

@@ -1,10 +1,13 @@
-//! Lists the routes of global tables, and sets their read shares.
+//! Lists and changes the routes of tables.
 
 use crate::node::Node;
 use meridian_admin::backend::AdminError;
-use meridian_admin::types::{self, ReadsShared, ShareReadsRequest, TableRoute};
+use meridian_admin::types::{
+    self, MoveRequest, ReadsShared, ShareReadsRequest, TableRoute, TablesMoved,
+};
 use meridian_control::global::{Command, GlobalState};
-use meridian_control::table_route::ReadShare;
+use meridian_control::region;
+use meridian_control::table_route::{ReadShare, RetainedRoute};
 use meridian_replica::errors::refused;
 use meridian_replication::failover::table_move::route_error;
 
@@ -19,6 +22,35 @@ pub(super) fn list(global: &GlobalState) -> Vec<TableRoute> {
             .map(|ReadShare { region, percent }| types::ReadShare { region, percent }),
     });
     routes.collect()
+}
+
+/// Changes the route of a table that has lost its other replicas. Returns false if this region has no such table.
+pub(super) async fn change_retained(
+    node: &Node,
+    name: &str,
+    change: impl Fn(RetainedRoute) -> RetainedRoute,
+) -> Result<bool, AdminError> {
+    let catalog = node.catalog();
+    let table =
+        catalog.table(name).filter(|table| !table.is_shared() && !table.retained.is_empty());
+    let Some(table) = table else { return Ok(false) };
+    let (table, expected) = (table.id, table.retained);
+    let retain = region::Command::Retain { table, expected, route: change(expected) };
+    refused(node.control.region(&retain).await).map(|_| true)
+}
+
+pub(super) async fn move_tables(
+    node: &Node,
+    MoveRequest { tables, write_region }: MoveRequest,
+) -> Result<TablesMoved, AdminError> {
+    let retain = |route| RetainedRoute { has_write_region: write_region.is_some(), ..route };
+    if let [name] = tables.as_slice()
+        && write_region.as_ref().is_none_or(|region| *region == node.options.region)
+        && change_retained(node, name, retain).await?
+    {
+        return Ok(TablesMoved { tables, write_region, took_ms: Some(0) });
+    }
+    node.replication.move_tables(tables, write_region).await
 }
 
 pub(super) async fn share_reads(

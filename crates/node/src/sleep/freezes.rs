@@ -68,7 +68,7 @@ impl Window {
 
 /// Whether a partition must be frozen, be thawed, or record a move of its table.
 pub(super) fn is_due(node: &Node, global: &GlobalState, table: TableId, marks: &Marks) -> bool {
-    node.replication.freeze_is_due(global, marks) || misses_move(global, table, marks)
+    node.replication.freeze_is_due(global, table, marks) || misses_move(global, table, marks)
 }
 
 /// Publishes in `expedited` the partitions that should sleep at once to make room for others. The last ones stay awake

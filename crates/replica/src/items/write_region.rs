@@ -47,6 +47,8 @@ impl Items {
         match &writer.region {
             _ if is_admitted && !is_incomplete(&catalog, table) => Route::Here,
             _ if writer.is_moving || token.is_some() => Route::Held,
+            // A partial table still names the write region that it has lost.
+            Some(region) if table.replica_status(region).is_none() => Route::Incomplete,
             Some(region) => Route::There(region.clone(), tokens()),
             None => self
                 .backfill_source(table)

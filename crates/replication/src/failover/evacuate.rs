@@ -4,7 +4,7 @@
 //!
 //! - A region is Evacuated only when all its partitions are frozen and every other Active region
 //!   that has the table has acknowledged everything up to the freeze. With `keep_regional`, tables that the target
-//!   lacks are exempt and stay in service.
+//!   lacks are exempt and stay in service, until it has a complete replica. A repeated command proves those too.
 //! - A drain that is undone ends with a handover. It ends even without a proof, because Draining can block writes.
 
 use crate::context::Replication;
@@ -186,13 +186,67 @@ impl Replication {
         operation: &Operation,
         work: &Evacuate,
     ) -> Result<Evacuation, AdminError> {
-        let (global, region) = (self.control.global_state(), operation.region.as_str());
-        let (epoch, status) = (record(&global, region)?.epoch, self.standing_of(region).await);
-        let drain = Drain::of(region, epoch - 1, work);
-        let kept = drain.kept(&global, &status);
-        let proof = proof(self, &status, &global, &drain, &kept).ok();
-        let evacuated = self.evacuated(region, epoch, work, &Vec::from_iter(kept)).await;
-        Ok(Evacuation { proof, took_ms: Some(operation.took_ms()), ..evacuated })
+        let region = operation.region.as_str();
+        let moved_tables = self.move_kept_tables(region).await?;
+        let began = rt::now();
+        loop {
+            let (global, confirmed) =
+                (self.control.global_state(), self.confirmed_standing_of(region).await);
+            let (epoch, late) = (record(&global, region)?.epoch, frozen_late(&global, region));
+            let is_known = confirmed.is_some() || !work.keep_regional && late.is_empty();
+            let status = confirmed.unwrap_or_default();
+            let drain = Drain::of(region, epoch - 1, work);
+            let mut kept = unmovable(&global, &status, region, &work.target);
+            kept.retain(|table| !late.contains(table) && !status.deleting.contains(table));
+            let earlier = status.partitions.values().copied().filter(|table| !late.contains(table));
+            let missing = match proof(self, &status, &global, &drain, &earlier.collect()) {
+                _ if !is_known => format!("no quorum of {region} responds"),
+                Err(missing) if !late.is_empty() => self.describe_unproved(region, missing).await,
+                Ok(_) | Err(_) => {
+                    let proof = proof(self, &status, &global, &drain, &kept).ok();
+                    let evacuated =
+                        self.evacuated(region, epoch, work, &Vec::from_iter(kept)).await;
+                    let took_ms = Some(operation.took_ms());
+                    return Ok(Evacuation { proof, took_ms, moved_tables, ..evacuated });
+                }
+            };
+            let pause = self.pause_blocking(region).map(|pause| pause.to_string());
+            if pause.is_some()
+                || !self.region_answers(region)
+                || began.elapsed() >= timeout(status.partitions.len())
+            {
+                return Err(unavailable(format!(
+                    "{region} is Evacuated, but may have writes to the tables that it kept which no other region has: \
+                     {}. Keep its nodes running, and repeat the command",
+                    pause.unwrap_or(missing)
+                )));
+            }
+            rt::sleep(POLL_INTERVAL + status.extra_delay()).await;
+        }
+    }
+
+    /// Moves the tables whose write region is Evacuated to their heirs. From `Feature::Takeovers`, a takeover does that.
+    async fn move_kept_tables(&self, region: &str) -> Result<Vec<String>, AdminError> {
+        let (global, mut moved) = (self.control.global_state(), Vec::new());
+        for (name, table, _) in global.tables_of(region) {
+            if let Some((heir, _)) =
+                global.heir(table, region).filter(|_| table.write_region.is(region))
+            {
+                self.move_tables(vec![name.clone()], Some(heir.clone())).await?;
+                moved.push(name.clone());
+            }
+        }
+        Ok(moved)
+    }
+
+    async fn describe_unproved(&self, region: &str, missing: Unproved) -> String {
+        match missing {
+            Unproved::Reason(reason) => reason,
+            Unproved::NoReplica(table) => {
+                let name = self.table_names(region, &[table]).await.concat();
+                format!("table {name} has no Active replica elsewhere")
+            }
+        }
     }
 
     async fn evacuated(
@@ -420,13 +474,7 @@ impl Replication {
             }
             partitions = replication_status.partitions.len().max(partitions);
             if began.elapsed() >= timeout(partitions) {
-                let missing = match missing {
-                    Unproved::Reason(reason) => reason,
-                    Unproved::NoReplica(table) => {
-                        let name = self.table_names(region, &[table]).await.concat();
-                        format!("table {name} has no Active replica elsewhere")
-                    }
-                };
+                let missing = self.describe_unproved(region, missing).await;
                 return Err(unavailable(format!("{region} is not drained in time: {missing}")));
             }
             rt::sleep(POLL_INTERVAL + replication_status.extra_delay()).await;
@@ -490,6 +538,16 @@ fn unmovable(
     let strong = global.strong_tables().filter(|(_, table, _)| table.replicas.contains_key(region));
     let tables = status.partitions.values().copied().chain(strong.map(|(_, table, _)| table.table));
     tables.filter(|table| !movable.contains(table)).collect()
+}
+
+/// The tables that an Evacuated region kept at first, so that the proof of its drain does not cover them.
+fn frozen_late(global: &GlobalState, region: &str) -> BTreeSet<TableId> {
+    let late = global.tables_of(region).filter(|(_, table, own)| {
+        own.status == ReplicaStatus::Active
+            && global.heir(table, region).is_some()
+            && !global.was_frozen(table, region)
+    });
+    late.map(|(_, table, _)| table.table).collect()
 }
 
 /// Why an evacuation is not complete.

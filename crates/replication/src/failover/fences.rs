@@ -9,6 +9,7 @@
 
 use crate::context::Replication;
 use crate::progress::ALL_TABLES;
+use crate::regions::{KeptChange, kept_change};
 use futures_util::future::join_all;
 use meridian_base::{Position, TableId};
 use meridian_control::region::Command;
@@ -67,7 +68,10 @@ impl Replication {
             return Err("the catalog does not show the new epoch yet".to_owned());
         }
         let is_fenced = |table: TableId, marks: &Marks| {
+            // The direct clients of an Evacuated region move with the others.
+            let kept = kept_change(&self.control.global_state(), self.regions.own(), table, marks);
             epochs.get(&table.0).is_some_and(|epoch| marks.generations.revision >= *epoch)
+                && !matches!(kept, Some(KeptChange::Freeze(_)))
         };
         let report = |hosted: Arc<HostedPartition>| async move {
             epochs.get(&hosted.spec.table.0)?;

@@ -14,6 +14,7 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use meridian_api::backend::{BackendError, ChangeError, ReplicaChange};
 use meridian_base::{TableId, boxed};
+use meridian_control::feature_level::Feature;
 use meridian_control::global;
 use meridian_control::global::{Command as GlobalCommand, GlobalTable};
 use meridian_control::region::{Refusal, TableRecord};
@@ -73,6 +74,11 @@ impl Replication {
                 region: self.options.region.clone(),
                 at_ms,
             });
+            let route = table.retainable_route();
+            if !route.is_empty() && global.feature_level().allows(Feature::RetainedRoutes) {
+                let (name, region) = (name.to_owned(), self.options.region.clone());
+                commands.push(GlobalCommand::RestoreRoute { name, region, route });
+            }
         }
         let is_first = !commands.is_empty();
         commands.extend(changes.into_iter().map(|change| {

@@ -67,14 +67,17 @@ impl Replication {
     }
 
     /// Whether the status of the region asks for a partition to be frozen or thawed.
-    pub fn freeze_is_due(&self, global: &GlobalState, marks: &Marks) -> bool {
+    pub fn freeze_is_due(&self, global: &GlobalState, table: TableId, marks: &Marks) -> bool {
         let Some(own) = global.regions().get(self.regions.own()) else { return false };
         match own.status {
             RegionStatus::Draining { .. } => {
                 marks.is_global() && marks.freeze.is_none_or(|freeze| freeze.epoch < own.epoch)
             }
             RegionStatus::Active => marks.freeze.is_some(),
-            RegionStatus::Evacuated | RegionStatus::Lost | RegionStatus::Recovering => false,
+            RegionStatus::Evacuated => {
+                crate::regions::kept_change(global, self.regions.own(), table, marks).is_some()
+            }
+            RegionStatus::Lost | RegionStatus::Recovering => false,
         }
     }
 

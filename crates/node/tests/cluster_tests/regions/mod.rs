@@ -6,6 +6,7 @@ pub(crate) mod handover;
 pub(crate) mod housekeeping;
 pub(crate) mod idempotency_tokens;
 pub(crate) mod interrupted_transactions;
+mod kept_tables;
 pub(crate) mod lost_quorum;
 pub(crate) mod notices;
 mod operations;
