@@ -226,6 +226,8 @@ impl Replication {
                 Ok(RegionsAnswer::Table(state.tables().get(&name).map(|table| TableThere {
                     table: table.id.0,
                     is_protected: table.definition.deletion_protection,
+                    created_ms: Some(table.created_ms),
+                    is_restored: table.restore.is_some(),
                 })))
             }
             RegionsRequest::TableNames { tables } => {

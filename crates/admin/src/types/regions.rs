@@ -45,6 +45,9 @@ pub struct Regions {
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Region {
     pub name: String,
+    /// Regions are numbered in the order of their addition. Absent before 0.5.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub number: Option<u16>,
     pub state: RegionState,
     pub epoch: u64,
     /// When it entered its state, since the Unix epoch.

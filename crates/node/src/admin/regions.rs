@@ -48,6 +48,7 @@ impl Node {
             let silent: Vec<String> = silent.unwrap_or_default();
             Region {
                 name: name.clone(),
+                number: Some(region.id.number),
                 state: RegionState::from(&region.status),
                 epoch: region.epoch,
                 since_ms: region.since_ms,

@@ -143,6 +143,11 @@ pub struct TableThere {
     pub table: u64,
     /// Whether it is protected against deletion.
     pub is_protected: bool,
+    /// Absent before release 0.5.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub created_ms: Option<u64>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_restored: bool,
 }
 
 /// What a replica of a partition holds.

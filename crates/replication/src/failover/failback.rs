@@ -7,6 +7,7 @@
 //!   the last Active region ends a failback earlier.
 //! - It ends with a handover. Without a proof the traffic stays, unless the operator forces it or the feature level
 //!   has no handovers.
+//! - Unless it is forced, it hides no table that has replaced one of the region's.
 //! - The failback lists each write that only this region had, with its outcome, and the tables that
 //!   the region lacks.
 
@@ -87,6 +88,7 @@ impl Replication {
         if let Some(previous) = self.unless_needed(&global, region, work, &execution).await? {
             return Ok(previous);
         }
+        self.check_namesakes(region, away_since_ms.unwrap_or(0), force).await?;
         let began = rt::now();
         let epoch = self.begin_recovery(&global, region, work, &execution).await?;
         let begun = self.operation_of(&execution);
@@ -148,15 +150,13 @@ impl Replication {
             self.await_returned(region, epoch, work.force, execution).await?;
             execution.report("listing the stranded writes");
             let listed = self.list_stranded(region, work).await?;
+            let away_since_ms = work.away_since_ms.unwrap_or(0);
+            let mut warnings = self.check_namesakes(region, away_since_ms, work.force).await?;
             execution.report("handing the traffic over");
             let (epoch, warning) = self.return_traffic(region, epoch, work.force).await?;
             let handover = Some(outcome_of(warning.as_deref()));
-            Ok::<_, AdminError>(Failback {
-                epoch,
-                handover,
-                warnings: Vec::from_iter(warning),
-                ..listed
-            })
+            warnings.splice(..0, warning);
+            Ok::<_, AdminError>(Failback { epoch, handover, warnings, ..listed })
         };
         let finished = finished.await;
         match &finished {

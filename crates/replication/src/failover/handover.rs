@@ -111,6 +111,7 @@ impl Replication {
             )));
         }
         if !is_released()? {
+            self.check_namesakes(region, u64::MAX, false).await?;
             let (epoch, catch_up) = (known.epoch, PREFERENCE_TIMEOUT);
             match self.hand_over(&Attempt { region, epoch, is_failback: false, catch_up }).await {
                 Ok(_) => {}

@@ -7,6 +7,7 @@ pub mod failback;
 pub(crate) mod fences;
 pub mod handover;
 mod handover_proof;
+mod namesakes;
 pub mod relay;
 mod stranded;
 pub mod table_move;

@@ -311,7 +311,7 @@ impl Replication {
 
     /// The table with this name in another region, as one of its nodes reports it. Also `None` if
     /// only nodes of release 0.1.0 respond, because they do not support the request.
-    pub(super) async fn table_there(
+    pub(crate) async fn table_there(
         &self,
         region: &str,
         name: &str,

@@ -72,7 +72,7 @@ enum Attempt {
 /// region that responded, and its response.
 pub(super) async fn forward(
     shared: &Shared,
-    mut chosen: Route,
+    chosen: Route,
     protocol: Protocol,
     head: &mut Parts,
     body: Bytes,
@@ -84,7 +84,7 @@ pub(super) async fn forward(
     let mut course = shared.course.subscribe();
     let mut risen = shared.risen.subscribe();
     let mut tried: Vec<Arc<Node>> = Vec::new();
-    let (mut sent, mut redirect) = (false, None);
+    let (mut sent, mut redirect, mut home) = (false, None, None);
     let for_leader = operation.and_then(|operation| LeaderRequest::of(operation, &body));
     match for_leader {
         Some(_) => head.headers.insert(LEADER.clone(), HeaderValue::from_static("?")),
@@ -96,10 +96,13 @@ pub(super) async fn forward(
         let detour = redirect.take().or_else(|| {
             table_routes::detour(shared, operation.filter(|_| chosen == Route::Current), &body)
         });
-        let (route, tokens) = match &detour {
-            Some(detour) => (Route::Owner(detour.region), detour.tokens.clone()),
-            None => (chosen, tokens.filter(|_| chosen == Route::Current)),
+        // The home of a table is chosen again after every hold and failure.
+        let (route, tokens) = match (&detour, home.take()) {
+            (Some(detour), _) => (Route::Owner(detour.region), detour.tokens.clone()),
+            (None, Some(home)) => (Route::Owner(home), handover::home_header(shared)),
+            (None, None) => (chosen, tokens.filter(|_| chosen == Route::Current)),
         };
+        let may_resend = chosen == Route::Current && detour.is_none();
         match tokens {
             Some(tokens) => head.headers.insert(FENCING.clone(), tokens),
             None => head.headers.remove(&FENCING),
@@ -111,7 +114,8 @@ pub(super) async fn forward(
                 region
             }
             Route::Owner(region)
-                if detour.is_some() || shared.choice().is_healthy(region, shared.since_begin()) =>
+                if chosen == Route::Current
+                    || shared.choice().is_healthy(region, shared.since_begin()) =>
             {
                 region
             }
@@ -129,7 +133,7 @@ pub(super) async fn forward(
             leader.or_else(|| shared.pick(region, &tried))
         };
         let Some(node) = (!is_held).then(pick).flatten() else {
-            let again = !tried.is_empty();
+            let again = !tried.is_empty() || route != chosen;
             tried.clear();
             let change = async {
                 tokio::select! {
@@ -145,7 +149,7 @@ pub(super) async fn forward(
         // A pinned request is about its own region, so the tables of other regions do not matter.
         let guarded = operation.filter(|_| route == Route::Current);
         if let Err(elsewhere) = tables::check_request(shared, region, guarded, &body) {
-            chosen = home(elsewhere)?;
+            home = Some(home_of(elsewhere)?);
             continue;
         }
         match attempt(shared, &node, route, head, body.clone(), (read, deadline)).await {
@@ -156,7 +160,7 @@ pub(super) async fn forward(
                 }
                 continue;
             }
-            Attempt::Answer(answer) if route == Route::Current && is_resendable(&answer) => {
+            Attempt::Answer(answer) if may_resend && is_resendable(&answer) => {
                 head.headers.remove(&FENCING);
                 return Box::pin(resend::elsewhere(
                     shared,
@@ -185,7 +189,7 @@ pub(super) async fn forward(
                 tables::record(shared, region, operation, &body, answer.status());
                 match tables::check_response(shared, region, guarded, &body, &mut answer) {
                     Ok(()) => return Ok((region, answer)),
-                    Err(elsewhere) => chosen = home(elsewhere)?,
+                    Err(elsewhere) => home = Some(home_of(elsewhere)?),
                 }
             }
             Attempt::NotSent => {}
@@ -210,10 +214,10 @@ fn learn_leader(shared: &Shared, region: usize, request: &LeaderRequest<'_>, hin
     }
 }
 
-/// The new route of a request that had no effect because its table is in another region.
-fn home(elsewhere: Elsewhere) -> Result<Route, NoAnswer> {
+/// The region of a request that had no effect because the serving one lacks its table.
+fn home_of(elsewhere: Elsewhere) -> Result<usize, NoAnswer> {
     match elsewhere {
-        Elsewhere::Home(region) => Ok(Route::Owner(region)),
+        Elsewhere::Home(region) => Ok(region),
         Elsewhere::Unavailable(error) => Err(NoAnswer::Table(error)),
     }
 }

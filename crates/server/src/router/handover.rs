@@ -46,6 +46,11 @@ pub(super) fn header(config: &RouterConfig, choice: &RegionSelector) -> Option<H
     choice.tokens().to_string().parse().ok().filter(|_| reads_records(config))
 }
 
+/// The header of requests for a table that the current region lacks.
+pub(super) fn home_header(shared: &Shared) -> Option<HeaderValue> {
+    shared.choice().home_tokens().to_string().parse().ok()
+}
+
 pub(super) fn reads_records(config: &RouterConfig) -> bool {
     config.regions.iter().any(|region| !region.admin_endpoints.is_empty())
 }

@@ -212,6 +212,7 @@ pub(super) fn absorb(shared: &Shared, response: &Value) {
         let mut choice = shared.choice();
         let before = (choice.abandoned(), choice.notices());
         records.into_iter().for_each(|(name, record)| choice.recorded(&name, record));
+        numbers(response).for_each(|(name, number)| choice.numbered(name, number));
         completed_rebuilds(response)
             .for_each(|(name, incarnation)| choice.rebuild_completed(name, incarnation));
         handovers(response).for_each(|(name, record)| choice.handover_recorded(name, record));
@@ -237,6 +238,11 @@ fn records(answer: &Value) -> Vec<(String, Record)> {
         Some((text("name")?.to_owned(), Record { status, epoch, restored_ms, incarnation, target }))
     };
     regions.filter_map(record).collect()
+}
+
+fn numbers(response: &Value) -> impl Iterator<Item = (&str, u64)> {
+    let regions = response["regions"].as_array().into_iter().flatten();
+    regions.filter_map(|it| Some((it["name"].as_str()?, it["number"].as_u64()?)))
 }
 
 fn completed_rebuilds(response: &Value) -> impl Iterator<Item = (&str, u64)> {

@@ -16,6 +16,7 @@
 //! rules that use the nodes' health reports. Tested by `region_selector/tests.rs`.
 
 mod handover;
+mod homes;
 mod notices;
 mod order;
 mod rejoin;
@@ -171,6 +172,7 @@ pub struct Move {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct Region {
     name: String,
+    number: Option<u64>,
     record: Option<Record>,
     /// The last answered probe of any node.
     last_ok: Option<Duration>,

@@ -8,6 +8,7 @@ pub(crate) mod idempotency_tokens;
 pub(crate) mod interrupted_transactions;
 mod kept_tables;
 pub(crate) mod lost_quorum;
+mod namesakes;
 pub(crate) mod notices;
 mod operations;
 pub(crate) mod region_members;

@@ -40,6 +40,11 @@ pub(super) struct Return {
 }
 
 impl Return {
+    /// The region's handover epoch, as last read.
+    pub(super) fn epoch(&self) -> Option<u64> {
+        Some(self.record.as_ref()?.epoch)
+    }
+
     pub(super) fn is_supported(&self) -> bool {
         self.record.is_some()
     }

@@ -4,6 +4,7 @@
 //!
 //! Tested below.
 
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -17,11 +18,15 @@ pub(in crate::router) struct Inventory {
     regions: BTreeMap<usize, Tables>,
     /// Whether it differs from the state file.
     is_changed: bool,
+    /// The results of [`Inventory::has_others`] since the last change.
+    has_others: RefCell<BTreeMap<usize, bool>>,
 }
 
 #[derive(Debug, Default)]
 struct Tables {
     names: BTreeSet<String>,
+    /// From the last list. The replicas of a global table have the same id.
+    ids: BTreeMap<String, u64>,
     /// Tables that were created (true) or deleted through this router, and when. They override older lists.
     recent: BTreeMap<String, (bool, Duration)>,
 }
@@ -41,6 +46,30 @@ impl Inventory {
         }
         self.is_changed |= tables.names != names;
         tables.names = names;
+        self.has_others.get_mut().clear();
+    }
+
+    pub(super) fn identified(&mut self, region: usize, ids: BTreeMap<String, u64>) {
+        self.regions.entry(region).or_default().ids = ids;
+    }
+
+    /// Whether two regions were listed with replicas of one table.
+    pub(super) fn are_replicas(&self, regions: [usize; 2], table: &str) -> bool {
+        let [one, other] = regions.map(|region| self.regions.get(&region)?.ids.get(table));
+        one.is_some() && one == other
+    }
+
+    /// The regions that have a table.
+    pub(super) fn holders<'a>(&'a self, table: &'a str) -> impl Iterator<Item = usize> + 'a {
+        self.regions.keys().copied().filter(move |region| self.has(*region, table))
+    }
+
+    /// Whether another region has a table that `region` lacks.
+    pub(super) fn has_others(&self, region: usize) -> bool {
+        *self.has_others.borrow_mut().entry(region).or_insert_with(|| {
+            let mut names = self.regions.values().flat_map(|tables| &tables.names);
+            names.any(|name| !self.has(region, name))
+        })
     }
 
     /// A table was created or deleted through this router.
@@ -49,6 +78,7 @@ impl Inventory {
         tables.recent.retain(|_, (_, at)| now < *at + RECENT_TIME_MAX);
         tables.recent.insert(name.to_owned(), (exists, now));
         self.is_changed |= set(&mut tables.names, name, exists);
+        self.has_others.get_mut().clear();
     }
 
     /// Whether an observed change is old enough to be checked against a new list.
@@ -60,6 +90,7 @@ impl Inventory {
     /// The region was removed from the cluster, and its tables with it.
     pub(in crate::router) fn forget(&mut self, region: usize) {
         self.is_changed |= self.regions.remove(&region).is_some();
+        self.has_others.get_mut().clear();
     }
 
     pub(super) fn has(&self, region: usize, table: &str) -> bool {

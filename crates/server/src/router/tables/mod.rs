@@ -1,14 +1,16 @@
-//! Tables that exist only in an unavailable region.
+//! Tables that the serving region lacks.
 //!
-//! The region that serves the traffic reports such a table as not found, and frameworks react by creating it. The
-//! router instead forwards the request to the table's region if that still serves it, and otherwise reports the table
-//! as unavailable, which clients retry.
+//! That region reports such a table as not found, and frameworks react by creating it. The router instead forwards the
+//! request to a region that can serve the table, and otherwise reports the table as unavailable, which clients retry.
 //!
 //! # Invariants
 //!
-//! - While every region is available, no body is parsed except those of `CreateTable` and `DeleteTable`.
+//! - Only item requests are forwarded while all regions of their table are available. `DeleteTable` removes one replica,
+//!   so a repeated one must not reach the next.
+//! - While the serving region has every table, no body is parsed except those of `CreateTable`, of `DeleteTable`, and of
+//!   requests that were not found.
 //! - Only a request that changed nothing is forwarded again or gets the 503.
-//! - No write or strong read of a table that the serving region has goes to the region that was left.
+//! - No write or strong read of a table that the serving region has goes to another region.
 //!
 //! Tested by `router/tests/unavailable_tables.rs` and `router/tests/owners.rs`.
 
@@ -48,14 +50,16 @@ pub(super) fn check_request(
     operation: Option<Operation>,
     body: &[u8],
 ) -> Result<(), Elsewhere> {
+    let lookup = Lookup { shared, serving: region, is_not_found: false };
     match operation {
-        Some(Operation::CreateTable) => Outage::seen_from(shared, region)
-            .map_or(Ok(()), |outage| outage.check_named(Operation::CreateTable, body)),
+        Some(Operation::CreateTable) => lookup.check_named(Operation::CreateTable, body),
         // Its response comes too late, because other statements may have been applied by then.
-        Some(operation @ Operation::BatchExecuteStatement) => {
-            match Outage::seen_from(shared, region).map(|it| it.check_named(operation, body)) {
-                Some(Err(home @ Elsewhere::Home(_))) => Err(home),
-                Some(Err(Elsewhere::Unavailable(_)) | Ok(())) | None => Ok(()),
+        Some(operation @ Operation::BatchExecuteStatement)
+            if shared.tables().has_others(region) =>
+        {
+            match lookup.check_named(operation, body) {
+                Err(home @ Elsewhere::Home(_)) => Err(home),
+                Err(Elsewhere::Unavailable(_)) | Ok(()) => Ok(()),
             }
         }
         _ => Ok(()),
@@ -89,20 +93,19 @@ pub(super) fn check_response(
     response: &mut Response<Bytes>,
 ) -> Result<(), Elsewhere> {
     let Some(operation) = operation else { return Ok(()) };
+    let lookup = |is_not_found| Lookup { shared, serving: region, is_not_found };
     match (response.status(), operation) {
-        (StatusCode::OK, Operation::BatchExecuteStatement) => {
-            if let Some(outage) = Outage::seen_from(shared, region) {
-                outage.rewrite_statement_errors(response);
-            }
+        (StatusCode::OK, Operation::BatchExecuteStatement)
+            if shared.tables().has_others(region) =>
+        {
+            lookup(false).rewrite_statement_errors(response);
+            Ok(())
         }
         (StatusCode::BAD_REQUEST, _) if is_not_found(response.body()) => {
-            if let Some(outage) = Outage::seen_from(shared, region) {
-                return outage.check_named(operation, body);
-            }
+            lookup(true).check_named(operation, body)
         }
-        _ => {}
+        _ => Ok(()),
     }
-    Ok(())
 }
 
 /// The type is the first member of an error, so that the rest, which may hold an item, need not be read.
@@ -111,56 +114,82 @@ fn is_not_found(error: &[u8]) -> bool {
     NOT_FOUND.iter().any(|name| kind.ends_with(name.as_bytes()))
 }
 
-/// The regions that are unavailable while another one serves a request.
-struct Outage<'s> {
+/// The search for the tables of one request in the other regions.
+struct Lookup<'s> {
     shared: &'s Shared,
     serving: usize,
-    unavailable: Vec<usize>,
+    /// Whether the serving region has reported one of them as missing.
+    is_not_found: bool,
 }
 
-impl<'s> Outage<'s> {
-    fn seen_from(shared: &'s Shared, serving: usize) -> Option<Self> {
-        let unavailable = shared.choice().unavailable(serving, shared.since_begin());
-        (!unavailable.is_empty()).then_some(Outage { shared, serving, unavailable })
-    }
-
+impl Lookup<'_> {
     fn check_named(&self, operation: Operation, body: &[u8]) -> Result<(), Elsewhere> {
-        let named = named_tables(operation, body);
-        let Some((table, error)) = named.iter().find_map(|it| Some((it, self.check(it).err()?)))
-        else {
+        let (named, now) = (named_tables(operation, body), self.shared.since_begin());
+        let (homes, unavailable) = {
+            let choice = self.shared.choice();
+            (choice.homes(self.serving, now), choice.unavailable(self.serving, now))
+        };
+        let tables = self.shared.tables();
+        // The list of the serving region lags behind the removal of its replica.
+        let was_removed = |table: &str, holder: usize| {
+            self.is_not_found
+                && operation.is_about_items()
+                && named.len() == 1
+                && tables.are_replicas([self.serving, holder], table)
+        };
+        let holder = |table: &str| {
+            tables.holders(table).find(|holder| {
+                *holder != self.serving
+                    && (!tables.has(self.serving, table) || was_removed(table, *holder))
+                    && (operation.is_about_items() || unavailable.contains(holder))
+            })
+        };
+        let Some((table, holder)) = named.iter().find_map(|it| Some((it, holder(it)?))) else {
             return Ok(());
         };
-        let now = self.shared.since_begin();
-        let mut homes = self.unavailable.clone();
-        homes.retain(|region| self.shared.choice().serves_own_tables(*region, now));
-        let tables = self.shared.tables();
         let has_all = |home: &usize| named.iter().all(|table| tables.has(*home, table));
-        let Some(home) = homes.into_iter().find(has_all) else {
-            return Err(Elsewhere::Unavailable(error));
-        };
-        match named.iter().find(|table| tables.has(self.serving, table)) {
-            Some(global) if !is_eventual_read(operation, body) => {
-                let (home, serving) = (self.shared.name(home), self.shared.name(self.serving));
-                Err(Elsewhere::Unavailable(TableUnavailable(format!(
-                    "Table {table} exists only in region {home}, and table {global} is served by {serving}. \
-                     Send a separate request for each, or retry when traffic has returned to {home}."
-                ))))
+        let is_served =
+            named.iter().find(|other| *other != table && tables.has(self.serving, other));
+        let home = homes.iter().copied().find(has_all);
+        let error = match (home, is_served) {
+            (Some(home), None) => return Err(Elsewhere::Home(home)),
+            (Some(home), Some(_)) if is_eventual_read(operation, body) => {
+                return Err(Elsewhere::Home(home));
             }
-            Some(_) | None => Err(Elsewhere::Home(home)),
-        }
+            // Another table of the request exists nowhere.
+            (None, _)
+                if named.iter().any(|it| tables.holders(it).next().is_none())
+                    && homes.contains(&holder) =>
+            {
+                return Ok(());
+            }
+            _ => self.unavailable(table, holder, homes.contains(&holder)),
+        };
+        Err(Elsewhere::Unavailable(error))
+    }
+
+    /// `is_reachable` means that `holder` could serve the table alone, but not the request's other tables.
+    fn unavailable(&self, table: &str, holder: usize, is_reachable: bool) -> TableUnavailable {
+        let (holder, serving) = (self.shared.name(holder), self.shared.name(self.serving));
+        TableUnavailable(match is_reachable {
+            true => format!(
+                "Table {table} exists in region {holder} and has no replica in {serving}, and another table of the \
+                 request is served elsewhere. Send a separate request for each."
+            ),
+            false => format!(
+                "Table {table} exists in region {holder}, which is unavailable, and has no replica in {serving}. \
+                 Retry when {holder} is back in service."
+            ),
+        })
     }
 
     fn check(&self, table: &str) -> Result<(), TableUnavailable> {
+        let homes = self.shared.choice().homes(self.serving, self.shared.since_begin());
         let tables = self.shared.tables();
-        let holder = self.unavailable.iter().find(|region| tables.has(**region, table));
-        let Some(holder) = holder.filter(|_| !tables.has(self.serving, table)) else {
-            return Ok(());
-        };
-        let (holder, serving) = (self.shared.name(*holder), self.shared.name(self.serving));
-        Err(TableUnavailable(format!(
-            "Table {table} exists in region {holder}, which is unavailable, and has no replica in {serving}. \
-             Retry when {holder} is back in service."
-        )))
+        match tables.holders(table).next().filter(|_| !tables.has(self.serving, table)) {
+            Some(holder) => Err(self.unavailable(table, holder, homes.contains(&holder))),
+            None => Ok(()),
+        }
     }
 
     /// Other statements of the batch may have been applied, so each gets its own error: the code by which nodes

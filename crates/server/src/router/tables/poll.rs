@@ -82,6 +82,7 @@ async fn refresh(
     let names = names(&list).ok_or(Unavailable)?;
     let tables = u32::try_from(names.len()).unwrap_or(u32::MAX);
     shared.tables().listed(region, names, requested);
+    shared.tables().identified(region, ids(&list));
     Ok(Some(Listed { digest, requested, tables }))
 }
 
@@ -90,4 +91,9 @@ fn names(list: &Value) -> Option<BTreeSet<String>> {
     let tables = list["tables"].as_array()?.iter().filter(|table| table["status"] != "Deleting");
     let names = tables.filter_map(|table| table["name"].as_str());
     Some(names.filter(|name| !name.contains('/')).map(str::to_owned).collect())
+}
+
+fn ids(list: &Value) -> BTreeMap<String, u64> {
+    let tables = list["tables"].as_array().into_iter().flatten();
+    tables.filter_map(|it| Some((it["name"].as_str()?.to_owned(), it["id"].as_u64()?))).collect()
 }

@@ -83,3 +83,32 @@ async fn a_lost_region_serves_no_table() {
     let put = json!({"TableName": "local", "Item": {"k": {"S": "x"}}});
     assert_eq!(call(&left_as("Lost").await, Operation::PutItem, put).await, "503 router");
 }
+
+#[tokio::test]
+async fn item_requests_follow_their_table_to_an_available_region() {
+    let world = world(|_| ()).await;
+    for node in &world.nodes {
+        let is_home = node.script.name.starts_with('b');
+        node.script.has_tables.store(is_home, Ordering::SeqCst);
+        let mut tables = vec![
+            json!({"name": "removed", "id": 1}),
+            json!({"name": "namesake", "id": 2 + u8::from(is_home)}),
+        ];
+        tables.extend(is_home.then(|| json!({"name": "remote", "id": 4})));
+        *node.script.tables.lock().unwrap() = json!({ "tables": tables });
+        *node.script.records.lock().unwrap() = json!({"tables_digest": "2"});
+    }
+    let lists = |region| world.router.shared.tables().names(region).contains("removed");
+    world.until(|_| lists(0) && lists(1)).await;
+    let item = |table: &str| json!({"TableName": table, "Item": {"k": {"S": "x"}}});
+    for (operation, body, expected) in [
+        (Operation::PutItem, item("remote"), "200 b"),
+        (Operation::PutItem, item("removed"), "200 b"),
+        (Operation::PutItem, item("namesake"), "400 a"),
+        (Operation::PutItem, item("nowhere"), "400 a"),
+        (Operation::DescribeTable, json!({"TableName": "remote"}), "400 a"),
+        (Operation::DeleteTable, json!({"TableName": "remote"}), "200 a"),
+    ] {
+        assert_eq!(call(&world, operation, body.clone()).await, expected, "{body}");
+    }
+}
