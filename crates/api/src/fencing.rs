@@ -9,6 +9,7 @@
 //!
 //! Tested below, and by `cluster_tests/regions/handover.rs` of `meridian-node`.
 
+use meridian_base::{JobToken, RegionId};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -18,6 +19,8 @@ use std::sync::Arc;
 
 /// Distinguishes the token of a table from that of a region.
 const TABLE_PREFIX: &str = "table/";
+/// The same for the token of a job, whose region follows as a number.
+const JOB_PREFIX: &str = "job/";
 
 /// Handover epochs by region name, and the epochs of the write regions to which a request was sent. The text form is
 /// `us-east-1=7,table/orders=3`.
@@ -31,11 +34,20 @@ impl Tokens {
 
     /// Whether a handover to a region could fence the request.
     pub fn name_a_region(&self) -> bool {
-        self.0.keys().any(|name| !name.starts_with(TABLE_PREFIX))
+        self.0.keys().any(|name| !name.starts_with(TABLE_PREFIX) && !name.starts_with(JOB_PREFIX))
     }
 
     pub fn with_table(self, table: &str, epoch: u64) -> Tokens {
         self.with(&format!("{TABLE_PREFIX}{table}"), epoch)
+    }
+
+    /// Adds the token of the job that sends the current request, if there is one.
+    pub fn with_current_job(self) -> Tokens {
+        job_token().into_iter().fold(self, Tokens::with_job)
+    }
+
+    pub fn with_job(self, token: JobToken) -> Tokens {
+        self.with(&format!("{JOB_PREFIX}{}", token.region.to_u32()), token.number)
     }
 
     /// Adds a token. Of two for one region, the lower is kept, because it is fenced first.
@@ -154,6 +166,15 @@ pub fn current() -> Option<Tokens> {
 pub fn table_token(table: &str) -> Option<u64> {
     let is_meant = |(name, _): &(&String, &u64)| name.strip_prefix(TABLE_PREFIX) == Some(table);
     SCOPE.try_with(|scope| Some(*scope.tokens.0.iter().find(is_meant)?.1)).ok().flatten()
+}
+
+/// The token of the job that sends the current request.
+pub fn job_token() -> Option<JobToken> {
+    let token = |(name, number): (&String, &u64)| {
+        let region = RegionId::from_u32(name.strip_prefix(JOB_PREFIX)?.parse().ok()?);
+        Some(JobToken { region, number: *number })
+    };
+    SCOPE.try_with(|scope| scope.tokens.0.iter().find_map(token)).ok().flatten()
 }
 
 /// Records that a part of the current request was refused for a move.

@@ -15,13 +15,12 @@ pub mod codec;
 pub mod hex;
 pub mod hlc;
 pub mod ids;
+mod job_token;
 pub mod limits;
 pub mod merge;
 pub mod packed;
 pub mod panics;
 
-/// Makes an `async fn` return a boxed future, so that its own crate compiles it once. Otherwise every crate that awaits
-/// it compiles it again, with everything that it awaits in turn.
 pub use async_recursion::async_recursion as boxed;
 pub use batching::BatchHistory;
 pub use change::{Cause, Change, Origin, Position, Received};
@@ -31,3 +30,6 @@ pub use ids::{
     BackupId, Founding, GroupId, Incarnation, LogIndex, NodeId, PartitionId, RegionId, Sequence,
     TableId,
 };
+/// Makes an `async fn` return a boxed future, so that its own crate compiles it once. Otherwise every crate that awaits
+/// it compiles it again, with everything that it awaits in turn.
+pub use job_token::JobToken;

@@ -107,6 +107,8 @@ pub enum Feature {
     Takeovers,
     /// The RPO limit and write region that a table retains while it has one replica.
     RetainedRoutes,
+    /// The fences with which partitions refuse the writes of a job's earlier attempts.
+    JobFences,
 }
 
 impl Feature {
@@ -141,6 +143,7 @@ impl Feature {
             Feature::RegionRetirement => FeatureLevel(3),
             Feature::Takeovers => FeatureLevel(4),
             Feature::RetainedRoutes => FeatureLevel(4),
+            Feature::JobFences => FeatureLevel(4),
         }
     }
 
@@ -176,6 +179,7 @@ impl Feature {
             Feature::RegionRetirement => "removing a region atomically",
             Feature::Takeovers => "forwarding from a replica that is being backfilled",
             Feature::RetainedRoutes => "retaining the routes of a table with one replica",
+            Feature::JobFences => "fencing the writes of a job",
         }
     }
 }

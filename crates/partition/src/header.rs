@@ -18,7 +18,9 @@ use crate::{PartitionError, PartitionSpec};
 use meridian_base::change::{Received, read_region};
 use meridian_base::codec::{DecodeError, Reader as Bytes, put_bytes, put_var};
 use meridian_base::limits::LOCAL_INDEXES_MAX;
-use meridian_base::{Hlc, Incarnation, LogIndex, PartitionId, Position, RegionId, Sequence};
+use meridian_base::{
+    Hlc, Incarnation, JobToken, LogIndex, PartitionId, Position, RegionId, Sequence,
+};
 use meridian_storage::{Engine, View};
 use std::collections::BTreeMap;
 
@@ -144,6 +146,8 @@ pub struct Marks {
     /// The replicas to which the cursors, announcements and resend limits of regions belong.
     pub generations: Generations,
     pub checkpoints: BTreeMap<CheckpointKey, Checkpoint>,
+    /// For each region, the lowest token with which its jobs may still write.
+    pub job_fences: BTreeMap<RegionId, u64>,
 }
 
 const HEADER_FORMAT: u8 = 1;
@@ -162,6 +166,8 @@ const MARKS_FORMAT_RESEND_LIMITS: u8 = 4;
 const MARKS_FORMAT_GENERATIONS: u8 = 5;
 /// With the checkpoints after that; written only if there are some.
 const MARKS_FORMAT_CHECKPOINTS: u8 = 6;
+/// With the fences of jobs after that; written only if there are some.
+const MARKS_FORMAT_JOB_FENCES: u8 = 7;
 
 impl Header {
     pub fn encode(&self) -> Vec<u8> {
@@ -321,6 +327,10 @@ impl Marks {
         self.received.values().any(|known| known.supersedes(received))
     }
 
+    pub fn admits_job(&self, token: JobToken) -> bool {
+        self.job_fences.get(&token.region).is_none_or(|fence| token.number >= *fence)
+    }
+
     /// Stores an announcement, and drops those of its partition's ancestors.
     pub fn receive(&mut self, received: Received) {
         self.received.retain(|_, known| !received.supersedes(known));
@@ -371,6 +381,7 @@ impl Marks {
                 _ = self.checkpoints.insert(key, it)
             }
             Note::Checkpoint(CheckpointEntry(key, None)) => _ = self.checkpoints.remove(&key),
+            Note::JobFence(fence) => _ = self.job_fences.insert(fence.region, fence.number),
             Note::Generations(next) => self.advance_generations(next),
             Note::ResendLimit(limit) => self.raise_resend_limit(limit),
             Note::Freeze { epoch, target } => {
@@ -444,12 +455,20 @@ impl Marks {
                 CheckpointEntry(*key, Some(*checkpoint)).encode(&mut body);
             }
         }
+        if format >= MARKS_FORMAT_JOB_FENCES {
+            put_var(&mut body, self.job_fences.len() as u64);
+            for (&region, &number) in &self.job_fences {
+                JobToken { region, number }.encode(&mut body);
+            }
+        }
         checked(format, body)
     }
 
     /// The oldest format that can represent these marks.
     fn oldest_format(&self) -> u8 {
-        if !self.checkpoints.is_empty() {
+        if !self.job_fences.is_empty() {
+            MARKS_FORMAT_JOB_FENCES
+        } else if !self.checkpoints.is_empty() {
             MARKS_FORMAT_CHECKPOINTS
         } else if self.generations.revision > 0 {
             MARKS_FORMAT_GENERATIONS
@@ -467,7 +486,7 @@ impl Marks {
     /// Reads the stored form.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let format = match bytes.first().copied() {
-            Some(format @ MARKS_FORMAT_FED..=MARKS_FORMAT_CHECKPOINTS) => format,
+            Some(format @ MARKS_FORMAT_FED..=MARKS_FORMAT_JOB_FENCES) => format,
             Some(_) | None => MARKS_FORMAT,
         };
         let mut reader = unchecked(format, bytes)?;
@@ -517,6 +536,12 @@ impl Marks {
             for _ in 0..reader.len()? {
                 let CheckpointEntry(key, checkpoint) = CheckpointEntry::decode(&mut reader)?;
                 marks.checkpoints.extend(checkpoint.map(|it| (key, it)));
+            }
+        }
+        if format >= MARKS_FORMAT_JOB_FENCES {
+            for _ in 0..reader.len()? {
+                let fence = JobToken::decode(&mut reader)?;
+                marks.job_fences.insert(fence.region, fence.number);
             }
         }
         reader.end()?;

@@ -4,8 +4,8 @@
 //!
 //! - The table stays CREATING until all readable data is in it. Nothing else writes to it before
 //!   then, so an import can be restarted.
-//! - No existing item is overwritten, because a deposed leader may still be writing when the table
-//!   is already in service.
+//! - The partitions refuse its writes before the table serves, because a deposed leader may still be sending them. Below
+//!   `Feature::JobFences`, those can only recreate deleted items, because no existing item is overwritten.
 //! - A row is counted once, as imported or as an error. It counts as imported only if its partition
 //!   has an item with that key.
 //!
@@ -18,7 +18,7 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use meridian_api::backend::BackendError;
 use meridian_api::import_export::imports;
-use meridian_base::Position;
+use meridian_base::{JobToken, Position};
 use meridian_control::region::{
     Command, Done, Failure, ImportCommand, ImportCompression, ImportCounts, ImportRecord, Refusal,
 };
@@ -53,6 +53,7 @@ pub struct Importer {
     pub node: Arc<Archive>,
     /// In which term it leads the region group.
     pub term: u64,
+    pub token: Option<JobToken>,
     pub import: ImportRecord,
 }
 
@@ -79,6 +80,7 @@ impl Importer {
             Some(counts) => (counts, self.import.failure.clone()),
             None => {
                 let (counts, failure) = self.fill().await;
+                self.node.fence_ending_job(self.import.table, self.term).await;
                 if failure.is_none() {
                     let _ = rt::timeout(INDEXES_TIMEOUT, self.await_indexes()).await;
                 }
@@ -302,7 +304,6 @@ impl Importer {
             Ok(key) => key,
             Err(error) => return Ok((row.index, Err(error))),
         };
-        let encoded = key.encode().into_bytes();
         let (action, returns) = (Action::Put(item), Returns::default());
         let name = self.import.request.definition.key.partition.name.as_str();
         let missing = Predicate::NotExists(meridian_expression::Path::new(name));
@@ -310,7 +311,8 @@ impl Importer {
         let request = ItemRequest::Write(Arc::new(put));
         let deadline = rt::now() + WRITE_TIMEOUT;
         loop {
-            let answer = self.node.items.at_key(self.import.table, &encoded, &request).await;
+            let answer =
+                self.node.items.write_for_job(self.import.table, &request, self.token).await;
             match answer.map_err(item_error) {
                 // What is there was put by this import, or by a client since: of several items with one
                 // key any may stay.

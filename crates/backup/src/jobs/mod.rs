@@ -11,6 +11,7 @@
 mod bulk_put;
 mod data_files;
 mod exporter;
+mod fence;
 mod files;
 mod importer;
 
@@ -116,7 +117,7 @@ impl Running {
         for import in jobs.imports.values().filter(|job| job.ended.is_none()).take(RUNNING_MAX) {
             let start = || {
                 let (node, import) = (Arc::clone(node), import.clone());
-                Importer { node, term, import }.start()
+                Importer { token: node.job_token(term), node, term, import }.start()
             };
             self.imports.entry(import.id).or_insert_with(start);
         }

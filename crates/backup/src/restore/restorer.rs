@@ -8,8 +8,8 @@
 //! - Items are written in key order, one request at a time, and nothing else writes to the table
 //!   during the restore. The last stored item therefore marks the progress, and a new leader
 //!   resumes after it.
-//! - A partition counts as restored when all of its items are committed and every global index has
-//!   applied them.
+//! - A partition counts as restored when all of its items are committed, it refuses further ones, and every global index
+//!   has applied them. A leader whose catalog lags must not restore the items that clients have deleted since.
 //!
 //! Tested by `cluster_tests/backup/archive.rs`.
 
@@ -17,12 +17,16 @@ use crate::archive::Archive;
 use crate::objects::{ObjectError, Objects};
 use crate::restore::reading::{PartitionReader, size_at};
 use meridian_archive::{ArchiveError, ArchivedItem, KeyHistory, Part};
-use meridian_base::{Cause, Change, Hlc, Incarnation, Origin, Position, Version, VersionVector};
+use meridian_base::{
+    Cause, Change, Hlc, Incarnation, JobToken, Origin, Position, Version, VersionVector,
+};
+use meridian_control::feature_level::Feature;
 use meridian_control::region::{Command, RestoreSource, Restored};
 use meridian_partition::{Consumer, Replicated, ReplicatedOutcome, layout};
 use meridian_raft::rt;
 use meridian_replica::admission::Chunk;
 use meridian_replica::partitions::hosting::HostedPartition;
+use meridian_replica::partitions::pipeline::Order;
 use meridian_replica::refused::Refused;
 use meridian_replica::tasks::attempts::Retries;
 use meridian_replica::tasks::task::Task;
@@ -157,6 +161,9 @@ impl Restorer {
             filled = self.fill(&parts) => filled?,
             never = self.report_progress() => match never {},
         }
+        if self.node.feature_level().allows(Feature::JobFences) {
+            self.hosted.order(Order::FenceJobs(self.token().next())).await?;
+        }
         self.await_indexes().await;
         let (table, partition) = (self.hosted.spec.table, self.hosted.spec.partition);
         let at_ms = self.node.options.clock.now_ms();
@@ -166,6 +173,9 @@ impl Restorer {
 
     async fn fill(&self, parts: &[Part]) -> Result<(), Interrupted> {
         let done = self.last_key().await?;
+        if !self.hosted.replica.marks().admits_job(self.token()) || !self.is_pending().await? {
+            return Ok(());
+        }
         // Before the wait for memory, so that the progress of the table counts partitions that wait.
         for part in parts {
             let size = size_at(&self.objects, part, self.source.at_ms).await?;
@@ -175,6 +185,19 @@ impl Restorer {
             self.copy(part, done.as_deref()).await?;
         }
         Ok(())
+    }
+
+    /// A table is restored once, before any other job can write to it.
+    fn token(&self) -> JobToken {
+        JobToken { region: self.hosted.spec.region, number: 0 }
+    }
+
+    /// Whether the partition is still to be restored, according to the current state of the region.
+    async fn is_pending(&self) -> Result<bool, Interrupted> {
+        let state = self.node.region_as_of_now().await;
+        let state = state.ok_or_else(|| Interrupted::Control("no quorum responds".to_owned()))?;
+        let restore = state.table_by_id(self.hosted.spec.table).and_then(|it| it.restore.as_ref());
+        Ok(restore.is_some_and(|restore| restore.pending.contains(&self.hosted.spec.partition)))
     }
 
     /// The key of the last item that is there; none when there is none.
@@ -264,7 +287,7 @@ impl Restorer {
         let changes: Vec<Change> = items.into_iter().map(|item| self.change(item)).collect();
         loop {
             let _permit = self.hosted.admission.background(self.hosted.spec.table).await;
-            match self.hosted.replicate(changes.clone(), false, None).await {
+            match self.hosted.restore(changes.clone(), self.token()).await {
                 Ok(outcomes) if !outcomes.iter().any(waits) => break,
                 // It may have been applied: merging it twice is merging it once.
                 Ok(_) | Err(Refused::Retry | Refused::Unknown | Refused::ShortOfDisk) => {

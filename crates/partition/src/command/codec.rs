@@ -58,6 +58,7 @@ const SEAL: u8 = 23;
 const RESEND_LIMIT: u8 = 24;
 const GENERATIONS: u8 = 25;
 const CHECKPOINT: u8 = 26;
+const JOB_FENCE: u8 = 27;
 
 /// The flags of an item mutation. Old commands never set `NO_TOMBSTONE`.
 const HAS_ORIGIN: u8 = 1;
@@ -300,6 +301,10 @@ impl Note {
                 out.push(CHECKPOINT);
                 entry.encode(out);
             }
+            Note::JobFence(fence) => {
+                out.push(JOB_FENCE);
+                fence.encode(out);
+            }
             Note::ResendLimit(limit) => {
                 out.push(RESEND_LIMIT);
                 limit.encode(out);
@@ -343,6 +348,7 @@ impl Note {
             RECEIVED => Note::Received(Received::decode(reader)?),
             GENERATIONS => Note::Generations(crate::generations::Generations::decode(reader)?),
             CHECKPOINT => Note::Checkpoint(crate::checkpoint::CheckpointEntry::decode(reader)?),
+            JOB_FENCE => Note::JobFence(meridian_base::JobToken::decode(reader)?),
             RESEND_LIMIT => Note::ResendLimit(Received::decode(reader)?),
             FORGET_REGION => Note::ForgetRegion {
                 region: u16::try_from(reader.var()?).map_err(|_| DecodeError::Unknown("region"))?,

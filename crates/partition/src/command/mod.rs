@@ -168,6 +168,8 @@ pub enum Note {
     Generations(crate::generations::Generations),
     /// Requires feature level 3.
     Checkpoint(crate::checkpoint::CheckpointEntry),
+    /// Requires feature level 4.
+    JobFence(meridian_base::JobToken),
 }
 
 /// An item's new state.

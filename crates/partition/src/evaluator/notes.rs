@@ -60,6 +60,12 @@ impl Evaluator {
         changes.then(|| self.note(Note::Checkpoint(entry)))
     }
 
+    /// Refuses the lower tokens of a region's jobs from now on. Returns `None` if they are refused already.
+    pub fn fence_jobs(&mut self, fence: meridian_base::JobToken) -> Option<Sequence> {
+        let stored = self.marks.job_fences.get(&fence.region);
+        (stored < Some(&fence.number)).then(|| self.note(Note::JobFence(fence)))
+    }
+
     /// Records the generations of the table's replicas. Returns `None` unless they are newer.
     pub fn advance_generations(&mut self, next: Generations) -> Option<Sequence> {
         (self.marks.generations.revision < next.revision)

@@ -110,6 +110,7 @@ fn marks() -> Marks {
         fed: BTreeMap::new(),
         resend_limits: BTreeMap::new(),
         checkpoints: Default::default(),
+        job_fences: Default::default(),
         generations: Default::default(),
     }
 }
@@ -140,6 +141,16 @@ fn marks_with_checkpoints_match_their_sample() {
     ]
     .into();
     let sample = include_bytes!("../../samples/marks.v6.bin");
+    assert_eq!(marks.encode(), sample);
+    assert_eq!(Marks::decode(sample), Ok(marks));
+}
+
+#[test]
+fn marks_with_job_fences_match_their_sample() {
+    let mut marks = Marks::decode(include_bytes!("../../samples/marks.v6.bin")).unwrap();
+    marks.job_fences = [(RegionId::new(2), 300)].into();
+    std::fs::write("samples/marks.v7.bin", marks.encode()).unwrap();
+    let sample = include_bytes!("../../samples/marks.v7.bin");
     assert_eq!(marks.encode(), sample);
     assert_eq!(Marks::decode(sample), Ok(marks));
 }

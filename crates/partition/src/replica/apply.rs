@@ -453,6 +453,7 @@ impl Staged {
             | Note::ResendLimit(_)
             | Note::Generations(_)
             | Note::Checkpoint(_)
+            | Note::JobFence(_)
             | Note::ForgetRegion { .. }
             | Note::Freeze { .. }
             | Note::Indexed { .. }

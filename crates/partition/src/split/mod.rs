@@ -69,6 +69,7 @@ pub(crate) fn inherit(
         resend_limits: overlapping(&marks.resend_limits),
         fed: marks.fed.clone(),
         generations: marks.generations.clone(),
+        job_fences: marks.job_fences.clone(),
         birth: Some(birth),
         ..Marks::default()
     };

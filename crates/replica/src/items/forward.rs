@@ -92,7 +92,9 @@ impl Items {
         }
         let (to, senders) = (Destination::Table(hosted.spec.table), tokens_of(request));
         let message = match request {
-            ItemRequest::Write(_) | ItemRequest::Get(..) => encode_request(to, request),
+            ItemRequest::Write(_) | ItemRequest::Get(..) | ItemRequest::FenceJobs(..) => {
+                encode_request(to, request)
+            }
             // The sender reads the other partitions itself.
             ItemRequest::Page(page, strong) => encode_request(
                 to,

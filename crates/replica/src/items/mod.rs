@@ -12,6 +12,7 @@
 
 mod backfill;
 mod forward;
+mod job_fences;
 mod not_leader_retry;
 mod pages;
 mod routing;
@@ -32,6 +33,7 @@ use crate::notices::NoticeStore;
 use crate::options::Options;
 use crate::partitions::guard::Guard;
 use crate::partitions::hosting::{HostedPartition, Hosting};
+use crate::partitions::pipeline::Order;
 use crate::refused::{ItemError, Refused};
 use crate::throughput_buckets::Buckets;
 use bytes::Bytes;
@@ -433,6 +435,11 @@ async fn on_replica(
         }
         ItemRequest::CloseShard(end_ms) => {
             hosted.close_shard(*end_ms).await.map(ItemAnswer::ShardClosed)
+        }
+        ItemRequest::FenceJobs(fence, key) => {
+            hosted.spec.range.contains(key).then_some(()).ok_or(Refused::Elsewhere)?;
+            hosted.order(Order::FenceJobs(*fence)).await?;
+            Ok(ItemAnswer::JobsFenced(hosted.spec.range.end.clone()))
         }
         // Answered before it comes here.
         ItemRequest::Search(_) | ItemRequest::Token(_) | ItemRequest::Lease(_) => {

@@ -144,8 +144,13 @@ impl Items {
         table: TableId,
         request: ItemRequest,
     ) -> Result<ItemAnswer, Refused> {
-        if !matches!(request, ItemRequest::Write(_) | ItemRequest::Get(..) | ItemRequest::Page(..))
-        {
+        if !matches!(
+            request,
+            ItemRequest::Write(_)
+                | ItemRequest::Get(..)
+                | ItemRequest::Page(..)
+                | ItemRequest::FenceJobs(..)
+        ) {
             return Err(Refused::Elsewhere);
         }
         let done = self.attempt_routed(table, &request).await;
@@ -191,6 +196,9 @@ impl Items {
         }
         if let ItemRequest::Search(search) = request {
             return Box::pin(self.search_here(hosted, search)).await;
+        }
+        if matches!(request, ItemRequest::FenceJobs(..)) {
+            return Box::pin(self.fence_jobs_here(hosted, request)).await;
         }
         let guard = self.guard(hosted, request).await?;
         match on_replica(hosted, request, guard).await {
@@ -250,7 +258,14 @@ impl Items {
         {
             Box::pin(hosted.check_parked(request)).await?;
         }
-        Ok(route.is_some().then_some(Guard { fence, route, queued, ticket: None }))
+        let job = fencing::job_token();
+        Ok((route.is_some() || job.is_some()).then_some(Guard {
+            fence,
+            route,
+            job,
+            queued,
+            ticket: None,
+        }))
     }
 }
 

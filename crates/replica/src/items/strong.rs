@@ -15,10 +15,12 @@ use crate::admission::Class;
 use crate::messages::items::{
     Destination, ItemAnswer, ItemRequest, decode_answer, encode_request, put_bytes_of,
 };
+use crate::partitions::guard::Guard;
 use crate::partitions::hosting::HostedPartition;
 use crate::partitions::strong::StrongReplica;
 use crate::refused::Refused;
 use bytes::Bytes;
+use meridian_api::fencing::{self, Tokens};
 use meridian_base::{NodeId, PartitionId, Position};
 use meridian_control::region::PartitionRecord;
 use meridian_partition::transact::Transact;
@@ -47,6 +49,7 @@ fn is_unsupported(request: &ItemRequest) -> bool {
         | ItemRequest::Page(..)
         | ItemRequest::Search(_)
         | ItemRequest::CloseShard(_)
+        | ItemRequest::FenceJobs(..)
         | ItemRequest::Changes(..)
         | ItemRequest::Token(_)
         | ItemRequest::Lease(_) => false,
@@ -137,7 +140,13 @@ impl Items {
             }
             None => None,
         };
-        let call = self.call_within(leader, message, None, CALL_TIMEOUT + 2 * strong.round_trip);
+        let tokens = fencing::job_token().map(|token| Tokens::default().with_job(token));
+        let call = self.call_within(
+            leader,
+            message,
+            tokens.as_ref(),
+            CALL_TIMEOUT + 2 * strong.round_trip,
+        );
         match strong.unless(|| !strong.hears(leader), call).await {
             Some(Ok(bytes)) => {
                 let answered = decode_answer(&bytes).map_err(|_| Refused::Unknown)?;
@@ -181,8 +190,9 @@ impl Items {
         };
         hosted.load.note(request);
         strong.note_write(region);
+        let guard = Some(Guard { job: fencing::job_token(), ..Guard::default() });
         let written =
-            strong.unless(|| !strong.reaches_quorum(), on_replica(hosted, request, None)).await;
+            strong.unless(|| !strong.reaches_quorum(), on_replica(hosted, request, guard)).await;
         if let Some(Ok(ItemAnswer::Write(WriteOutcome::Done(done)))) = &written
             && is_update
         {

@@ -42,7 +42,7 @@ impl Items {
     fn route_of(&self, table: &TableRecord) -> Route {
         let Some(writer) = table.write_region() else { return Route::Here };
         let (catalog, token) = (self.catalog(), fencing::table_token(&table.name));
-        let tokens = || Tokens::default().with_table(&table.name, writer.epoch);
+        let tokens = || Tokens::default().with_table(&table.name, writer.epoch).with_current_job();
         let is_admitted = writer.admits(catalog.region_name(), token);
         match &writer.region {
             _ if is_admitted && !is_incomplete(&catalog, table) => Route::Here,
@@ -208,6 +208,7 @@ impl Items {
                 let page = self.page(table, PageRequest::clone(page), *strong).await;
                 return page.map(ItemAnswer::Page);
             }
+            ItemRequest::FenceJobs(_, key) => return self.at_key(table, key, request).await,
             _ => return Err(ItemError::Broken("the request names no key or range".to_owned())),
         };
         self.at_key(table, &key.encode().into_bytes(), request).await

@@ -9,7 +9,7 @@ use crate::throughput_buckets::{Lease, Milli};
 use meridian_api::fencing::{Hold, Tokens};
 use meridian_base::codec::{DecodeError, Reader, put_bytes, put_var, put_version};
 use meridian_base::limits::is_long_work;
-use meridian_base::{Change, NodeId, PartitionId, Position, TableId};
+use meridian_base::{Change, JobToken, NodeId, PartitionId, Position, TableId};
 use meridian_model::{Key, item_bytes};
 use meridian_partition::evaluator::ReplicatedOutcome;
 use meridian_partition::read::{Stamp, Stamped};
@@ -57,6 +57,8 @@ pub enum ItemRequest {
     Changes(Position, usize),
     /// Rule out further changes with a commit time before this one, in ms. Requires `Feature::ShardRollover`.
     CloseShard(u64),
+    /// Raises the fence of jobs in the partition that holds an encoded key. Requires `Feature::JobFences`.
+    FenceJobs(JobToken, Vec<u8>),
     /// Note that a client's token is used by a transaction, or is not any more.
     Token(TokenUse),
     /// Give tokens of a throughput limit.
@@ -80,6 +82,7 @@ impl ItemRequest {
             ItemRequest::Write(_)
             | ItemRequest::Replicate(..)
             | ItemRequest::IndexBatch(_)
+            | ItemRequest::FenceJobs(..)
             | ItemRequest::Transact(_) => false,
         }
     }
@@ -96,6 +99,7 @@ impl ItemRequest {
             | ItemRequest::Search(_)
             | ItemRequest::CloseShard(_)
             | ItemRequest::Changes(..)
+            | ItemRequest::FenceJobs(..)
             | ItemRequest::Token(_)
             | ItemRequest::Lease(_) => false,
         }
@@ -114,6 +118,7 @@ impl ItemRequest {
             ItemRequest::Transact(step) => {
                 !matches!(**step, Commit(..) | Abort(_) | Resolve(..) | Finish(_) | Close)
             }
+            ItemRequest::FenceJobs(..) => false,
             _ => !self.reads(),
         }
     }
@@ -184,6 +189,8 @@ pub enum ItemAnswer {
     Changes(ChangesAnswer),
     /// A position after which the shard has no change; none while the leader's clock is before its end.
     ShardClosed(Option<Position>),
+    /// To `FenceJobs`: the end of the fenced range, if it has one.
+    JobsFenced(Option<Vec<u8>>),
     Search(SearchPage),
 }
 
@@ -268,6 +275,11 @@ pub fn encode_request(to: Destination, request: &ItemRequest) -> Vec<u8> {
         ItemRequest::Token(used) => {
             out.push(7);
             used.encode(&mut out);
+        }
+        ItemRequest::FenceJobs(fence, key) => {
+            out.push(13);
+            fence.encode(&mut out);
+            put_bytes(&mut out, key);
         }
         ItemRequest::CloseShard(end_ms) => {
             out.push(11);
@@ -359,6 +371,7 @@ pub fn decode_request(bytes: &[u8]) -> Result<(Destination, ItemRequest), Decode
         }
         11 => ItemRequest::CloseShard(reader.var()?),
         12 => ItemRequest::Search(Box::new(SearchRequest::decode(reader.rest())?)),
+        13 => ItemRequest::FenceJobs(JobToken::decode(&mut reader)?, reader.bytes()?.to_vec()),
         _ => return Err(DecodeError::Unknown("request")),
     };
     Ok((to, request))
@@ -475,6 +488,11 @@ pub fn encode_answer_after(
             out.push(9);
             put_var(&mut out, u64::try_from(*given).unwrap_or(0));
         }
+        Ok(ItemAnswer::JobsFenced(end)) => {
+            out.push(13);
+            // No range ends at the empty key.
+            put_bytes(&mut out, end.as_deref().unwrap_or_default());
+        }
         Ok(ItemAnswer::ShardClosed(end)) => {
             out.push(11);
             put_var(&mut out, end.map_or(0, |it| it.next().0));
@@ -544,6 +562,9 @@ fn read_answer(reader: &mut Reader<'_>) -> Result<Result<ItemAnswer, Refused>, D
         }
         11 => Ok(ItemAnswer::ShardClosed(reader.var()?.checked_sub(1).map(Position))),
         12 => Ok(ItemAnswer::Search(SearchPage::decode(reader.rest())?)),
+        13 => {
+            Ok(ItemAnswer::JobsFenced(Some(reader.bytes()?.to_vec()).filter(|end| !end.is_empty())))
+        }
         16 => {
             let hint = reader.var()?;
             Err(Refused::NotLeader { hint: (hint != 0).then_some(NodeId(hint)) })

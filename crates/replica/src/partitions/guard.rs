@@ -3,7 +3,7 @@
 use crate::notices::NoticeStore;
 use crate::refused::Refused;
 use meridian_api::fencing::{Hold, Tokens};
-use meridian_base::TableId;
+use meridian_base::{JobToken, TableId};
 use meridian_control::region::{Catalog, TableRecord};
 use meridian_partition::header::Marks;
 use meridian_raft::rt;
@@ -28,6 +28,8 @@ pub struct Guard {
     pub fence: Option<FenceGuard>,
     /// For a request to a global table.
     pub route: Option<RouteGuard>,
+    /// For the write of an import, a bulk put or a restore.
+    pub job: Option<JobToken>,
     /// For a write: the notices, and when it reached this node.
     pub queued: Option<(Arc<NoticeStore>, rt::Instant)>,
     /// For a client's write, which may expire in the pipeline's queue.
@@ -45,6 +47,12 @@ impl Guard {
     pub fn check(&self, leading: Option<u64>, marks: &Marks) -> Result<(), Refused> {
         if self.queued.as_ref().is_some_and(|(notices, arrived)| notices.may_be_overdue(*arrived)) {
             // The node that has the client's request knows its age, and retries it only if it is recent.
+            return Err(Refused::Retry);
+        }
+        if self.job.is_some_and(|token| !marks.admits_job(token))
+            && !rt::is_planted(rt::Planted::UnfencedJobWrites)
+        {
+            // Its sender gives up once it learns that it has been deposed.
             return Err(Refused::Retry);
         }
         self.route.as_ref().map_or(Ok(()), |route| route.check(marks))?;

@@ -39,6 +39,7 @@ impl Load {
             // A search would visit both halves after a split.
             ItemRequest::Search(_)
             | ItemRequest::CloseShard(_)
+            | ItemRequest::FenceJobs(..)
             | ItemRequest::Changes(..)
             | ItemRequest::Token(_)
             | ItemRequest::Lease(_) => {}

@@ -11,6 +11,7 @@ use super::operation::Operation;
 use super::output::Output;
 use super::writer::{Outcome, Writer, validate, write_units};
 use crate::jobs::Stop;
+use futures_util::FutureExt;
 use meridian_api::BulkAccess;
 use meridian_api::items::capacity::Consumed;
 use meridian_control::region::{
@@ -56,6 +57,11 @@ impl<'o> Loader<'o> {
         self.rewind();
         self.is_repeated = self.checkpoint.input.is_some();
         operation.check().await?;
+        if self.is_repeated {
+            // A delayed write of an earlier leader could follow a later row with the same key.
+            let fenced = operation.node.fence_jobs(operation.record.table, self.writer.token);
+            operation.interruptible(fenced.map(Ok)).await?;
+        }
         let input = operation.interruptible(self.list()).await?;
         self.output = operation.interruptible(Output::open(operation)).await?;
         self.commit(None).await?;

@@ -56,6 +56,7 @@ pub async fn run(operation: Operation) {
             break failure;
         }
     };
+    operation.node.fence_ending_job(operation.record.table, operation.term).await;
     tracing::info!(%id, items = loader.progress.processed_items, ?failure, "a bulk put has ended");
     let (at_ms, progress) = (operation.node.options.clock.now_ms(), Box::new(loader.progress));
     operation.commit(BulkCommand::End { id, at_ms, progress, failure }).await;

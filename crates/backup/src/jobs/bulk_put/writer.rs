@@ -13,6 +13,7 @@ use crate::jobs::Stop;
 use futures_util::future::join_all;
 use meridian_api::import_export::bulk_puts;
 use meridian_api::items::capacity::WRITE_UNIT_BYTES;
+use meridian_base::JobToken;
 use meridian_control::region::TableRecord;
 use meridian_interchange::Row;
 use meridian_model::Item;
@@ -56,6 +57,7 @@ pub fn write_units(item_bytes: usize) -> u64 {
 
 pub struct Writer<'o> {
     operation: &'o Operation,
+    pub token: Option<JobToken>,
     /// Counts write units.
     pacer: Option<Pacer>,
     /// When the last successful confirmation of the leadership began.
@@ -66,6 +68,7 @@ impl<'o> Writer<'o> {
     pub fn new(operation: &'o Operation) -> Self {
         Writer {
             operation,
+            token: operation.node.job_token(operation.term),
             pacer: operation.record.request.write_units_per_s_max.map(Pacer::new),
             confirmed: Mutex::default(),
         }
@@ -121,32 +124,34 @@ impl<'o> Writer<'o> {
         let request = ItemRequest::Write(Arc::clone(&write));
         let (began, mut backoff) = (rt::now(), Backoff::new(BACKOFF_MIN, BACKOFF_MAX));
         loop {
-            let reason = match self.operation.node.items.in_write_region(table, &request).await {
-                Ok(ItemAnswer::Write(outcome)) => match outcome {
-                    WriteOutcome::Done(done) => return Ok(Outcome::Written(done)),
-                    WriteOutcome::Refused(refusal) => {
-                        return Ok(Outcome::Invalid(refusal.to_string()));
+            let reason =
+                match self.operation.node.items.write_for_job(table.id, &request, self.token).await
+                {
+                    Ok(ItemAnswer::Write(outcome)) => match outcome {
+                        WriteOutcome::Done(done) => return Ok(Outcome::Written(done)),
+                        WriteOutcome::Refused(refusal) => {
+                            return Ok(Outcome::Invalid(refusal.to_string()));
+                        }
+                        WriteOutcome::ConditionFailed { old, old_bytes } => {
+                            let new = if let Action::Put(item) = &write.action {
+                                Some(item.clone())
+                            } else {
+                                None
+                            };
+                            return Ok(if is_repeated && old == new {
+                                Outcome::Written(Done { new_bytes: old_bytes, ..Done::default() })
+                            } else {
+                                Outcome::ConditionFailed { new, old }
+                            });
+                        }
+                        WriteOutcome::Conflict => "a transaction holds the item".to_owned(),
+                    },
+                    Ok(_) => return Err(Stop::again("unexpected response to a write")),
+                    Err(error) => {
+                        is_repeated |= matches!(error, ItemError::Unknown | ItemError::Broken(_));
+                        error.to_string()
                     }
-                    WriteOutcome::ConditionFailed { old, old_bytes } => {
-                        let new = if let Action::Put(item) = &write.action {
-                            Some(item.clone())
-                        } else {
-                            None
-                        };
-                        return Ok(if is_repeated && old == new {
-                            Outcome::Written(Done { new_bytes: old_bytes, ..Done::default() })
-                        } else {
-                            Outcome::ConditionFailed { new, old }
-                        });
-                    }
-                    WriteOutcome::Conflict => "a transaction holds the item".to_owned(),
-                },
-                Ok(_) => return Err(Stop::again("unexpected response to a write")),
-                Err(error) => {
-                    is_repeated |= matches!(error, ItemError::Unknown | ItemError::Broken(_));
-                    error.to_string()
-                }
-            };
+                };
             if began.elapsed() >= WRITE_TIMEOUT {
                 let message = format!(
                     "An item could not be written for {} seconds: {reason}",

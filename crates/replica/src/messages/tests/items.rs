@@ -185,6 +185,8 @@ fn requests() -> Vec<ItemRequest> {
     }
     requests.extend(writes().into_iter().map(Arc::new).map(ItemRequest::Write));
     requests.extend(transaction_steps().into_iter().map(Box::new).map(ItemRequest::Transact));
+    let fence = meridian_base::JobToken { region: meridian_base::RegionId::from_u32(2), number: 9 };
+    requests.push(ItemRequest::FenceJobs(fence, b"k".to_vec()));
     requests
 }
 
@@ -249,6 +251,7 @@ fn every_item_request_has_a_sample() {
         ItemRequest::Stamped(_),
         ItemRequest::Changes(..),
         ItemRequest::CloseShard(_),
+        ItemRequest::FenceJobs(..),
         ItemRequest::Search(_),
         ItemRequest::Token(TokenUse { phase: TokenPhase::Begins, .. }),
         ItemRequest::Token(TokenUse { phase: TokenPhase::Done, .. }),
@@ -404,6 +407,7 @@ fn responses() -> Vec<ItemAnswer> {
     ];
     responses.extend(write_outcomes().into_iter().map(ItemAnswer::Write));
     responses.extend(transaction_responses().into_iter().map(ItemAnswer::Transact));
+    responses.extend([Some(b"k".to_vec()), None].map(ItemAnswer::JobsFenced));
     responses
 }
 
@@ -466,6 +470,7 @@ fn every_item_response_has_a_sample() {
         ItemAnswer::Leased(_),
         ItemAnswer::Changes(_),
         ItemAnswer::ShardClosed(_),
+        ItemAnswer::JobsFenced(_),
         ItemAnswer::Search(_),
     );
     let stamps = select!(responses, ItemAnswer::Stamped(list) => list).flatten();

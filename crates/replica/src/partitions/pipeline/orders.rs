@@ -18,6 +18,11 @@ impl Pipeline {
             Order::Cursor(reader, position) => evaluator.cursor(reader, position),
             Order::DropConsumer(reader) => evaluator.drop_consumer(reader),
             Order::Checkpoint(entry) => evaluator.checkpoint(entry),
+            // The children of a sealed partition have inherited its fences already.
+            Order::FenceJobs(_) if evaluator.marks().seal.is_some() => {
+                return Ok(Evaluated::Elsewhere);
+            }
+            Order::FenceJobs(fence) => evaluator.fence_jobs(fence),
             Order::LogCommitTime => Some(evaluator.log_commit_time()),
             Order::Received(received) => evaluator.received(received),
             Order::Generations(next) => evaluator.advance_generations(next),

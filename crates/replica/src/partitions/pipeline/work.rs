@@ -72,6 +72,8 @@ pub enum Order {
     /// Records the generations of the table's replicas.
     Generations(Generations),
     Checkpoint(meridian_partition::CheckpointEntry),
+    /// Refuses the writes of a region's jobs that have a lower token.
+    FenceJobs(meridian_base::JobToken),
     /// Commits a batch, so that every later change has a commit time from now on.
     LogCommitTime,
     /// An order of a replicator, which is refused once either of its replicas has another generation.

@@ -1,0 +1,45 @@
+//! Keeps a deposed leader's import or bulk put from writing after its successor's.
+//!
+//! # Invariants
+//!
+//! - Tokens increase with the term of the region group, and within a term from one job on a table to the next.
+//! - A job fences its own token before it records its end, so none of its writes follows a client's later one.
+
+use crate::archive::Archive;
+use meridian_base::{JobToken, TableId};
+use meridian_control::feature_level::Feature;
+use meridian_raft::rt;
+use meridian_replica::refused::ItemError;
+use std::time::Duration;
+
+/// The low bits of a token, which hold a log index of the region group. The term is above them.
+const INDEX_BITS: u32 = 40;
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+
+impl Archive {
+    /// The token of a job that begins or resumes now. Below `Feature::JobFences` there is none.
+    pub(crate) fn job_token(&self, term: u64) -> Option<JobToken> {
+        let state = self.control.region_state();
+        let region = state.region().filter(|_| self.feature_level().allows(Feature::JobFences))?;
+        Some(JobToken { region, number: term << INDEX_BITS | state.applied().0 })
+    }
+
+    /// Returns once a table refuses the lower tokens, or is gone.
+    pub(crate) async fn fence_jobs(&self, table: TableId, fence: Option<JobToken>) {
+        let Some(fence) = fence else { return };
+        loop {
+            match self.items.fence_jobs(table, fence).await {
+                Ok(()) | Err(ItemError::NoTable) => return,
+                Err(error) => {
+                    tracing::debug!(table = table.0, %error, "cannot fence a job; retrying")
+                }
+            }
+            rt::sleep(RETRY_INTERVAL).await;
+        }
+    }
+
+    /// Fences every write of a job that is about to end in `term`. The cluster may have been finalized since it began.
+    pub(crate) async fn fence_ending_job(&self, table: TableId, term: u64) {
+        self.fence_jobs(table, self.job_token(term).map(JobToken::next)).await;
+    }
+}

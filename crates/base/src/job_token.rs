@@ -1,0 +1,29 @@
+//! The fencing token of an import, a bulk put or a restore.
+
+use crate::RegionId;
+use crate::codec::{DecodeError, Reader, put_var};
+
+/// A partition refuses a write whose token is below the fence that it stores for the token's region.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct JobToken {
+    /// The region that runs the job. Its writes may be forwarded to another.
+    pub region: RegionId,
+    pub number: u64,
+}
+
+impl JobToken {
+    /// The fence that refuses this token.
+    pub fn next(self) -> JobToken {
+        JobToken { number: self.number.saturating_add(1), ..self }
+    }
+
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        put_var(out, u64::from(self.region.to_u32()));
+        put_var(out, self.number);
+    }
+
+    pub fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        let region = u32::try_from(reader.var()?).map_err(|_| DecodeError::Unknown("region"))?;
+        Ok(JobToken { region: RegionId::from_u32(region), number: reader.var()? })
+    }
+}
