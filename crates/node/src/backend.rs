@@ -40,8 +40,10 @@ use std::time::Duration;
 const ACTIVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long CreateBackup waits for the backup's moment.
 const BACKUP_POINT_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a request waits for the catalog to catch up with the region group.
-pub(crate) const CATALOG_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a request waits for the catalog to catch up with the region group. A router tries a read at the next node
+/// after 1.5 s.
+pub(crate) const CATALOG_TIMEOUT: Duration = Duration::from_secs(1);
+const CATCH_UP_INTERVAL: Duration = Duration::from_millis(20);
 /// How often a command is planned again when the catalog has moved under it.
 const STALE_ATTEMPTS: usize = 8;
 
@@ -438,7 +440,13 @@ impl Backend for Node {
 
     async fn catch_up(&self) -> Result<(), BackendError> {
         let caught_up = async {
-            let applied = self.region_as_of_now().await?.applied();
+            let applied = loop {
+                match self.region_as_of_now().await {
+                    Some(state) => break state.applied(),
+                    // The region group may be electing a leader.
+                    None => rt::sleep(CATCH_UP_INTERVAL).await,
+                }
+            };
             let mut catalog = self.control.watch_catalog();
             catalog.wait_for(|catalog| catalog.applied() >= applied).await.map(drop).ok()
         };

@@ -4,7 +4,8 @@
 //!
 //! - Types are checked before constraints, both before the operation sees anything.
 //! - Authorization is checked next, before any operation starts.
-//! - Before a request is refused for a missing resource, the node's catalog catches up with the region.
+//! - The node's catalog catches up with the region before a request about tables is answered, and before an item request
+//!   is refused for a missing resource. Descriptions therefore never go back while the region group has a quorum.
 //! - Every DynamoDB operation is recognized. Unimplemented ones return an error that says so.
 
 use std::collections::BTreeSet;
@@ -28,7 +29,11 @@ pub async fn handle(
     body: &[u8],
     mut resources: Option<&mut BTreeSet<String>>,
 ) -> Result<Vec<u8>, ApiError> {
-    let mut has_caught_up = false;
+    let mut has_caught_up = Operation::from_target(target).is_some_and(reads_catalog);
+    if has_caught_up && backend.out_of_service().is_none() {
+        // Without a quorum, the node responds from its own state.
+        let _ = backend.catch_up().await;
+    }
     loop {
         let result = attempt(backend, context, sender, target, body, resources.take()).await;
         let is_doubtful = !has_caught_up && result.as_ref().is_err_and(may_be_stale);
@@ -37,6 +42,12 @@ pub async fn handle(
         }
         has_caught_up = true;
     }
+}
+
+/// Endpoint discovery precedes item requests, which never wait for the region group.
+fn reads_catalog(operation: Operation) -> bool {
+    !operation.is_about_items()
+        && !matches!(operation, Operation::DescribeEndpoints | Operation::DescribeLimits)
 }
 
 /// Whether an error denies a resource that another node may already have reported as ready. SDKs retry none of these.

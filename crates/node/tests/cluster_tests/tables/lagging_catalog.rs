@@ -1,4 +1,4 @@
-//! A table that one node reports as ACTIVE can be used through every other node at once.
+//! A table that one node reports as ACTIVE can be used through every other node at once, and is described there as it is.
 
 use crate::backend::CATALOG_TIMEOUT;
 use crate::cluster_tests::harness::accounts::{key, send_to};
@@ -8,11 +8,13 @@ use crate::cluster_tests::harness::testing::{Cluster, answered, change, definiti
 use meridian_admin::fault::{Fault, FaultKind, Target};
 use meridian_api::backend::Backend;
 use meridian_base::{GroupId, PartitionId, TableId};
+use meridian_control::region::LocalChange;
 use meridian_partition::transact::{Transact, TransactId};
 use meridian_replica::messages::items::ItemRequest;
 use meridian_replica::refused::ItemError;
 use meridian_storage::EngineKind;
 use meridian_wire::{ApiError, Operation};
+use serde_json::json;
 use std::time::Instant;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -32,6 +34,18 @@ async fn a_node_whose_catalog_lags_does_not_deny_a_new_table() {
         let result = send_to(lagging, &(Operation::GetItem, key(name, "a"))).await;
         let is_denied = matches!(result, Err(ApiError::ResourceNotFound(_)));
         assert!(!is_denied || began.elapsed() >= CATALOG_TIMEOUT, "{name} was not waited for");
+
+        let tag = LocalChange::Tag([("state".to_owned(), "changed".to_owned())].into());
+        answered(async || leader.change_own(name, tag.clone()).await).await;
+        let arn = format!("arn:aws:dynamodb:{}:000000000000:table/{name}", leader.options.region);
+        let began = Instant::now();
+        let tags =
+            send_to(lagging, &(Operation::ListTagsOfResource, json!({"ResourceArn": arn}))).await;
+        let is_current = tags.is_ok_and(|tags| tags["Tags"][0]["Value"] == "changed");
+        assert!(
+            is_current || began.elapsed() >= CATALOG_TIMEOUT,
+            "a description of {name} went back"
+        );
     }
     let result = send_to(lagging, &(Operation::GetItem, key("absent", "a"))).await;
     assert!(matches!(result, Err(ApiError::ResourceNotFound(_))), "{result:?}");
