@@ -13,7 +13,7 @@ use crate::notice::Notices;
 use crate::types::{
     ApplyPlanRequest, BackupPlan, CopyBackupRequest, CreateTriggerRequest, DeleteTriggerRequest,
     MoveRequest, PromoteRequest, RestoreJobId, RestoreJobRequest, ShareReadsRequest,
-    TableSplitRequest, UpdateTriggerRequest,
+    TableSplitRequest, UpdateTriggerRequest, WaiveRequest,
 };
 use async_trait::async_trait;
 use meridian_control::global::operations::Selection;
@@ -187,6 +187,7 @@ pub enum AdminCall {
     TableMove(MoveRequest),
     TableShareReads(ShareReadsRequest),
     TablePromote(PromoteRequest),
+    TableWaive(WaiveRequest),
     /// Bootstraps the cluster from the nodes that have discovered each other.
     ClusterInit {
         /// Refuses unless exactly this many nodes are known.
@@ -379,6 +380,7 @@ impl AdminCall {
             | AdminCall::TableMove(_)
             | AdminCall::TableShareReads(_)
             | AdminCall::TablePromote(_)
+            | AdminCall::TableWaive(_)
             | AdminCall::PartitionSplit { .. }
             | AdminCall::TableSplit(_)
             | AdminCall::StartRestoreJob(_)

@@ -179,6 +179,8 @@ routes! {
     share_reads(): POST "/admin/table/share-reads", ShareReadsRequest => ReadsShared;
     /// Lets the partial replicas of a table serve that has lost its last complete one.
     promote_table(): POST "/admin/table/promote", PromoteRequest => Promoted;
+    /// Accepts that the region's replica of a table has not inherited some settings.
+    waive_settings(): POST "/admin/table/waive", WaiveRequest => Waived;
     /// Exchanges the names of two tables.
     swap_tables(): POST "/admin/table/swap", SwapRequest => Swapped;
     /// Deletes a scratch table, or a table that is being restored.

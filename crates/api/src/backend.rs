@@ -187,6 +187,11 @@ pub trait Backend: Send + Sync {
     /// The feature level of the cluster, as far as this node knows it.
     fn feature_level(&self) -> FeatureLevel;
 
+    /// Whether any table lacks the policy of its predecessor.
+    fn lacks_policies(&self) -> bool {
+        false
+    }
+
     /// False while this region's replica of a table is being backfilled.
     async fn is_complete(&self, _table: &TableRecord) -> bool {
         true

@@ -34,8 +34,10 @@ fn related(table: &TableRecord) -> impl Iterator<Item = TableId> + '_ {
 impl RegionState {
     /// Whom it may concern that this follows `before`.
     pub fn changed_since(&self, before: &RegionState) -> Changed {
-        let is_same =
-            self.region == before.region && self.nodes == before.nodes && self.jobs == before.jobs;
+        let is_same = self.region == before.region
+            && self.nodes == before.nodes
+            && self.jobs == before.jobs
+            && self.backlogs == before.backlogs;
         if !is_same {
             return Changed::All;
         }

@@ -109,6 +109,8 @@ pub enum Feature {
     RetainedRoutes,
     /// The fences with which partitions refuse the writes of a job's earlier attempts.
     JobFences,
+    /// The copies of regional settings in the global state, and the commands by which a new table succeeds another.
+    Succession,
 }
 
 impl Feature {
@@ -144,6 +146,7 @@ impl Feature {
             Feature::Takeovers => FeatureLevel(4),
             Feature::RetainedRoutes => FeatureLevel(4),
             Feature::JobFences => FeatureLevel(4),
+            Feature::Succession => FeatureLevel(4),
         }
     }
 
@@ -180,6 +183,7 @@ impl Feature {
             Feature::Takeovers => "forwarding from a replica that is being backfilled",
             Feature::RetainedRoutes => "retaining the routes of a table with one replica",
             Feature::JobFences => "fencing the writes of a job",
+            Feature::Succession => "carrying settings and consumers over to a new table",
         }
     }
 }

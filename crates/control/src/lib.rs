@@ -26,6 +26,7 @@ pub mod node;
 pub mod partition_count;
 pub mod planner;
 pub mod region;
+pub mod regional_settings;
 pub mod replica_settings;
 pub mod rpo_limit;
 pub mod shared;

@@ -8,6 +8,7 @@ mod delivery_samples;
 mod fencing_samples;
 mod model;
 mod restore_jobs;
+mod succession_samples;
 
 use crate::feature_level::FeatureLevel;
 use crate::global::{self, GlobalState, RegionStatus};
@@ -328,6 +329,7 @@ fn later_settings_round_trip() {
     let owner =
         Some(region::ArchiveOwner { cluster: "c".to_owned(), region: "r".to_owned(), vault: None });
     let later = region::LaterSettings {
+        inherits_from_replicas: false,
         stream: Some(StreamView::KeysOnly),
         ttl: Some("t".to_owned()),
         recovery_days: Some(1),

@@ -147,6 +147,10 @@ impl Backend for Node {
         matches!(rt::timeout(timeout, state.wait_for(|it| is_complete(it))).await, Ok(Ok(_)))
     }
 
+    fn lacks_policies(&self) -> bool {
+        self.catalog().lacks_policies()
+    }
+
     fn has_resource_policies(&self) -> bool {
         self.catalog().has_policies()
     }

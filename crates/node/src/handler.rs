@@ -175,6 +175,9 @@ impl Node {
             ControlRequest::Deliveries => {
                 Ok(ControlAnswer::Deliveries(crate::delivery::progress::of_node(self)))
             }
+            ControlRequest::DeliveryMarks => Ok(ControlAnswer::DeliveryMarks(
+                crate::delivery::reporter::marks(&self.replication).await,
+            )),
             ControlRequest::Split { partition } => self.split_here(PartitionId(partition)).await,
             ControlRequest::Step(step) => self.step_here(from, step).await,
             ControlRequest::Steward { partition, region, order } => {

@@ -53,12 +53,14 @@ impl StreamConsumer {
             // Its children start the stream.
             return Ok(());
         }
-        match (record.keeps_changes(now_ms), cursor) {
+        match (state.keeps_changes(record, now_ms), cursor) {
             (true, None) => self.order(Order::StartConsumer(Consumer::Stream)).await?,
             (true, Some(cursor)) => self.trim(cursor, now_ms).await?,
             (false, Some(_)) => {
                 let is_wanted = |state: &RegionState| {
-                    state.table_by_id(table).is_some_and(|record| record.keeps_changes(now_ms))
+                    state
+                        .table_by_id(table)
+                        .is_some_and(|record| state.keeps_changes(record, now_ms))
                 };
                 if !self.node.drop_consumer(&self.hosted, Consumer::Stream, is_wanted).await {
                     return Err("it is not known for sure that there is no stream".to_owned());

@@ -148,6 +148,8 @@ pub struct Marks {
     pub checkpoints: BTreeMap<CheckpointKey, Checkpoint>,
     /// For each region, the lowest token with which its jobs may still write.
     pub job_fences: BTreeMap<RegionId, u64>,
+    /// Deletes leave tombstones even without another replica, because a consumer in a lost region has missed them.
+    pub keeps_tombstones: bool,
 }
 
 const HEADER_FORMAT: u8 = 1;
@@ -166,7 +168,7 @@ const MARKS_FORMAT_RESEND_LIMITS: u8 = 4;
 const MARKS_FORMAT_GENERATIONS: u8 = 5;
 /// With the checkpoints after that; written only if there are some.
 const MARKS_FORMAT_CHECKPOINTS: u8 = 6;
-/// With the fences of jobs after that; written only if there are some.
+/// With the fences of jobs and `keeps_tombstones` after that; written only if either is set.
 const MARKS_FORMAT_JOB_FENCES: u8 = 7;
 
 impl Header {
@@ -327,6 +329,11 @@ impl Marks {
         self.received.values().any(|known| known.supersedes(received))
     }
 
+    /// Whether a delete leaves a tombstone.
+    pub fn remembers_deletes(&self) -> bool {
+        self.keeps_tombstones || self.is_global()
+    }
+
     pub fn admits_job(&self, token: JobToken) -> bool {
         self.job_fences.get(&token.region).is_none_or(|fence| token.number >= *fence)
     }
@@ -382,6 +389,7 @@ impl Marks {
             }
             Note::Checkpoint(CheckpointEntry(key, None)) => _ = self.checkpoints.remove(&key),
             Note::JobFence(fence) => _ = self.job_fences.insert(fence.region, fence.number),
+            Note::KeepTombstones(keeps) => self.keeps_tombstones = keeps,
             Note::Generations(next) => self.advance_generations(next),
             Note::ResendLimit(limit) => self.raise_resend_limit(limit),
             Note::Freeze { epoch, target } => {
@@ -460,13 +468,14 @@ impl Marks {
             for (&region, &number) in &self.job_fences {
                 JobToken { region, number }.encode(&mut body);
             }
+            body.push(u8::from(self.keeps_tombstones));
         }
         checked(format, body)
     }
 
     /// The oldest format that can represent these marks.
     fn oldest_format(&self) -> u8 {
-        if !self.job_fences.is_empty() {
+        if !self.job_fences.is_empty() || self.keeps_tombstones {
             MARKS_FORMAT_JOB_FENCES
         } else if !self.checkpoints.is_empty() {
             MARKS_FORMAT_CHECKPOINTS
@@ -543,6 +552,7 @@ impl Marks {
                 let fence = JobToken::decode(&mut reader)?;
                 marks.job_fences.insert(fence.region, fence.number);
             }
+            marks.keeps_tombstones = read_flag(&mut reader)?;
         }
         reader.end()?;
         Ok(marks)

@@ -36,6 +36,8 @@ const ALIVE_MAX: Duration = Duration::from_secs(3);
 
 /// What every part of a node works with.
 pub struct NodeContext {
+    /// Whether an archive is configured, which point-in-time recovery needs.
+    pub has_archive: bool,
     /// What it was started with; its clock is `clock`.
     pub options: Options,
     /// The time that it stamps with.

@@ -8,8 +8,9 @@
 
 use crate::context::Replication;
 use crate::regions::has_generations;
-use meridian_base::{Hlc, Position, Received, Version};
+use meridian_base::{Hlc, Position, Received, TableId, Version};
 use meridian_control::feature_level::Feature;
+use meridian_control::region::STREAM_KEPT_MS;
 use meridian_geo::{ReceivedTimestamps, TombstoneRule};
 use meridian_model::KeyRange;
 use meridian_partition::logs::findings;
@@ -161,7 +162,7 @@ impl Cleaner {
             // The cluster's state is not known yet, or the readers are still to be dropped.
             return Ok(false);
         }
-        if self.expects_old_changes()
+        if self.node.expects_old_changes(self.hosted.spec.table)
             || !has_generations(&self.node.control.global_state(), spec.table, marks)
         {
             return Ok(false);
@@ -172,8 +173,18 @@ impl Cleaner {
         let stable = self.node.stable(spec);
         let rule = TombstoneRule::new(spec.region.number, stable, &others, &received, range);
         let rule = confirmed.unwrap_or(rule);
-        let may_go =
-            |version| rule.may_go(version) || rt::is_planted(rt::Planted::EarlyTombstoneDrop);
+        let undelivered = self
+            .node
+            .control
+            .global_state()
+            .undelivered_after_ms(spec.table, self.node.regions.own());
+        let expired_ms = self.node.options.clock.now_ms().saturating_sub(STREAM_KEPT_MS);
+        let is_delivered =
+            |version: Version| undelivered.is_none_or(|ms| version.hlc.ms() <= ms.max(expired_ms));
+        let may_go = |version| {
+            rule.may_go(version) && is_delivered(version)
+                || rt::is_planted(rt::Planted::EarlyTombstoneDrop)
+        };
         let going: Vec<(Vec<u8>, Version)> = found
             .into_iter()
             .filter(|(_, stone)| may_go(stone.version))
@@ -204,18 +215,12 @@ impl Cleaner {
         Ok(dropped && self.after.is_some())
     }
 
-    /// Whether changes below the announced timestamps can arrive: from a relay, or from a backfill, during which an
-    /// announcement may have been meant for a former replica in this region.
-    fn expects_old_changes(&self) -> bool {
-        let (regions, table) = (&self.node.regions, self.hosted.spec.table);
-        regions.may_be_relayed(table) || regions.is_backfilling(table)
-    }
-
     /// Whether no relay or backfill has begun, which another region may learn of first. Every region has the deletes
     /// that the rule allows to drop, so one that begins later sends nothing older.
     async fn excludes_old_changes(&self) -> bool {
         self.node.regions.members(self.hosted.spec.table).is_empty()
-            || self.node.confirm_global().await && !self.expects_old_changes()
+            || self.node.confirm_global().await
+                && !self.node.expects_old_changes(self.hosted.spec.table)
     }
 }
 
@@ -232,6 +237,38 @@ impl Replication {
         self.regions.writers(spec.table).into_iter().try_fold(Hlc(u64::MAX), |upto, writer| {
             Some(upto.min(received.closed(writer, start, end)?))
         })
+    }
+
+    /// A time up to which the change log of a partition has the writes of all regions, if this node leads or publishes it.
+    pub fn complete_upto_ms(&self, spec: &PartitionSpec, marks: &Marks) -> Option<u64> {
+        let own = match self.hosting.partition(spec.partition) {
+            Some(_) => {
+                let progress = self.regions.replication_progress.progress_of(spec.partition);
+                progress.values().map(|progress| progress.closed).max()?
+            }
+            None => {
+                let round = self.liveness_round.borrow();
+                round.has(spec.partition).then(|| Hlc::from_ms(round.closed_ms))?
+            }
+        };
+        let (members, heard) =
+            (self.regions.members(spec.table), self.regions.received_of(spec.table));
+        if members.is_empty() || self.expects_old_changes(spec.table) {
+            return None;
+        }
+        let received = ReceivedTimestamps::new(marks.received.values().chain(&heard));
+        let (start, end) = (spec.range.start.as_slice(), spec.range.end.as_deref());
+        let upto = members
+            .into_iter()
+            .try_fold(own, |upto, it| Some(upto.min(received.closed(it, start, end)?)))?;
+        // Later versions of the same millisecond are not closed.
+        upto.ms().checked_sub(1)
+    }
+
+    /// Whether changes below the announced timestamps can arrive: from a relay, or from a backfill, during which an
+    /// announcement may have been meant for a former replica in this region.
+    fn expects_old_changes(&self, table: TableId) -> bool {
+        self.regions.may_be_relayed(table) || self.regions.is_backfilling(table)
     }
 
     /// The version up to which every replica region has everything of a partition that sends from

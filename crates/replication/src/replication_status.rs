@@ -17,7 +17,6 @@ use meridian_partition::{Consumer, Marks, PartitionError, PartitionSpec};
 use meridian_replica::messages::regions::StrongStatus;
 use meridian_replica::messages::regions::{
     Findings, LeaderStatus, ReceivedStatus, RegionsAnswer, RegionsRequest, ReplicationStatus,
-    TableThere,
 };
 use meridian_replica::partitions::hosting::HostedPartition;
 use meridian_replica::partitions::pipeline::Order;
@@ -214,22 +213,10 @@ impl Replication {
                 };
                 found(self.engine.as_ref(), &spec, which, from).map_err(|e| e.to_string())
             }
-            RegionsRequest::Table { name } => {
-                let mut state = self.control.region_state();
-                if !state.tables().contains_key(&name) {
-                    // A node that lags or has lost its disk must not deny a table.
-                    let Some(current) = self.region_as_of_now().await else {
-                        return Ok(RegionsAnswer::NotHere);
-                    };
-                    state = current;
-                }
-                Ok(RegionsAnswer::Table(state.tables().get(&name).map(|table| TableThere {
-                    table: table.id.0,
-                    is_protected: table.definition.deletion_protection,
-                    created_ms: Some(table.created_ms),
-                    is_restored: table.restore.is_some(),
-                })))
-            }
+            RegionsRequest::Table { name } => Ok(self
+                .table_here(&name)
+                .await
+                .map_or(RegionsAnswer::NotHere, RegionsAnswer::Table)),
             RegionsRequest::TableNames { tables } => {
                 let names = tables.into_iter().map(|id| self.table_name(TableId(id)));
                 Ok(RegionsAnswer::TableNames(names.collect()))

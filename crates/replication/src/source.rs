@@ -87,6 +87,20 @@ impl Source {
         is_withheld && cataloged.rpo_limit.is_some()
     }
 
+    /// Keeps deletes for the consumers of other regions, also after the table has lost its other replicas. Returns false
+    /// if that must be retried.
+    async fn follow_deliveries(&self) -> bool {
+        let (global, marks) = (self.node.control.global_state(), self.hosted.replica.marks());
+        let keeps =
+            global.undelivered_after_ms(self.hosted.spec.table, self.node.regions.own()).is_some();
+        // A global state that lags behind the partition may lack the consumer.
+        let is_current = keeps || global.revision() >= marks.generations.revision;
+        keeps == marks.keeps_tombstones
+            || !is_current
+            || marks.seal.is_some()
+            || self.hosted.order(Order::KeepTombstones(keeps)).await.is_ok()
+    }
+
     /// Copies the generations of the table's replicas from the catalog, which, unlike the global state, is known to
     /// concern this partition. Returns false if that must be retried.
     async fn follow_generations(&mut self) -> bool {
@@ -308,7 +322,7 @@ impl LeaderTask for Source {
             return Ok(None);
         }
         let needs_confirmation = self.adjust_rpo_gate();
-        if !self.follow_generations().await {
+        if !self.follow_deliveries().await || !self.follow_generations().await {
             return Ok(Some(RETRY_INTERVAL));
         }
         self.adjust();

@@ -42,6 +42,9 @@ const HEARD_AGE_MAX: Duration = Duration::from_secs(60);
 /// Starts the loops; they run until the node stops.
 pub fn start(node: &Arc<Replication>) {
     node.spawn_restartable("global tables", node, |node, _| keep_replicas(node));
+    node.spawn_restartable("settings copies", node, |node, _| {
+        crate::global_tables::settings::run(node)
+    });
     node.spawn_restartable("replication lag", node, |node, _| note_received(node));
     node.spawn_restartable("sleeping timestamps", node, |node, _| local_partitions::announce(node));
     node.spawn_restartable("handover fences", node, |node, _| fences::cancel_abandoned(node));

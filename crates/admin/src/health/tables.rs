@@ -4,7 +4,8 @@ use super::report::{NextStep, Report, Runbook};
 use crate::types::{ClusterStatus, TableFinding, TableFindingKind};
 
 pub(super) fn find(status: &ClusterStatus, report: &mut Report) {
-    for TableFinding { region, table, kind } in &status.table_findings {
+    for TableFinding { region, table, kind, settings } in &status.table_findings {
+        let (settings, waive) = (settings.join("; "), format!("table waive {table} --in {region}"));
         match kind {
             TableFindingKind::PartialReplica => report.problem(
                 Runbook::LostRegion,
@@ -18,6 +19,21 @@ pub(super) fn find(status: &ClusterStatus, report: &mut Report) {
                 Runbook::LostRegion,
                 format!("the RPO limit of table {table} is suspended, because its only replica is in {region}"),
                 NextStep::admin("add a replica, or remove the limit", format!("table set-rpo {table} off")),
+            ),
+            TableFindingKind::MissingPolicy => report.problem(
+                Runbook::LostRegion,
+                format!("table {table} in {region} serves nothing, because it has not inherited: {settings}"),
+                NextStep::admin("call PutResourcePolicy in that region, or accept the loss", waive),
+            ),
+            TableFindingKind::MissingSettings => report.concern(
+                Runbook::LostRegion,
+                format!("table {table} in {region} has not inherited: {settings}"),
+                NextStep::admin("set what it needs, and then", waive),
+            ),
+            TableFindingKind::UncopiedSettings => report.concern(
+                Runbook::LostRegion,
+                format!("the cluster has no room for a copy of these settings of table {table} in {region}: {settings}"),
+                NextStep::admin("keep them elsewhere for a rebuild, or shorten tags and policies; then", "status"),
             ),
             _ => {}
         }

@@ -4,13 +4,16 @@ use crate::body::{requests, responses};
 use crate::open_enum::open_enum;
 use serde::{Deserialize, Serialize};
 
-requests!(PromoteRequest);
-responses!(Promoted);
+requests!(PromoteRequest, WaiveRequest);
+responses!(Promoted, Waived);
 
 open_enum! {
     pub enum TableFindingKind {
         PartialReplica = "PartialReplica",
         SuspendedRpoLimit = "SuspendedRpoLimit",
+        MissingPolicy = "MissingPolicy",
+        MissingSettings = "MissingSettings",
+        UncopiedSettings = "UncopiedSettings",
     }
 }
 
@@ -21,6 +24,9 @@ pub struct TableFinding {
     pub region: String,
     pub table: String,
     pub kind: TableFindingKind,
+    /// The settings concerned, in words.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub settings: Vec<String>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -35,4 +41,19 @@ pub struct Promoted {
     pub table: String,
     /// The regions whose partial replicas now serve. Empty if the table had none.
     pub regions: Vec<String>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct WaiveRequest {
+    pub table: String,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct Waived {
+    pub region: String,
+    pub table: String,
+    /// The settings that the replica no longer waits for, in words.
+    pub settings: Vec<String>,
 }

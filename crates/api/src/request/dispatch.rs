@@ -88,6 +88,9 @@ async fn attempt(
     }
     table_lookup::check_regions(backend, &fields)?;
     access::check(backend, context, sender, (operation, &fields))?;
+    if backend.lacks_policies() {
+        subjects::check_policies_known(backend, context, operation, &fields)?;
+    }
     match operation {
         Operation::BatchExecuteStatement => {
             ops::batch_execute_statement::run(backend, fields).await

@@ -6,10 +6,11 @@
 use std::collections::BTreeSet;
 
 use meridian_control::table::ReplicaStatus;
-use meridian_wire::{Fields, Node, Operation, read_request, table_name};
+use meridian_wire::{ApiError, Fields, Node, Operation, read_request, table_name};
 
 use crate::backend::Backend;
 use crate::partiql::Request;
+use crate::request::context::RequestContext;
 use crate::streams::ShardIterator;
 
 /// The tables that a request names, directly or by an index, stream or backup. Empty for an invalid request.
@@ -94,6 +95,27 @@ pub fn are_known(backend: &dyn Backend, operation: Operation, fields: &Fields) -
     // Endpoint discovery precedes item requests.
     operation == Operation::DescribeEndpoints
         || !tables.is_empty() && tables.iter().all(|name| backend.table(name).is_some())
+}
+
+/// Refuses a request that the missing policy of one of its tables might deny, unless it only describes or supplies one.
+pub fn check_policies_known(
+    backend: &dyn Backend,
+    context: &RequestContext,
+    operation: Operation,
+    fields: &Fields,
+) -> Result<(), ApiError> {
+    use Operation::{DescribeTable, GetResourcePolicy, PutResourcePolicy};
+    if matches!(operation, DescribeTable | GetResourcePolicy | PutResourcePolicy) {
+        return Ok(());
+    }
+    let lacks_policy =
+        |name: &String| backend.table(name).is_some_and(|table| table.own.lacks_policy());
+    let Some(name) = tables_of(fields).into_iter().find(lacks_policy) else { return Ok(()) };
+    Err(ApiError::ServiceUnavailable(format!(
+        "The replica of table {name} in {region} has not inherited its resource policy, and serves no request. Call \
+         PutResourcePolicy there, or run `meridian admin table waive {name} --in {region}`.",
+        region = context.region
+    )))
 }
 
 #[cfg(test)]

@@ -44,16 +44,26 @@ pub fn uuid(bytes: &[u8]) -> String {
 impl Record<'_> {
     pub(crate) fn write(&self, out: &mut Vec<u8>, stream: &Stream) {
         let mut record = Object::open(out);
-        self.write_stream_members(&mut record, stream, "");
+        self.write_stream_members(&mut record, stream, ("", None));
         self.write_identity(&mut record, API_IDENTITY);
         record.close();
     }
 
+    /// The sequence number of the record in an event. It increases for each item, also from one table of a name to the next.
+    pub fn event_number(&self, stream: &Stream) -> String {
+        let StreamChange { position, commit_ms, .. } = *self.change;
+        let shard = stream.shard_at(self.partition, commit_ms);
+        match stream.table.succeeded_ms {
+            Some(since_ms) => shard.successor_number(commit_ms.max(since_ms), position),
+            None => shard.sequence_number(position),
+        }
+    }
+
     /// Writes an element of `Records` in Lambda's event.
-    pub fn write_event(&self, out: &mut Vec<u8>, stream: &Stream) {
+    pub fn write_event(&self, out: &mut Vec<u8>, stream: &Stream, number: &str) {
         let mut record = Object::open(out);
         // One handler can receive the records of several regions, whose sequence numbers may be equal.
-        self.write_stream_members(&mut record, stream, self.region);
+        self.write_stream_members(&mut record, stream, (self.region, Some(number)));
         record.text(
             "eventSourceARN",
             &stream_arn(self.region, &stream.table.name, &stream.record.label()),
@@ -69,7 +79,11 @@ impl Record<'_> {
         precision: Option<Precision>,
     ) {
         let StreamChange { position, commit_ms, cause, .. } = *self.change;
-        let id = format!("{}:{}:{}:{position}", self.region, table.id, self.partition);
+        let mut id = format!("{}:{}:{}:{position}", self.region, table.id, self.partition);
+        if table.succeeded_ms.is_some() {
+            // A rebuilt region uses the same partition ids and positions again.
+            id = format!("{id}:{}", table.created_ms);
+        }
         let mut record = Object::open(out);
         record
             .text("awsRegion", self.region)
@@ -93,7 +107,12 @@ impl Record<'_> {
         record.close();
     }
 
-    fn write_stream_members(&self, record: &mut Object<'_>, stream: &Stream, id_scope: &str) {
+    fn write_stream_members(
+        &self,
+        record: &mut Object<'_>,
+        stream: &Stream,
+        (id_scope, event_number): (&str, Option<&str>),
+    ) {
         let StreamChange { position, commit_ms, .. } = *self.change;
         let number = stream.shard_at(self.partition, commit_ms).sequence_number(position);
         record.text("awsRegion", self.region);
@@ -101,7 +120,7 @@ impl Record<'_> {
         // DynamoDB also truncates it to seconds.
         inner.number("ApproximateCreationDateTime", commit_ms / 1000);
         let bytes = self.write_images(&mut inner, &stream.table, stream.record.view);
-        inner.text("SequenceNumber", &number).number("SizeBytes", bytes);
+        inner.text("SequenceNumber", event_number.unwrap_or(&number)).number("SizeBytes", bytes);
         inner.text("StreamViewType", view_name(stream.record.view));
         inner.close();
         let id = format!("{id_scope}{}:{}:{number}", stream.table.id.0, stream.record.on_ms);

@@ -43,8 +43,24 @@ impl Shard {
         format!("1{:020}{:015}", self.ordinal(position), self.partition.0 % PARTITIONS)
     }
 
-    /// The position that a sequence number of this shard names.
+    /// The sequence number of an event of a table that has succeeded another under its name. Positions begin again in such
+    /// a table, so the number begins with a time, and exceeds every number of a stream.
+    pub fn successor_number(self, time_ms: u64, position: Position) -> String {
+        format!(
+            "2{time_ms:014}{:014}{:07}",
+            position.0 % POSITIONS,
+            self.partition.0 % 10_u64.pow(7)
+        )
+    }
+
+    /// The position that a sequence number of this shard names, in either form.
     pub fn position_of(self, sequence_number: &str) -> Option<Position> {
+        if sequence_number.starts_with('2') {
+            let (time_ms, position) = (sequence_number.get(1..15)?, sequence_number.get(15..29)?);
+            let position = Position(position.parse().ok()?);
+            return (self.successor_number(time_ms.parse().ok()?, position) == sequence_number)
+                .then_some(position);
+        }
         let position = Position(sequence_number.get(1..21)?.parse::<u64>().ok()? % POSITIONS);
         (self.sequence_number(position) == sequence_number).then_some(position)
     }
@@ -191,6 +207,9 @@ mod tests {
                 let number = one.sequence_number(position);
                 assert_eq!((number.len(), one.position_of(&number)), (36, Some(position)));
                 assert_eq!(shard(8, one.period).position_of(&number), None);
+                let later = one.successor_number(1, position);
+                assert_eq!((later.len(), one.position_of(&later)), (36, Some(position)));
+                assert!(later > number && one.successor_number(2, Position(0)) > later);
                 assert_eq!(Shard { period: 2, ..one }.position_of(&number), None);
             }
         }

@@ -221,6 +221,11 @@ impl Importer {
         let partitions = partitions.ok_or_else(|| Stop::again("no node takes partitions"))?;
         let (id, at_ms) = (self.import.id, self.node.options.clock.now_ms());
         let make = Command::Import(ImportCommand::MakeTable { id, partitions, at_ms });
+        let make = self.node.as_successor(
+            &self.node.control.global_state(),
+            (&request.table_name, None),
+            make,
+        );
         match self.node.control.region(&make).await.map_err(Stop::again)? {
             Ok(Done::Table(_)) => Ok(()),
             Ok(other) => Err(Stop::again(format!("{other:?} instead of a table"))),

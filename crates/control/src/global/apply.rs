@@ -64,6 +64,8 @@ impl GlobalState {
             Command::RestoreRoute { name, region, route } => {
                 self.restore_route(name, region, *route)
             }
+            Command::Settings(command) => self.change_settings_copies(command),
+            Command::Deliveries(report) => self.record_deliveries(report),
             Command::BackupPlan(command) => self.change_plan(command),
             Command::Trigger { name, change } => self.change_trigger(name, change),
             Command::Refound { state } => self.refound(state),

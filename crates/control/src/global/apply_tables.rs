@@ -74,6 +74,8 @@ impl GlobalState {
             | Command::CompleteMove { .. }
             | Command::ShareReads { .. }
             | Command::RestoreRoute { .. }
+            | Command::Settings(_)
+            | Command::Deliveries(_)
             | Command::BackupPlan(_)
             | Command::Trigger { .. }
             | Command::Refound { .. }
@@ -141,6 +143,8 @@ impl GlobalState {
         }
         let is_understood = self.feature_level().allows(Feature::DeletedReplicaRemoval);
         let keeps_partial = self.has_takeovers();
+        let inherited =
+            self.tables.get(name).and_then(|it| self.inherited_settings(name, it.table, region));
         let table = self.tables.get_mut(name).filter(|it| !(is_understood && it.is_deleting()));
         let table = table.ok_or(Refusal::TableNotFound)?;
         if let Some(replica) = table.replicas.get(region) {
@@ -152,6 +156,7 @@ impl GlobalState {
         let replica = Replica { status: ReplicaStatus::Creating, since_ms: at_ms };
         table.replicas.insert(region.to_owned(), replica);
         table.former_replicas.remove(region);
+        inherited.into_iter().for_each(|it| it.restore_overrides(&mut table.definition, region));
         Ok(table.changed())
     }
 

@@ -258,6 +258,9 @@ pub enum Command {
         region: String,
         route: RetainedRoute,
     },
+    /// This and the next command require `Feature::Succession`.
+    Settings(super::SettingsCommand),
+    Deliveries(super::DeliveryReport),
 }
 
 stored::stored!(Command);

@@ -18,6 +18,7 @@ mod backup_plans;
 mod claims;
 mod command;
 mod completeness;
+mod deliveries;
 mod fencing;
 mod handover;
 mod lifecycle;
@@ -26,6 +27,7 @@ mod operation_tests;
 pub mod operations;
 mod refound;
 mod retirement;
+mod settings_copies;
 mod sharing;
 mod silence;
 mod status;
@@ -41,10 +43,12 @@ use crate::strong::Strong;
 pub use backup_plans::{PlanCommand, TableReport};
 pub use claims::Claim;
 pub use command::{Command, CommandResult, Done, Refusal};
+pub use deliveries::{Delivered, DeliveryKey, DeliveryReport};
 pub use fencing::Expected;
 pub use handover::{Completed, Completion, DrainStart, Handover};
 use operations::Operation;
 use refound::Predecessors;
+pub use settings_copies::SettingsCommand;
 pub use sharing::{ShareRequest, Shares};
 pub use silence::{AutoPolicy, Silence};
 pub use status::RegionStatus;
@@ -218,6 +222,10 @@ pub struct GlobalState {
     pub(crate) backup_plans: BTreeMap<String, Plan>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) triggers: BTreeMap<String, crate::shared::Shared<Trigger>>,
+    #[serde(default, skip_serializing_if = "stored::is_default")]
+    pub(crate) settings_copies: settings_copies::SettingsCopies,
+    #[serde(with = "stored::id_map", default, skip_serializing_if = "SharedMap::is_empty")]
+    pub(crate) deliveries: SharedMap<TableId, Vec<Delivered>>,
 }
 
 fn is_unused(identities: &Identities) -> bool {

@@ -21,7 +21,7 @@ fn cluster() -> Cluster {
         cluster.done(Command::AddReplica { name: name(), region: region.into(), at_ms: 1 });
         cluster.done(Command::ReplicaActive { name: name(), region: region.into(), at_ms: 1 });
     }
-    cluster.finalize(FeatureLevel::LATEST);
+    cluster.finalize(FeatureLevel(3));
     cluster
 }
 

@@ -72,7 +72,8 @@ impl GlobalState {
                 old.settings = settings;
             }
             (TriggerChange::Delete { id }, Some(old)) if old.id == id => {
-                drop(self.triggers.remove(name))
+                self.triggers.remove(name);
+                self.retain_deliveries(|delivered| delivered.trigger != Some(id));
             }
             _ => return Err(Refusal::StaleTrigger),
         }

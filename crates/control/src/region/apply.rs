@@ -130,6 +130,11 @@ impl RegionState {
             }
             Command::DropRestoring { table } => self.drop_restoring(*table),
             Command::SwapTables { first, second } => self.swap_tables(first, second),
+            Command::Succeed { command, settings } => self.succeed(command, settings.as_deref()),
+            Command::Swap(swap) => self.swap_with_consumers(swap),
+            Command::FinishBacklog { table, end_ms, trigger } => {
+                self.finish_backlog(*table, *end_ms, *trigger)
+            }
             Command::Export(command) => self.export(command),
             Command::Import(command) => self.import(command),
             Command::BulkPut(command) => self.change_bulk_put(command),
@@ -260,6 +265,7 @@ impl RegionState {
             is_closing: false,
             requested_split: None,
             retained: Default::default(),
+            succeeded_ms: None,
             sharing: Sharing { revision: new.global.map_or(0, |_| self.followed), request: None },
         };
         record.follow_stream(new.created_ms, self.shard_interval_ms);
@@ -404,6 +410,7 @@ impl RegionState {
         } else if table.replica_status(&own).is_some() {
             table.retained = Default::default();
         }
+        table.resume_recovery(&own);
         Ok(Done::Table(id))
     }
 
@@ -466,6 +473,7 @@ impl RegionState {
         if let Some(of) = of {
             self.index_gone(of, id);
         }
+        self.backlogs.remove(&id);
         Ok(Done::Table(id))
     }
 }

@@ -19,12 +19,14 @@ use std::sync::Arc;
 pub struct Catalog {
     state: Arc<RegionState>,
     has_policies: bool,
+    lacks_policies: bool,
 }
 
 impl Catalog {
     pub fn of(state: &Arc<RegionState>) -> Self {
         let has_policies = state.tables().values().any(|table| table.own.has_policies());
-        Catalog { state: Arc::clone(state), has_policies }
+        let lacks_policies = state.tables().values().any(|table| table.own.lacks_policy());
+        Catalog { state: Arc::clone(state), has_policies, lacks_policies }
     }
 
     /// The log index of the region group that it shows.
@@ -48,6 +50,11 @@ impl Catalog {
     /// Whether any table or stream has a resource policy.
     pub fn has_policies(&self) -> bool {
         self.has_policies
+    }
+
+    /// Whether any table lacks the policy of its predecessor.
+    pub fn lacks_policies(&self) -> bool {
+        self.lacks_policies
     }
 
     /// The table of that name, whatever its status.

@@ -13,6 +13,7 @@ use super::local_settings::LocalChange;
 use super::settings::TableSettings;
 use super::{Replicas, RestoreSource, Restored};
 use crate::node::{Intent, NodeAddresses};
+use crate::regional_settings::RegionalSettings;
 use crate::stored;
 use crate::table::{DefinitionError, GlobalSnapshot, TableDefinition, TableStatus};
 use crate::table_route::RetainedRoute;
@@ -319,6 +320,21 @@ pub enum Command {
         table: TableId,
         expected: RetainedRoute,
         route: RetainedRoute,
+    },
+    /// Applies a command that creates a table, and makes that the successor of an earlier one. This and the following
+    /// commands require `Feature::Succession`.
+    Succeed {
+        command: Box<Command>,
+        settings: Option<Box<RegionalSettings>>,
+    },
+    /// As `SwapTables`, and the consumers follow the names.
+    Swap(super::Swap),
+    /// A trigger, or else the Kinesis destination, has delivered the backlog that ends at `end_ms`.
+    FinishBacklog {
+        #[serde(with = "stored::id")]
+        table: TableId,
+        end_ms: u64,
+        trigger: Option<u64>,
     },
 }
 

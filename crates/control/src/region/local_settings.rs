@@ -1,4 +1,4 @@
-//! Settings that belong to one region's copy of a table and are never copied to another: tags, the
+//! Settings that belong to one region's copy of a table and never apply in another: tags, the
 //! resource policy, the switch of Contributor Insights, point-in-time recovery.
 //!
 //! # Invariants
@@ -12,10 +12,11 @@
 
 use super::RegionState;
 use super::command::{CommandResult, Done, Refusal};
+use crate::regional_settings::MissingSetting;
 use crate::table::TableStatus;
 use meridian_access::{Policy, PolicyError};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::OnceLock;
 
 /// Most tags of a table (AWS: service quotas).
@@ -113,6 +114,12 @@ pub struct LocalSettings {
     /// The latest Kinesis destination, also after it was disabled.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kinesis: Option<super::KinesisDestination>,
+    /// The recovery that an inheriting replica turns on once it is complete. Requires `Feature::Succession`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub deferred_recovery_days: Option<u32>,
+    /// What it has not inherited, until an operator supplies or waives it. Requires `Feature::Succession`.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub missing: BTreeSet<MissingSetting>,
 }
 
 crate::stored::stored!(LocalSettings);
@@ -142,6 +149,11 @@ impl LocalSettings {
             None => self.policy.as_ref(),
             Some(label) => self.stream_policies.get(label),
         }
+    }
+
+    /// Whether it has not inherited a policy, so that any request might be one that the policy denied.
+    pub fn lacks_policy(&self) -> bool {
+        self.missing.contains(&MissingSetting::Policy)
     }
 
     /// Whether the table, or one of its streams, has a policy.
@@ -201,6 +213,8 @@ pub enum LocalChange {
     },
     /// Turns point-in-time recovery on, or changes the days that it keeps; none turns it off.
     Recovery(Option<u32>),
+    /// Accepts that the missing settings are gone. Requires `Feature::Succession`.
+    Waive,
 }
 
 impl RegionState {
@@ -241,11 +255,13 @@ impl LocalSettings {
                     return Err(Refusal::TooManyTags);
                 }
                 self.tags.extend(tags.clone());
+                self.missing.remove(&MissingSetting::Tags);
             }
             LocalChange::Untag(keys) => self.tags.retain(|key, _| !keys.contains(key)),
             LocalChange::SetPolicy { text, expected } => {
                 self.expect(None, *expected)?;
                 self.policy = Some(self.revised(text, at_ms));
+                self.missing.remove(&MissingSetting::Policy);
             }
             LocalChange::DropPolicy(expected) => {
                 self.expect(None, *expected)?;
@@ -270,7 +286,10 @@ impl LocalSettings {
             LocalChange::Recovery(days) => {
                 let since_ms = self.recovery.map_or(at_ms, |on| on.since_ms);
                 self.recovery = days.map(|days| Recovery { days, since_ms });
+                self.deferred_recovery_days = None;
+                self.missing.remove(&MissingSetting::Recovery);
             }
+            LocalChange::Waive => self.missing.clear(),
         }
         Ok(())
     }

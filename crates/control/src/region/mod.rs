@@ -40,6 +40,7 @@ mod split_tests;
 mod splits;
 mod streams;
 mod strong;
+mod succession;
 mod swap;
 #[cfg(test)]
 mod swap_tests;
@@ -81,6 +82,7 @@ pub use settings::{IndexChange, OnDemandChange, Setting, TableSettings};
 pub use splits::{FINDINGS_KEPT_MS, Sealed, Split, SplitCommand, Stage};
 pub use streams::{Rollover, STREAM_KEPT_MS, StreamRecord};
 pub use strong::StrongCommand;
+pub use swap::{Backlog, Swap};
 pub use table_splits::{SplitParent, TableSplit, TableSplitChange};
 
 use crate::node::{Lifecycle, NodeAddresses, NodeState};
@@ -180,6 +182,10 @@ pub struct TableRecord {
     /// Empty while the table is replicated asynchronously. Requires `Feature::RetainedRoutes`.
     #[serde(default, skip_serializing_if = "RetainedRoute::is_empty")]
     pub retained: RetainedRoute,
+    /// The earliest time of its events, if triggers may have received those of another table of its name. Requires
+    /// `Feature::Succession`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub succeeded_ms: Option<u64>,
 }
 
 impl HasTableId for Shared<TableRecord> {
@@ -446,6 +452,9 @@ pub struct RegionState {
     /// The interval at which the shards of new streams roll over; none before `Command::RollShards`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) shard_interval_ms: Option<u64>,
+    /// By the table that has given up its name in a swap.
+    #[serde(with = "stored::id_map", default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) backlogs: BTreeMap<TableId, Backlog>,
 }
 
 stored::stored!(RegionState);

@@ -58,7 +58,12 @@ fn what_would_act_on_the_filling_begins_after_it() {
     let mut region = Region::with_nodes(3);
     let mut command = create("t", placed(2, &[1, 2, 3]));
     let (stream, ttl) = (Some(crate::table::StreamView::NewImage), Some("expires".to_owned()));
-    let later = LaterSettings { stream, ttl: ttl.clone(), recovery_days: Some(9) };
+    let later = LaterSettings {
+        inherits_from_replicas: false,
+        stream,
+        ttl: ttl.clone(),
+        recovery_days: Some(9),
+    };
     if let Command::CreateTable { restore, definition, .. } = &mut command {
         (definition.stream, definition.ttl) = (None, None);
         *restore = Some(Box::new(RestoreSource { later, ..restore_source() }));

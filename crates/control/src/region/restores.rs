@@ -83,7 +83,7 @@ impl AllSettings {
         definition.scaling.clear();
         let (stream, ttl) = (definition.stream.take(), definition.ttl.take());
         let recovery_days = own.recovery.map(|recovery| recovery.days);
-        let later = LaterSettings { stream, ttl, recovery_days };
+        let later = LaterSettings { stream, ttl, recovery_days, inherits_from_replicas: false };
         AllSettings { definition, own: own.changes(), later }
     }
 }
@@ -100,6 +100,9 @@ pub struct LaterSettings {
     /// How many days recovery keeps.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub recovery_days: Option<u32>,
+    /// Whether its future replicas get the settings of its source's. Requires `Feature::Succession`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub inherits_from_replicas: bool,
 }
 
 impl LaterSettings {

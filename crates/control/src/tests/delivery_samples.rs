@@ -17,7 +17,7 @@ fn a_trigger_matches_its_sample_and_repeated_commands_are_refused() {
     let source = TriggerSource { table: "t".into(), region: None, since_ms: 5 };
     let create = command(TriggerChange::Create(source, TriggerSettings::default()));
     assert_eq!(cluster.refused(create.clone()), global::Refusal::NotFinalized);
-    cluster.finalize(FeatureLevel::LATEST);
+    cluster.finalize(FeatureLevel(3));
     let id = cluster.state.revision() + 1;
     let settings = TriggerSettings { retries_max: Some(2), ..Default::default() };
     let commands = [

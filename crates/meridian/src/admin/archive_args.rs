@@ -200,6 +200,13 @@ pub enum TableCommand {
     },
     /// List the tables that have a write region or a read share.
     Routes,
+    /// Accept that a rebuilt replica lacks settings of its predecessor.
+    ///
+    /// A replica that lacks its resource policy serves nothing until it gets one or this command is run.
+    Waive {
+        /// Name of the table.
+        table: String,
+    },
     /// Let a partial replica serve after the last complete one was lost.
     ///
     /// The items that its backfill had not copied are missing afterwards.

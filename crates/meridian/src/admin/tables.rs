@@ -4,7 +4,7 @@ use super::archive_args::TableCommand;
 use super::ask::Cluster;
 use meridian_admin::types::{
     DropRequest, MoveRequest, PromoteRequest, ReadShare, RegionsQuery, SetRpoRequest,
-    ShareReadsRequest, SwapRequest, Tables,
+    ShareReadsRequest, SwapRequest, Tables, WaiveRequest,
 };
 use meridian_admin::{Body, calls};
 use meridian_control::rpo_limit::RpoLimit;
@@ -40,6 +40,10 @@ pub(super) async fn run(cluster: &Cluster, command: &TableCommand) -> anyhow::Re
         TableCommand::Promote { table } => {
             let call = calls::promote_table(&PromoteRequest { table: table.clone() });
             cluster.change_where_known(&call.verbatim()).await
+        }
+        TableCommand::Waive { table } => {
+            let call = calls::waive_settings(&WaiveRequest { table: table.clone() });
+            cluster.only()?.change(&call.verbatim(), None).await
         }
         TableCommand::Routes => Ok(
             json!({"table_routes": cluster.regions(&RegionsQuery::default()).await?.table_routes}),

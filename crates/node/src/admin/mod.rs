@@ -172,6 +172,7 @@ impl AdminBackend for Node {
             AdminCall::TablePromote(request) => {
                 table_findings::promote(self, request).await?.to_json()
             }
+            AdminCall::TableWaive(request) => table_findings::waive(self, request).await?.to_json(),
             AdminCall::ClusterInit { nodes } => self.cluster_init(nodes).await?.to_json(),
             AdminCall::FinalizeUpgrade => self.finalize_upgrade().await?.to_json(),
             AdminCall::RegionFail { region, override_epoch, without_majority, force } => {

@@ -11,6 +11,7 @@
 
 use crate::admin::operations::operation_id;
 use crate::admin::region_removal::tables_changed;
+use crate::admin::table_findings::rebuild_warnings;
 use crate::membership::bootstrap::{self, Heard};
 use crate::node::Node;
 use futures_util::future::join_all;
@@ -140,12 +141,16 @@ impl Node {
             return Err(error);
         }
         let used_node_ids = waiting_ids(removed.into_iter());
+        let tables = former.map(|removal| Vec::from_iter(removal.tables));
+        let mut warnings: Vec<_> = used_node_ids.iter().map(used_id_warning).collect();
+        let (after, had) = (self.control.global_state(), tables.as_deref().unwrap_or_default());
+        warnings.extend(rebuild_warnings(&global, &after, region, had));
         Ok(RegionAdded {
             region: region.to_owned(),
             state: RegionState::Active,
             nodes: self.control.global_state().nodes_of(region).map(|(id, _)| id.0).collect(),
-            tables: former.map(|removal| Vec::from_iter(removal.tables)),
-            warnings: used_node_ids.iter().map(used_id_warning).collect(),
+            tables,
+            warnings,
             used_node_ids,
             operation: (fills && global.is_fenced())
                 .then(|| operation_id(region, &Work::Add(work))),

@@ -348,7 +348,10 @@ impl Node {
                 [] => LocalSettings::default(),
                 own => LocalSettings::decode(own).map_err(unavailable)?,
             };
-            let AllSettings { definition, mut own, later } = AllSettings::of(&definition, &own);
+            let AllSettings { definition, mut own, mut later } = AllSettings::of(&definition, &own);
+            let global = self.control.global_state();
+            later.inherits_from_replicas = global.has_succession()
+                && global.cluster().is_some_and(|it| it.id == found.owner.cluster);
             self.downgrade_policy(to, &mut own)?;
             (definition, own, later)
         } else {
@@ -473,8 +476,8 @@ impl Node {
         if global.tables().contains_key(first) || global.tables().contains_key(second) {
             return Err(replicated());
         }
-        let (one, other) = (first.to_owned(), second.to_owned());
-        let done = self.control.region(&Command::SwapTables { first: one, second: other }).await;
+        let swap = crate::delivery::swap::prepare(self, first, second).await?;
+        let done = self.control.region(&swap).await;
         let why = |refusal: Refusal| match refusal {
             Refusal::TableNotFound => AdminError::TableNotFound(format!(
                 "there is no table {first}, or no table {second}"

@@ -2,28 +2,102 @@
 
 use crate::node::Node;
 use meridian_admin::backend::AdminError;
-use meridian_admin::types::{PromoteRequest, Promoted, TableFinding, TableFindingKind};
+use meridian_admin::types::{
+    PromoteRequest, Promoted, TableFinding, TableFindingKind, WaiveRequest, Waived,
+};
 use meridian_control::feature_level::Feature;
 use meridian_control::global::{Command, Expected, GlobalState};
-use meridian_control::region::RegionState;
+use meridian_control::region::{self, LocalChange, RegionState};
+use meridian_control::regional_settings::MissingSetting;
 use meridian_control::table::ReplicaStatus;
-use meridian_replica::errors::refused;
+use meridian_replica::errors::{refused, unavailable};
+use std::collections::BTreeMap;
+
+fn names(settings: impl IntoIterator<Item = MissingSetting>) -> Vec<String> {
+    settings.into_iter().map(|setting| setting.name().to_owned()).collect()
+}
 
 pub(super) fn list(global: &GlobalState, state: &RegionState) -> Vec<TableFinding> {
-    let partial = global.tables().iter().flat_map(|(name, table)| {
-        global.stranded_backfills(table).into_iter().map(|region| TableFinding {
-            region: region.clone(),
-            table: name.clone(),
-            kind: TableFindingKind::PartialReplica,
+    let mut findings = Vec::new();
+    let mut add = |region: &str, table: &str, kind, settings| {
+        findings.push(TableFinding {
+            region: region.to_owned(),
+            table: table.to_owned(),
+            kind,
+            settings,
+        });
+    };
+    for (name, table) in global.tables() {
+        for region in global.stranded_backfills(table) {
+            add(region, name, TableFindingKind::PartialReplica, Vec::new());
+        }
+    }
+    for (name, table) in state.tables() {
+        if table.retained.rpo_limit.is_some() {
+            add(state.name(), name, TableFindingKind::SuspendedRpoLimit, Vec::new());
+        }
+        if !table.own.missing.is_empty() {
+            let kind = match table.own.lacks_policy() {
+                true => TableFindingKind::MissingPolicy,
+                false => TableFindingKind::MissingSettings,
+            };
+            add(state.name(), name, kind, names(table.own.missing.iter().copied()));
+        }
+        let uncopied = global.uncopied_settings(table, state.name());
+        if !uncopied.is_empty() {
+            add(state.name(), name, TableFindingKind::UncopiedSettings, names(uncopied));
+        }
+    }
+    findings
+}
+
+/// What the rebuild of a region does not carry over. `before` precedes the removal of its previous incarnation.
+pub(super) fn rebuild_warnings(
+    before: &GlobalState,
+    after: &GlobalState,
+    region: &str,
+    tables: &[String],
+) -> Vec<String> {
+    let mut by_settings: BTreeMap<_, Vec<&str>> = BTreeMap::new();
+    for (table, missing) in after.missing_after_rebuild(region, tables) {
+        by_settings.entry(missing).or_default().push(table);
+    }
+    let missing = by_settings.into_iter().map(|(missing, tables)| {
+        format!(
+            "the replicas of {} in {region} do not inherit: {}. Set them again there",
+            tables.join(", "),
+            names(missing).join("; ")
+        )
+    });
+    let shares = before.tables_of(region).filter_map(|(name, table, _)| {
+        let share = table.read_share.as_ref()?;
+        after.tables().get(name).is_none_or(|it| it.read_share.is_none()).then(|| {
+            format!(
+                "table {name} has lost its read share; afterwards, run `table share-reads {name} --to {} --percent {}`",
+                share.region, share.percent
+            )
         })
     });
-    let suspended = state.tables().values().filter(|table| table.retained.rpo_limit.is_some());
-    let suspended = suspended.map(|table| TableFinding {
-        region: state.name().to_owned(),
-        table: table.name.clone(),
-        kind: TableFindingKind::SuspendedRpoLimit,
-    });
-    partial.chain(suspended).collect()
+    missing.chain(shares).collect()
+}
+
+pub(super) async fn waive(
+    node: &Node,
+    WaiveRequest { table }: WaiveRequest,
+) -> Result<Waived, AdminError> {
+    let state = node
+        .region_as_of_now()
+        .await
+        .ok_or_else(|| unavailable("the region group has no quorum"))?;
+    let record = state.tables().get(&table).ok_or_else(|| AdminError::no_table(&table))?;
+    let settings = names(record.own.missing.iter().copied());
+    if !settings.is_empty() {
+        let (name, at_ms) = (table.clone(), node.options.clock.now_ms());
+        let waive = region::Command::ChangeOwn { name, change: LocalChange::Waive, at_ms };
+        refused(node.control.region(&waive.only_for(record)).await)?;
+        tracing::warn!(table, ?settings, "missing settings were waived");
+    }
+    Ok(Waived { region: node.options.region.clone(), table, settings })
 }
 
 /// Promotes all partial replicas together, so that they exchange the items that they have.

@@ -8,6 +8,7 @@
 //!
 //! Tested by `cluster_tests/delivery`.
 
+use super::backfill::Backfill;
 use super::destination::CallError;
 use super::filter::Pattern;
 use super::subscription::Subscription;
@@ -15,7 +16,7 @@ use meridian_api::streams::records::{Record, digest};
 use meridian_api::streams::{Stream, StreamChange};
 use meridian_base::limits::is_long_work;
 use meridian_base::{Cause, PartitionId, Position};
-use meridian_control::region::{RegionState, TableRecord};
+use meridian_control::region::{Backlog, RegionState, TableRecord};
 use meridian_partition::ChangeRecord;
 use meridian_raft::rt;
 use meridian_replica::context::NodeContext;
@@ -36,6 +37,8 @@ pub(super) struct Entry {
     pub commit_ms: u64,
     /// None for Kinesis.
     pub stream: Option<Stream>,
+    /// Its sequence number; empty for Kinesis.
+    pub number: String,
     /// An element of the request's `Records`; none if the record is too large to be sent.
     pub json: Option<Vec<u8>>,
 }
@@ -107,8 +110,15 @@ impl Batch {
                     &*node.region_as_of_now().await.ok_or("the region group has no leader")?,
                 )?;
             }
+            let backfill = Backfill::of(node, &table, subscription)?;
+            if let Some(Backlog { name, succeeded_ms, .. }) = subscription.backlog.clone() {
+                table = Arc::new(TableRecord { name, succeeded_ms, ..TableRecord::clone(&table) });
+            } else if table.name != subscription.table {
+                return Err("the table has been swapped".to_owned());
+            }
             let (region, partition) = (&node.options.region, hosted.spec.partition);
-            let encoder = Encoder { region, partition, table, subscription, filters: &filters };
+            let encoder =
+                Encoder { region, partition, table, subscription, backfill, filters: &filters };
             let bytes =
                 records.iter().flat_map(|it| it.old.iter().chain(&it.new)).map(|it| it.len()).sum();
             let mut extend = || batch.extend(&encoder, &records);
@@ -154,6 +164,7 @@ struct Encoder<'a> {
     partition: PartitionId,
     table: Arc<TableRecord>,
     subscription: &'a Subscription,
+    backfill: Option<Backfill>,
     filters: &'a [Pattern],
 }
 
@@ -161,12 +172,20 @@ impl Encoder<'_> {
     /// Returns `None` for a change that the subscription skips.
     fn encode(&self, stored: &ChangeRecord) -> Result<Option<Entry>, String> {
         let ChangeRecord { position, commit_ms, cause, .. } = *stored;
-        if commit_ms < self.subscription.since_ms
-            || self.subscription.skips_replicated && cause == Cause::Replicated
-        {
+        let is_missed = self.backfill.as_ref().and_then(|backfill| backfill.is_missed(stored));
+        let is_wanted =
+            is_missed.unwrap_or(!self.subscription.skips_replicated || cause != Cause::Replicated);
+        if commit_ms < self.subscription.since_ms || !is_wanted {
             return Ok(None);
         }
-        let change = StreamChange::decode(stored).ok_or("a change record is damaged")?;
+        let mut change = StreamChange::decode(stored).ok_or("a change record is damaged")?;
+        if is_missed.is_some() && change.old.is_none() && change.new.is_none() {
+            // The item was deleted before this replica could receive it, so only its key is known.
+            let schema = &self.table.definition.key;
+            change.old = Some(
+                schema.decode_key(&stored.key).map_err(|error| error.to_string())?.to_item(schema),
+            );
+        }
         if change.old == change.new {
             return Ok(None);
         }
@@ -178,17 +197,24 @@ impl Encoder<'_> {
             record.write_kinesis(&mut json, &self.table, kinesis.precision);
             let json =
                 (json.len() <= KINESIS_RECORD_BYTES_MAX).then(|| kinesis_entry(&stored.key, &json));
-            return Ok(Some(Entry { position, commit_ms, stream: None, json }));
+            return Ok(Some(Entry {
+                position,
+                commit_ms,
+                stream: None,
+                number: String::new(),
+                json,
+            }));
         }
         let Some(stream) = stream_of(&self.table, stored) else { return Ok(None) };
-        record.write_event(&mut json, &stream);
+        let number = record.event_number(&stream);
+        record.write_event(&mut json, &stream, &number);
         if !self.filters.is_empty() {
             let event = serde_json::from_slice(&json).map_err(|error| error.to_string())?;
             if !self.filters.iter().any(|pattern| pattern.matches(&event)) {
                 return Ok(None);
             }
         }
-        Ok(Some(Entry { position, commit_ms, stream: Some(stream), json: Some(json) }))
+        Ok(Some(Entry { position, commit_ms, stream: Some(stream), number, json: Some(json) }))
     }
 }
 

@@ -39,16 +39,6 @@ impl Event<'_> {
         out
     }
 
-    fn sequence_number(&self, entry: &Entry) -> Option<String> {
-        Some(
-            entry
-                .stream
-                .as_ref()?
-                .shard_at(self.partition, entry.commit_ms)
-                .sequence_number(entry.position),
-        )
-    }
-
     pub async fn invoke(&self, destination: &Destination) -> Result<(), Undelivered> {
         let response = destination.endpoint.call(None, self.body().into()).await?;
         if !self.subscription.settings.reports_item_failures {
@@ -56,9 +46,7 @@ impl Event<'_> {
         }
         // Sequence numbers have a fixed width.
         check_response(&response, |number| {
-            self.entries
-                .binary_search_by(|it| self.sequence_number(it).as_deref().cmp(&Some(number)))
-                .ok()
+            self.entries.binary_search_by(|it| it.number.as_str().cmp(number)).ok()
         })
     }
 
@@ -86,8 +74,8 @@ impl Event<'_> {
             },
             "DDBStreamBatchInfo": {
                 "shardId": stream.shard_id(stream.shard_at(self.partition, first.commit_ms)),
-                "startSequenceNumber": self.sequence_number(first),
-                "endSequenceNumber": self.sequence_number(last),
+                "startSequenceNumber": first.number,
+                "endSequenceNumber": last.number,
                 "approximateArrivalOfFirstRecord": time(first.commit_ms),
                 "approximateArrivalOfLastRecord": time(last.commit_ms),
                 "batchSize": self.entries.len(),

@@ -9,14 +9,17 @@
 //!
 //! Tested by `cluster_tests/delivery`, and by the simulation's property `triggers`.
 
+mod backfill;
 mod batch;
 pub mod destination;
 mod filter;
 pub mod kinesis;
 mod lambda;
 pub mod progress;
+pub mod reporter;
 mod retries;
 pub mod subscription;
 pub mod supervisor;
+pub mod swap;
 pub mod triggers;
 mod worker;

@@ -6,14 +6,14 @@
 //!
 //! Tested by `cluster_tests/delivery`.
 
-use super::subscription::{Subscription, TASK};
+use super::subscription::{KINESIS, Subscription, TASK};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use meridian_admin::types::{TriggerProgress, TriggerState};
-use meridian_base::{NodeId, Position, boxed};
+use meridian_base::{NodeId, boxed};
 use meridian_control::global::GlobalState;
 use meridian_control::region::RegionState;
-use meridian_partition::{Consumer, Marks, PartitionSpec, ReadLimits};
+use meridian_partition::{Marks, PartitionSpec};
 use meridian_raft::rt;
 use meridian_replica::context::NodeContext;
 use meridian_replica::messages::control::{
@@ -61,19 +61,16 @@ fn of_open(node: &NodeContext, hosted: &HostedPartition) -> Vec<DeliveryProgress
     let (global, state) = (node.control.global_state(), node.control.region_state());
     let ((header, marks), now_ms) = (hosted.replica.state(), node.options.clock.now_ms());
     let row = |subscription: &Subscription| {
-        let (row, end) = (stored(subscription, &hosted.spec, &marks), header.position);
-        let after = Position(row.position).max(*marks.cursors.get(&Consumer::Stream)?);
-        let after = hosted.last_change_before(after, end, subscription.since_ms).ok()?;
-        let next =
-            hosted.local_changes(after, ReadLimits { records: 1, bytes: 0 }).ok()?.records.pop();
+        let row = stored(subscription, &hosted.spec, &marks);
+        let (backlog, oldest_ms) = subscription.undelivered(hosted, &marks, header.position)?;
         let task =
             hosted.tasks.all().into_iter().find(|it| it.name == TASK && it.about == row.name);
         let error = task.and_then(|task| match task.state {
             TaskState::Fails { why, times, .. } if times >= FAILURES_MIN => Some(why),
             _ => None,
         });
-        let lag_ms = next.map_or(0, |it| now_ms.saturating_sub(it.commit_ms));
-        Some(DeliveryProgress { backlog: end.0.saturating_sub(after.0), lag_ms, error, ..row })
+        let lag_ms = oldest_ms.map_or(0, |ms| now_ms.saturating_sub(ms));
+        Some(DeliveryProgress { backlog, lag_ms, error, ..row })
     };
     Subscription::of_partition(&global, &state, &hosted.spec, &marks)
         .iter()
@@ -97,8 +94,9 @@ async fn ask(node: &NodeContext, other: NodeId) -> Vec<DeliveryProgress> {
 pub async fn of_region(node: &NodeContext) -> Vec<TriggerProgress> {
     let (global, state) = (node.control.global_state(), node.control.region_state());
     let subscriptions = Subscription::of_region(&global, &state);
+    let now_ms = node.options.clock.now_ms();
     if subscriptions.is_empty() {
-        return of_removed_regions(&global).collect();
+        return with_losses(&global, &state, of_removed_regions(&global).collect(), now_ms);
     }
     let members = state.nodes().iter().filter(|(_, it)| !it.state.is_removed());
     let mut rows = join_all(members.map(|(id, _)| ask(node, *id))).await.concat();
@@ -107,7 +105,6 @@ pub async fn of_region(node: &NodeContext) -> Vec<TriggerProgress> {
     for row in &rows {
         newest.entry((&row.table, &row.name)).or_default().insert(row.partition, row);
     }
-    let now_ms = node.options.clock.now_ms();
     let summary = |it: &Subscription| {
         let parts = || newest.get(&(&it.table, &it.name)).into_iter().flat_map(BTreeMap::values);
         let error = parts().find_map(|part| part.error.clone());
@@ -124,7 +121,41 @@ pub async fn of_region(node: &NodeContext) -> Vec<TriggerProgress> {
             error,
         })
     };
-    subscriptions.iter().filter_map(summary).chain(of_removed_regions(&global)).collect()
+    let rows = subscriptions.iter().filter_map(summary).chain(of_removed_regions(&global));
+    with_losses(&global, &state, rows.collect(), now_ms)
+}
+
+/// Counts the backlogs that were lost with a replica of this region, or with a removed region, as discarded.
+fn with_losses(
+    global: &GlobalState,
+    state: &RegionState,
+    mut rows: Vec<TriggerProgress>,
+    now_ms: u64,
+) -> Vec<TriggerProgress> {
+    let is_reported =
+        |region: &str| region == state.name() || global.nodes_of(region).next().is_none();
+    for (_, it) in global.deliveries().filter(|(_, it)| it.lost > 0 && is_reported(&it.region)) {
+        let trigger = global.triggers().iter().find(|(_, trigger)| Some(trigger.id) == it.trigger);
+        let new = TriggerProgress {
+            region: it.region.clone(),
+            table: it.table_name.clone(),
+            trigger: trigger.map_or(KINESIS, |(name, _)| name).to_owned(),
+            state: TriggerState::NoTable,
+            ..TriggerProgress::default()
+        };
+        let is_same = |row: &TriggerProgress| {
+            (&row.region, &row.table, &row.trigger) == (&new.region, &new.table, &new.trigger)
+        };
+        let age_s = now_ms.saturating_sub(it.lost_ms) / 1000;
+        if age_s < TriggerProgress::DISCARD_AGE_S_MAX && !rows.iter().any(is_same) {
+            rows.push(new.clone());
+        }
+        if let Some(row) = rows.iter_mut().find(|row| is_same(row)) {
+            row.discarded += it.lost;
+            row.last_discard_age_s = Some(row.last_discard_age_s.unwrap_or(age_s).min(age_s));
+        }
+    }
+    rows
 }
 
 /// Every region reports these, because none delivers them.

@@ -58,7 +58,9 @@ impl LeaderTask for DeliverySupervisor {
         let (global, state, marks) =
             (control.global_state(), control.region_state(), self.hosted.replica.marks());
         self.adjust_workers(Subscription::of_partition(&global, &state, &self.hosted.spec, &marks));
-        let kinesis = state.table_by_id(self.hosted.spec.table).and_then(|it| it.live_kinesis());
+        let table = self.hosted.spec.table;
+        let kinesis = state.table_by_id(table).and_then(|it| it.live_kinesis());
+        let kinesis = [kinesis, state.backlogs().get(&table).and_then(|it| it.kinesis.as_ref())];
         for key in marks.checkpoints.keys().filter(|it| it.region == self.hosted.spec.region.number)
         {
             // Absence proves a deletion only in a state that has passed the creation.
@@ -67,7 +69,7 @@ impl LeaderTask for DeliverySupervisor {
                     global.revision() > id && global.triggers().values().all(|it| it.id != id)
                 }
                 Subscriber::Kinesis(id) => {
-                    state.applied().0 > id && kinesis.is_none_or(|it| it.id != id)
+                    state.applied().0 > id && kinesis.iter().flatten().all(|it| it.id != id)
                 }
             };
             if is_deleted || !marks.cursors.contains_key(&Consumer::Stream) {

@@ -164,14 +164,23 @@ impl Worker {
             return Ok(Resume::After(POLL_INTERVAL));
         }
         self.checkpoint.has_passed_ancestors = true;
-        if self.checkpoint.position >= header.position {
+        let end =
+            self.subscription.end_in(&self.hosted, self.checkpoint.position, header.position)?;
+        if self.checkpoint.position >= end {
             self.recover();
-            return Ok(Resume::AtNextChange);
+            // What follows a backlog belongs to another name.
+            return Ok(if end < header.position {
+                Resume::After(BACKOFF_MAX)
+            } else {
+                Resume::AtNextChange
+            });
         }
-        if self.subscription.settings.is_paused {
+        if self.subscription.settings.is_paused || self.subscription.is_waiting {
             return Ok(Resume::After(BACKOFF_MAX));
         }
-        let may_wait = marks.seal.is_none() && self.retries.end().is_none();
+        let may_wait = marks.seal.is_none()
+            && self.retries.end().is_none()
+            && self.subscription.backlog.is_none();
         match self
             .window
             .as_ref()
@@ -201,6 +210,10 @@ impl Worker {
         let birth = marks.birth.filter(|_| !rt::is_planted(rt::Planted::EarlyTriggerHandover));
         let Some(birth) = birth else { return true };
         let (key, end) = (self.subscription.key, Position(birth.position.0.saturating_sub(1)));
+        // The parent of a partition that was born after the end of a backlog stops before its own end.
+        if self.subscription.backlog.as_ref().is_some_and(|it| birth.commit_ms > it.end_ms) {
+            return false;
+        }
         let is_delivered = |parent: &Marks| {
             !parent.cursors.contains_key(&Consumer::Stream)
                 || parent.checkpoints.get(&key).is_some_and(|it| it.has_reached(end))
@@ -219,8 +232,9 @@ impl Worker {
         if self.updates.has_changed().unwrap_or(false) {
             return Ok(Resume::Now);
         }
-        let range =
+        let (after, end) =
             (self.checkpoint.position, self.retries.end().unwrap_or(self.hosted.replica.end()));
+        let range = (after, subscription.end_in(&self.hosted, after, end)?);
         let batch =
             Batch::read(&delivery.node, &self.hosted, &subscription, range, self.records_max)
                 .await?;

@@ -78,6 +78,9 @@ pub fn start(node: &Arc<Node>) {
     node.spawn_restartable("kinesis destinations", &node.delivery, |delivery, _| {
         crate::delivery::kinesis::complete_transitions(delivery)
     });
+    node.spawn_restartable("delivery reports", &node.replication, |node, _| {
+        crate::delivery::reporter::run(node)
+    });
     // Backup.
     node.spawn_restartable("backup cleanup", archive, cleaner::run);
     node.spawn_restartable("bundle cleanup", archive, meridian_backup::bundles::sweeper::run);

@@ -221,6 +221,7 @@ impl Node {
         let uses_leases =
             move || is_enabled && levels.borrow().feature_level().allows(Feature::ReadLeases);
         let context = Arc::new(NodeContext {
+            has_archive: archive.is_some(),
             liveness_round: Default::default(),
             request_rates: Default::default(),
             performance: Arc::default(),

@@ -59,6 +59,7 @@ const RESEND_LIMIT: u8 = 24;
 const GENERATIONS: u8 = 25;
 const CHECKPOINT: u8 = 26;
 const JOB_FENCE: u8 = 27;
+const KEEP_TOMBSTONES: u8 = 28;
 
 /// The flags of an item mutation. Old commands never set `NO_TOMBSTONE`.
 const HAS_ORIGIN: u8 = 1;
@@ -305,6 +306,7 @@ impl Note {
                 out.push(JOB_FENCE);
                 fence.encode(out);
             }
+            Note::KeepTombstones(keeps) => out.extend([KEEP_TOMBSTONES, u8::from(*keeps)]),
             Note::ResendLimit(limit) => {
                 out.push(RESEND_LIMIT);
                 limit.encode(out);
@@ -349,6 +351,7 @@ impl Note {
             GENERATIONS => Note::Generations(crate::generations::Generations::decode(reader)?),
             CHECKPOINT => Note::Checkpoint(crate::checkpoint::CheckpointEntry::decode(reader)?),
             JOB_FENCE => Note::JobFence(meridian_base::JobToken::decode(reader)?),
+            KEEP_TOMBSTONES => Note::KeepTombstones(reader.u8()? != 0),
             RESEND_LIMIT => Note::ResendLimit(Received::decode(reader)?),
             FORGET_REGION => Note::ForgetRegion {
                 region: u16::try_from(reader.var()?).map_err(|_| DecodeError::Unknown("region"))?,

@@ -170,6 +170,8 @@ pub enum Note {
     Checkpoint(crate::checkpoint::CheckpointEntry),
     /// Requires feature level 4.
     JobFence(meridian_base::JobToken),
+    /// Requires feature level 4.
+    KeepTombstones(bool),
 }
 
 /// An item's new state.

@@ -66,6 +66,11 @@ impl Evaluator {
         (stored < Some(&fence.number)).then(|| self.note(Note::JobFence(fence)))
     }
 
+    /// Sets [`crate::Marks::keeps_tombstones`]. Returns `None` if that changes nothing.
+    pub fn keep_tombstones(&mut self, keeps: bool) -> Option<Sequence> {
+        (self.marks.keeps_tombstones != keeps).then(|| self.note(Note::KeepTombstones(keeps)))
+    }
+
     /// Records the generations of the table's replicas. Returns `None` unless they are newer.
     pub fn advance_generations(&mut self, next: Generations) -> Option<Sequence> {
         (self.marks.generations.revision < next.revision)

@@ -48,7 +48,7 @@ impl Evaluator {
             return Ok((Some(state), None));
         }
         // A single-region table has no tombstones, so an insert need not check for one.
-        Ok((if self.marks.is_global() { self.tombstone(key)? } else { None }, None))
+        Ok((if self.marks.remembers_deletes() { self.tombstone(key)? } else { None }, None))
     }
 
     /// Like `current`, with the tombstone whether or not the table is known to be global here.
@@ -57,7 +57,7 @@ impl Evaluator {
         key: &[u8],
     ) -> Result<(Option<ItemState>, Option<Sequence>), PartitionError> {
         let (state, after) = self.current(key)?;
-        if state.is_some() || self.marks.is_global() || self.ceiling.is_below(key) {
+        if state.is_some() || self.marks.remembers_deletes() || self.ceiling.is_below(key) {
             return Ok((state, after));
         }
         Ok((self.tombstone(key)?, after))

@@ -111,6 +111,7 @@ fn marks() -> Marks {
         resend_limits: BTreeMap::new(),
         checkpoints: Default::default(),
         job_fences: Default::default(),
+        keeps_tombstones: false,
         generations: Default::default(),
     }
 }
@@ -149,6 +150,7 @@ fn marks_with_checkpoints_match_their_sample() {
 fn marks_with_job_fences_match_their_sample() {
     let mut marks = Marks::decode(include_bytes!("../../samples/marks.v6.bin")).unwrap();
     marks.job_fences = [(RegionId::new(2), 300)].into();
+    marks.keeps_tombstones = true;
     std::fs::write("samples/marks.v7.bin", marks.encode()).unwrap();
     let sample = include_bytes!("../../samples/marks.v7.bin");
     assert_eq!(marks.encode(), sample);

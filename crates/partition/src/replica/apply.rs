@@ -307,7 +307,7 @@ impl Staged {
             incarnation: self.header.incarnation,
             position,
         });
-        let remembers = self.marks.is_global() || item.cause == Cause::Replicated;
+        let remembers = self.marks.remembers_deletes() || item.cause == Cause::Replicated;
         let (at, tombstone_key) =
             (layout::item_key(spec.table, &item.key), layout::tombstone_key(spec.table, &item.key));
         match &item.image {
@@ -454,6 +454,7 @@ impl Staged {
             | Note::Generations(_)
             | Note::Checkpoint(_)
             | Note::JobFence(_)
+            | Note::KeepTombstones(_)
             | Note::ForgetRegion { .. }
             | Note::Freeze { .. }
             | Note::Indexed { .. }

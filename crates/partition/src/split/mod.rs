@@ -70,6 +70,7 @@ pub(crate) fn inherit(
         fed: marks.fed.clone(),
         generations: marks.generations.clone(),
         job_fences: marks.job_fences.clone(),
+        keeps_tombstones: marks.keeps_tombstones,
         birth: Some(birth),
         ..Marks::default()
     };

@@ -13,6 +13,7 @@ use meridian_control::region::{
     Command, CommandResult, Done, IndexRecord, LastBackup, LocalChange, PartitionPlacement,
     Refusal, RestoreSource, TableRecord,
 };
+use meridian_control::regional_settings::MissingSetting;
 use meridian_control::table::{GlobalSnapshot, TableDefinition};
 use meridian_model::KeyRange;
 use meridian_raft::rt;
@@ -75,8 +76,10 @@ impl NodeContext {
                 created_ms: self.options.clock.now_ms(),
             };
             let command = match &source_state {
-                Some(state) => command.derived_from(state),
-                None => command,
+                Some(state) => {
+                    self.as_successor(state, (name, forced), command).derived_from(state)
+                }
+                None => self.as_successor(&self.control.global_state(), (name, None), command),
             };
             match self.control.region(&command).await.map_err(control_error)? {
                 Err(Refusal::StalePlacement) => {}
@@ -84,6 +87,27 @@ impl NodeContext {
             }
         }
         Err(ChangeError::Backend(BackendError::Unavailable { maybe_applied: false }))
+    }
+
+    /// The form of a command that creates a table, or the replica of one with this id, if that has a predecessor.
+    pub fn as_successor(
+        &self,
+        global: &GlobalState,
+        (name, id): (&str, Option<TableId>),
+        command: Command,
+    ) -> Command {
+        let mut settings =
+            id.and_then(|id| global.inherited_settings(name, id, &self.options.region));
+        if let Some(settings) = &mut settings
+            && settings.recovery_days.take_if(|_| !self.has_archive).is_some()
+        {
+            settings.missing.insert(MissingSetting::Recovery);
+        }
+        let is_watched = global.triggers().values().any(|trigger| trigger.source.table == name);
+        if !global.has_succession() || settings.is_none() && !is_watched {
+            return command;
+        }
+        Command::Succeed { command: Box::new(command), settings: settings.map(Box::new) }
     }
 
     /// How many partitions a new table has, however little data it starts with.

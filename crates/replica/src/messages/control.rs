@@ -49,6 +49,8 @@ pub enum ControlRequest {
     ObserveShared,
     /// Report the progress of triggers and Kinesis destinations. Requires `Feature::Delivery`.
     Deliveries,
+    /// Requests the marks of the partitions that the receiver leads or publishes. Requires `Feature::Succession`.
+    DeliveryMarks,
     /// Carry out a change of a group that you lead.
     Step(GroupStep),
     Regions(RegionsRequest),
@@ -167,6 +169,24 @@ pub struct DeliveryProgress {
     pub discarded: u64,
     pub discarded_ms: u64,
     pub error: Option<String>,
+}
+
+/// How much of one partition a consumer has received.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DeliveryMark {
+    pub table: u64,
+    /// `None` for the Kinesis destination.
+    pub trigger: Option<u64>,
+    pub partition: u64,
+    /// The change log up to `end` has the writes of all regions up to this time.
+    pub complete_ms: Option<u64>,
+    pub end: u64,
+    /// That of the checkpoint, once it has passed the partition's ancestors.
+    pub position: Option<u64>,
+    /// The changes after it, if the consumer is paused or behind.
+    pub backlog: u64,
+    /// Set to the end of the backlog under a former name, once that is delivered.
+    pub finished_ms: Option<u64>,
 }
 
 /// The response to `Join`.
@@ -343,6 +363,7 @@ pub enum ControlAnswer {
         archive_failure: Option<String>,
     },
     Deliveries(Vec<DeliveryProgress>),
+    DeliveryMarks(Vec<DeliveryMark>),
     /// The node does not lead the group; the leader, where it knows one.
     NotLeader {
         hint: Option<u64>,

@@ -3,5 +3,6 @@
 mod fill;
 mod ownership;
 pub mod replicas;
+pub(crate) mod settings;
 mod strong;
 pub mod table_replicas;

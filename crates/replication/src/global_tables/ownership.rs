@@ -8,7 +8,9 @@
 use crate::context::Replication;
 use crate::failover::takeover::is_takeover;
 use meridian_api::backend::{BackendError, ChangeError};
-use meridian_control::global::{self, Command as GlobalCommand, GlobalState, GlobalTable};
+use meridian_control::global::{
+    self, Command as GlobalCommand, GlobalState, GlobalTable, SettingsCommand,
+};
 use meridian_control::region::{Command, Refusal, TableRecord};
 use meridian_raft::rt;
 use meridian_replica::control::tables::STALE_ATTEMPTS;
@@ -46,8 +48,16 @@ impl Replication {
     pub(super) async fn share(
         &self,
         table: &TableRecord,
-        commands: Vec<GlobalCommand>,
+        mut commands: Vec<GlobalCommand>,
     ) -> Result<(), ChangeError> {
+        if let Some(restore) =
+            table.restore.as_ref().filter(|it| it.source.later.inherits_from_replicas)
+        {
+            let (from, name, home) =
+                (restore.source.table, table.name.clone(), self.options.region.clone());
+            let inherit = SettingsCommand::Inherit { table: table.id, from, name, home };
+            commands.insert(0, GlobalCommand::Settings(inherit));
+        }
         // Without a quorum, the table could not be deleted until there is one again.
         let global = self.await_global_quorum().await?;
         if record_of(&global, table).is_some() {

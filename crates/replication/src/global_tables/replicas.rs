@@ -15,7 +15,7 @@ use meridian_control::global::{
     Command as GlobalCommand, GlobalState, GlobalTable, RegionRecord, RegionStatus,
 };
 use meridian_control::planner::{Proofs, ReplicaStep, Ripe, replica_steps};
-use meridian_control::region::{Command, RegionState, TableRecord};
+use meridian_control::region::{Command, RegionState, StrongCommand, TableRecord};
 use meridian_control::table::{ReplicaStatus, TableStatus};
 use meridian_geo::{ReceivedTimestamps, evacuated};
 use meridian_raft::rt;
@@ -161,6 +161,14 @@ async fn carry_out(
             }
         }
         ReplicaStep::Region(command) => {
+            let command = match &command {
+                Command::Strong(StrongCommand::Join { name, table, .. })
+                    if global.tables().contains_key(name) =>
+                {
+                    node.as_successor(global, (name, Some(*table)), command.clone())
+                }
+                _ => command,
+            };
             let command = command.derived_from(global);
             if let Ok(Err(refusal)) = node.control.region_in_term(term, &command).await {
                 tracing::debug!(%refusal, ?command, "a step of a global table was refused");

@@ -316,6 +316,9 @@ impl Replication {
         region: &str,
         name: &str,
     ) -> Result<Option<TableThere>, BackendError> {
+        if region == self.options.region {
+            return self.table_here(name).await;
+        }
         let global = self.control.global_state();
         let request = RegionsRequest::Table { name: name.to_owned() };
         let message = Bytes::from(encode(&ControlRequest::Regions(request)));
@@ -332,5 +335,22 @@ impl Replication {
             }
         }
         answer
+    }
+
+    pub(crate) async fn table_here(&self, name: &str) -> Result<Option<TableThere>, BackendError> {
+        let mut state = self.control.region_state();
+        if !state.tables().contains_key(name) {
+            // A node that lags or has lost its disk must not deny a table.
+            state = self
+                .region_as_of_now()
+                .await
+                .ok_or(BackendError::Unavailable { maybe_applied: false })?;
+        }
+        Ok(state.tables().get(name).map(|table| TableThere {
+            table: table.id.0,
+            is_protected: table.definition.deletion_protection,
+            created_ms: Some(table.created_ms),
+            is_restored: table.restore.is_some(),
+        }))
     }
 }

@@ -210,6 +210,7 @@ fn doing(path: &[&str], body: &Value) -> Result<AdminCall, Unroutable> {
             AdminCall::TableShareReads(with_field(body, "read_share", "removes the share")?)
         }
         ["admin", "table", "promote"] => AdminCall::TablePromote(Body::from_json(body)?),
+        ["admin", "table", "waive"] => AdminCall::TableWaive(Body::from_json(body)?),
         ["admin", "table", "split"] => AdminCall::TableSplit(Body::from_json(body)?),
         ["admin", "partition", "split"] => {
             let SplitRequest { table, partition } = Body::from_json(body)?;

@@ -3,6 +3,7 @@
 mod admin;
 mod kinesis;
 mod shards;
+mod swaps;
 mod triggers;
 
 use crate::cluster_tests::harness::handler::Handler;
@@ -79,7 +80,7 @@ pub(super) async fn receives(handler: &Handler, expected: &str) {
     assert_eq!(values(&handler.records()), expected);
 }
 
-async fn shows(node: &Node, holds: impl Fn(&TriggerProgress) -> bool) {
+pub(super) async fn shows(node: &Node, holds: impl Fn(&TriggerProgress) -> bool) {
     answered(async || {
         let rows = node.status().await.triggers;
         if rows.iter().any(&holds) { Ok(()) } else { Err(rows) }

@@ -14,6 +14,7 @@ mod operations;
 pub(crate) mod region_members;
 pub(crate) mod rpo_limit;
 pub(crate) mod silence;
+mod succession;
 pub(crate) mod survivors;
 mod table_moves;
 pub(crate) mod two_regions;

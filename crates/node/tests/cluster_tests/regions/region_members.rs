@@ -5,8 +5,10 @@ use crate::cluster_tests::harness::testing::{
 };
 use crate::membership::bootstrap;
 use crate::node::Node;
+use crate::startup::options::NodeOptions;
 use meridian_admin::backend::{AdminBackend, AdminCall, AdminError};
 use meridian_api::backend::Backend;
+use meridian_control::feature_level::FeatureLevel;
 use meridian_control::global::{Command, RegionStatus};
 use meridian_replica::messages::regions::{RegionsAnswer, RegionsRequest};
 use serde_json::Value;
@@ -14,16 +16,26 @@ use std::sync::Arc;
 
 /// A node without data that knows a node of the cluster.
 pub(crate) async fn empty_node(id: u64, region: &str, seed: &Node) -> Arc<Node> {
+    empty_node_with(id, region, seed, |_| ()).await
+}
+
+pub(super) async fn empty_node_with(
+    id: u64,
+    region: &str,
+    seed: &Node,
+    change: impl Fn(&mut NodeOptions),
+) -> Arc<Node> {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let peer = listener.local_addr().unwrap().to_string();
     let mut options = options(id, peer);
     options.region = region.to_owned();
     options.seeds = vec![seed.options.addresses.peer.clone()];
+    change(&mut options);
     Node::start(options, listener).await.unwrap()
 }
 
 /// Gives a command until it is taken.
-async fn call_with_retries(node: &Node, call: AdminCall) -> Value {
+pub(super) async fn call_with_retries(node: &Node, call: AdminCall) -> Value {
     let (mut done, mut last) = (None, None);
     eventually("an operator's command is done", async || {
         match node.call(call.clone()).await {
@@ -42,7 +54,7 @@ async fn call_with_retries(node: &Node, call: AdminCall) -> Value {
 }
 
 /// Waits until a region has its replica of the table `t`.
-async fn filled(node: &Node, region: &str) {
+pub(super) async fn filled(node: &Node, region: &str) {
     eventually("the region is filled", async || {
         let fill = AdminCall::RegionFill { region: region.to_owned(), tables: None };
         let answer = node.call(fill).await.unwrap();
@@ -226,7 +238,8 @@ async fn one_call_removes_a_region_with_its_replicas() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_incomplete_replica_becomes_regional_when_its_only_source_is_removed() {
-    let cluster = Cluster::start(3).await;
+    // Later levels keep the replica until it is promoted.
+    let cluster = Cluster::start_at(FeatureLevel(3), 3, |_| ()).await;
     cluster.make_table().await;
     let (survivor, table) = (cluster.node(2), cluster.node(1).table("t").unwrap());
     // Otherwise the replica would be backfilled.

@@ -23,6 +23,7 @@ impl Pipeline {
                 return Ok(Evaluated::Elsewhere);
             }
             Order::FenceJobs(fence) => evaluator.fence_jobs(fence),
+            Order::KeepTombstones(keeps) => evaluator.keep_tombstones(keeps),
             Order::LogCommitTime => Some(evaluator.log_commit_time()),
             Order::Received(received) => evaluator.received(received),
             Order::Generations(next) => evaluator.advance_generations(next),

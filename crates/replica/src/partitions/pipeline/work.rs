@@ -74,6 +74,7 @@ pub enum Order {
     Checkpoint(meridian_partition::CheckpointEntry),
     /// Refuses the writes of a region's jobs that have a lower token.
     FenceJobs(meridian_base::JobToken),
+    KeepTombstones(bool),
     /// Commits a batch, so that every later change has a commit time from now on.
     LogCommitTime,
     /// An order of a replicator, which is refused once either of its replicas has another generation.

@@ -1,0 +1,126 @@
+//! How far each region has delivered to its triggers and Kinesis destinations, kept outside that region.
+//!
+//! Positions mean nothing to a rebuilt replica, so the progress is a time: every write whose version is at most that old has
+//! been delivered or superseded. The rebuilt replica skips those writes in its backfill, and delivers the rest.
+//!
+//! # Invariants
+//!
+//! - A record may lag, which causes repetitions, but it is never ahead.
+//! - The backlog of a replica that no longer exists is counted once.
+//!
+//! Tested by `cluster_tests/regions/succession.rs` of `meridian-node`.
+
+use super::{CommandResult, Done, GlobalState, Refusal};
+use crate::region::SYSTEM_BACKUP_KEPT_MS;
+use crate::stored;
+use meridian_base::{RegionId, TableId};
+use serde::{Deserialize, Serialize};
+
+/// A region that returns later receives its tables again.
+const RECORDS_KEPT_MS: u64 = SYSTEM_BACKUP_KEPT_MS;
+
+/// A table, with the id of a trigger or `None` for its Kinesis destination.
+pub type DeliveryKey = (TableId, Option<u64>);
+
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct Delivered {
+    pub region: String,
+    /// `None` for the Kinesis destination.
+    pub trigger: Option<u64>,
+    /// The name under which the consumer knows the table.
+    pub table_name: String,
+    /// When the reporting replica was created, which identifies it.
+    pub replica_ms: u64,
+    /// `None` if the table has no other replica from which it could be backfilled.
+    pub version_ms: Option<u64>,
+    /// The undelivered changes of a consumer that is paused or behind.
+    pub backlog: u64,
+    /// The backlogs of replicas that no longer exist, and when the last one was counted.
+    pub lost: u64,
+    pub lost_ms: u64,
+    pub reported_ms: u64,
+}
+
+impl Delivered {
+    /// Counts the backlog as lost.
+    pub fn abandon(&mut self, at_ms: u64) {
+        if self.backlog > 0 {
+            (self.lost, self.lost_ms) = (self.lost + std::mem::take(&mut self.backlog), at_ms);
+        }
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DeliveryReport {
+    #[serde(with = "stored::id")]
+    pub region: RegionId,
+    /// Each table with the record that the region has seen, and its replacement. A changed record is left as it is.
+    pub changes: Vec<(u64, Option<Delivered>, Option<Delivered>)>,
+    pub at_ms: u64,
+}
+
+impl GlobalState {
+    pub fn deliveries(&self) -> impl Iterator<Item = (TableId, &Delivered)> {
+        self.deliveries.iter().flat_map(|(table, all)| all.iter().map(|it| (*table, it)))
+    }
+
+    pub fn delivered(&self, (table, trigger): DeliveryKey, region: &str) -> Option<&Delivered> {
+        self.deliveries.get(&table)?.iter().find(|it| it.trigger == trigger && it.region == region)
+    }
+
+    /// The time after which a table's deletes may be unknown to a consumer in another region, which would need their
+    /// tombstones after a rebuild.
+    pub fn undelivered_after_ms(&self, table: TableId, own: &str) -> Option<u64> {
+        self.deliveries
+            .get(&table)?
+            .iter()
+            .filter(|it| it.region != own)
+            .filter_map(|it| it.version_ms)
+            .min()
+    }
+
+    pub(super) fn record_deliveries(&mut self, report: &DeliveryReport) -> CommandResult {
+        if !self.has_succession() {
+            return Err(Refusal::NotFinalized);
+        }
+        let region = self.region_numbered(report.region.number);
+        let region = region
+            .filter(|(name, it)| it.id == report.region && self.nodes_of(name).next().is_some());
+        let region = region.ok_or(Refusal::RegionNotFound)?.0.clone();
+        for (table, expected, next) in &report.changes {
+            let Some(trigger) = expected.iter().chain(next).map(|it| it.trigger).next() else {
+                continue;
+            };
+            let exists = trigger.is_none_or(|id| self.triggers.values().any(|it| it.id == id));
+            if !exists || self.delivered((TableId(*table), trigger), &region) != expected.as_ref() {
+                continue;
+            }
+            let mut all = self.deliveries.remove(&TableId(*table)).unwrap_or_default();
+            all.retain(|it| it.trigger != trigger || it.region != region);
+            all.extend(next.clone());
+            if !all.is_empty() {
+                self.deliveries.insert(TableId(*table), all);
+            }
+        }
+        self.retain_deliveries(|it| it.reported_ms.saturating_add(RECORDS_KEPT_MS) > report.at_ms);
+        Ok(Done::Changed)
+    }
+
+    pub(super) fn abandon_deliveries(&mut self, region: &str, at_ms: u64) {
+        for table in Vec::from_iter(self.deliveries.keys().copied()) {
+            let all = self.deliveries.get_mut(&table).into_iter().flatten();
+            all.filter(|it| it.region == region).for_each(|it| it.abandon(at_ms));
+        }
+    }
+
+    pub(super) fn retain_deliveries(&mut self, stays: impl Fn(&Delivered) -> bool) {
+        let changed = self.deliveries.iter().filter(|(_, all)| !all.iter().all(&stays));
+        for table in Vec::from_iter(changed.map(|(table, _)| *table)) {
+            let mut all = self.deliveries.remove(&table).unwrap_or_default();
+            all.retain(&stays);
+            if !all.is_empty() {
+                self.deliveries.insert(table, all);
+            }
+        }
+    }
+}

@@ -1,0 +1,281 @@
+//! The copies of regional settings from which a rebuilt replica inherits.
+//!
+//! # Invariants
+//!
+//! - A copy is replaced only by a later one of its region, so a delayed command changes nothing.
+//! - Beyond [`COPIES_BYTES_MAX`], a copy omits its tags and then its policies, and says so.
+//! - A replica that a client removed and added again starts without settings, as in DynamoDB.
+//!
+//! Tested by `settings_copies/tests.rs`.
+
+#[cfg(test)]
+mod tests;
+
+use super::{CommandResult, Done, GlobalState, Refusal};
+use crate::feature_level::Feature;
+use crate::region::{RegionState, SYSTEM_BACKUP_KEPT_MS, TableRecord};
+use crate::regional_settings::{MissingSetting, RegionalSettings};
+use crate::shared::Shared;
+use crate::shared_map::SharedMap;
+use crate::stored;
+use crate::table::TableStatus;
+use meridian_base::{RegionId, TableId};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// A quarter of the 64 MiB within which the global state is sent.
+pub const COPIES_BYTES_MAX: usize = 16 << 20;
+/// The tables of one command.
+const TABLES_MAX: usize = 16;
+/// The settings of a removed replica serve restores for as long as its history can be restored.
+const REMOVED_KEPT_MS: u64 = SYSTEM_BACKUP_KEPT_MS;
+
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub(crate) struct SettingsCopies {
+    /// By table and region.
+    #[serde(with = "stored::id_map")]
+    tables: SharedMap<TableId, BTreeMap<String, SettingsCopy>>,
+    /// For each region, the first incarnation that has copied all its settings.
+    complete_from: BTreeMap<String, u16>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+struct SettingsCopy {
+    settings: Shared<RegionalSettings>,
+    bytes: usize,
+    /// The region's incarnation and log index. `None` if the copy is from the table that this one was restored from.
+    version: Option<(u16, u64)>,
+    /// When its own region reported the replica as removed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    removed_ms: Option<u64>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum SettingsCommand {
+    Copy {
+        #[serde(with = "stored::id")]
+        region: RegionId,
+        /// The log index of the region's state.
+        applied: u64,
+        /// `None` for a replica that was removed.
+        #[serde(with = "stored::id_map")]
+        tables: BTreeMap<TableId, Option<RegionalSettings>>,
+        /// Whether no other table of the region differs from its copy.
+        is_complete: bool,
+        at_ms: u64,
+    },
+    /// Offers the settings of a table's replicas outside `home` to the future replicas of one that was restored from it.
+    Inherit {
+        #[serde(with = "stored::id")]
+        table: TableId,
+        #[serde(with = "stored::id")]
+        from: TableId,
+        name: String,
+        home: String,
+    },
+}
+
+impl SettingsCopies {
+    fn get(&self, table: TableId, region: &str) -> Option<&SettingsCopy> {
+        self.tables.get(&table)?.get(region)
+    }
+
+    fn bytes(&self) -> usize {
+        self.tables.values().flat_map(BTreeMap::values).map(|copy| copy.bytes).sum()
+    }
+
+    fn store(
+        &mut self,
+        (table, region): (TableId, &str),
+        settings: &RegionalSettings,
+        version: Option<(u16, u64)>,
+    ) {
+        let replaced = self.get(table, region).map_or(0, |copy| copy.bytes);
+        if self.bytes() - replaced + settings.bytes() > COPIES_BYTES_MAX {
+            self.forget_removed(u64::MAX);
+        }
+        let replaced = self.get(table, region).map_or(0, |copy| copy.bytes);
+        let settings = settings.within(COPIES_BYTES_MAX.saturating_sub(self.bytes() - replaced));
+        let copy = SettingsCopy {
+            bytes: settings.bytes(),
+            settings: Shared::new(settings),
+            version,
+            removed_ms: None,
+        };
+        let mut copies = self.tables.get(&table).cloned().unwrap_or_default();
+        copies.insert(region.to_owned(), copy);
+        self.tables.insert(table, copies);
+    }
+
+    fn forget_removed(&mut self, before_ms: u64) {
+        let is_due = |copy: &SettingsCopy| copy.removed_ms.is_some_and(|ms| ms < before_ms);
+        let due = self.tables.iter().filter(|(_, copies)| copies.values().any(is_due));
+        for table in Vec::from_iter(due.map(|(table, _)| *table)) {
+            let mut copies = self.tables.remove(&table).unwrap_or_default();
+            copies.retain(|_, copy| !is_due(copy));
+            if !copies.is_empty() {
+                self.tables.insert(table, copies);
+            }
+        }
+    }
+}
+
+impl GlobalState {
+    pub fn has_succession(&self) -> bool {
+        self.feature_level.allows(Feature::Succession)
+    }
+
+    /// The command that brings a region's copies closer to its state; `None` once they are current. `may_differ` lets the
+    /// caller skip the tables that it has seen before.
+    pub fn settings_to_copy(
+        &self,
+        state: &RegionState,
+        may_differ: impl Fn(&TableRecord) -> bool,
+        at_ms: u64,
+    ) -> Option<SettingsCommand> {
+        let region = state
+            .region()
+            .filter(|id| self.regions.get(state.name()).is_some_and(|it| it.id == *id))?;
+        let (copies, own) = (&self.settings_copies, state.name());
+        let room_bytes = COPIES_BYTES_MAX.saturating_sub(copies.bytes());
+        let is_kept =
+            |table: &&TableRecord| table.status != TableStatus::Deleting && table.is_visible();
+        let tables = state.tables().values().map(|table| &**table).filter(is_kept);
+        let changed = tables.filter(|table| may_differ(table)).filter_map(|table| {
+            let (copy, settings) = (copies.get(table.id, own), RegionalSettings::of(table, own));
+            let is_current = match copy {
+                None => table.global.is_none() || settings.is_empty(),
+                Some(copy) => {
+                    copy.version.is_some_and(|(incarnation, _)| incarnation == region.incarnation)
+                        && copy.removed_ms.is_none()
+                        && *copy.settings == settings.within(room_bytes + copy.bytes)
+                }
+            };
+            (!is_current).then_some((table.id, Some(settings)))
+        });
+        let removed = copies.tables.iter().filter_map(|(table, copies)| {
+            let copy = copies.get(own).filter(|copy| copy.removed_ms.is_none())?;
+            let is_own =
+                copy.version.is_some_and(|(incarnation, _)| incarnation == region.incarnation);
+            (is_own && state.table_by_id(*table).filter(is_kept).is_none())
+                .then_some((*table, None))
+        });
+        let is_later = |(table, _): &(TableId, _)| {
+            copies
+                .get(*table, own)
+                .is_none_or(|copy| copy.version <= Some((region.incarnation, state.applied().0)))
+        };
+        let tables: BTreeMap<_, _> =
+            changed.chain(removed).filter(is_later).take(TABLES_MAX).collect();
+        let (applied, is_complete) = (state.applied().0, tables.len() < TABLES_MAX);
+        (self.has_succession() && !(tables.is_empty() && copies.complete_from.contains_key(own)))
+            .then_some(SettingsCommand::Copy { region, applied, tables, is_complete, at_ms })
+    }
+
+    /// What the copy of a region's replica omits for lack of room.
+    pub fn uncopied_settings(&self, table: &TableRecord, region: &str) -> Vec<MissingSetting> {
+        let copy = self.settings_copies.get(table.id, region);
+        let omitted =
+            copy.into_iter().flat_map(|copy| copy.settings.missing.difference(&table.own.missing));
+        omitted
+            .copied()
+            .filter(|it| matches!(it, MissingSetting::Policy | MissingSetting::Tags))
+            .collect()
+    }
+
+    /// The settings with which a region creates its replica of a table; `None` if that has no predecessor.
+    pub fn inherited_settings(
+        &self,
+        name: &str,
+        table: TableId,
+        region: &str,
+    ) -> Option<RegionalSettings> {
+        let (copies, incarnation) =
+            (&self.settings_copies, self.regions.get(region)?.id.incarnation);
+        if let Some(copy) = copies.get(table, region) {
+            let is_predecessor =
+                copy.version.is_none_or(|(of, _)| of < incarnation) && copy.removed_ms.is_none();
+            return is_predecessor.then(|| RegionalSettings::clone(&copy.settings));
+        }
+        let had_table = self
+            .last_removal(region)
+            .is_some_and(|removal| removal.tables.contains(name))
+            || incarnation > 0 && self.tables.by_id(table).is_some_and(|it| it.strong.is_some());
+        let has_copied = copies.complete_from.get(region).is_some_and(|first| *first < incarnation);
+        (self.has_succession() && had_table && !has_copied).then(|| {
+            // If another replica has a policy, this one probably had one too.
+            let mut others = copies.tables.get(&table).into_iter().flat_map(BTreeMap::values);
+            let policy =
+                others.any(|copy| copy.settings.has_policy()).then_some(MissingSetting::Policy);
+            let missing = policy.into_iter().chain([MissingSetting::Unknown]).collect();
+            RegionalSettings { name: name.to_owned(), missing, ..RegionalSettings::default() }
+        })
+    }
+
+    /// What the replicas of a rebuilt region will lack, by table.
+    pub fn missing_after_rebuild<'a>(
+        &self,
+        region: &str,
+        tables: &'a [String],
+    ) -> Vec<(&'a String, Vec<MissingSetting>)> {
+        let missing = |name: &'a String| {
+            let of_region = self.settings_copies.tables.iter().filter(|(_, copies)| {
+                copies
+                    .get(region)
+                    .is_some_and(|copy| copy.settings.name == *name && copy.removed_ms.is_none())
+            });
+            // A table with one replica left has no global record.
+            let id =
+                self.tables.get(name).map(|it| it.table).or(of_region.map(|(id, _)| *id).last());
+            let missing = match self.has_succession() {
+                true => self.inherited_settings(name, id.unwrap_or_default(), region)?.missing,
+                false => [MissingSetting::Unknown].into(),
+            };
+            (!missing.is_empty()).then(|| (name, Vec::from_iter(missing)))
+        };
+        tables.iter().filter_map(missing).collect()
+    }
+
+    pub(super) fn change_settings_copies(&mut self, command: &SettingsCommand) -> CommandResult {
+        if !self.has_succession() {
+            return Err(Refusal::NotFinalized);
+        }
+        match command {
+            SettingsCommand::Copy { region, applied, tables, is_complete, at_ms } => {
+                let known = self.region_numbered(region.number).filter(|(_, it)| it.id == *region);
+                let name = known.ok_or(Refusal::RegionNotFound)?.0.clone();
+                let (copies, version) =
+                    (&mut self.settings_copies, Some((region.incarnation, *applied)));
+                copies.forget_removed(at_ms.saturating_sub(REMOVED_KEPT_MS));
+                for (table, settings) in tables {
+                    if copies.get(*table, &name).is_some_and(|copy| copy.version > version) {
+                        continue;
+                    }
+                    if let Some(settings) = settings {
+                        copies.store((*table, &name), settings, version);
+                    } else if let Some(copy) =
+                        copies.tables.get_mut(table).and_then(|it| it.get_mut(&name))
+                    {
+                        (copy.version, copy.removed_ms) = (version, Some(*at_ms));
+                    }
+                }
+                if *is_complete {
+                    copies.complete_from.entry(name).or_insert(region.incarnation);
+                }
+            }
+            SettingsCommand::Inherit { table, from, name, home } => {
+                let copies = &mut self.settings_copies;
+                for (region, copy) in copies.tables.get(from).cloned().unwrap_or_default() {
+                    if region != *home && copies.get(*table, &region).is_none() {
+                        let kinesis =
+                            copy.settings.kinesis.clone().filter(|_| copy.settings.name == *name);
+                        let settings =
+                            RegionalSettings { kinesis, ..RegionalSettings::clone(&copy.settings) };
+                        copies.store((*table, &region), &settings, None);
+                    }
+                }
+            }
+        }
+        Ok(Done::Changed)
+    }
+}

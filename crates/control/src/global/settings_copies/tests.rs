@@ -1,0 +1,95 @@
+use super::*;
+use crate::feature_level::FeatureLevel;
+use crate::global::tests::Cluster;
+use crate::global::{Command, RegionStatus};
+
+const TABLE: TableId = TableId(1);
+
+fn settings(policy_bytes: usize) -> RegionalSettings {
+    let (tags, policy) =
+        ([("team".to_owned(), "shop".to_owned())].into(), Some("x".repeat(policy_bytes)));
+    let kinesis = Some(("arn".to_owned(), None));
+    RegionalSettings {
+        name: "t".into(),
+        tags,
+        policy,
+        kinesis,
+        deletion_protection: true,
+        ..Default::default()
+    }
+}
+
+fn cluster() -> Cluster {
+    let mut cluster = Cluster::of(&["a", "b"], 1);
+    cluster.finalize(FeatureLevel::LATEST);
+    cluster
+}
+
+fn copy(cluster: &mut Cluster, table: TableId, applied: u64, settings: Option<RegionalSettings>) {
+    let (region, tables) = (cluster.state.regions["a"].id, [(table, settings)].into());
+    cluster.done(Command::Settings(SettingsCommand::Copy {
+        region,
+        applied,
+        tables,
+        is_complete: true,
+        at_ms: 1,
+    }));
+}
+
+fn rebuild(cluster: &mut Cluster) {
+    cluster.moved("a", RegionStatus::Lost).unwrap();
+    let expected_epoch = cluster.state.regions["a"].epoch;
+    cluster.done(Command::RebuildRegion { region: "a".into(), expected_epoch });
+}
+
+#[test]
+fn only_a_later_incarnation_inherits_and_from_the_latest_copy() {
+    let mut cluster = cluster();
+    copy(&mut cluster, TABLE, 7, Some(settings(2)));
+    copy(&mut cluster, TABLE, 6, Some(settings(1)));
+    copy(&mut cluster, TableId(2), 7, Some(settings(2)));
+    copy(&mut cluster, TableId(2), 8, None);
+    assert_eq!(cluster.state.inherited_settings("t", TABLE, "a"), None);
+    rebuild(&mut cluster);
+    assert_eq!(cluster.state.inherited_settings("t", TABLE, "a"), Some(settings(2)));
+    assert_eq!(cluster.state.inherited_settings("t", TableId(2), "a"), None);
+}
+
+#[test]
+fn a_copy_that_does_not_fit_names_what_it_omits() {
+    let mut cluster = cluster();
+    copy(&mut cluster, TableId(2), 1, Some(settings(COPIES_BYTES_MAX - 1_000)));
+    copy(&mut cluster, TABLE, 1, Some(settings(20_000)));
+    assert!(cluster.state.settings_copies.bytes() <= COPIES_BYTES_MAX);
+    rebuild(&mut cluster);
+    let inherited = cluster.state.inherited_settings("t", TABLE, "a").unwrap();
+    assert!(inherited.deletion_protection && inherited.policy.is_none());
+    assert_eq!(inherited.missing, [MissingSetting::Policy, MissingSetting::Tags].into());
+}
+
+#[test]
+fn a_removed_replica_makes_room() {
+    let mut cluster = cluster();
+    copy(&mut cluster, TableId(2), 1, Some(settings(COPIES_BYTES_MAX - 1_000)));
+    copy(&mut cluster, TableId(2), 2, None);
+    copy(&mut cluster, TABLE, 2, Some(settings(20_000)));
+    rebuild(&mut cluster);
+    assert_eq!(cluster.state.inherited_settings("t", TABLE, "a"), Some(settings(20_000)));
+}
+
+#[test]
+fn a_restored_table_inherits_from_removed_replicas_and_takes_kinesis_only_with_the_name() {
+    let mut cluster = cluster();
+    copy(&mut cluster, TABLE, 1, Some(settings(2)));
+    copy(&mut cluster, TABLE, 2, None);
+    for (table, name, has_kinesis) in [(TableId(2), "t", true), (TableId(3), "copy", false)] {
+        let inherit =
+            SettingsCommand::Inherit { table, from: TABLE, name: name.into(), home: "b".into() };
+        cluster.done(Command::Settings(inherit));
+        let inherited = cluster.state.inherited_settings(name, table, "a").unwrap();
+        assert_eq!(
+            (inherited.policy, inherited.kinesis.is_some()),
+            (settings(2).policy, has_kinesis)
+        );
+    }
+}

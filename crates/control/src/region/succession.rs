@@ -1,0 +1,90 @@
+//! Creates a table as the successor of another: a replica that was lost with its region, or a table of the same name.
+//!
+//! # Invariants
+//!
+//! - One log entry creates the table and gives it its settings, so it never serves without them.
+//! - Inherited recovery begins when the replica is complete, so no restore point lacks items.
+//!
+//! Tested by `cluster_tests/regions/succession.rs` of `meridian-node`.
+
+use super::{
+    Command, CommandResult, Done, ExpectedPolicy, KinesisDestination, KinesisStatus, LocalChange,
+    Recovery, RegionState, TableRecord,
+};
+use crate::regional_settings::RegionalSettings;
+use crate::table::ReplicaStatus;
+
+impl RegionState {
+    pub(super) fn succeed(
+        &mut self,
+        command: &Command,
+        settings: Option<&RegionalSettings>,
+    ) -> CommandResult {
+        let done = self.execute(command)?;
+        let (applied, region) = (self.applied.0, self.name.clone());
+        if let Done::Table(id) = done
+            && let Ok(table) = self.table_mut(id)
+        {
+            // The regions of a strong table share its change log, whose positions therefore continue.
+            table.succeeded_ms = table.strong().is_none().then_some(table.created_ms);
+            settings.into_iter().for_each(|settings| table.inherit(settings, applied));
+            table.resume_recovery(&region);
+        }
+        Ok(done)
+    }
+}
+
+impl TableRecord {
+    /// The overrides and the scaling are in the shared definition already.
+    fn inherit(&mut self, settings: &RegionalSettings, applied: u64) {
+        let RegionalSettings {
+            tags,
+            policy,
+            stream_policy,
+            deletion_protection,
+            recovery_days,
+            insights,
+            index_insights,
+            kinesis,
+            missing,
+            name: _,
+            overrides: _,
+            scaling: _,
+        } = settings.clone();
+        let expected = ExpectedPolicy::Any;
+        let mut changes = vec![LocalChange::Tag(tags)];
+        changes.extend(policy.map(|text| LocalChange::SetPolicy { text, expected }));
+        changes.extend(stream_policy.zip(self.stream_label()).map(|((former, text), label)| {
+            LocalChange::SetStreamPolicy { text: text.replace(&former, &label), label, expected }
+        }));
+        changes.extend(insights.map(|mode| LocalChange::Insights(Some(mode))));
+        let indexes = index_insights
+            .into_iter()
+            .filter(|(index, _)| self.definition.global_index(index).is_some());
+        changes.extend(
+            indexes.map(|(index, mode)| LocalChange::IndexInsights { index, mode: Some(mode) }),
+        );
+        for change in changes {
+            // The predecessor has accepted each of them.
+            let _ = self.own.change(&change, self.created_ms);
+        }
+        self.definition.deletion_protection = deletion_protection;
+        (self.own.deferred_recovery_days, self.own.missing) = (recovery_days, missing);
+        if let Some((stream_arn, precision)) = kinesis {
+            // An Active destination that cannot be reached is retried and reported, whereas one that is Enabling fails.
+            let (since_ms, status) = (self.created_ms, KinesisStatus::Active);
+            self.own.kinesis =
+                Some(KinesisDestination { id: applied, stream_arn, precision, since_ms, status });
+            self.streamless.clone_from(&self.partitions);
+        }
+    }
+
+    pub(super) fn resume_recovery(&mut self, region: &str) {
+        let status = self.global.as_ref().and_then(|global| global.replicas.get(region));
+        if status.is_none_or(|status| *status == ReplicaStatus::Active)
+            && let Some(days) = self.own.deferred_recovery_days.take()
+        {
+            self.own.recovery = Some(Recovery { days, since_ms: self.created_ms });
+        }
+    }
+}

@@ -1,0 +1,114 @@
+//! The stored forms of feature level 4.
+
+use super::check;
+use crate::feature_level::FeatureLevel;
+use crate::global::tests::{Cluster, REGIONS};
+use crate::global::{self, Delivered, DeliveryReport, SettingsCommand};
+use crate::region::tests::{Region, create, placed};
+use crate::region::{Command, InsightsMode, LocalChange, Swap};
+use crate::regional_settings::{MissingSetting, RegionalSettings};
+use meridian_base::TableId;
+
+fn settings() -> RegionalSettings {
+    RegionalSettings {
+        name: "t".into(),
+        tags: [("k".into(), "v".into())].into(),
+        policy: Some("{}".into()),
+        stream_policy: Some(("label".into(), "{}".into())),
+        deletion_protection: true,
+        recovery_days: Some(7),
+        insights: Some(InsightsMode::ThrottledKeys),
+        kinesis: Some(("arn".into(), None)),
+        missing: [MissingSetting::Tags].into(),
+        ..RegionalSettings::default()
+    }
+}
+
+#[test]
+fn copies_and_deliveries_match_their_samples_and_need_their_level() {
+    let mut cluster = Cluster::of(&REGIONS[..2], 1);
+    let (region, table) = (cluster.state.regions["a"].id, TableId(1));
+    let tables = [(table, Some(settings())), (TableId(2), None)].into();
+    let delivered = Delivered {
+        region: "a".into(),
+        version_ms: Some(4),
+        backlog: 2,
+        reported_ms: 5,
+        ..Delivered::default()
+    };
+    let commands = [
+        global::Command::Settings(SettingsCommand::Copy {
+            region,
+            applied: 9,
+            tables,
+            is_complete: true,
+            at_ms: 5,
+        }),
+        global::Command::Settings(SettingsCommand::Inherit {
+            table: TableId(3),
+            from: table,
+            name: "t".into(),
+            home: "b".into(),
+        }),
+        global::Command::Deliveries(DeliveryReport {
+            region,
+            changes: vec![(1, None, Some(delivered))],
+            at_ms: 5,
+        }),
+    ];
+    cluster.finalize(FeatureLevel(3));
+    for command in &commands {
+        assert_eq!(cluster.refused(command.clone()), global::Refusal::NotFinalized);
+    }
+    cluster.finalize(FeatureLevel(4));
+    commands.iter().for_each(|command| _ = cluster.done(command.clone()));
+    check(
+        "succession-global-commands-1",
+        include_bytes!("../../samples/succession-global-commands-1.bin"),
+        &commands,
+    );
+    check(
+        "succession-global-state-1",
+        include_bytes!("../../samples/succession-global-state-1.bin"),
+        &[cluster.state],
+    );
+}
+
+#[test]
+fn successors_and_backlogs_match_their_samples() {
+    let mut region = Region::with_nodes(3);
+    let table = region.active_table("t");
+    region.active_table("u");
+    let commands = [
+        Command::Succeed {
+            command: Box::new(create("v", placed(1, &[1]))),
+            settings: Some(Box::new(settings())),
+        },
+        Command::Swap(Swap {
+            names: [("t".into(), [7, 8].into()), ("u".into(), [].into())],
+            at_ms: 1_000,
+        }),
+    ];
+    commands.iter().for_each(|command| _ = region.done(command.clone()));
+    let state = [region.state.clone()];
+    let last = [
+        Command::FinishBacklog {
+            table,
+            end_ms: region.state.backlogs()[&table].end_ms,
+            trigger: Some(7),
+        },
+        Command::ChangeOwn { name: "v".into(), change: LocalChange::Waive, at_ms: 1_001 },
+    ];
+    last.iter().for_each(|command| _ = region.done(command.clone()));
+    assert_eq!(region.state.backlogs()[&table].triggers, [8].into());
+    check(
+        "succession-region-commands-1",
+        include_bytes!("../../samples/succession-region-commands-1.bin"),
+        &[commands, last].concat(),
+    );
+    check(
+        "succession-region-state-1",
+        include_bytes!("../../samples/succession-region-state-1.bin"),
+        &state,
+    );
+}

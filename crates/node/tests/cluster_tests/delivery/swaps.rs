@@ -1,0 +1,71 @@
+//! Consumers of a table whose name goes to another.
+
+use super::{create, receives, shows, streaming_region, write};
+use crate::cluster_tests::harness::handler::STREAMS;
+use crate::cluster_tests::harness::testing::{change, definition, eventually};
+use crate::cluster_tests::list;
+use crate::node::Node;
+use meridian_admin::backend::{AdminBackend, AdminCall};
+use meridian_api::backend::Backend;
+use meridian_control::region::{KinesisChange, KinesisStatus};
+use serde_json::json;
+
+async fn swap(node: &Node) {
+    let before = node.table("t").unwrap().id;
+    let swap = AdminCall::TableSwap { first: "t".into(), second: "restored".into() };
+    change(async || node.call(swap.clone()).await, || node.table("t").unwrap().id != before).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn consumers_finish_the_old_table_and_follow_the_name_there_and_back() {
+    let region = streaming_region().await;
+    let (node, handlers) = (region.node(1), &region.handlers);
+    handlers.kinesis.respond(|request| {
+        let stream = json!({"StreamStatus": "ACTIVE", "StreamARN": format!("{STREAMS}s")});
+        let results = vec![json!({"SequenceNumber": "1"}); list(request, "Records").len()];
+        Ok(json!({"StreamDescription": stream, "Records": results}))
+    });
+    let enable = KinesisChange::Enable {
+        stream_arn: format!("{STREAMS}s"),
+        precision: None,
+        at_ms: node.now_ms(),
+    };
+    eventually("the destination is active", async || {
+        let table = node.table("t").unwrap();
+        let _ = node.change_kinesis(&table, enable.clone()).await;
+        table.live_kinesis().is_some_and(|it| it.status == KinesisStatus::Active)
+    })
+    .await;
+    create(node, json!({})).await.unwrap();
+    change(
+        async || node.create_table("restored", definition(), Vec::new()).await,
+        || node.table("restored").is_some(),
+    )
+    .await;
+    eventually("it serves", async || node.table("restored").is_some_and(|it| it.serves())).await;
+
+    write(node, "a").await;
+    receives(&handlers.main, "a").await;
+    handlers.main.set_down(true);
+    write(node, "b c").await;
+    swap(node).await;
+    write(node, "d e").await;
+    shows(node, |it| it.trigger == "main" && it.backlog == 4).await;
+    handlers.main.set_down(false);
+    receives(&handlers.main, "a b c d e").await;
+    swap(node).await;
+    write(node, "f").await;
+    receives(&handlers.main, "a b c d e f").await;
+
+    let number = |record: &serde_json::Value| {
+        let text = record["dynamodb"]["SequenceNumber"].as_str().unwrap().to_owned();
+        (text.len(), text)
+    };
+    let numbers = Vec::from_iter(handlers.main.records().iter().map(number));
+    assert!(numbers.is_sorted_by(|one, next| one < next), "{numbers:?}");
+    eventually("Kinesis has every write", async || handlers.kinesis.records().len() >= 6).await;
+    assert!(node.table("restored").unwrap().live_kinesis().is_none());
+    eventually("no backlog is left", async || node.control.region_state().backlogs().is_empty())
+        .await;
+    region.stop().await;
+}
