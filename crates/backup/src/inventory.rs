@@ -14,6 +14,7 @@ use meridian_base::{BackupId, TableId, boxed};
 use meridian_control::region::{ArchiveOwner, LocalSettings};
 use meridian_control::stored::Stored;
 use meridian_control::table::TableDefinition;
+use std::collections::BTreeSet;
 
 /// Tables that are read at a time.
 const TABLES_AHEAD: usize = 16;
@@ -56,6 +57,25 @@ pub async fn content(objects: &Objects) -> Result<Option<Content>, ObjectError> 
     let Some(meta) = objects.meta(u64::MAX).await? else { return Ok(None) };
     let times = times(objects, &meta).await?;
     Ok(Some(Content { meta, times }))
+}
+
+/// The restorable times of a table's earlier replicas in a region, newest first. They share its id and its objects, but not
+/// its partitions, so the last description of each is the newest one that its successors do not descend from.
+#[boxed]
+pub async fn earlier_times(objects: &Objects) -> Result<Vec<Restorable>, ObjectError> {
+    let (mut earlier, mut later) = (Vec::new(), BTreeSet::new());
+    for meta in objects.metas().await?.into_iter().rev() {
+        let own = meta.partitions.iter().map(|one| one.partition);
+        if own.clone().any(|partition| later.contains(&partition)) {
+            later.extend(own);
+            continue;
+        }
+        if !later.is_empty() {
+            earlier.extend(times(objects, &meta).await?);
+        }
+        later.extend(own.chain(objects.lineage(&meta.partitions).await?.parents()));
+    }
+    Ok(earlier)
 }
 
 /// The same for a copy in a vault, whose meta object has its point in time and marks it as complete.

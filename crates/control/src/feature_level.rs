@@ -111,6 +111,8 @@ pub enum Feature {
     JobFences,
     /// The copies of regional settings in the global state, and the commands by which a new table succeeds another.
     Succession,
+    /// The choice of a plan's region by its writes, and the time up to which a backup has those of other regions.
+    BackupCurrency,
 }
 
 impl Feature {
@@ -147,6 +149,7 @@ impl Feature {
             Feature::RetainedRoutes => FeatureLevel(4),
             Feature::JobFences => FeatureLevel(4),
             Feature::Succession => FeatureLevel(4),
+            Feature::BackupCurrency => FeatureLevel(4),
         }
     }
 
@@ -184,6 +187,7 @@ impl Feature {
             Feature::RetainedRoutes => "retaining the routes of a table with one replica",
             Feature::JobFences => "fencing the writes of a job",
             Feature::Succession => "carrying settings and consumers over to a new table",
+            Feature::BackupCurrency => "recording which writes a backup holds",
         }
     }
 }

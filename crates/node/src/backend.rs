@@ -302,10 +302,18 @@ impl Backend for Node {
         table: &TableRecord,
         name: &str,
     ) -> Result<BackupRecord, ChangeError> {
+        let received_ms = self.replication.await_earlier_writes(table).await;
         let Size { items, bytes } = self.table_size(table).await.table;
         let (table, backup) = (table.name.clone(), name.to_owned());
         let at_ms = self.options.clock.now_ms();
-        let command = Command::Backup(BackupCommand::Create { table, backup, items, bytes, at_ms });
+        let command = Command::Backup(BackupCommand::Create {
+            table,
+            backup,
+            items,
+            bytes,
+            at_ms,
+            received_ms,
+        });
         let Done::Backup(id) = self.change(&command).await? else {
             return Err(ChangeError::Backend(BackendError::Internal));
         };

@@ -349,6 +349,7 @@ impl Replication {
             frozen_at: marks.freeze.map(|freeze| (freeze.position.0, freeze.epoch)),
             acked,
             backfilling,
+            client_writes: Some(hosted.load.client_writes()),
             relayed: self
                 .regions
                 .replication_progress
@@ -391,6 +392,7 @@ impl Replication {
             frozen_at: freeze.map(|freeze| (freeze.position.0, freeze.epoch)),
             acked,
             backfilling: Vec::new(),
+            client_writes: None,
             relayed,
             is_sealed: marks.seal.is_some(),
             generations: marks.generations.of.clone(),

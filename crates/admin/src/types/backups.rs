@@ -120,6 +120,9 @@ pub struct Backup {
     pub name: String,
     /// Its point in time, in RFC 3339.
     pub at: String,
+    /// If other regions write to the table, the time up to which it has their writes too.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub complete_at: Option<String>,
     pub available: bool,
     /// The plan whose retention applies to it.
     pub plan: Option<String>,

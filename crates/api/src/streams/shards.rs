@@ -220,7 +220,7 @@ mod tests {
             "as earlier releases issued it"
         );
         assert!(of(0, 9) < of(0, 10) && of(0, POSITIONS - 1) < of(1, 0));
-        for wrong in ["", "1", "1x", &of(0, 9).replacen('1', "2", 1), &of(0, 9)[1..]] {
+        for wrong in ["", "1", "1x", &of(0, 9).replacen('1', "3", 1), &of(0, 9)[1..]] {
             assert_eq!(shard(7, 0).position_of(wrong), None, "{wrong}");
         }
     }

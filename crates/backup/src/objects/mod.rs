@@ -426,6 +426,15 @@ impl Objects {
         }
     }
 
+    /// All descriptions that can be read, oldest first.
+    pub async fn metas(&self) -> Result<Vec<TableMeta>, ObjectError> {
+        let mut metas = Vec::new();
+        for name in self.list("meta").await? {
+            metas.extend(as_put(self.described(&name).await)?.ok());
+        }
+        Ok(metas)
+    }
+
     /// The newest description and since when it holds, ms since the Unix epoch, or what is wrong with it.
     pub async fn last_meta(
         &self,

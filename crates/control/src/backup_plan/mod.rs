@@ -62,6 +62,21 @@ pub struct GlobalRuns {
     pub tagged_in: BTreeSet<String>,
     /// The scheduled time of the last complete backup in any region.
     pub completed_ms: u64,
+    /// The region that receives the table's writes, and when it last said so. This and the next field require
+    /// `Feature::BackupCurrency`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub writer: Option<(String, u64)>,
+    /// The region that completed that backup, and what it holds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub holder: Option<(String, Holding)>,
+}
+
+/// The backups that a region has taken since it became responsible for a table. They supersede those of other regions.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Holding {
+    pub backups: u32,
+    /// Whether one of them is in the plan's vault.
+    pub has_copy: bool,
 }
 
 impl Plan {

@@ -4,13 +4,16 @@
 //!
 //! - Only the latest scheduled time is ever due, so any number of missed runs is made up by one.
 //! - Only backups with the id of an existing plan expire, and never the newest available one of a table, the newest
-//!   one with a copy in the plan's vault, or the newest one that passed a restore test.
+//!   one with a copy in the plan's vault, or the newest one that passed a restore test. Later backups and copies of
+//!   another region count too.
 //! - A backup that follows a missed run expires nothing, because a clock that jumped ahead produces the same.
 //!
 //! Tested by `backup_plan/tests.rs`.
 
 use super::Plan;
-use crate::global::{GlobalState, PlanCommand, RegionStatus, TableReport};
+use super::{GlobalRuns, Holding};
+use crate::feature_level::Feature;
+use crate::global::{GlobalState, PlanCommand, RegionRecord, RegionStatus, TableReport};
 use crate::region::{
     BackupKind, BackupRecord, Command, LocalChange, NewRun, RegionState, RunCommand, ScheduledRun,
     TableRecord, TestResult,
@@ -26,6 +29,9 @@ const BACKUPS_AT_ONCE: usize = 8;
 const AHEAD_MS_MAX: u64 = 3_600_000;
 /// Restore tests run one at a time, so they may be late by this many times as much as backups.
 const TEST_OVERDUE_FACTOR: u64 = 24;
+/// How often the region that receives a table's writes says so, and how long after that another may take its place.
+const WRITER_RENEWAL_MS: u64 = 60_000;
+const WRITER_LEASE_MS: u64 = 150_000;
 
 pub struct Planning<'a> {
     global: &'a GlobalState,
@@ -107,17 +113,85 @@ impl<'a> Planning<'a> {
         plan.settings.selects(&table.name, is_tagged)
     }
 
-    /// Whether this region backs a table up: it is the first with a complete replica, preferring Active regions.
+    fn has_currency(&self) -> bool {
+        self.global.feature_level().allows(Feature::BackupCurrency)
+    }
+
+    /// Whether this region backs a table up. Among the complete replicas, those of Active regions come first, and then
+    /// the plan's region, the write region, the region that receives the writes, and the oldest region.
     fn is_responsible(&self, plan: &Plan, table: &TableRecord) -> bool {
         let Some(snapshot) = &table.global else { return true };
+        let writer = plan.global_tables.get(&table.id).and_then(|runs| runs.writer.as_ref());
         let complete =
             snapshot.replicas.iter().filter(|(_, status)| **status == ReplicaStatus::Active);
         let ranked = complete.filter_map(|(name, _)| {
-            let status = &self.global.regions().get(name)?.status;
+            let RegionRecord { status, id, .. } = self.global.regions().get(name)?;
             let is_preferred = plan.settings.region.as_ref() == Some(name);
-            Some((*status == RegionStatus::Lost, !status.is_active(), !is_preferred, name))
+            // Earlier releases choose by name, and all regions must agree.
+            let by_writes = self.has_currency().then(|| {
+                (
+                    !snapshot.write_region.is(name),
+                    writer.is_none_or(|(writer, _)| writer != name),
+                    id.number,
+                )
+            });
+            Some((
+                *status == RegionStatus::Lost,
+                !status.is_active(),
+                !is_preferred,
+                by_writes,
+                name,
+            ))
         });
         ranked.min().is_some_and(|(.., name)| name == self.region.name())
+    }
+
+    /// The global tables whose plans depend on where they are written.
+    pub fn tables_without_write_region(&self) -> BTreeSet<TableId> {
+        let plans =
+            self.global.backup_plans().values().filter(|plan| plan.settings.region.is_none());
+        let tables = plans.filter(|_| self.has_currency()).flat_map(|plan| self.selected(plan));
+        let is_open = |table: &&TableRecord| {
+            table.strong().is_none() && table.write_region().is_some_and(|it| it.region.is_none())
+        };
+        tables.filter(is_open).map(|table| table.id).collect()
+    }
+
+    /// Whether this region, having received a write, must say so.
+    fn may_claim_writes(&self, runs: Option<&GlobalRuns>) -> bool {
+        runs.and_then(|runs| runs.writer.as_ref()).is_none_or(|(writer, since_ms)| {
+            let wait_ms =
+                if writer == self.region.name() { WRITER_RENEWAL_MS } else { WRITER_LEASE_MS };
+            self.credible(*since_ms).is_none_or(|ms| ms + wait_ms < self.now_ms)
+        })
+    }
+
+    /// What this region holds of a table, if its newest backup is the newest of all.
+    fn holding(&self, plan: &Plan, table: TableId) -> Option<Holding> {
+        let made = self.made_by(plan, table);
+        made.keys()
+            .next_back()
+            .filter(|ms| self.has_currency() && **ms >= self.completed_ms(plan, table))?;
+        let since_ms = made.iter().rfind(|(_, backup)| backup.follows_gap).map_or(0, |(ms, _)| *ms);
+        let mut own = made.range(since_ms..).map(|(_, backup)| backup);
+        Some(Holding {
+            backups: u32::try_from(own.clone().count()).unwrap_or(u32::MAX),
+            has_copy: plan
+                .settings
+                .vault
+                .as_ref()
+                .is_some_and(|vault| own.any(|it| it.is_in(vault))),
+        })
+    }
+
+    /// The later backups of another region that is not Lost, which supersede this region's.
+    fn superseding(&self, plan: &Plan, table: TableId) -> Option<Holding> {
+        let (holder, holding) = plan.global_tables.get(&table)?.holder.as_ref()?;
+        let is_there = self.global.regions().get(holder)?.status != RegionStatus::Lost
+            && self.global.tables.by_id(table)?.status_in(holder) == Some(ReplicaStatus::Active);
+        let is_later =
+            self.made_by(plan, table).keys().all(|ms| *ms < self.completed_ms(plan, table));
+        (holder != self.region.name() && is_there && is_later).then_some(*holding)
     }
 
     pub fn selected(&self, plan: &Plan) -> impl Iterator<Item = &'a TableRecord> {
@@ -169,6 +243,7 @@ impl<'a> Planning<'a> {
                     items: 0,
                     bytes: 0,
                     at_ms: self.now_ms,
+                    received_ms: None,
                 };
                 // The longest wait comes first, so that a frequent schedule starves no table.
                 due.insert((last_ms, table.id), run);
@@ -190,8 +265,8 @@ impl<'a> Planning<'a> {
         self.tables().filter_map(command).collect()
     }
 
-    /// What the other regions have yet to learn about this region's global tables.
-    pub fn reports(&self) -> Vec<PlanCommand> {
+    /// What the other regions have yet to learn about this region's global tables, of which it has recently written some.
+    pub fn reports(&self, written: &BTreeSet<TableId>) -> Vec<PlanCommand> {
         let report = |(name, plan): (&String, &Plan)| {
             let tables = self.tables().filter(|it| self.global.tables().contains_key(&it.name));
             let tables = tables.filter(|table| table.global.is_some()).filter_map(|table| {
@@ -201,8 +276,20 @@ impl<'a> Planning<'a> {
                     runs.is_some_and(|runs| runs.tagged_in.contains(self.region.name()));
                 let newest = self.made_by(plan, table.id).into_keys().next_back();
                 let completed_ms = newest.filter(|ms| *ms > self.completed_ms(plan, table.id));
-                let report = TableReport { table: table.id, is_tagged, completed_ms };
-                (is_tagged != was_tagged || completed_ms.is_some()).then_some(report)
+                let claims = written.contains(&table.id)
+                    && Self::is_selected(plan, table)
+                    && self.may_claim_writes(runs);
+                let known = runs
+                    .and_then(|runs| runs.holder.as_ref())
+                    .filter(|(holder, _)| holder == self.region.name());
+                let holding = self
+                    .holding(plan, table.id)
+                    .filter(|it| known.is_none_or(|(_, known)| known != it));
+                let written_ms = claims.then_some(self.now_ms);
+                let report =
+                    TableReport { table: table.id, is_tagged, completed_ms, written_ms, holding };
+                (is_tagged != was_tagged || completed_ms.is_some() || claims || holding.is_some())
+                    .then_some(report)
             });
             let (tables, region): (Vec<_>, _) = (tables.collect(), self.region.name().to_owned());
             (!tables.is_empty()).then(|| PlanCommand::Report {
@@ -244,8 +331,11 @@ impl<'a> Planning<'a> {
                 Some(table) if self.is_responsible(plan, table) => None,
                 Some(_) => Some(self.completed_ms(plan, id)),
             };
-            let kept =
-                plan.settings.retention.kept(&made.keys().copied().collect(), ended_until_ms);
+            let later = self.superseding(plan, id).filter(|_| ended_until_ms.is_some());
+            let mut retention = plan.settings.retention;
+            retention.last = retention.last.saturating_sub(later.map_or(0, |it| it.backups));
+            let made = if later.is_some() { self.made_by(plan, id) } else { made };
+            let kept = retention.kept(&made.keys().copied().collect(), ended_until_ms);
             let is_copied =
                 |it: &&BackupRecord| plan.settings.vault.as_ref().is_some_and(|v| it.is_in(v));
             let all = self.made_by(plan, id);
@@ -258,9 +348,14 @@ impl<'a> Planning<'a> {
             let copying = all.values().copied().find(is_next_copy).map(|it| it.id);
             let runs = self.region.runs_of(id);
             let tested = runs.and_then(|runs| runs.passed.get(&plan.id)).map(|it| it.backup);
+            let exempt = match later {
+                None => vec![newest, copied, copying, tested],
+                Some(Holding { has_copy: false, .. }) => vec![copied, copying],
+                Some(Holding { has_copy: true, .. }) => Vec::new(),
+            };
             let is_expired = |(ms, backup): &(u64, &BackupRecord)| {
                 !kept.contains(ms)
-                    && ![newest, copied, copying, tested].contains(&Some(backup.id))
+                    && !exempt.contains(&Some(backup.id))
                     && !self.region.is_backup_read(backup)
             };
             expired.extend(made.into_iter().filter(is_expired).map(|(_, backup)| backup));

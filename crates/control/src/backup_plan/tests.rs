@@ -46,8 +46,12 @@ struct World {
 
 impl World {
     fn new() -> Self {
+        World::at(FeatureLevel::LATEST)
+    }
+
+    fn at(level: FeatureLevel) -> Self {
         let mut global = Cluster::of(&REGIONS, 1);
-        global.finalize(FeatureLevel::LATEST);
+        global.finalize(level);
         let regions = [1, 2].map(|number| {
             let mut region = Region { state: crate::region::RegionState::new() };
             let name = REGIONS[usize::from(number) - 1].to_owned();
@@ -78,7 +82,7 @@ impl World {
         for region in &mut self.regions {
             region.done(Command::SetGlobal { table, global: global.clone() });
         }
-        let (name, region) = (name.to_owned(), "a".to_owned());
+        let (table_name, name, region) = (name.to_owned(), name.to_owned(), "a".to_owned());
         let command = global::Command::CreateGlobalTable {
             name,
             table,
@@ -86,7 +90,13 @@ impl World {
             region,
             at_ms: 1,
         };
-        self.global.done(global::Command::If { expected: Vec::new(), commands: vec![command] });
+        let add =
+            global::Command::AddReplica { name: table_name.clone(), region: "b".into(), at_ms: 1 };
+        self.global
+            .done(global::Command::If { expected: Vec::new(), commands: vec![command, add] });
+        let mut record = self.global.state.tables.get(&table_name).unwrap().clone();
+        record.replicas.get_mut("b").unwrap().status = ReplicaStatus::Active;
+        self.global.state.tables.insert(table_name, record);
     }
 
     fn planning(&self, region: usize) -> Planning<'_> {
@@ -121,7 +131,7 @@ impl World {
             self.complete(region, id);
             self.begun += 1;
         }
-        for report in self.planning(region).reports() {
+        for report in self.planning(region).reports(&Default::default()) {
             self.global.done(global::Command::BackupPlan(report));
         }
         let planning = self.planning(region);
@@ -170,6 +180,7 @@ fn three_years_leave_exactly_the_expected_backups_through_outages_and_leader_cha
     world.regions[0].active_table("other");
     let (table, backup) = ("prod-orders".to_owned(), "by-hand".to_owned());
     world.regions[0].done(Command::Backup(BackupCommand::Create {
+        received_ms: None,
         table,
         backup,
         items: 0,
@@ -265,7 +276,33 @@ fn another_region_takes_over_a_global_table_and_returns_it_without_repeating_a_r
     assert!(world.tick(0).is_empty() && world.overdue(0).is_empty());
     world.days(3, &[0, 1]);
     assert_eq!(world.dates(0, "shared"), ["2027-01-07", "2027-01-08"]);
-    assert_eq!(world.dates(1, "shared"), ["2027-01-05"]);
+    assert!(world.dates(1, "shared").is_empty(), "later backups have superseded them");
+}
+
+#[test]
+fn a_global_table_is_backed_up_in_its_write_region_or_else_where_it_is_written() {
+    let mut world = World::new();
+    world.global_table("prod-shared");
+    world.apply(settings(daily(9)));
+    let table = world.regions[0].state.tables()["prod-shared"].clone();
+    let next_backup = |world: &mut World| {
+        world.now_ms += DAY_MS;
+        [0, 1].map(|region| world.tick(region).len())
+    };
+    assert_eq!(next_backup(&mut world), [1, 0]);
+    assert_eq!(world.planning(1).tables_without_write_region(), [table.id].into());
+    for report in world.planning(1).reports(&[table.id].into()) {
+        world.global.done(global::Command::BackupPlan(report));
+    }
+    assert!(world.planning(0).reports(&[table.id].into()).is_empty(), "the first claim holds");
+    assert_eq!(next_backup(&mut world), [0, 1]);
+
+    let mut global = GlobalSnapshot { version: 2, ..table.global.clone().unwrap() };
+    global.write_region.region = Some("a".into());
+    for region in &mut world.regions {
+        region.done(Command::SetGlobal { table: table.id, global: Some(global.clone()) });
+    }
+    assert_eq!(next_backup(&mut world), [1, 0]);
 }
 
 #[test]
@@ -287,8 +324,9 @@ fn a_removed_plan_deletes_nothing_even_if_its_name_returns() {
 #[test]
 fn the_last_copied_and_the_last_tested_backup_stay_and_lateness_is_reported() {
     let restore_test = Some("30 3 * * *".to_owned().try_into().unwrap());
-    let mut world =
-        world_with(PlanSettings { vault: Some("v".into()), restore_test, ..settings(daily(1)) });
+    let mut world = World::at(FeatureLevel(3));
+    world.regions[0].active_table("prod-orders");
+    world.apply(PlanSettings { vault: Some("v".into()), restore_test, ..settings(daily(1)) });
     let copied = |id| {
         Command::Run(RunCommand::Copied { backup: BackupId(id), vault: "v".into(), error: None })
     };

@@ -1,7 +1,7 @@
 //! Stores the backup plans, and what the regions report about their global tables.
 
 use super::{CommandResult, Done, GlobalState, Refusal};
-use crate::backup_plan::{GlobalRuns, Plan, PlanSettings};
+use crate::backup_plan::{GlobalRuns, Holding, Plan, PlanSettings};
 use crate::feature_level::Feature;
 use crate::stored;
 use meridian_base::TableId;
@@ -39,6 +39,11 @@ pub struct TableReport {
     pub is_tagged: bool,
     /// The scheduled time of a backup that the region has completed.
     pub completed_ms: Option<u64>,
+    /// When the region received a write. This and the next field require `Feature::BackupCurrency`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub written_ms: Option<u64>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub holding: Option<Holding>,
 }
 
 impl GlobalState {
@@ -72,9 +77,11 @@ impl GlobalState {
             PlanCommand::Report { name, id, region, tables } => {
                 let plan = self.backup_plans.get_mut(name).filter(|plan| plan.id == *id);
                 let all = &mut plan.ok_or(Refusal::StalePlan)?.global_tables;
-                for TableReport { table, is_tagged, completed_ms } in tables {
+                for TableReport { table, is_tagged, completed_ms, written_ms, holding } in tables {
                     let runs = all.entry(*table).or_default();
                     runs.completed_ms = completed_ms.unwrap_or(runs.completed_ms);
+                    runs.writer = written_ms.map(|ms| (region.clone(), ms)).or(runs.writer.take());
+                    runs.holder = holding.map(|it| (region.clone(), it)).or(runs.holder.take());
                     runs.tagged_in.retain(|other| other != region);
                     runs.tagged_in.extend(is_tagged.then(|| region.clone()));
                 }

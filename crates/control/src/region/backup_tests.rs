@@ -23,6 +23,7 @@ fn with_table() -> (Region, TableId) {
 fn ask(region: &mut Region, at_ms: u64) -> BackupId {
     let (table, backup) = ("t".to_owned(), "b".to_owned());
     match region.done(Command::Backup(BackupCommand::Create {
+        received_ms: None,
         table,
         backup,
         items: 1,
@@ -93,6 +94,7 @@ fn a_table_waits_for_its_backups_and_they_outlive_it() {
     assert_eq!(left.len(), 1);
     assert_eq!((left[0].table, left[0].at_ms, left[0].table_name.as_str()), (table, 20, "t"));
     let other = Command::Backup(BackupCommand::Create {
+        received_ms: None,
         table: "t".to_owned(),
         backup: "b".to_owned(),
         items: 0,

@@ -88,12 +88,20 @@ pub struct BackupRecord {
     /// By vault. Once the backup is being deleted, these are the copies to delete with it.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub copies: BTreeMap<String, VaultCopy>,
+    /// If other regions write to the table, the time up to which it has their writes. Requires `Feature::BackupCurrency`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub received_ms: Option<u64>,
 }
 
 impl BackupRecord {
     /// True when it can be restored.
     pub fn is_available(&self) -> bool {
         self.parts.is_empty()
+    }
+
+    /// It has every write that a region in service acknowledged up to this time.
+    pub fn complete_ms(&self) -> u64 {
+        self.received_ms.map_or(self.at_ms, |ms| ms.min(self.at_ms))
     }
 
     /// The moment up to which every partition is to be taken, ms; none while it can still move because
@@ -137,6 +145,9 @@ pub enum BackupCommand {
         /// Their size, bytes.
         bytes: u64,
         at_ms: u64,
+        /// See [`BackupRecord::received_ms`].
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        received_ms: Option<u64>,
     },
     /// The items of a partition are being taken for a backup.
     Based {
@@ -214,11 +225,11 @@ impl RegionState {
 
     pub(super) fn change_backups(&mut self, command: &BackupCommand) -> CommandResult {
         match command {
-            BackupCommand::Create { table, backup, items, bytes, at_ms } => {
+            BackupCommand::Create { table, backup, items, bytes, at_ms, received_ms } => {
                 let (items, bytes, at_ms) = (*items, *bytes, *at_ms);
                 let backup =
                     self.new_backup(&NewBackup { table, name: backup, items, bytes, at_ms })?;
-                Ok(self.add_backup(backup))
+                Ok(self.add_backup(BackupRecord { received_ms: *received_ms, ..backup }))
             }
             BackupCommand::Based { backup, partition, based_ms } => {
                 self.backup_based(*backup, *partition, *based_ms)
@@ -258,6 +269,7 @@ impl RegionState {
             run: None,
             follows_gap: false,
             copies: BTreeMap::new(),
+            received_ms: None,
         })
     }
 
@@ -286,6 +298,7 @@ impl RegionState {
             run: None,
             follows_gap: false,
             copies: BTreeMap::new(),
+            received_ms: None,
         };
         self.add_backup(backup);
     }

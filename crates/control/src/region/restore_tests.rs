@@ -60,6 +60,7 @@ fn what_would_act_on_the_filling_begins_after_it() {
     let (stream, ttl) = (Some(crate::table::StreamView::NewImage), Some("expires".to_owned()));
     let later = LaterSettings {
         inherits_from_replicas: false,
+        kinesis: None,
         stream,
         ttl: ttl.clone(),
         recovery_days: Some(9),

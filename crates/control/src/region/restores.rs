@@ -83,7 +83,7 @@ impl AllSettings {
         definition.scaling.clear();
         let (stream, ttl) = (definition.stream.take(), definition.ttl.take());
         let recovery_days = own.recovery.map(|recovery| recovery.days);
-        let later = LaterSettings { stream, ttl, recovery_days, inherits_from_replicas: false };
+        let later = LaterSettings { stream, ttl, recovery_days, ..LaterSettings::default() };
         AllSettings { definition, own: own.changes(), later }
     }
 }
@@ -103,6 +103,9 @@ pub struct LaterSettings {
     /// Whether its future replicas get the settings of its source's. Requires `Feature::Succession`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub inherits_from_replicas: bool,
+    /// The destination of the source, if the table takes its name. Requires `Feature::Succession`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub kinesis: Option<(String, Option<super::Precision>)>,
 }
 
 impl LaterSettings {
@@ -213,7 +216,7 @@ impl RegionState {
         partition: PartitionId,
         at_ms: u64,
     ) -> CommandResult {
-        let shard_interval_ms = self.shard_interval_ms;
+        let (shard_interval_ms, applied) = (self.shard_interval_ms, self.applied.0);
         let table = self.table_mut(id)?;
         let Some(restore) = &mut table.restore else { return Ok(Done::Table(id)) };
         restore.pending.retain(|one| *one != partition);
@@ -230,6 +233,7 @@ impl RegionState {
         note_times(table, &definition, at_ms);
         table.definition = definition;
         table.follow_stream(at_ms, shard_interval_ms);
+        later.kinesis.into_iter().for_each(|kinesis| table.resume_kinesis(kinesis, applied, at_ms));
         if later.recovery_days.is_some() {
             table.own.change(&LocalChange::Recovery(later.recovery_days), at_ms)?;
         }

@@ -68,6 +68,9 @@ pub struct NewRun {
     pub items: u64,
     pub bytes: u64,
     pub at_ms: u64,
+    /// See [`BackupRecord::received_ms`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub received_ms: Option<u64>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -194,6 +197,7 @@ impl RegionState {
         let mut backup =
             self.new_backup(&NewBackup { table, name: &new.name, items, bytes, at_ms })?;
         (backup.run, backup.follows_gap) = (Some(new.run), new.follows_gap);
+        backup.received_ms = new.received_ms;
         let copy = VaultCopy { expires: new.expires_copy, ..VaultCopy::default() };
         backup.copies.extend(new.vault.clone().map(|vault| (vault, copy)));
         self.runs_mut(new.table).backed_up_ms.insert(new.run.plan, new.run.scheduled_ms);

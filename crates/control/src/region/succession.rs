@@ -9,7 +9,7 @@
 
 use super::{
     Command, CommandResult, Done, ExpectedPolicy, KinesisDestination, KinesisStatus, LocalChange,
-    Recovery, RegionState, TableRecord,
+    Precision, Recovery, RegionState, TableRecord,
 };
 use crate::regional_settings::RegionalSettings;
 use crate::table::ReplicaStatus;
@@ -70,13 +70,21 @@ impl TableRecord {
         }
         self.definition.deletion_protection = deletion_protection;
         (self.own.deferred_recovery_days, self.own.missing) = (recovery_days, missing);
-        if let Some((stream_arn, precision)) = kinesis {
-            // An Active destination that cannot be reached is retried and reported, whereas one that is Enabling fails.
-            let (since_ms, status) = (self.created_ms, KinesisStatus::Active);
-            self.own.kinesis =
-                Some(KinesisDestination { id: applied, stream_arn, precision, since_ms, status });
-            self.streamless.clone_from(&self.partitions);
-        }
+        kinesis
+            .into_iter()
+            .for_each(|kinesis| self.resume_kinesis(kinesis, applied, self.created_ms));
+    }
+
+    pub(super) fn resume_kinesis(
+        &mut self,
+        (stream_arn, precision): (String, Option<Precision>),
+        id: u64,
+        since_ms: u64,
+    ) {
+        // An Active destination that cannot be reached is retried and reported, whereas one that is Enabling fails.
+        let status = KinesisStatus::Active;
+        self.own.kinesis = Some(KinesisDestination { id, stream_arn, precision, since_ms, status });
+        self.streamless.clone_from(&self.partitions);
     }
 
     pub(super) fn resume_recovery(&mut self, region: &str) {

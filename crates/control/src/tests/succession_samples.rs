@@ -27,10 +27,10 @@ fn settings() -> RegionalSettings {
 #[test]
 fn copies_and_deliveries_match_their_samples_and_need_their_level() {
     let mut cluster = Cluster::of(&REGIONS[..2], 1);
-    let (region, table) = (cluster.state.regions["a"].id, TableId(1));
+    let (region, table) = (cluster.state.regions[REGIONS[0]].id, TableId(1));
     let tables = [(table, Some(settings())), (TableId(2), None)].into();
     let delivered = Delivered {
-        region: "a".into(),
+        region: REGIONS[0].into(),
         version_ms: Some(4),
         backlog: 2,
         reported_ms: 5,
@@ -48,7 +48,7 @@ fn copies_and_deliveries_match_their_samples_and_need_their_level() {
             table: TableId(3),
             from: table,
             name: "t".into(),
-            home: "b".into(),
+            home: REGIONS[1].into(),
         }),
         global::Command::Deliveries(DeliveryReport {
             region,
@@ -97,7 +97,7 @@ fn successors_and_backlogs_match_their_samples() {
             end_ms: region.state.backlogs()[&table].end_ms,
             trigger: Some(7),
         },
-        Command::ChangeOwn { name: "v".into(), change: LocalChange::Waive, at_ms: 1_001 },
+        Command::ChangeOwn { name: "t".into(), change: LocalChange::Waive, at_ms: 1_001 },
     ];
     last.iter().for_each(|command| _ = region.done(command.clone()));
     assert_eq!(region.state.backlogs()[&table].triggers, [8].into());

@@ -230,6 +230,7 @@ fn shown(node: &Node, global: &GlobalState, backup: &BackupRecord) -> Backup {
         table: backup.table_name.clone(),
         name: backup.name.clone(),
         at: format!("{}Z", iso_label(backup.at_ms)),
+        complete_at: backup.received_ms.map(|_| format!("{}Z", iso_label(backup.complete_ms()))),
         available: backup.is_available(),
         plan: plan.map(|(name, _)| name.clone()),
         vaults: vaults(true),

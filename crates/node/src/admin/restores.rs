@@ -11,14 +11,14 @@ use meridian_api::backups::point_in_time::Restorable;
 use meridian_api::backups::restores::restored_as_usual;
 use meridian_api::policies::policy_level;
 use meridian_archive::{Lineage, Subject};
-use meridian_backup::inventory::{InventoryEntry, content, subject};
+use meridian_backup::inventory::{InventoryEntry, content, earlier_times, subject};
 use meridian_backup::objects::{ObjectError, Objects};
 use meridian_backup::vaults::cold_objects;
 use meridian_base::{BackupId, TableId};
 use meridian_control::feature_level::Feature;
 use meridian_control::region::{
-    AllSettings, ArchiveOwner, Command, LaterSettings, LocalChange, LocalSettings, Refusal,
-    RestoreSource, ScheduledRun, TableRecord,
+    AllSettings, ArchiveOwner, Command, KinesisStatus, LaterSettings, LocalChange, LocalSettings,
+    Refusal, RestoreSource, ScheduledRun, TableRecord,
 };
 use meridian_control::stored::Stored;
 use meridian_control::table::{TableDefinition, TableStatus};
@@ -310,17 +310,25 @@ impl Node {
         found: &Found,
         at_ms: Option<u64>,
     ) -> Result<u64, AdminError> {
-        let times = self.times_of(found).await?;
-        let at_ms = at_ms.unwrap_or(times.latest_ms);
-        if !(times.earliest_ms..=times.latest_ms).contains(&at_ms) {
-            return Err(AdminError::TimeNotArchived(format!(
-                "`at`: {}Z is not archived; what can be restored is {}Z to {}Z",
-                iso_label(at_ms),
-                iso_label(times.earliest_ms),
-                iso_label(times.latest_ms)
-            )));
+        let latest = self.times_of(found).await;
+        let Some(at_ms) = at_ms else { return latest.map(|times| times.latest_ms) };
+        let contains = |times: &Restorable| (times.earliest_ms..=times.latest_ms).contains(&at_ms);
+        let mut all = Vec::from_iter(latest.as_ref().ok().copied());
+        if !all.iter().any(contains) && matches!(found.subject, Subject::Table(_)) {
+            all.extend(earlier_times(&found.objects).await.map_err(from_object)?);
         }
-        Ok(at_ms)
+        if all.iter().any(contains) {
+            return Ok(at_ms);
+        }
+        latest?;
+        let span = |it: &Restorable| {
+            format!("{}Z to {}Z", iso_label(it.earliest_ms), iso_label(it.latest_ms))
+        };
+        Err(AdminError::TimeNotArchived(format!(
+            "`at`: {}Z is not archived; what can be restored is {}",
+            iso_label(at_ms),
+            Vec::from_iter(all.iter().rev().map(span)).join(", and ")
+        )))
     }
 
     pub(crate) async fn restore_found(
@@ -348,10 +356,18 @@ impl Node {
                 [] => LocalSettings::default(),
                 own => LocalSettings::decode(own).map_err(unavailable)?,
             };
+            let kinesis = own.kinesis.clone().filter(|it| it.status == KinesisStatus::Active);
             let AllSettings { definition, mut own, mut later } = AllSettings::of(&definition, &own);
             let global = self.control.global_state();
             later.inherits_from_replicas = global.has_succession()
                 && global.cluster().is_some_and(|it| it.id == found.owner.cluster);
+            // A destination belongs to a name in a region, so a copy never writes to its source's stream.
+            if later.inherits_from_replicas
+                && to == meta.name
+                && found.owner.region == self.options.region
+            {
+                later.kinesis = kinesis.map(|it| (it.stream_arn, it.precision));
+            }
             self.downgrade_policy(to, &mut own)?;
             (definition, own, later)
         } else {

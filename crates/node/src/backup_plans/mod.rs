@@ -3,6 +3,7 @@
 pub(crate) mod protection;
 pub(crate) mod restore_tests;
 pub(crate) mod scheduler;
+mod write_counts;
 
 use crate::node::Node;
 use meridian_base::Clock;

@@ -3,7 +3,9 @@
 //! Tested by `cluster_tests/backup/plans.rs`.
 
 use super::leading_term;
+use super::write_counts::WriteCounts;
 use crate::node::Node;
+use futures_util::future::join_all;
 use meridian_api::backend::Size;
 use meridian_archive::Subject;
 use meridian_control::backup_plan::Planning;
@@ -20,17 +22,18 @@ const COMMANDS_MAX: usize = 64;
 
 /// Runs until the node stops.
 pub(crate) async fn run(node: Arc<Node>, report: Arc<Report>) {
+    let mut writes = WriteCounts::default();
     loop {
         rt::sleep(INTERVAL).await;
         let has_plans = !node.control.global_state().backup_plans().is_empty();
         match leading_term(&node).filter(|_| has_plans) {
-            Some(term) => report.outcome(tick(&node, term).await),
+            Some(term) => report.outcome(tick(&node, term, &mut writes).await),
             None => report.works(false),
         }
     }
 }
 
-async fn tick(node: &Node, term: u64) -> Result<(), String> {
+async fn tick(node: &Node, term: u64, writes: &mut WriteCounts) -> Result<(), String> {
     let (global, region) = (node.control.global_state(), node.control.region_state());
     let planning = Planning::new(&global, &region, node.options.clock.now_ms());
     let (due, recovery) = (planning.due_backups(), planning.recovery_commands());
@@ -41,8 +44,14 @@ async fn tick(node: &Node, term: u64) -> Result<(), String> {
         for command in recovery.iter().take(COMMANDS_MAX) {
             let _ = node.control.region_in_term(term, command).await;
         }
-        for run in due {
-            let Some(table) = region.table_by_id(run.table) else { continue };
+        let due = due.into_iter().filter_map(|run| Some((region.table_by_id(run.table)?, run)));
+        let waits = due.map(|(table, run)| async move {
+            (
+                table,
+                NewRun { received_ms: node.replication.await_earlier_writes(table).await, ..run },
+            )
+        });
+        for (table, run) in join_all(waits.collect::<Vec<_>>()).await {
             let (Size { items, bytes }, name) =
                 (node.table_size(table).await.table, run.name.clone());
             let run = NewRun { items, bytes, at_ms: node.options.clock.now_ms(), ..run };
@@ -53,7 +62,8 @@ async fn tick(node: &Node, term: u64) -> Result<(), String> {
             }
         }
     }
-    for report in planning.reports() {
+    let written = writes.written(node, planning.tables_without_write_region()).await;
+    for report in planning.reports(&written) {
         let _ = node.control.global(&global::Command::BackupPlan(report)).await;
     }
     // A region that is cut off may not know that the retention was lengthened.

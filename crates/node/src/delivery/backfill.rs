@@ -33,10 +33,13 @@ impl Backfill {
         let backfill = || {
             let replica = global.table_by_id(table.id)?.replicas.get(own)?;
             let is_filling = replica.status == ReplicaStatus::Creating;
+            let recorded_ms = global
+                .delivered((table.id, subscription.trigger()), own)
+                .and_then(|it| it.version_ms);
             Some(Backfill {
-                delivered_ms: global
-                    .delivered((table.id, subscription.trigger()), own)?
-                    .version_ms?,
+                // Without a record, any write of this region's predecessor may be undelivered.
+                delivered_ms: recorded_ms
+                    .or(subscription.skips_replicated.then_some(subscription.since_ms))?,
                 end_ms: if is_filling { u64::MAX } else { replica.since_ms + CLOCK_APART_MS_MAX },
                 origin: subscription.skips_replicated.then_some(subscription.key.region),
             })

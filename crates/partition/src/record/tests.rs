@@ -151,7 +151,6 @@ fn marks_with_job_fences_match_their_sample() {
     let mut marks = Marks::decode(include_bytes!("../../samples/marks.v6.bin")).unwrap();
     marks.job_fences = [(RegionId::new(2), 300)].into();
     marks.keeps_tombstones = true;
-    std::fs::write("samples/marks.v7.bin", marks.encode()).unwrap();
     let sample = include_bytes!("../../samples/marks.v7.bin");
     assert_eq!(marks.encode(), sample);
     assert_eq!(Marks::decode(sample), Ok(marks));

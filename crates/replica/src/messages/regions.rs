@@ -223,6 +223,9 @@ pub struct LeaderStatus {
     /// The generations of the replicas to which `acked` refers; 0 for those that are absent.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub generations: BTreeMap<u16, u64>,
+    /// The writes that clients have sent to this replica since it was opened. Absent before release 0.5.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub client_writes: Option<u64>,
 }
 
 /// What came from an origin partition.

@@ -13,13 +13,22 @@ const SAMPLE_KEYS_MAX: usize = 512;
 #[derive(Default)]
 pub struct Load {
     keys: AtomicU64,
+    client_writes: AtomicU64,
     /// One key in this many is sampled, on average; none if it is 0.
     sampling_period: AtomicU64,
     sample: Mutex<VecDeque<Vec<u8>>>,
 }
 
 impl Load {
+    /// The writes of clients since the replica was opened.
+    pub fn client_writes(&self) -> u64 {
+        self.client_writes.load(Ordering::Relaxed)
+    }
+
     pub(crate) fn note(&self, request: &ItemRequest) {
+        if request.is_client_write() {
+            self.client_writes.fetch_add(1, Ordering::Relaxed);
+        }
         match request {
             ItemRequest::Write(write) => self.count([write], |one| one.key.encode().into_bytes()),
             ItemRequest::Get(get, _) => self.count([get], |one| one.key.encode().into_bytes()),

@@ -9,7 +9,7 @@
 //! - A source that has failed delays the takeover by at most [`TIMEOUT`]. Its last writes may then be overwritten, as in a
 //!   failover.
 //!
-//! Tested by `cluster_tests/regions/backfills.rs` of `meridian-node`, and by the simulation's `cold-items`.
+//! Tested by `cluster_tests/regions/backfills.rs` of `meridian-node`, and by the simulation's `takeover`.
 
 use crate::context::Replication;
 use crate::failover::handover::count;

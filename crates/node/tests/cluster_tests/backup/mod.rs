@@ -6,6 +6,7 @@ pub(crate) mod backups;
 pub(crate) mod bulk_puts;
 pub(crate) mod bundles;
 pub(crate) mod catalogue;
+mod currency;
 mod job_fences;
 pub(crate) mod jobs;
 pub(crate) mod plans;

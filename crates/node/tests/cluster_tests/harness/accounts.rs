@@ -21,16 +21,20 @@ pub async fn start(level: FeatureLevel, regions: u64, replicas: usize, tables: &
         options.partitions = [2, 3, 1][usize::try_from(options.node.0).unwrap() - 1];
     });
     let cluster = cluster.await;
+    create(&cluster, replicas, tables).await;
+    cluster
+}
+
+pub async fn create(cluster: &Cluster, replicas: usize, tables: &[&str]) {
     let node = cluster.node(1);
     for table in tables {
         let create = async || node.create_table(table, definition(), Vec::new()).await;
         change(create, || node.table(table).is_some()).await;
         eventually("it serves", async || node.table(table).is_some_and(|it| it.serves())).await;
         for region in 2..=replicas {
-            add_replica(&cluster, table, region).await;
+            add_replica(cluster, table, region).await;
         }
     }
-    cluster
 }
 
 pub async fn add_replica(cluster: &Cluster, table: &str, region: usize) {

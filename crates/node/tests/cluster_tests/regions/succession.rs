@@ -2,7 +2,7 @@
 
 use super::region_members::{call_with_retries, empty_node_with, filled};
 use crate::cluster_tests::delivery::{create, shows};
-use crate::cluster_tests::harness::accounts::send_to;
+use crate::cluster_tests::harness::accounts::{self, TABLES, send_to};
 use crate::cluster_tests::harness::handler::Handlers;
 use crate::cluster_tests::harness::testing::{Cluster, answered, delete, eventually, get, put};
 use crate::cluster_tests::tables::streams::turn_on_everywhere;
@@ -27,10 +27,8 @@ fn archive() -> ArchiveOptions {
 
 /// Three regions with the table `t`.
 async fn start(handlers: &Handlers) -> Cluster {
-    let cluster = Cluster::start_with(3, |options| {
-        (options.destinations, options.archive) = (handlers.destinations(), Some(archive()));
-    });
-    let cluster = cluster.await;
+    let cluster =
+        Cluster::start_with(3, |options| options.destinations = handlers.destinations()).await;
     cluster.make_table().await;
     cluster.add_replica(2).await;
     cluster.add_replica(3).await;
@@ -63,8 +61,17 @@ async fn rebuild(
     rebuilt
 }
 
+/// The API refuses a name as short as `t`.
+const TABLE: &str = TABLES[0];
+
+async fn start_with_accounts() -> Cluster {
+    let cluster = Cluster::start_with(3, |options| options.archive = Some(archive())).await;
+    accounts::create(&cluster, 3, &[TABLE]).await;
+    cluster
+}
+
 fn settings(node: &Node) -> Option<RegionalSettings> {
-    Some(RegionalSettings::of(&*node.table("t")?, "region-1"))
+    Some(RegionalSettings::of(&*node.table(TABLE)?, "region-1"))
 }
 
 /// Gives the replica of region 1 settings, and waits for their copy.
@@ -76,10 +83,10 @@ async fn configure(cluster: &Cluster) -> RegionalSettings {
         LocalChange::Insights(Some(InsightsMode::ThrottledKeys)),
         LocalChange::Recovery(Some(9)),
     ] {
-        answered(async || node.change_own("t", change.clone()).await).await;
+        answered(async || node.change_own(TABLE, change.clone()).await).await;
     }
     let protect = TableSettings { deletion_protection: Some(true), ..TableSettings::default() };
-    answered(async || node.update_table("t", protect.clone()).await).await;
+    answered(async || node.update_table(TABLE, protect.clone()).await).await;
     eventually("the settings are copied", async || {
         let global = cluster.node(2).control.global_state();
         global.settings_to_copy(&node.control.region_state(), |_| true, 0).is_none()
@@ -90,15 +97,14 @@ async fn configure(cluster: &Cluster) -> RegionalSettings {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_rebuilt_replica_has_the_settings_of_its_predecessor() {
-    let handlers = Handlers::default();
-    let mut cluster = start(&handlers).await;
+    let mut cluster = start_with_accounts().await;
     let before = configure(&cluster).await;
     assert!(before.deletion_protection && before.recovery_days == Some(9));
     lose_first_region(&cluster).await;
-    rebuild(&mut cluster, &handlers, Some(archive())).await;
+    rebuild(&mut cluster, &Handlers::default(), Some(archive())).await;
     assert_eq!(settings(cluster.node(1)).unwrap(), before);
     eventually("recovery resumes", async || {
-        cluster.node(1).table("t").unwrap().own.recovery.is_some()
+        cluster.node(1).table(TABLE).unwrap().own.recovery.is_some()
     })
     .await;
     assert!(settings(cluster.node(2)).unwrap().is_empty(), "the settings are still regional");
@@ -107,14 +113,13 @@ async fn a_rebuilt_replica_has_the_settings_of_its_predecessor() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replica_without_its_policy_serves_nothing_until_that_is_waived() {
-    let handlers = Handlers::default();
-    let mut cluster = start(&handlers).await;
+    let mut cluster = start_with_accounts().await;
     let before = configure(&cluster).await;
     lose_first_region(&cluster).await;
     // The copy of a region that has found no room for its policy.
     let reduced =
         RegionalSettings { policy: None, missing: [MissingSetting::Policy].into(), ..before };
-    let (control, table) = (&cluster.node(2).control, cluster.node(2).table("t").unwrap().id);
+    let (control, table) = (&cluster.node(2).control, cluster.node(2).table(TABLE).unwrap().id);
     let (region, tables) =
         (control.global_state().regions()["region-1"].id, [(table, Some(reduced))].into());
     let copy = Command::Settings(SettingsCommand::Copy {
@@ -126,17 +131,16 @@ async fn a_replica_without_its_policy_serves_nothing_until_that_is_waived() {
     });
     answered(async || control.global(&copy).await).await.unwrap();
 
-    let rebuilt = rebuild(&mut cluster, &handlers, None).await;
+    let rebuilt = rebuild(&mut cluster, &Handlers::default(), None).await;
     assert!(rebuilt["warnings"].to_string().contains("resource policy"), "{rebuilt}");
     let node = cluster.node(1);
     let finding = node.call(AdminCall::Status).await.unwrap()["table_findings"][0].clone();
     assert_eq!(finding["kind"], "MissingPolicy");
     assert_eq!(finding["settings"], json!(["resource policy", "point-in-time recovery"]));
-    let arn = "arn:aws:dynamodb:region-1:000000000000:table/t";
-    let scan = (Operation::Scan, json!({"TableName": arn}));
+    let scan = (Operation::Scan, json!({"TableName": TABLE}));
     let is_blocked = async || matches!(send_to(node, &scan).await, Err(ApiError::ServiceUnavailable(text)) if text.contains("waive"));
     assert!(is_blocked().await);
-    answered(async || node.call(AdminCall::TableWaive(WaiveRequest { table: "t".into() })).await)
+    answered(async || node.call(AdminCall::TableWaive(WaiveRequest { table: TABLE.into() })).await)
         .await;
     assert!(!is_blocked().await);
     cluster.stop().await;
