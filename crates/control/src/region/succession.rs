@@ -25,8 +25,7 @@ impl RegionState {
         if let Done::Table(id) = done
             && let Ok(table) = self.table_mut(id)
         {
-            // The regions of a strong table share its change log, whose positions therefore continue.
-            table.succeeded_ms = table.strong().is_none().then_some(table.created_ms);
+            table.succeeded_ms = Some(table.created_ms);
             settings.into_iter().for_each(|settings| table.inherit(settings, applied));
             table.resume_recovery(&region);
         }
@@ -70,9 +69,9 @@ impl TableRecord {
         }
         self.definition.deletion_protection = deletion_protection;
         (self.own.deferred_recovery_days, self.own.missing) = (recovery_days, missing);
-        kinesis
-            .into_iter()
-            .for_each(|kinesis| self.resume_kinesis(kinesis, applied, self.created_ms));
+        // The shared change log of a strong table still has what the predecessor has not delivered.
+        let since_ms = if self.strong().is_some() { 0 } else { self.created_ms };
+        kinesis.into_iter().for_each(|kinesis| self.resume_kinesis(kinesis, applied, since_ms));
     }
 
     pub(super) fn resume_kinesis(

@@ -156,7 +156,10 @@ impl Batch {
 }
 
 fn stream_of(table: &Arc<TableRecord>, record: &ChangeRecord) -> Option<Stream> {
-    Stream::all_of(table).filter(|stream| stream.covers(record.commit_ms)).last()
+    let covering = Stream::all_of(table).filter(|stream| stream.covers(record.commit_ms)).last();
+    // The replica of a strong table delivers the changes that its predecessor has left.
+    let is_inherited = table.strong().is_some() && table.succeeded_ms > Some(record.commit_ms);
+    covering.or_else(|| Stream::all_of(table).next().filter(|_| is_inherited))
 }
 
 struct Encoder<'a> {

@@ -59,6 +59,14 @@ impl LeaderTask for DeliverySupervisor {
             (control.global_state(), control.region_state(), self.hosted.replica.marks());
         self.adjust_workers(Subscription::of_partition(&global, &state, &self.hosted.spec, &marks));
         let table = self.hosted.spec.table;
+        let is_wanted = |it| state.keeps_changes(it, self.delivery.node.options.clock.now_ms());
+        if self.hosted.strong.is_some()
+            && !marks.cursors.contains_key(&Consumer::Stream)
+            && state.table_by_id(table).is_none_or(is_wanted)
+        {
+            // The stream of a rebuilt region is about to begin at the checkpoints of its predecessor.
+            return Ok(None);
+        }
         let kinesis = state.table_by_id(table).and_then(|it| it.live_kinesis());
         let kinesis = [kinesis, state.backlogs().get(&table).and_then(|it| it.kinesis.as_ref())];
         for key in marks.checkpoints.keys().filter(|it| it.region == self.hosted.spec.region.number)

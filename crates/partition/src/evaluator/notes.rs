@@ -12,7 +12,7 @@ use crate::PartitionError;
 use crate::checkpoint::CheckpointEntry;
 use crate::command::{Mutation, Note};
 use crate::generations::{Generations, Link};
-use crate::header::{Consumer, Header};
+use crate::header::{Consumer, Header, RegionalConsumer};
 use crate::layout;
 use crate::record::Tombstone;
 use crate::replica::TRIM_MAX;
@@ -32,8 +32,17 @@ impl Evaluator {
         if self.marks.cursors.contains_key(&reader) || self.marks.seal.is_some() {
             return None;
         }
-        let position = self.position;
+        let position = self.resumed_position(reader).unwrap_or(self.position);
         Some(self.note(Note::Cursor { reader, position }))
+    }
+
+    /// The stream of a rebuilt region in a strong partition begins where the consumers of its predecessor have stopped,
+    /// as far as the other readers have retained the log.
+    fn resumed_position(&self, reader: Consumer) -> Option<Position> {
+        let Consumer::Foreign(region, RegionalConsumer::Stream) = reader else { return None };
+        let own = self.marks.checkpoints.iter().filter(|(key, _)| key.region == region.number);
+        let stopped = own.map(|(_, checkpoint)| checkpoint.position).min()?;
+        Some(stopped.max(*self.marks.cursors.values().min()?))
     }
 
     /// Removes a reader; none when there is no such reader.
