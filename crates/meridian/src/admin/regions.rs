@@ -53,14 +53,16 @@ pub(super) async fn run(cluster: &Cluster, command: &RegionCommand) -> anyhow::R
         RegionCommand::Add { region, tables } => {
             let answer = add(cluster, region, false, tables.as_deref()).await?;
             let tables = match tables {
-                Some(tables) => fill(cluster, region, wanted(tables), true).await?,
+                Some(tables) => {
+                    fill(cluster, region, wanted(tables), answer.operation.is_none()).await?
+                }
                 None => json!([]),
             };
             added(&answer, &tables)
         }
         RegionCommand::Rebuild { region, tables } => {
             let answer = add(cluster, region, true, tables.as_deref()).await?;
-            let are_named = tables.is_some();
+            let must_exist = tables.is_some() && answer.operation.is_none();
             let tables = match (tables, answer.tables.clone()) {
                 (Some(tables), _) => wanted(tables),
                 (None, Some(had)) => {
@@ -77,7 +79,7 @@ pub(super) async fn run(cluster: &Cluster, command: &RegionCommand) -> anyhow::R
                      music,orders. A node's log has them: \"a lost region is being given up\""
                 ),
             };
-            let tables = fill(cluster, region, tables, are_named).await?;
+            let tables = fill(cluster, region, tables, must_exist).await?;
             match cluster.return_at_router(region).await {
                 // Routers accept no access keys, and see the completed operation themselves.
                 Err(error)
@@ -185,13 +187,13 @@ async fn await_votes(cluster: &Cluster) -> anyhow::Result<()> {
     }
 }
 
-/// Has the other regions give a region replicas of these tables, and waits until all are filled. Unless the operator
-/// has named them, those that were deleted meanwhile are skipped.
+/// Has the other regions give a region replicas of these tables, and waits until all are filled. Unless
+/// `must_exist`, those that were deleted, or that only regions outside the cluster file have, are skipped.
 async fn fill(
     cluster: &Cluster,
     region: &str,
     wanted: Option<Vec<String>>,
-    are_named: bool,
+    must_exist: bool,
 ) -> anyhow::Result<Value> {
     let call = calls::fill_region(region, &FillRequest { tables: wanted.clone() });
     let (began, mut told, mut warned) = (Instant::now(), None, BTreeSet::new());
@@ -204,7 +206,7 @@ async fn fill(
         }
         let mut progress = FillProgress::of(&responses, wanted.as_deref());
         // A table of an unreachable region is missing too.
-        progress.missing.retain(|_| are_named || !warned.is_empty());
+        progress.missing.retain(|_| must_exist || !warned.is_empty());
         if let Some(failure) =
             progress.failure().filter(|_| progress.is_complete() || !progress.missing.is_empty())
         {
