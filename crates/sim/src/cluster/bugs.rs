@@ -58,6 +58,19 @@ pub const BUGS: &[Bug] = &[
     )
     .avoiding(&FAILOVERS)
     .violating("moves"),
+    bug("incomplete-replica-serves", Planted::IncompleteReplicaServes, &[Event::ReplicaCycled])
+        .violating("cold-items"),
+    bug("takeover-without-proof", Planted::TakeoverWithoutProof, &[Event::ReplicaCycled])
+        .avoiding(&FAILOVERS)
+        .violating("takeover"),
+    bug("kept-table-never-frozen", Planted::KeptTableNeverFrozen, &[Event::TableKept])
+        .avoiding(&FAILOVERS),
+    bug("unfenced-import", Planted::UnfencedJobWrites, &[Event::Import])
+        .avoiding(&[Event::BulkPut])
+        .violating("job-writes"),
+    bug("unfenced-bulk-put", Planted::UnfencedJobWrites, &[Event::BulkPut])
+        .avoiding(&[Event::Import])
+        .violating("job-writes"),
     bug("early-sleeping-timestamp", Planted::EarlySleepingTimestamp, &[Event::NodeIsolated])
         .violating("closed-timestamps"),
     bug("skipped-index-update", Planted::SkippedIndexUpdate, &[Event::PowerLoss])

@@ -175,7 +175,17 @@ impl Plan {
         ] {
             let is_drawn = Dice::new(seed, xxh64(name.as_bytes(), 0)).chance(300);
             plan.enabled
-                .extend((is_drawn && plan.feature_level == FeatureLevel::LATEST).then_some(shape));
+                .extend((is_drawn && plan.feature_level >= FeatureLevel(3)).then_some(shape));
+        }
+        for (action, level) in [
+            (Event::ReplicaCycled, 3),
+            (Event::TableKept, 4),
+            (Event::Import, 4),
+            (Event::BulkPut, 4),
+        ] {
+            if plan.feature_level < FeatureLevel(level) {
+                plan.enabled.remove(&action);
+            }
         }
         plan
     }
@@ -198,8 +208,9 @@ impl Plan {
         if !dice.chance(200) {
             self.enabled.remove(&Event::UpgradeFinalized);
         } else if dice.chance(600) {
-            self.feature_level = FeatureLevel(2);
-            self.enabled.insert(Event::FeatureLevel2);
+            let is_third = dice.chance(500);
+            self.feature_level = FeatureLevel(if is_third { 3 } else { 2 });
+            self.enabled.insert(if is_third { Event::FeatureLevel3 } else { Event::FeatureLevel2 });
         } else {
             self.feature_level = FeatureLevel::BASELINE;
             self.enabled.insert(Event::FeatureLevel1);

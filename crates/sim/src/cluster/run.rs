@@ -7,7 +7,8 @@ use crate::cluster::faults::targeted::TargetedFaults;
 use crate::cluster::hosts::surroundings::Surroundings;
 use crate::cluster::operator::session::Session;
 use crate::cluster::operator::{
-    backups, failback, nodes, regions, rpo_limit, setup, splits, strong, tables, triggers, upgrade,
+    backups, failback, jobs, nodes, regions, replicas, rpo_limit, setup, splits, strong, tables,
+    triggers, upgrade,
 };
 use crate::cluster::outcome::{Coverage, Outcome};
 use crate::cluster::plan::Plan;
@@ -19,7 +20,7 @@ use crate::cluster::workload::client::{Client, Route};
 use crate::cluster::workload::stream::Consumer;
 use crate::cluster::workload::tables::{ITEMS, REGISTERS, SESSIONS, STRONG};
 use crate::cluster::workload::{
-    accounts, counters, expiry, fixed, global, moves, registers, vectors,
+    accounts, cold_items, counters, expiry, fixed, global, moves, registers, vectors,
 };
 use crate::cluster::world::World;
 use crate::environment::disk;
@@ -160,6 +161,9 @@ async fn scenario(world: Arc<World>) {
         rt::spawn(upgrade::run(Arc::clone(&world))),
         rt::spawn(backups::run(Arc::clone(&world))),
         rt::spawn(triggers::run(Arc::clone(&world))),
+        rt::spawn(replicas::run(Arc::clone(&world))),
+        rt::spawn(cold_items::run(Arc::clone(&world))),
+        rt::spawn(jobs::run(Arc::clone(&world))),
     ];
     let mut strong_histories = Vec::new();
     if let Some(table) = plan.strong {

@@ -13,6 +13,7 @@ use crate::environment::lifeline::{Lifeline, process_of};
 use crate::random::Dice;
 use meridian_archive::MasterKey;
 use meridian_backup::archive::{ArchiveOptions, Vault};
+use meridian_backup::buckets::{Buckets, Place};
 use meridian_base::NodeId;
 use meridian_control::NodeAddresses;
 use meridian_control::global::GlobalState;
@@ -28,6 +29,7 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 
 pub const VAULT: &str = "offsite";
+pub const BUCKET: &str = "bucket";
 /// Short enough for bundles to be replaced and deleted within a run.
 const TAIL_AGE: std::time::Duration = std::time::Duration::from_secs(10);
 
@@ -301,7 +303,10 @@ impl Host {
             file_keys: Arc::new(|_| None),
             options,
             archive: Some(archive),
-            buckets: Default::default(),
+            buckets: Buckets::new(
+                [(BUCKET.to_owned(), Place::Store(self.surroundings.bucket.clone()))].into(),
+                None,
+            ),
             destinations: self.surroundings.handlers.destinations(self.site),
             vaults: [(VAULT.to_owned(), vault)].into(),
             master_key: None,

@@ -17,6 +17,8 @@ pub struct Surroundings {
     pub network: Arc<Network>,
     pub store: Arc<SimStore>,
     pub vault: Arc<SimStore>,
+    /// The input and output of imports and bulk puts.
+    pub bucket: Arc<SimStore>,
     pub handlers: Arc<Handlers>,
 }
 
@@ -28,6 +30,7 @@ impl Surroundings {
             network: Arc::new(Network::new(plan.far_ms)),
             store: Arc::default(),
             vault: Arc::default(),
+            bucket: Arc::default(),
             handlers: Arc::new(Handlers::new(plan.seed, Arc::clone(&journal))),
             journal,
             plan,

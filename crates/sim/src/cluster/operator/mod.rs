@@ -6,9 +6,12 @@
 
 pub mod backups;
 pub mod failback;
+pub mod jobs;
+mod kept_table;
 pub mod nodes;
 pub mod rebuild;
 pub mod regions;
+pub mod replicas;
 mod requests;
 pub mod rpo_limit;
 pub mod session;

@@ -8,7 +8,7 @@ use crate::cluster::hosts::host::Host;
 use crate::cluster::operator::failback::{abort, return_all};
 use crate::cluster::operator::rebuild::{await_all_active, destroy_and_rebuild};
 use crate::cluster::operator::session::Session;
-use crate::cluster::operator::{rpo_limit, two_regions};
+use crate::cluster::operator::{kept_table, rpo_limit, two_regions};
 use crate::cluster::plan::REGIONS;
 use crate::cluster::record::changes::Change;
 use crate::cluster::record::event::Event;
@@ -30,7 +30,7 @@ const TWO_REGION_ACTIONS: [Event; 2] = [Event::FailedWithoutMajority, Event::Bot
 
 pub async fn run(world: Arc<World>, items: TableId) {
     let mut operator = Session::new(&world, "regions");
-    let mut actions = [&ACTIONS[..], &TWO_REGION_ACTIONS.repeat(2)].concat();
+    let mut actions = [&ACTIONS[..], &[Event::TableKept], &TWO_REGION_ACTIONS.repeat(2)].concat();
     if world.plan.rpo_limit.is_some() {
         actions.extend(RPO_ACTIONS);
     }
@@ -38,6 +38,10 @@ pub async fn run(world: Arc<World>, items: TableId) {
         let away = world.plan.away(&mut operator.dice);
         match action {
             Event::Evacuation => evacuate(&mut operator, away, items).await,
+            Event::TableKept => {
+                actions.retain(|it| *it != action);
+                kept_table::run(&mut operator, away).await;
+            }
             Event::RegionOutage => {
                 let region = operator.dice.place(world.plan.regions().len());
                 outage(&mut operator, region, items, false).await;

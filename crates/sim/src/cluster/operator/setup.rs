@@ -8,8 +8,8 @@ use crate::cluster::properties::health::health;
 use crate::cluster::record::changes::EXPIRES;
 use crate::cluster::record::event::Event;
 use crate::cluster::workload::client::{Client, Route};
-use crate::cluster::workload::fixed;
-use crate::cluster::workload::tables::{self, ACCOUNTS, ITEMS, REGISTERS, SESSIONS};
+use crate::cluster::workload::tables::{self, ACCOUNTS, ITEMS, REGISTERS, ROAMING, SESSIONS};
+use crate::cluster::workload::{cold_items, fixed};
 use crate::cluster::world::World;
 use meridian_admin::backend::AdminCall;
 use meridian_raft::rt;
@@ -66,6 +66,7 @@ async fn set_up(world: &Arc<World>) {
         .global_tables()
         .chain([REGISTERS, ACCOUNTS])
         .chain(has_expiry.then_some(SESSIONS))
+        .chain(world.plan.enables(Event::ReplicaCycled).then_some(ROAMING))
     {
         let exists = || world.table(home, name).is_some();
         let mut body = tables::create(name);
@@ -87,6 +88,15 @@ async fn set_up(world: &Arc<World>) {
     }
     ensure(&operator, &mut client, (Operation::TransactWriteItems, fixed::create()), || false)
         .await;
+    if world.plan.enables(Event::ReplicaCycled) {
+        ensure(
+            &operator,
+            &mut client,
+            (Operation::TransactWriteItems, cold_items::create()),
+            || false,
+        )
+        .await;
+    }
     enable_recovery(&operator, home, ITEMS).await;
     for name in [ITEMS, SESSIONS].into_iter().filter(|_| has_expiry) {
         let specification = json!({"Enabled": true, "AttributeName": EXPIRES});

@@ -1,16 +1,19 @@
 //! Triggers that are created and paused among the faults, and the property `triggers`: every change reaches the handler or
 //! the failure destination, and the changes of an item first arrive in order. In origin mode, a region sends only its own.
+//! A rebuilt region omits only what its predecessor has delivered.
 
 use crate::cluster::hosts::handlers::{TRIGGERS, Values, failure_destination};
 use crate::cluster::operator::session::Session;
 use crate::cluster::plan::{Plan, Site};
+use crate::cluster::record::changes::Change;
 use crate::cluster::record::event::Event;
 use crate::cluster::workload::tables::{ITEMS, STRONG};
 use crate::cluster::world::World;
 use crate::violation::Violation;
 use meridian_admin::backend::{AdminCall, TriggerCall};
 use meridian_admin::types::{CreateTriggerRequest, TriggerOptions, UpdateTriggerRequest};
-use std::collections::BTreeMap;
+use meridian_control::feature_level::FeatureLevel;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -100,35 +103,74 @@ pub fn check(world: &World) -> Result<(), Violation> {
         let sites = regions.filter_map(|region| Some(world.hosts_of(region).first()?.site));
         // The stream of a strong table begins again in a rebuilt region.
         for site in sites.filter(|site| trigger.table != STRONG || site.generation == 0) {
-            let (expected, received) =
+            let (expected, mut received) =
                 (expected(world, trigger, site), world.handlers.values(trigger.name, site));
-            if let Some(key) = expected
-                .keys()
-                .chain(received.keys())
-                .find(|key| expected.get(*key) != received.get(*key))
-            {
-                let (name, expected, received) =
-                    (trigger.name, expected.get(key), received.get(key));
-                let detail = format!(
-                    "{key} went through {expected:?} in {site}, but trigger {name} delivered {received:?}"
+            for key in BTreeSet::from_iter(expected.keys().chain(received.keys()).cloned()) {
+                let (expected, received) = (
+                    expected.get(&key).map_or(&[][..], Vec::as_slice),
+                    received.remove(&key).unwrap_or_default(),
                 );
-                return Err(Violation { property: "triggers", detail });
+                let mut rest = received.iter().peekable();
+                let is_met =
+                    |it: &Expected| rest.next_if_eq(&&it.value).is_some() || it.is_optional;
+                if !expected.iter().all(is_met) || rest.next().is_some() {
+                    let name = trigger.name;
+                    let detail = format!(
+                        "{key} went through {expected:?} in {site}, but trigger {name} delivered {received:?}"
+                    );
+                    return Err(Violation { property: "triggers", detail });
+                }
             }
         }
     }
     Ok(())
 }
 
-fn expected(world: &World, trigger: Trigger, site: Site) -> Values {
-    let (mut values, mut latest) = (Values::new(), BTreeMap::new());
-    let changes = world
-        .table(world.plan.home, trigger.table)
-        .into_iter()
-        .flat_map(|it| world.changes.of(it.id));
-    for change in changes.filter(|it| it.site == site || trigger.table == STRONG) {
-        let before = latest.insert(change.key.clone(), change.value).flatten();
-        if before != change.value && (change.is_local || trigger.region.is_some()) {
-            values.entry(change.key).or_default().push(change.value);
+#[derive(Debug)]
+struct Expected {
+    value: Option<u64>,
+    is_optional: bool,
+}
+
+fn expected(world: &World, trigger: Trigger, site: Site) -> BTreeMap<String, Vec<Expected>> {
+    let table = world.table(world.plan.home, trigger.table);
+    let changes = table.map(|it| world.changes.of(it.id)).unwrap_or_default();
+    let earlier = (0..site.generation).map(|generation| Site { generation, ..site });
+    let earlier = Vec::from_iter(earlier.map(|it| (it, world.handlers.values(trigger.name, it))));
+    // A predecessor has delivered the change or a later one, or a later one has superseded it elsewhere.
+    let is_obsolete = |change: &Change| {
+        let mut others =
+            changes.iter().filter(|it| it.key == change.key && it.version >= change.version);
+        others.any(|other| {
+            let is_delivered = |(site, values): &(Site, Values)| {
+                *site == other.site
+                    && values.get(&other.key).is_some_and(|all| all.contains(&other.value))
+            };
+            earlier.iter().any(is_delivered)
+                || other.site == site && other.version > change.version && !other.is_local
+        })
+    };
+    let (mut values, mut latest) = (BTreeMap::<_, Vec<_>>::new(), BTreeMap::new());
+    for change in changes.iter().filter(|it| it.site == site || trigger.table == STRONG) {
+        let before = latest.insert(&change.key, change.value).flatten();
+        let is_inherited = site.generation > 0
+            && !change.is_local
+            && world.feature_level() == FeatureLevel::LATEST;
+        let is_predecessors = || {
+            changes.iter().any(|it| {
+                it.is_local && it.version == change.version && it.site.region == site.region
+            })
+        };
+        if before != change.value
+            && (change.is_local || trigger.region.is_some() || is_inherited && is_predecessors())
+        {
+            // A region that was rebuilt before the finalization does not deliver its predecessor's writes in origin mode.
+            let is_optional = is_inherited
+                && (is_obsolete(change) || world.plan.feature_level < FeatureLevel::LATEST);
+            values
+                .entry(change.key.clone())
+                .or_default()
+                .push(Expected { value: change.value, is_optional });
         }
     }
     values

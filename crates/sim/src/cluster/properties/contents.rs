@@ -9,8 +9,10 @@ use crate::cluster::operator::session::{Session, decode};
 use crate::cluster::plan::{REGIONS, Site};
 use crate::cluster::record::event::Event;
 use crate::cluster::workload::client::{Client, Route, values};
-use crate::cluster::workload::tables::{INDEX, MOVED, SCRATCH, SESSIONS, STRONG, VECTOR_INDEX};
-use crate::cluster::workload::vectors;
+use crate::cluster::workload::tables::{
+    INDEX, MOVED, ROAMING, SCRATCH, SESSIONS, STRONG, VECTOR_INDEX,
+};
+use crate::cluster::workload::{cold_items, vectors};
 use crate::cluster::world::World;
 use crate::violation::Violation;
 use meridian_admin::backend::{AdminBackend, AdminCall};
@@ -41,6 +43,7 @@ pub async fn check(world: &Arc<World>) -> Result<(), Violation> {
         .plan
         .global_tables()
         .chain([SCRATCH])
+        .chain(world.plan.enables(Event::ReplicaCycled).then_some(ROAMING))
         .chain(world.plan.strong.map(|_| STRONG))
         .chain(sessions)
     {
@@ -53,7 +56,7 @@ pub async fn check(world: &Arc<World>) -> Result<(), Violation> {
             let Some(table) = world.table(region, name) else {
                 // `health` has checked which regions have the strong table.
                 if name == SCRATCH
-                    || [STRONG, SESSIONS].contains(&name) && region != world.plan.home
+                    || [STRONG, SESSIONS, ROAMING].contains(&name) && region != world.plan.home
                 {
                     continue;
                 }
@@ -66,6 +69,8 @@ pub async fn check(world: &Arc<World>) -> Result<(), Violation> {
             let found = values(&items);
             let is_correct = if name == SCRATCH {
                 check_scratch(world, table.id, &found)
+            } else if name == ROAMING {
+                cold_items::check(world, table.id, &found)
             } else {
                 compare(world, table.id, &found, &expected(world, table.id))
             };

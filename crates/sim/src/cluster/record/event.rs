@@ -43,6 +43,7 @@ events! {
         TwoRegions
         FeatureLevel1
         FeatureLevel2
+        FeatureLevel3
         TimeToLive
         BackupPlan
         Triggers
@@ -122,6 +123,10 @@ events! {
         ReplicaReadded
         DeletionRaced
         TableMoved
+        ReplicaCycled
+        TableKept
+        Import
+        BulkPut
     }
     State {
         WriteAcknowledged
@@ -151,6 +156,9 @@ events! {
         RegionDegraded
         SleepingTimestampClosed
         Backfill
+        ColdItemUpdated
+        TakeoverUnproven
+        JobLeaderPaused
         CleanupFinished
         SplitFinished
         SplitBySize
@@ -173,7 +181,7 @@ events! {
 }
 
 /// The states that are recognized by a field of a node's log line.
-pub const LOGGED: [(&str, Event); 12] = [
+pub const LOGGED: [(&str, Event); 13] = [
     ("event=\"rival_global_group\"", Event::RivalGroupReported),
     ("event=\"handover_overridden\"", Event::HandoverOverridden),
     ("cause=\"size\"", Event::SplitBySize),
@@ -186,4 +194,5 @@ pub const LOGGED: [(&str, Event); 12] = [
     ("event=\"leadership_evicted\"", Event::LeadershipEvicted),
     ("event=\"region_degraded\"", Event::RegionDegraded),
     ("event=\"backfill_finished\"", Event::Backfill),
+    ("event=\"takeover_unproven\"", Event::TakeoverUnproven),
 ];

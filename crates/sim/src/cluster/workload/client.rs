@@ -38,6 +38,8 @@ pub enum Failure {
 pub enum Route {
     /// To any node of a region, whether or not it is ready.
     Region(usize),
+    /// To a ready node of a region, as behind a load balancer.
+    Ready(usize),
     Node(NodeId),
     /// Through any of the routers, as behind a load balancer.
     Router,
@@ -80,6 +82,9 @@ impl Client {
         let router = self.dice.place(ROUTERS);
         let (hosts, tokens) = match self.route {
             Route::Region(region) => (self.world.hosts_of(region), None),
+            Route::Ready(region) => {
+                (self.world.hosts_where(|it| it.site.region == region && it.is_ready()), None)
+            }
             Route::Node(id) => (self.world.hosts_where(|host| host.id == id), None),
             Route::Router => {
                 let (hosts, tokens) = self.world.routers.targets(router);

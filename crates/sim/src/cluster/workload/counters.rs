@@ -36,7 +36,7 @@ pub struct Counter {
     values: Mutex<BTreeSet<u64>>,
 }
 
-fn unplanned(world: &World) -> u64 {
+pub fn unplanned(world: &World) -> u64 {
     let counts = world.journal.counts();
     UNPLANNED.iter().filter_map(|event| counts.get(event)).sum()
 }

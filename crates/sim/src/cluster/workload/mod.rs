@@ -2,6 +2,7 @@
 
 pub mod accounts;
 pub mod client;
+pub mod cold_items;
 pub mod counters;
 pub mod expiry;
 pub mod fixed;

@@ -21,6 +21,10 @@ pub const STRONG: &str = "strong";
 pub const SESSIONS: &str = "sessions";
 /// In some seeds, a global table of counters whose write region the operator moves.
 pub const MOVED: &str = "moved";
+/// In some seeds, a table of old items whose replicas outside the home region the operator adds and removes.
+pub const ROAMING: &str = "roaming";
+/// In some seeds, a regional table that an evacuation leaves behind, and that then gets a replica in the target.
+pub const KEPT: &str = "kept";
 pub const INDEX: &str = "by-g";
 /// In some seeds, an index of [`ITEMS`] on `e`, whose only component is the value.
 pub const VECTOR_INDEX: &str = "by-e";
@@ -77,7 +81,7 @@ pub fn create(table: &str) -> Value {
         body["AttributeDefinitions"] = json!([attribute("pk"), attribute("g")]);
         body["GlobalSecondaryIndexes"] = json!([index()]);
     }
-    if [ITEMS, SCRATCH, SESSIONS, STRONG].contains(&table) {
+    if [ITEMS, ROAMING, SCRATCH, SESSIONS, STRONG].contains(&table) {
         body["StreamSpecification"] =
             json!({"StreamEnabled": true, "StreamViewType": "NEW_AND_OLD_IMAGES"});
     }

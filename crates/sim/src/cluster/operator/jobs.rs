@@ -1,0 +1,183 @@
+//! Imports and bulk puts, with the property `job-writes`: a job that has completed has written every row, and writes none
+//! afterwards. Its leader is usually paused until a successor has ended the job and a client has deleted the items.
+
+use crate::cluster::hosts::host::{BUCKET, Host};
+use crate::cluster::operator::requests::ensure;
+use crate::cluster::operator::session::Session;
+use crate::cluster::record::event::Event;
+use crate::cluster::workload::client::{Client, Route, values};
+use crate::cluster::workload::tables;
+use crate::cluster::world::World;
+use meridian_raft::rt;
+use meridian_wire::Operation;
+use object_store::ObjectStoreExt;
+use serde_json::{Value, json};
+use std::sync::Arc;
+use std::time::Duration;
+
+const OBJECTS: u64 = 4;
+const ROWS_PER_OBJECT: u64 = 6;
+/// That of the fault `Pause`.
+const PAUSE_MAX: Duration = Duration::from_secs(6);
+/// How long a resumed leader has to send its delayed writes.
+const RESUME_TIME: Duration = Duration::from_secs(1);
+
+pub async fn run(world: Arc<World>) {
+    let mut operator = Session::new(&world, "jobs");
+    let mut client = Client::new(&world, Route::Ready(world.plan.home));
+    while let Some(action) = operator.next_action(&[Event::Import, Event::BulkPut]).await {
+        let table = format!("loaded{}", world.next_number());
+        let keys = write_input(&world, &table).await;
+        let describe = start(&operator, &mut client, action, &table).await;
+        world.journal.event(action, &table);
+        let (deleted, awaited) = tokio::sync::oneshot::channel::<()>();
+        let delay = operator.dice.millis(0, 300);
+        let work = async {
+            let is_complete = await_end(&operator, &mut client, describe).await;
+            if is_complete {
+                expect(&operator, &mut client, &table, keys.len()).await;
+                delete(&operator, &mut client, &table, &keys).await;
+            }
+            drop(deleted);
+            is_complete
+        };
+        if tokio::join!(biased; work, pause_leader(&world, delay, awaited)).0 {
+            rt::sleep(RESUME_TIME).await;
+            expect(&operator, &mut client, &table, 0).await;
+        }
+        let is_gone = || {
+            world.hosts_of(world.plan.home).iter().all(|host| host.is_ready())
+                && world.table(world.plan.home, &table).is_none()
+        };
+        ensure(
+            &operator,
+            &mut client,
+            (Operation::DeleteTable, json!({"TableName": table})),
+            is_gone,
+        )
+        .await;
+        operator.pause(0, 8_000).await;
+    }
+}
+
+/// Returns the keys of the rows.
+async fn write_input(world: &World, table: &str) -> Vec<String> {
+    let mut keys = Vec::new();
+    for object in 0..OBJECTS {
+        let own = Vec::from_iter((0..ROWS_PER_OBJECT).map(|row| format!("{table}-{object}-{row}")));
+        let lines = own.iter().map(|key| json!({"Item": tables::item(key, 1)}).to_string() + "\n");
+        let path = format!("{table}/in/{object}").into();
+        world
+            .bucket
+            .put(&path, String::from_iter(lines).into())
+            .await
+            .expect("the bucket has no faults");
+        keys.extend(own);
+    }
+    keys
+}
+
+async fn insist(
+    operator: &Session,
+    client: &mut Client,
+    operation: Operation,
+    body: &Value,
+) -> Value {
+    loop {
+        match client.attempt(operation, body).await {
+            Ok(response) => return response,
+            Err(failure) => operator.wait(format!("{operation:?} {body}: {failure:?}")).await,
+        }
+    }
+}
+
+/// Returns the request that describes the job.
+async fn start(
+    operator: &Session,
+    client: &mut Client,
+    action: Event,
+    table: &str,
+) -> (Operation, Value) {
+    let (world, prefix) = (&operator.world, format!("{table}/in/"));
+    if action == Event::Import {
+        let body = json!({
+            "ClientToken": table,
+            "S3BucketSource": {"S3Bucket": BUCKET, "S3KeyPrefix": prefix},
+            "InputFormat": "DYNAMODB_JSON",
+            "TableCreationParameters": tables::create(table),
+        });
+        let started = insist(operator, client, Operation::ImportTable, &body).await;
+        return (
+            Operation::DescribeImport,
+            json!({"ImportArn": started["ImportTableDescription"]["ImportArn"]}),
+        );
+    }
+    let exists = || world.table(world.plan.home, table).is_some();
+    ensure(operator, client, (Operation::CreateTable, tables::create(table)), exists).await;
+    let body = json!({
+        "TableName": table,
+        "ClientToken": table,
+        "InputS3Configuration": {"S3Bucket": BUCKET, "S3KeyPrefix": prefix, "InputFormat": "DYNAMODB_JSON"},
+        "OutputS3Configuration": {"S3Bucket": BUCKET, "S3KeyPrefix": format!("{table}/out/"), "OutputType": ["ERROR"]},
+    });
+    let started = insist(operator, client, Operation::StartBulkPutItems, &body).await;
+    let arn = &started["BulkOperationDescription"]["BulkOperationArn"];
+    (Operation::DescribeBulkOperation, json!({"BulkOperationArn": arn}))
+}
+
+/// Returns whether the job has completed. Faults can exhaust its attempts.
+async fn await_end(
+    operator: &Session,
+    client: &mut Client,
+    (operation, body): (Operation, Value),
+) -> bool {
+    loop {
+        let response = insist(operator, client, operation, &body).await;
+        let job =
+            response.get("ImportTableDescription").unwrap_or(&response["BulkOperationDescription"]);
+        if job["EndTime"].is_number() {
+            operator
+                .world
+                .journal
+                .note(format_args!("a job has ended: {:?}", job.get("FailureCode")));
+            return job.get("FailureCode").is_none();
+        }
+        operator.wait(format!("{body} has not ended")).await;
+    }
+}
+
+async fn pause_leader(world: &World, delay: Duration, until: impl Future) {
+    rt::sleep(delay).await;
+    let Ok(_not_calm) = world.calm.try_read() else { return };
+    let leads = |host: &Arc<Host>| host.node().is_some_and(|node| node.region_term().is_some());
+    let Some(host) = world.hosts_of(world.plan.home).into_iter().find(leads) else { return };
+    world.journal.event(Event::JobLeaderPaused, format_args!("node {}", host.id));
+    host.set_paused(true);
+    // The job may need this node.
+    let _ = rt::timeout(PAUSE_MAX, until).await;
+    host.set_paused(false);
+}
+
+async fn delete(operator: &Session, client: &mut Client, table: &str, keys: &[String]) {
+    let deletes =
+        Vec::from_iter(keys.iter().map(|key| json!({"DeleteRequest": {"Key": tables::key(key)}})));
+    let body = json!({"RequestItems": {table: deletes}});
+    while insist(operator, client, Operation::BatchWriteItem, &body).await["UnprocessedItems"]
+        != json!({})
+    {
+        operator.wait(format!("items of {table} are not deleted")).await;
+    }
+}
+
+async fn expect(operator: &Session, client: &mut Client, table: &str, count: usize) {
+    let found = loop {
+        match client.scan(table, None).await {
+            Ok(items) => break values(&items),
+            Err(failure) => operator.wait(format!("Scan of {table}: {failure:?}")).await,
+        }
+    };
+    if found.len() != count {
+        let detail = format!("{table} has {:?} instead of {count} items", found.keys());
+        operator.world.journal.violation("job-writes", detail);
+    }
+}
