@@ -45,11 +45,11 @@ def call(endpoint, operation, body, timeout=10, service="DynamoDB"):
         connection.close()
 
 
-def insist(endpoint, operation, body, timeout=30):
+def insist(endpoint, operation, body, timeout=30, send=call):
     """Calls an operation and, like the AWS SDKs, retries after a server error or a missing response."""
     for attempt in range(10):
         try:
-            return call(endpoint, operation, body, timeout)
+            return send(endpoint, operation, body, timeout)
         except Failed as failed:
             again = failed.status >= 500 or "TransactionInProgressException" in failed.body
             if not again or attempt == 9:

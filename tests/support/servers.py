@@ -133,7 +133,7 @@ class Load:
         self.check()
 
 
-def servers_of(folder, shared="", regions=REGIONS[:1], partitions=2):
+def servers_of(folder, shared="", regions=REGIONS[:1], partitions=2, node_settings=""):
     """Three nodes for each region, and a router; `cluster.json` says where they are. All have the `shared`
     settings."""
     count = NODES * len(regions)
@@ -153,6 +153,7 @@ listen_peer = "{peers[at]}"
 seeds = {json.dumps(peers)}
 data_dir = "{folder}/data-{at + 1}"
 partitions = {partitions}
+{node_settings}
 """
         servers.append(Server("serve", f"{folder}/node-{at + 1}", settings, f"http://{admins[at]}"))
     nodes = [
@@ -214,10 +215,10 @@ def check_content(program, endpoint, load, tools):
             raise AssertionError(f"not equal: {verified.stdout}{verified.stderr}")
 
 
-def founded(program, folder, held, secret_file=None, regions=REGIONS[:1], settings=""):
+def founded(program, folder, held, secret_file=None, regions=REGIONS[:1], settings="", node_settings=""):
     """A running cluster with its table: its servers, the router's endpoint, and the options for tools."""
     shared = f'cluster_secret_file = "{secret_file}"' if secret_file else ""
-    servers, endpoint = servers_of(folder, f"{settings}\n{shared}", regions)
+    servers, endpoint = servers_of(folder, f"{settings}\n{shared}", regions, node_settings=node_settings)
     for server in servers:
         held.callback(server.stop)
         server.start(program)

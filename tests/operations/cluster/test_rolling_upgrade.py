@@ -2,7 +2,8 @@
 back, upgraded again and finalized. Clients that retry like the AWS SDKs see no failure, no acknowledged write
 is lost, and all replicas are equal. Finalizing is refused while a node runs the old binary, and afterwards
 the old binary is refused. The binary of `--released` must support a lower feature level. If it supports
-tables with an RPO limit and strong tables, the load includes one of each.
+tables with an RPO limit and strong tables, the load includes one of each, and a backfill lasts from before
+the upgrade until after its finalization.
 """
 
 import contextlib
@@ -12,8 +13,8 @@ import subprocess
 
 import pytest
 
-from support.meridian import call, create_table, insist, until
-from support.servers import REGIONS, Load, Server, add_replica, check_content, founded
+from support.meridian import Failed, call, create_table, has, insist, put, until
+from support.servers import NODES, REGIONS, Load, Server, add_replica, all_items, check_content, founded
 
 
 def expect(is_true, what):
@@ -71,12 +72,54 @@ def create_level_2_tables(old, endpoint, tools):
     return ["bounded", "strong"]
 
 
+class Backfill:
+    """A new replica in the second region, whose backfill a fault suspends."""
+
+    TABLE = "filling"
+
+    def __init__(self, old, endpoint, tools):
+        self.endpoint, self.tools, self.written = endpoint, tools, set()
+        nodes = json.loads(pathlib.Path(tools[1]).read_text())["regions"][1]["nodes"]
+        self.replica = nodes[NODES - 1]["endpoint"]
+        create_table(endpoint, self.TABLE)
+        self.go_on(endpoint, 200)
+        fault = ["pause-replication", "--region", REGIONS[1], "--table", self.TABLE, "--for", "1h"]
+        expect(admin(old, tools, "fault", "start", *fault).returncode == 0, "the fault starts")
+        update = {"TableName": self.TABLE, "ReplicaUpdates": [{"Create": {"RegionName": REGIONS[1]}}]}
+        until("the replica is added", lambda: call(endpoint, "UpdateTable", update))
+
+    def go_on(self, endpoint, count=5):
+        for _ in range(count):
+            identity = f"item-{len(self.written)}"
+            put(endpoint, self.TABLE, identity, ask=insist)
+            self.written.add(identity)
+
+    def status(self):
+        replicas = insist(self.endpoint, "DescribeTable", {"TableName": self.TABLE})["Table"]["Replicas"]
+        return next(one["ReplicaStatus"] for one in replicas if one["RegionName"] == REGIONS[1])
+
+    def check_refusal(self):
+        with pytest.raises(Failed, match="503.*backfilled"):
+            has(self.replica, self.TABLE, "item-0")
+
+    def finish(self, new):
+        expect(until("the replica forwards", lambda: has(self.replica, self.TABLE, "item-0")), "an old item")
+        self.go_on(self.replica)
+        expect(self.status() == "CREATING", "the backfill is in progress")
+        expect(admin(new, self.tools, "fault", "stop").returncode == 0, "the fault stops")
+        until("the backfill ends", lambda: self.status() == "ACTIVE")
+        for endpoint in self.endpoint, self.replica:
+            expect(all_items(endpoint, table=self.TABLE) == self.written, "the replica has every item")
+
+
 @pytest.mark.soak(minutes=6)
 def test_rolling_upgrade(released, program, folder):
     old, new = released, program
     with contextlib.ExitStack() as held:
-        servers, endpoint, tools = founded(old, folder, held, regions=REGIONS)
+        faults = "allow_faults = true"
+        servers, endpoint, tools = founded(old, folder, held, regions=REGIONS, node_settings=faults)
         last_node, tables = len(servers) - 1, create_level_2_tables(old, endpoint, tools)
+        backfill = tables and Backfill(old, endpoint, tools)
 
         @contextlib.contextmanager
         def under_load(what):
@@ -97,11 +140,16 @@ def test_rolling_upgrade(released, program, folder):
                         check_not_finalized(new, tools, last_node)
                     server.replace(program)
                     load.go_on()
+                    if backfill:
+                        backfill.go_on(endpoint)
+        if backfill:
+            backfill.check_refusal()
         with under_load("finalized") as load:
             finalized = admin(new, tools, "upgrade", "finalize")
             expect(finalized.returncode == 0 and json.loads(finalized.stdout)["raised"], finalized)
             load.go_on()
             if tables:
+                backfill.finish(new)
                 # Its other replicas have no generation of their own.
                 add_replica(endpoint, REGIONS[2], "bounded")
             check_old_is_refused(old, new, servers[1])
