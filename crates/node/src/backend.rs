@@ -138,6 +138,10 @@ impl Backend for Node {
         let is_complete = |state: &RegionState| {
             state.table_by_id(table.id).is_none_or(|table| !state.is_incomplete(table))
         };
+        if table.replica_status(&self.options.region) == Some(ReplicaStatus::Deleting) {
+            // It may have been removed during its backfill.
+            return false;
+        }
         let global = self.control.global_state();
         let status = global.table_by_id(table.id).and_then(|it| it.status_in(&self.options.region));
         // Other regions report the replica as ACTIVE before it has taken over.

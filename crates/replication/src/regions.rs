@@ -61,7 +61,7 @@ pub fn misses_move(global: &GlobalState, table: TableId, marks: &Marks) -> bool 
 pub enum KeptChange {
     /// Its table was kept, and this region can serve it now.
     Freeze(RegionId),
-    /// No other region has its table any more.
+    /// No other region has its table any more, or the target of the evacuation has lost its replica.
     Thaw,
 }
 
@@ -72,15 +72,17 @@ pub fn kept_change(
     table: TableId,
     marks: &Marks,
 ) -> Option<KeptChange> {
-    global.regions().get(own).filter(|own| own.status == RegionStatus::Evacuated)?;
+    let record = global.regions().get(own).filter(|own| own.status == RegionStatus::Evacuated)?;
     let table = global.table_by_id(table).filter(|table| table.replicas.contains_key(own));
     if marks.freeze.is_some() {
         let is_elsewhere = table.is_some_and(|table| {
+            let mut others = table.replicas.iter().filter(|(name, _)| *name != own);
+            let has_lost_target = record.handover.evacuated_to.as_ref().is_some_and(|target| {
+                table.status_in(target).is_none_or(|it| it == ReplicaStatus::Creating)
+                    && global.heir(table, own).is_none()
+            });
             table.status_in(own) == Some(ReplicaStatus::Deleting)
-                || table
-                    .replicas
-                    .iter()
-                    .any(|(name, it)| name != own && it.status == ReplicaStatus::Active)
+                || !has_lost_target && others.any(|(_, it)| it.status == ReplicaStatus::Active)
         });
         return (!is_elsewhere).then_some(KeptChange::Thaw);
     }

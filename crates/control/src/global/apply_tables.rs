@@ -126,6 +126,7 @@ impl GlobalState {
             generations: BTreeMap::new(),
             drained: BTreeSet::new(),
             unfilled: BTreeSet::new(),
+            activations: Default::default(),
             version: 1,
             rpo_limit: None,
             strong: None,

@@ -72,13 +72,17 @@ impl GlobalState {
         }
         let done = self.finish_replica(name, region, ReplicaStatus::Active, at_ms)?;
         let inherits = self.tables.get(name).is_some_and(|table| {
-            let heir = table.write_region.region.as_ref().and_then(|it| self.heir(table, it));
-            heir.is_some_and(|(heir, _)| heir == region)
+            let Some(writer) = &table.write_region.region else { return false };
+            match self.regions.get(writer).map(|it| &it.status) {
+                Some(RegionStatus::Draining { target }) => target == region,
+                _ => self.heir(table, writer).is_some_and(|(heir, _)| heir == region),
+            }
         });
         let Some(table) = self.tables.get_mut(name).filter(|_| is_new) else { return Ok(done) };
         table.write_region.epoch = revision;
+        table.activations.insert(region.to_owned(), revision);
         if inherits {
-            // The Evacuated write region is about to freeze the table. The takeover proves the move.
+            // The write region has been evacuated, and is about to freeze the table. The takeover proves the move.
             table.write_region.region = Some(region.to_owned());
         }
         if table.replicas.len() == 1 {
@@ -154,6 +158,27 @@ mod tests {
 
     fn status(cluster: &Cluster, region: &str) -> Option<ReplicaStatus> {
         cluster.state.tables().get("t")?.status_in(region)
+    }
+
+    #[test]
+    fn an_evacuation_has_not_frozen_a_table_whose_backfill_ended_later() {
+        for is_draining in [false, true] {
+            let mut cluster = backfilling(FeatureLevel::LATEST, &["b"]);
+            let table = cluster.state.tables.get_mut("t").unwrap();
+            table.write_region.region = is_draining.then(|| "a".into());
+            // No evacuation has an operation record, so each counts as begun at revision 0.
+            table.generations = [(1, 0), (2, 0)].into();
+            let region = cluster.state.regions.get_mut("a").unwrap();
+            region.handover.evacuated_to = Some("b".into());
+            region.status = match is_draining {
+                true => RegionStatus::Draining { target: "b".into() },
+                false => RegionStatus::Evacuated,
+            };
+            change(&mut cluster, activate("b"));
+            let table = &cluster.state.tables()["t"];
+            assert!(cluster.state.move_sources(table, "b").contains("a"));
+            assert_eq!(table.write_region.is("b"), is_draining);
+        }
     }
 
     #[test]

@@ -156,6 +156,9 @@ pub struct GlobalTable {
     /// The Deleting replicas that were never complete. Requires `Feature::Takeovers`.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub unfilled: BTreeSet<String>,
+    /// The revision at which each region's replica last became Active after a backfill. Requires `Feature::Takeovers`.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub activations: BTreeMap<String, u64>,
     #[serde(default, skip_serializing_if = "WriteRegion::is_unused")]
     pub write_region: WriteRegion,
     #[serde(default, skip_serializing_if = "Option::is_none")]

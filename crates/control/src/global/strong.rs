@@ -84,6 +84,7 @@ impl GlobalState {
                 generations: BTreeMap::new(),
                 drained: BTreeSet::new(),
                 unfilled: BTreeSet::new(),
+                activations: Default::default(),
                 version: 0,
                 rpo_limit: None,
                 strong: Some(Strong::clone(strong)),

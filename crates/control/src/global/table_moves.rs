@@ -99,13 +99,16 @@ impl GlobalState {
         Ok(table.changed())
     }
 
-    /// Whether the evacuation of a region froze a table, because its target had a replica before it began.
+    /// Whether the evacuation of a region froze a table, because its target had a complete replica before it began.
     pub fn was_frozen(&self, table: &GlobalTable, region: &str) -> bool {
         let began = self.operation(region, Kind::Evacuate).map_or(0, |it| it.id);
         let heir = self.regions.get(region).and_then(|it| it.handover.evacuated_to.as_ref());
+        let activated = heir.and_then(|heir| table.activations.get(heir));
         let heir = heir.and_then(|heir| self.regions.get(heir));
         let added = heir.and_then(|heir| table.generations.get(&heir.id.number));
-        !table.write_region.is(region) && added.is_some_and(|added| *added <= began)
+        !table.write_region.is(region)
+            && added.is_some()
+            && added.max(activated).is_some_and(|it| *it <= began)
     }
 
     pub(super) fn begin_move(&mut self, work: &TableMove) -> Result<(), RouteRefusal> {

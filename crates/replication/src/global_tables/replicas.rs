@@ -206,7 +206,7 @@ async fn filled(node: &Replication, global: &GlobalState) -> Proofs {
     let (mut proofs, mut senders) = (Proofs::new(), BTreeMap::new());
     'tables: for (_, table, _) in creating {
         let (heard, sources) =
-            (replication_status.received_of(table.table), sources(global, table));
+            (replication_status.received_of(table.table), sources(node, global, table));
         let has_delivered = |(_, source): &(&String, &RegionRecord)| {
             ReceivedTimestamps::new(&heard).closed(source.id.number, &[], None).is_some()
                 && !node.regions.pauses.is_paused(table.table, source.id.number)
@@ -228,9 +228,10 @@ async fn filled(node: &Replication, global: &GlobalState) -> Proofs {
     proofs
 }
 
-/// The regions whose backfills a new replica awaits: those with a complete replica that take traffic. If none does,
-/// it awaits all, until one returns or they are removed.
+/// The regions whose backfills a new replica awaits: those with a complete replica that take traffic, or to which it
+/// forwards because they were evacuated to its region. If there is none, it awaits all, until one returns or they are removed.
 fn sources<'g>(
+    node: &Replication,
     global: &'g GlobalState,
     table: &GlobalTable,
 ) -> Vec<(&'g String, &'g RegionRecord)> {
@@ -238,7 +239,11 @@ fn sources<'g>(
         .regions()
         .iter()
         .filter(|(name, _)| table.status_in(name) == Some(ReplicaStatus::Active));
-    let (serving, away): (Vec<_>, Vec<_>) = complete.partition(|(_, it)| it.status.takes_traffic());
+    let (serving, away): (Vec<_>, Vec<_>) = complete.partition(|(name, it)| {
+        let is_keeper = it.status == RegionStatus::Evacuated
+            && it.handover.evacuated_to.as_deref() == Some(node.regions.own());
+        it.status.takes_traffic() || is_keeper && node.region_answers(name)
+    });
     if serving.is_empty() { away } else { serving }
 }
 

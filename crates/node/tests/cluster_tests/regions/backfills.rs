@@ -13,6 +13,7 @@ use meridian_admin::types::PromoteRequest;
 use meridian_api::backend::{Backend, ReplicaChange};
 use meridian_api::fencing::{self, Tokens};
 use meridian_control::feature_level::FeatureLevel;
+use meridian_control::region::TableRecord;
 use meridian_control::table::ReplicaStatus;
 use meridian_wire::{ApiError, Operation};
 use serde_json::json;
@@ -29,8 +30,10 @@ pub(super) async fn begin_backfill(cluster: &Cluster, region: usize) {
     let create = vec![ReplicaChange::Create(format!("region-{region}"))];
     let add = async || cluster.node(1).update_replicas(TABLE, create.clone()).await;
     change(add, || status(cluster, region).is_some()).await;
-    eventually("it has partitions", async || cluster.node(region).table(TABLE).unwrap().serves())
-        .await;
+    eventually("it has partitions", async || {
+        cluster.node(region).table(TABLE).is_some_and(|it| it.serves())
+    })
+    .await;
 }
 
 pub(super) async fn finish_backfill(cluster: &Cluster, region: usize) {
@@ -137,5 +140,18 @@ async fn the_last_partial_replica_serves_only_after_its_promotion() {
     answered(async || promote().await).await;
     succeeds(&cluster, 2, &increment()).await;
     assert!(findings().await.is_null());
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_replica_that_is_being_removed_provides_no_backup() {
+    let cluster = backfilling(FeatureLevel::LATEST, 2).await;
+    let table = cluster.node(2).table(TABLE).unwrap();
+    let mut going = TableRecord::clone(&cluster.node(1).table(TABLE).unwrap());
+    assert!(
+        cluster.node(1).is_complete(&going).await && !cluster.node(2).is_complete(&table).await
+    );
+    going.global.as_mut().unwrap().replicas.insert("region-1".into(), ReplicaStatus::Deleting);
+    assert!(!cluster.node(1).is_complete(&going).await);
     cluster.stop().await;
 }

@@ -95,3 +95,16 @@ async fn a_write_region_and_an_rpo_limit_outlast_a_period_with_one_replica() {
     assert_eq!(write_region(&cluster, 2).unwrap(), "region-2");
     cluster.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_table_is_served_after_the_target_of_an_evacuation_has_lost_its_replica() {
+    let cluster = start(FeatureLevel::LATEST, 3, 3, &[TABLE]).await;
+    evacuate(&cluster).await;
+    let remove = async || {
+        cluster.node(3).update_replicas(TABLE, vec![ReplicaChange::Delete("region-2".into())]).await
+    };
+    change(remove, || cluster.node(2).table(TABLE).is_none()).await;
+    eventually("the replica is gone", async || cluster.node(2).table(TABLE).is_none()).await;
+    succeeds(&cluster, 1, &increment()).await;
+    cluster.stop().await;
+}

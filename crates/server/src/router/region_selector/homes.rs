@@ -4,7 +4,7 @@
 //!
 //! - The ranking depends only on the regions' records and health, so the routers of a group agree without a quorum.
 //! - It is the ranking by which a new replica forwards during its backfill (`replica::items::backfill`), so adding a
-//!   replica moves no traffic.
+//!   replica in the serving region moves no traffic.
 //!
 //! Tested by `router/tests/owners.rs`.
 
