@@ -77,6 +77,8 @@ pub struct Holding {
     pub backups: u32,
     /// Whether one of them is in the plan's vault.
     pub has_copy: bool,
+    /// Whether one of them has passed a restore test.
+    pub has_tested: bool,
 }
 
 impl Plan {

@@ -174,7 +174,9 @@ impl<'a> Planning<'a> {
             .filter(|ms| self.has_currency() && **ms >= self.completed_ms(plan, table))?;
         let since_ms = made.iter().rfind(|(_, backup)| backup.follows_gap).map_or(0, |(ms, _)| *ms);
         let mut own = made.range(since_ms..).map(|(_, backup)| backup);
+        let tested = self.region.runs_of(table).and_then(|runs| runs.passed.get(&plan.id));
         Some(Holding {
+            has_tested: tested.is_some_and(|tested| own.clone().any(|it| it.id == tested.backup)),
             backups: u32::try_from(own.clone().count()).unwrap_or(u32::MAX),
             has_copy: plan
                 .settings
@@ -282,9 +284,13 @@ impl<'a> Planning<'a> {
                 let known = runs
                     .and_then(|runs| runs.holder.as_ref())
                     .filter(|(holder, _)| holder == self.region.name());
+                // Two regions can have taken the same run.
+                let may_hold = completed_ms.is_some()
+                    || known.is_some()
+                    || runs.is_none_or(|it| it.holder.is_none());
                 let holding = self
                     .holding(plan, table.id)
-                    .filter(|it| known.is_none_or(|(_, known)| known != it));
+                    .filter(|it| may_hold && known.is_none_or(|(_, known)| known != it));
                 let written_ms = claims.then_some(self.now_ms);
                 let report =
                     TableReport { table: table.id, is_tagged, completed_ms, written_ms, holding };
@@ -348,11 +354,12 @@ impl<'a> Planning<'a> {
             let copying = all.values().copied().find(is_next_copy).map(|it| it.id);
             let runs = self.region.runs_of(id);
             let tested = runs.and_then(|runs| runs.passed.get(&plan.id)).map(|it| it.backup);
-            let exempt = match later {
-                None => vec![newest, copied, copying, tested],
-                Some(Holding { has_copy: false, .. }) => vec![copied, copying],
-                Some(Holding { has_copy: true, .. }) => Vec::new(),
-            };
+            let exempt = [
+                newest.filter(|_| later.is_none()),
+                copied.filter(|_| later.is_none_or(|it| !it.has_copy)),
+                copying.filter(|_| later.is_none_or(|it| !it.has_copy)),
+                tested.filter(|_| later.is_none_or(|it| !it.has_tested)),
+            ];
             let is_expired = |(ms, backup): &(u64, &BackupRecord)| {
                 !kept.contains(ms)
                     && !exempt.contains(&Some(backup.id))

@@ -280,6 +280,26 @@ fn another_region_takes_over_a_global_table_and_returns_it_without_repeating_a_r
 }
 
 #[test]
+fn a_run_that_two_regions_took_has_one_holder_and_its_tested_backup_stays() {
+    let mut world = World::new();
+    world.global_table("prod-shared");
+    world.apply(settings(daily(1)));
+    world.now_ms += DAY_MS;
+    let (table, both) = (world.regions[0].state.tables()["prod-shared"].id, world.begin(0));
+    let Done::Backup(backup) = world.regions[1].done(both[0].clone()) else { panic!() };
+    world.complete(1, backup);
+    let run = world.regions[1].state.all_backups()[&backup].run.unwrap();
+    let result = TestResult { backup, ended_ms: world.now_ms, restore_ms: 5, error: None };
+    world.regions[1].done(Command::Run(RunCommand::Tested { table, run, result }));
+    for region in [0, 1] {
+        world.tick(region);
+    }
+    assert!([0, 1].iter().all(|it| world.planning(*it).reports(&Default::default()).is_empty()));
+    world.days(4, &[0, 1]);
+    assert_eq!(world.dates(1, "prod-shared").len(), 1);
+}
+
+#[test]
 fn a_global_table_is_backed_up_in_its_write_region_or_else_where_it_is_written() {
     let mut world = World::new();
     world.global_table("prod-shared");
