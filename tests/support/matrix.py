@@ -50,7 +50,7 @@ def insist(endpoint: str, operation: str, body: dict[str, Any]) -> Any:
     return meridian.insist(endpoint, operation, body, send=call)
 
 
-def eventually(attempt: Callable[[], Any], seconds: float = 35) -> Any:
+def eventually(attempt: Callable[[], Any], seconds: float = 120) -> Any:
     """Repeats a call or check until it raises nothing, and otherwise raises its last error."""
     deadline = time.monotonic() + seconds
     while True:

@@ -106,6 +106,7 @@ impl RegionalSettings {
             is_closing: _,
             requested_split: _,
             succeeded_ms: _,
+            trigger_starts: _,
         } = table;
         let TableDefinition {
             deletion_protection,

@@ -330,6 +330,7 @@ fn later_settings_round_trip() {
         Some(region::ArchiveOwner { cluster: "c".to_owned(), region: "r".to_owned(), vault: None });
     let later = region::LaterSettings {
         inherits_from_replicas: false,
+        kinesis: None,
         stream: Some(StreamView::KeysOnly),
         ttl: Some("t".to_owned()),
         recovery_days: Some(1),

@@ -83,8 +83,11 @@ class Backfill:
         self.replica = nodes[NODES - 1]["endpoint"]
         create_table(endpoint, self.TABLE)
         self.go_on(endpoint, 200)
+        # The fault accepts only a global table.
+        add_replica(endpoint, REGIONS[2], self.TABLE)
         fault = ["pause-replication", "--region", REGIONS[1], "--table", self.TABLE, "--for", "1h"]
-        expect(admin(old, tools, "fault", "start", *fault).returncode == 0, "the fault starts")
+        started = admin(old, tools, "fault", "start", *fault)
+        expect(started.returncode == 0, f"the fault starts: {started.stderr}")
         update = {"TableName": self.TABLE, "ReplicaUpdates": [{"Create": {"RegionName": REGIONS[1]}}]}
         until("the replica is added", lambda: call(endpoint, "UpdateTable", update))
 

@@ -11,6 +11,7 @@
 #[cfg(test)]
 mod tests;
 
+use super::operations::Kind;
 use super::{CommandResult, Done, GlobalState, Refusal};
 use crate::feature_level::Feature;
 use crate::region::{RegionState, SYSTEM_BACKUP_KEPT_MS, TableRecord};
@@ -144,7 +145,11 @@ impl GlobalState {
         let changed = tables.filter(|table| may_differ(table)).filter_map(|table| {
             let (copy, settings) = (copies.get(table.id, own), RegionalSettings::of(table, own));
             let is_current = match copy {
-                None => table.global.is_none() || settings.is_empty(),
+                // The removal of the last replica must be reported, so that all copies of the table expire.
+                None => {
+                    (table.global.is_none() || settings.is_empty())
+                        && !copies.tables.contains_key(&table.id)
+                }
                 Some(copy) => {
                     copy.version.is_some_and(|(incarnation, _)| incarnation == region.incarnation)
                         && copy.removed_ms.is_none()
@@ -197,10 +202,16 @@ impl GlobalState {
                 copy.version.is_none_or(|(of, _)| of < incarnation) && copy.removed_ms.is_none();
             return is_predecessor.then(|| RegionalSettings::clone(&copy.settings));
         }
-        let had_table = self
-            .last_removal(region)
-            .is_some_and(|removal| removal.tables.contains(name))
-            || incarnation > 0 && self.tables.by_id(table).is_some_and(|it| it.strong.is_some());
+        // A later table can have the same name.
+        let is_rebuilding = self.running_operation(region, Kind::Add).is_some();
+        let removed_ms = self.operation(region, Kind::Remove).map(|it| it.started_ms);
+        let had_table = match self.tables.by_id(table).and_then(|it| it.strong.as_ref()) {
+            Some(strong) => removed_ms > Some(strong.since_ms),
+            None => {
+                is_rebuilding
+                    && self.last_removal(region).is_some_and(|it| it.tables.contains(name))
+            }
+        };
         let has_copied = copies.complete_from.get(region).is_some_and(|first| *first < incarnation);
         (self.has_succession() && had_table && !has_copied).then(|| {
             // If another replica has a policy, this one probably had one too.
@@ -236,6 +247,29 @@ impl GlobalState {
         tables.iter().filter_map(missing).collect()
     }
 
+    /// Once a table has no replica left, the copies that no region can report as removed expire too.
+    fn expire_orphans(&mut self, table: TableId, at_ms: u64) {
+        let is_live = |(region, copy): (&String, &SettingsCopy)| {
+            let current =
+                self.regions.get(region).filter(|_| self.nodes_of(region).next().is_some());
+            copy.removed_ms.is_none()
+                && copy.version.zip(current).is_some_and(|((of, _), it)| of == it.id.incarnation)
+        };
+        if self.tables.by_id(table).is_none()
+            && !self.settings_copies.tables.get(&table).into_iter().flatten().any(is_live)
+        {
+            for copy in self
+                .settings_copies
+                .tables
+                .get_mut(&table)
+                .into_iter()
+                .flat_map(BTreeMap::values_mut)
+            {
+                copy.removed_ms.get_or_insert(at_ms);
+            }
+        }
+    }
+
     pub(super) fn change_settings_copies(&mut self, command: &SettingsCommand) -> CommandResult {
         if !self.has_succession() {
             return Err(Refusal::NotFinalized);
@@ -261,6 +295,9 @@ impl GlobalState {
                 }
                 if *is_complete {
                     copies.complete_from.entry(name).or_insert(region.incarnation);
+                }
+                for (table, _) in tables.iter().filter(|(_, settings)| settings.is_none()) {
+                    self.expire_orphans(*table, *at_ms);
                 }
             }
             SettingsCommand::Inherit { table, from, name, home } => {

@@ -132,6 +132,9 @@ impl RegionState {
             Command::SwapTables { first, second } => self.swap_tables(first, second),
             Command::Succeed { command, settings } => self.succeed(command, settings.as_deref()),
             Command::Swap(swap) => self.swap_with_consumers(swap),
+            Command::CloseBacklog { table, end_ms, at_ms } => {
+                self.close_backlog(*table, *end_ms, *at_ms)
+            }
             Command::FinishBacklog { table, end_ms, trigger } => {
                 self.finish_backlog(*table, *end_ms, *trigger)
             }
@@ -266,6 +269,7 @@ impl RegionState {
             requested_split: None,
             retained: Default::default(),
             succeeded_ms: None,
+            trigger_starts: Default::default(),
             sharing: Sharing { revision: new.global.map_or(0, |_| self.followed), request: None },
         };
         record.follow_stream(new.created_ms, self.shard_interval_ms);

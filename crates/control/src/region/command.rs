@@ -329,6 +329,13 @@ pub enum Command {
     },
     /// As `SwapTables`, and the consumers follow the names.
     Swap(super::Swap),
+    /// Extends the backlog that ends at `end_ms` over the time that its swap took.
+    CloseBacklog {
+        #[serde(with = "stored::id")]
+        table: TableId,
+        end_ms: u64,
+        at_ms: u64,
+    },
     /// A trigger, or else the Kinesis destination, has delivered the backlog that ends at `end_ms`.
     FinishBacklog {
         #[serde(with = "stored::id")]

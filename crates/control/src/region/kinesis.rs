@@ -105,6 +105,10 @@ impl RegionState {
                 }
             }
         }
-        Ok(Done::Table(table.id))
+        let done = Done::Table(table.id);
+        if let KinesisChange::SetStatus { id, status: Disabled } = change {
+            self.drop_kinesis_backlogs(*id);
+        }
+        Ok(done)
     }
 }

@@ -186,6 +186,9 @@ pub struct TableRecord {
     /// `Feature::Succession`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub succeeded_ms: Option<u64>,
+    /// By trigger, the time at which a swap gave it the name that the trigger reads. Requires `Feature::Succession`.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub trigger_starts: BTreeMap<u64, u64>,
 }
 
 impl HasTableId for Shared<TableRecord> {

@@ -16,7 +16,7 @@ use meridian_base::{CLOCK_APART_MS_MAX, TableId};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// How long a swap may take from its proposal until every node knows the new names.
+/// How long after a swap has been committed a node may still use the old names.
 const SWAP_MS: u64 = 500;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -32,6 +32,8 @@ pub struct Backlog {
     pub name: String,
     /// The last commit time that belongs to that name.
     pub end_ms: u64,
+    /// False until `end_ms` is known to follow the commit of the swap, which can be delayed.
+    pub is_closed: bool,
     /// [`TableRecord::succeeded_ms`] under that name.
     pub succeeded_ms: Option<u64>,
     /// The consumers that have not finished.
@@ -60,9 +62,12 @@ impl RegionState {
         table.keeps_changes(now_ms) || self.backlogs.contains_key(&table.id)
     }
 
-    /// The backlog that prevents a table from taking `name`: it can owe changes to only one former name.
+    /// The backlog that prevents a table from taking `name`: it can owe changes to only one former name, and the
+    /// backlogs of a name are closed in their order.
     pub fn blocking_backlog(&self, table: TableId, name: &str) -> Option<&Backlog> {
-        self.backlogs.get(&table).filter(|backlog| backlog.name != name)
+        let open =
+            self.backlogs.values().find(|backlog| backlog.name == name && !backlog.is_closed);
+        self.backlogs.get(&table).filter(|backlog| backlog.name != name).or(open)
     }
 
     pub fn check_swap(&self, first: &str, second: &str) -> Result<(), Refusal> {
@@ -83,21 +88,26 @@ impl RegionState {
         let done = self.swap_tables(first, second)?;
         let earlier = before.iter().filter_map(|table| table.succeeded_ms).max().unwrap_or(0);
         let end_ms = (swap.at_ms + SWAP_MS + CLOCK_APART_MS_MAX).max(earlier);
-        let mut destinations = before.each_ref().map(|table| table.live_kinesis().cloned());
-        // The proposer has enabled the destination on the other table too, so that its partitions retain their changes.
-        if let [Some(one), Some(other)] = &destinations
-            && one.stream_arn == other.stream_arn
-        {
-            destinations[usize::from(one.id < other.id)] = None;
-        }
+        let destinations = before.each_ref().map(|table| table.live_kinesis().cloned());
+        let start_ms = swap.at_ms.saturating_sub(CLOCK_APART_MS_MAX);
         for (at, table) in before.iter().enumerate() {
             // A table that gets its name back continues where it was.
-            let resumed = self.backlogs.remove(&table.id).and_then(|backlog| backlog.kinesis);
-            let since_ms =
-                resumed.map_or(swap.at_ms.saturating_sub(CLOCK_APART_MS_MAX), |it| it.since_ms);
+            let resumed = self.backlogs.remove(&table.id);
+            let since_ms = resumed
+                .as_ref()
+                .and_then(|it| it.kinesis.as_ref())
+                .map_or(start_ms, |it| it.since_ms);
+            let mut trigger_starts = table.trigger_starts.clone();
+            trigger_starts
+                .retain(|id, _| swap.names.iter().any(|(_, triggers)| triggers.contains(id)));
+            let arriving = swap.names[1 - at].1.iter().copied();
+            let arriving =
+                arriving.filter(|id| resumed.as_ref().is_none_or(|it| !it.is_owed_to(Some(*id))));
+            trigger_starts.extend(arriving.map(|id| (id, start_ms)));
             let backlog = Backlog {
                 name: table.name.clone(),
                 end_ms,
+                is_closed: false,
                 succeeded_ms: table.succeeded_ms,
                 triggers: swap.names[at].1.clone(),
                 kinesis: destinations[at].clone().filter(|it| it.status != KinesisStatus::Enabling),
@@ -106,11 +116,39 @@ impl RegionState {
                 self.backlogs.insert(table.id, backlog);
             }
             let record = self.table_mut(table.id)?;
-            record.succeeded_ms = Some(end_ms + 1);
+            (record.succeeded_ms, record.trigger_starts) = (Some(end_ms + 1), trigger_starts);
             record.own.kinesis =
                 destinations[1 - at].clone().map(|it| KinesisDestination { since_ms, ..it });
         }
         Ok(done)
+    }
+
+    /// `at_ms` was read after the swap had been committed.
+    pub(super) fn close_backlog(
+        &mut self,
+        table: TableId,
+        end_ms: u64,
+        at_ms: u64,
+    ) -> CommandResult {
+        let backlog = self
+            .backlogs
+            .get_mut(&table)
+            .filter(|it| it.end_ms == end_ms && !it.is_closed)
+            .ok_or(Refusal::Stale)?;
+        let end_ms = end_ms.max(at_ms + SWAP_MS + CLOCK_APART_MS_MAX);
+        (backlog.end_ms, backlog.is_closed) = (end_ms, true);
+        if let Some(successor) = self.tables.get_mut(&backlog.name) {
+            successor.succeeded_ms = successor.succeeded_ms.max(Some(end_ms + 1));
+        }
+        Ok(Done::Changed)
+    }
+
+    /// The backlog of a Kinesis destination ends with it.
+    pub(super) fn drop_kinesis_backlogs(&mut self, id: u64) {
+        self.backlogs.retain(|_, backlog| {
+            backlog.kinesis.take_if(|it| it.id == id);
+            !backlog.is_empty()
+        });
     }
 
     pub(super) fn finish_backlog(
@@ -119,8 +157,11 @@ impl RegionState {
         end_ms: u64,
         trigger: Option<u64>,
     ) -> CommandResult {
-        let backlog =
-            self.backlogs.get_mut(&table).filter(|it| it.end_ms == end_ms).ok_or(Refusal::Stale)?;
+        let backlog = self
+            .backlogs
+            .get_mut(&table)
+            .filter(|it| it.end_ms == end_ms && it.is_closed)
+            .ok_or(Refusal::Stale)?;
         match trigger {
             Some(id) => _ = backlog.triggers.remove(&id),
             None => backlog.kinesis = None,

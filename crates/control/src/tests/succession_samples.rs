@@ -5,7 +5,7 @@ use crate::feature_level::FeatureLevel;
 use crate::global::tests::{Cluster, REGIONS};
 use crate::global::{self, Delivered, DeliveryReport, SettingsCommand};
 use crate::region::tests::{Region, create, placed};
-use crate::region::{Command, InsightsMode, LocalChange, Swap};
+use crate::region::{Command, InsightsMode, KinesisChange, KinesisStatus, LocalChange, Swap};
 use crate::regional_settings::{MissingSetting, RegionalSettings};
 use meridian_base::TableId;
 
@@ -91,24 +91,55 @@ fn successors_and_backlogs_match_their_samples() {
     ];
     commands.iter().for_each(|command| _ = region.done(command.clone()));
     let state = [region.state.clone()];
+    let end_ms = region.state.backlogs()[&table].end_ms;
     let last = [
-        Command::FinishBacklog {
-            table,
-            end_ms: region.state.backlogs()[&table].end_ms,
-            trigger: Some(7),
-        },
-        Command::ChangeOwn { name: "t".into(), change: LocalChange::Waive, at_ms: 1_001 },
+        Command::CloseBacklog { table, end_ms, at_ms: 4_000 },
+        Command::FinishBacklog { table, end_ms: end_ms + 3_000, trigger: Some(7) },
+        Command::ChangeOwn { name: "t".into(), change: LocalChange::Waive, at_ms: 4_001 },
     ];
+    region.refused(Command::FinishBacklog { table, end_ms, trigger: Some(7) });
     last.iter().for_each(|command| _ = region.done(command.clone()));
     assert_eq!(region.state.backlogs()[&table].triggers, [8].into());
     check(
         "succession-region-commands-1",
         include_bytes!("../../samples/succession-region-commands-1.bin"),
-        &[commands, last].concat(),
+        &[&commands[..], &last].concat(),
     );
     check(
         "succession-region-state-1",
         include_bytes!("../../samples/succession-region-state-1.bin"),
         &state,
     );
+}
+
+#[test]
+fn a_destination_follows_its_name_and_takes_its_backlog_along_when_it_is_disabled() {
+    let mut region = Region::with_nodes(3);
+    let [(first, id), (second, _)] = ["t", "u"].map(|name| {
+        let table = region.active_table(name);
+        let change = KinesisChange::Enable { stream_arn: "arn".into(), precision: None, at_ms: 7 };
+        region.done(Command::Kinesis { table, change });
+        let id = region.state.applied().0;
+        for partition in region.state.tables()[name].streamless.clone() {
+            region.done(Command::StreamStarted { table, partition });
+        }
+        region.done(Command::Kinesis {
+            table,
+            change: KinesisChange::SetStatus { id, status: KinesisStatus::Active },
+        });
+        (table, id)
+    });
+    region.done(Command::Swap(Swap {
+        names: ["t", "u"].map(|name| (name.into(), [].into())),
+        at_ms: 1_000,
+    }));
+    assert!(region.state.tables().values().all(|table| table.live_kinesis().is_some()));
+    for status in [KinesisStatus::Disabling, KinesisStatus::Disabled] {
+        assert!(region.state.backlogs().contains_key(&first));
+        region.done(Command::Kinesis {
+            table: second,
+            change: KinesisChange::SetStatus { id, status },
+        });
+    }
+    assert_eq!(Vec::from_iter(region.state.backlogs().keys()), [&second]);
 }

@@ -492,8 +492,7 @@ impl Node {
         if global.tables().contains_key(first) || global.tables().contains_key(second) {
             return Err(replicated());
         }
-        let swap = crate::delivery::swap::prepare(self, first, second).await?;
-        let done = self.control.region(&swap).await;
+        let done = crate::delivery::swap::swap(self, first, second).await?;
         let why = |refusal: Refusal| match refusal {
             Refusal::TableNotFound => AdminError::TableNotFound(format!(
                 "there is no table {first}, or no table {second}"
@@ -501,7 +500,7 @@ impl Node {
             Refusal::Replicated => replicated(),
             refusal => AdminError::Refused(refusal.to_string()),
         };
-        done.map_err(unavailable)?.map_err(why)?;
+        done.map_err(why)?;
         let state = self.control.region_state();
         let id = |name: &str| state.tables().get(name).map(|table| table.id.0);
         Ok(Swapped {

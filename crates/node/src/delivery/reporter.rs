@@ -196,6 +196,7 @@ pub async fn run(node: Arc<Replication>) {
             trackers.clear();
             continue;
         }
+        super::swap::close_backlogs(&node).await;
         let members =
             state.nodes().iter().filter(|(id, it)| !it.state.is_removed() && node.answers(**id));
         let mut marks = join_all(members.map(|(id, _)| ask(&node, *id))).await.concat();

@@ -125,6 +125,8 @@ impl Subscription {
             all.extend(owed.map(|it| Subscription { backlog: Some(backlog.clone()), ..it }));
         }
         for it in &mut all {
+            let start_ms = it.trigger().and_then(|id| table.trigger_starts.get(&id));
+            it.since_ms = it.since_ms.max(start_ms.copied().unwrap_or(0));
             let end_ms = it.backlog.as_ref().map_or(u64::MAX, |own| own.end_ms);
             let mut earlier = state.backlogs().values().filter(|other| other.end_ms < end_ms);
             it.is_waiting =
@@ -184,7 +186,6 @@ pub fn is_delivered(
 ) -> bool {
     let all = Subscription::of_partition(global, state, spec, marks);
     // The end of a backlog is confirmed by a leader.
-    all.iter().all(|it| {
-        it.backlog.is_none() && marks.checkpoints.get(&it.key).is_some_and(|it| it.has_reached(end))
-    })
+    !state.backlogs().contains_key(&spec.table)
+        && all.iter().all(|it| marks.checkpoints.get(&it.key).is_some_and(|it| it.has_reached(end)))
 }

@@ -1,10 +1,14 @@
-//! Prepares a swap of two tables, so that the consumers of each name miss no write of its new table.
+//! Swaps two tables so that the consumers of each name miss no write of its new table.
 //!
 //! Tested by `cluster_tests/delivery/swaps.rs`.
 
 use super::subscription::Subscription;
 use meridian_admin::backend::AdminError;
-use meridian_control::region::{Command, KinesisChange, RegionState, Setting, Swap, TableSettings};
+use meridian_base::TableId;
+use meridian_control::region::{
+    Command, CommandResult, RegionState, Setting, Swap, TableRecord, TableSettings,
+};
+use meridian_control::table::StreamView;
 use meridian_raft::rt;
 use meridian_replica::context::NodeContext;
 use meridian_replica::errors::{refused, unavailable};
@@ -16,23 +20,57 @@ const RETENTION_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long an earlier swap's consumers may take to finish.
 const BACKLOG_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The command that swaps two tables. It is refused if they cannot be swapped.
-pub async fn prepare(node: &NodeContext, first: &str, second: &str) -> Result<Command, AdminError> {
+pub async fn swap(
+    node: &NodeContext,
+    first: &str,
+    second: &str,
+) -> Result<CommandResult, AdminError> {
     if !node.control.global_state().has_succession() {
-        return Ok(Command::SwapTables { first: first.to_owned(), second: second.to_owned() });
+        let swap = Command::SwapTables { first: first.to_owned(), second: second.to_owned() };
+        return node.control.region(&swap).await.map_err(unavailable);
     }
     let state = node
         .region_as_of_now()
         .await
         .ok_or_else(|| unavailable("the region group has no quorum"))?;
-    if state.check_swap(first, second).is_ok() {
-        await_backlogs(node, [first, second]).await?;
-        retain_changes(node, first, second).await?;
-        retain_changes(node, second, first).await?;
+    if let Err(refusal) = state.check_swap(first, second) {
+        return Ok(Err(refusal));
     }
+    await_backlogs(node, [first, second]).await?;
+    let temporary =
+        [retain_changes(node, first, second).await?, retain_changes(node, second, first).await?];
     let state = node.control.region_state();
     let names = [first, second].map(|name| (name.to_owned(), triggers_of(node, &state, name)));
-    Ok(Command::Swap(Swap { names, at_ms: node.options.clock.now_ms() }))
+    let done = node
+        .control
+        .region(&Command::Swap(Swap { names, at_ms: node.options.clock.now_ms() }))
+        .await;
+    let done = done.map_err(unavailable)?;
+    close_backlogs(node).await;
+    for id in temporary.into_iter().flatten() {
+        let state = node.control.region_state();
+        let Some(table) = state.table_by_id(id) else { continue };
+        // A stream that stays enabled does no harm.
+        let _ = node.control.region(&set_stream(node, table, Setting::Unset)).await;
+    }
+    Ok(done)
+}
+
+/// The region's leader repeats this, in case the node that swapped has failed.
+pub(super) async fn close_backlogs(node: &NodeContext) {
+    let (state, at_ms) = (node.control.region_state(), node.options.clock.now_ms());
+    for (table, backlog) in state.backlogs().iter().filter(|(_, it)| !it.is_closed) {
+        let _ = node
+            .control
+            .region(&Command::CloseBacklog { table: *table, end_ms: backlog.end_ms, at_ms })
+            .await;
+    }
+}
+
+fn set_stream(node: &NodeContext, table: &TableRecord, stream: Setting<StreamView>) -> Command {
+    let settings = Box::new(TableSettings { stream, ..TableSettings::default() });
+    Command::UpdateTable { name: table.name.clone(), settings, at_ms: node.options.clock.now_ms() }
+        .only_for(table)
 }
 
 fn triggers_of(node: &NodeContext, state: &RegionState, table: &str) -> BTreeSet<u64> {
@@ -56,35 +94,24 @@ async fn await_backlogs(node: &NodeContext, [first, second]: [&str; 2]) -> Resul
     blocking(&node.control.region_state()).map_or(Ok(()), Err)
 }
 
-/// Makes `successor` retain its changes for the consumers of `name`.
-async fn retain_changes(node: &NodeContext, name: &str, successor: &str) -> Result<(), AdminError> {
-    let (state, at_ms) = (node.control.region_state(), node.options.clock.now_ms());
+/// Makes `successor` retain its changes for the consumers of `name`. Returns its id if that has taken a stream which it
+/// needs only until it has the Kinesis destination.
+async fn retain_changes(
+    node: &NodeContext,
+    name: &str,
+    successor: &str,
+) -> Result<Option<TableId>, AdminError> {
+    let state = node.control.region_state();
     let (Some(old), Some(new)) = (state.tables().get(name), state.tables().get(successor)) else {
-        return Ok(());
+        return Ok(None);
     };
-    let view = old.definition.stream.filter(|_| new.definition.stream.is_none());
-    let view = view.filter(|_| !triggers_of(node, &state, name).is_empty());
-    let kinesis = old
-        .live_kinesis()
-        .filter(|_| new.live_kinesis().is_none() && new.definition.stream.is_none());
-    let command = match (view, kinesis) {
-        (Some(view), _) => {
-            let settings =
-                Box::new(TableSettings { stream: Setting::Set(view), ..TableSettings::default() });
-            Some(Command::UpdateTable { name: successor.to_owned(), settings, at_ms })
-        }
-        (None, Some(it)) => {
-            let change = KinesisChange::Enable {
-                stream_arn: it.stream_arn.clone(),
-                precision: it.precision,
-                at_ms,
-            };
-            Some(Command::Kinesis { table: new.id, change })
-        }
-        (None, None) => None,
-    };
-    if let Some(command) = command {
-        refused(node.control.region(&command.only_for(new)).await)?;
+    let for_triggers =
+        old.definition.stream.filter(|_| !triggers_of(node, &state, name).is_empty());
+    let for_kinesis = (old.live_kinesis().is_some() && new.live_kinesis().is_none())
+        .then_some(StreamView::NewAndOldImages);
+    let view = for_triggers.or(for_kinesis).filter(|_| new.definition.stream.is_none());
+    if let Some(view) = view {
+        refused(node.control.region(&set_stream(node, new, Setting::Set(view))).await)?;
     }
     let mut states = node.control.watch_region();
     let is_ready = |state: &RegionState| {
@@ -94,7 +121,7 @@ async fn retain_changes(node: &NodeContext, name: &str, successor: &str) -> Resu
         rt::timeout(RETENTION_TIMEOUT, states.wait_for(|it| is_ready(it))).await,
         Ok(Ok(_))
     );
-    is_retained.then_some(()).ok_or_else(|| {
+    is_retained.then_some((view.is_some() && for_triggers.is_none()).then_some(new.id)).ok_or_else(|| {
         unavailable(format!("nothing was swapped, because table {successor} does not retain its changes yet; repeat the command"))
     })
 }

@@ -9,10 +9,11 @@
 
 use super::Evaluator;
 use crate::PartitionError;
+use crate::RegionalConsumer;
 use crate::checkpoint::CheckpointEntry;
 use crate::command::{Mutation, Note};
 use crate::generations::{Generations, Link};
-use crate::header::{Consumer, Header, RegionalConsumer};
+use crate::header::{Consumer, Header};
 use crate::layout;
 use crate::record::Tombstone;
 use crate::replica::TRIM_MAX;

@@ -93,3 +93,13 @@ fn a_restored_table_inherits_from_removed_replicas_and_takes_kinesis_only_with_t
         );
     }
 }
+
+#[test]
+fn the_copies_of_a_deleted_table_expire_in_every_region() {
+    let mut cluster = cluster();
+    copy(&mut cluster, TABLE, 1, Some(settings(2)));
+    cluster.state.settings_copies.store((TABLE, "b"), &settings(2), None);
+    copy(&mut cluster, TABLE, 2, None);
+    cluster.state.settings_copies.forget_removed(2);
+    assert!(cluster.state.settings_copies.tables.is_empty());
+}

@@ -2,13 +2,25 @@
 
 use super::{create, receives, shows, streaming_region, write};
 use crate::cluster_tests::harness::handler::STREAMS;
-use crate::cluster_tests::harness::testing::{change, definition, eventually};
+use crate::cluster_tests::harness::region::Region;
+use crate::cluster_tests::harness::testing::{change, definition, eventually, write_with_retries};
 use crate::cluster_tests::list;
 use crate::node::Node;
 use meridian_admin::backend::{AdminBackend, AdminCall};
 use meridian_api::backend::Backend;
 use meridian_control::region::{KinesisChange, KinesisStatus};
+use meridian_control::table::{StreamView, TableDefinition};
+use meridian_model::{AttributeValue, Item};
+use meridian_partition::Action;
+use meridian_storage::EngineKind;
 use serde_json::json;
+
+async fn create_successor(node: &Node, stream: Option<StreamView>) {
+    let definition = TableDefinition { stream, ..definition() };
+    let create = async || node.create_table("restored", definition.clone(), Vec::new()).await;
+    change(create, || node.table("restored").is_some()).await;
+    eventually("it serves", async || node.table("restored").is_some_and(|it| it.serves())).await;
+}
 
 async fn swap(node: &Node) {
     let before = node.table("t").unwrap().id;
@@ -37,12 +49,7 @@ async fn consumers_finish_the_old_table_and_follow_the_name_there_and_back() {
     })
     .await;
     create(node, json!({})).await.unwrap();
-    change(
-        async || node.create_table("restored", definition(), Vec::new()).await,
-        || node.table("restored").is_some(),
-    )
-    .await;
-    eventually("it serves", async || node.table("restored").is_some_and(|it| it.serves())).await;
+    create_successor(node, None).await;
 
     write(node, "a").await;
     receives(&handlers.main, "a").await;
@@ -67,5 +74,21 @@ async fn consumers_finish_the_old_table_and_follow_the_name_there_and_back() {
     assert!(node.table("restored").unwrap().live_kinesis().is_none());
     eventually("no backlog is left", async || node.control.region_state().backlogs().is_empty())
         .await;
+    region.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_trigger_without_a_stream_follows_a_swap_and_skips_the_earlier_writes() {
+    let region = Region::start(EngineKind::Lsm).await;
+    let node = region.node(1);
+    create(node, json!({"allow_missing_stream": true})).await.unwrap();
+    create_successor(node, Some(StreamView::NewImage)).await;
+    let item =
+        Item::from(["pk", "v"].map(|name| (name.to_owned(), AttributeValue::S("loaded".into()))));
+    write_with_retries(node, "restored", "loaded", &Action::Put(item)).await;
+    region.pass(2_000).await;
+    swap(node).await;
+    write(node, "a").await;
+    receives(&region.handlers.main, "a").await;
     region.stop().await;
 }
