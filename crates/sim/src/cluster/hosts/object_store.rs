@@ -2,7 +2,7 @@
 
 use async_trait::async_trait;
 use futures_util::stream::BoxStream;
-use futures_util::{StreamExt, TryFutureExt};
+use futures_util::{StreamExt, TryFutureExt, TryStreamExt};
 use meridian_raft::rt;
 use object_store::memory::InMemory;
 use object_store::path::Path;
@@ -89,7 +89,9 @@ impl ObjectStore for SimStore {
     }
 
     fn list(&self, prefix: Option<&Path>) -> BoxStream<'static, Result<ObjectMeta>> {
-        self.stream(self.objects.list(prefix))
+        // A bulk put records these times, and the real clock must not enter a run.
+        let undated = |meta| ObjectMeta { last_modified: Default::default(), ..meta };
+        self.stream(self.objects.list(prefix).map_ok(undated).boxed())
     }
 
     async fn list_with_delimiter(&self, prefix: Option<&Path>) -> Result<store::ListResult> {
