@@ -292,8 +292,12 @@ impl Backend for Node {
         source: RestoreSource,
     ) -> Result<Arc<TableRecord>, ChangeError> {
         let ranges = self.archive.ranges_for_restore(&definition, &source).await;
-        self.make_table(name, definition, TableOrigin::Restore(source, Vec::new(), ranges))
-            .await??;
+        self.make_table(
+            name,
+            definition,
+            TableOrigin::Restore(Box::new(source), Vec::new(), ranges),
+        )
+        .await??;
         Ok(with_status(&*self.record(name)?, TableStatus::Creating))
     }
 

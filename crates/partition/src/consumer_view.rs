@@ -6,10 +6,10 @@
 //!
 //! Tested below.
 
-use crate::header::{put_reader, read_reader};
 use crate::{Consumer, Marks};
 use meridian_base::RegionId;
-use meridian_base::codec::{DecodeError, Reader};
+use meridian_base::change::read_region;
+use meridian_base::codec::{DecodeError, Reader, put_var};
 
 /// The consumers that every region has its own instance of. An index has a cluster-wide id instead.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -71,6 +71,53 @@ impl ConsumerView {
             stored.cursors.iter().map(|(it, at)| (it.renamed(self.native, self.own), *at));
         let birth = stored.birth.filter(|_| self.had_parent);
         Marks { cursors: cursors.collect(), birth, ..stored.clone() }
+    }
+}
+
+pub(crate) fn put_reader(out: &mut Vec<u8>, reader: Consumer) {
+    match reader {
+        Consumer::Region(number) => {
+            out.push(0);
+            put_var(out, u64::from(number));
+        }
+        Consumer::Stream => out.push(1),
+        Consumer::Index(number) => {
+            out.push(2);
+            put_var(out, number);
+        }
+        Consumer::Archive => out.push(3),
+        Consumer::Backup => out.push(5),
+        Consumer::Foreign(region, kind) => {
+            out.push(match kind {
+                RegionalConsumer::Stream => 6,
+                RegionalConsumer::Archive => 7,
+                RegionalConsumer::Backup => 8,
+            });
+            put_var(out, u64::from(region.to_u32()));
+        }
+        Consumer::Copy(number) => {
+            out.push(4);
+            put_var(out, u64::from(number));
+        }
+    }
+}
+
+pub(crate) fn read_reader(bytes: &mut Reader<'_>) -> Result<Consumer, DecodeError> {
+    match bytes.u8()? {
+        0 => u16::try_from(bytes.var()?)
+            .map(Consumer::Region)
+            .map_err(|_| DecodeError::Unknown("region")),
+        1 => Ok(Consumer::Stream),
+        2 => Ok(Consumer::Index(bytes.var()?)),
+        3 => Ok(Consumer::Archive),
+        5 => Ok(Consumer::Backup),
+        6 => Ok(Consumer::Foreign(read_region(bytes)?, RegionalConsumer::Stream)),
+        7 => Ok(Consumer::Foreign(read_region(bytes)?, RegionalConsumer::Archive)),
+        8 => Ok(Consumer::Foreign(read_region(bytes)?, RegionalConsumer::Backup)),
+        4 => u16::try_from(bytes.var()?)
+            .map(Consumer::Copy)
+            .map_err(|_| DecodeError::Unknown("region")),
+        _ => Err(DecodeError::Unknown("reader")),
     }
 }
 

@@ -10,7 +10,7 @@
 
 use crate::checkpoint::{Checkpoint, CheckpointEntry, CheckpointKey};
 use crate::command::Note;
-use crate::consumer_view::RegionalConsumer;
+use crate::consumer_view::{RegionalConsumer, put_reader, read_reader};
 use crate::generations::Generations;
 use crate::layout;
 use crate::record::{checked, read_flag, unchecked, unfinished};
@@ -575,51 +575,4 @@ fn put_origins(out: &mut Vec<u8>, origins: &ByOrigin) {
 fn read_origins(bytes: &mut Bytes<'_>) -> Result<ByOrigin, DecodeError> {
     let keyed = |origin: Received| ((origin.region, origin.partition), origin);
     (0..bytes.len()?).map(|_| Received::decode(bytes).map(keyed)).collect()
-}
-
-pub(crate) fn put_reader(out: &mut Vec<u8>, reader: Consumer) {
-    match reader {
-        Consumer::Region(number) => {
-            out.push(0);
-            put_var(out, u64::from(number));
-        }
-        Consumer::Stream => out.push(1),
-        Consumer::Index(number) => {
-            out.push(2);
-            put_var(out, number);
-        }
-        Consumer::Archive => out.push(3),
-        Consumer::Backup => out.push(5),
-        Consumer::Foreign(region, kind) => {
-            out.push(match kind {
-                RegionalConsumer::Stream => 6,
-                RegionalConsumer::Archive => 7,
-                RegionalConsumer::Backup => 8,
-            });
-            put_var(out, u64::from(region.to_u32()));
-        }
-        Consumer::Copy(number) => {
-            out.push(4);
-            put_var(out, u64::from(number));
-        }
-    }
-}
-
-pub(crate) fn read_reader(bytes: &mut Bytes<'_>) -> Result<Consumer, DecodeError> {
-    match bytes.u8()? {
-        0 => u16::try_from(bytes.var()?)
-            .map(Consumer::Region)
-            .map_err(|_| DecodeError::Unknown("region")),
-        1 => Ok(Consumer::Stream),
-        2 => Ok(Consumer::Index(bytes.var()?)),
-        3 => Ok(Consumer::Archive),
-        5 => Ok(Consumer::Backup),
-        6 => Ok(Consumer::Foreign(read_region(bytes)?, RegionalConsumer::Stream)),
-        7 => Ok(Consumer::Foreign(read_region(bytes)?, RegionalConsumer::Archive)),
-        8 => Ok(Consumer::Foreign(read_region(bytes)?, RegionalConsumer::Backup)),
-        4 => u16::try_from(bytes.var()?)
-            .map(Consumer::Copy)
-            .map_err(|_| DecodeError::Unknown("region")),
-        _ => Err(DecodeError::Unknown("reader")),
-    }
 }

@@ -10,7 +10,7 @@ use crate::health::request_rates::RequestRates;
 use crate::identity::{BootstrapNode, IdentityFile};
 use crate::items::Items;
 use crate::messages::regions::{RegionsAnswer, RegionsRequest};
-use crate::network::PeerNetwork;
+use crate::network::{PeerNetwork, is_alive};
 use crate::notices::NoticeStore;
 use crate::options::Options;
 use crate::partitions::hosting::{HostedPartition, Hosting};
@@ -28,11 +28,7 @@ use meridian_storage::Engine;
 use meridian_transport::Peers;
 use serde_json::Value;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::sync::watch;
-
-/// A node that was heard within this time lives: signs of life come twice a second.
-const ALIVE_MAX: Duration = Duration::from_secs(3);
 
 /// What every part of a node works with.
 pub struct NodeContext {
@@ -220,9 +216,4 @@ impl NodeContext {
     pub fn answers(&self, node: NodeId) -> bool {
         node == self.id() || is_alive(&self.peers, node)
     }
-}
-
-pub(crate) fn is_alive(peers: &Peers, node: NodeId) -> bool {
-    let link = peers.link(node);
-    link.connected && link.silent.is_some_and(|silent| silent <= ALIVE_MAX)
 }

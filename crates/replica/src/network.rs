@@ -18,6 +18,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+/// Nodes send a keepalive twice a second.
+const ALIVE_MAX: Duration = Duration::from_secs(3);
+
 /// The address of batched heartbeats, which is below the id of every partition.
 pub const HEARTBEATS: GroupId = GroupId::Partition(PartitionId(2));
 /// Chunks of a snapshot read ahead of the network.
@@ -171,6 +174,11 @@ impl Network for PeerNetwork {
             answer.map_err(send_error)
         })
     }
+}
+
+pub(crate) fn is_alive(peers: &Peers, node: NodeId) -> bool {
+    let link = peers.link(node);
+    link.connected && link.silent.is_some_and(|silent| silent <= ALIVE_MAX)
 }
 
 #[cfg(test)]

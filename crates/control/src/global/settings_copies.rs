@@ -236,8 +236,11 @@ impl GlobalState {
                     .is_some_and(|copy| copy.settings.name == *name && copy.removed_ms.is_none())
             });
             // A table with one replica left has no global record.
-            let id =
-                self.tables.get(name).map(|it| it.table).or(of_region.map(|(id, _)| *id).last());
+            let id = self
+                .tables
+                .get(name)
+                .map(|it| it.table)
+                .or(of_region.map(|(id, _)| *id).next_back());
             let missing = match self.has_succession() {
                 true => self.inherited_settings(name, id.unwrap_or_default(), region)?.missing,
                 false => [MissingSetting::Unknown].into(),

@@ -403,7 +403,9 @@ impl Node {
             test,
         };
         let ranges = self.archive.ranges_for_restore(&definition, &source).await;
-        let made = self.make_table(to, definition, TableOrigin::Restore(source, own, ranges)).await;
+        let made = self
+            .make_table(to, definition, TableOrigin::Restore(Box::new(source), own, ranges))
+            .await;
         made.map_err(not_made)?.map_err(|refusal| AdminError::Refused(refusal.to_string()))?;
         Ok(started(to, at_ms, &lineage))
     }

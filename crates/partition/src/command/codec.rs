@@ -8,7 +8,7 @@
 //! Tested by `command/tests.rs`.
 
 use super::{Batch, Command, ItemMutation, Mutation, Note};
-use crate::header::{put_reader, read_reader};
+use crate::consumer_view::{put_reader, read_reader};
 use crate::record::{ConflictRecord, ItemState, ParkedChange, StrandedRecord, read_flag};
 use crate::split::SealMutation;
 use crate::split::counts::Counts;

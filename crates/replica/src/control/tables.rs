@@ -31,7 +31,7 @@ pub enum TableOrigin {
     /// It is this region's copy of a global table, according to this global state.
     Replica(TableId, GlobalSnapshot, Arc<GlobalState>),
     /// It is restored, into partitions with these ranges.
-    Restore(RestoreSource, Vec<LocalChange>, Vec<KeyRange>),
+    Restore(Box<RestoreSource>, Vec<LocalChange>, Vec<KeyRange>),
 }
 
 impl NodeContext {
@@ -57,7 +57,7 @@ impl NodeContext {
                 (forced, global, source_state) = (Some(id), Some(replicas), Some(state))
             }
             TableOrigin::Restore(source, settings, sized) => {
-                (restore, own, ranges) = (Some(source), settings, sized)
+                (restore, own, ranges) = (Some(*source), settings, sized)
             }
         }
         for _ in 0..STALE_ATTEMPTS {

@@ -8,7 +8,7 @@
 //! Tested by `cluster_tests/regions/backfills.rs` of `meridian-node`, and by the simulation's `cold-items`.
 
 use super::Items;
-use crate::context::is_alive;
+use crate::network::is_alive;
 use meridian_control::global::RegionStatus;
 use meridian_control::region::TableRecord;
 use meridian_control::table::ReplicaStatus;

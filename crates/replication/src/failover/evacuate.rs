@@ -9,6 +9,9 @@
 
 use crate::context::Replication;
 use crate::executions::Execution;
+use crate::failover::drain_proof::{
+    Unproved, active_others, frozen_late, frozen_partition, proof, unmovable,
+};
 use crate::failover::handover::{Attempt, HandoverError, new_epoch, outcome_of, report_unproven};
 use crate::operations::take_over;
 use crate::paused::ReplicationPause;
@@ -16,15 +19,13 @@ use crate::regions::record;
 use crate::replication_status::RegionReplicationStatus;
 use meridian_admin::backend::AdminError;
 use meridian_admin::types::{Evacuation, HandoverOutcome, PartitionProof, RegionState};
-use meridian_base::{PartitionId, Position, TableId, boxed};
-use meridian_control::feature_level::Feature;
+use meridian_base::{TableId, boxed};
 use meridian_control::global::operations::{Evacuate, Kind, Operation, Outcome, Work};
 use meridian_control::global::{Command, GlobalState, GlobalTable, RegionStatus};
 use meridian_control::table::ReplicaStatus;
-use meridian_geo::{FrozenPartition, evacuated};
 use meridian_raft::rt;
 use meridian_replica::errors::{refused, unavailable};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// How long an evacuation may take before it is undone.
@@ -38,19 +39,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 fn timeout(partitions: usize) -> Duration {
     TIMEOUT + TIMEOUT_PER_PARTITION * u32::try_from(partitions).unwrap_or(u32::MAX)
-}
-
-/// The numbers of the other Active regions that have a replica of each global table of `region`.
-pub fn active_others(global: &GlobalState, region: &str) -> BTreeMap<TableId, BTreeSet<u16>> {
-    let others = |table: &GlobalTable| {
-        let holds = table
-            .replicas
-            .iter()
-            .filter(|(name, replica)| *name != region && replica.status == ReplicaStatus::Active);
-        let records = holds.filter_map(|(name, _)| global.regions().get(name));
-        records.filter(|r| r.status.is_active()).map(|r| r.id.number).collect()
-    };
-    global.tables_of(region).map(|(_, table, _)| (table.table, others(table))).collect()
 }
 
 impl Replication {
@@ -199,17 +187,21 @@ impl Replication {
             let mut kept = unmovable(&global, &status, region, &work.target);
             kept.retain(|table| !late.contains(table) && !status.deleting.contains(table));
             let earlier = status.partitions.values().copied().filter(|table| !late.contains(table));
-            let missing = match proof(self, &status, &global, &drain, &earlier.collect()) {
-                _ if !is_known => format!("no quorum of {region} responds"),
-                Err(missing) if !late.is_empty() => self.describe_unproved(region, missing).await,
-                Ok(_) | Err(_) => {
-                    let proof = proof(self, &status, &global, &drain, &kept).ok();
-                    let evacuated =
-                        self.evacuated(region, epoch, work, &Vec::from_iter(kept)).await;
-                    let took_ms = Some(operation.took_ms());
-                    return Ok(Evacuation { proof, took_ms, moved_tables, ..evacuated });
-                }
-            };
+            let missing =
+                match proof(self, &status, &global, (region, drain.epoch), &earlier.collect()) {
+                    _ if !is_known => format!("no quorum of {region} responds"),
+                    Err(missing) if !late.is_empty() => {
+                        self.describe_unproved(region, missing).await
+                    }
+                    Ok(_) | Err(_) => {
+                        let proof =
+                            proof(self, &status, &global, (region, drain.epoch), &kept).ok();
+                        let evacuated =
+                            self.evacuated(region, epoch, work, &Vec::from_iter(kept)).await;
+                        let took_ms = Some(operation.took_ms());
+                        return Ok(Evacuation { proof, took_ms, moved_tables, ..evacuated });
+                    }
+                };
             let pause = self.pause_blocking(region).map(|pause| pause.to_string());
             if pause.is_some()
                 || !self.region_answers(region)
@@ -459,13 +451,15 @@ impl Replication {
                 frozen.count(),
                 moved.count()
             ));
-            let missing = match proof(self, &replication_status, &global, drain, &kept) {
-                Ok(proof) => return Ok((proof, Vec::from_iter(kept))),
-                Err(_) if rt::is_planted(rt::Planted::EvacuationWithoutProof) => {
-                    return Ok((Vec::new(), Vec::new()));
-                }
-                Err(missing) => missing,
-            };
+            let missing =
+                match proof(self, &replication_status, &global, (drain.region, drain.epoch), &kept)
+                {
+                    Ok(proof) => return Ok((proof, Vec::from_iter(kept))),
+                    Err(_) if rt::is_planted(rt::Planted::EvacuationWithoutProof) => {
+                        return Ok((Vec::new(), Vec::new()));
+                    }
+                    Err(missing) => missing,
+                };
             if !self.region_answers(target) {
                 return Err(unavailable(format!("{target} does not answer any more")));
             }
@@ -522,105 +516,4 @@ impl<'a> Drain<'a> {
 
 pub(super) fn recorded_handover(operation: &Operation) -> HandoverOutcome {
     if operation.is_proven { HandoverOutcome::Proven } else { HandoverOutcome::Unproven }
-}
-
-/// The tables of a region that have no Active replica in the target.
-fn unmovable(
-    global: &GlobalState,
-    status: &RegionReplicationStatus,
-    region: &str,
-    target: &str,
-) -> BTreeSet<TableId> {
-    let movable =
-        global.tables().values().filter(|it| it.status_in(target) == Some(ReplicaStatus::Active));
-    let movable: BTreeSet<TableId> = movable.map(|table| table.table).collect();
-    // A witness has no clients to move, and takes none.
-    let strong = global.strong_tables().filter(|(_, table, _)| table.replicas.contains_key(region));
-    let tables = status.partitions.values().copied().chain(strong.map(|(_, table, _)| table.table));
-    tables.filter(|table| !movable.contains(table)).collect()
-}
-
-/// The tables that an Evacuated region kept at first, so that the proof of its drain does not cover them.
-fn frozen_late(global: &GlobalState, region: &str) -> BTreeSet<TableId> {
-    let late = global.tables_of(region).filter(|(_, table, own)| {
-        own.status == ReplicaStatus::Active
-            && global.heir(table, region).is_some()
-            && !global.was_frozen(table, region)
-    });
-    late.map(|(_, table, _)| table.table).collect()
-}
-
-/// Why an evacuation is not complete.
-enum Unproved {
-    /// Such a table may be known only to the region that is being left.
-    NoReplica(TableId),
-    Reason(String),
-}
-
-/// The proof that a region holds nothing that the others lack, or what is missing.
-fn proof(
-    node: &Replication,
-    replication_status: &RegionReplicationStatus,
-    global: &GlobalState,
-    &Drain { region, epoch, .. }: &Drain<'_>,
-    kept: &BTreeSet<TableId>,
-) -> Result<Vec<PartitionProof>, Unproved> {
-    if replication_status.answered == 0 {
-        return Err(Unproved::Reason("no quorum of the region responds".to_owned()));
-    }
-    if let Some(led) = replication_status.strong.iter().find(|replica| replica.is_leader) {
-        let table = node.table_name(TableId(led.table));
-        return Err(Unproved::Reason(format!(
-            "it still leads partition {} of the strong table {table}",
-            led.partition
-        )));
-    }
-    let (active, none) = (active_others(global, region), BTreeSet::new());
-    let mut proof = Vec::new();
-    for (partition, table) in
-        replication_status.partitions.iter().filter(|(_, it)| !kept.contains(it))
-    {
-        // A leader of release 0.3.0 or earlier does not renew the freeze of a replica that is being removed.
-        let status = global.table_by_id(*table).and_then(|known| known.status_in(region));
-        let is_renewed = global.feature_level().allows(Feature::Handovers);
-        let epoch_min =
-            if status == Some(ReplicaStatus::Deleting) && !is_renewed { 0 } else { epoch };
-        let frozen = frozen_partition(*partition, replication_status, epoch_min);
-        let others = active.get(table).unwrap_or(&none);
-        if others.is_empty() {
-            return Err(Unproved::NoReplica(*table));
-        }
-        if let Some(missing) = evacuated(std::slice::from_ref(&frozen), others).first() {
-            let reason = missing.describe(&node.table_name(*table), |n| node.region_name(n));
-            return Err(Unproved::Reason(reason));
-        }
-        let acked: BTreeMap<String, u64> = frozen
-            .cursors
-            .iter()
-            .map(|(region, position)| (region.to_string(), position.0))
-            .collect();
-        proof.push(PartitionProof {
-            table: table.0,
-            table_name: Some(node.table_name(*table)),
-            partition: partition.0,
-            frozen_at: frozen.frozen_at.map(|position| position.0),
-            acknowledged: acked,
-        });
-    }
-    Ok(proof)
-}
-
-pub fn frozen_partition(
-    partition: PartitionId,
-    replication_status: &RegionReplicationStatus,
-    epoch_min: u64,
-) -> FrozenPartition {
-    let led = replication_status.led.get(&partition);
-    // A leader whose global state lags may still lift the freeze of an earlier epoch.
-    let freeze = led.and_then(|led| led.frozen_at).filter(|(_, epoch)| *epoch >= epoch_min);
-    FrozenPartition {
-        partition,
-        frozen_at: freeze.map(|(position, _)| Position(position)),
-        cursors: led.map(|led| led.cursors()).unwrap_or_default(),
-    }
 }

@@ -13,7 +13,8 @@
 
 use crate::context::Replication;
 use crate::executions::Execution;
-use crate::failover::evacuate::{active_others, recorded_handover};
+use crate::failover::drain_proof::active_others;
+use crate::failover::evacuate::recorded_handover;
 use crate::failover::handover::{Attempt, HandoverError, new_epoch, outcome_of, report_unproven};
 use crate::operations::take_over;
 use crate::regions::record;

@@ -1,6 +1,7 @@
 //! Leaving a region and returning to it: evacuation, the relay of a lost region's changes, failback, the handover
 //! of returning traffic, and the move of single tables.
 
+pub(crate) mod drain_proof;
 mod drain_start;
 pub mod evacuate;
 pub mod failback;

@@ -8,7 +8,7 @@
 //! - A command that changes or deletes a table is proposed only in the term in which it was planned.
 
 use crate::context::Replication;
-use crate::failover::evacuate::frozen_partition;
+use crate::failover::drain_proof::frozen_partition;
 use crate::failover::takeover;
 use meridian_base::{TableId, boxed};
 use meridian_control::global::{

@@ -1,3 +1,5 @@
+//! Who inherits which copy, and how copies are bounded and expire.
+
 use super::*;
 use crate::feature_level::FeatureLevel;
 use crate::global::tests::Cluster;

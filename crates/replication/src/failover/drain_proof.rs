@@ -1,0 +1,125 @@
+//! The proof that an evacuated region holds no write that the other regions lack.
+
+use crate::context::Replication;
+use crate::replication_status::RegionReplicationStatus;
+use meridian_admin::types::PartitionProof;
+use meridian_base::{PartitionId, Position, TableId};
+use meridian_control::feature_level::Feature;
+use meridian_control::global::{GlobalState, GlobalTable};
+use meridian_control::table::ReplicaStatus;
+use meridian_geo::{FrozenPartition, evacuated};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The numbers of the other Active regions that have a replica of each global table of `region`.
+pub fn active_others(global: &GlobalState, region: &str) -> BTreeMap<TableId, BTreeSet<u16>> {
+    let others = |table: &GlobalTable| {
+        let holds = table
+            .replicas
+            .iter()
+            .filter(|(name, replica)| *name != region && replica.status == ReplicaStatus::Active);
+        let records = holds.filter_map(|(name, _)| global.regions().get(name));
+        records.filter(|r| r.status.is_active()).map(|r| r.id.number).collect()
+    };
+    global.tables_of(region).map(|(_, table, _)| (table.table, others(table))).collect()
+}
+
+/// The tables of a region that have no Active replica in the target.
+pub(super) fn unmovable(
+    global: &GlobalState,
+    status: &RegionReplicationStatus,
+    region: &str,
+    target: &str,
+) -> BTreeSet<TableId> {
+    let movable =
+        global.tables().values().filter(|it| it.status_in(target) == Some(ReplicaStatus::Active));
+    let movable: BTreeSet<TableId> = movable.map(|table| table.table).collect();
+    // A witness has no clients to move, and takes none.
+    let strong = global.strong_tables().filter(|(_, table, _)| table.replicas.contains_key(region));
+    let tables = status.partitions.values().copied().chain(strong.map(|(_, table, _)| table.table));
+    tables.filter(|table| !movable.contains(table)).collect()
+}
+
+/// The tables that an Evacuated region kept at first, so that the proof of its drain does not cover them.
+pub(super) fn frozen_late(global: &GlobalState, region: &str) -> BTreeSet<TableId> {
+    let late = global.tables_of(region).filter(|(_, table, own)| {
+        own.status == ReplicaStatus::Active
+            && global.heir(table, region).is_some()
+            && !global.was_frozen(table, region)
+    });
+    late.map(|(_, table, _)| table.table).collect()
+}
+
+/// Why an evacuation is not complete.
+pub(super) enum Unproved {
+    /// Such a table may be known only to the region that is being left.
+    NoReplica(TableId),
+    Reason(String),
+}
+
+/// The proof that a region holds nothing that the others lack, or what is missing.
+pub(super) fn proof(
+    node: &Replication,
+    replication_status: &RegionReplicationStatus,
+    global: &GlobalState,
+    (region, epoch): (&str, u64),
+    kept: &BTreeSet<TableId>,
+) -> Result<Vec<PartitionProof>, Unproved> {
+    if replication_status.answered == 0 {
+        return Err(Unproved::Reason("no quorum of the region responds".to_owned()));
+    }
+    if let Some(led) = replication_status.strong.iter().find(|replica| replica.is_leader) {
+        let table = node.table_name(TableId(led.table));
+        return Err(Unproved::Reason(format!(
+            "it still leads partition {} of the strong table {table}",
+            led.partition
+        )));
+    }
+    let (active, none) = (active_others(global, region), BTreeSet::new());
+    let mut proof = Vec::new();
+    for (partition, table) in
+        replication_status.partitions.iter().filter(|(_, it)| !kept.contains(it))
+    {
+        // A leader of release 0.3.0 or earlier does not renew the freeze of a replica that is being removed.
+        let status = global.table_by_id(*table).and_then(|known| known.status_in(region));
+        let is_renewed = global.feature_level().allows(Feature::Handovers);
+        let epoch_min =
+            if status == Some(ReplicaStatus::Deleting) && !is_renewed { 0 } else { epoch };
+        let frozen = frozen_partition(*partition, replication_status, epoch_min);
+        let others = active.get(table).unwrap_or(&none);
+        if others.is_empty() {
+            return Err(Unproved::NoReplica(*table));
+        }
+        if let Some(missing) = evacuated(std::slice::from_ref(&frozen), others).first() {
+            let reason = missing.describe(&node.table_name(*table), |n| node.region_name(n));
+            return Err(Unproved::Reason(reason));
+        }
+        let acked: BTreeMap<String, u64> = frozen
+            .cursors
+            .iter()
+            .map(|(region, position)| (region.to_string(), position.0))
+            .collect();
+        proof.push(PartitionProof {
+            table: table.0,
+            table_name: Some(node.table_name(*table)),
+            partition: partition.0,
+            frozen_at: frozen.frozen_at.map(|position| position.0),
+            acknowledged: acked,
+        });
+    }
+    Ok(proof)
+}
+
+pub fn frozen_partition(
+    partition: PartitionId,
+    replication_status: &RegionReplicationStatus,
+    epoch_min: u64,
+) -> FrozenPartition {
+    let led = replication_status.led.get(&partition);
+    // A leader whose global state lags may still lift the freeze of an earlier epoch.
+    let freeze = led.and_then(|led| led.frozen_at).filter(|(_, epoch)| *epoch >= epoch_min);
+    FrozenPartition {
+        partition,
+        frozen_at: freeze.map(|(position, _)| Position(position)),
+        cursors: led.map(|led| led.cursors()).unwrap_or_default(),
+    }
+}
