@@ -5,11 +5,11 @@ use crate::cluster::hosts::host::{BUCKET, Host};
 use crate::cluster::operator::requests::ensure;
 use crate::cluster::operator::session::Session;
 use crate::cluster::record::event::Event;
-use crate::cluster::workload::client::{Client, Route, values};
+use crate::cluster::workload::client::{Client, Failure, Route, values};
 use crate::cluster::workload::tables;
 use crate::cluster::world::World;
 use meridian_raft::rt;
-use meridian_wire::Operation;
+use meridian_wire::{ApiError, Operation};
 use object_store::ObjectStoreExt;
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -106,11 +106,22 @@ async fn start(
             "InputFormat": "DYNAMODB_JSON",
             "TableCreationParameters": tables::create(table),
         });
-        let started = insist(operator, client, Operation::ImportTable, &body).await;
-        return (
-            Operation::DescribeImport,
-            json!({"ImportArn": started["ImportTableDescription"]["ImportArn"]}),
-        );
+        loop {
+            let arn = match client.attempt(Operation::ImportTable, &body).await {
+                Ok(mut started) => started["ImportTableDescription"]["ImportArn"].take(),
+                // As in DynamoDB, the token of an import that has ended does not cover its table.
+                Err(Failure::Rejected(ApiError::ResourceInUse(_))) => {
+                    let mut listed =
+                        insist(operator, client, Operation::ListImports, &json!({})).await;
+                    listed["ImportSummaryList"][0]["ImportArn"].take()
+                }
+                Err(_) => Value::Null,
+            };
+            if arn.as_str().is_some_and(|arn| arn.contains(&format!("/{table}/"))) {
+                return (Operation::DescribeImport, json!({"ImportArn": arn}));
+            }
+            operator.wait(format!("the import of {table} has not begun")).await;
+        }
     }
     let exists = || world.table(world.plan.home, table).is_some();
     ensure(operator, client, (Operation::CreateTable, tables::create(table)), exists).await;
