@@ -153,7 +153,10 @@ async fn a_replica_that_is_added_again_gets_the_writes_of_a_region_that_missed_i
     assert_eq!(status(), Some(ReplicaStatus::Creating));
 
     cluster.node(3).set_network_faults(&[pause_replication(1)]);
+    // Until its own region shows it as Active, the replica forwards reads.
+    let own_status = || cluster.node(2).table("t")?.replica_status("region-2");
     eventually("it is backfilled", async || status() == Some(ReplicaStatus::Active)).await;
+    eventually("it has taken over", async || own_status() == Some(ReplicaStatus::Active)).await;
     assert_eq!(cluster.get(2, "k").await.as_deref(), Some("from 3"));
     cluster.stop().await;
 }
