@@ -20,6 +20,12 @@ fn is_frozen_in(node: &Node, epoch: Option<u64>) -> bool {
     node.table("t").unwrap().partitions.iter().all(|id| frozen_in(*id) == Some(epoch))
 }
 
+/// The status that clients of region 2 see for its replica. It follows the global group's after the takeover, and the
+/// replica does not serve reads before that.
+fn described_status(cluster: &Cluster) -> Option<ReplicaStatus> {
+    cluster.node(2).table("t")?.replica_status("region-2")
+}
+
 /// The result is ignored, because a retry after an unknown outcome is refused.
 async fn propose(node: &Node, command: Command) {
     let command = if node.is_fenced() {
@@ -153,10 +159,10 @@ async fn a_replica_that_is_added_again_gets_the_writes_of_a_region_that_missed_i
     assert_eq!(status(), Some(ReplicaStatus::Creating));
 
     cluster.node(3).set_network_faults(&[pause_replication(1)]);
-    // Until its own region shows it as Active, the replica forwards reads.
-    let own_status = || cluster.node(2).table("t")?.replica_status("region-2");
-    eventually("it is backfilled", async || status() == Some(ReplicaStatus::Active)).await;
-    eventually("it has taken over", async || own_status() == Some(ReplicaStatus::Active)).await;
+    eventually("it has taken over", async || {
+        described_status(&cluster) == Some(ReplicaStatus::Active)
+    })
+    .await;
     assert_eq!(cluster.get(2, "k").await.as_deref(), Some("from 3"));
     cluster.stop().await;
 }
@@ -183,7 +189,10 @@ async fn a_replica_whose_only_source_is_lost_stays_incomplete_until_that_returns
     assert_eq!(status(), Some(ReplicaStatus::Creating));
 
     cluster.node(1).set_network_faults(&[]);
-    eventually("it is backfilled", async || status() == Some(ReplicaStatus::Active)).await;
+    eventually("it has taken over", async || {
+        described_status(&cluster) == Some(ReplicaStatus::Active)
+    })
+    .await;
     assert_eq!(cluster.get(2, "k").await.as_deref(), Some("v"));
     cluster.stop().await;
 }
