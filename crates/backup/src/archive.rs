@@ -31,8 +31,8 @@ use meridian_control::region::{
 };
 use meridian_control::shared::Shared;
 use meridian_control::stored::Stored;
-use meridian_raft::rt;
 use meridian_replica::context::NodeContext;
+use meridian_runtime as rt;
 use object_store::ObjectStore;
 use std::collections::BTreeMap;
 use std::ops::Deref;

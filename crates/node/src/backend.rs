@@ -29,9 +29,9 @@ use meridian_control::table::{IndexStatus, ReplicaStatus, TableDefinition, Table
 use meridian_model::Key;
 use meridian_partition::vectors::{SearchPage, SearchRequest};
 use meridian_partition::{GetOutcome, Page, PageRequest, Write, WriteOutcome};
-use meridian_raft::rt;
 use meridian_replica::admission::{Class, NO_TABLE};
 use meridian_replica::control::tables::TableOrigin;
+use meridian_runtime as rt;
 use std::sync::Arc;
 use std::time::Duration;
 

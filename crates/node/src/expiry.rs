@@ -13,12 +13,12 @@
 use async_trait::async_trait;
 use meridian_partition::evaluator::{Due, due_items, next_expiry_s, unscheduled};
 use meridian_partition::{layout, record};
-use meridian_raft::rt;
 use meridian_replica::partitions::hosting::HostedPartition;
 use meridian_replica::partitions::pipeline::Order;
 use meridian_replica::refused::Refused;
 use meridian_replica::tasks::leader_tasks::{LeaderTask, Next};
 use meridian_replication::context::Replication;
+use meridian_runtime as rt;
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -9,7 +9,7 @@ use meridian_base::{GroupId, NodeId, PartitionId};
 use meridian_control::region::Stage;
 use meridian_control::table::TableStatus;
 use meridian_raft::snapshot::Spool;
-use meridian_raft::{Group, ProposeError, rt};
+use meridian_raft::{Group, ProposeError};
 use meridian_replica::control::control_machine::check_command;
 use meridian_replica::health::observe::{self, Scope};
 use meridian_replica::messages::control::{
@@ -18,6 +18,7 @@ use meridian_replica::messages::control::{
 use meridian_replica::network::{HEARTBEATS, open_envelope};
 use meridian_replica::options::DataDir;
 use meridian_replication::receive::receive;
+use meridian_runtime as rt;
 use meridian_transport::{Chunks, Handler, Kind};
 use std::sync::Arc;
 

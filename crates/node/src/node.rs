@@ -89,7 +89,7 @@ pub struct Node {
     /// True once it was ready.
     pub(crate) served: AtomicBool,
     /// When a readiness check last found a leader of the region group.
-    pub(crate) region_leader_seen: Mutex<Option<meridian_raft::rt::Instant>>,
+    pub(crate) region_leader_seen: Mutex<Option<meridian_runtime::Instant>>,
     pub(crate) behind: Mutex<Vec<Behind>>,
     pub(crate) unopened: Mutex<Option<Unopened>>,
     /// Where the state of the global group is shown, whichever it is.

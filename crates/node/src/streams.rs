@@ -9,10 +9,10 @@ use meridian_base::limits::is_long_work;
 use meridian_base::{PartitionId, Position, TableId};
 use meridian_control::feature_level::Feature;
 use meridian_control::region::{Command, Rollover};
-use meridian_raft::rt;
 use meridian_replica::context::NodeContext;
 use meridian_replica::errors::item_error;
 use meridian_replica::messages::items::{ItemAnswer, ItemRequest};
+use meridian_runtime as rt;
 
 /// DynamoDB's shards last about as long.
 const SHARD_INTERVAL_MS: u64 = 4 * 3600 * 1000;

@@ -15,10 +15,10 @@
 //! Tested by `group/tests.rs`.
 
 use crate::machine::Machine;
-use crate::rt;
 use crate::ticks::Ticks;
 use crate::types::{Config, Entry, Membership};
 use meridian_base::NodeId;
+use meridian_runtime as rt;
 use openraft::{EntryPayload, RaftState};
 use std::sync::{Arc, Mutex, MutexGuard};
 

@@ -32,7 +32,6 @@ use crate::machine::{Machine, StateMachine};
 use crate::network::{CommitNotices, Links, Network};
 use crate::purge::{self, Holds};
 use crate::read_lease::ReadLease;
-use crate::rt;
 use crate::ticks::Ticks;
 use crate::timing::Timing;
 use crate::types::{CommittedLeader, Config, LogId, Payload};
@@ -40,6 +39,7 @@ use crate::wide_area::WideArea;
 use bytes::Bytes;
 use follower_reads::Subscription;
 use meridian_base::{GroupId, LogIndex, NodeId, boxed};
+use meridian_runtime as rt;
 use openraft::errors::{
     ClientWriteError, Fatal, InitializeError, LinearizableReadError, RaftError,
 };

@@ -21,13 +21,13 @@ pub(crate) use participant::Participant;
 
 use crate::Group;
 use crate::network::NetworkFuture;
-use crate::rt;
 use crate::timing::Timing;
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use meridian_base::codec::DecodeError;
 use meridian_base::{GroupId, NodeId};
+use meridian_runtime as rt;
 use message::Beat;
 use participant::{Listing, Reply};
 use std::collections::BTreeMap;

@@ -6,9 +6,9 @@
 //! Tested by `heartbeats/tests.rs`.
 
 use crate::machine::Machine;
-use crate::rt;
 use crate::ticks::Ticks;
 use crate::types::Config;
+use meridian_runtime as rt;
 use openraft::async_runtime::WatchReceiver;
 use std::sync::Arc;
 use tokio::sync::watch;

@@ -1,5 +1,4 @@
-//! The integration with openraft: the runtime abstraction, the shared log's writer, groups and
-//! snapshots.
+//! The integration with openraft: the shared log's writer, groups and snapshots.
 //!
 //! # Invariants
 //!
@@ -8,6 +7,7 @@
 //!   rest of the engine's state.
 //! - Entries are opaque to this crate; only state machines interpret them.
 
+mod async_runtime;
 pub mod closed;
 pub mod codec;
 mod election_guard;
@@ -23,7 +23,6 @@ pub mod network;
 mod purge;
 mod read_lease;
 pub mod rebuild;
-pub mod rt;
 pub mod snapshot;
 pub mod sole_voter;
 mod ticks;

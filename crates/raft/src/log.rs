@@ -17,8 +17,8 @@ pub use sync_timer::SyncTimes;
 
 use crate::entry_cache::CacheBudget;
 use crate::read_lease::Promises;
-use crate::rt;
 use batching::Batching;
+use meridian_runtime as rt;
 use meridian_storage::{
     Location, LogReader, LogRecord, Pin, RecoveredGroup, SegmentedLog, StorageError,
 };

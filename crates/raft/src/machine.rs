@@ -9,13 +9,13 @@
 //! Tested by the group tests and every simulation seed.
 
 use crate::codec::{get_stored_membership, put_stored_membership};
-use crate::rt;
 use crate::snapshot::{Chunks, GroupSnapshot, SnapshotData};
 use crate::types::{Answer, Config, LogId, Payload, SnapshotMeta, StoredMembership, log_id};
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
 use meridian_base::codec::Reader;
 use meridian_base::{GroupId, LogIndex};
+use meridian_runtime as rt;
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
 use std::io;

@@ -28,13 +28,13 @@ use crate::codec::{
 use crate::floor::Floor;
 use crate::purge::Holds;
 use crate::read_lease::ReadLease;
-use crate::rt;
 use crate::snapshot::{Chunks, GroupSnapshot, SnapshotData};
 use crate::types::{Config, LogId, Vote};
 use adaptive_timeout::AdaptiveTimeout;
 use bytes::Bytes;
 use futures_util::Stream;
 use meridian_base::{GroupId, NodeId};
+use meridian_runtime as rt;
 use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::impls::EmptyNode;

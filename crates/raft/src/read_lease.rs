@@ -14,9 +14,10 @@
 //!
 //! Tested by `heartbeats/tests/read_lease.rs`, and by both simulations.
 
-use crate::rt::{self, Planted};
 use crate::types::{Config, LogId, Vote};
 use meridian_base::{GroupId, NodeId};
+use meridian_runtime as rt;
+use meridian_runtime::Planted;
 use openraft::RaftMetrics;
 use openraft::raft::VoteRequest;
 use std::collections::BTreeMap;

@@ -12,9 +12,9 @@
 use crate::codec::decode_snapshot_head;
 use crate::log::NodeLog;
 use crate::machine::{Applied, MachineError, StateMachine};
-use crate::rt;
 use crate::snapshot::Chunks;
 use meridian_base::{GroupId, LogIndex, boxed};
+use meridian_runtime as rt;
 
 /// Why a replica was not rebuilt.
 #[derive(Debug, thiserror::Error)]

@@ -160,7 +160,7 @@ mod tests {
         let path = dir.path().join("spool");
         let sent = [Bytes::from_static(b"one"), Bytes::new(), Bytes::from(vec![7; 100_000])];
         let key = DataKey { number: 1, secret: [1; 32] };
-        let cipher = Some(Cipher::new(&key, &[], crate::rt::fill));
+        let cipher = Some(Cipher::new(&key, &[], meridian_runtime::fill));
         let file = Some(path.clone());
         for (path, cipher) in [(None, None), (file.clone(), None), (file, cipher)] {
             let is_plain = cipher.is_none();

@@ -2,8 +2,8 @@
 //!
 //! Tested by every simulation seed.
 
-use crate::rt;
 use meridian_base::GroupId;
+use meridian_runtime as rt;
 use openraft::SnapshotPolicy;
 use std::time::Duration;
 

@@ -1,6 +1,6 @@
 //! The openraft type configuration of every Meridian group, and the bytes it carries.
 
-use crate::rt::Runtime;
+use crate::async_runtime::Runtime;
 use bytes::Bytes;
 use std::fmt;
 

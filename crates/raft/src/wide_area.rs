@@ -9,16 +9,17 @@
 //!
 //! Tested by `cluster_tests/strong` of `meridian-node`, and by the cluster simulation.
 
+use crate::Timing;
 use crate::codec::{LeaderCommit, Request, Response, encode_request};
 use crate::election_guard::ElectionGuard;
 use crate::machine::Machine;
 use crate::network::{Network, call};
 use crate::types::{Config, Membership, Vote};
-use crate::{Timing, rt};
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use meridian_base::{GroupId, NodeId};
+use meridian_runtime as rt;
 use openraft::async_runtime::WatchReceiver;
 use openraft::{Instant, RaftState};
 use std::collections::BTreeMap;

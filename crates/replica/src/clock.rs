@@ -8,7 +8,7 @@
 //! Tested below.
 
 use meridian_base::Clock;
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 

@@ -14,7 +14,7 @@ use crate::partitions::pipeline::Order;
 use crate::tasks::backoff::Backoff;
 use meridian_base::{PartitionId, Position, boxed};
 use meridian_partition::{Consumer, Marks};
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use std::time::Duration;
 
 const POLL_INTERVAL_MIN: Duration = Duration::from_millis(10);

@@ -11,7 +11,7 @@
 use meridian_base::PartitionId;
 use meridian_base::codec::{DecodeError, Reader, put_bytes, put_var};
 use meridian_partition::transact::{KEPT_MS, Token};
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::time::Duration;

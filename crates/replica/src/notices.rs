@@ -13,7 +13,7 @@
 use meridian_admin::backend::AdminError;
 use meridian_admin::notice::Notice;
 use meridian_control::global::GlobalState;
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;

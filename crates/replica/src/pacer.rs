@@ -1,6 +1,6 @@
 //! Spreads the bytes of concurrent tasks over time.
 
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use std::sync::Mutex;
 use std::time::Duration;
 

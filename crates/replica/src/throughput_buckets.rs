@@ -7,7 +7,7 @@
 
 use meridian_base::PartitionId;
 use meridian_base::codec::{DecodeError, Reader, put_var};
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use std::collections::HashMap;
 use std::sync::Mutex;
 use std::time::Duration;

@@ -12,7 +12,7 @@
 use crate::batch::{BatchAck, decode_bundle, encode_bundle};
 use bytes::Bytes;
 use meridian_base::NodeId;
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use meridian_transport::{Kind, Peers};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};

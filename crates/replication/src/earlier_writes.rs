@@ -7,7 +7,7 @@ use meridian_base::boxed;
 use meridian_control::feature_level::Feature;
 use meridian_control::region::TableRecord;
 use meridian_geo::ReceivedTimestamps;
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use std::time::Duration;
 
 /// Enough for the closed timestamps of idle and sleeping partitions, and less than a router waits for a response.

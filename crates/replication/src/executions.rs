@@ -2,7 +2,7 @@
 
 use meridian_base::NodeId;
 use meridian_control::global::operations::Executor;
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 

@@ -6,8 +6,8 @@ use crate::executions::Execution;
 use meridian_admin::backend::AdminError;
 use meridian_control::global::operations::{Executor, Operation, OperationCommand, Outcome, Work};
 use meridian_control::global::{Command, GlobalState};
-use meridian_raft::rt;
 use meridian_replica::errors::unavailable;
+use meridian_runtime as rt;
 use std::time::Duration;
 
 /// Interval between checks that a waiting node still learns the global group's decisions.

@@ -13,7 +13,7 @@ use crate::batch::SequencedBatch;
 use crate::token_order::{TokenOrder, TokenTurn};
 use meridian_base::{Hlc, PartitionId, Position, Received, RegionId, TableId};
 use meridian_geo::Receiver;
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::sync::{Arc, Mutex, MutexGuard};

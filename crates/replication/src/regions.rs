@@ -20,9 +20,9 @@ use meridian_control::global::{GlobalState, RegionRecord, RegionStatus, Replica}
 use meridian_control::table::ReplicaStatus;
 use meridian_partition::header::{Consumer, Freeze};
 use meridian_partition::{Link, Marks};
-use meridian_raft::rt;
 use meridian_replica::items::RegionGate;
 use meridian_replica::partitions::hosting::Hosting;
+use meridian_runtime as rt;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;

@@ -12,8 +12,8 @@ use meridian_base::TableId;
 use meridian_control::feature_level::Feature;
 use meridian_control::global::{GlobalState, RegionStatus};
 use meridian_control::table::{GlobalSnapshot, ReplicaStatus};
-use meridian_raft::rt;
 use meridian_replica::partitions::rpo_gate::RpoPeers;
+use meridian_runtime as rt;
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 

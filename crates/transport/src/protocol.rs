@@ -17,7 +17,7 @@
 //! Tested below and by `tests/handshake.rs`.
 
 use bytes::{BufMut, Bytes, BytesMut};
-use meridian_raft::rt;
+use meridian_runtime as rt;
 
 /// Length of a nonce.
 pub(crate) const NONCE_BYTES: usize = 32;

@@ -5,12 +5,9 @@ use super::sources::is_test;
 
 const SIMULATED: [&str; 7] =
     ["raft", "transport", "replica", "replication", "backup", "node", "sim"];
-/// The runtime seam itself, and delays that are injected into real sockets.
-const EXEMPT: [&str; 3] = [
-    "crates/raft/src/rt",
-    "crates/sim/src/environment/runtime.rs",
-    "crates/transport/src/injection/delayed_io.rs",
-];
+/// The simulation's own runtime, and delays that are injected into real sockets.
+const EXEMPT: [&str; 2] =
+    ["crates/sim/src/environment/runtime.rs", "crates/transport/src/injection/delayed_io.rs"];
 
 /// Checks one file; `path` is from the root.
 pub fn check(path: &str, text: &str, findings: &mut Findings) {

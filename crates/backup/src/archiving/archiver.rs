@@ -31,13 +31,13 @@ use meridian_control::region::{
 };
 use meridian_control::table::TableStatus;
 use meridian_partition::{ClosedCommitTime, Consumer};
-use meridian_raft::rt;
 use meridian_replica::partitions::hosting::HostedPartition;
 use meridian_replica::partitions::pipeline::Order;
 use meridian_replica::refused::Refused;
 use meridian_replica::tasks::attempts::Retries;
 use meridian_replica::tasks::task::Task;
 use meridian_replica::tasks::task_board::Report;
+use meridian_runtime as rt;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;

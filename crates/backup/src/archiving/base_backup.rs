@@ -5,8 +5,8 @@ use crate::objects::Objects;
 use meridian_archive::{ArchivedItem, BaseBackupChunk, BaseBackupEnd, ObjectName};
 use meridian_base::Change;
 use meridian_partition::{CopyFrom, Header, ReadLimits, copy_page};
-use meridian_raft::rt;
 use meridian_replica::partitions::hosting::HostedPartition;
+use meridian_runtime as rt;
 use meridian_storage::View;
 
 /// How much one chunk holds.

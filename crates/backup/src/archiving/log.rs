@@ -4,9 +4,9 @@ use crate::objects::{ObjectError, Objects};
 use meridian_archive::{ArchivedChange, LogSegment, ObjectName, Watermark};
 use meridian_base::Position;
 use meridian_partition::{ChangeRecord, PartitionError, ReadLimits, read_changes};
-use meridian_raft::rt;
 use meridian_replica::partitions::hosting::HostedPartition;
 use meridian_replica::refused::Refused;
+use meridian_runtime as rt;
 use std::sync::Arc;
 
 /// How much one segment holds.

@@ -9,7 +9,7 @@ use crate::bundles::pace::Turn;
 use crate::objects::{BaseBackups, First, ObjectError, Objects};
 use meridian_archive::{ArchivedPartition, expired, expiry_marker, serves};
 use meridian_base::{PartitionId, Position};
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;

@@ -17,7 +17,7 @@ use crate::objects::{ObjectError, Objects, as_put, note_damaged};
 use crate::restore::reading::chunk;
 use meridian_archive::{ArchiveError, ArchivedItem, BaseBackupEnd, LogSegment, ObjectName};
 use meridian_base::Position;
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use std::time::Duration;
 
 /// Delay between the chunks of a base during read-back, for which nothing waits.

@@ -25,10 +25,10 @@ use meridian_base::{BackupId, PartitionId, Position};
 use meridian_control::region::{BackupCommand, BackupRecord, Command};
 use meridian_control::stored::Stored;
 use meridian_partition::Consumer;
-use meridian_raft::rt;
 use meridian_replica::partitions::hosting::HostedPartition;
 use meridian_replica::tasks::attempts::Retries;
 use meridian_replica::tasks::task::Task;
+use meridian_runtime as rt;
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -14,8 +14,8 @@ use crate::objects::ObjectError;
 use meridian_archive::Subject;
 use meridian_base::boxed;
 use meridian_control::region::{BackupCommand, BackupRecord, Command};
-use meridian_raft::rt;
 use meridian_replica::tasks::task_board::Report;
+use meridian_runtime as rt;
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use meridian_archive::{BundledSegment, ObjectName};
 use meridian_base::PartitionId;
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;

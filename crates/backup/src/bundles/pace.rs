@@ -1,7 +1,7 @@
 //! Spaces out the requests of a node's partitions that can wait: their own segments and their maintenance.
 
-use meridian_raft::rt;
 use meridian_replica::tasks::task::Task;
+use meridian_runtime as rt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;

@@ -4,7 +4,7 @@
 
 use meridian_archive::{BundledSegment, ObjectName, Watermark};
 use meridian_base::{PartitionId, TableId};
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use std::collections::{BTreeMap, VecDeque};
 use std::hash::{DefaultHasher, Hasher};
 use std::sync::{Mutex, MutexGuard};

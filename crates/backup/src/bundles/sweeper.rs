@@ -17,8 +17,8 @@ use futures_util::{StreamExt, stream};
 use meridian_archive::{ArchiveError, ObjectName, Subject, Watermark};
 use meridian_base::{NodeId, PartitionId, Position, TableId, boxed};
 use meridian_control::feature_level::Feature;
-use meridian_raft::rt;
 use meridian_replica::tasks::task_board::Report;
+use meridian_runtime as rt;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 

@@ -15,7 +15,7 @@ use meridian_base::PartitionId;
 use meridian_base::codec::Reader;
 use meridian_interchange::{Change, DataFile, ExportLayout, FileEntry};
 use meridian_model::{Item, KeySchema, decode_item, item_bytes};
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use std::sync::Arc;
 
 /// Decides what an export shows of a key. The methods return the billed bytes, which ignore the filter.

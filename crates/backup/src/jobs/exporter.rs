@@ -22,8 +22,8 @@ use meridian_control::stored::Stored;
 use meridian_control::table::TableDefinition;
 use meridian_interchange::{ExportLayout, checksum, files_manifest};
 use meridian_model::KeyRange;
-use meridian_raft::rt;
 use meridian_replica::tasks::task::Task;
+use meridian_runtime as rt;
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -8,8 +8,8 @@
 use crate::archive::Archive;
 use meridian_base::{JobToken, TableId};
 use meridian_control::feature_level::Feature;
-use meridian_raft::rt;
 use meridian_replica::refused::ItemError;
+use meridian_runtime as rt;
 use std::time::Duration;
 
 /// The low bits of a token, which hold a log index of the region group. The term is above them.

@@ -26,9 +26,9 @@ use meridian_control::region::{
     Command, Done, ExportCommand, ExportRecord, ExportRequest, Failure, ImportCommand,
     ImportRecord, ImportRequest, JobId, RegionState,
 };
-use meridian_raft::rt;
 use meridian_replica::tasks::backoff::Backoff;
 use meridian_replica::tasks::task::Task;
+use meridian_runtime as rt;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;

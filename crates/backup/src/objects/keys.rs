@@ -11,7 +11,7 @@ use super::{ObjectError, Objects, as_put, nonce};
 use crate::store::{Retry, StoreError};
 use meridian_archive::{ArchiveError, DataKey, MasterKey, ObjectName};
 use meridian_base::boxed;
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use object_store::PutMode;
 
 /// How long new objects are sealed with a data key, in minutes: 30 days. In that time 800 partitions, each

@@ -33,7 +33,7 @@ use meridian_archive::{
     TableMeta, open, seal, unbroken,
 };
 use meridian_base::{Clock, PartitionId, Position, boxed};
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use object_store::path::Path;
 use object_store::{ObjectMeta, PutMode};
 use std::collections::BTreeMap;

@@ -7,7 +7,7 @@ use super::{Located, ObjectError, Objects, as_put, note_damaged};
 use futures_util::future::{try_join, try_join_all};
 use meridian_archive::{LogSegment, ObjectName, SleepingWatermarks, Subject, Watermark};
 use meridian_base::{PartitionId, Position};
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use std::sync::Arc;
 
 /// A watermark that is younger was just stored by the partition's leader: no list is read for it.

@@ -1,7 +1,7 @@
 //! Limits the rate of restores in bytes per second.
 
-use meridian_raft::rt;
 use meridian_replica::pacer::Pacer;
+use meridian_runtime as rt;
 
 /// A restore that is held back reads so many times as fast as it writes.
 const READ_FASTER: u64 = 4;

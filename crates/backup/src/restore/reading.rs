@@ -20,7 +20,7 @@ use meridian_archive::{
 };
 use meridian_base::{PartitionId, Position, boxed};
 use meridian_model::KeyRange;
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use std::collections::BTreeMap;
 
 /// Partitions of which it is asked at a time what the archive has.

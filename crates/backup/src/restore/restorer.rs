@@ -23,13 +23,13 @@ use meridian_base::{
 use meridian_control::feature_level::Feature;
 use meridian_control::region::{Command, RestoreSource, Restored};
 use meridian_partition::{Consumer, Replicated, ReplicatedOutcome, layout};
-use meridian_raft::rt;
 use meridian_replica::admission::Chunk;
 use meridian_replica::partitions::hosting::HostedPartition;
 use meridian_replica::partitions::pipeline::Order;
 use meridian_replica::refused::Refused;
 use meridian_replica::tasks::attempts::Retries;
 use meridian_replica::tasks::task::Task;
+use meridian_runtime as rt;
 use meridian_storage::Control;
 use std::convert::Infallible;
 use std::sync::{Arc, Mutex};

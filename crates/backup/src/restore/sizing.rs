@@ -12,7 +12,7 @@ use meridian_control::partition_count::ranges_for_data;
 use meridian_control::region::RestoreSource;
 use meridian_control::table::TableDefinition;
 use meridian_model::KeyRange;
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use std::time::Duration;
 
 /// How long the request for a restore waits for the sizes. A table that starts too small splits later.

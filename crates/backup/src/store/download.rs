@@ -7,7 +7,7 @@ use super::{Store, StoreError, admit, within};
 use bytes::Bytes;
 use futures_util::stream::{self, BoxStream, StreamExt, TryStreamExt};
 use meridian_base::boxed;
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use object_store::path::Path;
 use object_store::{Error, GetOptions, GetRange, GetResult, GetResultPayload, ObjectMeta};
 use std::ops::Range;

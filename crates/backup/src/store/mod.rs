@@ -19,7 +19,7 @@ pub use retry::{Retry, is_denied, is_in_cold_storage, is_missing_bucket};
 
 use futures_util::stream::{self, BoxStream, StreamExt, TryStreamExt};
 use meridian_base::boxed;
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use object_store::path::Path;
 use object_store::{Attribute, ObjectMeta, ObjectStore, PutMode, PutOptions, PutPayload};
 use retry::Attempts;

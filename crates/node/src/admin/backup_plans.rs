@@ -15,8 +15,8 @@ use meridian_control::feature_level::Feature;
 use meridian_control::global::{self, GlobalState, PlanCommand};
 use meridian_control::region::{BackupKind, BackupRecord, Command, RunCommand};
 use meridian_control::time::iso_label;
-use meridian_raft::rt;
 use meridian_replica::errors::refused;
+use meridian_runtime as rt;
 
 const NAME_BYTES_MAX: usize = 64;
 /// The most entries in each list of a plan.

@@ -17,10 +17,10 @@ use meridian_admin::types::{
 };
 use meridian_base::{NodeId, TableId};
 use meridian_control::feature_level::Feature;
-use meridian_raft::rt;
 use meridian_replica::messages::comparison::{
     ComparisonRequest as Request, ComparisonResponse as Response, Difference, Subject,
 };
+use meridian_runtime as rt;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 

@@ -8,8 +8,8 @@ use meridian_admin::types::{EntryPage, IndexEntry};
 use meridian_base::{PartitionId, hex};
 use meridian_model::GlobalIndex;
 use meridian_partition::read;
-use meridian_raft::rt;
 use meridian_replica::partitions::hosting::HostedPartition;
+use meridian_runtime as rt;
 
 /// Entries of one page.
 const PAGE: usize = 500;

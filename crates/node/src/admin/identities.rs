@@ -23,8 +23,8 @@ use meridian_control::identities::{
     AccessKey, AdminPermission, Change, Holder, Holding, Identities, Kind, Refusal,
 };
 use meridian_control::time::iso_label;
-use meridian_raft::rt;
 use meridian_replica::errors::refused;
+use meridian_runtime as rt;
 use meridian_transport::IDENTITIES;
 use meridian_wire::sigv4::Credential;
 use serde_json::Value;

@@ -20,10 +20,10 @@ use crate::node::Node;
 use futures_util::future::join_all;
 use meridian_admin::backend::AdminError;
 use meridian_admin::types::Bootstrapped;
-use meridian_raft::rt;
 use meridian_replica::errors::unavailable;
 use meridian_replica::identity::{Bootstrap, Members};
 use meridian_replica::messages::control::Contact;
+use meridian_runtime as rt;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Weak;
 

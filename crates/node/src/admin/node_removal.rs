@@ -11,9 +11,9 @@ use meridian_control::NodeState;
 use meridian_control::global::Command as GlobalCommand;
 use meridian_control::node::Intent;
 use meridian_control::region::{Command as RegionCommand, Refusal, RegionNode};
-use meridian_raft::rt;
 use meridian_replica::errors::{refused, unavailable};
 use meridian_replica::health::observe::planner_limits;
+use meridian_runtime as rt;
 use std::time::Duration;
 
 /// How long a command waits for a node to give up its replicas.

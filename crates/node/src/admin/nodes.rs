@@ -11,10 +11,10 @@ use meridian_control::NodeState;
 use meridian_control::feature_level::Feature;
 use meridian_control::global::operations::Founder;
 use meridian_control::global::{Claim, Refusal, RegionRecord};
-use meridian_raft::rt;
 use meridian_replica::errors::{refused, unavailable};
 use meridian_replica::identity::{Bootstrap, BootstrapNode};
 use meridian_replica::messages::control::{ControlAnswer, ControlRequest, decode, encode};
+use meridian_runtime as rt;
 use meridian_transport::{IDENTITIES, Kind};
 use std::time::Duration;
 

@@ -13,9 +13,9 @@ use meridian_control::feature_level::Feature;
 use meridian_control::planner::Observed;
 use meridian_control::region::{Command, PartitionRecord, RegionState, Stage, TableSplitChange};
 use meridian_model::key::HASH_BYTES;
-use meridian_raft::rt;
 use meridian_replica::errors::{refused, unavailable};
 use meridian_replica::health::observe::{Scope, observe_region};
+use meridian_runtime as rt;
 use std::sync::Weak;
 use std::time::Duration;
 

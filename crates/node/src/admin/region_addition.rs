@@ -24,13 +24,13 @@ use meridian_control::global::operations::{
 use meridian_control::global::{
     Command, Expected, GlobalState, Refusal, RegionRecord, RegionStatus,
 };
-use meridian_raft::rt;
 use meridian_replica::errors::{refused, unavailable};
 use meridian_replica::identity::BootstrapNode;
 use meridian_replica::messages::regions::{RegionsAnswer, RegionsRequest};
 use meridian_replication::executions::Execution;
 use meridian_replication::operations::take_over;
 use meridian_replication::regions::record;
+use meridian_runtime as rt;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 

@@ -13,10 +13,10 @@ use meridian_admin::types::{RegionRemoved, RegionState};
 use meridian_control::feature_level::Feature;
 use meridian_control::global::operations::Removal;
 use meridian_control::global::{Command, GlobalState, Refusal, RegionStatus};
-use meridian_raft::rt;
 use meridian_replica::errors::{refused, unavailable};
 use meridian_replication::failover::relay::absent_from_relay;
 use meridian_replication::regions::record;
+use meridian_runtime as rt;
 use std::time::Duration;
 
 /// How long a removal waits for the survivors to become equal.

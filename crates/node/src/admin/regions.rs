@@ -12,11 +12,11 @@ use meridian_control::feature_level::Feature;
 use meridian_control::global::{GlobalState, NodeRecord, RegionStatus};
 use meridian_geo::ReceivedTimestamps;
 use meridian_partition::ConflictRecord;
-use meridian_raft::rt;
 use meridian_replica::errors::unavailable;
 use meridian_replica::messages::regions::Findings;
 use meridian_replication::regions::record;
 use meridian_replication::watch::{holders, lag_ms};
+use meridian_runtime as rt;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::Duration;
 

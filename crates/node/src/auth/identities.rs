@@ -7,7 +7,7 @@
 use crate::node::Node;
 use meridian_control::global::{Command, GlobalState};
 use meridian_control::identities::Change;
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -16,7 +16,7 @@ use meridian_api::identities::KnownKey;
 use meridian_archive::{ArchiveError, DataKey, MasterKey, NONCE_BYTES};
 use meridian_control::identities::{AccessKey, Holder, Identities, Kind, Sealed};
 use meridian_control::shared::Shared;
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use meridian_storage::Cipher;
 use meridian_transport::Secret;
 use meridian_wire::arn::ACCOUNT_ID;

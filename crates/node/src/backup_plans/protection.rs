@@ -4,7 +4,7 @@ use crate::node::Node;
 use meridian_admin::types::{Overdue, TableProtection};
 use meridian_control::backup_plan::{self, Planning, Protection};
 use meridian_control::region::BackupRecord;
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;

@@ -20,10 +20,10 @@ use meridian_control::region::{
     TestResult,
 };
 use meridian_control::table::TableStatus;
-use meridian_raft::rt;
 use meridian_replica::errors::{refused, unavailable};
 use meridian_replica::health::observe::{Scope, observe_region};
 use meridian_replica::tasks::task_board::Report;
+use meridian_runtime as rt;
 use std::sync::Arc;
 use std::time::Duration;
 

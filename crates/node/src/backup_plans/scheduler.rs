@@ -11,8 +11,8 @@ use meridian_archive::Subject;
 use meridian_control::backup_plan::Planning;
 use meridian_control::global;
 use meridian_control::region::{Command, NewRun, RunCommand};
-use meridian_raft::rt;
 use meridian_replica::tasks::task_board::Report;
+use meridian_runtime as rt;
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -2,7 +2,7 @@
 
 use crate::node::Node;
 use meridian_base::{PartitionId, TableId};
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 

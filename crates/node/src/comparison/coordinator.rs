@@ -4,8 +4,8 @@ use super::schedule::Attempt;
 use super::{regions, replicas, serve};
 use crate::node::Node;
 use meridian_base::PartitionId;
-use meridian_raft::rt;
 use meridian_replica::messages::comparison::{Difference, Subject};
+use meridian_runtime as rt;
 use std::sync::Arc;
 use std::time::Duration;
 

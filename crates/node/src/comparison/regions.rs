@@ -19,12 +19,12 @@ use meridian_control::global::RegionStatus;
 use meridian_control::table::ReplicaStatus;
 use meridian_geo::ReceivedTimestamps;
 use meridian_model::KeyRange;
-use meridian_raft::rt;
 use meridian_replica::messages::comparison::{
     ComparisonRequest as Request, ComparisonResponse as Response, Difference, Hex, ItemDifferences,
     ItemDigest,
 };
 use meridian_replica::messages::items::ItemRequest;
+use meridian_runtime as rt;
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -9,9 +9,9 @@ use crate::placement::partitions::{Begins, Moving, open};
 use crate::recovery::rebuild::from_peer;
 use meridian_base::{NodeId, PartitionId};
 use meridian_raft::machine::StateMachine;
-use meridian_raft::rt;
 use meridian_replica::partitions::hosting::HostedPartition;
 use meridian_replica::partitions::partition_machine::PartitionMachine;
+use meridian_runtime as rt;
 use std::sync::Arc;
 use std::time::Duration;
 

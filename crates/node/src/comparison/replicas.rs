@@ -4,10 +4,10 @@ use super::serve::{UNEXPECTED, call, call_any};
 use crate::node::Node;
 use futures_util::future::{join_all, try_join_all};
 use meridian_base::{GroupId, NodeId, PartitionId};
-use meridian_raft::rt;
 use meridian_replica::messages::comparison::{
     ComparisonRequest as Request, ComparisonResponse as Response, Difference,
 };
+use meridian_runtime as rt;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -19,11 +19,11 @@ use meridian_control::table::{ReplicaStatus, TableStatus};
 use meridian_model::KeyRange;
 use meridian_partition::comparison::{DigestPage, digest_of, has_parked, marker, repair_of};
 use meridian_partition::{PartitionError, PartitionSpec};
-use meridian_raft::rt;
 use meridian_replica::messages::comparison::{
     ComparisonRequest as Request, ComparisonResponse as Response, Hex, ItemDigest, Subject,
 };
 use meridian_replica::messages::control::{ControlAnswer, ControlRequest, decode, encode};
+use meridian_runtime as rt;
 use meridian_storage::View;
 use meridian_transport::Kind;
 use std::sync::{Arc, MutexGuard};

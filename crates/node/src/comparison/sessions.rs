@@ -3,8 +3,8 @@
 use meridian_base::{LogIndex, NodeId};
 use meridian_partition::PartitionSpec;
 use meridian_partition::comparison::{STEP_BYTES, StateHasher, complete_at};
-use meridian_raft::rt;
 use meridian_replica::messages::comparison::ComparisonResponse;
+use meridian_runtime as rt;
 use meridian_storage::View;
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard};

@@ -2,10 +2,10 @@
 
 use super::schedule::Schedule;
 use super::sessions::Sessions;
-use meridian_raft::rt;
 use meridian_replica::options::Options;
 use meridian_replica::pacer::Pacer;
 use meridian_replica::volume::Volume;
+use meridian_runtime as rt;
 use std::io::ErrorKind;
 use std::sync::{Arc, Mutex, MutexGuard};
 use tokio::sync::Notify;

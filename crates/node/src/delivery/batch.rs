@@ -18,9 +18,9 @@ use meridian_base::limits::is_long_work;
 use meridian_base::{Cause, PartitionId, Position};
 use meridian_control::region::{Backlog, RegionState, TableRecord};
 use meridian_partition::ChangeRecord;
-use meridian_raft::rt;
 use meridian_replica::context::NodeContext;
 use meridian_replica::partitions::hosting::HostedPartition;
+use meridian_runtime as rt;
 use meridian_wire::json::{self, Array, Object};
 use std::sync::Arc;
 

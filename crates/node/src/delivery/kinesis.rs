@@ -13,7 +13,7 @@ use super::subscription::KINESIS;
 use meridian_control::region::{
     Command, KinesisChange, KinesisDestination, KinesisStatus, TableRecord,
 };
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use meridian_wire::json::Object;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;

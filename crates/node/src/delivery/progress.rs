@@ -14,13 +14,13 @@ use meridian_base::{NodeId, boxed};
 use meridian_control::global::GlobalState;
 use meridian_control::region::RegionState;
 use meridian_partition::{Marks, PartitionSpec};
-use meridian_raft::rt;
 use meridian_replica::context::NodeContext;
 use meridian_replica::messages::control::{
     ControlAnswer, ControlRequest, DeliveryProgress, decode, encode,
 };
 use meridian_replica::partitions::hosting::HostedPartition;
 use meridian_replica::tasks::task_board::TaskState;
+use meridian_runtime as rt;
 use meridian_transport::Kind;
 use std::collections::BTreeMap;
 use std::sync::Arc;

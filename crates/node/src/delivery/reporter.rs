@@ -21,12 +21,12 @@ use meridian_control::global::{
 };
 use meridian_control::region::{Command, RegionState, STREAM_KEPT_MS, TableRecord};
 use meridian_partition::{Consumer, Marks, PartitionSpec};
-use meridian_raft::rt;
 use meridian_replica::messages::control::{
     ControlAnswer, ControlRequest, DeliveryMark, decode, encode,
 };
 use meridian_replica::partitions::hosting::HostedPartition;
 use meridian_replication::context::Replication;
+use meridian_runtime as rt;
 use meridian_transport::Kind;
 use std::collections::BTreeMap;
 use std::sync::Arc;

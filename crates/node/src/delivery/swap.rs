@@ -9,9 +9,9 @@ use meridian_control::region::{
     Command, CommandResult, RegionState, Setting, Swap, TableRecord, TableSettings,
 };
 use meridian_control::table::StreamView;
-use meridian_raft::rt;
 use meridian_replica::context::NodeContext;
 use meridian_replica::errors::{refused, unavailable};
+use meridian_runtime as rt;
 use std::collections::BTreeSet;
 use std::time::Duration;
 

@@ -17,8 +17,8 @@ use meridian_control::global::{
     Command, GlobalState, TRIGGERS_MAX, TriggerChange, TriggerSettings, TriggerSource,
 };
 use meridian_control::region::STREAM_KEPT_MS;
-use meridian_raft::rt;
 use meridian_replica::errors::refused;
+use meridian_runtime as rt;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 

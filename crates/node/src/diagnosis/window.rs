@@ -1,6 +1,6 @@
 //! Counts that cover the last 30 to 60 seconds.
 
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use std::time::Duration;
 
 const PERIOD: Duration = Duration::from_secs(30);

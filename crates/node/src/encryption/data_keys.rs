@@ -16,10 +16,10 @@
 
 use meridian_archive::{ArchiveError, KeyId, MasterKey, NONCE_BYTES};
 use meridian_base::codec::{DecodeError, Reader, put_bytes};
-use meridian_raft::rt;
 use meridian_replica::identity::IdentityFile;
 use meridian_replica::options::{DataDir, Options};
 use meridian_replica::volume::replace_bytes;
+use meridian_runtime as rt;
 use meridian_storage::{
     Cipher, DataKey, EngineKind, RealDisk, SegmentedLog, StorageError, Store, engine_data_keys,
     exists,

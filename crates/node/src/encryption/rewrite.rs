@@ -9,8 +9,8 @@
 
 use crate::monitors::log_limit;
 use crate::node::Node;
-use meridian_raft::rt;
 use meridian_replica::options::DataDir;
+use meridian_runtime as rt;
 use meridian_storage::{Store, plain_bytes};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -6,8 +6,8 @@ mod network;
 use crate::node::Node;
 use meridian_admin::backend::AdminError;
 use meridian_admin::fault::{Fault, FaultKind, Location, Member};
-use meridian_raft::rt;
 use meridian_replica::options::DataDir;
+use meridian_runtime as rt;
 use std::sync::atomic::Ordering;
 
 /// Groups that are made to write when the disk becomes full. Each holds a blocking thread until the fault ends, and

@@ -9,9 +9,9 @@
 
 use meridian_base::{Position, TableId};
 use meridian_control::region::{IndexRecord, TableRecord};
-use meridian_raft::rt;
 use meridian_replica::context::NodeContext;
 use meridian_replica::partitions::hosting::HostedPartition;
+use meridian_runtime as rt;
 use std::sync::Arc;
 
 /// Waits until an index has what the partitions that this node leads have acknowledged.

@@ -13,13 +13,13 @@ use meridian_partition::{
     Consumer, IndexBatch, IndexEntry, PartitionSpec, ReadLimits, entries_of_change,
     entry_of_stored, layout, read_changes,
 };
-use meridian_raft::rt;
 use meridian_replica::admission::Chunk;
 use meridian_replica::context::NodeContext;
 use meridian_replica::messages::items::ItemRequest;
 use meridian_replica::partitions::hosting::HostedPartition;
 use meridian_replica::partitions::pipeline::Order;
 use meridian_replica::tasks::attempts::Retries;
+use meridian_runtime as rt;
 use meridian_storage::{Control, Range, View};
 use std::convert::Infallible;
 use std::ops::Bound;

@@ -19,12 +19,12 @@ use crate::recovery::lost_log;
 use bytes::Bytes;
 use meridian_control::feature_level::{Feature, FeatureLevel};
 use meridian_control::global::Claim;
-use meridian_raft::rt;
 use meridian_replica::identity::Bootstrap;
 use meridian_replica::messages::control::{
     Admission, Contact, ControlAnswer, ControlRequest, decode, encode,
 };
 use meridian_replica::tasks::backoff::Backoff;
+use meridian_runtime as rt;
 use meridian_transport::{CallError, FEATURE_LEVELS, Kind};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

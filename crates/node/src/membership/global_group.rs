@@ -10,10 +10,10 @@
 use crate::node::Node;
 use bytes::Bytes;
 use meridian_base::{GroupId, NodeId};
-use meridian_raft::rt;
 use meridian_replica::control::control_machine::{ControlMachine, delete_state};
 use meridian_replica::identity::GlobalGroup;
 use meridian_replica::messages::control::{ControlAnswer, ControlRequest, decode, encode};
+use meridian_runtime as rt;
 use meridian_transport::{CallError, GLOBAL_GROUP_REPLACED, Kind};
 use std::sync::Arc;
 use std::time::Duration;

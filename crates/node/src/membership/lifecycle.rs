@@ -14,9 +14,9 @@ use meridian_base::{GroupId, NodeId};
 use meridian_control::NodeState;
 use meridian_control::node::{Intent, Lifecycle};
 use meridian_control::region::Command;
-use meridian_raft::rt;
 use meridian_replica::errors::refused;
 use meridian_replica::identity::BootstrapNode;
+use meridian_runtime as rt;
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -5,9 +5,9 @@ use crate::node::Node;
 use meridian_base::{GroupId, NodeId};
 use meridian_control::node::Intent;
 use meridian_control::region::Command as RegionCommand;
-use meridian_raft::rt;
 use meridian_replica::identity::Bootstrap;
 use meridian_replica::tasks::task_board::Report;
+use meridian_runtime as rt;
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -1,8 +1,8 @@
 //! The configured seeds. A seed that is a host name stands for all of its addresses.
 
 use futures_util::future::join_all;
-use meridian_raft::rt;
 use meridian_replica::options::Options;
+use meridian_runtime as rt;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;

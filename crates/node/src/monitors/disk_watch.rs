@@ -4,10 +4,10 @@
 
 use meridian_base::{PartitionId, Position};
 use meridian_partition::{Consumer, layout};
-use meridian_raft::rt;
 use meridian_replica::context::NodeContext;
 use meridian_replica::health::leaderships::hand_over;
 use meridian_replica::tasks::task_board::Report;
+use meridian_runtime as rt;
 use meridian_storage::Range;
 use std::collections::BTreeMap;
 use std::ops::Bound;

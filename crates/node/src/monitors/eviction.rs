@@ -11,11 +11,12 @@
 
 use meridian_base::{GroupId, NodeId};
 use meridian_control::health::{NodeHealth, SAMPLE_INTERVAL_MS, Verdict};
-use meridian_raft::{Group, GroupStatus, rt};
+use meridian_raft::{Group, GroupStatus};
 use meridian_replica::context::NodeContext;
 use meridian_replica::health::leaderships::eligible_voters;
 use meridian_replica::health::observe::caught_up;
 use meridian_replica::tasks::backoff::Backoff;
+use meridian_runtime as rt;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;

@@ -4,8 +4,8 @@
 //! partitions are reported, labelled by table.
 
 use meridian_base::{PartitionId, TableId};
-use meridian_raft::rt;
 use meridian_replica::context::NodeContext;
+use meridian_runtime as rt;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

@@ -13,7 +13,7 @@ use crate::splits::procedure as splits;
 use futures_util::future::join_all;
 use meridian_base::{GroupId, LogIndex};
 use meridian_raft::log::Held;
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use meridian_storage::Pin;
 use std::sync::Arc;
 use std::time::Duration;

@@ -13,7 +13,7 @@ use futures_util::FutureExt as _;
 use futures_util::future::join_all;
 use meridian_base::{GroupId, PartitionId};
 use meridian_control::region::Stage;
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;

@@ -11,7 +11,7 @@ use crate::node::Node;
 use meridian_base::{PartitionId, TableId};
 use meridian_control::region::{Command, RegionState, Stage, TableRecord};
 use meridian_partition::transact::{Place, Transact, TransactAnswer};
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;

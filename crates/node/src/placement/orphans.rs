@@ -16,7 +16,7 @@ use meridian_base::{GroupId, PartitionId, TableId};
 use meridian_control::region::{Catalog, RegionState, Stage};
 use meridian_model::KeyRange;
 use meridian_partition::{PartitionError, PartitionReplica, leftovers, ownership};
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 

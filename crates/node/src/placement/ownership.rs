@@ -11,8 +11,8 @@ use crate::node::Node;
 use meridian_base::PartitionId;
 use meridian_control::region::{PartitionRecord, RegionState, Stage};
 use meridian_partition::{PartitionError, PartitionReplica, PartitionSpec, ownership};
-use meridian_raft::rt;
 use meridian_replica::partitions::partition_machine::Access;
+use meridian_runtime as rt;
 use meridian_storage::Engine;
 use std::sync::{Arc, Mutex};
 

@@ -21,13 +21,13 @@ use meridian_control::planner::{
     member_step, plan, plan_tables, region_members,
 };
 use meridian_control::region::{Command as RegionCommand, RegionNode, RegionState};
-use meridian_raft::rt;
 use meridian_replica::health::observe::{
     Scope, Seen, observe, observe_region, planner_limits, silent_ms, to_observed,
 };
 use meridian_replica::messages::control::{
     ControlAnswer, ControlRequest, GroupChange, GroupStep, decode, encode,
 };
+use meridian_runtime as rt;
 use meridian_transport::Kind;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

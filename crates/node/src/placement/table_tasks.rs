@@ -5,7 +5,7 @@ use crate::node::Node;
 use crate::splits::whole_table;
 use meridian_base::TableId;
 use meridian_control::region::{RegionState, TableSplit};
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 

@@ -4,8 +4,8 @@
 
 use crate::startup::start_counter::StartCounter;
 use meridian_base::NodeId;
-use meridian_raft::rt;
 use meridian_replica::identity::IdentityFile;
+use meridian_runtime as rt;
 use meridian_transport::{StartMark, Starts};
 use std::sync::Arc;
 

@@ -26,12 +26,12 @@ use bytes::Bytes;
 use futures_util::future::{join, join_all};
 use meridian_base::{GroupId, NodeId};
 use meridian_control::feature_level::Feature;
-use meridian_raft::rt;
 use meridian_replica::identity::IdentityFile;
 use meridian_replica::messages::control::{
     ControlAnswer, ControlRequest, Remembered, decode, encode,
 };
 use meridian_replica::options::Options;
+use meridian_runtime as rt;
 use meridian_storage::RecoveredGroup;
 use meridian_transport::{CallError, Kind, Peers, StartMark};
 use std::collections::{BTreeMap, BTreeSet};

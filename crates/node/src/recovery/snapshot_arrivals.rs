@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use meridian_base::GroupId;
-use meridian_raft::rt;
 use meridian_raft::snapshot::Chunks;
+use meridian_runtime as rt;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};

@@ -29,12 +29,12 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use meridian_base::{GroupId, LogIndex, NodeId, PartitionId, Position};
 use meridian_partition::PartitionReplica;
-use meridian_raft::rt;
 use meridian_replica::messages::control::{
     ControlAnswer, ControlRequest, SleepPoint, decode, encode,
 };
 use meridian_replica::partitions::hosting::HostedPartition;
 use meridian_replica::sleep::closed_replicas::{SleepingPartition, can_sleep};
+use meridian_runtime as rt;
 use meridian_transport::{Kind, SLEEPING_PARTITIONS};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

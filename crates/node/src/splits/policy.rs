@@ -8,8 +8,8 @@ use meridian_control::partition_count::for_throughput;
 use meridian_control::region::{IndexRecord, PartitionRecord, RegionState};
 use meridian_model::KeyRange;
 use meridian_partition::split::boundary;
-use meridian_raft::rt;
 use meridian_replica::partitions::hosting::HostedPartition;
+use meridian_runtime as rt;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 

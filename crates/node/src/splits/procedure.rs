@@ -16,10 +16,10 @@ use meridian_control::region::{
 };
 use meridian_partition::split::boundary::{self, Boundary};
 use meridian_partition::{PartitionReplica, Seal};
-use meridian_raft::rt;
 use meridian_replica::partitions::hosting::HostedPartition;
 use meridian_replica::partitions::pipeline::Order;
 use meridian_replica::sleep::closed_replicas::can_sleep;
+use meridian_runtime as rt;
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -7,7 +7,7 @@ use crate::node::Node;
 use meridian_base::TableId;
 use meridian_control::global::operations::Outcome;
 use meridian_control::region::{Command, TableSplitChange};
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -16,8 +16,8 @@ use crate::node::Node;
 use crate::startup::freshness::{Freshness, FreshnessCell};
 use meridian_api::identities::KnownKey;
 use meridian_base::GroupId;
-use meridian_raft::rt;
 use meridian_replica::tasks::backoff::Backoff;
+use meridian_runtime as rt;
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -7,8 +7,9 @@ use crate::node::Node;
 use meridian_base::{GroupId, NodeId};
 use meridian_control::region::Stage;
 use meridian_control::table::TableStatus;
-use meridian_raft::{Group, rt};
+use meridian_raft::Group;
 use meridian_replica::health::observe::planner_limits;
+use meridian_runtime as rt;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 

@@ -11,9 +11,9 @@
 //! - Only [`StartCounter::renew`] removes evidence.
 
 use crate::startup::start_history::StartHistory;
-use meridian_raft::rt;
 use meridian_replica::options::DataDir;
 use meridian_replica::volume::Volume;
+use meridian_runtime as rt;
 use meridian_storage::StorageError;
 use meridian_transport::StartMark;
 use serde::{Deserialize, Serialize};

@@ -13,10 +13,10 @@
 use crate::startup::start_error::StartError;
 use meridian_client::open_files::Budget;
 use meridian_raft::log::NodeLog;
-use meridian_raft::rt;
 use meridian_replica::identity::IdentityFile;
 use meridian_replica::options::{DataDir, Options};
 use meridian_replica::volume::{OpenedLog, Volume, writer_thread};
+use meridian_runtime as rt;
 use meridian_storage::sim_disk::SimDisk;
 use meridian_storage::{
     Engine, EngineOptions, LogOptions, MemoryEngine, SegmentedLog, StorageError, Store,

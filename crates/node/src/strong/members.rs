@@ -11,10 +11,11 @@ use meridian_base::{NodeId, PartitionId};
 use meridian_control::global::GlobalState;
 use meridian_control::node::NodeState;
 use meridian_control::strong::{Phase, Strong, VOTERS_PER_REGION, majority_region};
-use meridian_raft::{Group, ProposeError, rt};
+use meridian_raft::{Group, ProposeError};
 use meridian_replica::health::leaderships::is_short_of_space;
 use meridian_replica::messages::control::GroupChange;
 use meridian_replica::partitions::strong::is_caught_up;
+use meridian_runtime as rt;
 use std::collections::{BTreeMap, BTreeSet};
 
 pub(super) fn region_of(global: &GlobalState, node: NodeId) -> Option<&str> {

@@ -1,8 +1,8 @@
 //! Throughput tokens that this node has prefetched from the token buckets for future requests.
 
 use meridian_base::TableId;
-use meridian_raft::rt;
 use meridian_replica::throughput_buckets::{Access, Limit, Milli, milli};
+use meridian_runtime as rt;
 use std::collections::HashMap;
 use std::sync::Mutex;
 use std::time::Duration;

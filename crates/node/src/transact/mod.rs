@@ -36,12 +36,12 @@ use meridian_partition::transact::{
     Blame, Place, Token, Transact, TransactAnswer, TransactId, TransactRef,
 };
 use meridian_partition::{Action, Done, Write};
-use meridian_raft::rt;
 use meridian_replica::errors::item_error;
 use meridian_replica::idempotency_tokens::{TokenAnswer, TokenPhase, TokenUse};
 use meridian_replica::items::Rerouting;
 use meridian_replica::messages::items::{ItemAnswer, ItemRequest};
 use meridian_replica::refused::ItemError;
+use meridian_runtime as rt;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;

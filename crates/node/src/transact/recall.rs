@@ -9,8 +9,8 @@ use futures_util::future::join_all;
 use meridian_api::transactions::transact::TransactWriteOutcome;
 use meridian_control::region::PartitionRecord;
 use meridian_partition::transact::{KEPT_MS, Place, Token, Transact, TransactAnswer};
-use meridian_raft::rt;
 use meridian_replica::refused::ItemError;
+use meridian_runtime as rt;
 
 /// Added to the lifetime of tokens, for the difference between clocks.
 const MARGIN_MS: u64 = 60_000;

@@ -20,11 +20,11 @@ use meridian_partition::layout;
 use meridian_partition::transact::{
     Decision, Place, Transact, TransactAnswer, TransactRef, Unfinished,
 };
-use meridian_raft::rt;
 use meridian_replica::messages::items::ItemRequest;
 use meridian_replica::partitions::hosting::HostedPartition;
 use meridian_replica::refused::ItemError;
 use meridian_replica::tasks::leader_tasks::{LeaderTask, Next};
+use meridian_runtime as rt;
 use meridian_storage::{Control, Range};
 use std::ops::Bound;
 use std::sync::Arc;

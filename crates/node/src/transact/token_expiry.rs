@@ -3,8 +3,8 @@
 use meridian_base::Position;
 use meridian_partition::transact::Transact;
 use meridian_partition::{ReadLimits, layout, read_token_log};
-use meridian_raft::rt;
 use meridian_replica::partitions::hosting::HostedPartition;
+use meridian_runtime as rt;
 use std::sync::Arc;
 
 /// How many records one step removes.

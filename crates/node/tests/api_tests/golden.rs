@@ -3,11 +3,11 @@
 
 use crate::api_tests::{Served, context};
 use crate::cluster_tests::harness::testing::TIMEOUT;
-use crate::node::Node;
 use async_trait::async_trait;
 use meridian_api::golden::{Answering, differences, parse, render, run, status_of};
 use meridian_api::handle;
-use meridian_raft::rt;
+use meridian_node::node::Node;
+use meridian_runtime as rt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;

@@ -14,7 +14,6 @@ mod streams;
 mod tables;
 
 use crate::cluster_tests::harness::testing::{Cluster, TIMEOUT, eventually};
-use crate::node::Node;
 use meridian_api::{RequestContext, handle};
 use meridian_archive::MasterKey;
 use meridian_backup::archive::ArchiveOptions;
@@ -22,7 +21,8 @@ use meridian_backup::buckets::Buckets;
 use meridian_base::Clock;
 use meridian_control::region::{IndexRecord, TableSettings};
 use meridian_control::table::{IndexStatus, ReplicaStatus, TableStatus};
-use meridian_raft::rt;
+use meridian_node::node::Node;
+use meridian_runtime as rt;
 use meridian_wire::{ApiError, Operation};
 use object_store::ObjectStore;
 use object_store::memory::InMemory;

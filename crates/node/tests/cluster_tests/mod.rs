@@ -15,10 +15,10 @@ mod strong;
 mod tables;
 mod tasks;
 
-use crate::node::Node;
 use harness::testing::{Cluster, eventually, options};
 use meridian_admin::backend::{AdminBackend, AdminCall, AdminError};
 use meridian_api::backend::{Backend, ReplicaChange};
+use meridian_node::node::Node;
 use serde_json::Value;
 use std::time::Duration;
 

@@ -1,9 +1,9 @@
 //! The supervision of background tasks, as `admin tasks` shows it.
 
 use crate::cluster_tests::harness::testing::{eventually, make_table, options, put};
-use crate::node::Node;
 use async_trait::async_trait;
 use meridian_admin::backend::{AdminBackend, AdminCall};
+use meridian_node::node::Node;
 use meridian_replica::options::DataDir;
 use meridian_replica::tasks::leader_tasks::{self, LeaderTask, Next};
 use serde_json::Value;

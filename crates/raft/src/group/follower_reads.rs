@@ -12,9 +12,9 @@
 use super::Group;
 use crate::codec::{Request, Response, encode_request};
 use crate::network::call;
-use crate::rt;
 use bytes::Bytes;
 use meridian_base::boxed;
+use meridian_runtime as rt;
 use openraft::async_runtime::WatchReceiver;
 use std::sync::Mutex;
 use std::time::Duration;

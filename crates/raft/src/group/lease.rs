@@ -6,9 +6,9 @@
 //! Tested by `heartbeats/tests/lease.rs` and `heartbeats/tests/read_lease.rs`.
 
 use super::Group;
-use crate::rt;
 use crate::types::{Config, Vote};
 use meridian_base::GroupId;
+use meridian_runtime as rt;
 use openraft::async_runtime::WatchReceiver;
 use openraft::raft::{TransferLeaderRequest, VoteRequest};
 use std::time::Duration;

@@ -1,10 +1,10 @@
 //! The operations of a group whose voters may be in several regions ([`crate::wide_area`]).
 
 use super::{Group, ProposeError};
-use crate::rt;
 use crate::types::Vote;
 use crate::wide_area::is_quorum;
 use meridian_base::{LogIndex, NodeId, boxed};
+use meridian_runtime as rt;
 use openraft::async_runtime::WatchReceiver;
 
 impl Group {

@@ -12,9 +12,9 @@
 //! Tested by `heartbeats/tests/eviction.rs`.
 
 use super::{Group, ProposeError};
-use crate::rt;
 use crate::types::Config;
 use meridian_base::NodeId;
+use meridian_runtime as rt;
 use openraft::RaftMetrics;
 use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::watch;

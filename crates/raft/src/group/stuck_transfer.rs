@@ -7,9 +7,9 @@
 //! Tested by `group/tests.rs`.
 
 use crate::machine::Machine;
-use crate::rt;
 use crate::types::{Config, Vote, log_id};
 use meridian_base::NodeId;
+use meridian_runtime as rt;
 use openraft::async_runtime::WatchReceiver;
 use openraft::raft::VoteRequest;
 use std::time::Duration;

@@ -83,7 +83,7 @@ impl Network for Wires {
         let slow = if message.len() < LARGE { Duration::ZERO } else { *self.slow.lock().unwrap() };
         Box::pin(async move {
             // Dropped meanwhile, it never arrives.
-            crate::rt::sleep(slow).await;
+            meridian_runtime::sleep(slow).await;
             self.target(to)?.handle(&message).await.map_err(SendError::NoAnswer)
         })
     }
@@ -96,7 +96,7 @@ impl Network for Wires {
         chunks: Chunks,
     ) -> NetworkFuture<'_, Bytes> {
         Box::pin(async move {
-            let began = crate::rt::now();
+            let began = meridian_runtime::now();
             let response = self.target(to)?.handle_snapshot(&head, chunks).await;
             self.installs.lock().unwrap().push(began.elapsed());
             response.map_err(SendError::NoAnswer)
@@ -139,27 +139,27 @@ async fn three(dir: &Path, wires: &Arc<Wires>) -> Vec<(Group, Applied)> {
 }
 
 async fn leader_of(groups: &[&Group]) -> usize {
-    let deadline = crate::rt::now() + Duration::from_secs(20);
+    let deadline = meridian_runtime::now() + Duration::from_secs(20);
     loop {
         if let Some(at) = groups.iter().position(|g| g.leading().is_some()) {
             return at;
         }
-        assert!(crate::rt::now() < deadline, "no leader");
-        crate::rt::sleep(Duration::from_millis(20)).await;
+        assert!(meridian_runtime::now() < deadline, "no leader");
+        meridian_runtime::sleep(Duration::from_millis(20)).await;
     }
 }
 
 /// A new leader refuses until a quorum has answered it: ask until it takes the command. `None` when
 /// it was replaced before.
 async fn accepted(group: &Group, command: &'static [u8]) -> Option<()> {
-    let deadline = crate::rt::now() + Duration::from_secs(20);
+    let deadline = meridian_runtime::now() + Duration::from_secs(20);
     while let Some(term) = group.leading() {
         let done = group.propose(Bytes::from_static(command)).await;
         if !matches!(done, Err(ProposeError::NotLeader { .. })) {
             return taken(group, term, done).await;
         }
-        assert!(crate::rt::now() < deadline, "never accepted");
-        crate::rt::sleep(Duration::from_millis(20)).await;
+        assert!(meridian_runtime::now() < deadline, "never accepted");
+        meridian_runtime::sleep(Duration::from_millis(20)).await;
     }
     None
 }
@@ -179,10 +179,10 @@ async fn taken(group: &Group, term: u64, done: Result<Proposed, ProposeError>) -
 }
 
 async fn until(what: &str, mut holds: impl FnMut() -> bool) {
-    let deadline = crate::rt::now() + Duration::from_secs(20);
+    let deadline = meridian_runtime::now() + Duration::from_secs(20);
     while !holds() {
-        assert!(crate::rt::now() < deadline, "never: {what}");
-        crate::rt::sleep(Duration::from_millis(20)).await;
+        assert!(meridian_runtime::now() < deadline, "never: {what}");
+        meridian_runtime::sleep(Duration::from_millis(20)).await;
     }
 }
 
@@ -284,7 +284,7 @@ async fn a_former_only_voter_does_not_elect_itself_while_it_catches_up() {
     let wires = Arc::new(Wires::default());
     let stays_follower = async |group: &Group| {
         group.elect_if_alone().await;
-        crate::rt::sleep(Duration::from_millis(700)).await;
+        meridian_runtime::sleep(Duration::from_millis(700)).await;
         let status = group.status();
         assert_eq!((status.voters, status.term, status.leading), (vec![NodeId(1)], 5, None));
     };

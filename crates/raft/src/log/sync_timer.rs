@@ -1,6 +1,6 @@
 //! Times the writes and syncs of the Raft log, including one that has not returned yet.
 
-use crate::rt;
+use meridian_runtime as rt;
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 

@@ -5,7 +5,7 @@
 //!
 //! Tested by `heartbeats/tests/eviction.rs`.
 
-use crate::rt;
+use meridian_runtime as rt;
 use std::sync::Mutex;
 use std::time::Duration;
 

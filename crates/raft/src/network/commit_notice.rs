@@ -9,9 +9,9 @@
 //!   leadership as of the last request read.
 //! - No notice is deferred while a follower [serves reads](crate::group::follower_reads).
 
-use crate::rt;
 use crate::types::Config;
 use futures_util::{FutureExt, Stream, StreamExt, stream};
+use meridian_runtime as rt;
 use openraft::raft::AppendEntriesRequest;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};

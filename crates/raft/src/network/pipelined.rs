@@ -11,12 +11,13 @@
 
 use super::adaptive_timeout::AdaptiveTimeout;
 use super::{Appended, Links, Network, SendError, SentRange, call, rpc_error};
+use crate::Timing;
 use crate::codec::{AppendResponse, Request, Response, encode_request};
 use crate::types::{Config, LogId, Vote};
-use crate::{Timing, rt};
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
 use meridian_base::{GroupId, NodeId};
+use meridian_runtime as rt;
 use openraft::errors::RPCError;
 use openraft::raft::{AppendEntriesRequest, AppendResult};
 use std::sync::{Arc, Mutex, MutexGuard};

@@ -8,7 +8,7 @@
 //! Tested by `admission/tests.rs`.
 
 use meridian_base::TableId;
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 use tokio::sync::oneshot;

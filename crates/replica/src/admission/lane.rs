@@ -5,7 +5,7 @@
 use super::Class;
 use super::fair_queue::{FairQueue, Grant, Waiter};
 use meridian_base::TableId;
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use std::time::Duration;
 use tokio::sync::oneshot;
 

@@ -21,7 +21,7 @@ use fair_queue::Grant;
 use lane::{Entry, Lane, Pressure};
 use meridian_api::timing;
 use meridian_base::TableId;
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;

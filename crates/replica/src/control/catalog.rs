@@ -1,7 +1,7 @@
 //! The catalog in which requests look up tables.
 
 use meridian_control::region::{Catalog, RegionState};
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use std::sync::Arc;
 use tokio::sync::watch;
 

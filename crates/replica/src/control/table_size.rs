@@ -14,7 +14,7 @@ use meridian_base::{NodeId, PartitionId, boxed};
 use meridian_control::region::PartitionRecord;
 use meridian_partition::header::Marks;
 use meridian_partition::{Consumer, Header};
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use std::collections::BTreeMap;
 use std::time::Duration;
 

@@ -16,7 +16,7 @@ use meridian_control::region::{
 use meridian_control::regional_settings::MissingSetting;
 use meridian_control::table::{GlobalSnapshot, TableDefinition};
 use meridian_model::KeyRange;
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;

@@ -13,7 +13,7 @@
 //! Tested by `cluster_tests/recovery/full_disk.rs`, and on a small file system by `tests/operations`.
 
 use meridian_base::{NodeId, TableId};
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use meridian_storage::StorageError;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;

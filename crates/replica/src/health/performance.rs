@@ -8,7 +8,7 @@
 
 use meridian_base::NodeId;
 use meridian_control::health::{NodeHealth, NodeReport, ProbeHealth, RegionHealth, Verdict};
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;

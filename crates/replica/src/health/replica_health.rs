@@ -13,7 +13,7 @@
 use crate::messages::control::Observation;
 use crate::partitions::hosting::Hosting;
 use meridian_base::{GroupId, LogIndex};
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard};

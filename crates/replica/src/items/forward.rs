@@ -22,7 +22,7 @@ use meridian_api::fencing::{Hold, Tokens};
 use meridian_base::{NodeId, PartitionId, TableId};
 use meridian_control::feature_level::Feature;
 use meridian_partition::header::Freeze;
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use meridian_transport::CallError;
 use std::sync::Mutex;
 

@@ -46,7 +46,7 @@ use meridian_control::feature_level::Feature;
 use meridian_control::region::{Catalog, PartitionRecord};
 use meridian_partition::Get;
 use meridian_partition::transact::Transact;
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use meridian_transport::{CallError, HANDOVERS, Kind, Peers, REQUEST_TIMING};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};

@@ -9,7 +9,7 @@ use crate::refused::ItemError;
 use meridian_api::leader_hint::LeaderHint;
 use meridian_base::{NodeId, PartitionId, TableId};
 use meridian_control::region::{Catalog, PartitionRecord};
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -21,7 +21,7 @@ use meridian_base::{TableId, boxed};
 use meridian_control::region::PartitionRecord;
 use meridian_model::KeyRange;
 use meridian_partition::{Page, PageRequest};
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;

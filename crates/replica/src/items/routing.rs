@@ -15,7 +15,7 @@ use futures_util::future::join_all;
 use meridian_base::{PartitionId, TableId};
 use meridian_control::region::{Catalog, PartitionRecord, Stage};
 use meridian_model::KeyRange;
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 

@@ -16,7 +16,7 @@ use meridian_api::timing;
 use meridian_api::trace::Span;
 use meridian_base::{PartitionId, Position, TableId, boxed};
 use meridian_partition::vectors::SearchRequest;
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use std::sync::Arc;
 
 impl Items {

@@ -22,7 +22,7 @@ use meridian_base::{TableId, boxed};
 use meridian_control::region::TableRecord;
 use meridian_control::table::ReplicaStatus;
 use meridian_partition::PageRequest;
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 

@@ -5,7 +5,7 @@
 
 use crate::items::Items;
 use meridian_base::{PartitionId, Position};
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use std::time::Duration;
 
 /// How long an eventually consistent read waits for the replica here to show what was written

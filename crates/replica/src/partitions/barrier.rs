@@ -9,7 +9,8 @@
 //!   sent only once their writes are applied.
 
 use crate::refused::Refused;
-use meridian_raft::{Group, ProposeError, rt};
+use meridian_raft::{Group, ProposeError};
+use meridian_runtime as rt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;

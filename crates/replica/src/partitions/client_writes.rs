@@ -8,7 +8,7 @@ use meridian_api::timing;
 use meridian_base::{Change, JobToken};
 use meridian_partition::transact::{Transact, TransactAnswer};
 use meridian_partition::{Replicated, Write, WriteOutcome};
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 

@@ -6,7 +6,7 @@ use meridian_api::fencing::{Hold, Tokens};
 use meridian_base::{JobToken, TableId};
 use meridian_control::region::{Catalog, TableRecord};
 use meridian_partition::header::Marks;
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;

@@ -20,7 +20,7 @@ use meridian_api::fencing::{self, Hold, Tokens};
 use meridian_base::Position;
 use meridian_control::table::ReplicaStatus;
 use meridian_partition::Due;
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;

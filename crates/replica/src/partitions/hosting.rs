@@ -29,7 +29,8 @@ use meridian_partition::{
     ClosedCommitTime, ClosedTimestamp, Consumer, IndexBatch, Marks, PartitionSpec, Replicated,
     Write, WriteOutcome,
 };
-use meridian_raft::{Group, GroupStatus, rt};
+use meridian_raft::{Group, GroupStatus};
+use meridian_runtime as rt;
 use meridian_storage::Engine;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};

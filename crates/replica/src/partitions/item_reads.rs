@@ -11,7 +11,7 @@ use crate::refused::Refused;
 use meridian_model::Key;
 use meridian_partition::read::Stamped;
 use meridian_partition::{Get, GetOutcome, Page, PageRequest, PartitionError, read};
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use std::sync::Arc;
 
 /// What entitles a replica to serve a read.

@@ -1,7 +1,7 @@
 //! Counts the keys that requests to a replica touch, and samples them while the partition is hot.
 
 use crate::messages::items::ItemRequest;
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use std::collections::VecDeque;
 use std::ops::Bound;
 use std::sync::Mutex;

@@ -13,7 +13,7 @@
 use crate::messages::items::ItemRequest;
 use crate::partitions::guard::{HOLD_MAX, REFUSAL_GAP_MAX};
 use meridian_model::Key;
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use std::collections::BTreeSet;
 use std::ops::{Bound, RangeBounds};
 use std::sync::{Mutex, MutexGuard};

@@ -13,7 +13,7 @@ use meridian_base::{Position, TableId};
 use meridian_partition::{
     ChangeRecord, Page, PageRequest, PartitionSpec, ReadLimits, read, read_changes,
 };
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use meridian_storage::{Engine, View};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;

@@ -13,7 +13,7 @@
 
 use meridian_base::Hlc;
 use meridian_control::rpo_limit::RpoLimit;
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use metrics::Counter;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};

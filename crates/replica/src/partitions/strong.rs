@@ -5,7 +5,8 @@
 
 use meridian_base::{LogIndex, NodeId};
 use meridian_control::strong::Strong;
-use meridian_raft::{Group, GroupStatus, rt};
+use meridian_raft::{Group, GroupStatus};
+use meridian_runtime as rt;
 use meridian_transport::Peers;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};

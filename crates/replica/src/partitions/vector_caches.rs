@@ -15,7 +15,7 @@ use crate::refused::Refused;
 use meridian_base::{PartitionId, Position};
 use meridian_partition::vectors::{self, SearchPage, SearchRequest, VectorCache};
 use meridian_partition::{PartitionError, PartitionSpec};
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use meridian_storage::{Engine, View};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};

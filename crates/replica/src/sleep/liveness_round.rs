@@ -21,7 +21,7 @@ use crate::messages::regions::{RegionsAnswer, RegionsRequest, Sleeper};
 use crate::sleep::closed_replicas::{LivenessRound, SleepingPartition};
 use futures_util::future::join_all;
 use meridian_base::{Clock, NodeId, PartitionId, boxed, closable_ms};
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

@@ -2,7 +2,7 @@
 
 use crate::tasks::backoff::Backoff;
 use crate::tasks::task_board::Report;
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use std::pin::pin;
 use std::time::Duration;
 

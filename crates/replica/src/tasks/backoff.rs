@@ -1,6 +1,6 @@
 //! Exponential backoff between retries: each delay is twice the previous one, up to a maximum.
 
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use std::time::Duration;
 
 /// The state of an exponential backoff.

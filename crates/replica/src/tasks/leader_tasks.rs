@@ -15,7 +15,7 @@ use crate::tasks::backoff::Backoff;
 use crate::tasks::supervisor::supervise;
 use crate::tasks::task_board::Report;
 use async_trait::async_trait;
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;

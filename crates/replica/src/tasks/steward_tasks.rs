@@ -12,7 +12,7 @@ use crate::context::NodeContext;
 use crate::messages::control::StewardOrder;
 use crate::partitions::hosting::HostedPartition;
 use crate::refused::Refused;
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;

@@ -15,7 +15,7 @@ use crate::tasks::backoff::Backoff;
 use crate::tasks::task_board::Report;
 use futures_util::future::BoxFuture;
 use meridian_base::panics;
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;

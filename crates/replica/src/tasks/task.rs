@@ -1,7 +1,7 @@
 //! A task that is cancelled when it is no longer needed.
 
 use crate::tasks::supervisor::link;
-use meridian_raft::rt;
+use meridian_runtime as rt;
 
 /// Ends with its owner. A panic in it restarts the supervised task that started it.
 pub struct Task(rt::JoinHandle<()>);

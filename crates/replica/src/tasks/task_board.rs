@@ -2,7 +2,7 @@
 //!
 //! Tested below, and by `cluster_tests/tasks.rs` of `meridian-node`.
 
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;

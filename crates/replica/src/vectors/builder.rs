@@ -14,7 +14,7 @@ use crate::partitions::range_reads::broken;
 use crate::partitions::vector_caches::{Cached, Source};
 use crate::refused::Refused;
 use meridian_base::boxed;
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;

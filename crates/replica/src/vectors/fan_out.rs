@@ -18,7 +18,7 @@ use meridian_base::{TableId, boxed};
 use meridian_control::region::PartitionRecord;
 use meridian_model::KeyRange;
 use meridian_partition::vectors::{SearchPage, SearchRequest};
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -15,9 +15,9 @@ use crate::regions::record;
 use meridian_admin::backend::AdminError;
 use meridian_control::global::operations::{Evacuate, Work};
 use meridian_control::global::{Command, DrainStart, GlobalState, Refusal, RegionStatus};
-use meridian_raft::rt;
 use meridian_replica::errors::refused;
 use meridian_replica::messages::regions::RegionsRequest;
+use meridian_runtime as rt;
 use std::time::Duration;
 
 /// How long the target may take to catch up with third regions before the drain starts anyway.

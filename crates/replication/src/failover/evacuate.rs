@@ -23,8 +23,8 @@ use meridian_base::{TableId, boxed};
 use meridian_control::global::operations::{Evacuate, Kind, Operation, Outcome, Work};
 use meridian_control::global::{Command, GlobalState, GlobalTable, RegionStatus};
 use meridian_control::table::ReplicaStatus;
-use meridian_raft::rt;
 use meridian_replica::errors::{refused, unavailable};
+use meridian_runtime as rt;
 use std::collections::BTreeSet;
 use std::time::Duration;
 

@@ -26,9 +26,9 @@ use meridian_control::global::operations::{self, Kind, Operation, Outcome, Work}
 use meridian_control::global::{Command, Expected, GlobalState, RegionStatus};
 use meridian_control::table::ReplicaStatus;
 use meridian_geo::{ReceivedTimestamps, ReturningPartition, returned};
-use meridian_raft::rt;
 use meridian_replica::errors::{refused, unavailable};
 use meridian_replica::messages::regions::RegionsRequest;
+use meridian_runtime as rt;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 

@@ -17,9 +17,9 @@ use meridian_admin::types::{HandedOver, HandoverOutcome};
 use meridian_base::boxed;
 use meridian_control::feature_level::Feature;
 use meridian_control::global::{Command, Completion, Done, Refusal, RegionStatus};
-use meridian_raft::rt;
 use meridian_replica::errors::{refused, unavailable};
 use meridian_replica::messages::regions::RegionsRequest;
+use meridian_runtime as rt;
 use std::collections::BTreeSet;
 use std::time::Duration;
 

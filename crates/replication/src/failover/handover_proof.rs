@@ -16,10 +16,10 @@ use meridian_base::{NodeId, PartitionId, Position, TableId};
 use meridian_control::global::{GlobalState, GlobalTable, RegionStatus};
 use meridian_control::table::ReplicaStatus;
 use meridian_geo::{FrozenPartition, evacuated};
-use meridian_raft::rt;
 use meridian_replica::messages::regions::{
     LeaderStatus, RegionsAnswer, RegionsRequest, ReplicationStatus,
 };
+use meridian_runtime as rt;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 

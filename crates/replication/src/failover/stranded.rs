@@ -14,9 +14,9 @@ use meridian_control::global::GlobalState;
 use meridian_control::table::ReplicaStatus;
 use meridian_geo::StrandedSummary;
 use meridian_partition::{StrandedOutcome, StrandedRecord};
-use meridian_raft::rt;
 use meridian_replica::errors::unavailable;
 use meridian_replica::messages::regions::Findings;
+use meridian_runtime as rt;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 

@@ -21,9 +21,9 @@ use meridian_control::global::operations::{Kind, Operation, Outcome, TableMove, 
 use meridian_control::global::{Command, Expected, GlobalState, GlobalTable, Refusal};
 use meridian_control::table::ReplicaStatus;
 use meridian_control::table_route::RouteRefusal;
-use meridian_raft::rt;
 use meridian_replica::errors::{refused, unavailable};
 use meridian_replica::messages::regions::RegionsRequest;
+use meridian_runtime as rt;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 

@@ -19,8 +19,8 @@ use meridian_base::TableId;
 use meridian_control::global::GlobalState;
 use meridian_control::region::{RegionState, TableRecord};
 use meridian_control::table::{GlobalSnapshot, ReplicaStatus};
-use meridian_raft::rt;
 use meridian_replica::messages::regions::RegionsRequest;
+use meridian_runtime as rt;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 

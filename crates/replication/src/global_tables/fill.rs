@@ -6,7 +6,7 @@ use meridian_admin::backend::AdminError;
 use meridian_admin::types::{Fill, ReplicaState, TableFill};
 use meridian_api::backend::ReplicaChange;
 use meridian_base::boxed;
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use std::time::Duration;
 
 impl Replication {

@@ -12,8 +12,8 @@ use meridian_control::global::{
     self, Command as GlobalCommand, GlobalState, GlobalTable, SettingsCommand,
 };
 use meridian_control::region::{Command, Refusal, TableRecord};
-use meridian_raft::rt;
 use meridian_replica::control::tables::STALE_ATTEMPTS;
+use meridian_runtime as rt;
 use std::sync::Arc;
 use std::time::Duration;
 

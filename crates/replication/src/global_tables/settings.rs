@@ -7,7 +7,7 @@
 use crate::context::Replication;
 use meridian_control::global::Command;
 use meridian_control::region::{RegionState, TableRecord};
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use std::sync::Arc;
 use std::time::Duration;
 

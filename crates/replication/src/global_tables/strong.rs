@@ -13,9 +13,9 @@ use meridian_control::region::RegionState;
 use meridian_control::region::{self, TableRecord};
 use meridian_control::strong::{Phase, Strong, Witness};
 use meridian_control::table::{ReplicaStatus, StreamView, TableStatus};
-use meridian_raft::rt;
 use meridian_replica::messages::regions::RegionsRequest;
 use meridian_replica::messages::regions::{RegionsAnswer, StrongStatus};
+use meridian_runtime as rt;
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 

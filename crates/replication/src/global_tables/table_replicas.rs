@@ -19,11 +19,11 @@ use meridian_control::global;
 use meridian_control::global::{Command as GlobalCommand, GlobalTable};
 use meridian_control::region::{Refusal, TableRecord};
 use meridian_control::table::{ReplicaStatus, StreamView, TableStatus};
-use meridian_raft::rt;
 use meridian_replica::messages::control::{ControlAnswer, ControlRequest, decode, encode};
 use meridian_replica::messages::regions::{
     LeaderStatus, RegionsAnswer, RegionsRequest, TableThere,
 };
+use meridian_runtime as rt;
 use meridian_transport::{CallError, Kind};
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -15,7 +15,7 @@ use meridian_control::table::ReplicaStatus;
 use meridian_geo::Ack;
 use meridian_partition::transact::TokenRecord;
 use meridian_partition::{CopyFrom, Header, ReadLimits, copy_page};
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use std::time::Duration;
 
 /// How much one message carries.

@@ -57,7 +57,7 @@ pub async fn deliver_between(
 async fn deliver(feed: &Replicator, records: Vec<TokenRecord>) {
     if records.is_empty() {
         // Nothing else yields while a long run of unwanted records is skipped.
-        return meridian_raft::rt::yield_now().await;
+        return meridian_runtime::yield_now().await;
     }
     send_with_retries(feed, Vec::new(), records).await;
 }

@@ -22,10 +22,10 @@ use meridian_partition::transact::TokenRecord;
 use meridian_partition::{
     ChangeRecord, ClosedTimestamp, Consumer, ReadLimits, outgoing, read_changes,
 };
-use meridian_raft::rt;
 use meridian_replica::partitions::hosting::HostedPartition;
 use meridian_replica::partitions::pipeline::Order;
 use meridian_replica::tasks::attempts::Retries;
+use meridian_runtime as rt;
 use meridian_transport::{Kind, NODE_BATCHES};
 use std::future::Future;
 use std::pin::Pin;

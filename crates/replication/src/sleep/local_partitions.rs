@@ -20,12 +20,12 @@ use meridian_control::table::ReplicaStatus;
 use meridian_geo::ReceivedTimestamps;
 use meridian_model::KeyRange;
 use meridian_partition::{Consumer, Marks, PartitionSpec};
-use meridian_raft::rt;
 use meridian_replica::messages::regions::{
     RegionsAnswer, RegionsRequest, RosterEntry, RosterUpdate,
 };
 use meridian_replica::sleep::closed_replicas::LivenessRound;
 use meridian_replica::tasks::task::Task;
+use meridian_runtime as rt;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 

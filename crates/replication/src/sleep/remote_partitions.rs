@@ -11,8 +11,8 @@
 
 use crate::progress::Heard;
 use meridian_base::{Hlc, NodeId, PartitionId, Received, RegionId, TableId};
-use meridian_raft::rt;
 use meridian_replica::messages::regions::{RosterEntry, RosterUpdate};
+use meridian_runtime as rt;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::sync::{Mutex, MutexGuard};

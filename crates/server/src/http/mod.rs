@@ -43,7 +43,7 @@ use meridian_api::trace::Span;
 use meridian_base::{NodeId, limits};
 use meridian_client::tls::Encryption;
 use meridian_control::health::{HEALTH_HEADER, ProbeHealth};
-use meridian_raft::rt::long_work;
+use meridian_runtime::long_work;
 use meridian_transport::Switch;
 use meridian_wire::{ApiError, Fault, Operation};
 use meters::Meters;

@@ -4,7 +4,7 @@ use crate::cluster::outcome::Outcome;
 use crate::cluster::plan::Plan;
 use crate::cluster::record::event::{Event, Kind};
 use crate::cluster::workload::tables::{ACCOUNTS, ITEMS, REGISTERS};
-use meridian_raft::rt::Planted;
+use meridian_runtime::Planted;
 
 /// How many seeds a search may take.
 const SEARCH_SEEDS_MAX: usize = 160;

@@ -9,7 +9,7 @@ use meridian_base::{NodeId, TableId};
 use meridian_control::feature_level::FeatureLevel;
 use meridian_control::global::{GlobalState, RegionStatus};
 use meridian_control::region::{RegionState, TableRecord};
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use std::collections::BTreeSet;
 use std::ops::Deref;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};

@@ -1,7 +1,7 @@
 //! Wall clocks: virtual time with an offset per node.
 
 use meridian_base::Clock;
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use std::sync::atomic::{AtomicI64, Ordering};
 
 /// Wall-clock time at which every simulation begins, ms since the epoch.

@@ -1,7 +1,7 @@
 //! Disks: sync latency, crashes, and a disk that acknowledges syncs without persisting.
 
 use crate::random::Dice;
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use meridian_storage::sim_disk::SimDisk;
 use meridian_storage::{Disk, DiskFile, StorageError};
 use std::cell::Cell;

@@ -1,7 +1,7 @@
 //! One process of a node, from its start to its end.
 
-use meridian_raft::rt;
-use meridian_raft::rt::Process;
+use meridian_runtime as rt;
+use meridian_runtime::Process;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 
 /// In a cluster, a process's number is its node's id times this, plus the number of its start.

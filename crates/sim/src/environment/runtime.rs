@@ -1,7 +1,8 @@
 //! Runs a simulation on this thread.
 
 use crate::violation::Violation;
-use meridian_raft::rt::{self, Panicked};
+use meridian_runtime as rt;
+use meridian_runtime::Panicked;
 
 /// The number of polls of other tasks after which one that has yielded is ready again.
 const YIELD_POLLS_MAX: u32 = 16;

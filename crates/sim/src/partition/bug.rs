@@ -1,6 +1,6 @@
 //! Bugs planted in the product to show that the simulation finds them.
 
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use meridian_storage::engine::lsm_tree::Planted;
 
 /// A planted bug.

@@ -5,7 +5,7 @@ use crate::partition::node::Site;
 use crate::partition::plan::{NetworkPlan, Plan};
 use crate::random::Dice;
 use meridian_base::NodeId;
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use std::sync::Arc;
 use std::time::Duration;
 

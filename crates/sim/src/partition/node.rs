@@ -24,12 +24,13 @@ use meridian_raft::heartbeats::Heartbeats;
 use meridian_raft::log::{LogOptions, NodeLog};
 use meridian_raft::machine::StateMachine;
 use meridian_raft::rebuild::RebuildError;
-use meridian_raft::{Group, GroupOptions, Timing, rebuild, rt};
+use meridian_raft::{Group, GroupOptions, Timing, rebuild};
 use meridian_replica::partitions::barrier::Barrier;
 use meridian_replica::partitions::hosting::{HostedPartition, SettingsSender};
 use meridian_replica::partitions::partition_machine::SharedReplica;
 use meridian_replica::partitions::pipeline;
 use meridian_replica::partitions::pipeline::PipelineOptions;
+use meridian_runtime as rt;
 use meridian_storage::engine::lsm_tree::Sizes;
 use meridian_storage::sim_disk::SimDisk;
 use meridian_storage::{

@@ -21,7 +21,7 @@ use hyper_util::rt::TokioIo;
 use meridian_base::{NodeId, boxed};
 use meridian_client::tls::{self, ClientConfig, MaybeTls, ServerName};
 use meridian_client::{name_cache, tcp};
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use thiserror::Error;
 use tokio::net::TcpStream;
 use tokio::sync::oneshot;

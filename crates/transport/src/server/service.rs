@@ -17,7 +17,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use meridian_base::panics;
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use tokio::sync::{Semaphore, oneshot, watch};
 use tokio::time::{sleep, timeout};
 use tonic::{Request, Response, Status, Streaming};

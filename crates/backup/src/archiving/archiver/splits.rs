@@ -18,9 +18,9 @@ use crate::objects::{ObjectError, as_put, note_damaged};
 use meridian_archive::{BaseBackupEnd, ObjectName, Split, Watermark};
 use meridian_base::{PartitionId, Position};
 use meridian_partition::{Birth, Consumer, Seal};
-use meridian_raft::rt;
 use meridian_replica::partitions::pipeline::Order;
 use meridian_replica::tasks::task::Task;
+use meridian_runtime as rt;
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -12,7 +12,7 @@ use crate::bundles::pace::Turn;
 use meridian_archive::{BundledSegment, ObjectName, Watermark};
 use meridian_base::Position;
 use meridian_control::feature_level::Feature;
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use std::time::Duration;
 
 /// A tail of this size becomes a segment at once.

@@ -14,7 +14,7 @@ use meridian_api::import_export::imports;
 use meridian_control::region::{BulkInput, BulkRequest};
 use meridian_interchange::{BulkLayout, IMPORT_ERRORS_FOLDER, ObjectReader, Row, checksum};
 use meridian_model::item_bytes;
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use object_store::ObjectMeta;
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -26,7 +26,7 @@ use loader::Loader;
 use meridian_api::backend::{BackendError, ChangeError};
 use meridian_base::boxed;
 use meridian_control::region::{BulkCaller, BulkCommand, BulkRecord, BulkRequest, Command};
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use std::time::Duration;
 
 /// How long an operation that has stopped early tries to write its remaining output.

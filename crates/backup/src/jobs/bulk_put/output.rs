@@ -5,7 +5,7 @@ use crate::jobs::Stop;
 use crate::jobs::files::Files;
 use meridian_control::region::{BulkOutput, BulkProgress};
 use meridian_interchange::{BulkLayout, DataFile, RejectedRow};
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use std::sync::Arc;
 
 pub struct Output<'o> {

@@ -21,7 +21,7 @@ use meridian_archive::{
     RunMerge,
 };
 use meridian_base::boxed;
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;

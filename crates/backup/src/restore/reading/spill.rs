@@ -14,7 +14,7 @@
 use crate::objects::nonce;
 use crate::workspace::SpillDir;
 use meridian_archive::{DataKey, KeyHistory, RunMerge, open, seal};
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use std::fs::File;
 use std::io;
 use std::ops::Range;

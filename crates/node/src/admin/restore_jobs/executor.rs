@@ -10,9 +10,9 @@ use meridian_control::region::{
     Command, RegionState, RestoreJob, RestoreJobChange, RestoreStep, TableRecord,
 };
 use meridian_control::table::TableStatus;
-use meridian_raft::rt;
 use meridian_replica::errors::refused;
 use meridian_replica::tasks::task::Task;
+use meridian_runtime as rt;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,6 +1,6 @@
 //! Suspends the adjustment of a node's time during an injected clock fault.
 
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 

@@ -7,9 +7,9 @@
 use bytes::Bytes;
 use meridian_base::NodeId;
 use meridian_control::health::NodeReport;
-use meridian_raft::rt;
 use meridian_replica::context::NodeContext;
 use meridian_replica::messages::control::{ControlAnswer, ControlRequest, decode, encode};
+use meridian_runtime as rt;
 use meridian_transport::{CallError, HEALTH_REPORTS, Kind};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};

@@ -7,8 +7,8 @@ use meridian_control::health::{
 };
 use meridian_control::region::RegionState;
 use meridian_control::table::ReplicaStatus;
-use meridian_raft::rt;
 use meridian_replica::context::NodeContext;
+use meridian_runtime as rt;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;

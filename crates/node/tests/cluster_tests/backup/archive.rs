@@ -7,7 +7,6 @@ use crate::cluster_tests::harness::testing::{
     within,
 };
 use crate::cluster_tests::sleep::idle::fall_asleep;
-use crate::node::Node;
 use futures_util::TryStreamExt;
 use meridian_api::backend::Backend;
 use meridian_archive::{LogSegment, ObjectName, Subject};
@@ -18,6 +17,7 @@ use meridian_backup::objects::{BaseBackups, First, Objects};
 use meridian_base::{PartitionId, Position};
 use meridian_control::region::{LaterSettings, RestoreSource};
 use meridian_control::table::TableStatus;
+use meridian_node::node::Node;
 use meridian_partition::Consumer;
 use meridian_storage::EngineKind;
 use object_store::path::Path;

@@ -5,11 +5,11 @@ use crate::cluster_tests::harness::region::Region;
 use crate::cluster_tests::harness::testing::{
     answered, change, definition, eventually, put, set_recovery, strong_get,
 };
-use crate::node::Node;
 use meridian_api::backend::Backend;
 use meridian_base::BackupId;
 use meridian_control::region::{BackupKind, Command, LastBackup, LaterSettings, RestoreSource};
 use meridian_model::KeyRange;
+use meridian_node::node::Node;
 use meridian_storage::EngineKind;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

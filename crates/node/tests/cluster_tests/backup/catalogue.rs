@@ -5,7 +5,6 @@ use crate::cluster_tests::harness::region::Region;
 use crate::cluster_tests::harness::testing::{
     answered, change, delete, eventually, make_table, put, set_recovery, write_with_retries,
 };
-use crate::node::Node;
 use meridian_admin::backend::{AdminBackend, AdminCall, AdminError, ArchivedSource, RestoreKind};
 use meridian_api::backend::Backend;
 use meridian_archive::MasterKey;
@@ -13,6 +12,7 @@ use meridian_backup::archive::ArchiveOptions;
 use meridian_control::region::{LocalChange, Setting, TableSettings};
 use meridian_control::table::{StreamView, TableStatus};
 use meridian_model::{AttributeValue, Item};
+use meridian_node::node::Node;
 use meridian_partition::Action;
 use meridian_storage::EngineKind;
 use serde_json::{Value, json};

@@ -5,7 +5,6 @@ use crate::cluster_tests::harness::region::Region;
 use crate::cluster_tests::harness::testing::{
     Cluster, answered, definition, delete, eventually, put, set_recovery, strong_get,
 };
-use crate::node::Node;
 use async_trait::async_trait;
 use flate2::read::GzDecoder;
 use futures_util::stream::BoxStream;
@@ -24,8 +23,9 @@ use meridian_control::table::{
 };
 use meridian_control::time::iso_label;
 use meridian_model::{GlobalIndex, IndexProjection, KeyAttribute, KeyAttributes, KeyKind};
+use meridian_node::node::Node;
 use meridian_partition::Consumer;
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use meridian_storage::EngineKind;
 use object_store::memory::InMemory;
 use object_store::path::Path;

@@ -4,7 +4,6 @@ use crate::cluster_tests::backup::vaults::{backups, cluster, copies, fill};
 use crate::cluster_tests::harness::faulty_store::FaultyStore;
 use crate::cluster_tests::harness::region::{FREE_MIN, Region};
 use crate::cluster_tests::harness::testing::{answered, eventually};
-use crate::node::Node;
 use meridian_admin::Body;
 use meridian_admin::backend::{AdminBackend, AdminCall, AdminError};
 use meridian_admin::types::{
@@ -12,6 +11,7 @@ use meridian_admin::types::{
 };
 use meridian_api::backend::Backend;
 use meridian_control::time::iso_label;
+use meridian_node::node::Node;
 use meridian_replica::health::observe::{Scope, observe_region};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -141,7 +141,7 @@ async fn a_restore_test_reads_the_vault_and_fails_on_a_damaged_object() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restore_test_that_two_leaders_begin_passes() {
-    use crate::backup_plans::restore_tests;
+    use meridian_node::backup_plans::restore_tests;
     use meridian_replica::tasks::task::Task;
     let region = cluster(7, &Arc::new(FaultyStore::new())).await;
     let node = region.node(region.region_leader().await);

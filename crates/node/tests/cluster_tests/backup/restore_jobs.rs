@@ -1,15 +1,15 @@
 //! Restores, rebuilds and verifications that the region executes without their command.
 
 use super::catalogue::archived;
-use crate::admin::restore_jobs::{follow, start};
 use crate::cluster_tests::harness::region::Region;
 use crate::cluster_tests::harness::testing::{answered, change, eventually};
-use crate::node::Node;
 use meridian_admin::backend::AdminError;
 use meridian_admin::types::{
     OperationState, RestoreJob, RestoreJobId, RestoreJobRequest, RestorePurpose,
 };
 use meridian_api::backend::Backend;
+use meridian_node::admin::restore_jobs::{follow, start};
+use meridian_node::node::Node;
 use meridian_storage::EngineKind;
 use std::sync::atomic::Ordering;
 

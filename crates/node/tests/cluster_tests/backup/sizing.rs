@@ -12,7 +12,7 @@ use meridian_backup::buckets::Buckets;
 use meridian_base::hex;
 use meridian_control::region::ExportScope;
 use meridian_control::table::{TableDefinition, Throughput};
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use std::sync::Arc;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

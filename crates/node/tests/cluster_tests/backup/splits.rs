@@ -10,13 +10,13 @@ use crate::cluster_tests::harness::testing::{
     answered, change, delete, eventually, put, set_recovery,
 };
 use crate::cluster_tests::splits::split;
-use crate::node::Node;
 use meridian_admin::backend::{ArchivedSource, RestoreKind};
 use meridian_api::backend::Backend;
 use meridian_archive::{ObjectName, TableMeta};
 use meridian_backup::archiving::maintenance::expire_parents;
 use meridian_base::PartitionId;
 use meridian_control::region::{BackupKind, ExportScope};
+use meridian_node::node::Node;
 use meridian_storage::EngineKind;
 use std::sync::Arc;
 use std::time::Duration;

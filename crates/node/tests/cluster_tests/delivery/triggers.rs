@@ -7,10 +7,10 @@ use crate::cluster_tests::list;
 use crate::cluster_tests::sleep::idle::fall_asleep;
 use crate::cluster_tests::splits::split_all;
 use crate::cluster_tests::tables::streams::turn_on_everywhere;
-use crate::delivery::destination::CallError;
 use meridian_admin::types::TriggerState;
 use meridian_api::backend::Backend;
 use meridian_control::region::STREAM_KEPT_MS;
+use meridian_node::delivery::destination::CallError;
 use serde_json::{Value, json};
 
 fn payload(failure: &Value) -> String {

@@ -79,7 +79,7 @@ async fn delays_add_up_and_round_trips_are_reported() {
     let delay = |delay_ms| region_fault(FaultKind::Delay { delay_ms }, 2);
     two.set_network_faults(&[delay(100), delay(200)]);
     eventually("a delayed call succeeds", async || {
-        let began = meridian_raft::rt::now();
+        let began = meridian_runtime::now();
         let succeeded = ping().await;
         assert!(!succeeded || began.elapsed() >= Duration::from_millis(300));
         succeeded

@@ -27,7 +27,7 @@ async fn either_side_alone_stops_both_directions_and_nothing_is_lost() {
         for region in [1, 2] {
             cluster.put(region, &key(region), "held").await;
         }
-        let written = meridian_raft::rt::now();
+        let written = meridian_runtime::now();
         eventually("the lag grows", async || {
             written.elapsed().as_millis() > 700
                 && lag_ms(&cluster, 1).await.min(lag_ms(&cluster, 2).await) > Some(700)

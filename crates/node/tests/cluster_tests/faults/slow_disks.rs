@@ -4,10 +4,10 @@ use crate::cluster_tests::harness::hung_disk::HungDisk;
 use crate::cluster_tests::harness::region::{FREE_MIN, Region};
 use crate::cluster_tests::harness::testing::{Cluster, eventually, put, strong_get};
 use crate::cluster_tests::sleep::idle::fall_asleep;
-use crate::node::Node;
 use meridian_admin::Body;
 use meridian_admin::notice::Notice;
 use meridian_control::health::{Cause, Condition, RegionHealth, Verdict};
+use meridian_node::node::Node;
 use meridian_replica::options::DataDir;
 use meridian_storage::EngineKind;
 

@@ -1,11 +1,11 @@
 //! Global tables of accounts, used through the DynamoDB API. Every region has another partition map.
 
 use crate::cluster_tests::harness::testing::{Cluster, answered, change, definition, eventually};
-use crate::node::Node;
 use meridian_api::backend::{Backend, ReplicaChange};
 use meridian_api::{RequestContext, handle};
 use meridian_control::feature_level::FeatureLevel;
 use meridian_control::table::ReplicaStatus::Active;
+use meridian_node::node::Node;
 use meridian_wire::{ApiError, Operation};
 use serde_json::{Value, json};
 

@@ -2,13 +2,13 @@
 
 use crate::cluster_tests::harness::region::closed;
 use crate::cluster_tests::harness::testing::{answered, eventually, listen_again, options};
-use crate::node::Node;
-use crate::recovery::offline::StoppedNode;
-use crate::startup::options::NodeOptions;
-use crate::startup::start_error::StartError;
 use futures_util::future::join_all;
 use meridian_admin::backend::{AdminBackend, AdminCall};
 use meridian_base::GroupId;
+use meridian_node::node::Node;
+use meridian_node::recovery::offline::StoppedNode;
+use meridian_node::startup::options::NodeOptions;
+use meridian_node::startup::start_error::StartError;
 use meridian_replica::options::DataDir;
 use meridian_storage::EngineKind;
 use std::collections::BTreeMap;

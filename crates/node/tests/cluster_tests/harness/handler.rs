@@ -1,8 +1,8 @@
 //! Destinations that record the requests that they accept, and respond as a test decides.
 
-use crate::delivery::destination::{CallError, Destination, Endpoint};
 use async_trait::async_trait;
 use bytes::Bytes;
+use meridian_node::delivery::destination::{CallError, Destination, Endpoint};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};

@@ -3,13 +3,13 @@
 use crate::cluster_tests::harness::testing::{
     answered, eventually, listen_again, make_table, options,
 };
-use crate::membership::bootstrap;
-use crate::node::Node;
-use crate::startup::start_error::StartError;
 use meridian_archive::MasterKey;
 use meridian_backup::archive::{ArchiveOptions, Vault};
 use meridian_backup::buckets::Buckets;
 use meridian_base::Clock;
+use meridian_node::membership::bootstrap;
+use meridian_node::node::Node;
+use meridian_node::startup::start_error::StartError;
 use meridian_replica::identity::BootstrapNode;
 use meridian_replica::options::{DataDir, SystemClock};
 use meridian_storage::EngineKind;

@@ -1,8 +1,5 @@
 //! Regions of one node each, in one process, with their data in memory.
 
-use crate::membership::bootstrap;
-use crate::node::Node;
-use crate::startup::options::NodeOptions;
 use meridian_admin::fault::{Fault, FaultKind, Target};
 use meridian_api::backend::{Backend, BackendError, Consistency, ReplicaChange};
 use meridian_backup::buckets::Buckets;
@@ -12,10 +9,13 @@ use meridian_control::feature_level::FeatureLevel;
 use meridian_control::region::{LocalChange, TableRecord};
 use meridian_control::table::{BillingMode, OnDemandMaximum, ReplicaStatus, TableDefinition};
 use meridian_model::{AttributeValue, Item, Key, KeyAttribute, KeyKind, KeySchema};
+use meridian_node::membership::bootstrap;
+use meridian_node::node::Node;
+use meridian_node::startup::options::NodeOptions;
 use meridian_partition::{Action, GetOutcome, Returns, Write, WriteOutcome};
-use meridian_raft::rt;
 use meridian_replica::identity::{Bootstrap, BootstrapNode};
 use meridian_replica::options::{DataDir, Options, SystemClock, system_resolver};
+use meridian_runtime as rt;
 use meridian_storage::EngineKind;
 use meridian_transport::{Delays, Switch};
 use std::collections::BTreeMap;

@@ -2,13 +2,13 @@
 
 use crate::cluster_tests::harness::fleet::{FAR, Fleet};
 use crate::cluster_tests::harness::testing::{Cluster, answered, eventually};
-use crate::membership::bootstrap;
-use crate::startup::options::NodeOptions;
 use meridian_admin::backend::{AdminBackend, AdminCall};
 use meridian_base::NodeId;
 use meridian_control::NodeState;
 use meridian_control::feature_level::FeatureLevel;
 use meridian_control::global::{Claim, RegionStatus};
+use meridian_node::membership::bootstrap;
+use meridian_node::startup::options::NodeOptions;
 use meridian_replica::identity::Bootstrap;
 use std::sync::Arc;
 use std::time::Duration;

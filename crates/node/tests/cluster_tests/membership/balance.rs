@@ -5,7 +5,7 @@ use crate::cluster_tests::harness::testing::{eventually, put};
 use meridian_admin::Body;
 use meridian_admin::backend::{AdminBackend, AdminCall};
 use meridian_base::NodeId;
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use meridian_storage::EngineKind;
 
 const SNAPSHOT_BYTES_PER_S: u64 = 500_000;

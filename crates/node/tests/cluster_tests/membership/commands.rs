@@ -4,13 +4,13 @@
 use crate::cluster_tests::harness::region::Region;
 use crate::cluster_tests::harness::testing::{Cluster, answered, eventually, get, put};
 use crate::cluster_tests::sleep::idle::fall_asleep;
-use crate::node::Node;
 use meridian_admin::backend::{AdminBackend, AdminCall, AdminError};
 use meridian_api::backend::Backend;
 use meridian_base::GroupId;
 use meridian_control::global::RegionStatus;
 use meridian_control::node::Intent;
 use meridian_control::region::Command;
+use meridian_node::node::Node;
 use meridian_storage::EngineKind;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

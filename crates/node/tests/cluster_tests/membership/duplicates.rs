@@ -3,14 +3,14 @@
 use crate::cluster_tests::harness::fleet::Fleet;
 use crate::cluster_tests::harness::testing::{TIMEOUT, eventually};
 use crate::cluster_tests::recovery::damage::{copy, quarantined_at};
-use crate::startup::options::NodeOptions;
-use crate::startup::start_error::StartError;
 use meridian_admin::backend::{AdminBackend, AdminCall, AdminError};
 use meridian_api::backend::Backend;
 use meridian_base::NodeId;
 use meridian_control::NodeState;
-use meridian_raft::rt;
+use meridian_node::startup::options::NodeOptions;
+use meridian_node::startup::start_error::StartError;
 use meridian_replica::options::ROLLBACK_CHECK_TIMEOUT;
+use meridian_runtime as rt;
 use meridian_transport::Switch;
 
 const THREE: NodeId = NodeId(3);

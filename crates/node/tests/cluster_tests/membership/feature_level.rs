@@ -1,11 +1,11 @@
 //! The feature level of new and of upgraded clusters.
 
 use crate::cluster_tests::harness::testing::{Cluster, eventually};
-use crate::node::Node;
 use bytes::Bytes;
 use meridian_admin::backend::{AdminBackend, AdminCall, AdminError};
 use meridian_base::{GroupId, NodeId};
 use meridian_control::feature_level::FeatureLevel;
+use meridian_node::node::Node;
 use meridian_replica::messages::control::{ControlRequest, encode};
 use meridian_transport::{CallError, Kind};
 use std::sync::Arc;

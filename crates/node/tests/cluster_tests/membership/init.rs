@@ -2,16 +2,16 @@
 
 use crate::cluster_tests::harness::fleet::Fleet;
 use crate::cluster_tests::harness::testing::{answered, eventually};
-use crate::handler::PeerHandler;
-use crate::membership::bootstrap;
-use crate::node::Node;
-use crate::startup::options::NodeOptions;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use meridian_admin::backend::AdminError;
 use meridian_base::NodeId;
 use meridian_control::feature_level::FeatureLevel;
+use meridian_node::handler::PeerHandler;
+use meridian_node::membership::bootstrap;
+use meridian_node::node::Node;
+use meridian_node::startup::options::NodeOptions;
 use meridian_replica::identity::Bootstrap;
 use meridian_replica::messages::control::{ControlRequest, decode};
 use meridian_transport::{Handler, Kind, PeerConfig, PeerServer, serve};

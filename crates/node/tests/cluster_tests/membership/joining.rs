@@ -5,15 +5,15 @@ use crate::cluster_tests::harness::testing::{
     TIMEOUT, answered, definition, eventually, make_table,
 };
 use crate::cluster_tests::tables::indexes::{added, update};
-use crate::membership::bootstrap;
-use crate::node::Node;
 use meridian_admin::backend::{AdminBackend, AdminCall, IdentityCall};
 use meridian_api::RequestContext;
 use meridian_api::backend::Backend;
 use meridian_control::identities::{Change, Holder, Kind};
 use meridian_control::region::Command;
-use meridian_raft::rt;
+use meridian_node::membership::bootstrap;
+use meridian_node::node::Node;
 use meridian_replica::health::observe::{Scope, observe_region};
+use meridian_runtime as rt;
 use std::collections::BTreeSet;
 use std::time::Duration;
 

@@ -2,12 +2,12 @@
 
 use crate::cluster_tests::harness::fleet::Fleet;
 use crate::cluster_tests::harness::testing::{answered, change, eventually, make_table};
-use crate::membership::bootstrap;
 use meridian_base::{GroupId, NodeId};
 use meridian_control::NodeState;
 use meridian_control::node::Intent;
-use meridian_raft::rt;
+use meridian_node::membership::bootstrap;
 use meridian_replica::messages::control::{ControlAnswer, GroupChange, GroupStep};
+use meridian_runtime as rt;
 use std::time::Duration;
 
 /// Waits until both control groups show a node in a state.

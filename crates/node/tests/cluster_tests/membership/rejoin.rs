@@ -5,16 +5,16 @@ use crate::cluster_tests::harness::testing::{
     TIMEOUT, answered, eventually, make_table, put, strong_get,
 };
 use crate::cluster_tests::recovery::damage::quarantined_at;
-use crate::placement::planner::carry_out;
-use crate::startup::options::NodeOptions;
-use crate::startup::start_error::StartError;
 use meridian_admin::backend::AdminError;
 use meridian_api::backend::{Backend, Consistency};
 use meridian_base::{GroupId, NodeId};
 use meridian_control::global::Command as GlobalCommand;
 use meridian_control::planner::Step;
 use meridian_model::{AttributeValue, Key};
-use meridian_raft::rt;
+use meridian_node::placement::planner::carry_out;
+use meridian_node::startup::options::NodeOptions;
+use meridian_node::startup::start_error::StartError;
+use meridian_runtime as rt;
 use std::fs;
 use std::sync::atomic::Ordering;
 use std::time::Duration;

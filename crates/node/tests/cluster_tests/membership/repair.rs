@@ -2,13 +2,13 @@
 
 use crate::cluster_tests::harness::region::Region;
 use crate::cluster_tests::harness::testing::{answered, eventually, put};
-use crate::placement::planner::carry_out;
-use crate::sleep::{Idle, sleep_idle_partitions};
 use meridian_admin::backend::{AdminBackend, AdminCall};
 use meridian_api::backend::Backend;
 use meridian_base::{GroupId, NodeId};
 use meridian_control::planner::Step;
 use meridian_control::region::{Command, Learner, Replicas};
+use meridian_node::placement::planner::carry_out;
+use meridian_node::sleep::{Idle, sleep_idle_partitions};
 use meridian_replica::messages::control::{ControlAnswer, GroupChange, GroupStep};
 use meridian_storage::EngineKind;
 use std::collections::BTreeSet;

@@ -3,9 +3,9 @@
 use crate::cluster_tests::harness::fleet::{FAR, Fleet};
 use crate::cluster_tests::harness::testing::{answered, eventually, make_table, put, strong_get};
 use crate::cluster_tests::recovery::damage::{copy, quarantined_at};
-use crate::startup::start_error::StartError;
 use meridian_admin::backend::{AdminBackend, AdminCall};
 use meridian_base::{GroupId, NodeId};
+use meridian_node::startup::start_error::StartError;
 use std::fs;
 
 /// Node 1, the only initial member of its region, after nodes 2 and 3 have joined.

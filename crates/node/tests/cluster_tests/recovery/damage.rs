@@ -2,10 +2,10 @@
 
 use crate::cluster_tests::harness::region::{Region, closed};
 use crate::cluster_tests::harness::testing::{eventually, get, make_table, options, put};
-use crate::node::Node;
-use crate::startup::start_counter::StartCounter;
-use crate::startup::start_error::StartError;
 use meridian_base::NodeId;
+use meridian_node::node::Node;
+use meridian_node::startup::start_counter::StartCounter;
+use meridian_node::startup::start_error::StartError;
 use meridian_replica::identity::IdentityFile;
 use meridian_replica::options::DataDir;
 use meridian_storage::{EngineKind, StorageError};

@@ -2,12 +2,12 @@
 
 use crate::cluster_tests::harness::region::{FREE_MIN, Region};
 use crate::cluster_tests::harness::testing::{TIMEOUT, answered, eventually, get, put};
-use crate::node::Node;
 use meridian_admin::Body;
 use meridian_api::backend::{Backend, BackendError};
 use meridian_model::{AttributeValue, Item, Key};
+use meridian_node::node::Node;
 use meridian_partition::{Action, Returns, Write, WriteOutcome};
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use meridian_storage::EngineKind;
 
 fn leads(node: &Node) -> usize {

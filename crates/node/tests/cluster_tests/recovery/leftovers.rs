@@ -2,9 +2,9 @@
 
 use crate::cluster_tests::harness::region::Region;
 use crate::cluster_tests::harness::testing::{change, eventually, get, make_table, put};
-use crate::placement::partitions::close;
 use meridian_api::backend::Backend;
 use meridian_base::{GroupId, Position};
+use meridian_node::placement::partitions::close;
 use meridian_partition::{layout, leftovers};
 use meridian_storage::{Batch, EngineKind, LogRecord};
 

@@ -5,10 +5,10 @@ use crate::cluster_tests::harness::region::closed;
 use crate::cluster_tests::harness::testing::{answered, eventually, make_table, put, strong_get};
 use crate::cluster_tests::recovery::damage::quarantined_at;
 use crate::cluster_tests::recovery::rollback::{meet_witness, rolled_back};
-use crate::recovery::lost_peer::Takeover;
-use crate::startup::start_error::StartError;
 use meridian_base::NodeId;
 use meridian_control::region::Command;
+use meridian_node::recovery::lost_peer::Takeover;
+use meridian_node::startup::start_error::StartError;
 
 #[track_caller]
 fn assert_refused<T>(result: Result<T, String>, text: &str) {

@@ -4,7 +4,7 @@ use crate::cluster_tests::harness::region::Region;
 use crate::cluster_tests::harness::testing::{definition, eventually};
 use meridian_api::backend::Backend;
 use meridian_base::GroupId;
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use meridian_storage::EngineKind;
 use std::time::Duration;
 

@@ -3,9 +3,9 @@
 use crate::cluster_tests::harness::fleet::Fleet;
 use crate::cluster_tests::harness::testing::{TIMEOUT, eventually, make_table, put, strong_get};
 use crate::cluster_tests::recovery::damage::{copy, quarantined_at};
-use crate::startup::start_error::StartError;
 use meridian_base::NodeId;
-use meridian_raft::rt;
+use meridian_node::startup::start_error::StartError;
+use meridian_runtime as rt;
 
 /// Three stopped nodes. Nodes 1 and 3 have acknowledged the value `new`, and node 3 has forgotten it.
 pub async fn rolled_back() -> Fleet {

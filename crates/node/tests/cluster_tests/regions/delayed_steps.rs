@@ -3,7 +3,6 @@
 use crate::cluster_tests::harness::testing::{
     Cluster, answered, change, eventually, pause_replication, region_fault,
 };
-use crate::node::Node;
 use meridian_admin::backend::AdminError;
 use meridian_admin::fault::{FaultKind, Traffic};
 use meridian_api::backend::{Backend, ReplicaChange};
@@ -11,7 +10,8 @@ use meridian_base::GroupId;
 use meridian_control::feature_level::FeatureLevel;
 use meridian_control::global::{Command, RegionStatus};
 use meridian_control::table::{ReplicaStatus, TableStatus};
-use meridian_raft::rt;
+use meridian_node::node::Node;
+use meridian_runtime as rt;
 use std::time::Duration;
 
 /// Whether every partition of the table is frozen in `epoch`, or thawed for `None`.

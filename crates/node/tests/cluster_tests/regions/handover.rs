@@ -345,7 +345,7 @@ async fn an_unproven_failback_leaves_the_traffic_unless_it_is_forced() {
 
     // Unlike a check, a write also holds back the closed timestamp, which is in the past after this delay.
     hold("written", Action::Delete).await;
-    meridian_raft::rt::sleep(Duration::from_secs(1)).await;
+    meridian_runtime::sleep(Duration::from_secs(1)).await;
     assert_eq!(admin(&cluster, fail_back(&cluster, true)).await["handover"], "unproven");
     assert!(record(&cluster).handover.completed.is_some_and(|it| !it.is_proven));
     cluster.stop().await;
@@ -357,7 +357,7 @@ async fn park_deletion(cluster: &Cluster, ahead_ms: u64) {
 }
 
 pub(super) async fn deliver_deletion(
-    [origin, node]: [&crate::node::Node; 2],
+    [origin, node]: [&meridian_node::node::Node; 2],
     table: &str,
     ahead_ms: u64,
     is_late: bool,

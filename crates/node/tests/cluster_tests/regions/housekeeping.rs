@@ -2,8 +2,8 @@
 
 use crate::cluster_tests::harness::testing::{Cluster, TIMEOUT, put};
 use futures_util::StreamExt;
-use meridian_raft::rt;
 use meridian_replication::housekeeping::Cleaner;
+use meridian_runtime as rt;
 use std::sync::Arc;
 
 /// More than one order removes, and one of a round before.

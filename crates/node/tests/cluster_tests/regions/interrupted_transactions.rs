@@ -5,9 +5,9 @@ use meridian_api::backend::Backend;
 use meridian_model::{AttributeValue, Item, Key};
 use meridian_partition::transact::{Place, Transact, TransactAnswer, TransactId, TransactRef};
 use meridian_partition::{Action, Returns, Write};
-use meridian_raft::rt;
 use meridian_replica::partitions::pipeline::TableSettings;
 use meridian_replica::sleep::closed_replicas::SleepingPartition;
+use meridian_runtime as rt;
 use std::time::Duration;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

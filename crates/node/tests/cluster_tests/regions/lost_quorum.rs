@@ -2,7 +2,7 @@
 
 use crate::cluster_tests::harness::testing::{Cluster, answered, eventually};
 use meridian_control::global::Command;
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use std::time::Duration;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

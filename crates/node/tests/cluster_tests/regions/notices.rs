@@ -8,8 +8,8 @@ use meridian_admin::backend::{AdminBackend, AdminCall};
 use meridian_admin::notice::Notice;
 use meridian_api::backend::Backend;
 use meridian_control::feature_level::FeatureLevel;
-use meridian_raft::rt;
 use meridian_replica::notices::WRITE_AGE_MAX;
+use meridian_runtime as rt;
 use meridian_wire::{ApiError, Operation};
 use serde_json::json;
 

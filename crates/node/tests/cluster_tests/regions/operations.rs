@@ -5,13 +5,13 @@ use super::region_members::empty_node;
 use crate::cluster_tests::harness::testing::{
     Cluster, answered, definition, eventually, get, pause_replication,
 };
-use crate::node::Node;
 use meridian_admin::backend::AdminError;
 use meridian_admin::types::{OperationState, RegionState};
 use meridian_api::backend::Backend;
 use meridian_base::GroupId;
 use meridian_control::global::RegionStatus;
 use meridian_control::global::operations::{Kind, Selection};
+use meridian_node::node::Node;
 use std::sync::Arc;
 
 const REGION: &str = "region-1";
@@ -71,7 +71,7 @@ async fn an_interrupted_failback_completes_and_keeps_its_stranded_writes() {
     cluster.node(1).set_network_faults(&[pause_replication(1)]);
     cluster.put(1, "k", "stranded").await;
     // Exceeds the tolerance for clocks, within which the next failback would list the write in any case.
-    meridian_raft::rt::sleep(std::time::Duration::from_millis(1100)).await;
+    meridian_runtime::sleep(std::time::Duration::from_millis(1100)).await;
     answered(async || node.region_fail(REGION, None, true).await).await;
     cluster.node(1).set_network_faults(&[]);
     let failback = async || node.replication.fail_back(REGION, false).await;

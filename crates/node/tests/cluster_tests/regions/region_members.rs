@@ -3,13 +3,13 @@
 use crate::cluster_tests::harness::testing::{
     Cluster, answered, change, delete, eventually, options, put,
 };
-use crate::membership::bootstrap;
-use crate::node::Node;
-use crate::startup::options::NodeOptions;
 use meridian_admin::backend::{AdminBackend, AdminCall, AdminError};
 use meridian_api::backend::Backend;
 use meridian_control::feature_level::FeatureLevel;
 use meridian_control::global::{Command, RegionStatus};
+use meridian_node::membership::bootstrap;
+use meridian_node::node::Node;
+use meridian_node::startup::options::NodeOptions;
 use meridian_replica::messages::regions::{RegionsAnswer, RegionsRequest};
 use serde_json::Value;
 use std::sync::Arc;

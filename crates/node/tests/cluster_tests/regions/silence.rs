@@ -2,9 +2,9 @@
 //! on a machine that slept.
 
 use crate::cluster_tests::harness::testing::{Cluster, answered, eventually};
-use crate::membership::bootstrap::claim_command;
 use meridian_base::NodeId;
 use meridian_control::global::{Claim, Command, RegionStatus};
+use meridian_node::membership::bootstrap::claim_command;
 use std::sync::{Arc, Barrier};
 use std::time::Duration;
 

@@ -7,17 +7,17 @@ use crate::cluster_tests::harness::testing::{
     pause_replication, put,
 };
 use crate::cluster_tests::list;
-use crate::membership::bootstrap;
-use crate::node::Node;
 use meridian_admin::backend::{AdminBackend, AdminCall, AdminError};
 use meridian_api::backend::{Backend, ReplicaChange};
 use meridian_base::{Founding, GroupId, NodeId};
 use meridian_control::feature_level::FeatureLevel;
 use meridian_control::global::{Command, RegionStatus};
 use meridian_control::table::ReplicaStatus;
-use meridian_raft::rt;
+use meridian_node::membership::bootstrap;
+use meridian_node::node::Node;
 use meridian_replica::identity::{BootstrapNode, GlobalGroup};
 use meridian_replica::options::DataDir;
+use meridian_runtime as rt;
 use meridian_storage::EngineKind;
 use serde_json::Value;
 use std::collections::BTreeMap;

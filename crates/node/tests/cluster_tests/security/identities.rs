@@ -1,9 +1,9 @@
 //! Identities of a cluster: who has to be there for the first one, and what a region knows that is cut off.
 
 use crate::cluster_tests::harness::testing::{Cluster, answered, eventually};
-use crate::node::Node;
 use meridian_admin::backend::{AdminBackend, AdminCall, AdminError, IdentityCall};
 use meridian_control::identities::{Change, Holder, Kind};
+use meridian_node::node::Node;
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -5,14 +5,14 @@ use crate::cluster_tests::harness::testing::{
     change, eventually, put, strong_get, write_with_retries,
 };
 use crate::cluster_tests::security::encryption::{files, holds, plain_bytes};
-use crate::node::Node;
-use crate::startup::start_error::StartError;
 use meridian_api::backend::Backend;
 use meridian_api::{RequestContext, handle};
 use meridian_archive::MasterKey;
 use meridian_model::{AttributeValue, Item};
+use meridian_node::node::Node;
+use meridian_node::startup::start_error::StartError;
 use meridian_partition::Action;
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use meridian_storage::{Cipher, DataKey, EngineKind};
 use meridian_wire::Operation;
 use std::path::Path;

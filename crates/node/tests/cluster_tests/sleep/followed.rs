@@ -8,13 +8,13 @@ use crate::cluster_tests::harness::testing::{
 use crate::cluster_tests::list;
 use crate::cluster_tests::sleep::idle::fall_asleep;
 use crate::cluster_tests::tables::indexes;
-use crate::node::Node;
-use crate::sleep::{Idle, sleep_idle_partitions};
 use meridian_admin::backend::{AdminBackend, AdminCall};
 use meridian_api::backend::{Backend, ReplicaChange};
 use meridian_backup::inventory::content;
 use meridian_control::region::LocalSettings;
 use meridian_control::stored::Stored;
+use meridian_node::node::Node;
+use meridian_node::sleep::{Idle, sleep_idle_partitions};
 use meridian_storage::EngineKind;
 use object_store::ObjectStoreExt;
 use serde_json::Value;

@@ -3,11 +3,11 @@
 use super::{fill, parents_are_removed, split_all};
 use crate::cluster_tests::harness::testing::{Cluster, answered, delete, eventually};
 use crate::cluster_tests::tables::indexes::{added, all, equals_the_table, is_active, update};
-use crate::node::Node;
 use meridian_admin::backend::{AdminBackend, AdminCall};
 use meridian_api::backend::Backend;
 use meridian_api::transactions::transact::{TransactToken, TransactWrite, TransactWriteOutcome};
 use meridian_model::{AttributeValue, Item, Key};
+use meridian_node::node::Node;
 use meridian_partition::{Action, Consumer, Returns, Write};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -5,9 +5,9 @@ mod replicas;
 mod whole_table;
 
 use crate::cluster_tests::harness::testing::{answered, eventually, put, strong_get};
-use crate::node::Node;
 use meridian_api::backend::Backend;
 use meridian_base::PartitionId;
+use meridian_node::node::Node;
 use std::sync::Arc;
 
 /// Splits a partition, and waits until the node routes to its children.

@@ -4,12 +4,12 @@ use super::{fill, holds, parents_are_removed, split_all};
 use crate::cluster_tests::harness::region::Region;
 use crate::cluster_tests::harness::testing::{Cluster, change, eventually, put};
 use crate::cluster_tests::tables::streams::turn_on;
-use crate::placement::ownership::may_open;
 use meridian_api::backend::Backend;
 use meridian_base::PartitionId;
 use meridian_control::feature_level::FeatureLevel;
 use meridian_control::region::{PartitionRecord, Stage, TableSettings};
 use meridian_control::table::Throughput;
+use meridian_node::placement::ownership::may_open;
 use meridian_partition::leftovers;
 use meridian_storage::EngineKind;
 use std::collections::BTreeSet;
@@ -94,7 +94,8 @@ async fn a_node_returns_after_the_parents_were_removed() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_growing_table_splits_by_itself_once_the_feature_level_allows_it() {
-    let small = |options: &mut crate::startup::options::NodeOptions| options.splits.bytes = 2_000;
+    let small =
+        |options: &mut meridian_node::startup::options::NodeOptions| options.splits.bytes = 2_000;
     let cluster = Cluster::start_at(FeatureLevel::BASELINE, 1, small).await;
     cluster.make_table().await;
     let node = cluster.node(1);

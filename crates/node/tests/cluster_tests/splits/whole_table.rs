@@ -2,9 +2,9 @@
 
 use crate::cluster_tests::harness::region::Region;
 use crate::cluster_tests::harness::testing::{Cluster, answered, eventually};
-use crate::node::Node;
 use meridian_admin::types::{OperationState, TableSplit, TableSplitRequest};
 use meridian_api::backend::Backend;
+use meridian_node::node::Node;
 use meridian_storage::EngineKind;
 use std::sync::atomic::Ordering;
 

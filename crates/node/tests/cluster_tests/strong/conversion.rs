@@ -6,13 +6,13 @@ use crate::cluster_tests::harness::testing::{
 };
 use crate::cluster_tests::sleep::idle::fall_asleep;
 use crate::cluster_tests::splits::split_all;
-use crate::node::Node;
 use meridian_api::backend::{Backend, ChangeError, ReplicaChange};
 use meridian_base::{NodeId, PartitionId};
 use meridian_control::feature_level::FeatureLevel;
 use meridian_control::global::Refusal;
 use meridian_control::region::TableSettings;
 use meridian_control::table::Throughput;
+use meridian_node::node::Node;
 use meridian_replica::messages::control::{GroupChange, GroupStep};
 use meridian_replica::partitions::strong::is_caught_up;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -30,7 +30,7 @@ async fn write_during(node: &Node, prefix: &str, work: impl Future<Output = ()>)
         while !is_done.load(Ordering::Relaxed) {
             put(node, &format!("{prefix}{written}"), "kept").await;
             written += 1;
-            meridian_raft::rt::sleep(std::time::Duration::from_millis(20)).await;
+            meridian_runtime::sleep(std::time::Duration::from_millis(20)).await;
         }
     };
     tokio::join!(write, async {
@@ -194,7 +194,7 @@ async fn leaders_follow_the_writes() {
         for key in 0..8 {
             cluster.put(3, &format!("k{key}"), "v").await;
         }
-        meridian_raft::rt::sleep(std::time::Duration::from_millis(200)).await;
+        meridian_runtime::sleep(std::time::Duration::from_millis(200)).await;
         is_led_from(&cluster.nodes, &[3])
     })
     .await;
@@ -261,7 +261,7 @@ async fn a_single_voter_waits_for_two_others() {
         })
         .await;
         // Its planner asks for the promotion meanwhile.
-        meridian_raft::rt::sleep(std::time::Duration::from_secs(2)).await;
+        meridian_runtime::sleep(std::time::Duration::from_secs(2)).await;
         assert_eq!(joining().map(|status| status.voters).collect::<Vec<_>>(), [[home.id()]; 2]);
         late.planner_suspended.store(false, Ordering::Relaxed);
     };

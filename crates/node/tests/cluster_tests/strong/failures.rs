@@ -10,12 +10,12 @@ use crate::cluster_tests::harness::testing::{
 };
 use crate::cluster_tests::recovery::damage::copy;
 use crate::cluster_tests::regions::region_members::empty_node;
-use crate::startup::options::NodeOptions;
-use crate::startup::start_error::StartError;
 use meridian_admin::backend::AdminCall;
 use meridian_api::backend::{Backend, BackendError, Consistency};
 use meridian_base::NodeId;
 use meridian_model::{AttributeValue, Key};
+use meridian_node::startup::options::NodeOptions;
+use meridian_node::startup::start_error::StartError;
 use meridian_partition::{Action, Returns, Write};
 use std::sync::Arc;
 

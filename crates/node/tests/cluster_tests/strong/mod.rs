@@ -6,12 +6,12 @@ mod failures;
 mod lagging_catalog;
 
 use crate::cluster_tests::harness::testing::{Cluster, answered, change, eventually, region_fault};
-use crate::node::Node;
-use crate::startup::options::NodeOptions;
-use crate::strong::members::by_region;
 use meridian_admin::backend::{AdminBackend, AdminCall};
 use meridian_admin::fault::{FaultKind, Traffic};
 use meridian_api::backend::Backend;
+use meridian_node::node::Node;
+use meridian_node::startup::options::NodeOptions;
+use meridian_node::strong::members::by_region;
 use meridian_raft::GroupStatus;
 use serde_json::Value;
 use std::collections::BTreeMap;

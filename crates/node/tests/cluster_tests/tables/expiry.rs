@@ -4,14 +4,14 @@ use crate::cluster_tests::harness::testing::{
     Cluster, answered, change, eventually, pause_replication, write_with_retries,
 };
 use crate::cluster_tests::tables::streams;
-use crate::node::Node;
 use meridian_admin::backend::{AdminBackend, AdminCall};
 use meridian_api::backend::Backend;
 use meridian_base::{Cause, Position};
 use meridian_control::region::{Setting, TableSettings};
 use meridian_model::{AttributeValue, Item, Number};
+use meridian_node::node::Node;
 use meridian_partition::{Action, ReadLimits, read_changes};
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use std::time::Duration;
 
 async fn put_until(node: &Node, key: &str, due_s: u64) {

@@ -2,7 +2,6 @@
 
 use crate::cluster_tests::harness::region::Region;
 use crate::cluster_tests::harness::testing::{Cluster, change, delete, eventually, put};
-use crate::node::Node;
 use meridian_api::backend::{Backend, Consistency};
 use meridian_base::limits::PAGE_BYTES_MAX;
 use meridian_control::region::{IndexChange, TableSettings};
@@ -10,6 +9,7 @@ use meridian_control::table::{GlobalIndexDefinition, IndexStatus, OnDemandMaximu
 use meridian_model::{
     AttributeValue, GlobalIndex, IndexProjection, Item, KeyAttribute, KeyAttributes, KeyKind,
 };
+use meridian_node::node::Node;
 use meridian_partition::PageRequest;
 use meridian_storage::EngineKind;
 use std::ops::Bound;

@@ -1,6 +1,5 @@
 //! A table that one node reports as ACTIVE can be used through every other node at once, and is described there as it is.
 
-use crate::backend::CATALOG_TIMEOUT;
 use crate::cluster_tests::harness::accounts::{key, send_to};
 use crate::cluster_tests::harness::region::Region;
 use crate::cluster_tests::harness::stale_routing::routing_by;
@@ -9,6 +8,7 @@ use meridian_admin::fault::{Fault, FaultKind, Target};
 use meridian_api::backend::Backend;
 use meridian_base::{GroupId, PartitionId, TableId};
 use meridian_control::region::LocalChange;
+use meridian_node::backend::CATALOG_TIMEOUT;
 use meridian_partition::transact::{Transact, TransactId};
 use meridian_replica::messages::items::ItemRequest;
 use meridian_replica::refused::ItemError;

@@ -3,7 +3,6 @@
 use crate::cluster_tests::harness::region::{FREE_MIN, Region};
 use crate::cluster_tests::harness::testing::{Cluster, answered, change, eventually, put};
 use crate::cluster_tests::sleep::idle::fall_asleep;
-use crate::node::Node;
 use meridian_admin::Body;
 use meridian_api::backend::Backend;
 use meridian_api::streams::{StreamChange, StreamRead};
@@ -11,8 +10,9 @@ use meridian_base::{PartitionId, Position};
 use meridian_control::region::{RegionState, Setting, TableSettings};
 use meridian_control::table::{StreamView, TableStatus};
 use meridian_model::{AttributeValue, Item};
+use meridian_node::node::Node;
 use meridian_partition::Consumer;
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use meridian_storage::EngineKind;
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -2,15 +2,15 @@
 
 use crate::cluster_tests::harness::region::Region;
 use crate::cluster_tests::harness::testing::{Cluster, TIMEOUT, answered, change, eventually};
-use crate::node::Node;
 use meridian_api::backend::{Backend, BackendError, Consistency, ReplicaChange};
 use meridian_api::transactions::transact::{CancelReason, TransactWrite, TransactWriteOutcome};
 use meridian_control::region::{OnDemandChange, Setting, TableSettings};
 use meridian_control::replica_settings::{ReadOverride, ReplicaOverrides};
 use meridian_control::table::{ReplicaStatus, TableStatus};
 use meridian_model::{AttributeValue, Item, Key};
+use meridian_node::node::Node;
 use meridian_partition::{Action, Returns, Write, WriteOutcome};
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use meridian_storage::EngineKind;
 use std::collections::BTreeMap;
 use std::sync::Arc;

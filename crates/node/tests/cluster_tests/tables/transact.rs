@@ -5,7 +5,6 @@ use crate::cluster_tests::backup::archive::{latest_ms, restore};
 use crate::cluster_tests::harness::hung_disk::HungDisk;
 use crate::cluster_tests::harness::region::{FREE_MIN, Region};
 use crate::cluster_tests::harness::testing::{Cluster, answered, eventually, set_recovery};
-use crate::node::Node;
 use meridian_api::backend::Backend;
 use meridian_api::transactions::transact::{
     CancelReason, TransactGetOutcome, TransactToken, TransactWrite, TransactWriteOutcome,
@@ -13,6 +12,7 @@ use meridian_api::transactions::transact::{
 use meridian_base::{PartitionId, Position};
 use meridian_expression::{Condition, ExpressionKind, Placeholders, Update};
 use meridian_model::{AttributeValue, Item, Key, Number};
+use meridian_node::node::Node;
 use meridian_partition::transact::{Place, Transact, TransactAnswer, TransactId, TransactRef};
 use meridian_partition::{Action, ChangeRecord, ReadLimits, Returns, Write, read_changes};
 use meridian_replica::options::DataDir;

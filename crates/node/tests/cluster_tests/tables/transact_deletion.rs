@@ -2,10 +2,10 @@
 
 use crate::cluster_tests::harness::accounts;
 use crate::cluster_tests::harness::testing::{Cluster, answered, change, eventually, strong_get};
-use crate::node::Node;
 use meridian_api::backend::Backend;
 use meridian_control::feature_level::FeatureLevel;
 use meridian_model::{AttributeValue, Item, Key};
+use meridian_node::node::Node;
 use meridian_partition::transact::{Place, Transact, TransactAnswer, TransactId, TransactRef};
 use meridian_partition::{Action, Returns, Write};
 

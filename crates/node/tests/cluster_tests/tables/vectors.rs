@@ -6,12 +6,12 @@ use crate::cluster_tests::harness::testing::{Cluster, delete, eventually, write_
 use crate::cluster_tests::sleep::idle::fall_asleep;
 use crate::cluster_tests::splits::split_all;
 use crate::cluster_tests::tables::indexes::{added, is_active, update};
-use crate::node::Node;
 use meridian_api::backend::Backend;
 use meridian_control::feature_level::FeatureLevel;
 use meridian_control::region::IndexChange;
 use meridian_model::DistanceFunction::Euclidean;
 use meridian_model::{AttributeValue, Item, KeyRange, Number, VectorSpec};
+use meridian_node::node::Node;
 use meridian_partition::Action;
 use meridian_partition::vectors::{Query, SearchRequest};
 use meridian_storage::EngineKind;

@@ -10,7 +10,8 @@
 //! Tested below, and within the pipeline by every simulation seed.
 
 use meridian_base::BatchHistory;
-use meridian_raft::rt::{self, Instant};
+use meridian_runtime as rt;
+use meridian_runtime::Instant;
 use std::time::Duration;
 
 /// The maximum delay behind an uncommitted command. The next command would have to wait for that

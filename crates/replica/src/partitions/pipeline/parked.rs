@@ -1,7 +1,7 @@
 //! Merges parked changes when they are due, and reports whether any remain.
 
 use super::{Pipeline, State};
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use std::time::Duration;
 
 /// How often parked changes are checked.

@@ -8,7 +8,7 @@
 use super::QUEUE_MAX;
 use super::work::Work;
 use crate::refused::Refused;
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use std::collections::VecDeque;
 use std::time::Duration;
 use tokio::sync::mpsc;

@@ -165,7 +165,7 @@ impl Work {
     }
 
     /// When it entered the queue, if it is a client's write that may be refused for waiting too long.
-    pub(super) fn expirable_since(&self) -> Option<meridian_raft::rt::Instant> {
+    pub(super) fn expirable_since(&self) -> Option<meridian_runtime::Instant> {
         let Work::Guarded(guarded) = self else { return None };
         guarded.0.ticket.as_ref().map(|ticket| ticket.entered)
     }

@@ -10,7 +10,7 @@ use crate::cluster::workload::tables::{self, REGISTERS, STRONG, value_of};
 use crate::cluster::world::World;
 use crate::random::Dice;
 use meridian_base::NodeId;
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use meridian_wire::Operation;
 use serde_json::json;
 use std::sync::Arc;

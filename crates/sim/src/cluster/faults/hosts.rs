@@ -5,7 +5,7 @@ use crate::cluster::plan::{CLOCK_OFFSET_MS_MAX, WRONG_CLOCK_MS_MAX};
 use crate::cluster::record::event::Event;
 use crate::cluster::world::World;
 use crate::random::Dice;
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;

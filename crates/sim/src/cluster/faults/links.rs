@@ -8,7 +8,7 @@ use crate::cluster::workload::client::{Client, Route};
 use crate::cluster::workload::global::wake;
 use crate::cluster::world::World;
 use crate::random::Dice;
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 

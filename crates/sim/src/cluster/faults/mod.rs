@@ -13,7 +13,7 @@ use crate::cluster::world::World;
 use crate::environment::disk;
 use crate::random::Dice;
 use futures_util::future::join_all;
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 

@@ -5,7 +5,7 @@ use crate::cluster::record::event::Event;
 use crate::cluster::router::ROUTERS;
 use crate::cluster::world::World;
 use crate::random::Dice;
-use meridian_raft::rt;
+use meridian_runtime as rt;
 
 /// Injects a fault, and returns when it has ended.
 pub async fn inject(world: &World, fault: Event, dice: &mut Dice) {

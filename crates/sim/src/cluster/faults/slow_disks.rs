@@ -7,7 +7,7 @@ use crate::cluster::hosts::host::Host;
 use crate::cluster::record::event::Event;
 use crate::cluster::world::World;
 use crate::random::Dice;
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use std::sync::Arc;
 
 /// Injects a fault, and returns when it has ended.

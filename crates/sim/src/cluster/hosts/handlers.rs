@@ -8,7 +8,7 @@ use crate::random::Dice;
 use async_trait::async_trait;
 use bytes::Bytes;
 use meridian_node::{CallError, Destination, Endpoint};
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};

@@ -4,7 +4,7 @@ use crate::cluster::hosts::pipe::{Link, Pipe};
 use crate::environment::lifeline::Lifeline;
 use async_trait::async_trait;
 use meridian_base::NodeId;
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use meridian_transport::{Duplex, MessageSink, SimulatedNetwork};
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};

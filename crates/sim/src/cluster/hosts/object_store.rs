@@ -3,7 +3,7 @@
 use async_trait::async_trait;
 use futures_util::stream::BoxStream;
 use futures_util::{StreamExt, TryFutureExt, TryStreamExt};
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use object_store::memory::InMemory;
 use object_store::path::Path;
 use object_store::{self as store, ObjectMeta, ObjectStore, Result};

@@ -8,7 +8,7 @@
 
 use bytes::Bytes;
 use futures_util::Stream;
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use std::collections::VecDeque;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};

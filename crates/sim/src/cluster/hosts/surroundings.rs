@@ -6,7 +6,7 @@ use crate::cluster::hosts::object_store::SimStore;
 use crate::cluster::plan::Plan;
 use crate::cluster::record::changes::Changes;
 use crate::cluster::record::journal::Journal;
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use std::sync::Arc;
 
 pub struct Surroundings {

@@ -13,8 +13,8 @@ use crate::environment::lifeline::Lifeline;
 use crate::environment::living_disk::LivingDisk;
 use crate::random::Dice;
 use meridian_raft::log::LogOptions as WriterOptions;
-use meridian_raft::rt;
 use meridian_replica::volume::{OpenedLog, Volume};
+use meridian_runtime as rt;
 use meridian_storage::lsm_tree::Sizes;
 use meridian_storage::sim_disk::SimDisk;
 use meridian_storage::{

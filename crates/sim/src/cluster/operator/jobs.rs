@@ -8,7 +8,7 @@ use crate::cluster::record::event::Event;
 use crate::cluster::workload::client::{Client, Failure, Route, values};
 use crate::cluster::workload::tables;
 use crate::cluster::world::World;
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use meridian_wire::{ApiError, Operation};
 use object_store::ObjectStoreExt;
 use serde_json::{Value, json};

@@ -15,7 +15,7 @@ use futures_util::future::join_all;
 use meridian_admin::backend::AdminCall;
 use meridian_admin::types::Evacuation;
 use meridian_control::global::RegionStatus;
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use meridian_wire::Operation;
 use std::sync::Arc;
 use std::time::Duration;

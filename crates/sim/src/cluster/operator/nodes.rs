@@ -10,7 +10,7 @@ use crate::cluster::record::event::Event;
 use crate::cluster::world::World;
 use crate::environment::disk::erase;
 use meridian_admin::backend::AdminCall;
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use meridian_storage::{Control, Range};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;

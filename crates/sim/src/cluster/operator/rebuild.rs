@@ -19,7 +19,7 @@ use meridian_admin::backend::{AdminCall, AdminError};
 use meridian_admin::types::{Fill, RegionAdded, ReplicaState};
 use meridian_base::NodeId;
 use meridian_control::global::RegionStatus;
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;

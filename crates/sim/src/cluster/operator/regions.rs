@@ -19,7 +19,7 @@ use meridian_admin::types::{Failback, StrandedWrite};
 use meridian_base::TableId;
 use meridian_control::feature_level::Feature;
 use meridian_control::global::RegionStatus;
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use std::sync::Arc;
 use std::time::Duration;
 

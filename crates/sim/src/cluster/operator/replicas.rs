@@ -11,7 +11,7 @@ use crate::cluster::world::World;
 use futures_util::future::join_all;
 use meridian_control::feature_level::Feature;
 use meridian_control::table::ReplicaStatus;
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use meridian_wire::Operation;
 use std::sync::Arc;
 use std::time::Duration;

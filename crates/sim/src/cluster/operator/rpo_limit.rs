@@ -17,7 +17,7 @@ use futures_util::future::join_all;
 use meridian_admin::backend::AdminCall;
 use meridian_control::global::RegionStatus;
 use meridian_control::rpo_limit::RpoLimit;
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use std::sync::Arc;
 use std::time::Duration;
 

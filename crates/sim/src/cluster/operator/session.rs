@@ -10,7 +10,7 @@ use crate::random::Dice;
 use meridian_admin::Body;
 use meridian_admin::backend::{AdminBackend, AdminCall, AdminError};
 use meridian_admin::types::Failback;
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::fmt::{self, Display};

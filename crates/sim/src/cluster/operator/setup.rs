@@ -12,7 +12,7 @@ use crate::cluster::workload::tables::{self, ACCOUNTS, ITEMS, REGISTERS, ROAMING
 use crate::cluster::workload::{cold_items, fixed};
 use crate::cluster::world::World;
 use meridian_admin::backend::AdminCall;
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use meridian_wire::Operation;
 use serde_json::json;
 use std::sync::Arc;

@@ -7,7 +7,7 @@ use crate::cluster::operator::session::Session;
 use crate::cluster::record::event::Event;
 use crate::cluster::world::World;
 use meridian_base::NodeId;
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 

@@ -9,7 +9,7 @@ use crate::cluster::workload::client::{Client, Route};
 use crate::cluster::workload::tables::{self, SCRATCH};
 use crate::cluster::world::World;
 use meridian_control::table::{ReplicaStatus, TableStatus};
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use meridian_wire::Operation;
 use serde_json::{Value, json};
 use std::sync::Arc;

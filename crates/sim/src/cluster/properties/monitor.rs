@@ -10,7 +10,7 @@ use meridian_base::{GroupId, Hlc, NodeId};
 use meridian_control::global::RegionStatus;
 use meridian_control::region::{RegionState, Stage};
 use meridian_node::Node;
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;

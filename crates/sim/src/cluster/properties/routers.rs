@@ -4,7 +4,7 @@ use crate::cluster::plan::REGIONS;
 use crate::cluster::router::{PROPERTY, ROUTERS};
 use crate::cluster::world::World;
 use meridian_control::global::RegionStatus;
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use std::time::Duration;
 
 /// It allows for a return to a preferred region, which waits for its nodes to start and for a handover.

@@ -5,7 +5,7 @@ use crate::cluster::workload::tables::{COLD, ITEMS};
 use crate::cluster::world::World;
 use meridian_control::global::{GlobalState, RegionStatus};
 use meridian_control::table::ReplicaStatus;
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use std::sync::atomic::Ordering::Relaxed;
 
 /// The tables that have the plan's limit.

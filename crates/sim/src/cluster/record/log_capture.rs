@@ -4,7 +4,7 @@
 use crate::cluster::record::event::{Event, LOGGED};
 use crate::cluster::record::journal::Journal;
 use crate::environment::lifeline::node_of;
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use std::fmt::{Debug, Write as _};
 use std::sync::Arc;
 use tracing::field::Field;

@@ -1,6 +1,6 @@
 //! The periods in which a region may write without regard to its RPO limit.
 
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;

@@ -7,7 +7,7 @@ use crate::cluster::record::event::Event;
 use crate::cluster::record::journal::Journal;
 use meridian_admin::backend::{AdminBackend, AdminCall};
 use meridian_control::feature_level::Feature;
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use meridian_server::router::region_selector::{Policy, Reason, RegionSelector, Status};
 use std::sync::Arc;
 use std::time::Duration;

@@ -5,7 +5,7 @@ use crate::cluster::record::event::Event;
 use crate::cluster::workload::client::{Client, Failure};
 use crate::cluster::workload::tables::{self, ACCOUNTS, key_of};
 use crate::cluster::world::World;
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use meridian_wire::{ApiError, Operation};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;

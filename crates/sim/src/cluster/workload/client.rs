@@ -10,7 +10,7 @@ use crate::random::Dice;
 use meridian_api::RequestContext;
 use meridian_api::fencing::{self, Hold};
 use meridian_base::NodeId;
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use meridian_wire::{ApiError, Operation, Retry};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;

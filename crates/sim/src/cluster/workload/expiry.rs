@@ -12,7 +12,7 @@ use crate::cluster::workload::global::{Told, send_puts};
 use crate::cluster::workload::tables::{self, ITEMS, SESSIONS};
 use crate::cluster::world::World;
 use meridian_base::TableId;
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use meridian_wire::Operation;
 use serde_json::json;
 use std::sync::atomic::Ordering::Relaxed;

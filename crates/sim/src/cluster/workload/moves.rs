@@ -14,7 +14,7 @@ use futures_util::future::join_all;
 use meridian_admin::backend::AdminCall;
 use meridian_admin::types::MoveRequest;
 use meridian_control::global::{GlobalState, RegionStatus};
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use meridian_wire::Operation;
 use serde_json::json;
 use std::sync::Arc;

@@ -5,7 +5,7 @@ use crate::cluster::workload::client::{Client, Failure};
 use crate::cluster::workload::tables::{self, value_of};
 use crate::cluster::world::World;
 use meridian_checker::{self as checker, Call, Reply, SEARCH_STEPS_MAX, State, Verdict};
-use meridian_raft::rt;
+use meridian_runtime as rt;
 use meridian_wire::{ApiError, Operation};
 use serde_json::json;
 

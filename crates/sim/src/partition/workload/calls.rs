@@ -7,9 +7,9 @@
 
 use crate::partition::network::{Endpoint, Net};
 use meridian_base::NodeId;
-use meridian_raft::rt;
 use meridian_replica::partitions::hosting::HostedPartition;
 use meridian_replica::refused::Refused;
+use meridian_runtime as rt;
 use std::future::{Future, pending};
 use std::pin::Pin;
 use std::sync::Arc;

@@ -1,7 +1,7 @@
 //! What clients saw, per key, on one clock.
 
 use meridian_checker::{Operation, State};
-use meridian_raft::rt;
+use meridian_runtime as rt;
 
 /// The histories of all keys.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]

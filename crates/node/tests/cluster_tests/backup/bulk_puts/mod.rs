@@ -6,11 +6,11 @@ mod permissions;
 
 use crate::cluster_tests::harness::faulty_store::FaultyStore;
 use crate::cluster_tests::harness::testing::{Cluster, answered, definition, eventually};
-use crate::node::Node;
 use flate2::read::GzDecoder;
 use meridian_api::{Backend, RequestContext, Sender, handle};
 use meridian_backup::buckets::{Buckets, Place};
-use meridian_raft::rt;
+use meridian_node::node::Node;
+use meridian_runtime as rt;
 use meridian_wire::{ApiError, Fault, Operation};
 use object_store::ObjectStoreExt;
 use serde_json::{Value, json};

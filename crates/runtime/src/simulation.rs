@@ -437,7 +437,7 @@ fn message(panic: &(dyn std::any::Any + Send)) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::rt;
+    use crate as rt;
 
     /// Runs a simulation in which ten tasks of one process write down when they run, twice each.
     fn order(seed: u64, around: impl Fn(Process) + Send + 'static) -> Vec<u64> {

@@ -130,7 +130,7 @@ pub fn is_planted(bug: Planted) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::rt::{simulate, stop_simulation};
+    use crate::{simulate, stop_simulation};
 
     #[test]
     fn a_bug_is_planted_only_during_a_simulation_with_debug_assertions() {

@@ -9,7 +9,6 @@
 //! Tested by the simulation's replay test: one seed, one history.
 
 mod background;
-pub mod channel;
 mod interception;
 mod knobs;
 pub mod long_work;
@@ -23,9 +22,6 @@ pub use simulation::{
     simulating, stop_simulation, trace, trace_hash,
 };
 
-use openraft::OptionalSend;
-use openraft::async_runtime::AsyncRuntime;
-use openraft::impls::TokioRuntime;
 use rand::Rng;
 use rustix::time::ClockId;
 use simulation::Gated;
@@ -189,93 +185,5 @@ pub async fn preempt() {
         0 => sleep(Duration::from_millis(random_below(PREEMPT_MS_MAX))).await,
         1..4 => yield_now().await,
         _ => {}
-    }
-}
-
-/// The random source that openraft asks.
-#[derive(Debug, Clone, Copy)]
-pub struct ThreadRng;
-
-impl rand::TryRng for ThreadRng {
-    type Error = std::convert::Infallible;
-
-    fn try_next_u32(&mut self) -> Result<u32, Self::Error> {
-        Ok((random() >> 32) as u32)
-    }
-
-    fn try_next_u64(&mut self) -> Result<u64, Self::Error> {
-        Ok(random())
-    }
-
-    fn try_fill_bytes(&mut self, dest: &mut [u8]) -> Result<(), Self::Error> {
-        fill(dest);
-        Ok(())
-    }
-}
-
-/// The runtime that openraft runs on: tokio, with tasks and random numbers through this module.
-#[derive(Debug)]
-pub struct Runtime(TokioRuntime);
-
-impl AsyncRuntime for Runtime {
-    type JoinError = <TokioRuntime as AsyncRuntime>::JoinError;
-    type JoinHandle<T: OptionalSend + 'static> = JoinHandle<T>;
-    type Sleep = tokio::time::Sleep;
-    type Instant = <TokioRuntime as AsyncRuntime>::Instant;
-    type TimeoutError = tokio::time::error::Elapsed;
-    type Timeout<R, T: Future<Output = R> + OptionalSend> = tokio::time::Timeout<T>;
-    type ThreadLocalRng = ThreadRng;
-    type Mpsc = channel::Channel;
-    type Watch = <TokioRuntime as AsyncRuntime>::Watch;
-    type Oneshot = <TokioRuntime as AsyncRuntime>::Oneshot;
-    type Mutex<T: OptionalSend + 'static> = <TokioRuntime as AsyncRuntime>::Mutex<T>;
-
-    fn spawn<T>(future: T) -> JoinHandle<T::Output>
-    where
-        T: Future + OptionalSend + 'static,
-        T::Output: OptionalSend + 'static,
-    {
-        spawn(future)
-    }
-
-    fn sleep(duration: Duration) -> Self::Sleep {
-        TokioRuntime::sleep(duration)
-    }
-
-    fn sleep_until(deadline: Self::Instant) -> Self::Sleep {
-        TokioRuntime::sleep_until(deadline)
-    }
-
-    fn timeout<R, F: Future<Output = R> + OptionalSend>(
-        duration: Duration,
-        future: F,
-    ) -> Self::Timeout<R, F> {
-        TokioRuntime::timeout(duration, future)
-    }
-
-    fn timeout_at<R, F: Future<Output = R> + OptionalSend>(
-        deadline: Self::Instant,
-        future: F,
-    ) -> Self::Timeout<R, F> {
-        TokioRuntime::timeout_at(deadline, future)
-    }
-
-    fn is_panic(join_error: &Self::JoinError) -> bool {
-        join_error.is_panic()
-    }
-
-    fn thread_rng() -> ThreadRng {
-        ThreadRng
-    }
-
-    fn new(threads: usize) -> Self {
-        Runtime(TokioRuntime::new(threads))
-    }
-
-    fn block_on<F, T>(&mut self, future: F) -> T
-    where
-        F: Future<Output = T>,
-    {
-        self.0.block_on(future)
     }
 }
