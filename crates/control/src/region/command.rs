@@ -7,8 +7,8 @@
 //!
 //! Tested by `region/tests.rs`; sample bytes in `samples/`.
 
-use super::backups::{BackupCommand, LastBackup};
-use super::jobs::{ExportCommand, ImportCommand, JobId};
+use super::backup::backups::{BackupCommand, LastBackup};
+use super::backup::jobs::{ExportCommand, ImportCommand, JobId};
 use super::local_settings::LocalChange;
 use super::settings::TableSettings;
 use super::{Replicas, RestoreSource, Restored};

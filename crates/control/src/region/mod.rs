@@ -13,77 +13,59 @@
 //! Tested by `region/tests.rs`, over random command sequences too.
 
 mod apply;
-mod apply_indexes;
-mod apply_nodes;
-#[cfg(test)]
-mod backup_tests;
-mod backups;
-mod bulk_puts;
+mod backup;
 mod catalog;
 mod command;
 mod fencing;
-#[cfg(test)]
-mod index_tests;
-mod jobs;
-#[cfg(test)]
-mod jobs_tests;
 mod kinesis;
 mod local_settings;
-mod restore_jobs;
-#[cfg(test)]
-mod restore_tests;
-mod restores;
-mod runs;
 mod settings;
-#[cfg(test)]
-mod split_tests;
-mod splits;
+mod split;
 mod streams;
 mod strong;
 mod succession;
 mod swap;
 #[cfg(test)]
 mod swap_tests;
-mod table_splits;
 #[cfg(test)]
 pub(crate) mod tests;
 
-pub use apply::origin_of;
-pub use backups::{
+pub use apply::tables::origin_of;
+pub use backup::backups::{
     BackupCommand, BackupKind, BackupPart, BackupRecord, LastBackup, SYSTEM_BACKUP_KEPT_MS,
 };
-pub use bulk_puts::{
+pub use backup::bulk_puts::{
     BULK_PUTS_MAX, BulkCaller, BulkCommand, BulkInput, BulkOutput, BulkProgress, BulkPuts,
     BulkRecord, BulkRequest, BulkUsage, ObjectEnd,
 };
-pub use catalog::Catalog;
-pub use command::{Command, CommandResult, Done, PartitionPlacement, Refusal};
-pub use fencing::Sharing;
-pub use jobs::{
+pub use backup::jobs::{
     BucketPlace, EXPORT_FILTERS_BYTES_MAX, EXPORTS_MAX, ExportCommand, ExportFormat, ExportOutcome,
     ExportRecord, ExportRequest, ExportScope, Failure, IMPORTS_MAX, ImportCommand,
     ImportCompression, ImportCounts, ImportFormat, ImportRecord, ImportRequest, JOBS_KEPT_MAX,
     JOBS_KEPT_MS, JobId, Jobs, TOKEN_KEPT_MS,
 };
+pub use backup::restore_jobs::{
+    CreatedTable, RestoreJob, RestoreJobChange, RestorePlan, RestorePurpose, RestoreStep,
+    Verification,
+};
+pub use backup::restores::{
+    AllSettings, ArchiveOwner, HistoryRead, LaterSettings, Restore, RestoreSource, Restored,
+};
+pub use backup::runs::{NewRun, RunCommand, ScheduledRun, TableRuns, TestResult, VaultCopy};
+pub use catalog::Catalog;
+pub use command::{Command, CommandResult, Done, PartitionPlacement, Refusal};
+pub use fencing::Sharing;
 pub use kinesis::{KinesisChange, KinesisDestination, KinesisStatus, Precision};
 pub use local_settings::{
     ExpectedPolicy, Insights, InsightsMode, LocalChange, LocalSettings, Recovery, ResourcePolicy,
     TAGS_MAX,
 };
-pub use restore_jobs::{
-    CreatedTable, RestoreJob, RestoreJobChange, RestorePlan, RestorePurpose, RestoreStep,
-    Verification,
-};
-pub use restores::{
-    AllSettings, ArchiveOwner, HistoryRead, LaterSettings, Restore, RestoreSource, Restored,
-};
-pub use runs::{NewRun, RunCommand, ScheduledRun, TableRuns, TestResult, VaultCopy};
 pub use settings::{IndexChange, OnDemandChange, Setting, TableSettings};
-pub use splits::{FINDINGS_KEPT_MS, Sealed, Split, SplitCommand, Stage};
+pub use split::partitions::{FINDINGS_KEPT_MS, Sealed, Split, SplitCommand, Stage};
+pub use split::tables::{SplitParent, TableSplit, TableSplitChange};
 pub use streams::{Rollover, STREAM_KEPT_MS, StreamRecord};
 pub use strong::StrongCommand;
 pub use swap::{Backlog, Swap};
-pub use table_splits::{SplitParent, TableSplit, TableSplitChange};
 
 use crate::node::{Lifecycle, NodeAddresses, NodeState};
 use crate::rpo_limit::RpoLimit;
@@ -526,8 +508,8 @@ impl RegionState {
 
     /// True when the id was given out here and its table, or index, exists no more.
     pub fn is_table_gone(&self, id: TableId) -> bool {
-        let own = self.region.is_some_and(|region| apply::made_by(id, region));
-        own && apply::number_of(id) < self.next_table && self.table_by_id(id).is_none()
+        let own = self.region.is_some_and(|region| apply::tables::made_by(id, region));
+        own && apply::tables::number_of(id) < self.next_table && self.table_by_id(id).is_none()
     }
 
     /// How many replicas, ready or being made, are on `node`. A drained node has none.

@@ -7,7 +7,7 @@
 //!
 //! Tested by `planner/strong_tests.rs`.
 
-use super::apply::NewTable;
+use super::apply::tables::NewTable;
 use super::{
     CommandResult, Done, PartitionRecord, Refusal, RegionState, Replicas, Stage, TableRecord,
 };

@@ -1,6 +1,6 @@
 //! Tests of tables that change names.
 
-use super::index_tests::indexed;
+use super::apply::index_tests::indexed;
 use super::tests::{Region, create, delete, placed};
 use super::*;
 

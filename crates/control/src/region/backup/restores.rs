@@ -9,11 +9,11 @@
 //!
 //! Tested by `restore_tests.rs`.
 
-use super::RegionState;
-use super::apply::note_times;
-use super::command::{CommandResult, Done, Refusal};
 use super::jobs::{ExportRecord, ExportScope};
-use super::local_settings::{LocalChange, LocalSettings};
+use crate::region::RegionState;
+use crate::region::apply::tables::note_times;
+use crate::region::command::{CommandResult, Done, Refusal};
+use crate::region::local_settings::{LocalChange, LocalSettings};
 use crate::stored;
 use crate::table::{StreamView, TableDefinition, TableStatus};
 use meridian_base::{BackupId, PartitionId, TableId};
@@ -61,7 +61,7 @@ pub struct RestoreSource {
     pub job: Option<u64>,
     /// The restore test that it is for, which hides it from clients. Requires `Feature::BackupPlans`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub test: Option<super::ScheduledRun>,
+    pub test: Option<crate::region::ScheduledRun>,
 }
 
 /// What makes a restored table all that its source was.
@@ -105,7 +105,7 @@ pub struct LaterSettings {
     pub inherits_from_replicas: bool,
     /// The destination of the source, if the table takes its name. Requires `Feature::Succession`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub kinesis: Option<(String, Option<super::Precision>)>,
+    pub kinesis: Option<(String, Option<crate::region::Precision>)>,
 }
 
 impl LaterSettings {
@@ -167,7 +167,7 @@ pub struct Restore {
 
 impl Restore {
     /// Nothing is filled yet.
-    pub(super) fn begin(source: RestoreSource, partitions: &[PartitionId]) -> Self {
+    pub(crate) fn begin(source: RestoreSource, partitions: &[PartitionId]) -> Self {
         let (progress, failures) = (BTreeMap::new(), BTreeMap::new());
         Restore { source, pending: partitions.to_vec(), progress, failures, done_ms: None }
     }
@@ -210,7 +210,7 @@ impl RegionState {
         restores.chain(exports)
     }
 
-    pub(super) fn partition_restored(
+    pub(crate) fn partition_restored(
         &mut self,
         id: TableId,
         partition: PartitionId,
@@ -241,7 +241,7 @@ impl RegionState {
     }
 
     /// Deletes a table that is still being restored, whatever its name is now.
-    pub(super) fn drop_restoring(&mut self, id: TableId) -> CommandResult {
+    pub(crate) fn drop_restoring(&mut self, id: TableId) -> CommandResult {
         let table = self.table_mut(id)?;
         match table.status {
             TableStatus::Creating if table.restore.is_some() => {}
@@ -252,7 +252,7 @@ impl RegionState {
         Ok(Done::Table(id))
     }
 
-    pub(super) fn restore_progress(
+    pub(crate) fn restore_progress(
         &mut self,
         id: TableId,
         partition: PartitionId,
@@ -267,7 +267,7 @@ impl RegionState {
         Ok(Done::Table(id))
     }
 
-    pub(super) fn restore_failed(
+    pub(crate) fn restore_failed(
         &mut self,
         id: TableId,
         partition: PartitionId,

@@ -1,7 +1,7 @@
 //! Tests of changes of a table's global indexes.
 
-use super::tests::{Region, create, delete, placed, update};
-use super::*;
+use crate::region::tests::{Region, create, delete, placed, update};
+use crate::region::*;
 use crate::table::{BillingMode, OnDemandMaximum, Throughput};
 use meridian_model::{GlobalIndex, IndexProjection, KeyAttribute, KeyAttributes, KeyKind};
 
@@ -10,7 +10,7 @@ fn throughput(units: u64) -> Option<Throughput> {
 }
 
 /// An ACTIVE table `t`, provisioned, with an ACTIVE index `idx`.
-pub(super) fn indexed(region: &mut Region) -> TableId {
+pub(crate) fn indexed(region: &mut Region) -> TableId {
     let mut command = create("t", placed(1, &[1]));
     let Command::CreateTable { definition, .. } = &mut command else { panic!("it makes a table") };
     (definition.billing, definition.throughput) = (BillingMode::Provisioned, throughput(1));
@@ -150,7 +150,7 @@ fn a_region_that_missed_the_deletion_of_an_index_follows_its_new_definition() {
 
 #[test]
 fn a_vector_index_matches_its_sample() {
-    let sample = include_str!("../../samples/vector-index-1.json").trim_end();
+    let sample = include_str!("../../../samples/vector-index-1.json").trim_end();
     let definition: GlobalIndexDefinition = serde_json::from_str(sample).unwrap();
     assert!(definition.index.inline_filters().eq([&KeyAttribute::new("year", KeyKind::N)]));
     assert_eq!(serde_json::to_string(&definition).unwrap(), sample);

@@ -1,7 +1,7 @@
 //! Tests of point-in-time recovery and of tables that are restored.
 
-use super::tests::{FIRST, Region, SECOND, create, delete, placed, restore_source};
-use super::*;
+use crate::region::tests::{FIRST, Region, SECOND, create, delete, placed, restore_source};
+use crate::region::*;
 
 /// A table `t` of that many partitions that is being restored.
 fn restoring(region: &mut Region, parts: u32) -> TableId {

@@ -8,9 +8,9 @@
 //!
 //! Tested by `region/jobs_tests.rs`.
 
-use super::RegionState;
-use super::apply::NewTable;
-use super::command::{CommandResult, Done, PartitionPlacement, Refusal};
+use crate::region::RegionState;
+use crate::region::apply::tables::NewTable;
+use crate::region::command::{CommandResult, Done, PartitionPlacement, Refusal};
 use crate::stored;
 use crate::table::TableDefinition;
 use meridian_base::TableId;
@@ -316,7 +316,7 @@ pub struct Jobs {
 }
 
 /// What all kinds of jobs have.
-pub(super) trait Job {
+pub(crate) trait Job {
     fn token(&self) -> Option<&str>;
     fn ended_ms(&self) -> Option<u64>;
 
@@ -348,7 +348,7 @@ impl Job for ImportRecord {
 }
 
 /// The job that a token began, the newest of several.
-pub(super) fn of_token<'a, J: Job>(
+pub(crate) fn of_token<'a, J: Job>(
     jobs: &'a BTreeMap<JobId, J>,
     token: Option<&str>,
     at_ms: u64,
@@ -358,7 +358,7 @@ pub(super) fn of_token<'a, J: Job>(
 }
 
 /// Lets jobs go whose time is over, and the oldest that ended where there are too many.
-pub(super) fn forget<J: Job>(jobs: &mut BTreeMap<JobId, J>, at_ms: u64) {
+pub(crate) fn forget<J: Job>(jobs: &mut BTreeMap<JobId, J>, at_ms: u64) {
     jobs.retain(|_, job| {
         job.ended_ms().is_none_or(|ended| ended.saturating_add(JOBS_KEPT_MS) > at_ms)
     });
@@ -430,7 +430,7 @@ impl RegionState {
         &self.jobs
     }
 
-    pub(super) fn export(&mut self, command: &ExportCommand) -> CommandResult {
+    pub(crate) fn export(&mut self, command: &ExportCommand) -> CommandResult {
         match command {
             ExportCommand::Begin { id, table, request } => self.begin_export(*id, *table, request),
             ExportCommand::End { id, at_ms, outcome } => {
@@ -464,7 +464,7 @@ impl RegionState {
         Ok(Done::Job(id))
     }
 
-    pub(super) fn import(&mut self, command: &ImportCommand) -> CommandResult {
+    pub(crate) fn import(&mut self, command: &ImportCommand) -> CommandResult {
         match command {
             ImportCommand::Begin { id, request } => self.begin_import(*id, request),
             ImportCommand::MakeTable { id, partitions, at_ms } => {

@@ -1,7 +1,7 @@
 //! Splits in the catalog.
 
-use super::tests::{FIRST, Region, SECOND, create, placed};
-use super::*;
+use crate::region::tests::{FIRST, Region, SECOND, create, placed};
+use crate::region::*;
 use crate::stored::Stored;
 use crate::table::StreamView;
 

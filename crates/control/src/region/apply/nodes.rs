@@ -8,20 +8,20 @@
 //!
 //! Tested by `region/tests.rs`.
 
-use super::command::{CommandResult, Done, Refusal};
-use super::{RegionNode, RegionState, Replicas};
 use crate::node::{Intent, Lifecycle, NodeAddresses, NodeState};
+use crate::region::command::{CommandResult, Done, Refusal};
+use crate::region::{RegionNode, RegionState, Replicas};
 use meridian_base::{NodeId, PartitionId};
 use std::collections::BTreeSet;
 
 impl RegionState {
-    pub(super) fn raise_floor(&mut self, id: PartitionId, floor: (u64, u64)) -> CommandResult {
+    pub(crate) fn raise_floor(&mut self, id: PartitionId, floor: (u64, u64)) -> CommandResult {
         let partition = self.partitions.get_mut(&id).ok_or(Refusal::PartitionNotFound)?;
         partition.floor = partition.floor.max(Some(floor));
         Ok(Done::Changed)
     }
 
-    pub(super) fn partition_replicas(
+    pub(crate) fn partition_replicas(
         &mut self,
         id: PartitionId,
         expected_epoch: u64,
@@ -59,7 +59,7 @@ impl RegionState {
             && distinct.iter().all(allowed)
     }
 
-    pub(super) fn join_node(
+    pub(crate) fn join_node(
         &mut self,
         id: NodeId,
         zone: &str,
@@ -76,7 +76,7 @@ impl RegionState {
         Ok(Done::Changed)
     }
 
-    pub(super) fn add_node(
+    pub(crate) fn add_node(
         &mut self,
         id: NodeId,
         zone: &str,
@@ -93,7 +93,7 @@ impl RegionState {
         if node.state.is_removed() { Err(Refusal::NodeRemoved) } else { Ok(Done::Changed) }
     }
 
-    pub(super) fn set_intent(
+    pub(crate) fn set_intent(
         &mut self,
         id: NodeId,
         expected_version: u64,
@@ -115,18 +115,18 @@ impl RegionState {
         Ok(Done::Changed)
     }
 
-    pub(super) fn drain_node(&mut self, id: NodeId) -> CommandResult {
+    pub(crate) fn drain_node(&mut self, id: NodeId) -> CommandResult {
         self.member(id)?;
         self.another_takes_replicas(id)?;
         self.set_node_state(id, NodeState::Draining)
     }
 
-    pub(super) fn activate_node(&mut self, id: NodeId) -> CommandResult {
+    pub(crate) fn activate_node(&mut self, id: NodeId) -> CommandResult {
         self.member(id)?;
         self.set_node_state(id, NodeState::Active)
     }
 
-    pub(super) fn lose_node_log(&mut self, id: NodeId, loss: u64) -> CommandResult {
+    pub(crate) fn lose_node_log(&mut self, id: NodeId, loss: u64) -> CommandResult {
         if self.present(id)?.is_removed() {
             return Err(Refusal::NodeRemoved);
         }
@@ -138,7 +138,7 @@ impl RegionState {
         self.set_node_state(id, NodeState::LostLog { loss })
     }
 
-    pub(super) fn return_node(&mut self, id: NodeId, loss: u64) -> CommandResult {
+    pub(crate) fn return_node(&mut self, id: NodeId, loss: u64) -> CommandResult {
         if self.present(id)?.is_removed() {
             return Err(Refusal::NodeRemoved);
         }
@@ -150,7 +150,7 @@ impl RegionState {
         Ok(Done::Changed)
     }
 
-    pub(super) fn remove_node(&mut self, id: NodeId, replaced_by: Option<NodeId>) -> CommandResult {
+    pub(crate) fn remove_node(&mut self, id: NodeId, replaced_by: Option<NodeId>) -> CommandResult {
         if self.present(id)?.is_removed() {
             return Ok(Done::Changed);
         }

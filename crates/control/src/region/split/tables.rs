@@ -6,9 +6,9 @@
 //!
 //! Tested by `split_tests.rs`.
 
-use super::RegionState;
-use super::command::{CommandResult, Done};
 use crate::global::operations::{Outcome, REPEATABLE_MS};
+use crate::region::RegionState;
+use crate::region::command::{CommandResult, Done};
 use crate::stored;
 use meridian_base::{PartitionId, TableId};
 use serde::{Deserialize, Serialize};
@@ -64,7 +64,7 @@ impl TableSplit {
         self.is_running() || self.unreported_outcome(now_ms) == Some(&Outcome::Completed)
     }
 
-    pub(super) fn record(&mut self, parent: PartitionId, children: [PartitionId; 2]) {
+    pub(crate) fn record(&mut self, parent: PartitionId, children: [PartitionId; 2]) {
         if self.pending.contains(&parent) {
             self.pending.retain(|id| *id != parent);
             self.done.push(SplitParent { parent, children });
@@ -73,7 +73,7 @@ impl TableSplit {
 }
 
 impl RegionState {
-    pub(super) fn change_table_split(
+    pub(crate) fn change_table_split(
         &mut self,
         table: TableId,
         number: u64,

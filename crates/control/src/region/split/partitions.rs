@@ -9,8 +9,8 @@
 //!
 //! Tested by `split_tests.rs`.
 
-use super::command::{CommandResult, Done, Refusal};
-use super::{BackupPart, PartitionRecord, RegionState, STREAM_KEPT_MS, TableRecord};
+use crate::region::command::{CommandResult, Done, Refusal};
+use crate::region::{BackupPart, PartitionRecord, RegionState, STREAM_KEPT_MS, TableRecord};
 use crate::shared::Shared;
 use crate::stored;
 use crate::table::IndexStatus;
@@ -170,7 +170,7 @@ impl RegionState {
         !is_read && self.ancestors(record).next().is_none()
     }
 
-    pub(super) fn split(&mut self, command: &SplitCommand) -> CommandResult {
+    pub(crate) fn split(&mut self, command: &SplitCommand) -> CommandResult {
         match command {
             SplitCommand::Begin { parent, expected_epoch, key, leader, is_intermediate } => {
                 let parent = self.at_epoch(*parent, *expected_epoch, Stage::Active)?;

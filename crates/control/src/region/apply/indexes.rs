@@ -11,17 +11,17 @@
 //!
 //! Tested by `region/tests.rs`.
 
-use super::command::{CommandResult, Done, PartitionPlacement, Refusal};
-use super::settings::IndexChange;
-use super::{IndexRecord, RegionState, TableRecord};
 use crate::change_history::decreases_today;
+use crate::region::command::{CommandResult, Done, PartitionPlacement, Refusal};
+use crate::region::settings::IndexChange;
+use crate::region::{IndexRecord, RegionState, TableRecord};
 use crate::shared::Shared;
 use crate::table::{GlobalIndexDefinition, IndexStatus, TableDefinition, TableStatus, Throughput};
 use meridian_base::{PartitionId, TableId};
 use std::collections::BTreeMap;
 
 /// Refuses a change of an index that does not exist, or beside another one.
-pub(super) fn check_index_changes(
+pub(crate) fn check_index_changes(
     table: &TableRecord,
     changes: &[IndexChange],
 ) -> Result<(), Refusal> {
@@ -54,7 +54,7 @@ pub(super) fn check_index_changes(
 }
 
 impl RegionState {
-    pub(super) fn make_index(
+    pub(crate) fn make_index(
         &mut self,
         id: TableId,
         name: &str,
@@ -94,14 +94,14 @@ impl RegionState {
             streamless: Vec::new(),
             births_ms: Default::default(),
             global: None,
-            own: super::LocalSettings::default(),
+            own: crate::region::LocalSettings::default(),
             indexes: Vec::new(),
             index_of: Some(id),
             restore: None,
             import: None,
             is_closing: false,
             requested_split: None,
-            sharing: super::Sharing::default(),
+            sharing: crate::region::Sharing::default(),
             ..table.clone()
         };
         let index = self.claim_table_id(region, None)?;
@@ -124,7 +124,7 @@ impl RegionState {
     }
 
     /// Every partition of an index has a leader.
-    pub(super) fn index_made(&mut self, table: TableId, index: TableId) {
+    pub(crate) fn index_made(&mut self, table: TableId, index: TableId) {
         let Ok(table) = self.table_mut(table) else { return };
         let serves = table.serves();
         let Some(record) = table.indexes.iter_mut().find(|one| one.id == index) else { return };
@@ -136,7 +136,7 @@ impl RegionState {
         }
     }
 
-    pub(super) fn index_filled(&mut self, index: TableId, partition: PartitionId) -> CommandResult {
+    pub(crate) fn index_filled(&mut self, index: TableId, partition: PartitionId) -> CommandResult {
         let keeper = self.table_by_id(index).ok_or(Refusal::TableNotFound)?;
         let made = keeper.status == TableStatus::Active;
         let of = keeper.index_of.ok_or(Refusal::IndexNotFound)?;
@@ -152,7 +152,7 @@ impl RegionState {
     }
 
     /// Brings the records to what the definition says; those that it does not name begin to go.
-    pub(super) fn follow_index_definitions(&mut self, name: &str, at_ms: u64) {
+    pub(crate) fn follow_index_definitions(&mut self, name: &str, at_ms: u64) {
         let Some(table) = self.tables.get_mut(name) else { return };
         let table: &mut TableRecord = table;
         let mut going = Vec::new();
@@ -170,7 +170,7 @@ impl RegionState {
     }
 
     /// All indexes of a table begin to go with it.
-    pub(super) fn delete_indexes(&mut self, id: TableId) {
+    pub(crate) fn delete_indexes(&mut self, id: TableId) {
         let Ok(table) = self.table_mut(id) else { return };
         table.indexes.iter_mut().for_each(|index| index.status = IndexStatus::Deleting);
         let going: Vec<TableId> = table.indexes.iter().map(|index| index.id).collect();
@@ -186,7 +186,7 @@ impl RegionState {
     }
 
     /// An index is gone.
-    pub(super) fn index_gone(&mut self, table: TableId, index: TableId) {
+    pub(crate) fn index_gone(&mut self, table: TableId, index: TableId) {
         if let Ok(table) = self.table_mut(table) {
             table.indexes.retain(|one| one.id != index);
             let TableRecord { indexes, own, .. } = table;
@@ -213,7 +213,7 @@ impl IndexRecord {
 }
 
 /// Whether provisioned throughput is raised, and whether it is lowered.
-pub(super) fn moves(before: Option<Throughput>, after: Option<Throughput>) -> (bool, bool) {
+pub(crate) fn moves(before: Option<Throughput>, after: Option<Throughput>) -> (bool, bool) {
     let (Some(old), Some(new)) = (before, after) else { return (false, false) };
     let is_raised = new.read_units > old.read_units || new.write_units > old.write_units;
     let is_lowered = new.read_units < old.read_units || new.write_units < old.write_units;

@@ -7,17 +7,17 @@
 //!
 //! Tested by `region/tests.rs`.
 
-use super::apply_indexes::{check_index_changes, moves};
-use super::backups::LastBackup;
-use super::command::{Command, CommandResult, Done, PartitionPlacement, Refusal};
-use super::local_settings::{LocalChange, LocalSettings};
-use super::settings::TableSettings;
-use super::{
+use super::indexes::{check_index_changes, moves};
+use crate::change_history;
+use crate::partition_count::INITIAL_PARTITIONS_MAX;
+use crate::region::backup::backups::LastBackup;
+use crate::region::command::{Command, CommandResult, Done, PartitionPlacement, Refusal};
+use crate::region::local_settings::{LocalChange, LocalSettings};
+use crate::region::settings::TableSettings;
+use crate::region::{
     CreatedTable, PartitionRecord, RegionState, Replicas, Restore, RestoreSource, Sharing, Stage,
     TableRecord,
 };
-use crate::change_history;
-use crate::partition_count::INITIAL_PARTITIONS_MAX;
 use crate::shared::Shared;
 use crate::table::{BillingMode, GlobalSnapshot, IndexStatus, TableDefinition, TableStatus};
 use meridian_base::limits::TABLES_MAX;
@@ -30,7 +30,7 @@ const TABLE_NUMBER_BITS: u32 = 48;
 const INCARNATION_BITS: u32 = 32;
 
 /// True when a region gave the id out.
-pub(super) fn made_by(id: TableId, region: RegionId) -> bool {
+pub(crate) fn made_by(id: TableId, region: RegionId) -> bool {
     id.0 >> TABLE_NUMBER_BITS == u64::from(region.number)
 }
 
@@ -40,19 +40,19 @@ pub fn origin_of(id: TableId) -> RegionId {
 }
 
 /// The number of a table in the region that made it.
-pub(super) fn number_of(id: TableId) -> u64 {
+pub(crate) fn number_of(id: TableId) -> u64 {
     id.0 & ((1 << TABLE_NUMBER_BITS) - 1)
 }
 
 /// What CreateTable states, apart from the name.
-pub(super) struct NewTable<'a> {
-    pub(super) definition: &'a TableDefinition,
-    pub(super) partitions: &'a [PartitionPlacement],
-    pub(super) forced: Option<TableId>,
-    pub(super) global: Option<&'a GlobalSnapshot>,
-    pub(super) own: &'a [LocalChange],
-    pub(super) restore: Option<&'a RestoreSource>,
-    pub(super) created_ms: u64,
+pub(crate) struct NewTable<'a> {
+    pub(crate) definition: &'a TableDefinition,
+    pub(crate) partitions: &'a [PartitionPlacement],
+    pub(crate) forced: Option<TableId>,
+    pub(crate) global: Option<&'a GlobalSnapshot>,
+    pub(crate) own: &'a [LocalChange],
+    pub(crate) restore: Option<&'a RestoreSource>,
+    pub(crate) created_ms: u64,
 }
 
 impl RegionState {
@@ -69,7 +69,7 @@ impl RegionState {
         self.execute(command)
     }
 
-    pub(super) fn execute(&mut self, command: &Command) -> CommandResult {
+    pub(crate) fn execute(&mut self, command: &Command) -> CommandResult {
         match command {
             Command::AtRevision { revision, command } => self.execute_at(*revision, command),
             Command::Fence => Ok(Done::Changed),
@@ -198,7 +198,7 @@ impl RegionState {
         Ok(Done::Changed)
     }
 
-    pub(super) fn create_table(&mut self, name: &str, new: &NewTable<'_>) -> CommandResult {
+    pub(crate) fn create_table(&mut self, name: &str, new: &NewTable<'_>) -> CommandResult {
         let region = self.region.ok_or(Refusal::NotInitialised)?;
         if let Some(table) = self.tables.get(name) {
             return Err(Refusal::TableExists { table: table.id });
@@ -283,7 +283,7 @@ impl RegionState {
     }
 
     /// True when the ranges tile the key space and every replica goes to a node that takes it.
-    pub(super) fn placement_fits(&self, partitions: &[PartitionPlacement]) -> bool {
+    pub(crate) fn placement_fits(&self, partitions: &[PartitionPlacement]) -> bool {
         let first = partitions.first().is_some_and(|p| p.range.start.is_empty());
         let last = partitions.last().is_some_and(|p| p.range.end.is_none());
         let adjacent = partitions.windows(2).all(|pair| match pair {
@@ -304,7 +304,7 @@ impl RegionState {
 
     /// The forced id, or the next one of this region. A forced id that this region once made is
     /// never made again.
-    pub(super) fn claim_table_id(
+    pub(crate) fn claim_table_id(
         &mut self,
         region: RegionId,
         forced: Option<TableId>,
@@ -322,7 +322,7 @@ impl RegionState {
         Ok(TableId(high | number))
     }
 
-    pub(super) fn add_partition(
+    pub(crate) fn add_partition(
         &mut self,
         table: TableId,
         placement: &PartitionPlacement,
@@ -344,7 +344,7 @@ impl RegionState {
         id
     }
 
-    pub(super) fn table_mut(&mut self, id: TableId) -> Result<&mut TableRecord, Refusal> {
+    pub(crate) fn table_mut(&mut self, id: TableId) -> Result<&mut TableRecord, Refusal> {
         self.tables.by_id_mut(id).map(|table| &mut **table).ok_or(Refusal::TableNotFound)
     }
 
@@ -399,7 +399,7 @@ impl RegionState {
         Ok(Done::Table(id))
     }
 
-    pub(super) fn set_global(
+    pub(crate) fn set_global(
         &mut self,
         id: TableId,
         global: Option<&GlobalSnapshot>,
@@ -418,7 +418,7 @@ impl RegionState {
         Ok(Done::Table(id))
     }
 
-    pub(super) fn delete_table(
+    pub(crate) fn delete_table(
         &mut self,
         name: &str,
         force: bool,
@@ -498,7 +498,7 @@ impl TableRecord {
 }
 
 /// Notes when settings became what they are now.
-pub(super) fn note_times(table: &mut TableRecord, after: &TableDefinition, at_ms: u64) {
+pub(crate) fn note_times(table: &mut TableRecord, after: &TableDefinition, at_ms: u64) {
     let before = &table.definition;
     if after.stream.is_some() && after.stream != before.stream {
         table.stream_ms = Some(at_ms);

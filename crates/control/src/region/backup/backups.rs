@@ -18,8 +18,8 @@
 //!
 //! Tested by `backup_tests.rs`.
 
-use super::command::{CommandResult, Done, Refusal};
-use super::{RegionState, ScheduledRun, TableRecord, VaultCopy};
+use crate::region::command::{CommandResult, Done, Refusal};
+use crate::region::{RegionState, ScheduledRun, TableRecord, VaultCopy};
 use crate::shared_map::SharedMap;
 use crate::stored;
 use crate::table::{IndexStatus, TableDefinition, TableStatus};
@@ -180,7 +180,7 @@ pub enum BackupCommand {
 }
 
 /// What CreateBackup states.
-pub(super) struct NewBackup<'a> {
+pub(crate) struct NewBackup<'a> {
     pub table: &'a str,
     pub name: &'a str,
     pub items: u64,
@@ -223,7 +223,7 @@ impl RegionState {
         table.status == TableStatus::Deleting && !table.is_closing && !self.is_held(table.id)
     }
 
-    pub(super) fn change_backups(&mut self, command: &BackupCommand) -> CommandResult {
+    pub(crate) fn change_backups(&mut self, command: &BackupCommand) -> CommandResult {
         match command {
             BackupCommand::Create { table, backup, items, bytes, at_ms, received_ms } => {
                 let (items, bytes, at_ms) = (*items, *bytes, *at_ms);
@@ -242,7 +242,7 @@ impl RegionState {
         }
     }
 
-    pub(super) fn new_backup(&self, new: &NewBackup<'_>) -> Result<BackupRecord, Refusal> {
+    pub(crate) fn new_backup(&self, new: &NewBackup<'_>) -> Result<BackupRecord, Refusal> {
         let table = self.tables.get(new.table).ok_or(Refusal::TableNotFound)?;
         match table.status {
             TableStatus::Active | TableStatus::Updating => {}
@@ -274,7 +274,7 @@ impl RegionState {
     }
 
     /// Makes a backup of what the archive holds of a table that is being deleted.
-    pub(super) fn back_up_deleted(&mut self, name: &str, last: LastBackup) {
+    pub(crate) fn back_up_deleted(&mut self, name: &str, last: LastBackup) {
         let LastBackup { at_ms, items, bytes } = last;
         let Some(table) = self.tables.get(name).filter(|table| table.own.recovery.is_some()) else {
             return;
@@ -304,26 +304,26 @@ impl RegionState {
     }
 
     /// Lets go of the backup of a table that is being deleted: recovery was turned off meanwhile.
-    pub(super) fn drop_deleted_backup(&mut self, table: TableId) {
+    pub(crate) fn drop_deleted_backup(&mut self, table: TableId) {
         self.abandon_backups(table, |one| one.kind == BackupKind::System);
     }
 
     /// Removes the records of some of a table's unfinished backups.
-    pub(super) fn abandon_backups(&mut self, table: TableId, is_meant: fn(&&BackupRecord) -> bool) {
+    pub(crate) fn abandon_backups(&mut self, table: TableId, is_meant: fn(&&BackupRecord) -> bool) {
         let unfinished = self.backups_under_way(table).filter(is_meant);
         for id in Vec::from_iter(unfinished.map(|one| one.id)) {
             self.backups.remove(&id);
         }
     }
 
-    pub(super) fn add_backup(&mut self, backup: BackupRecord) -> Done {
+    pub(crate) fn add_backup(&mut self, backup: BackupRecord) -> Done {
         let id = backup.id;
         self.last_backup = id.0;
         self.backups.insert(id, backup);
         Done::Backup(id)
     }
 
-    pub(super) fn backup_mut(&mut self, id: BackupId) -> Result<&mut BackupRecord, Refusal> {
+    pub(crate) fn backup_mut(&mut self, id: BackupId) -> Result<&mut BackupRecord, Refusal> {
         self.backups.get_mut(&id).ok_or(Refusal::BackupNotFound)
     }
 
@@ -386,7 +386,7 @@ impl RegionState {
         // The archive of a deleted table is restored from by the table's id as well.
         let of_table = self.backups.get(&id).filter(|one| one.kind == BackupKind::System);
         let of_table = of_table.map(|backup| backup.table);
-        let pending = |restore: &&super::Restore| !restore.pending.is_empty();
+        let pending = |restore: &&crate::region::Restore| !restore.pending.is_empty();
         let mut restores = self.tables.values().filter_map(|table| table.restore.as_ref());
         restores.any(|restore| {
             let source = &restore.source;
@@ -399,7 +399,7 @@ impl RegionState {
     }
 
     /// Whether a table can be restored from a backup now.
-    pub(super) fn check_restorable(&self, id: BackupId) -> Result<(), Refusal> {
+    pub(crate) fn check_restorable(&self, id: BackupId) -> Result<(), Refusal> {
         let backup = self.backups.get(&id).filter(|backup| !backup.deleting);
         let backup = backup.ok_or(Refusal::BackupNotFound)?;
         if !backup.is_available() || self.restores_from(id) {

@@ -8,11 +8,11 @@
 //!
 //! Tested by `tests/bulk_puts.rs`.
 
-use super::RegionState;
-use super::command::{CommandResult, Done, Refusal};
 use super::jobs::{
     self, BucketPlace, Failure, ImportCompression, ImportFormat, Job, JobId, TOKEN_KEPT_MS,
 };
+use crate::region::RegionState;
+use crate::region::command::{CommandResult, Done, Refusal};
 use crate::shared::Shared;
 use crate::stored;
 use crate::table::{IndexStatus, ReplicaStatus, TableStatus};
@@ -202,7 +202,7 @@ impl RegionState {
         if is_running { Err(Refusal::BulkPutRunning) } else { Ok(()) }
     }
 
-    pub(super) fn change_bulk_put(&mut self, command: &BulkCommand) -> CommandResult {
+    pub(crate) fn change_bulk_put(&mut self, command: &BulkCommand) -> CommandResult {
         match command {
             BulkCommand::Start { id, request, caller } => {
                 return self.start_bulk_put(*id, request, caller.clone());

@@ -8,9 +8,9 @@
 //!
 //! Tested by `tests/restore_jobs.rs`.
 
-use super::command::{CommandResult, Done, Refusal};
-use super::{RegionState, TableRecord};
 use crate::global::operations::{Outcome, REPEATABLE_MS};
+use crate::region::command::{CommandResult, Done, Refusal};
+use crate::region::{RegionState, TableRecord};
 use crate::shared::Shared;
 use crate::stored;
 use crate::table::TableStatus;
@@ -159,7 +159,7 @@ impl RestoreJob {
         self.is_running() || has_result && !self.is_acknowledged
     }
 
-    pub(super) fn is_pending(&self, name: &str) -> bool {
+    pub(crate) fn is_pending(&self, name: &str) -> bool {
         self.is_running() && !self.created.contains_key(name) && !self.failures.contains_key(name)
     }
 
@@ -235,7 +235,7 @@ impl RegionState {
         self.restore_jobs.last_key_value().map_or(1, |(number, _)| number + 1)
     }
 
-    pub(super) fn change_restore_job(
+    pub(crate) fn change_restore_job(
         &mut self,
         number: u64,
         change: &RestoreJobChange,

@@ -1,7 +1,7 @@
 //! Tests of backups as the region group keeps them.
 
-use super::tests::{FIRST, Region, SECOND, create, delete, placed, restore_source};
-use super::*;
+use crate::region::tests::{FIRST, Region, SECOND, create, delete, placed, restore_source};
+use crate::region::*;
 use crate::stored::Stored;
 
 /// A region with an active table `t` of two partitions, and a backup of it that has begun.

@@ -1,7 +1,7 @@
 //! Tests of exports and imports in the region group's state.
 
-use super::tests::{Region, create, definition, placed};
-use super::*;
+use crate::region::tests::{Region, create, definition, placed};
+use crate::region::*;
 use crate::stored::Stored;
 
 const HOUR_MS: u64 = 3600 * 1000;

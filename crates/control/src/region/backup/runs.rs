@@ -7,7 +7,9 @@
 //! Tested by `backup_plan/tests.rs`.
 
 use super::backups::NewBackup;
-use super::{BackupKind, BackupRecord, CommandResult, Done, Refusal, RegionState, TableRecord};
+use crate::region::{
+    BackupKind, BackupRecord, CommandResult, Done, Refusal, RegionState, TableRecord,
+};
 use crate::stored;
 use meridian_base::{BackupId, TableId};
 use serde::{Deserialize, Serialize};
@@ -145,7 +147,7 @@ impl RegionState {
         self.runs.get_mut(&table).expect("it was just inserted")
     }
 
-    pub(super) fn change_runs(&mut self, command: &RunCommand) -> CommandResult {
+    pub(crate) fn change_runs(&mut self, command: &RunCommand) -> CommandResult {
         match command {
             RunCommand::Begin(new) => return self.begin_run(new),
             RunCommand::Expire { backup, expires_copies } => {

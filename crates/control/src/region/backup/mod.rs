@@ -1,0 +1,14 @@
+//! The records of backups, restores, exports, imports and bulk puts.
+
+#[cfg(test)]
+mod backup_tests;
+pub(super) mod backups;
+pub(super) mod bulk_puts;
+pub(super) mod jobs;
+#[cfg(test)]
+mod jobs_tests;
+pub(super) mod restore_jobs;
+#[cfg(test)]
+mod restore_tests;
+pub(super) mod restores;
+pub(super) mod runs;

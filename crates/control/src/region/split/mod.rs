@@ -1,0 +1,6 @@
+//! The records of splits: of one partition, and of all partitions of a table.
+
+pub(super) mod partitions;
+pub(super) mod tables;
+#[cfg(test)]
+mod tests;
