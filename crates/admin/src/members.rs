@@ -79,7 +79,7 @@ pub fn current(known: Option<&Cluster>, answer: &Regions, like: &str) -> anyhow:
     regions.retain(|region| !region.nodes.is_empty());
     anyhow::ensure!(
         !regions.is_empty(),
-        "the nodes do not say where they are reached: their release is too old to report it"
+        "the nodes do not report their addresses, because their release is too old"
     );
     regions.sort_by_key(place);
     Ok(Cluster {

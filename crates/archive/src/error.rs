@@ -24,29 +24,29 @@ pub enum ArchiveError {
         given: KeyId,
     },
     /// The data key of an object is not among those given.
-    #[error("object {object} needs the data key {number}, which is not there")]
+    #[error("object {object} needs the data key {number}, which is missing")]
     UnknownKey {
         object: String,
         /// The number of the data key.
         number: u32,
     },
     /// The object's bytes are whole, and were sealed under another name or with another key.
-    #[error("object {object} was sealed under another name or with another key")]
+    #[error("object {object} was encrypted under another name or with another key")]
     Misplaced {
         /// The name under which it was found.
         object: String,
     },
     /// A text is not a master key; it is not repeated here.
     #[error(
-        "a master key is 64 hexadecimal digits, or 32 bytes in base64, with nothing but white \
-         space around it; these are {characters} characters that are neither"
+        "a master key is 64 hexadecimal digits, or 32 bytes in base64, optionally surrounded by \
+         white space; found {characters} characters in neither form"
     )]
     MasterKeyText {
         /// How long the text is without the white space around it.
         characters: usize,
     },
     /// The time lies after what is archived.
-    #[error("{asked_ms} ms is not archived yet: the archive reaches to {latest_ms} ms")]
+    #[error("{asked_ms} ms is not archived yet: the archive ends at {latest_ms} ms")]
     NotArchived {
         /// The time asked for, ms since the epoch.
         asked_ms: u64,
@@ -62,7 +62,7 @@ pub enum ArchiveError {
         earliest_ms: u64,
     },
     /// No base of the partition is whole.
-    #[error("partition {partition} has no whole base in the archive")]
+    #[error("partition {partition} has no complete base backup in the archive")]
     NoBase { partition: PartitionId },
     /// A change that is needed is in no segment.
     #[error("the change {position} of partition {partition} is missing from the archive")]

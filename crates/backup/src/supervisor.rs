@@ -70,7 +70,7 @@ impl ArchiveSupervisor {
                 if self.node.is_kept() {
                     return false;
                 }
-                self.warn_unarchived("a backup is to be made");
+                self.warn_unarchived("a backup is pending");
                 return true;
             };
             let (node, hosted, backup) =
@@ -90,7 +90,8 @@ impl ArchiveSupervisor {
     fn warn_unarchived(&self, why: &str) {
         tracing::warn!(
             partition = self.hosted.spec.partition.0,
-            "{why} and this node, which leads, has no archive: changes stay in the change log"
+            "{why}, but this node leads the partition and has no archive: the change log retains \
+             the changes"
         );
     }
 
@@ -112,7 +113,7 @@ impl ArchiveSupervisor {
             if self.node.is_kept() {
                 return false;
             }
-            self.warn_unarchived("recovery is on");
+            self.warn_unarchived("point-in-time recovery is enabled");
             return true;
         };
         let (node, hosted) = (Arc::clone(&self.node), Arc::clone(&self.hosted));

@@ -11,10 +11,10 @@ use bytes::Bytes;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
     /// The input ended within a value.
-    #[error("the bytes end early")]
+    #[error("the data is truncated")]
     Short,
     /// A tag, version or length that this release never writes.
-    #[error("the bytes hold an unknown {0}")]
+    #[error("the data contains an unknown {0}")]
     Unknown(&'static str),
     /// Bytes were left after the last value.
     #[error("{0} bytes are left over")]

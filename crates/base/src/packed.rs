@@ -44,13 +44,14 @@ pub fn pack(plain: &[u8]) -> Vec<u8> {
 
 /// What was packed, if it is no longer than `bytes_max`. Error: what is wrong with the bytes.
 pub fn unpack(packed: &[u8], bytes_max: usize) -> Result<Vec<u8>, &'static str> {
-    let (length, block) = packed.split_first_chunk::<4>().ok_or("its content ends early")?;
+    let (length, block) = packed.split_first_chunk::<4>().ok_or("its content is truncated")?;
     let length = usize::try_from(u32::from_be_bytes(*length)).unwrap_or(usize::MAX);
     if length > bytes_max {
         return Err("its content is longer than allowed");
     }
-    let plain = lz4_flex::block::decompress(block, length).map_err(|_| "its content is garbled")?;
-    if plain.len() == length { Ok(plain) } else { Err("its content has another length") }
+    let plain = lz4_flex::block::decompress(block, length)
+        .map_err(|_| "its content cannot be decompressed")?;
+    if plain.len() == length { Ok(plain) } else { Err("its content has the wrong length") }
 }
 
 #[cfg(test)]

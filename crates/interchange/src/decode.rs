@@ -19,7 +19,7 @@ const ZSTD_OUT_BYTES: usize = 128 * 1024;
 
 /// Says that the bytes are not what they are said to be.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("the object is not compressed as the import says, or it is damaged")]
+#[error("the object does not have the specified compression type, or it is damaged")]
 pub struct NotCompressedSo;
 
 /// One object being decompressed.

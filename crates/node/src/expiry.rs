@@ -74,7 +74,8 @@ impl Expiry {
         let mut settings = self.hosted.settings.subscribe();
         let told = settings.wait_for(|told| told.ttl.as_deref() == Some(attribute));
         let told = rt::timeout(INTERVAL, told).await;
-        told.map_err(|_| "the pipeline is not told yet")?.map_err(|e| e.to_string())?;
+        told.map_err(|_| "the pipeline has not received the time to live setting yet")?
+            .map_err(|e| e.to_string())?;
         self.hosted.order(Order::Schedule(Vec::new())).await.map_err(|e| e.to_string())?;
         self.swept = Some(wanted);
         self.sweep = Some(None);

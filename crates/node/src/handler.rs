@@ -36,7 +36,7 @@ impl Handler for PeerHandler {
                 }
                 let Some(hosted) = self.0.group_of_message(group).await else {
                     let met = self.0.meet_global_group(from, group);
-                    return Err(met.unwrap_or("no replica of the group here").into());
+                    return Err(met.unwrap_or("no replica of the group on this node").into());
                 };
                 hosted.handle(&message).await
             }
@@ -59,7 +59,7 @@ impl Handler for PeerHandler {
         mut chunks: Chunks,
     ) -> Result<Bytes, String> {
         if kind != Kind::Raft {
-            return Err(format!("transfers of {kind:?} are not taken here"));
+            return Err(format!("this node does not accept transfers of {kind:?}"));
         }
         let (group, head) = open_envelope(&header)?;
         let Some(hosted) = self.0.hosting.wake_group(group).await else {
@@ -182,8 +182,10 @@ impl Node {
             ControlRequest::Split { partition } => self.split_here(PartitionId(partition)).await,
             ControlRequest::Step(step) => self.step_here(from, step).await,
             ControlRequest::Steward { partition, region, order } => {
-                let hosted =
-                    self.hosting.partition(PartitionId(partition)).ok_or("no such group here")?;
+                let hosted = self
+                    .hosting
+                    .partition(PartitionId(partition))
+                    .ok_or("no such group on this node")?;
                 Ok(hosted.serve_steward(from, region, order).await)
             }
             ControlRequest::Comparison(request) => {
@@ -262,7 +264,8 @@ impl Node {
     }
 
     async fn propose_here(&self, group: u64, command: Vec<u8>) -> Result<ControlAnswer, String> {
-        let group = self.hosting.group(GroupId::from_u64(group)).ok_or("no such group here")?;
+        let group =
+            self.hosting.group(GroupId::from_u64(group)).ok_or("no such group on this node")?;
         check_command(group.id(), &command).map_err(|error| error.to_string())?;
         match group.propose(Bytes::from(command)).await {
             Ok(done) => Ok(ControlAnswer::Proposed { index: done.index.0, answer: done.answer }),
@@ -278,7 +281,7 @@ impl Node {
     ) -> Result<ControlAnswer, String> {
         rt::intercept(rt::Point::Step(&step)).await;
         let group = self.hosting.wake_group(GroupId::from_u64(step.group)).await;
-        let group = group.ok_or("no such group here")?;
+        let group = group.ok_or("no such group on this node")?;
         // A leader that has removed itself leads for another moment, in which openraft must get no further change.
         let status = group.status();
         let is_member = status.voters.contains(&self.id()) || status.learners.contains(&self.id());

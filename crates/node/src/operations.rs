@@ -73,7 +73,7 @@ async fn resume(node: &Node, execution: Execution) {
     let Some(Operation { region, work, .. }) = executed_by(&global, execution.executor) else {
         return;
     };
-    tracing::info!(region, kind = ?work.kind(), event = "operation_resumed", "this node continues an operation");
+    tracing::info!(region, kind = ?work.kind(), event = "operation_resumed", "resuming an operation on this node");
     let result = match (work, record(&global, region).map(|known| known.epoch)) {
         (Work::Move(work), _) => return node.replication.finish_move(work, &execution).await,
         (Work::Remove(_), _) | (_, Err(_)) => return,

@@ -63,7 +63,7 @@ impl StreamConsumer {
                         .is_some_and(|record| state.keeps_changes(record, now_ms))
                 };
                 if !self.node.drop_consumer(&self.hosted, Consumer::Stream, is_wanted).await {
-                    return Err("it is not known for sure that there is no stream".to_owned());
+                    return Err("cannot confirm that the table has no stream".to_owned());
                 }
             }
             (false, None) => {}

@@ -30,7 +30,9 @@ pub enum PartitionError {
     #[error("a replicated change cannot be used")]
     Change(#[source] DecodeError),
     /// A snapshot was being installed when the process ended: the replica needs a new one.
-    #[error("partition {0} was left in the middle of a snapshot and needs a new one")]
+    #[error(
+        "installing a snapshot of partition {0} was interrupted, so the replica needs a new snapshot"
+    )]
     Installing(PartitionId),
     /// A snapshot chunk is damaged, out of order, or the last one is missing.
     #[error("a snapshot chunk cannot be used: {0}")]
@@ -39,7 +41,7 @@ pub enum PartitionError {
     #[error("partition {0} was split, and this replica has not caught up with that yet")]
     Disowned(PartitionId),
     /// Log entries do not follow the applied position.
-    #[error("log index {found} was given for applying after {applied}")]
+    #[error("cannot apply log index {found} after {applied}")]
     Order {
         /// The log index given.
         found: u64,
@@ -47,7 +49,7 @@ pub enum PartitionError {
         applied: u64,
     },
     /// The evaluator was reset with an incarnation that the partition does not have.
-    #[error("the pipeline's incarnation {asked} is not the partition's {stored}")]
+    #[error("the pipeline's incarnation {asked} differs from the partition's incarnation {stored}")]
     Incarnation { asked: u64, stored: u64 },
 }
 

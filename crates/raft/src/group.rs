@@ -79,7 +79,9 @@ pub enum OpenError {
     #[error("the stored state of the group cannot be read: {0}")]
     Unreadable(#[from] std::io::Error),
     /// The engine is older than the log reaches back: a peer's snapshot is needed.
-    #[error("the engine holds up to {applied:?}, but the log begins after {purged:?}")]
+    #[error(
+        "the engine has applied entries up to {applied:?}, but the log begins after {purged:?}"
+    )]
     Behind {
         /// What the engine has applied.
         applied: Option<u64>,
@@ -87,7 +89,7 @@ pub enum OpenError {
         purged: Option<u64>,
     },
     /// openraft refused to start.
-    #[error("the group does not start: {0}")]
+    #[error("cannot start the group: {0}")]
     Raft(String),
 }
 

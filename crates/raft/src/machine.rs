@@ -297,7 +297,8 @@ impl RaftSnapshotBuilder<Config> for Machine {
             persist().map_err(io_error)?;
             Ok::<_, io::Error>(snapshot)
         });
-        let nothing = || io::Error::other("nothing was applied that a snapshot could cover");
+        let nothing =
+            || io::Error::other("cannot create a snapshot, because no entry has been applied");
         let snapshot = snapshot.await?.ok_or_else(nothing)?;
         self.now_durable(&snapshot.meta);
         Ok(snapshot)

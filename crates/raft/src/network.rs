@@ -65,7 +65,7 @@ pub enum SendError {
     #[error("unreachable: {0}")]
     Unreachable(String),
     /// It was sent, or may have been, and no answer came.
-    #[error("no answer: {0}")]
+    #[error("no response: {0}")]
     NoAnswer(String),
 }
 

@@ -20,7 +20,7 @@ use meridian_runtime as rt;
 #[derive(Debug, thiserror::Error)]
 pub enum RebuildError {
     /// The head is not one.
-    #[error("the snapshot's head cannot be read")]
+    #[error("the snapshot's header cannot be read")]
     Head,
     /// The peer is behind this replica's log: another peer, or this one later.
     #[error("the snapshot ends at {has:?}, and the log begins after {needs}")]

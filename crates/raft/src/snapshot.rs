@@ -134,7 +134,7 @@ impl SpoolReader {
         self.reader.read_exact(&mut chunk)?;
         if let Some(cipher) = &self.file.cipher {
             let decrypted = cipher.decrypt(&mut chunk, &bound(self.count));
-            decrypted.map_err(|_| io::Error::other("a chunk is not what was written"))?;
+            decrypted.map_err(|_| io::Error::other("a snapshot chunk cannot be decrypted"))?;
             self.count += 1;
         }
         Ok(Some(Bytes::from(chunk)))

@@ -85,7 +85,7 @@ impl NodeContext {
 
     /// Whether this node leads a control group, and shows all that was decided before the call.
     pub async fn confirmed(&self, group: Option<Group>) -> Result<bool, String> {
-        let group = group.ok_or("no such group here")?;
+        let group = group.ok_or("no such group on this node")?;
         Ok(confirms_leadership(&group).await)
     }
 

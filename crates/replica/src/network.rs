@@ -169,7 +169,7 @@ impl Network for PeerNetwork {
             let stream = paced(read, pacer);
             let answer = self.peers.transfer(to, Kind::Raft, header, stream).await;
             if !reading.await.unwrap_or(false) {
-                return Err(SendError::NoAnswer("the snapshot's view broke off".into()));
+                return Err(SendError::NoAnswer("reading the snapshot failed".into()));
             }
             answer.map_err(send_error)
         })

@@ -70,8 +70,9 @@ impl NoticeStore {
                 Some((known, _)) if !notice.supersedes(known) => {}
                 None if kept.len() >= NOTICES_MAX => {
                     result = Err(AdminError::Refused(format!(
-                        "this node already keeps {NOTICES_MAX} notices; use fewer distinct region orders \
-                         among the routers, and fail back the regions that they have left"
+                        "this node already stores {NOTICES_MAX} notices; use fewer distinct \
+                         region orders among the routers, and fail back the regions that they \
+                         have left"
                     )));
                 }
                 Some(_) | None => {

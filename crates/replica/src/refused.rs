@@ -15,7 +15,7 @@ pub enum Refused {
         hint: Option<NodeId>,
     },
     /// Nothing was done, and nothing will be: ask again.
-    #[error("not applied; ask again")]
+    #[error("not applied; retry the request")]
     Retry,
     /// The partition is frozen: the request belongs to another region.
     #[error("frozen for an evacuation")]

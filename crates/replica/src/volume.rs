@@ -91,7 +91,7 @@ impl Volume for Directory {
 /// A log writer with its own thread. It aborts the process once the log's content is unknown.
 pub fn writer_thread() -> WriterOptions {
     let fatal = |reason: String| {
-        tracing::error!(%reason, fatal = true, "the node stops at once");
+        tracing::error!(%reason, fatal = true, "fatal Raft log error; aborting the process");
         std::process::abort();
     };
     WriterOptions { fatal: Arc::new(fatal), simulated_sync: None }

@@ -217,7 +217,7 @@ impl ReplicationProgress {
             }
             let left = deadline.saturating_duration_since(rt::now());
             if rt::timeout(left, news).await.is_err() {
-                return Err("the batch before this one did not come".into());
+                return Err("the preceding batch did not arrive".into());
             }
         }
     }

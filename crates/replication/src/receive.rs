@@ -46,7 +46,10 @@ pub async fn receive(node: &Replication, payload: &[u8]) -> Result<Bytes, String
 async fn receive_batch(node: &Replication, payload: &[u8]) -> Result<Bytes, String> {
     let sequenced = SequencedBatch::decode(payload).map_err(|e| e.to_string())?;
     if node.catalog().table_by_id(sequenced.batch.table).is_none() {
-        return Err(format!("table {} is not here", node.table_name(sequenced.batch.table)));
+        return Err(format!(
+            "table {} does not exist in this region",
+            node.table_name(sequenced.batch.table)
+        ));
     }
     check_sender(node, &sequenced.batch)?;
     let link = check_link(node, &sequenced)?;
@@ -100,7 +103,9 @@ fn check_link(node: &Replication, sequenced: &SequencedBatch) -> Result<Option<L
         .unwrap_or(Link { sender: (batch.region.number, 0), receiver: (own.number, 0) });
     match link.holds(|region| table.global.as_ref()?.generations.get(&region).copied()) {
         true => Ok(Some(link)),
-        false => Err(format!("the replicas of table {} have other generations here", table.name)),
+        false => {
+            Err(format!("the replica generations of table {} differ in this region", table.name))
+        }
     }
 }
 
@@ -172,11 +177,11 @@ async fn commit(
         tracing::error!(
             table,
             region,
-            "two writes have one version and different contents; the conflict log names them"
+            "two writes have the same version but different contents; see the conflict log"
         );
     }
     if outcomes.iter().any(|outcome| outcome.refused) {
-        return Err("too many changes wait for their time".into());
+        return Err("too many changes with future timestamps are parked".into());
     }
     Ok(())
 }

@@ -289,9 +289,10 @@ impl Regions {
     /// Refuses a region as it was before it was rebuilt.
     pub fn check_incarnation(&self, region: RegionId) -> Result<(), String> {
         match self.global.borrow().region_numbered(region.number) {
-            Some((_, known)) if region.incarnation < known.id.incarnation => {
-                Err(format!("region {} was rebuilt without what this node has", region.number))
-            }
+            Some((_, known)) if region.incarnation < known.id.incarnation => Err(format!(
+                "region {} was rebuilt, and this node belongs to an earlier incarnation",
+                region.number
+            )),
             Some(_) | None => Ok(()),
         }
     }

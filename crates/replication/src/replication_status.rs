@@ -193,7 +193,7 @@ impl Replication {
                 self.regions.check_incarnation(region)?;
                 let paused = self.regions.pauses.paused_tables(region.number);
                 let left = self.regions.rosters.update(NodeId(node), region, update, &paused);
-                self.remember(left.ok_or("the update before this one did not come")?);
+                self.remember(left.ok_or("the preceding update did not arrive")?);
                 let renews = self.peers.protocol(NodeId(node)) >= Some(HANDOVERS)
                     && !self.regions.withholds_renewal(region.number);
                 let paused = paused.iter().map(|table| table.0).collect();

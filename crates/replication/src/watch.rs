@@ -150,7 +150,7 @@ async fn report(
         let (by, about) = (own.to_owned(), about.clone());
         let report = Command::ReportSilence { by, about, since_ms, at_ms: now_ms };
         if let Err(error) = node.control.global(&report).await {
-            tracing::debug!(%error, "a silence is not reported");
+            tracing::debug!(%error, "cannot report a silent region");
         }
     }
 }
@@ -177,8 +177,10 @@ async fn fail_silent(node: &Replication, policy: &AutoPolicy) {
         let command = Command::SetRegionState { region, to, expected_epoch, at_ms: now_ms };
         match node.control.global(&command).await {
             Ok(Ok(_)) => {}
-            Ok(Err(refusal)) => tracing::info!(%refusal, "the region is not marked Lost"),
-            Err(error) => tracing::warn!(%error, "the region may not be marked Lost"),
+            Ok(Err(refusal)) => {
+                tracing::info!(%refusal, "the global group refused to mark the region Lost")
+            }
+            Err(error) => tracing::warn!(%error, "cannot confirm that the region was marked Lost"),
         }
     }
 }

@@ -34,7 +34,7 @@ pub enum StorageError {
     },
     /// An earlier write or sync failed, so that it is unknown what the disk holds.
     /// Holds that failure if it occurred in the background, where no caller has received it.
-    #[error("an earlier write failed; what the disk holds is unknown{}", .0.as_ref().map(|cause| format!(": {cause}")).unwrap_or_default())]
+    #[error("an earlier write failed, so the state on disk is unknown{}", .0.as_ref().map(|cause| format!(": {cause}")).unwrap_or_default())]
     Poisoned(Option<String>),
     /// Another process uses the directory.
     #[error("{} is in use by another process", dir.display())]
@@ -50,7 +50,7 @@ pub enum StorageError {
         why: String,
     },
     /// It is encrypted, and the keys that were given do not decrypt it. It is not damaged.
-    #[error("{} is encrypted with a key that is not there", file.display())]
+    #[error("{} is encrypted with a key that is not available", file.display())]
     NoKey { file: PathBuf },
     /// It is to be encrypted, which its engine cannot do.
     #[error("sled cannot encrypt {}; the engine lsm can", dir.display())]
@@ -65,7 +65,7 @@ pub enum StorageError {
         known: u32,
     },
     /// A record, or an engine's key, is larger than what is accepted.
-    #[error("{bytes} bytes are over the limit of {limit}")]
+    #[error("{bytes} bytes exceed the limit of {limit}")]
     TooLarge {
         /// Its bytes.
         bytes: usize,
@@ -95,7 +95,7 @@ impl StorageError {
         match why {
             Undecrypted::UnknownKey => StorageError::NoKey { file: file.into() },
             Undecrypted::Changed => {
-                StorageError::corrupt(file, offset, "what is encrypted was changed or moved")
+                StorageError::corrupt(file, offset, "the encrypted data was modified or moved")
             }
         }
     }

@@ -196,7 +196,9 @@ fn check_hello(
         return Err(format!("a nonce has {NONCE_BYTES} bytes, not {}", hello.nonce.len()).into());
     }
     if hello.to != 0 && who.node != NodeId(0) && hello.to != who.node.0 {
-        return Err(format!("node {} answers here, not node {}", who.node, hello.to).into());
+        return Err(
+            format!("node {} responds at this address, not node {}", who.node, hello.to).into()
+        );
     }
     if hello.from != 0 && hello.from == who.node.0 {
         let reason = format!("node {} {SAME_ID_SUFFIX}", who.node);
@@ -229,7 +231,10 @@ fn check_challenge(
         }
     }
     if hello.to != 0 && challenge.node != 0 && challenge.node != hello.to {
-        return Err(format!("node {} answers here, not node {}", challenge.node, hello.to));
+        return Err(format!(
+            "node {} responds at this address, not node {}",
+            challenge.node, hello.to
+        ));
     }
     Ok(protocol)
 }
@@ -332,7 +337,7 @@ async fn receive_with(inbound: &mut Inbound) -> Result<(Step, Frame), HandshakeE
 fn unexpected(step: Step) -> HandshakeError {
     match step {
         Step::Refusal(refusal) => {
-            let reason = format!("the peer says: {}", refusal.reason);
+            let reason = format!("the peer refused the connection: {}", refusal.reason);
             if refusal.same_id.unwrap_or_else(|| refusal.reason.ends_with(SAME_ID_SUFFIX)) {
                 HandshakeError::SameId(reason)
             } else {

@@ -242,7 +242,7 @@ impl Fence {
                 if self.identity.incarnations.refuses_members.load(Ordering::Relaxed) {
                     let node = self.identity.node();
                     return Err(format!(
-                        "node {node} has an empty data directory, and waits to join"
+                        "node {node} has an empty data directory, and is waiting to join"
                     ));
                 }
             }

@@ -52,7 +52,7 @@ pub enum CallError {
     #[error("not sent: no connection to the peer, or its queue is full")]
     NotSent,
     /// It was sent and nothing came back in time, or the connection broke: it may have been done.
-    #[error("no answer: the peer may or may not have received the call")]
+    #[error("no response: the peer may or may not have received the call")]
     Unknown,
     /// The peer (or, for a message beyond the size limit, this node) refused it, and says why.
     #[error("refused: {0}")]

@@ -27,10 +27,10 @@ use crate::{CallError, Kind, Payload, Timing};
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum TransferError {
     /// The sender gave up, and says why.
-    #[error("the sender gave up: {0}")]
+    #[error("the sender aborted the transfer: {0}")]
     Aborted(String),
     /// The connection broke, or the sender was silent for too long.
-    #[error("the transfer broke: {0}")]
+    #[error("the transfer failed: {0}")]
     Broken(String),
 }
 
@@ -151,7 +151,7 @@ impl Chunks {
                 Ok((part.payload, Chunks { ear: Some(ear), kind, meter }))
             }
             (PartStep::Start, None) => {
-                Err(TransferError::Broken(format!("kind {} is not known", part.kind)))
+                Err(TransferError::Broken(format!("unknown kind {}", part.kind)))
             }
             (step, _) => Err(TransferError::Broken(format!("it starts with {step:?}"))),
         }

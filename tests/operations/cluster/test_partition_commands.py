@@ -35,7 +35,7 @@ def test_partitions_are_listed_split_and_spread_over_a_new_node(program, folder)
         for words, message in [
             (["list", "nothing"], "there is no table nothing in us-east-1"),
             (["split", "music", "--partition", 999], "table music has no partition 999"),
-            (["split", "music", "--partition", parents[0]], "has been split already|has no partition"),
+            (["split", "music", "--partition", parents[0]], "has already been split|has no partition"),
         ]:
             with pytest.raises(OSError, match=message):
                 cluster.admin("partition", *words)

@@ -168,7 +168,7 @@ def failed_hand_over_and_failover(cluster):
     cluster.processes[last].wait(SECONDS)
     assert cluster.warned(last, "leaders were not handed over in time")
     until("the failover is a warning", lambda: cluster.warned("router", "traffic moves"), SECONDS)
-    _, status = cluster.problem("no node of region eu answers")
+    _, status = cluster.problem("no node of region eu responds")
     assert status["routers"][0]["traffic_to"] == "us", status
 
 

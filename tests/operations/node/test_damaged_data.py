@@ -111,7 +111,7 @@ def test_damaged_engine_and_log(program, folder):
         reader.start()
         until("it ends by itself", lambda: not os.path.exists(f"/proc/{running_pid}"), 120)
         again("its engine was found damaged")
-        assert said("the engine is damaged, and is rebuilt at the next start")
+        assert said("the engine is damaged, and will be rebuilt at the next start")
         print("an engine damaged under a running node: noticed, and rebuilt")
 
         def equal():

@@ -40,10 +40,10 @@ pub enum CallError {
         source: io::Error,
     },
     /// The connection broke, or the answer made no sense.
-    #[error("the connection to {address} broke")]
+    #[error("the connection to {address} was lost")]
     Broken { address: String },
     /// No answer in time.
-    #[error("{address} did not answer within {time:?}")]
+    #[error("{address} did not respond within {time:?}")]
     TimedOut {
         address: String,
         /// How long it was waited for.

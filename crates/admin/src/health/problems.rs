@@ -70,12 +70,12 @@ pub fn remaining(active: &ActiveFault) -> Option<String> {
 pub fn silent_region(region: &str, evidence: &Evidence, report: &mut Report) {
     let next = match evidence.witness(|node| node.region == region) {
         Some(witness) => NextStep::admin(
-            format!("node {witness} still hears it, so check the route to its admin addresses"),
+            format!("node {witness} still reaches it, so check the route to its admin addresses"),
             "regions",
         ),
         None => start_or_fail(region),
     };
-    report.problem(Runbook::LostRegion, format!("no node of region {region} answers"), next);
+    report.problem(Runbook::LostRegion, format!("no node of region {region} responds"), next);
 }
 
 /// Only a region's own nodes report its partitions.
@@ -99,7 +99,7 @@ pub fn unchecked_regions(
 }
 
 fn if_unready() -> NextStep {
-    NextStep::admin("if that lasts, see its log and", "tasks")
+    NextStep::admin("if this persists, see its log and", "tasks")
 }
 
 fn start_or_fail(region: &str) -> NextStep {
@@ -124,7 +124,10 @@ fn of_group(status: &ClusterStatus, group: &GroupStatus, evidence: &Evidence, re
             format!(
                 "node {unaware} knows no leader of {name}, but other nodes name node {leaders}"
             ),
-            NextStep::admin("if that lasts, repair the network between them, and check", "regions"),
+            NextStep::admin(
+                "if this persists, repair the network between them, and check",
+                "regions",
+            ),
         );
     }
     let next = match (region, evidence.regions_with_lost_majority(status).first()) {
@@ -157,9 +160,10 @@ fn of_region(status: &ClusterStatus, region: &RegionSummary, report: &mut Report
         RegionState::Recovering => {
             NextStep::admin("to complete its return", format!("region failback {name}"))
         }
-        _ => {
-            NextStep::admin("when its nodes run, bring it back", format!("region failback {name}"))
-        }
+        _ => NextStep::admin(
+            "once its nodes are running, return it to service",
+            format!("region failback {name}"),
+        ),
     };
     let runbook =
         if *state == RegionState::Draining { Runbook::Evacuation } else { Runbook::Failback };
@@ -212,7 +216,7 @@ fn of_node(
         let has_live_peer = status.members(region).iter().any(|other| other.alive);
         let is_lost = status.region_state(region) == Some(&RegionState::Lost);
         let next = match (has_live_peer, is_lost) {
-            (true, _) => remove("start it, or if it is gone for good"),
+            (true, _) => remove("start it, or if it is permanently lost"),
             (false, false) => start_or_fail(region),
             (false, true) => NextStep::admin(
                 "start it, or replace the region's nodes",
@@ -256,7 +260,7 @@ fn of_identities(known: &IdentitiesStatus, report: &mut Report) {
         report.problem(
             Runbook::RefusedAccessKeys,
             format!(
-                "region {} decides by identities of {} s ago",
+                "region {} authorizes requests with identities that are {} s old",
                 known.region.as_str(),
                 ms / 1000
             ),
@@ -334,7 +338,7 @@ mod tests {
         let mut report = Report::default();
         silent_region("r3", &Evidence::of(&views), &mut report);
         assert!(
-            report.problems[0].next.to_string().starts_with("node 2 still hears it"),
+            report.problems[0].next.to_string().starts_with("node 2 still reaches it"),
             "{report:?}"
         );
     }

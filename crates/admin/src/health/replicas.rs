@@ -275,7 +275,8 @@ impl Region<'_> {
                 Runbook::LostNode,
                 format!("the drain of node {id} waits for another leader of {count} strong partitions {place}"),
                 NextStep::admin(
-                    "a witness cannot take over, so if that lasts, start or add a node in a replica region",
+                    "a witness cannot take over, so if this persists, start or add a node in a \
+                     replica region",
                     "node add ID",
                 ),
             );

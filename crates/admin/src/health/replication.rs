@@ -29,7 +29,7 @@ pub fn find(status: &ClusterStatus, lags: &[Lag], evidence: &Evidence, report: &
             lag.map(|(ms, tables)| format!("{} s behind in {}", ms / 1000, named_tables(tables)));
         // A target that has restarted since it was cut off knows no lag.
         let cut = is_cut_off(evidence, origin, target)
-            .then(|| format!("{target} hears no node of {origin}"));
+            .then(|| format!("{target} reaches no node of {origin}"));
         let next = match (&lag, &cut) {
             (None, None) => continue,
             (_, Some(_)) => NextStep::admin(
@@ -106,11 +106,11 @@ mod tests {
         );
         assert_eq!(
             problems(RegionState::Active, true, None, None),
-            stalled("eu hears no node of us")
+            stalled("eu reaches no node of us")
         );
         assert_eq!(
             problems(RegionState::Active, true, Some(11_000), Some(11_000)),
-            stalled("eu hears no node of us")
+            stalled("eu reaches no node of us")
         );
         assert!(problems(RegionState::Active, true, Some(4_000), Some(4_000)).is_empty());
     }

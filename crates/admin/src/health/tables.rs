@@ -9,7 +9,8 @@ pub(super) fn find(status: &ClusterStatus, report: &mut Report) {
         match kind {
             TableFindingKind::PartialReplica => report.problem(
                 Runbook::LostRegion,
-                format!("table {table} has lost its last complete replica, and the partial one in {region} serves nothing"),
+                format!("table {table} has lost its last complete replica, and the partial one in \
+                     {region} serves no requests"),
                 NextStep::admin(
                     "fail back a region that has the table, restore it, or accept the loss of the missing items",
                     format!("table promote {table}"),
@@ -22,7 +23,8 @@ pub(super) fn find(status: &ClusterStatus, report: &mut Report) {
             ),
             TableFindingKind::MissingPolicy => report.problem(
                 Runbook::LostRegion,
-                format!("table {table} in {region} serves nothing, because it has not inherited: {settings}"),
+                format!("table {table} in {region} serves no requests, because it has not inherited: \
+                     {settings}"),
                 NextStep::admin("call PutResourcePolicy in that region, or accept the loss", waive),
             ),
             TableFindingKind::MissingSettings => report.concern(

@@ -87,7 +87,7 @@ impl BaseBackupChunk {
             let offset = body.offset();
             let item = ArchivedItem::decode(&mut body)?;
             if chunk.items.last().is_some_and(|before| before.key >= item.key) {
-                let what = format!("the key of item {index} is not above the one before");
+                let what = format!("the key of item {index} is not greater than the preceding key");
                 return Err(body.damaged(offset, what));
             }
             chunk.items.push(item);

@@ -89,7 +89,7 @@ impl<'a> Body<'a> {
     ) -> Result<(Self, u8), ArchiveError> {
         let mut body = Body { object, bytes: reader.rest().len(), reader };
         if body.read(Reader::u8)? != kind.to_u8() {
-            return Err(damaged(object, 0, "it is not the kind of object that its name says"));
+            return Err(damaged(object, 0, "its type does not match its name"));
         }
         let format = body.read(Reader::u8)?;
         if !(FORMAT..=newest).contains(&format) {
@@ -158,15 +158,15 @@ pub(crate) fn checked<'a>(
 ) -> Result<&'a [u8], ArchiveError> {
     let (body, sum) = bytes
         .split_last_chunk::<CHECKSUM_BYTES>()
-        .ok_or_else(|| damaged(object, bytes.len(), "the bytes end early"))?;
+        .ok_or_else(|| damaged(object, bytes.len(), "the data is truncated"))?;
     let (found, rest) = body
         .split_first_chunk::<4>()
-        .ok_or_else(|| damaged(object, bytes.len(), "the bytes end early"))?;
+        .ok_or_else(|| damaged(object, bytes.len(), "the data is truncated"))?;
     if *found != magic {
-        return Err(damaged(object, 0, "it does not begin as an object of the archive"));
+        return Err(damaged(object, 0, "it does not have the header of an archive object"));
     }
     if u32::from_be_bytes(*sum) != crc32fast::hash(body) {
-        return Err(damaged(object, body.len(), "the checksum differs"));
+        return Err(damaged(object, body.len(), "the checksum does not match"));
     }
     match rest.first() {
         Some(found) if *found == format => Ok(body),

@@ -86,7 +86,8 @@ pub fn bundle_head(sealed_index: &[u8]) -> Vec<u8> {
 /// Where the sealed index is, given the first bytes of a bundle. Error: `Damaged`.
 pub fn bundle_index_range(object: &str, start: &[u8]) -> Result<Range<u64>, ArchiveError> {
     let length = start.strip_prefix(&PREAMBLE).and_then(<[u8]>::first_chunk::<4>);
-    let length = length.ok_or_else(|| damaged(object, 0, "it does not begin as a bundle"))?;
+    let length =
+        length.ok_or_else(|| damaged(object, 0, "it does not have the header of a bundle"))?;
     Ok(HEADER_BYTES..HEADER_BYTES + u64::from(u32::from_be_bytes(*length)))
 }
 

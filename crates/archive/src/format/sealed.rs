@@ -81,7 +81,7 @@ struct Parts<'a> {
 impl<'a> Parts<'a> {
     fn read(name: &str, bytes: &'a [u8]) -> Result<Self, ArchiveError> {
         let body = checked(name, bytes, MAGIC, FORMAT)?;
-        let short = |_| damaged(name, bytes.len(), "the bytes end early");
+        let short = |_| damaged(name, bytes.len(), "the data is truncated");
         let mut reader = Reader::new(body);
         let header = reader.take(HEADER_BYTES).map_err(short)?;
         let mut fields = Reader::new(header);

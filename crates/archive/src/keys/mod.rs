@@ -128,7 +128,7 @@ impl MasterKey {
         id.map(|id| KeyId(array(id))).ok_or_else(|| ArchiveError::Damaged {
             object: object.to_owned(),
             offset: bytes.len(),
-            what: "the bytes end early".to_owned(),
+            what: "the data is truncated".to_owned(),
         })
     }
 
@@ -142,7 +142,7 @@ impl MasterKey {
         };
         let body = crate::format::body::checked(object, bytes, MAGIC, FORMAT)?;
         let mut reader = Reader::new(body.get(MAGIC.len() + 1..).unwrap_or_default());
-        let short = |_| damaged(bytes.len(), "the bytes end early");
+        let short = |_| damaged(bytes.len(), "the data is truncated");
         let needed = KeyId(array(reader.take(ID_BYTES).map_err(short)?));
         let number = reader.u32().map_err(short)?;
         let nonce = array(reader.take(NONCE_BYTES).map_err(short)?);
@@ -153,7 +153,7 @@ impl MasterKey {
         decrypt(&key.secret, nonce, reader.rest(), header)
             .and_then(|plain| plain.try_into().ok())
             .map(|secret| DataKey { number, secret })
-            .ok_or_else(|| damaged(HEADER_BYTES, "the master key does not open it"))
+            .ok_or_else(|| damaged(HEADER_BYTES, "the master key cannot decrypt it"))
     }
 }
 

@@ -28,7 +28,7 @@ fn other_texts_are_refused_and_not_repeated() {
         assert!(error.contains("64 hexadecimal digits, or 32 bytes in base64"), "{error}");
         assert!(text.is_empty() || !error.contains(text) || text == "ab", "{error}");
     }
-    assert!(text_error(" äöü \n").contains("these are 3 characters"));
+    assert!(text_error(" äöü \n").contains("found 3 characters"));
     // The base64 of 31 and of 33 bytes.
     for bytes in [31, 33] {
         text_error(&BASE64.encode(vec![7; bytes]));

@@ -69,7 +69,7 @@ impl Course {
     ) -> Result<(), ArchiveError> {
         let partition = self.writer;
         if segment.partition != partition {
-            let what = format!("it is of partition {}, not {partition}", segment.partition);
+            let what = format!("it belongs to partition {}, not {partition}", segment.partition);
             return Err(damaged(object, 0, what));
         }
         for change in segment.changes {
@@ -118,7 +118,11 @@ impl Course {
         if let (Some(last), Some(first)) = (&self.last_key, first)
             && first <= last
         {
-            return Err(damaged(object, 0, "its first key is not above the chunk before"));
+            return Err(damaged(
+                object,
+                0,
+                "its first key is not greater than the keys of the preceding chunk",
+            ));
         }
         if let Some(last) = chunk.items.last() {
             self.last_key = Some(last.key.clone());

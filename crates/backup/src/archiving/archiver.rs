@@ -318,7 +318,8 @@ impl Archiver {
                 tracing::warn!(
                     partition = partition.0,
                     %why,
-                    "the change log no longer holds what the archive has lost: the history starts again with a new base backup"
+                    "the archive has a gap that the change log can no longer fill; restarting the \
+                     history with a new base backup"
                 );
                 Ok(None)
             }

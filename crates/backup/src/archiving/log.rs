@@ -30,7 +30,7 @@ pub enum Interrupted {
     #[error("the partition was split, and its items belong to its children")]
     Sealed,
     /// The change log lacks what is not archived.
-    #[error("the change log after {after} begins only at {first}")]
+    #[error("the change log has a gap after position {after}: its first record is {first}")]
     Hole {
         after: Position,
         /// Where the change log goes on.

@@ -134,7 +134,7 @@ pub async fn read_base(
             Err(error) => return Ok(Some(error)),
         }
     }
-    let what = "its chunks do not hold what it says".to_owned();
+    let what = "its item or byte count does not match its chunks".to_owned();
     Ok((found != base).then_some(ArchiveError::Damaged { object, offset: 0, what }))
 }
 
@@ -173,7 +173,7 @@ async fn read(log: &LogWriter, name: &ObjectName) -> Result<Option<ArchiveError>
         Some(format!("it holds the changes {first} to {last}"))
     } else {
         let differs = differs(log, &segment).await?;
-        differs.map(|at| format!("its change {at} is not that of the change log"))
+        differs.map(|at| format!("its change {at} differs from the change log"))
     };
     Ok(what.map(|what| ArchiveError::Damaged { object, offset: 0, what }))
 }

@@ -41,7 +41,7 @@ async fn tick(node: &Archive) -> Result<(), ObjectError> {
     for backup in state.all_backups().values() {
         let command = if backup.deleting {
             if let Err(why) = remove(node, backup).await {
-                tracing::warn!(backup = backup.id.0, %why, "a backup's objects are not removed yet");
+                tracing::warn!(backup = backup.id.0, %why, "cannot remove a backup's objects yet");
                 outcome = Err(why);
                 continue;
             }

@@ -122,7 +122,7 @@ impl Exporter {
             *objects = self.node.objects_of(Subject::Table(self.export.table));
         }
         let objects = objects.as_deref();
-        let objects = objects.ok_or_else(|| Stop::again("this node keeps no archive"))?;
+        let objects = objects.ok_or_else(|| Stop::again("this node has no archive"))?;
         let (times, meta, lineage) = self.reached(objects).await?;
         let definition = TableDefinition::decode(&meta.definition).map_err(Stop::again)?;
         let filter = ExportFilter::from_stored(self.export.request.filter.as_deref());

@@ -46,7 +46,7 @@ pub struct Reading {
 fn stop(error: impl Into<StoreError>) -> Stop {
     use object_store::Error;
     let StoreError::Failed(error) = error.into() else {
-        return Stop::again("the bucket does not answer");
+        return Stop::again("the bucket does not respond");
     };
     match error {
         // An object that is not there is no error of what is called here; a bucket is.
@@ -141,7 +141,8 @@ impl Reading {
     pub async fn next(&mut self) -> Result<Option<Bytes>, Stop> {
         if self.rest.is_empty() && self.at < self.size {
             let part = self.part().await?;
-            self.rest = part.ok_or_else(|| Stop::again("an object is gone that was read"))?;
+            self.rest =
+                part.ok_or_else(|| Stop::again("an object was deleted while it was being read"))?;
         }
         let piece = self.rest.split_to(PIECE_BYTES.min(self.rest.len()));
         Ok((!piece.is_empty()).then_some(piece))

@@ -128,7 +128,7 @@ impl Importer {
         };
         match put {
             Ok(()) => tracing::warn!(%id, key, "rows were not imported; see the report"),
-            Err(why) => tracing::warn!(%id, %why, "the report of an import is not written"),
+            Err(why) => tracing::warn!(%id, %why, "cannot write the report of an import"),
         }
     }
 
@@ -218,7 +218,8 @@ impl Importer {
         };
         let ranges = self.node.ranges_for_bytes(&request.definition, bytes);
         let partitions = self.node.placement(&ranges).await;
-        let partitions = partitions.ok_or_else(|| Stop::again("no node takes partitions"))?;
+        let partitions = partitions
+            .ok_or_else(|| Stop::again("too few nodes are available for the table's partitions"))?;
         let (id, at_ms) = (self.import.id, self.node.options.clock.now_ms());
         let make = Command::Import(ImportCommand::MakeTable { id, partitions, at_ms });
         let make = self.node.as_successor(
@@ -228,7 +229,9 @@ impl Importer {
         );
         match self.node.control.region(&make).await.map_err(Stop::again)? {
             Ok(Done::Table(_)) => Ok(()),
-            Ok(other) => Err(Stop::again(format!("{other:?} instead of a table"))),
+            Ok(other) => {
+                Err(Stop::again(format!("unexpected result {other:?} of creating the table")))
+            }
             Err(Refusal::TableExists { .. }) => {
                 let (code, message) = imports::table_exists(&self.import.request.table_name);
                 Err(Stop::failed(code, message))
@@ -243,7 +246,7 @@ impl Importer {
     async fn read(&self, files: &Files, path: &Path, progress: &mut Progress) -> Result<(), Stop> {
         // An object that is gone since it was listed is an error, as on the service.
         let Some(mut object) = files.read(path).await? else {
-            self.count(progress, path, 0, Err("The object is gone".to_owned()));
+            self.count(progress, path, 0, Err("The object no longer exists".to_owned()));
             return Ok(());
         };
         let request = &self.import.request;
@@ -329,11 +332,13 @@ impl Importer {
                 Ok(ItemAnswer::Write(WriteOutcome::Refused(refusal))) => {
                     return Ok((row.index, Err(refusal.to_string())));
                 }
-                Ok(other) => return Err(Stop::again(format!("a put was answered {other:?}"))),
+                Ok(other) => {
+                    return Err(Stop::again(format!("unexpected response to a put: {other:?}")));
+                }
                 // It may have been applied: then the next attempt finds it.
                 Err(error) if rt::now() >= deadline => return Err(Stop::again(error)),
                 Err(BackendError::ResourceNotFound) if self.is_known() => {
-                    return Err(Stop::failed("TableNotFound", "The table is gone"));
+                    return Err(Stop::failed("TableNotFound", "The table no longer exists"));
                 }
                 Err(_) => rt::sleep(RETRY_INTERVAL).await,
             }

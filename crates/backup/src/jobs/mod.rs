@@ -169,7 +169,7 @@ impl Attempts {
                 tracing::warn!(%id, code = failure.code, why = failure.message, "a job failed");
                 return Some(failure);
             }
-            Stop::Again(why) => tracing::warn!(%id, %why, "a job stopped; it is tried again"),
+            Stop::Again(why) => tracing::warn!(%id, %why, "a job was interrupted; retrying"),
         }
         self.left = self.left.saturating_sub(1);
         if self.left == 0 {
@@ -190,10 +190,12 @@ impl Archive {
             match self.control.region_in_term(term, command).await {
                 Ok(Ok(_)) => return,
                 Ok(Err(refusal)) => {
-                    tracing::warn!(%refusal, "the region group does not take the end of a job");
+                    tracing::warn!(%refusal, "the region group refused to record the end of a job");
                     return;
                 }
-                Err(why) => tracing::debug!(%why, "the region group is told again"),
+                Err(why) => {
+                    tracing::debug!(%why, "cannot report the end of a job to the region group; retrying")
+                }
             }
             backoff.wait().await;
         }

@@ -58,7 +58,7 @@ pub enum ObjectError {
     #[error("the object store: {0}")]
     Store(#[from] object_store::Error),
     /// It does not answer.
-    #[error("the object store does not answer within {} s", 2 * STALL_TIMEOUT.as_secs())]
+    #[error("the object store did not respond within {} s", 2 * STALL_TIMEOUT.as_secs())]
     Silent,
     /// What is there is damaged, or cannot be opened.
     #[error(transparent)]
@@ -292,7 +292,7 @@ impl Objects {
     }
 
     pub(crate) fn gone(&self, name: &ObjectName) -> ObjectError {
-        let (object, what) = (self.name_of(name), "it is not there".to_owned());
+        let (object, what) = (self.name_of(name), "it does not exist".to_owned());
         ArchiveError::Damaged { object, offset: 0, what }.into()
     }
 
@@ -461,7 +461,7 @@ impl Objects {
             Ok(_) => ArchiveError::Damaged {
                 object: self.name_of(name),
                 offset: 0,
-                what: "it is not what was put last".to_owned(),
+                what: "it differs from the last upload".to_owned(),
             },
             Err(wrong) => wrong,
         };

@@ -52,7 +52,7 @@ impl Archive {
                 tracing::info!(
                     vault,
                     backup = backup.0,
-                    "a copy stays in its vault, which denies deletion"
+                    "a copy remains in its vault, which denies deletion"
                 );
                 Ok(())
             }

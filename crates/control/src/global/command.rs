@@ -285,10 +285,10 @@ pub enum Refusal {
     #[error("the cluster is not initialised")]
     NotInitialised,
     /// `InitCluster` for another cluster, or without a region, or with one twice.
-    #[error("the cluster is initialised already, or its regions are not distinct names")]
+    #[error("the cluster is already initialised, or its region names are not distinct")]
     InitialisedOtherwise,
     /// The log index was applied before.
-    #[error("the command was applied before")]
+    #[error("the command was already applied")]
     Replayed,
     /// A region of that name exists.
     #[error("the region exists")]
@@ -325,7 +325,7 @@ pub enum Refusal {
     #[error("the node was removed")]
     NodeRemoved,
     /// The node lost its log: it is on its way out of its groups, and comes back by itself.
-    #[error("the node lost its log and is coming back: it can only be removed")]
+    #[error("the node lost its log and is rejoining: it can only be removed")]
     NodeLostLog,
     /// The node id belongs to another region.
     #[error("the node belongs to region {region}")]
@@ -347,7 +347,7 @@ pub enum Refusal {
     #[error("the definition cannot be stored")]
     Definition(#[source] DefinitionError),
     /// The new definition has other keys.
-    #[error("the keys of a table do not change")]
+    #[error("the key schema of a table cannot be changed")]
     KeysChanged,
     /// The global table changed since.
     #[error("the global table is at version {current}")]

@@ -75,19 +75,19 @@ pub enum Refusal {
     /// Any change before `Begin`.
     #[error("the cluster has no identity key yet")]
     NoIdentityKey,
-    #[error("there is no {0}; `meridian admin {kind} list` shows what there is", kind = .0.kind.name())]
+    #[error("there is no {0}; see `meridian admin {kind} list`", kind = .0.kind.name())]
     NoHolder(Holder),
-    #[error("{0} exists already")]
+    #[error("{0} already exists")]
     Exists(Holder),
-    #[error("there is no such policy {name}; `meridian admin policy list` shows what there is")]
+    #[error("there is no such policy {name}; see `meridian admin policy list`")]
     NoPolicy { name: String },
     #[error("policy {name} is attached to {holder}; detach it first")]
     PolicyInUse { name: String, holder: Holder },
-    #[error("group {group} has the user {user}; take its users out first")]
+    #[error("group {group} has the user {user}; remove its users first")]
     GroupInUse { group: String, user: String },
-    #[error("there is no access key {id}; `meridian admin key list` shows what there is")]
+    #[error("there is no access key {id}; see `meridian admin key list`")]
     NoKey { id: String },
-    #[error("an access key {id} exists already")]
+    #[error("access key {id} already exists")]
     KeyExists { id: String },
     /// There is no room for one more of something.
     #[error("there can be at most {most} {what}")]

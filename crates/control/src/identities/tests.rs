@@ -83,7 +83,7 @@ fn a_user_has_what_its_groups_have() {
     assert_eq!(held[1].admin, read_only);
 
     let text = refusal(&mut state, &Change::Remove { holder: group.clone() });
-    assert_eq!(text, "group readers has the user alice; take its users out first");
+    assert_eq!(text, "group readers has the user alice; remove its users first");
     let remove = Change::RemovePolicy { name: "reads".to_owned(), holder: None };
     let text = refusal(&mut state, &remove);
     assert_eq!(text, "policy reads is attached to group readers; detach it first");

@@ -20,7 +20,7 @@ use std::collections::BTreeSet;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum PlaceError {
     /// A majority of the nodes that would hold it do not answer or have no room, or there are none.
-    #[error("too few nodes of the region answer and have room")]
+    #[error("too few nodes of the region respond and have free disk space")]
     TooFewNodes,
 }
 

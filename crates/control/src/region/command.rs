@@ -369,10 +369,10 @@ pub enum Refusal {
     #[error("the region is not initialised")]
     NotInitialised,
     /// `InitRegion` with another number or name.
-    #[error("the region is initialised already, as another one")]
+    #[error("the region is already initialised with another number or name")]
     InitialisedOtherwise,
     /// The log index was applied before.
-    #[error("the command was applied before")]
+    #[error("the command was already applied")]
     Replayed,
     /// A table of that name, or of the forced id, exists.
     #[error("table {table} exists")]
@@ -395,7 +395,7 @@ pub enum Refusal {
     #[error("the backup is being taken or restored from")]
     BackupInUse,
     /// Another index of the table is being made or deleted, or this one is.
-    #[error("an index of the table is being made or deleted")]
+    #[error("an index of the table is being created or deleted")]
     IndexBusy,
     /// The index is UPDATING.
     #[error("the index is being updated")]
@@ -406,10 +406,10 @@ pub enum Refusal {
     #[error("the table has too many tags")]
     TooManyTags,
     /// The table has another policy than the change expects, or none.
-    #[error("the table has another policy, or none")]
+    #[error("the table's policy is not the expected one")]
     OtherPolicy,
     /// A job that the same token began was asked for otherwise.
-    #[error("the token came before with other parameters")]
+    #[error("the token was already used with different parameters")]
     OtherParameters,
     /// No such export or import, or it is over.
     #[error("no such export or import")]
@@ -417,7 +417,7 @@ pub enum Refusal {
     #[error("a bulk operation on the table is in progress")]
     BulkPutRunning,
     /// A table was to change names with itself.
-    #[error("the two tables are the same one")]
+    #[error("the two tables are the same")]
     SameTable,
     /// A table has replicas in other regions, which know it by its name.
     #[error("the table has replicas in other regions")]
@@ -446,10 +446,10 @@ pub enum Refusal {
     #[error("the node was removed")]
     NodeRemoved,
     /// The node lost its log: it is on its way out of its groups, and comes back by itself.
-    #[error("the node lost its log and is coming back: it can only be removed")]
+    #[error("the node lost its log and is rejoining: it can only be removed")]
     NodeLostLog,
     /// No other node takes replicas.
-    #[error("no other node of the region takes replicas")]
+    #[error("no other node of the region accepts replicas")]
     LastNode,
     #[error("the partition is being split or moved, or its table is being filled or backed up")]
     SplitBusy,

@@ -55,7 +55,7 @@ impl CsvRows {
         // It ends a row, but for one within a quote: there it is a part of the field.
         self.run(b"\n", found);
         if self.filled > 0 {
-            let what = "A quote is opened and never closed: all after it would be one field";
+            let what = "A quote is never closed, so the rest of the object would be one field";
             found(Err(RowError::Malformed(what.to_owned())));
         }
     }
@@ -183,7 +183,9 @@ fn value(name: &str, kind: Option<&KeyKind>, text: &str) -> Result<AttributeValu
         None | Some(KeyKind::S) => Ok(AttributeValue::S(text.to_owned())),
         Some(KeyKind::N) => match Number::parse(text.trim()) {
             Ok(number) => Ok(AttributeValue::N(number)),
-            Err(error) => Err(RowError::Invalid(format!("The key {name} is no number: {error}"))),
+            Err(error) => {
+                Err(RowError::Invalid(format!("The key {name} is not a number: {error}")))
+            }
         },
         Some(KeyKind::B) => match STANDARD.decode(text) {
             Ok(bytes) => Ok(AttributeValue::B(bytes)),

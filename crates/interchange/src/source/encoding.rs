@@ -29,7 +29,7 @@ impl Beginning {
         self.is_over = true;
         let mut text = std::mem::take(&mut self.first);
         let mark_bytes = mark_bytes(&text).map_err(|encoding| {
-            RowError::Malformed(format!("The object is in {encoding}: only UTF-8 is read"))
+            RowError::Malformed(format!("The object is in {encoding}: only UTF-8 is supported"))
         })?;
         text.drain(..mark_bytes);
         Ok(text)

@@ -109,7 +109,7 @@ fn the_encoding_is_detected_from_the_first_bytes() {
                     [Row { item: Err(error), .. }] if error.ends_object() => error.to_string(),
                     other => panic!("{text} {refused}: {other:?}"),
                 };
-                let expected = format!("The object is in {refused}: only UTF-8 is read");
+                let expected = format!("The object is in {refused}: only UTF-8 is supported");
                 assert_eq!(told, if refused.is_empty() { "" } else { &expected }, "{text}");
             }
         }
@@ -180,7 +180,7 @@ fn rows_that_do_not_fit_are_passed_over_and_a_bad_header_ends_the_object() {
         [
             "skip: The row has 1 fields, and the header 2 columns",
             "skip: The row has 3 fields, and the header 2 columns",
-            "skip: The key n is no number: The parameter cannot be converted to a numeric value: x",
+            "skip: The key n is not a number: The parameter cannot be converted to a numeric value: x",
             fits
         ]
     );
@@ -193,7 +193,7 @@ fn rows_that_do_not_fit_are_passed_over_and_a_bad_header_ends_the_object() {
 #[test]
 fn a_quote_that_is_never_closed_ends_the_object() {
     let good = r#"{"pk":{"S":"a"},"v":{"S":"1"}}"#;
-    let end = "end: A quote is opened and never closed: all after it would be one field";
+    let end = "end: A quote is never closed, so the rest of the object would be one field";
     assert_eq!(csv(b',', None, "pk,v\na,1\nb,\"2\nc,3\nd,4\n"), [good, end]);
     assert_eq!(csv(b',', None, "pk,v\na,1\nb,\""), [good, end]);
     assert_eq!(csv(b',', None, "pk,v\na,1\nb,\"2\"\""), [good, end]);

@@ -168,9 +168,7 @@ fn document<'a>(policies: &'a [StoredPolicy], name: &str, of: &Of) -> anyhow::Re
     };
     match policies.iter().find(is_it) {
         Some(policy) => Ok(&policy.document),
-        None => bail!(
-            "there is no such policy {name}; `meridian admin policy list` shows what there is"
-        ),
+        None => bail!("there is no such policy {name}; see `meridian admin policy list`"),
     }
 }
 

@@ -290,10 +290,10 @@ mod tests {
         let summary = Summary::new(answer(false, None), &evidence, report, Vec::new());
         let ill = Value::Object(summary.fields());
         let expected = [
-            "no node of region us answers",
+            "no node of region us responds",
             "node 2 of eu does not answer",
             "node 1 cannot use the access keys of the cluster: why",
-            "region eu decides by identities of 61 s ago",
+            "region eu authorizes requests with identities that are 61 s old",
             "1 of 1 partitions have no leader, in eu (table t)",
             "1 partitions in eu (table t) have fewer than 2 live replicas",
         ];

@@ -223,7 +223,7 @@ impl Node {
             let (of_archive, of_copy, of_live) = (at(&a, &key), at(&c, &key), at(&l, &key));
             match (of_archive, of_copy) {
                 (Some(one), Some(other)) if one != other => {
-                    report.add_wrong(&key, "the restored item is another than the archived one");
+                    report.add_wrong(&key, "the restored item differs from the archived item");
                 }
                 (Some(_), None) => report.add_wrong(&key, "the archived item was not restored"),
                 (None, Some(_)) => report.add_wrong(&key, "the restored item is not archived"),
@@ -257,7 +257,10 @@ impl Node {
         let differing_count = differing.len();
         if let Some(since) = &since {
             for key in differing.iter().filter(|key| !since.contains(*key)) {
-                report.add_wrong(key, "the live item differs, and was not written since");
+                report.add_wrong(
+                    key,
+                    "the live item differs, but has not been written since the restore time",
+                );
             }
         }
         Ok(Comparison {
@@ -319,7 +322,8 @@ impl Node {
 
 async fn parts_of(found: &Found, at_ms: u64) -> Result<Vec<Part>, AdminError> {
     let history = found.objects.history(at_ms, &KeyRange::full()).await.map_err(from_object)?;
-    let missing = || AdminError::Refused(format!("{} has no meta object", found.objects.prefix()));
+    let missing =
+        || AdminError::Refused(format!("{} has no metadata object", found.objects.prefix()));
     Ok(history.ok_or_else(missing)?.1.parts_at(at_ms))
 }
 

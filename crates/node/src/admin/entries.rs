@@ -29,8 +29,10 @@ impl Node {
         let index = record.index(index).ok_or_else(|| missing(format!("index {index}")))?;
         let id = PartitionId(partition);
         let hosted = self.hosting.wake(id).await;
-        let hosted = hosted.ok_or_else(|| missing(format!("replica of {partition} here")))?;
-        let bad = || AdminError::Invalid("after must be what the last page named as next".into());
+        let hosted =
+            hosted.ok_or_else(|| missing(format!("replica of {partition} on this node")))?;
+        let bad =
+            || AdminError::Invalid("`after` must be the `next` value of the previous page".into());
         let after = after.map(|text| hex::decode(text).ok_or_else(bad)).transpose()?;
         let (entries, next) = if record.partitions.contains(&id) {
             rt::long_work::run(|| wanted(&hosted, &index.definition.index, after)).await?

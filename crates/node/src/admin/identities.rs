@@ -84,7 +84,7 @@ fn check(change: &Change) -> Result<(), String> {
         | Change::SwitchKey { .. }
         | Change::RemoveKey { .. } => Ok(()),
         Change::Begin { .. } | Change::Rewrap { .. } | Change::AddKey { .. } => {
-            Err("only nodes make this change".to_owned())
+            Err("this change is internal and cannot be requested through the admin API".to_owned())
         }
     }
 }
@@ -278,9 +278,11 @@ impl Node {
     ) -> Result<NewKey, AdminError> {
         let invalid = |text: &str| Err(AdminError::Invalid(text.to_owned()));
         match (owner.kind, seconds) {
-            (Kind::Group, _) => return invalid("a group has no access keys: give its users some"),
+            (Kind::Group, _) => {
+                return invalid("a group cannot have access keys; create them for its users");
+            }
             (Kind::Role, None) => {
-                return invalid("an access key of a role needs an end: `seconds`");
+                return invalid("an access key of a role must expire; set `seconds`");
             }
             (_, Some(0)) => return invalid("`seconds` must be at least 1"),
             (_, Some(seconds)) if seconds > SECONDS_MAX => {

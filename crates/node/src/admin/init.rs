@@ -202,7 +202,7 @@ fn enter(nodes: &mut Members, address: &str, heard: &Heard) -> Option<String> {
     let id = heard.node;
     let known = nodes.entry(id).or_insert_with(|| heard.founder.clone());
     (known.addresses.peer != heard.founder.addresses.peer)
-        .then(|| format!("{address}: node id {id} is taken"))
+        .then(|| format!("{address}: node id {id} is already in use"))
 }
 
 fn check_count(nodes: &Members, expected: Option<u64>, notes: &[String]) -> Result<(), AdminError> {

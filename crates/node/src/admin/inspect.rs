@@ -291,9 +291,12 @@ impl Node {
     ) -> Result<ItemPage, AdminError> {
         let hosted = self.hosted_of(table, Some(partition)).await?;
         let Some(hosted) = hosted.first() else {
-            return Err(AdminError::NotFound(format!("no replica of partition {partition} here")));
+            return Err(AdminError::NotFound(format!(
+                "no replica of partition {partition} on this node"
+            )));
         };
-        let bad = || AdminError::Invalid("after must be what the last page named as next".into());
+        let bad =
+            || AdminError::Invalid("`after` must be the `next` value of the previous page".into());
         let after = after.map(|text| hex::decode(text).ok_or_else(bad)).transpose()?;
         let view = hosted.engine.view().map_err(broken)?;
         ensure_unsealed(hosted)?;

@@ -64,10 +64,10 @@ impl Node {
         disk_full: Option<bool>,
     ) -> Result<UntimedFaults, AdminError> {
         if !self.options.rehearses {
-            let text = "only a node of a playground has faults at will";
+            let text = "this fault can be injected only into a playground node";
             return Err(AdminError::Refused(text.into()));
         }
-        tracing::warn!(?clock_ahead_ms, ?disk_full, "a fault is rehearsed");
+        tracing::warn!(?clock_ahead_ms, ?disk_full, "injecting a fault");
         Ok(UntimedFaults { clock_ahead_ms, disk_full })
     }
 }
@@ -207,7 +207,7 @@ impl AdminBackend for Node {
             }
             AdminCall::NodeStart { .. } => {
                 return Err(AdminError::Refused(
-                    "only the playground, whose child a node is, can start it".into(),
+                    "only the playground that owns a node can start it".into(),
                 ));
             }
             AdminCall::NodeAdd { node } => self.node_add(node).await?.to_json(),

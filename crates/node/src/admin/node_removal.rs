@@ -201,7 +201,7 @@ impl Node {
             let mut text = format!("node {node} still holds {holds}");
             if known == NodeState::Active {
                 self.cancel_drain(node).await?;
-                text.push_str(", and takes part as before");
+                text.push_str(", and remains in service");
             }
             text.push_str(": drain it and wait, or remove it at once with --force");
             return Err(AdminError::Unavailable(text));
@@ -216,7 +216,7 @@ impl Node {
         {
             let region = &known.region;
             return Err(AdminError::NotFound(format!(
-                "node {node} is of region {region}: ask a node of that region"
+                "node {node} belongs to region {region}: send the request to a node of that region"
             )));
         }
         let known = || {
@@ -226,7 +226,7 @@ impl Node {
         let deadline = rt::now() + ELECTION_TIMEOUT;
         while !known()?.state.is_removed() && self.region_as_of_now().await.is_none() {
             if rt::now() >= deadline {
-                return Err(unavailable("the region group has no leader that can be reached"));
+                return Err(unavailable("the region group has no reachable leader"));
             }
             rt::sleep(POLL_INTERVAL).await;
         }

@@ -34,14 +34,15 @@ impl Node {
         // A node stops calling once it is invited, so a repeated command may find only its record.
         let Some(founder) = joined.or(called).or(record.as_ref().map(members::member)) else {
             return Err(AdminError::NotFound(format!(
-                "node {id} has not called this node: is it running, and is this node's peer \
-                 address among its seeds? Its log shows whether it was refused, for example for its version"
+                "node {id} has not contacted this node: check that it is running, and that its \
+                 seeds include this node's peer address. Its log shows whether it was refused, \
+                 for example because of its version"
             )));
         };
         let founded = self.own_founding()?;
         if founder.region != self.options.region {
             return Err(AdminError::NotFound(format!(
-                "node {id} is of region {}: ask a node of that region",
+                "node {id} belongs to region {}: send the request to a node of that region",
                 founder.region
             )));
         }
@@ -87,7 +88,8 @@ impl Node {
         let heard = self.check_joining(node, caller, founded.cluster).await?;
         let taken = |advice: String| {
             Err(AdminError::Refused(format!(
-                "node {node} is a member already, and the process at {} has its id but an empty data directory: {advice}",
+                "node {node} is already a member, and the process at {} has its id but an empty \
+                 data directory: {advice}",
                 caller.addresses.peer
             )))
         };
@@ -145,7 +147,7 @@ impl Node {
         }
         if !global.identities().is_unused() && heard.protocol < IDENTITIES {
             return Err(AdminError::Refused(format!(
-                "the cluster keeps identities, and the node at {addr} runs a release that does \
+                "the cluster stores identities, and the node at {addr} runs a release that does \
                  not support them: upgrade it first"
             )));
         }
@@ -190,7 +192,7 @@ impl Node {
         let answer = self.peers.call_addr(addr, Kind::Control, message, CALL_TIMEOUT).await;
         match answer.map(|bytes| decode(&bytes)) {
             Ok(Ok(ControlAnswer::Done)) => Ok(()),
-            Ok(_) => Err(unavailable("the new node gave an odd answer")),
+            Ok(_) => Err(unavailable("the new node sent an unexpected response")),
             Err(error) => Err(unavailable(error)),
         }
     }

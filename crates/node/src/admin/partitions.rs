@@ -126,7 +126,7 @@ impl Node {
         };
         if record.stage == Stage::Retired {
             return Err(AdminError::Refused(format!(
-                "the partition has been split already; {hint}"
+                "the partition has already been split; {hint}"
             )));
         }
         let node = self.this.get().and_then(Weak::upgrade).expect("a node that serves has started");

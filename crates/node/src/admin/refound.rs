@@ -52,7 +52,9 @@ impl Node {
     pub(crate) async fn refound(&self, region: &str, force: bool) -> Result<(), AdminError> {
         record(&self.control.global_state(), region)?;
         if region == self.options.region {
-            let text = format!("{region} is the region of this node: ask a node of one that stays");
+            let text = format!(
+                "{region} is the region of this node: send the request to a node of a surviving region"
+            );
             return Err(AdminError::Invalid(text));
         }
         let survey = self.survey().await;
@@ -87,7 +89,7 @@ impl Node {
         let replaced: Vec<GlobalGroup> = standings.map(|one| one.group.clone()).collect();
         let id = GroupId::Global(Founding::later(rt::random()));
         let group = GlobalGroup::later(id, &replaced, founder);
-        tracing::warn!(region, %founder, "the global group is recreated without a lost region");
+        tracing::warn!(region, %founder, "recreating the global group without a lost region");
         let others = staying.keys().filter(|node| ***node != founder);
         let entered = join_all(others.map(|node| self.have_enter(**node, &group))).await;
         let entered: BTreeSet<NodeId> = entered.into_iter().flatten().chain([founder]).collect();
@@ -181,7 +183,8 @@ impl Node {
         // A node that was down while its region created a rival group can have entered either group.
         if !living.is_empty() && !living.iter().any(|id| is_rival(&survey.standings[id])) {
             return Err(AdminError::Refused(format!(
-                "{region} answers, by node {}: bring its other nodes back, which ends this, or stop all of them",
+                "{region} still responds through node {}: restart its other nodes, which restores \
+                 the majority, or stop all of its nodes",
                 names(living)
             )));
         }
@@ -196,8 +199,8 @@ impl Node {
         if !silent.is_empty() && !force {
             let silent = silent.join(", ");
             return Err(AdminError::Refused(format!(
-                "{silent} does not answer either, and may have a majority with {region}. If it is lost too, add \
-                 --force, and then mark it Lost as well"
+                "{silent} does not respond either, and may form a majority with {region}. If it \
+                 is also lost, add --force, and then mark it Lost as well"
             )));
         }
         self.check_majority_here(&survey.standings.keys().copied().collect())
@@ -213,7 +216,8 @@ impl Node {
             return Ok(());
         }
         Err(AdminError::Unavailable(format!(
-            "a majority of the nodes of {} is needed, and node {} did not answer: start them, and try again",
+            "a majority of the nodes of {} is required, and node {} did not respond: start them, \
+             and try again",
             self.options.region,
             names(missing)
         )))
@@ -229,7 +233,7 @@ impl Node {
             answer.map(drop).map_err(|error| error.to_string())
         };
         if let Err(why) = &entered {
-            tracing::warn!(%node, why, "a node did not enter the new global group");
+            tracing::warn!(%node, why, "a node did not join the new global group");
         }
         entered.ok().map(|()| node)
     }

@@ -170,8 +170,9 @@ impl Node {
             return Ok(new);
         }
         let mut text = vec![format!(
-            "no new node of {region} has called this node: start them with empty data directories, node ids \
-                     that were never registered, and a peer address of each living region among their seeds"
+            "no new node of {region} has contacted this node: start them with empty data \
+             directories, node ids that were never registered, and a peer address of each \
+             surviving region among their seeds"
         )];
         if gives_up && self.replication.region_answers(region) {
             text.push(format!(
@@ -360,7 +361,7 @@ impl Node {
                 tracing::warn!(
                     node = *id,
                     why,
-                    "a node that called does not answer, and is left out"
+                    "a new node does not respond; continuing without it"
                 );
             }
             let heard = heard.ok().filter(|it| it.node == *id && it.founder.region == region)?;
@@ -399,7 +400,8 @@ impl Node {
                 let known = record(&global, region)?;
                 if is_lost(known) {
                     return Err(AdminError::Refused(format!(
-                        "{region} is {} and its nodes have data: bring it back by `region failback {region}`",
+                        "{region} is {} and its nodes have data: return it to service with \
+                         `region failback {region}`",
                         known.status.name()
                     )));
                 }

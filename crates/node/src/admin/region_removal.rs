@@ -37,7 +37,7 @@ impl Node {
         if previous.is_none() {
             let epoch = self.check_removal(&global, region, force).await?;
             self.retire(&global, region, epoch).await?;
-            tracing::info!(region, "a lost region is given up");
+            tracing::info!(region, "removed a lost region");
         }
         let Removal { nodes, tables, gone } =
             previous.cloned().unwrap_or_else(|| global.removal(region));
@@ -60,15 +60,15 @@ impl Node {
         let known = record(global, region)?;
         if !matches!(known.status, RegionStatus::Lost | RegionStatus::Recovering) {
             return Err(AdminError::Refused(format!(
-                "{region} is {}: only a lost region is given up. Evacuate it, stop its nodes, and mark it \
-                 Lost by `region fail {region}`",
+                "{region} is {}: only a Lost region can be removed. Evacuate it, stop its nodes, \
+                 and mark it Lost with `region fail {region}`",
                 known.status.name()
             )));
         }
         if !force && self.replication.region_answers(region) {
             return Err(AdminError::Refused(format!(
-                "{region} answers: bring it back by `region failback {region}`, or stop its nodes; --force \
-                 gives up what only it has"
+                "{region} still responds: return it to service with `region failback {region}`, \
+                 or stop its nodes; --force discards the writes that only it has"
             )));
         }
         if !force && let Some(other) = absent_from_relay(global, region) {
@@ -85,10 +85,11 @@ impl Node {
         }
         if !force && !self.await_equal_survivors(global, region).await {
             return Err(AdminError::Unavailable(format!(
-                "the other regions still give each other what they had of {region}: try again in some \
-                 seconds, or once no replica of its tables is CREATING. If its clock was ahead, this lasts until the time \
-                 of its last write. `admin regions` shows when they are equal, and \
-                 `admin tasks` what fails; --force does not wait"
+                "the other regions are still relaying the writes of {region} to each other: try \
+                 again in a few seconds, or once no replica of its tables is CREATING. If its \
+                 clock was ahead, this lasts until the time of its last write. `admin regions` \
+                 shows when they are equal, and `admin tasks` shows failing tasks; --force does \
+                 not wait"
             )));
         }
         let had: Vec<&str> = global.tables_of(region).map(|(name, _, _)| name.as_str()).collect();

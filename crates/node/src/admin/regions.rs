@@ -211,7 +211,11 @@ impl Node {
             if other.status == RegionStatus::Recovering
                 && self.replication.confirmed_standing_of(name).await.is_some()
             {
-                tracing::warn!(region = name.as_str(), "a region takes over without catching up");
+                tracing::warn!(
+                    region = name.as_str(),
+                    "activating a recovering region before it has caught up, because no other \
+                     region takes traffic"
+                );
                 self.replication.move_region(name, RegionStatus::Active, other.epoch).await?;
                 break;
             }

@@ -59,13 +59,13 @@ pub(super) fn from_object(error: ObjectError) -> AdminError {
 
 fn no_archive() -> AdminError {
     AdminError::Refused(
-        "this node keeps no archive: its configuration has neither archive_dir nor archive_url"
+        "this node has no archive: its configuration sets neither archive_dir nor archive_url"
             .to_owned(),
     )
 }
 
 fn nothing_yet() -> AdminError {
-    AdminError::Refused("the archive can bring back no time of it yet".to_owned())
+    AdminError::Refused("the archive has no restorable time for the table yet".to_owned())
 }
 
 /// As the service's table names: 3 to 255 letters, digits, `_`, `-` and `.`.
@@ -75,7 +75,7 @@ pub(super) fn check_name(name: &str) -> Result<(), AdminError> {
         return Ok(());
     }
     Err(AdminError::Invalid(format!(
-        "`to`: {name} is no name of a table: 3 to 255 letters, digits, `_`, `-` and `.`"
+        "`to`: {name} is not a valid table name; use 3 to 255 letters, digits, `_`, `-` and `.`"
     )))
 }
 
@@ -255,7 +255,7 @@ impl Node {
             several => {
                 let numbers: Vec<String> = several.iter().map(|o| o.number().to_string()).collect();
                 Err(AdminError::Invalid(format!(
-                    "`source`: there are several of the name {}; give the number of one: {}",
+                    "`source`: several sources are named {}; specify one by its number: {}",
                     from.source,
                     numbers.join(", ")
                 )))
@@ -469,7 +469,7 @@ impl Node {
         }
         let command = self.drop_command(&table);
         meridian_replica::errors::refused(self.control.region(&command).await)?;
-        tracing::info!(table = name, "a table that was being restored is deleted");
+        tracing::info!(table = name, "deleted a table that was being restored");
         Ok(Dropped { table: name.to_owned(), status: TableState::Deleting })
     }
 
@@ -515,7 +515,7 @@ impl Node {
 
 fn replicated() -> AdminError {
     AdminError::Refused(
-        "a table with replicas in other regions keeps its name: take its replicas away first, and \
+        "a table with replicas in other regions cannot be renamed: remove its replicas first, and \
          add them again afterwards"
             .to_owned(),
     )

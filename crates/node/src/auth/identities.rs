@@ -59,7 +59,7 @@ impl Node {
         let rewrap = Command::ChangeIdentities(Change::Rewrap { from, to });
         // The next check detects a failure.
         if let Ok(Ok(_)) = self.control.global(&rewrap).await {
-            tracing::info!("the identity key is sealed with the new cluster secret");
+            tracing::info!("re-encrypted the identity key with the new cluster secret");
         }
     }
 

@@ -172,10 +172,11 @@ impl KnownKeys {
         }
         let wrapped = state.identity_key().ok_or("the cluster has no identity key yet")?;
         let opened = self.wrapping.unwrap(OBJECT, &wrapped.0).map_err(|error| match error {
-            ArchiveError::WrongKey { .. } => "the identity key is sealed with another cluster secret: write \
-                                              the former secret as second line into cluster_secret_file, and \
-                                              restart the node"
-                .to_owned(),
+            ArchiveError::WrongKey { .. } => {
+                "the identity key is encrypted with another cluster secret: add the former secret \
+                 as the second line of cluster_secret_file, and restart the node"
+                    .to_owned()
+            }
             other => other.to_string(),
         })?;
         Ok(self.key.get_or_init(|| IdentityKey::new(opened)).clone())
@@ -203,7 +204,7 @@ impl KnownKeys {
         };
         let mut learned = self.learned();
         if let Some(why) = problem.as_ref().filter(|_| learned.problem != problem) {
-            tracing::error!(%why, "the access keys that the cluster keeps cannot be used by this node");
+            tracing::error!(%why, "this node cannot use the access keys stored in the cluster");
         }
         (learned.from, learned.keys, learned.problem) = (state.clone(), keys, problem);
     }
@@ -215,7 +216,7 @@ fn known_keys(state: &Identities, key: &IdentityKey) -> BTreeMap<String, Arc<Kno
     let mut known = BTreeMap::new();
     for (id, stored) in state.keys().iter().filter(|(_, stored)| stored.is_on) {
         let Some(credential) = key.open(id, &stored.secret) else {
-            tracing::error!(id, "an access key that the cluster keeps is damaged: remove it");
+            tracing::error!(id, "an access key stored in the cluster is damaged: remove it");
             continue;
         };
         let (user, policies) = (user(id, stored), Some(policies.of(&stored.owner)));
@@ -325,7 +326,7 @@ mod tests {
         }
         assert_eq!(opened(None, Some(old)), None);
         for (one, two) in [(Some(old), Some(new)), (Some(old), None)] {
-            assert!(opened(one, two).unwrap().contains("write the former secret as second line"));
+            assert!(opened(one, two).unwrap().contains("add the former secret as the second line"));
         }
     }
 

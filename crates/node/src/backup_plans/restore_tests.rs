@@ -150,7 +150,7 @@ impl Tester<'_> {
             }
             (None, _) if self.progress.1.elapsed() < STALL_TIMEOUT => return Ok(()),
             (None, _) => {
-                Err(unavailable("the restore makes no progress; `meridian admin tasks` shows why"))
+                Err(unavailable("the restore makes no progress; see `meridian admin tasks`"))
             }
         };
         match checked {

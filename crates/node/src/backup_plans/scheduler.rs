@@ -87,5 +87,5 @@ async fn check_archive(node: &Node) -> Result<(), String> {
     objects
         .check_writable()
         .await
-        .map_err(|why| format!("scheduled backups wait for the archive: {why}"))
+        .map_err(|why| format!("scheduled backups are waiting for the archive: {why}"))
 }

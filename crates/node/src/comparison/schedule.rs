@@ -69,7 +69,7 @@ impl Schedule {
     pub fn load(&mut self, bytes: &[u8]) -> io::Result<()> {
         let Stored { format, records } = serde_json::from_slice(bytes)?;
         if format != FORMAT {
-            return Err(io::Error::other(format!("format {format} is not known")));
+            return Err(io::Error::other(format!("unknown format {format}")));
         }
         self.records = records.into_iter().collect();
         Ok(())

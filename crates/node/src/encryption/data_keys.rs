@@ -44,9 +44,9 @@ const WRAPPED_BYTES: usize = 81;
 #[derive(Debug, thiserror::Error)]
 pub enum KeysError {
     #[error(
-        "{} is encrypted with the master key {needed}, and the configured one is {given}. Nothing was changed. \
-         Configure the master key {needed}; to go over to {given}, name the file of {needed} among \
-         encryption_old_key_files",
+        "{} is encrypted with the master key {needed}, and the configured one is {given}. Nothing \
+         was changed. Configure the master key {needed}; to rotate to {given}, list the file of \
+         {needed} in encryption_old_key_files",
         dir.display()
     )]
     WrongMasterKey { dir: PathBuf, needed: KeyId, given: KeyId },
@@ -57,22 +57,23 @@ pub enum KeysError {
     )]
     NoMasterKey { dir: PathBuf, needed: KeyId },
     #[error(
-        "{} is encrypted, and the file `keys`, without which it cannot be read, is {why}. Nothing was changed. \
-         Put `keys` or `keys.copy` back from a copy of the directory; without one, replace the node as a lost one",
+        "{} is encrypted, and the file `keys`, which is required to read it, is {why}. Nothing \
+         was changed. Restore `keys` or `keys.copy` from a copy of the directory; if there is \
+         none, replace the node as a lost node",
         dir.display()
     )]
     NoDataKey { dir: PathBuf, why: String },
     #[error(
-        "in {} the named key `{name}` is {needed}, and the configured one is {given}. Nothing was changed. \
-         Configure the key {needed}; to go over to {given}, name the file of {needed} among \
+        "in {} the named key `{name}` is {needed}, and the configured one is {given}. Nothing was \
+         changed. Configure the key {needed}; to rotate to {given}, list the file of {needed} in \
          named_keys.{name}.old_files",
         dir.display()
     )]
     WrongNamedKey { dir: PathBuf, name: String, needed: KeyId, given: KeyId },
     #[error(
-        "{} has data that is encrypted with the named key `{name}`, {needed}, which is not configured. Nothing \
-         was changed. Configure named_keys.{name}; it can go when no table names it and \
-         meridian_unencrypted_bytes is 0",
+        "{} has data that is encrypted with the named key `{name}`, {needed}, which is not \
+         configured. Nothing was changed. Configure named_keys.{name}; it can be removed when no \
+         table uses it and meridian_unencrypted_bytes is 0",
         dir.display()
     )]
     NoNamedKey { dir: PathBuf, name: String, needed: KeyId },
@@ -273,7 +274,7 @@ impl NodeKeys {
                 }
                 Err(error) if is_new => return Err(error),
                 // On a full disk: what is there was just read, and it is tried again at the next start.
-                Err(error) => tracing::warn!(%error, "the data keys could not be rewritten"),
+                Err(error) => tracing::warn!(%error, "cannot rewrite the data keys"),
             }
         }
         let noted = identity.encrypt();
@@ -390,9 +391,9 @@ fn read(file: &Path) -> Result<Stored, StorageError> {
 }
 
 fn decode(bytes: &[u8]) -> Result<Wrapped, String> {
-    let (body, sum) = bytes.split_last_chunk::<4>().ok_or("it ends early")?;
+    let (body, sum) = bytes.split_last_chunk::<4>().ok_or("it is truncated")?;
     if !body.starts_with(MAGIC) || u32::from_be_bytes(*sum) != crc32fast::hash(body) {
-        return Err("its checksum does not hold".into());
+        return Err("its checksum does not match".into());
     }
     let mut reader = Reader::new(&body[MAGIC.len()..]);
     let format = reader.u32().map_err(|e| e.to_string())?;
@@ -400,7 +401,7 @@ fn decode(bytes: &[u8]) -> Result<Wrapped, String> {
         return Err(format!("it has format {format}, and this release reads up to {NAMED}"));
     }
     let keys = Wrapped::read(reader, format).ok().filter(|keys| !keys.own.is_empty());
-    keys.ok_or_else(|| "it has another number of keys than it says".into())
+    keys.ok_or_else(|| "its list of keys is malformed".into())
 }
 
 #[cfg(test)]

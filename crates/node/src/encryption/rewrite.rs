@@ -45,8 +45,8 @@ pub async fn watch(node: Arc<Node>) {
             let folders: Vec<PathBuf> = quarantined.into_iter().map(|(folder, _)| folder).collect();
             tracing::warn!(
                 ?folders,
-                "these folders were quarantined before the node encrypted its data: move them to \
-                 a safe place. They may be the only copy of some data; see \
+                "these directories were quarantined before the node encrypted its data: move them \
+                 to a safe place. They may be the only copy of some data; see \
                  docs/operations/damaged-data.md"
             );
         }

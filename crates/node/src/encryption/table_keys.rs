@@ -162,7 +162,7 @@ impl TableKeys {
             tracing::error!(
                 table,
                 key,
-                "a table names a key that is not among this node's named_keys"
+                "a table uses a key that is not among this node's named_keys"
             );
         }
         metrics::gauge!("meridian_tables_without_key").set(lacking.len() as f64);

@@ -56,7 +56,7 @@ impl IndexUpdater {
         loop {
             let Err(why) = retries.attempt(self.attempt()).await;
             tracing::debug!(partition = %self.hosted.spec.partition, index = self.index.name, %why,
-                "an index is fed again");
+                "index update failed; retrying");
             retries.wait().await;
         }
     }
@@ -168,7 +168,10 @@ impl IndexUpdater {
         let page = page.map_err(|e| e.to_string())?;
         let Some(first) = page.records.first() else { return Ok(after) };
         if first.position != after.next() {
-            return Err(format!("the change log after {after} begins only at {}", first.position));
+            return Err(format!(
+                "the change log has a gap after position {after}: its first record is {}",
+                first.position
+            ));
         }
         let mut entries = Vec::new();
         for record in &page.records {

@@ -95,7 +95,12 @@ pub fn hear(node: &Node, cluster: Option<u64>, said: impl IntoIterator<Item = (u
             // It is back, or the other address was that of a copy.
             node.moved.lock().expect("no holder panics").remove(&id);
         } else {
-            tracing::info!(node = id.0, was, is, "a node is not where the cluster's list says");
+            tracing::info!(
+                node = id.0,
+                was,
+                is,
+                "a node's address differs from its registered address"
+            );
             node.moved.lock().expect("no holder panics").insert(id, (was, is));
         }
     }

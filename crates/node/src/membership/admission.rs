@@ -65,7 +65,7 @@ impl Node {
                 let done =
                     self.control.global(&bootstrap::claim_command(node, caller, claim)).await;
                 refused(done).map_err(|error| error.to_string())?;
-                tracing::warn!(%node, incarnation, "a node rejoins with an empty data directory");
+                tracing::warn!(%node, incarnation, "a node is rejoining with an empty data directory");
                 claim
             }
         };

@@ -182,7 +182,7 @@ pub async fn spread(peers: &Peers, founding: &Bootstrap, nodes: &Members) -> Res
         let answer = peers.call_addr(addr, Kind::Control, message.clone(), CALL_TIMEOUT).await;
         let taken = answer.map_err(|e| e.to_string()).and_then(|bytes| match decode(&bytes) {
             Ok(ControlAnswer::Done) => Ok(()),
-            Ok(_) | Err(_) => Err("an odd answer".to_owned()),
+            Ok(_) | Err(_) => Err("an unexpected response".to_owned()),
         });
         taken.map_err(|why| format!("node {id} at {addr}: {why}"))?;
     }

@@ -46,7 +46,7 @@ impl Node {
             return Ok(());
         }
         if !next.replaces(own.id()) && !self.is_stranded_in(&own, next) {
-            return Err("this node's global group is not among those that are replaced".into());
+            return Err("the new global group does not replace this node's global group".into());
         }
         if self.unopened.lock().expect("no holder panics").is_some() {
             return Err("this node has not opened its groups yet".into());
@@ -68,9 +68,7 @@ impl Node {
         self.open_global_group(Box::new(machine)).await.map_err(|error| error.to_string())?;
         self.rivals.lock().expect("no holder panics").clear();
         self.forget_replaced_groups().await;
-        tracing::warn!(
-            "the global group lost its majority and was replaced: entered its successor"
-        );
+        tracing::warn!("the global group lost its majority and was replaced; joined its successor");
         Ok(())
     }
 
@@ -107,7 +105,10 @@ impl Node {
                 failed => failed,
             };
             if let Err(why) = forgotten {
-                tracing::warn!(why, "a replaced global group is deleted at the next start");
+                tracing::warn!(
+                    why,
+                    "cannot delete a replaced global group; it will be deleted at the next start"
+                );
             }
         }
     }
@@ -128,7 +129,10 @@ impl Node {
         }
         let node = Arc::clone(self);
         rt::spawn(async move { node.consider_global_group(from, id).await });
-        Some("this node belongs to another global group, and asks whether that was replaced")
+        Some(
+            "this node belongs to another global group, and is checking whether that group was \
+             replaced",
+        )
     }
 
     pub(crate) async fn consider_global_group(&self, from: NodeId, id: GroupId) {
@@ -144,7 +148,10 @@ impl Node {
         if theirs.replaces(own.id()) || is_region_peer && self.is_stranded_in(&own, &theirs) {
             // The group is running. A founder that has lost its disk must not bootstrap it a second time.
             if let Err(why) = self.enter_global_group(&theirs.joined_by(self.id())).await {
-                tracing::warn!(why, "the global group was replaced, and its successor not entered");
+                tracing::warn!(
+                    why,
+                    "the global group was replaced, but this node cannot join its successor"
+                );
             }
             return;
         }
@@ -156,8 +163,8 @@ impl Node {
                 event = "rival_global_group",
                 region,
                 "this region and another have each created a global group without the other: run \
-                 `region fail OTHER --without-majority` in the region whose tables and regions are \
-                 to stay as they are recorded"
+                 `region fail OTHER --without-majority` in the region whose record of tables and \
+                 regions you want to keep"
             );
         }
     }

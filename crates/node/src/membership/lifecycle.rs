@@ -45,7 +45,7 @@ pub async fn run(node: Arc<Node>) {
                 _ => node.advance_lifecycle(*id, lifecycle).await.map(drop),
             };
             if let Err(error) = result {
-                tracing::debug!(node = id.0, %error, "a change of a node is not complete yet");
+                tracing::debug!(node = id.0, %error, "a node's membership change is not complete yet");
             }
         }
     }

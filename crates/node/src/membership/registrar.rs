@@ -43,7 +43,7 @@ async fn reconcile(node: &Node, report: &Report) -> bool {
     // A node that was invited while the level was being raised has not stored it.
     let stored = node.store_feature_level(node.feature_level());
     if let Err(why) = &stored {
-        tracing::warn!(why, "the cluster's feature level was not stored");
+        tracing::warn!(why, "cannot store the cluster's feature level");
     }
     report.outcome(stored.and(incarnations::follow(node, &node.control.global_state())));
     let in_cluster = register_globally(node, &founded).await;
@@ -87,7 +87,7 @@ async fn register_globally(node: &Node, founded: &Bootstrap) -> bool {
         Some(_) => {
             let done = node.control.global(&bootstrap::upsert_command(node.id(), &own)).await;
             if let Ok(Err(refusal)) = &done {
-                tracing::warn!(%refusal, "the cluster does not take this node");
+                tracing::warn!(%refusal, "the global group refused to register this node");
             }
             matches!(done, Ok(Ok(_)))
         }

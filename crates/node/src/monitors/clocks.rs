@@ -186,7 +186,10 @@ async fn compare(node: &NodeContext, hold: &ClockHold) -> Outcome {
         return Outcome::Inconclusive;
     };
     if !right.is_within(MOVED_MS_MIN) && !hold.is_on() {
-        tracing::info!(by_ms = right.ahead_ms, "this node's time follows that of the others");
+        tracing::info!(
+            by_ms = right.ahead_ms,
+            "adjusting this node's time to that of the other nodes"
+        );
         node.clock.move_by(right.ahead_ms);
     }
     let apart = ClockOffset { ahead_ms: own.ahead_ms.saturating_sub(right.ahead_ms), ..right };
@@ -196,7 +199,8 @@ async fn compare(node: &NodeContext, hold: &ClockHold) -> Outcome {
             tracing::warn!(
                 ahead_ms = apart.ahead_ms,
                 event = "wrong_clock",
-                "this node's wall clock is wrong: it leads nothing until the clock is corrected"
+                "this node's wall clock is wrong: the node holds no leaderships until the clock \
+                 is corrected"
             );
         } else {
             tracing::info!("this node's wall clock is correct again: it may lead");

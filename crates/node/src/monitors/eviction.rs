@@ -60,7 +60,7 @@ async fn resign(node: &NodeContext, own: &NodeHealth, retries: &mut Retries) {
         let Some(successor) = successor(node, own, group.id(), &group.status(), &eligible) else {
             continue;
         };
-        tracing::info!(event = "leadership_evicted", group = %group.id(), to = successor.0, "this slow node transfers a leadership");
+        tracing::info!(event = "leadership_evicted", group = %group.id(), to = successor.0, "transferring a leadership away from this slow node");
         metrics::counter!("meridian_leader_evictions_total").increment(1);
         group.resign(successor);
         let first = || (rt::now(), Backoff::new(BACKOFF_MIN, BACKOFF_MAX));
@@ -80,7 +80,7 @@ pub fn resign_after_removal(node: &NodeContext) {
         if let Some(successor) =
             others.first().filter(|_| group.is_quorum(|id| others.contains(&id)))
         {
-            tracing::info!(group = %group.id(), to = successor.0, "this removed node transfers a leadership");
+            tracing::info!(group = %group.id(), to = successor.0, "transferring a leadership away from this removed node");
             group.resign(*successor);
         }
     }

@@ -62,7 +62,7 @@ pub async fn trim_while(node: &Node, is_more: impl Fn(&Held) -> bool) -> u64 {
                 return;
             }
             if let Err(why) = group.release(LogIndex(pin.upto)).await {
-                tracing::debug!(group = %id, why, "a group keeps its part of the log");
+                tracing::debug!(group = %id, why, "cannot purge a group's Raft log");
             }
         });
         join_all(released).await;

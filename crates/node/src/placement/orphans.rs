@@ -44,7 +44,7 @@ pub async fn remove(node: &Node, is_assigned: impl Fn(PartitionId) -> bool) -> R
         return Ok(());
     }
     let state = node.region_as_of_now().await;
-    let state = state.ok_or("the region's state is not known for sure")?;
+    let state = state.ok_or("cannot confirm the region's current state")?;
     let catalog = Catalog::of(&state);
     left.retain(|id| catalog.partition(*id).is_none_or(|record| !is_held(node, &catalog, record)));
     if left.iter().any(|id| {

@@ -200,7 +200,7 @@ async fn reconcile_once(
     };
     complete &= node.hosting.ids_of(|table| changed.concerns(table)).into_iter().all(is_assigned);
     if may_have_orphans && let Err(why) = orphans::remove(node, is_assigned).await {
-        tracing::debug!(why, "what is left of replicas is not removed yet");
+        tracing::debug!(why, "cannot remove orphaned replicas yet");
         complete = false;
     }
     complete
@@ -511,7 +511,9 @@ pub(crate) async fn close(node: &Node, partition: PartitionId, has_moved: bool) 
     let forgotten = node.log.forget(GroupId::Partition(partition).to_u64()).await;
     match &forgotten {
         Ok(()) => tracing::info!(partition = partition.0, "a replica was removed from this node"),
-        Err(why) => tracing::warn!(partition = partition.0, %why, "a closed replica's log stays"),
+        Err(why) => {
+            tracing::warn!(partition = partition.0, %why, "cannot delete the Raft log of a closed replica")
+        }
     }
     forgotten.is_ok()
 }

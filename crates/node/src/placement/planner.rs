@@ -410,7 +410,7 @@ async fn change_group(
         GroupId::Partition(partition) => node.table_of(partition),
         GroupId::Region | GroupId::Global(_) => None,
     };
-    tracing::info!(%group, table, ?change, "a group changes");
+    tracing::info!(%group, table, ?change, "changing a Raft group");
     let counter = match change {
         GroupChange::ChangeVoters(..) => Some("meridian_replica_moves_total"),
         GroupChange::Transfer(_) => Some("meridian_leader_transfers_total"),
@@ -435,8 +435,8 @@ async fn change_group(
             counter.into_iter().for_each(|name| metrics::counter!(name).increment(1));
             return true;
         }
-        Ok(other) => tracing::debug!(%group, ?other, "a step was not carried out"),
-        Err(why) => tracing::debug!(%group, %why, "a step was not carried out"),
+        Ok(other) => tracing::debug!(%group, ?other, "a planned step failed"),
+        Err(why) => tracing::debug!(%group, %why, "a planned step failed"),
     }
     false
 }

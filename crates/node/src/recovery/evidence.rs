@@ -38,7 +38,8 @@ pub fn compare(
         return starts.renew(mark.counter);
     }
     starts.note_evidence(format!(
-        "node {peer} remembers the start counter {} from a time that the directory lacks",
+        "node {peer} remembers the start counter {}, which is missing from the directory's start \
+         history",
         mark.counter
     ));
     Ok(())

@@ -73,7 +73,7 @@ async fn run(node: Arc<Node>, loss: u64, report: Arc<Report>) {
     };
     while let Err(why) = node.identity_file.forget_loss(&floors) {
         if why != told {
-            tracing::error!(%why, "cannot record the rejoin: the node stays out of its groups and retries");
+            tracing::error!(%why, "cannot record the rejoin; retrying before the node joins its groups");
             told.clone_from(&why);
         }
         *node.waits_for.lock().expect("no holder panics") = Some(why);
@@ -106,7 +106,7 @@ async fn ask_region_peers(node: &Node, loss: u64) -> Result<Floors, String> {
         match answer.and_then(|bytes| decode(&bytes).map_err(|e| e.to_string())) {
             Ok(ControlAnswer::Return { waits_for: None, floors }) => return Ok(floors),
             Ok(ControlAnswer::Return { waits_for, .. }) => waits = waits.or(waits_for),
-            Ok(other) => problem = format!("{address}: an odd answer: {other:?}"),
+            Ok(other) => problem = format!("{address}: an unexpected response: {other:?}"),
             Err(why) => problem = format!("{address}: {why}"),
         }
     }
@@ -146,7 +146,7 @@ impl Node {
         let back = GlobalCommand::ReturnNode { node, loss };
         proposed(self.control.global(&back).await)?;
         proposed(self.control.region(&RegionCommand::ReturnNode { node, loss }).await)?;
-        Ok((!self.has_returned(node, loss)).then(|| "its return is not recorded yet".to_owned()))
+        Ok((!self.has_returned(node, loss)).then(|| "its rejoin is not recorded yet".to_owned()))
     }
 
     /// Once [`Node::answer_return`] has consented, these entries follow the peer's removal from the groups.

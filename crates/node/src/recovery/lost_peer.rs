@@ -97,7 +97,7 @@ impl StoppedNode {
         }
         if !self.identity.feature_level().allows(Feature::AutoJoin) {
             return Err(
-                "the lost node cannot be shut out below feature level 2: rebuild the region".into(),
+                "the lost node cannot be fenced below feature level 2: rebuild the region".into()
             );
         }
         let (incarnation, latest) = self.identity.incarnations();

@@ -30,7 +30,7 @@ impl StoppedNode {
     pub fn open(options: NodeOptions) -> Result<StoppedNode, String> {
         let NodeOptions { mut options, master_key, named_keys, .. } = options;
         let DataDir::Path(dir) = options.data.clone() else {
-            return Err("the node keeps its data in memory, so there is nothing to recover".into());
+            return Err("the node stores its data in memory, so there is nothing to recover".into());
         };
         let no_member =
             || format!("{} holds no member of a cluster: check `data_dir`", dir.display());

@@ -43,7 +43,8 @@ pub async fn from_peers(
     mut machine: Box<dyn StateMachine>,
 ) -> Result<Box<dyn StateMachine>, String> {
     tracing::warn!(%group, upto = upto.0, peers = ?peers(),
-        "the engine lacks what the log no longer holds: the replica is rebuilt from its peers");
+        "the engine lacks entries that were purged from the Raft log; rebuilding the replica from \
+         its peers");
     let assigned: Vec<NodeId> = match group {
         GroupId::Partition(id) => {
             node.catalog().partition(id).iter().flat_map(|one| one.replicas.nodes()).collect()
@@ -69,7 +70,7 @@ pub async fn from_peers(
                 return Ok(machine);
             }
         }
-        node.until_stopped(rt::sleep(BACKOFF)).await.ok_or("the node stops")?;
+        node.until_stopped(rt::sleep(BACKOFF)).await.ok_or("the node is stopping")?;
     }
 }
 
@@ -94,7 +95,7 @@ pub async fn from_peer(
     let Arriving { head, chunks, is_whole } = match arriving {
         Ok(arriving) => arriving,
         Err(why) => {
-            tracing::debug!(%group, peer = peer.0, %why, "a peer sends no snapshot");
+            tracing::debug!(%group, peer = peer.0, %why, "a peer did not send a snapshot");
             return Ok((machine, false));
         }
     };
@@ -111,7 +112,7 @@ pub async fn from_peer(
             Err(why.to_string())
         }
         Err(why) => {
-            tracing::debug!(%group, peer = peer.0, %why, "a peer's snapshot is of no use");
+            tracing::debug!(%group, peer = peer.0, %why, "cannot use a peer's snapshot");
             Ok((machine, false))
         }
     }
@@ -122,7 +123,7 @@ impl Node {
     pub(crate) async fn send_snapshot(&self, to: NodeId, group: u64) -> Result<(), String> {
         let group = GroupId::from_u64(group);
         let hosted = self.hosting.wake_group(group).await;
-        let hosted = hosted.ok_or("no replica of the group here")?;
+        let hosted = hosted.ok_or("no replica of the group on this node")?;
         let (head, chunks) = hosted.snapshot().await?;
         self.network.transfer(to, group, head, chunks).await.map_err(|e| e.to_string())?;
         Ok(())

@@ -156,7 +156,7 @@ impl Findings {
         if !evidence::must_be_complete(identity, starts)
             && let Err(error) = starts.renew(self.remembered.max(options.clock.now_ms()))
         {
-            tracing::warn!(error, "the start history could not be renewed");
+            tracing::warn!(error, "cannot renew the start history");
         }
         starts.advance();
         if let Some(own) = starts.own() {

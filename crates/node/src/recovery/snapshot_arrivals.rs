@@ -11,7 +11,7 @@ use tokio::sync::{mpsc, oneshot};
 
 /// Chunks that have arrived and are not taken yet.
 const CHUNKS_AHEAD: usize = 8;
-const ABANDONED: &str = "nobody waits for it any more";
+const ABANDONED: &str = "the receiver is no longer waiting for the snapshot";
 
 /// A snapshot that arrives, and is installed meanwhile.
 pub struct Arriving {
@@ -40,7 +40,7 @@ impl Rebuilds {
         mut arriving: meridian_transport::Chunks,
     ) -> Result<Bytes, String> {
         let waiting = self.0.lock().expect("no holder panics").remove(&group);
-        let waiting = waiting.ok_or("no replica of the group here")?;
+        let waiting = waiting.ok_or("no replica of the group on this node")?;
         if rt::simulating() {
             // The installation runs on this thread, so it cannot wait for chunks.
             let mut all = Vec::new();

@@ -190,7 +190,7 @@ async fn settle(node: &Node, hosted: &HostedPartition) -> bool {
     hosted.group.expedite_commit_notices();
     let settled = hosted.group.settle(LogIndex(point.last)).await;
     if let Err(why) = &settled {
-        tracing::debug!(partition = %hosted.spec.partition, why, "an idle replica stays awake");
+        tracing::debug!(partition = %hosted.spec.partition, why, "cannot put an idle replica to sleep");
         stay_awake(hosted);
     }
     settled.is_ok()
@@ -252,7 +252,7 @@ async fn close(node: &Arc<Node>, hosted: &HostedPartition, point: SleepPoint) ->
             }
         }
         Err(why) => {
-            tracing::error!(table = node.table_of(id), partition = %id, why, "a replica that was to sleep is opened again");
+            tracing::error!(table = node.table_of(id), partition = %id, why, "cannot put a replica to sleep; reopening it");
             node.hosting.take_partition(id);
             open_again(node, moving, Begins::Open).await;
         }
@@ -313,7 +313,7 @@ async fn wake_one(node: &Arc<Node>, id: PartitionId, needs_leader: bool) {
         && campaigns
         && let Err(why) = hosted.group.elect().await
     {
-        tracing::debug!(partition = %id, why, "a replica that was woken does not ask to lead");
+        tracing::debug!(partition = %id, why, "a woken replica cannot start an election");
     }
 }
 

@@ -106,7 +106,7 @@ pub fn obstacle(
         || !members.learners.is_empty()
         || members.voters != record.replicas.voters;
     let why = if record.stage != Stage::Active {
-        "the partition is being split, or was split already"
+        "the partition is being split, or has already been split"
     } else if hosted.strong.is_some() {
         STRONG
     } else if let Some(why) = catalog_obstacle(node, state, record) {
@@ -182,8 +182,10 @@ impl Splitter {
     /// The partition's record, if a split may begin.
     fn splittable(&self) -> Result<PartitionRecord, String> {
         let state = self.node.control.region_state();
-        let record =
-            state.partitions().get(&self.hosted.spec.partition).ok_or("the partition is gone")?;
+        let record = state
+            .partitions()
+            .get(&self.hosted.spec.partition)
+            .ok_or("the partition no longer exists")?;
         obstacle(&self.node, &state, record, &self.hosted)
             .map_or_else(|| Ok(PartitionRecord::clone(record)), Err)
     }
@@ -216,9 +218,7 @@ impl Splitter {
                 return awaited.map(Some);
             }
             if rt::now() >= deadline {
-                return Err(
-                    "transactions or changes from the future did not end in time".to_owned()
-                );
+                return Err("timed out waiting for transactions or parked changes".to_owned());
             }
             rt::sleep(POLL_INTERVAL).await;
         }

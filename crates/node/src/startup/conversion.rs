@@ -29,7 +29,7 @@ struct Starting;
 #[async_trait]
 impl Handler for Starting {
     async fn handle(&self, _: NodeId, _: Kind, _: Bytes) -> Result<Bytes, String> {
-        Err("the node is starting: it converts the data of an older release".into())
+        Err("the node is starting: it is converting the data of an older release".into())
     }
 }
 
@@ -46,7 +46,7 @@ pub async fn run(
         return Ok(listener);
     }
     tracing::info!(
-        "the engine's data of an older release is converted; the node serves afterwards"
+        "converting the engine's data from an older release; the node will serve requests afterwards"
     );
     let listener = listener.into_std().map_err(StartError::Listen)?;
     let during =

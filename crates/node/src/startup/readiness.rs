@@ -28,7 +28,7 @@ impl Node {
     /// of its partitions; later one that has no leader, as a new table's, holds up only its own requests.
     pub fn ready(&self) -> Result<(), String> {
         if let Some(why) = self.waits_for.lock().expect("no holder panics").clone() {
-            return Err(format!("the node's log was lost, and it waits to return: {why}"));
+            return Err(format!("the node's log was lost, and it is waiting to rejoin: {why}"));
         }
         if let Some(why) = self.excluded() {
             return Err(why);
@@ -63,7 +63,7 @@ impl Node {
             return Ok(());
         }
         if !self.replica_health.has_caught_up() {
-            return Err("the node catches up with its region".into());
+            return Err("the node is catching up with its region".into());
         }
         // Until a node that replaced its disk votes again, the loss of another node would cost groups their majority.
         let is_refilling = self.identity.incarnation() > 0
@@ -141,7 +141,7 @@ impl Node {
             if away.len() * 2 >= voters.len() {
                 let away = away.join(", ");
                 return Err(format!(
-                    "no majority of the region's nodes is reached: no link to {away}"
+                    "no majority of the region's nodes is reachable: no link to {away}"
                 ));
             }
         }

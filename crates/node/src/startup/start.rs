@@ -438,7 +438,9 @@ impl Node {
             if let Some(why) = self.engine.damage()
                 && stores::has_region_peers(&self.options, &self.identity_file)
             {
-                return format!("the engine is damaged, and is rebuilt at the next start: {why}");
+                return format!(
+                    "the engine is damaged, and will be rebuilt at the next start: {why}"
+                );
             }
             let groups = self.hosting.groups();
             let stopped = groups.iter().find_map(|group| Some((group.id(), group.stopped()?)));
@@ -485,7 +487,7 @@ impl Node {
         let (engine, starts) = (Arc::clone(&self.engine), Arc::clone(&self.starts));
         rt::blocking(move || starts.store()).await;
         if let Err(error) = rt::blocking(move || engine.persist()).await {
-            tracing::warn!(%error, "the engine was not made durable; the log holds what it lacks");
+            tracing::warn!(%error, "cannot persist the engine; the missing writes remain in the Raft log");
         }
     }
 }

@@ -86,7 +86,7 @@ impl StartCounter {
             Err(error) => return Err(StorageError::io("read", &file, error).to_string()),
         };
         if stored.format != FORMAT {
-            return Err(failed(format!("format {} is not known", stored.format)));
+            return Err(failed(format!("unknown format {}", stored.format)));
         }
         // The directory's id may be new. A node on a full disk starts all the same.
         match volume.replace_json(FILE, &stored) {
@@ -161,14 +161,14 @@ impl StartCounter {
     /// Stores the peers' marks and the evidence.
     pub fn store(&self) {
         if let Err(error) = self.write(|_| ()) {
-            tracing::warn!(error, "the start counters could not be stored");
+            tracing::warn!(error, "cannot store the start counters");
         }
     }
 
     /// Advances the counter, unless it cannot be stored.
     pub fn advance(&self) {
         if let Err(error) = self.write(|stored| stored.history.advance(self.tag)) {
-            tracing::warn!(error, "the start counter could not be advanced");
+            tracing::warn!(error, "cannot advance the start counter");
         }
     }
 

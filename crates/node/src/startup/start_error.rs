@@ -23,7 +23,7 @@ pub enum StartError {
     #[error("{0}")]
     File(String),
     /// Its log was lost, and it cannot be noted.
-    #[error("the loss of the log cannot be noted: {0}")]
+    #[error("cannot record the loss of the Raft log: {0}")]
     Loss(String),
     /// With the evidence.
     #[error(
@@ -41,6 +41,6 @@ pub enum StartError {
     #[error("the {group} group cannot be opened: {why}")]
     Group { group: GroupId, why: String },
     /// It cannot listen to its peers.
-    #[error("cannot listen to peers")]
+    #[error("cannot listen for peers")]
     Listen(#[source] std::io::Error),
 }

@@ -144,7 +144,7 @@ impl LeaderTask for StrongLeader {
         }
         let writes = self.writes(replica, is_new_term);
         if let Some(to) = self.successor(replica, strong, &writes).await {
-            tracing::info!(group = %hosted.group.id(), to = to.0, "the leadership of a strong partition is transferred");
+            tracing::info!(group = %hosted.group.id(), to = to.0, "transferring the leadership of a strong partition");
             metrics::counter!("meridian_leader_transfers_total").increment(1);
             return hosted
                 .group

@@ -214,7 +214,7 @@ impl Node {
                 after = self.balanced(group, before, after)?;
             }
             self.check_quorum(&after)?;
-            tracing::info!(group = %group.id(), ?after, "voters leave a strong partition");
+            tracing::info!(group = %group.id(), ?after, "removing voters from a strong partition");
             Ok(after)
         };
         group.commit_voters(group.prepare_voters(remove)?).await

@@ -156,7 +156,7 @@ impl Recovery {
             Err(error) => return Err(error.to_string()),
         };
         tracing::info!(partition = %self.hosted.spec.partition, committed_ms,
-            event = "transaction_recovered", "a transaction that was left behind is finished");
+            event = "transaction_recovered", "resolving an abandoned transaction");
         let resolved = self.hosted.transact(Transact::Resolve(head.id, committed_ms)).await;
         resolved.map(|_| ()).map_err(|e| e.to_string())
     }

@@ -38,7 +38,7 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ControlError {
     /// There was no leader in time; it was not applied.
-    #[error("the {0} group has no leader that can be reached")]
+    #[error("the {0} group has no reachable leader")]
     NoLeader(&'static str),
     /// It may have been applied.
     #[error("the outcome of the change is unknown")]

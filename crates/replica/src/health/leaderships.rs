@@ -45,7 +45,7 @@ async fn hand_one_over(group: &Group, eligible: &BTreeSet<NodeId>) {
     let Some(heir) = heirs.max_by_key(|voter| status.matched.get(voter).copied()) else { return };
     tracing::info!(group = %group.id(), to = heir.0, "leadership transferred to a node with enough disk space");
     if let Err(why) = group.hand_over_and_wait(*heir, HAND_OVER_TIMEOUT).await {
-        tracing::debug!(group = %group.id(), %why, "a leadership was not taken over");
+        tracing::debug!(group = %group.id(), %why, "a leadership transfer failed");
     }
 }
 

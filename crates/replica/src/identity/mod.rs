@@ -261,7 +261,7 @@ impl IdentityFile {
             Err(e) => return Err(StorageError::io("read", &file, e).into()),
         };
         if stored.format != FORMAT {
-            return Err(failed(format!("format {} is not known", stored.format)));
+            return Err(failed(format!("unknown format {}", stored.format)));
         }
         if (stored.node, stored.region.as_str()) != (node.0, region) {
             return Err(IdentityError::Elsewhere {

@@ -208,7 +208,7 @@ impl ItemAnswer {
 
     /// What to say where this kind of answer was not asked for.
     pub fn unexpected(&self) -> ItemError {
-        ItemError::Broken("the answer is of another kind than the question".to_owned())
+        ItemError::Broken("the response does not match the request".to_owned())
     }
 }
 

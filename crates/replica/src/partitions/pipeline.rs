@@ -330,7 +330,7 @@ impl Pipeline {
             }
             Err(PartitionError::Incarnation { .. }) => self.lose(),
             Err(error) => {
-                tracing::error!(%error, "a partition cannot begin");
+                tracing::error!(%error, "cannot start a partition's pipeline");
                 self.lose();
             }
         }

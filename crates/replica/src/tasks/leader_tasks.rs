@@ -152,7 +152,7 @@ async fn run(
                 next
             }
             Err(why) => {
-                tracing::debug!(task = task.name(), %why, "a task of a leader failed and will be retried");
+                tracing::debug!(task = task.name(), %why, "a leader task failed and will be retried");
                 report.fails(why);
                 Some(backoff.take())
             }

@@ -98,7 +98,7 @@ impl Replication {
             RegionStatus::Draining { target: under_way } => {
                 if target.is_some_and(|wanted| wanted != *under_way) {
                     return Err(AdminError::Refused(format!(
-                        "{region} is being drained to {under_way} already"
+                        "{region} is already being drained to {under_way}"
                     )));
                 }
                 (known.epoch, work(under_way.clone()))
@@ -156,7 +156,7 @@ impl Replication {
                 let undone = self.undo_drain(region, epoch).await?;
                 let warning = undone.warnings.first().map(|warning| format!("; {warning}"));
                 return Err(unavailable(format!(
-                    "{why}; the drain is undone, and {region} serves{}",
+                    "{why}; the drain is undone, and {region} is in service{}",
                     warning.unwrap_or_default()
                 )));
             }
@@ -381,11 +381,11 @@ impl Replication {
         match silent.next() {
             None => Ok(()),
             Some(name) if name == target => Err(AdminError::Refused(format!(
-                "no node of {target} answers: name another region with --to, or wait for it"
+                "no node of {target} responds: name another region with --to, or wait for it"
             ))),
             Some(name) => Err(AdminError::Refused(format!(
-                "no node of {name} answers, and {region} would wait for it: mark it Lost first, by \
-                 `region fail {name}`"
+                "no node of {name} responds, and {region} would wait for it: mark it Lost first \
+                 with `region fail {name}`"
             ))),
         }
     }
@@ -400,7 +400,9 @@ impl Replication {
         let Some(replication_status) = self.confirmed_standing_of(region).await else {
             return Err(AdminError::Unavailable(match self.region_answers(region) {
                 true => format!("{region} has no quorum: start its nodes, or fail the region"),
-                false => format!("no node of {region} answers; to leave it all the same, fail it"),
+                false => format!(
+                    "no node of {region} responds; to move its traffic anyway, fail the region"
+                ),
             }));
         };
         let global = self.control.global_state();
@@ -461,7 +463,7 @@ impl Replication {
                     Err(missing) => missing,
                 };
             if !self.region_answers(target) {
-                return Err(unavailable(format!("{target} does not answer any more")));
+                return Err(unavailable(format!("{target} no longer responds")));
             }
             if let Some(pause) = self.pause_blocking(region) {
                 return Err(unavailable(pause.to_string()));
@@ -469,7 +471,7 @@ impl Replication {
             partitions = replication_status.partitions.len().max(partitions);
             if began.elapsed() >= timeout(partitions) {
                 let missing = self.describe_unproved(region, missing).await;
-                return Err(unavailable(format!("{region} is not drained in time: {missing}")));
+                return Err(unavailable(format!("{region} was not drained in time: {missing}")));
             }
             rt::sleep(POLL_INTERVAL + replication_status.extra_delay()).await;
         }
@@ -484,9 +486,9 @@ pub async fn end_abandoned(node: &Replication) {
     let limit_ms = u64::try_from((limit + TIMEOUT / 2).as_millis()).unwrap_or(u64::MAX);
     let is_old = node.options.clock.now_ms() > known.since_ms.saturating_add(limit_ms);
     if is_old && matches!(known.status, RegionStatus::Draining { .. }) {
-        tracing::warn!("the evacuation lost its coordinator: the region serves again");
+        tracing::warn!("the evacuation lost its coordinator: the region is back in service");
         if let Err(why) = node.undo_drain(own, known.epoch).await {
-            tracing::debug!(%why, "the drain is not ended yet");
+            tracing::debug!(%why, "cannot end the drain yet");
         }
     }
 }

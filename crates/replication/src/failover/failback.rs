@@ -61,7 +61,7 @@ impl Replication {
             if rt::now() >= deadline {
                 let limit = START_TIMEOUT.as_secs();
                 let text =
-                    format!("no node of {region} answered within {limit} s: start them first");
+                    format!("no node of {region} responded within {limit} s: start them first");
                 return Err(AdminError::Unavailable(text));
             }
             rt::sleep(POLL_INTERVAL).await;
@@ -239,8 +239,8 @@ impl Replication {
         };
         if !force {
             return Err(unavailable(format!(
-                "the traffic stays where it is, because its return to {region} could lose updates: {reason}. \
-                 Repeat the command, or add --force to accept that loss"
+                "the traffic was not moved, because its return to {region} could lose updates: \
+                 {reason}. Repeat the command, or add --force to accept that loss"
             )));
         }
         let warning = report_unproven(region, &reason);
@@ -270,7 +270,9 @@ impl Replication {
         let statuses = match known.status {
             RegionStatus::Recovering => vec![],
             RegionStatus::Draining { .. } => {
-                let text = format!("{region} is being drained: abort that, or wait for its end");
+                let text = format!(
+                    "{region} is being drained: abort the evacuation, or wait until it ends"
+                );
                 return Err(AdminError::Refused(text));
             }
             // Marking it Lost would move its remaining routers without a proof.
@@ -443,13 +445,14 @@ fn missing(
     since: Hlc,
 ) -> Option<String> {
     if replication_status.answered == 0 {
-        return Some("no node of the region answers".to_owned());
+        return Some("no node of the region responds".to_owned());
     }
     let there: BTreeSet<TableId> = replication_status.partitions.values().copied().collect();
     if let Some(table) = active.keys().find(|table| !there.contains(table)) {
         let table = node.table_name(*table);
         return Some(format!(
-            "table {table} is not there; if it was deleted there, remove that replica from another region"
+            "table {table} does not exist there; if it was deleted there, remove that replica \
+             from another region"
         ));
     }
     for (partition, table) in &replication_status.partitions {

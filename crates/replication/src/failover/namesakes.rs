@@ -35,9 +35,10 @@ impl Replication {
                 });
                 if is_replacement && !force {
                     return Err(AdminError::Refused(format!(
-                        "the traffic stays where it is, because {other} has another table {name}, which its return to \
-                         {region} would hide. Delete the table that is outdated, through a node of its region, and repeat \
-                         the failback; or add --force to return to the table of {region}"
+                        "the traffic was not moved, because {other} has another table {name}, \
+                         which its return to {region} would hide. Delete the outdated table \
+                         through a node of its region, and repeat the failback; or add --force to \
+                         return to the table of {region}"
                     )));
                 }
                 warnings.push(format!(

@@ -41,7 +41,7 @@ impl Relay {
         loop {
             let Err(why) = retries.attempt(self.attempt()).await;
             tracing::debug!(partition = %self.feed.hosted.spec.partition, lost = self.lost,
-                region = self.feed.target.name, %why, "changes of a lost region are sent again");
+                region = self.feed.target.name, %why, "relaying the changes of a lost region failed; retrying");
             retries.wait().await;
         }
     }
@@ -97,7 +97,9 @@ fn read_complete(hosted: &HostedPartition, after: Position) -> Result<ChangesPag
         .first()
         .map_or_else(|| hosted.replica.state().0.trimmed.next(), |it| it.position);
     if first > after.next() {
-        return Err(format!("the change log after {after} begins only at {first}"));
+        return Err(format!(
+            "the change log has a gap after position {after}: its first record is {first}"
+        ));
     }
     Ok(page)
 }

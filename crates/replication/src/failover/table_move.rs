@@ -147,7 +147,7 @@ impl Replication {
             Err(reason) => {
                 count("cancelled").increment(1);
                 tracing::warn!(tables = ?work.tables, reason, "a move of tables is being cancelled");
-                let outcome = Outcome::Failed(format!("the tables stay where they were: {reason}"));
+                let outcome = Outcome::Failed(format!("the tables were not moved: {reason}"));
                 self.end_operation(execution, outcome).await;
             }
         }

@@ -25,7 +25,9 @@ impl Replication {
             record(&self.control.global_state(), region)?;
         }
         if region == self.options.region {
-            return Err(AdminError::Invalid(format!("{region} is filled by other regions")));
+            return Err(AdminError::Invalid(format!(
+                "{region} is backfilled by other regions; send the request to a node of another region"
+            )));
         }
         let catalog = self.catalog();
         let own = catalog.tables_after(None).map(|table| table.name.clone());

@@ -146,18 +146,22 @@ async fn carry_out(
 ) {
     match step {
         ReplicaStep::Create { name, table, definition, global: snapshot } => {
-            tracing::info!(table = name, "a replica of a global table is made here");
+            tracing::info!(table = name, "creating a replica of a global table in this region");
             let origin = TableOrigin::Replica(table, snapshot, Arc::clone(global));
             match node.make_table(&name, definition, origin).await {
                 Ok(Ok(_)) => {}
-                Ok(Err(refusal)) => tracing::debug!(table = name, %refusal, "it was not made"),
-                Err(error) => tracing::debug!(table = name, %error, "it was not made"),
+                Ok(Err(refusal)) => {
+                    tracing::debug!(table = name, %refusal, "cannot create the table replica")
+                }
+                Err(error) => {
+                    tracing::debug!(table = name, %error, "cannot create the table replica")
+                }
             }
         }
         ReplicaStep::Region(Command::DeleteTable { name, .. }) => {
             let Some(table) = state.tables().get(&name) else { return };
             if let Err(error) = node.delete_replica(table, global, term).await {
-                tracing::debug!(table = name, %error, "a replica is not deleted yet");
+                tracing::debug!(table = name, %error, "cannot delete a table replica yet");
             }
         }
         ReplicaStep::Region(command) => {

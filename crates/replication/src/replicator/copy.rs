@@ -102,7 +102,7 @@ pub async fn send_with_retries(
             match call(&feed.node, to, payload.clone()).await {
                 Ok(receipt) => return receipt.ack,
                 Err(why) => {
-                    tracing::debug!(partition = %feed.hosted.spec.partition, %why, "a copy is sent again");
+                    tracing::debug!(partition = %feed.hosted.spec.partition, %why, "backfill request failed; retrying");
                     route.fail();
                 }
             }

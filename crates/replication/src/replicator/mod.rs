@@ -95,7 +95,7 @@ impl Replicator {
         loop {
             let Err(why) = retries.attempt(self.attempt()).await;
             tracing::debug!(partition = %self.hosted.spec.partition, region = self.target.name,
-                %why, "changes are sent again");
+                %why, "replication failed; retrying");
             retries.wait().await;
         }
     }
@@ -116,7 +116,7 @@ impl Replicator {
             let done = Order::DropConsumer(Consumer::Copy(self.target.number));
             self.order(done).await?;
             tracing::info!(partition = %self.hosted.spec.partition, region = self.target.name,
-                event = "backfill_finished", "a partition is copied to another region");
+                event = "backfill_finished", "finished backfilling a partition in another region");
         }
         match Stream::new(self, cursor).run().await {
             Broken::Other(why) => Err(why),
@@ -130,7 +130,9 @@ impl Replicator {
                 // Never trimmed before it was read; but if it was, everything is copied again.
                 let again = Order::DropConsumer(region);
                 self.order(again).await?;
-                Err(format!("the change log after {cursor} begins only at {first}"))
+                Err(format!(
+                    "the change log has a gap after position {cursor}: its first record is {first}"
+                ))
             }
         }
     }
@@ -153,7 +155,7 @@ impl Replicator {
         for reader in [Consumer::Copy(self.target.number), region] {
             self.order(Order::StartConsumer(reader)).await?;
         }
-        self.hosted.cursor(region).ok_or_else(|| "the reader is not started yet".to_owned())
+        self.hosted.cursor(region).ok_or_else(|| "the consumer has not started yet".to_owned())
     }
 
     /// The node to send to: the one that worked last, or the next one that is connected.
@@ -345,7 +347,7 @@ impl<'f> Stream<'f> {
             }
             Err(why) => {
                 tracing::debug!(partition = %self.feed.hosted.spec.partition,
-                    region = self.feed.target.name, %why, "a batch is sent again");
+                    region = self.feed.target.name, %why, "sending a replication batch failed; retrying");
                 self.in_flight.clear();
                 self.sender.rewind();
                 self.route.fail();

@@ -230,7 +230,7 @@ mod tests {
             format!("{at}archive_key_file = {file:?}\narchive_old_key_files = [\"/nowhere\"]\n");
         assert!(problems(&old).starts_with("archive_old_key_files: /nowhere cannot be read"));
         for (command, said) in [
-            ("echo no key", "these are 6 characters"),
+            ("echo no key", "found 6 characters"),
             ("echo locked >&2; exit 3", "locked"),
             ("printf '\\377'", "does not print text"),
         ] {

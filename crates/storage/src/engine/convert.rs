@@ -130,7 +130,7 @@ fn check_room(home: &Home, tree: &Tree, free: u64) -> Result<(), StorageError> {
         return Ok(());
     }
     let missing = (least - free) / 1_000_000 + 1;
-    let why = format!("{missing} MB more have to be free on the disk; nothing was changed");
+    let why = format!("{missing} MB more free disk space is required; nothing was changed");
     Err(refused(&home.library(), why))
 }
 
@@ -273,7 +273,7 @@ mod tests {
         sample(dir.path());
         let work = Work { part_bytes: 60, free_bytes: |_| Ok(10), told: &mut |_, _| {} };
         let refused = convert(dir.path(), &options, work).unwrap_err().to_string();
-        assert!(refused.contains("1 MB more have to be free"), "{refused}");
+        assert!(refused.contains("1 MB more free disk space is required"), "{refused}");
         assert!(Library::open(&dir.path().join("lsm")).unwrap().persisted().unwrap() > 0);
         check(dir.path(), "later");
     }

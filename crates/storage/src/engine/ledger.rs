@@ -248,7 +248,7 @@ pub(super) fn panic_error(dir: &Path, panic: &(dyn Any + Send)) -> StorageError 
     });
     match number {
         Some(number) => io_error(dir, std::io::Error::from_raw_os_error(number)),
-        None => StorageError::corrupt(dir, 0, "the library panicked over it"),
+        None => StorageError::corrupt(dir, 0, "the storage library panicked while accessing it"),
     }
 }
 

@@ -53,7 +53,7 @@ fn check(dir: &Path) -> Result<(), StorageError> {
     let manifest = dir.join(format!("v{version}"));
     let bytes = std::fs::read(&manifest).map_err(|e| io_error(&manifest, e))?;
     if xxh3_128(&bytes) != checksum {
-        return Err(StorageError::corrupt(&manifest, 0, "the manifest's checksum does not hold"));
+        return Err(StorageError::corrupt(&manifest, 0, "the manifest's checksum does not match"));
     }
     Ok(())
 }

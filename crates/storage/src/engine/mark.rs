@@ -78,7 +78,7 @@ impl Mark {
             Err(e) if e.kind() == ErrorKind::NotFound => return Ok(None),
             Err(e) => return Err(StorageError::io("read", &path, e)),
         };
-        let bad = || StorageError::corrupt(&path, 0, "it does not check");
+        let bad = || StorageError::corrupt(&path, 0, "its checksum or header is invalid");
         let (body, crc) = bytes.split_at_checked(24).ok_or_else(bad)?;
         if crc != crc32fast::hash(body).to_be_bytes() || !body.starts_with(MAGIC) {
             return Err(bad());

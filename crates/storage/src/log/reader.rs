@@ -78,7 +78,7 @@ impl LogReader {
         let file = self.files.get(segment)?;
         let path = self.files.disk.path().join(file_name(segment));
         let bad = |why| StorageError::corrupt(&path, u64::from(offset), why);
-        let payload = usize::try_from(length).map_err(|_| bad("a record's length is absurd"))?;
+        let payload = usize::try_from(length).map_err(|_| bad("a record's length is invalid"))?;
         let mut bytes = vec![0; payload + FRAME_BYTES];
         file.read_at(u64::from(offset), &mut bytes).map_err(|e| match e.kind() {
             io::ErrorKind::UnexpectedEof => bad("the file ends within a record"),
@@ -88,8 +88,8 @@ impl LogReader {
         let header = Header::read(segment, offset, &bytes)
             .ok()
             .filter(|header| header.length == length)
-            .ok_or_else(|| bad("a record's header does not check"))?;
-        header.payload(&bytes).map_err(|_| bad("a record's payload does not check"))?;
+            .ok_or_else(|| bad("a record's header is invalid"))?;
+        header.payload(&bytes).map_err(|_| bad("a record's payload fails its checksum"))?;
         bytes.truncate(bytes.len() - 1);
         let mut payload = bytes.split_off(super::record::HEADER_BYTES);
         let decrypted = header.decrypt((segment, offset), &mut payload, self.files.cipher.as_ref());

@@ -324,7 +324,7 @@ impl Replay {
             let content = store.content((segment, offset), header, stored)?;
             let record = Raw { kind, group, index, term, payload: &content };
             if self.live.last(record.group).misfit_in_replay(&record).is_some() {
-                let why = "an entry does not follow the one before";
+                let why = "an entry does not follow the preceding entry";
                 return Err(StorageError::corrupt(&path, u64::from(offset), why));
             }
             self.live.apply(segment, &record);

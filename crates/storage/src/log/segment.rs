@@ -67,17 +67,18 @@ impl SegmentHeader {
     /// Reads the header of the file at `path`, which must be that of `segment`.
     pub fn read(path: &Path, segment: u64, bytes: &[u8]) -> Result<Self, StorageError> {
         let bad = |why| StorageError::corrupt(path, 0, why);
-        let bytes = bytes.get(..SEGMENT_HEADER_BYTES).ok_or_else(|| bad("the header is short"))?;
+        let bytes =
+            bytes.get(..SEGMENT_HEADER_BYTES).ok_or_else(|| bad("the header is truncated"))?;
         let (body, crc) = bytes.split_at(SEGMENT_HEADER_BYTES - 4);
         if crc != crc32fast::hash(body).to_be_bytes() || !body.starts_with(MAGIC) {
-            return Err(bad("the header's checksum does not hold"));
+            return Err(bad("the header's checksum does not match"));
         }
         let mut reader = Reader::new(&body[MAGIC.len()..]);
         let mut fields = || {
             Some((reader.u32().ok()?, reader.u64().ok()?, reader.u64().ok()?, reader.u64().ok()?))
         };
         let (format, found, first_sequence, oldest) =
-            fields().ok_or_else(|| bad("the header is short"))?;
+            fields().ok_or_else(|| bad("the header is truncated"))?;
         let is_encrypted = match format {
             PLAIN => false,
             ENCRYPTED => true,
@@ -87,7 +88,7 @@ impl SegmentHeader {
             }
         };
         if found != segment {
-            return Err(bad("the header names another segment"));
+            return Err(bad("the header belongs to another segment"));
         }
         Ok(SegmentHeader { segment, first_sequence, oldest, is_encrypted })
     }
@@ -158,10 +159,10 @@ fn read_record(
     match Header::read(segment, offset, rest) {
         Ok(header) => match header.payload(rest) {
             Ok(payload) => Ok(Some((header, payload))),
-            Err(_) => Err("a record's payload does not check"),
+            Err(_) => Err("a record's payload fails its checksum"),
         },
         Err(_) if rest.iter().all(|b| *b == 0) => Ok(None),
-        Err(_) => Err("a record's header does not check"),
+        Err(_) => Err("a record's header is invalid"),
     }
 }
 

@@ -216,7 +216,7 @@ impl Shared {
         let (address, region) = (&address.addr, &peer.region);
         tracing::info!(peer = %self.to, address, region, "connected to a peer");
         if let Secrecy::Missing(reason) = secrecy {
-            tracing::warn!(peer = %self.to, address, reason, "what is sent to a peer is not encrypted");
+            tracing::warn!(peer = %self.to, address, reason, "the connection to a peer is not encrypted");
         }
     }
 
@@ -254,7 +254,7 @@ impl Shared {
             }
             End::Lost(reason) => {
                 let lane = self.lane;
-                tracing::info!(peer = %self.to, ?lane, address = address.addr, reason, "lost a peer");
+                tracing::info!(peer = %self.to, ?lane, address = address.addr, reason, "lost the connection to a peer");
                 *lock(&self.problem) = Some(reason);
             }
         }

@@ -104,7 +104,7 @@ pub(crate) enum DialError {
     #[error("cannot connect to {address}: {reason}")]
     Unreachable { address: String, reason: String },
     /// Somebody answers, and one side refused the other, or they do not agree on TLS.
-    #[error("cannot speak with {address}: {reason}")]
+    #[error("the handshake with {address} failed: {reason}")]
     Refused { address: String, reason: String, is_same_id: bool },
 }
 
@@ -179,7 +179,7 @@ async fn attempt(
     };
     let socket = timeout(config.timing.connect_max + extra_timeout, connecting)
         .await
-        .map_err(|_| unreachable("it does not answer".to_owned()))??;
+        .map_err(|_| unreachable("it does not respond".to_owned()))??;
     // The handshakes of the lower layers are not frames, so their round trip is injected here.
     sleep(delay * 2).await;
     match timeout(

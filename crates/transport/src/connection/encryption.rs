@@ -40,8 +40,9 @@ pub(crate) fn check(config: &PeerConfig, shown: &Shown, peer: NodeId) -> Result<
         Shown::Nothing if encryption.is_required => {
             let node = config.identity.node();
             return Err(format!(
-                "node {node} speaks only over TLS, and this connection is not encrypted: set `peers` under \
-                 [tls] to \"optional\" on both nodes, and to \"required\" once all nodes have that"
+                "node {node} requires TLS, and this connection is not encrypted: set `peers` \
+                 under [tls] to \"optional\" on both nodes, and to \"required\" once all nodes \
+                 have that setting"
             ));
         }
         Shown::Nothing => return Ok(()),
@@ -57,7 +58,7 @@ pub(crate) fn check(config: &PeerConfig, shown: &Shown, peer: NodeId) -> Result<
     if is_ours && is_its {
         return Ok(());
     }
-    Err(format!("node {peer} shows a certificate that is for {holder}"))
+    Err(format!("node {peer} presented a certificate for {holder}"))
 }
 
 /// Logs refused peers, each address once.

@@ -131,7 +131,7 @@ impl Inbound {
                 message.map(Frame::decode).transpose().map_err(|e| e.to_string())?
             }
         };
-        frame.ok_or_else(|| "the peer closed it".to_owned())
+        frame.ok_or_else(|| "the peer closed the connection".to_owned())
     }
 }
 
@@ -170,7 +170,7 @@ impl FrameReader {
                 () = &mut self.alarm => {
                     let last = self.heard.last().map_or(begin, |last| last.max(begin));
                     if last + self.silence_max <= self.alarm.deadline() {
-                        return Err(format!("nothing heard for {:?}", self.silence_max));
+                        return Err(format!("nothing received for {:?}", self.silence_max));
                     }
                     self.alarm.as_mut().reset(last + self.silence_max);
                 }

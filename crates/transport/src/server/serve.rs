@@ -57,7 +57,7 @@ pub trait Handler: Send + Sync + 'static {
         chunks: Chunks,
     ) -> Result<Bytes, String> {
         drop((from, header, chunks));
-        Err(format!("transfers of {} are not taken here", kind.name()))
+        Err(format!("this node does not accept transfers of {}", kind.name()))
     }
 }
 
@@ -159,7 +159,7 @@ async fn serve_grpc(
         .serve_with_incoming_shutdown(service, incoming, stopped)
         .await;
     if let Err(error) = served {
-        tracing::error!(%error, "peers are no longer served");
+        tracing::error!(%error, "the peer server has stopped");
     }
 }
 

@@ -225,7 +225,7 @@ impl Shared {
             let handling = pin!(async {
                 match Kind::from_wire(message.kind) {
                     Some(kind) => handler.handle(from, kind, message.payload).await,
-                    None => Err(format!("message kind {} is not known here", message.kind)),
+                    None => Err(format!("unknown message kind {}", message.kind)),
                 }
             });
             match panics::catch_future(handling).await {
@@ -303,5 +303,5 @@ fn limited(result: Result<Bytes, String>) -> Result<Bytes, String> {
     if payload.len() <= PAYLOAD_BYTES_MAX {
         return Ok(payload);
     }
-    Err(format!("an answer of {} bytes exceeds the limit of {PAYLOAD_BYTES_MAX}", payload.len()))
+    Err(format!("a response of {} bytes exceeds the limit of {PAYLOAD_BYTES_MAX}", payload.len()))
 }

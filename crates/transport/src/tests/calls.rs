@@ -61,7 +61,7 @@ async fn payloads_up_to_the_limit_pass_and_larger_ones_are_refused() {
     assert!(reason.contains("67108865 bytes exceeds"), "{reason}");
     let size = Bytes::from((PAYLOAD_BYTES_MAX + 1).to_string());
     let Err(CallError::Refused(reason)) = call(Kind::Replicate, size).await else { panic!() };
-    assert!(reason.contains("an answer of 67108865 bytes"), "{reason}");
+    assert!(reason.contains("a response of 67108865 bytes"), "{reason}");
     assert_eq!(call(Kind::Item, Bytes::from("still")).await.unwrap(), "still");
 }
 

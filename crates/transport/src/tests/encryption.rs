@@ -90,7 +90,7 @@ async fn nodes_speak_whatever_both_can() {
 async fn who_requires_tls_says_so_to_those_without() {
     let certificates = Certificates::new("prod");
     let (off, required) = (certificates.node(1, Mode::Off), certificates.node(2, Mode::Required));
-    refused(off, required, "node 2 speaks only over TLS").await;
+    refused(off, required, "node 2 requires TLS").await;
     let (required, off) = (certificates.node(1, Mode::Required), certificates.node(2, Mode::Off));
     refused(required, off, "it does not speak TLS").await;
 }
@@ -99,9 +99,9 @@ async fn who_requires_tls_says_so_to_those_without() {
 async fn the_certificate_of_another_node_is_refused_by_either_side() {
     let certificates = Certificates::new("prod");
     let named = |id: u64, named: u64| certificates.node_named(id, Mode::Required, "prod", named);
-    let says = "node 1 shows a certificate that is for node 7 of cluster prod";
+    let says = "node 1 presented a certificate for node 7 of cluster prod";
     refused(named(1, 7), named(2, 2), says).await;
-    let says = "node 2 shows a certificate that is for node 7 of cluster prod";
+    let says = "node 2 presented a certificate for node 7 of cluster prod";
     refused(named(1, 1), named(2, 7), says).await;
 }
 

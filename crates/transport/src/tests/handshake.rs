@@ -82,7 +82,8 @@ async fn a_node_that_has_not_joined_speaks_with_members() {
 async fn somebody_else_at_the_address_is_not_taken_for_the_peer() {
     let pair = pair(config(1, "a"), config(3, "a")).await;
     let problem = || pair.peers.link(TWO).problem.unwrap_or_default();
-    until("the link says so", || problem().contains("node 3 answers here, not node 2")).await;
+    until("the link says so", || problem().contains("node 3 responds at this address, not node 2"))
+        .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

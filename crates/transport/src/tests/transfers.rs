@@ -72,7 +72,7 @@ async fn the_receiver_learns_that_the_sender_gave_up() {
     super::connected(&pair.peers).await;
     let chunks = stream::iter([Ok(Bytes::from("some")), Err("no more view".to_owned())]);
     let result = pair.peers.transfer(TWO, Kind::Raft, Bytes::new(), chunks).await;
-    let reason = "the sender gave up: no more view".to_owned();
+    let reason = "the sender aborted the transfer: no more view".to_owned();
     assert_eq!(result, Err(CallError::Refused(reason)));
 }
 

@@ -20,7 +20,9 @@ fn keys_out_of_order_are_named() {
         chunk.items[0].key = broken;
         let error = BaseBackupChunk::decode("b", chunk.encode()).unwrap_err();
         assert!(matches!(&error, ArchiveError::Damaged { offset: 22, .. }), "{error}");
-        assert!(error.to_string().ends_with("the key of item 1 is not above the one before"));
+        assert!(
+            error.to_string().ends_with("the key of item 1 is not greater than the preceding key")
+        );
     }
 }
 
@@ -28,7 +30,7 @@ fn keys_out_of_order_are_named() {
 fn one_kind_is_not_read_as_another() {
     let chunk = chunk(0, BTreeMap::new());
     let error = BaseBackupEnd::decode("b", &chunk.encode()).unwrap_err();
-    let what = "it is not the kind of object that its name says";
+    let what = "its type does not match its name";
     assert_eq!(error.to_string(), format!("object b is damaged at byte 0: {what}"));
     let mut newer = chunk.encode();
     newer[1] = 2;

@@ -46,9 +46,9 @@ fn what_is_wrong_is_named_with_its_place() {
         assert_eq!(open_with(&key(), NAME, &bytes), Err(damaged(NAME, offset, what)));
         assert_eq!(key_number(NAME, &bytes), Err(damaged(NAME, offset, what)));
     };
-    check(&|bytes| bytes.clear(), 0, "the bytes end early");
-    check(&|bytes| bytes[0] = 0, 0, "it does not begin as an object of the archive");
-    check(&|bytes| bytes[30] ^= 1, sealed.len() - 4, "the checksum differs");
+    check(&|bytes| bytes.clear(), 0, "the data is truncated");
+    check(&|bytes| bytes[0] = 0, 0, "it does not have the header of an archive object");
+    check(&|bytes| bytes[30] ^= 1, sealed.len() - 4, "the checksum does not match");
     let newer = |bytes: &mut Vec<u8>| {
         bytes.truncate(bytes.len() - 4);
         bytes[4] = 2;
@@ -63,10 +63,10 @@ fn authentic_nonsense_is_refused() {
     let garbled = [&9u32.to_be_bytes()[..], &[0xff; 9]].concat();
     let other_length = [&9u32.to_be_bytes()[..], &pack(b"short")[4..]].concat();
     for (packed, what) in [
-        (&[1, 2, 3][..], "its content ends early"),
+        (&[1, 2, 3][..], "its content is truncated"),
         (&long, "its content is longer than allowed"),
-        (&garbled, "its content is garbled"),
-        (&other_length, "its content has another length"),
+        (&garbled, "its content cannot be decompressed"),
+        (&other_length, "its content has the wrong length"),
     ] {
         let error = open_with(&key(), NAME, &seal_packed(packed));
         assert_eq!(error, Err(damaged(NAME, HEADER_BYTES, what)));

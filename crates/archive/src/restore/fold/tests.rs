@@ -136,7 +136,7 @@ fn positions_left_out_are_named() {
     assert_eq!(error, missing(Position(11)));
     let foreign = LogSegment { partition: PartitionId(17), ..segment(11, &[(2, None, 150)]) };
     let error = fold.add("s", foreign).unwrap_err().to_string();
-    assert_eq!(error, "object s is damaged at byte 0: it is of partition 17, not 16");
+    assert_eq!(error, "object s is damaged at byte 0: it belongs to partition 17, not 16");
 }
 
 #[test]
@@ -150,7 +150,10 @@ fn another_chunk_than_the_next_is_refused() {
     assert!(fold.read_chunk("c", elsewhere).is_err());
     let lower = BaseBackupChunk { items: vec![item(4, b"f")], ..second.clone() };
     let error = fold.read_chunk("c", lower).unwrap_err().to_string();
-    assert!(error.ends_with("its first key is not above the chunk before"), "{error}");
+    assert!(
+        error.ends_with("its first key is not greater than the keys of the preceding chunk"),
+        "{error}"
+    );
     fold.read_chunk("c", second).unwrap();
     fold.check_end("e").unwrap();
 }

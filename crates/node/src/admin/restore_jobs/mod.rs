@@ -63,7 +63,9 @@ pub(crate) async fn follow(
 ) -> Result<types::RestoreJob, AdminError> {
     // Each region numbers its own jobs. This error lets the caller try its next endpoint.
     if region != node.options.region {
-        return Err(AdminError::Unavailable(format!("ask a node of region {region}")));
+        return Err(AdminError::Unavailable(format!(
+            "send the request to a node of region {region}"
+        )));
     }
     let state = node.await_region_quorum().await?;
     let job = state.restore_job(number).ok_or_else(|| {

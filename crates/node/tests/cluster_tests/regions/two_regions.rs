@@ -319,7 +319,7 @@ async fn a_rival_is_replaced_although_a_node_of_its_region_has_entered_the_other
     let group = |id| fleet.node(id).identity_file.global_group().id();
     eventually("one group remains", async || {
         let result = fleet.node(FAR).call(fail("region-1")).await;
-        assert!(!format!("{result:?}").contains("answers, by node 3:"), "{result:?}");
+        assert!(!format!("{result:?}").contains("still responds through node 3:"), "{result:?}");
         (1..=3).all(|id| group(id) == group(FAR))
     })
     .await;

@@ -64,7 +64,7 @@ impl From<Undecrypted> for Unread {
     fn from(why: Undecrypted) -> Unread {
         match why {
             Undecrypted::UnknownKey => Unread::NoKey,
-            Undecrypted::Changed => Unread::Damaged("what is encrypted was changed or moved"),
+            Undecrypted::Changed => Unread::Damaged("the encrypted data was modified or moved"),
         }
     }
 }
@@ -118,9 +118,9 @@ pub fn unseal(
     mut stored: Vec<u8>,
     cipher: Option<&Cipher>,
 ) -> Result<Vec<u8>, Unread> {
-    let (body, sum) = stored.split_last_chunk::<4>().ok_or("a block is cut off")?;
+    let (body, sum) = stored.split_last_chunk::<4>().ok_or("a block is truncated")?;
     if checksum(file, offset, body) != u32::from_be_bytes(*sum) {
-        return Err("a block's checksum does not hold".into());
+        return Err("a block's checksum does not match".into());
     }
     stored.truncate(body.len());
     let mut kind = stored.pop();

@@ -175,7 +175,9 @@ impl Files {
     /// The number of the data key of an encrypted block, which need not be there.
     pub fn data_key(&self, table: u64, place: Place) -> Result<u32, StorageError> {
         let number = data_key((table, place.offset), &self.stored(table, place)?);
-        number.ok_or_else(|| self.corrupt(table, place.offset, "a block names no key"))
+        number.ok_or_else(|| {
+            self.corrupt(table, place.offset, "an encrypted block has no data key number")
+        })
     }
 
     /// Reads the content of a block from the disk.
@@ -195,7 +197,7 @@ impl Files {
     /// Reads a block from the disk.
     pub fn read_block(&self, table: u64, place: Place) -> Result<Block, StorageError> {
         let block = Block::decode(self.read(table, place)?);
-        block.ok_or_else(|| self.corrupt(table, place.offset, "a block is not one of rows"))
+        block.ok_or_else(|| self.corrupt(table, place.offset, "a block's rows cannot be decoded"))
     }
 
     /// A block, from memory where it is there.

@@ -80,7 +80,7 @@ impl Load {
     /// [`StorageError::Full`]: it may be tried again. When rows were lost for want of room, that fails too.
     pub fn finish(&mut self, mark: Option<Vec<u8>>) -> Result<(), StorageError> {
         if self.is_broken {
-            return Err(self.tree.files.lost("rows were lost when there was no room"));
+            return Err(self.tree.files.lost("rows were lost because the disk was full"));
         }
         self.end_table()?;
         self.tree.files.sync_names()?;

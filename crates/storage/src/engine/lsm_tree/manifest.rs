@@ -178,7 +178,11 @@ fn read(files: &Files, number: u64) -> Result<Option<(ManifestState, u64)>, Stor
             done.map_err(|e| StorageError::undecrypted(&files.path(&name(number)), at, e))?;
         }
         let (change_number, next_table, change) = decode(&body).map_err(|e| {
-            StorageError::corrupt(files.path(&name(number)), at, format!("a change: {e}"))
+            StorageError::corrupt(
+                files.path(&name(number)),
+                at,
+                format!("a manifest record cannot be decoded: {e}"),
+            )
         })?;
         listed.apply(next_table, change);
         last = Some(change_number);
@@ -223,11 +227,7 @@ impl Manifest {
         }
         let dir = files.disk().path();
         if found.is_none() && !tables.is_empty() {
-            return Err(StorageError::corrupt(
-                dir,
-                0,
-                "the list of its files is missing or damaged",
-            ));
+            return Err(StorageError::corrupt(dir, 0, "the manifest is missing or damaged"));
         }
         let (mut listed, change) = found.unwrap_or_default();
         for table in &tables {
@@ -239,7 +239,7 @@ impl Manifest {
             let head = unless_damaged(read)?.and_then(|()| FileHead::decode(*table, &head));
             if head.is_some_and(|head| head.after > change) {
                 let why =
-                    format!("the list of its files ends before a change that table {table} names");
+                    format!("the manifest ends before a change that table file {table} refers to");
                 return Err(StorageError::corrupt(dir, 0, why));
             }
         }

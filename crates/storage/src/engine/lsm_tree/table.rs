@@ -149,22 +149,23 @@ impl Table {
         let len = file.len().map_err(|e| files.error(&name, 0, e))?;
         let corrupt = |offset, why| files.corrupt(id.number, offset, why);
         let Some(end) = len.checked_sub(FOOT_BYTES as u64).filter(|_| len == id.len) else {
-            return Err(corrupt(len, "the file has another length"));
+            return Err(corrupt(len, "the file has the wrong length"));
         };
         let (mut head, mut foot) = ([0; HEAD_BYTES], [0; FOOT_BYTES]);
         let read = file.read_at(0, &mut head).and_then(|()| file.read_at(end, &mut foot));
         read.map_err(|e| files.error(&name, end, e))?;
         let head = FileHead::decode(id.number, &head);
-        let is_encrypted = head.ok_or_else(|| corrupt(0, "the head does not check"))?.is_encrypted;
+        let is_encrypted = head.ok_or_else(|| corrupt(0, "the header is invalid"))?.is_encrypted;
         let (filter_place, sections) =
-            decode_foot(id.number, &foot).ok_or_else(|| corrupt(end, "the end does not check"))?;
+            decode_foot(id.number, &foot).ok_or_else(|| corrupt(end, "the footer is invalid"))?;
         let list = files.read_block(id.number, sections)?;
         let section = |at| {
             let (last, place) = list.row(at);
             Ok(Section { last: last.to_vec(), index: read_place(place.unwrap_or_default())? })
         };
         let sections: Result<Vec<Section>, DecodeError> = (0..list.count()).map(section).collect();
-        let sections = sections.map_err(|_| corrupt(end, "the list of sections is not one"))?;
+        let sections =
+            sections.map_err(|_| corrupt(end, "the list of sections cannot be decoded"))?;
         let lasts = sections.iter().map(|section| super::span::head(&section.last)).collect();
         let files = Arc::clone(files);
         let kinds = Vec::new();
@@ -191,7 +192,8 @@ impl Table {
     fn read_filter(&self) -> Result<BloomFilter, StorageError> {
         let (number, place) = (self.id.number, self.filter_place);
         let filter = BloomFilter::decode(&self.files.read(number, place)?);
-        filter.ok_or_else(|| self.files.corrupt(number, place.offset, "the filter is not one"))
+        filter
+            .ok_or_else(|| self.files.corrupt(number, place.offset, "the filter cannot be decoded"))
     }
 
     fn load_filter(&self) -> Result<(), StorageError> {
@@ -283,7 +285,9 @@ impl Table {
     /// Where the block stands that a row of an index names.
     pub fn place(&self, (_, place): Row<'_>) -> Result<Place, StorageError> {
         let place = read_place(place.unwrap_or_default());
-        place.map_err(|_| self.files.corrupt(self.id.number, 0, "a place in an index is not one"))
+        place.map_err(|_| {
+            self.files.corrupt(self.id.number, 0, "a block location in an index cannot be decoded")
+        })
     }
 
     /// One of its blocks.
