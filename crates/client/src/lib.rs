@@ -1,4 +1,4 @@
-//! Client-side access to a cluster, shared by the router, the operator commands and the drills.
+//! Client-side access to a cluster, shared by the router, the operator commands, the console and the drills.
 //!
 //! # Invariants
 //!
@@ -8,6 +8,7 @@
 //! Tested beside the code, over sockets on free ports.
 
 mod access_key;
+pub mod aws_credentials;
 pub mod cluster_file;
 pub mod http;
 pub mod name_cache;
@@ -20,3 +21,9 @@ pub mod tls;
 
 pub use access_key::{ADMIN_CALLS, AccessKey, SERVICE, region_of_environment, variable};
 pub use secret::Secret;
+
+/// The system time in milliseconds since the Unix epoch.
+pub fn now_ms() -> u64 {
+    let elapsed = std::time::UNIX_EPOCH.elapsed().unwrap_or_default();
+    u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX)
+}

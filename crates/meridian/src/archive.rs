@@ -2,7 +2,6 @@
 //! not configured.
 
 use crate::run::Kind;
-use crate::stores;
 use anyhow::Context;
 use meridian_archive::MasterKey;
 use meridian_backup::archive::{ArchiveOptions, UPLOAD_INTERVAL, Vault};
@@ -11,6 +10,7 @@ use meridian_base::hex;
 use meridian_server::config::{
     ARCHIVE, ArchiveConfig, EngineChoice, KeySource, MasterKeys, NodeConfig, StoreConfig,
 };
+use meridian_stores as stores;
 use object_store::ObjectStore;
 use object_store::memory::InMemory;
 use rand::Rng;

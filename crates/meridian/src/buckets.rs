@@ -1,9 +1,9 @@
 //! The buckets of exports and imports, as the configuration names them.
 
-use crate::stores;
 use anyhow::Context;
 use meridian_backup::buckets::{Buckets, Place};
 use meridian_server::config::{EngineChoice, NodeConfig, StoreConfig};
+use meridian_stores as stores;
 use std::path::{Path, PathBuf};
 
 /// Where `dev` and the playground keep buckets in their data folder.

@@ -1,28 +1,15 @@
 //! `meridian cert`: the certificates of a cluster.
 //!
-//! # Invariants
-//!
-//! - Keys are for their owner only.
-//! - An existing file is replaced only on request, and then atomically.
-//!
 //! Tested below.
 
 use crate::cli::Shell;
 use crate::output;
-use anyhow::{Context, anyhow, ensure};
+use anyhow::ensure;
 use clap::{Args, Subcommand, ValueEnum};
-use meridian_client::tls::{Authority, ClusterName, Holder, Issued, Part, Role, TlsFiles};
+use meridian_client::tls::directory::{AUTHORITY, Directory};
+use meridian_client::tls::{Authority, ClusterName, Part, Role};
 use serde_json::json;
-use std::fs::Permissions;
-use std::io::Write as _;
-use std::os::unix::fs::PermissionsExt as _;
-use std::path::{Path, PathBuf};
-
-/// Mode of a key, and of a certificate, which everybody may read.
-const KEY_MODE: u32 = 0o600;
-const CERTIFICATE_MODE: u32 = 0o644;
-/// The authority in its folder.
-const AUTHORITY: &str = "ca";
+use std::path::PathBuf;
 
 /// Arguments of `cert`.
 #[derive(Debug, Args)]
@@ -95,7 +82,7 @@ pub enum RoleName {
 
 /// Makes what is asked for.
 pub fn run(args: &CertArgs, shell: &Shell) -> anyhow::Result<()> {
-    let folder = Folder { path: args.dir.clone(), may_replace: args.force };
+    let folder = Directory { path: args.dir.clone(), may_replace: args.force };
     let (name, next) = match &args.command {
         CertCommand::Ca { name, days } => {
             folder.check(AUTHORITY)?;
@@ -111,7 +98,7 @@ pub fn run(args: &CertArgs, shell: &Shell) -> anyhow::Result<()> {
                 "--host is needed: at which names and addresses is node {node} reached?"
             );
             let name = format!("node-{node}");
-            folder.issue(&name, Part::Node(*node), of)?;
+            folder.issue(&name, Part::Node(*node), &of.host, of.days)?;
             (name, "Both files go to the node, with ca.crt.")
         }
         CertCommand::Client { role, of } => {
@@ -119,7 +106,7 @@ pub fn run(args: &CertArgs, shell: &Shell) -> anyhow::Result<()> {
                 RoleName::Router => Role::Router,
                 RoleName::Admin => Role::Admin,
             };
-            folder.issue(role.name(), Part::Role(role), of)?;
+            folder.issue(role.name(), Part::Role(role), &of.host, of.days)?;
             (role.name().to_owned(), "Both files go to whoever has that role, with ca.crt.")
         }
     };
@@ -129,81 +116,14 @@ pub fn run(args: &CertArgs, shell: &Shell) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A folder with an authority and what it issued.
-struct Folder {
-    path: PathBuf,
-    may_replace: bool,
-}
-
-impl Folder {
-    fn files(&self, name: &str) -> [PathBuf; 2] {
-        ["crt", "key"].map(|end| self.path.join(format!("{name}.{end}")))
-    }
-
-    fn issue(&self, name: &str, part: Part, of: &Leaf) -> anyhow::Result<()> {
-        self.check(name)?;
-        let [certificate, key] = self.files(AUTHORITY);
-        ensure!(
-            certificate.exists(),
-            "{} is not there; `meridian cert ca CLUSTER` makes it, --dir says where it is",
-            certificate.display()
-        );
-        let authority = Authority::read(&certificate, &key).map_err(anyhow::Error::msg)?;
-        let holder = Holder { cluster: authority.cluster().clone(), part };
-        let issued = authority.issue(&holder, &of.host, of.days).map_err(anyhow::Error::msg)?;
-        self.write(name, &issued)
-    }
-
-    /// Fails where something would be replaced that may not be.
-    fn check(&self, name: &str) -> anyhow::Result<()> {
-        let there = self.files(name).into_iter().find(|file| !self.may_replace && file.exists());
-        let Some(file) = there else { return Ok(()) };
-        Err(anyhow!("{} is there already; --force replaces it", file.display()))
-    }
-
-    fn write(&self, name: &str, issued: &Issued) -> anyhow::Result<()> {
-        std::fs::create_dir_all(&self.path).with_context(|| self.path.display().to_string())?;
-        let [certificate, key] = self.files(name);
-        self.write_file(&key, &issued.key, KEY_MODE)?;
-        self.write_file(&certificate, &issued.certificate, CERTIFICATE_MODE)
-    }
-
-    fn write_file(&self, file: &Path, text: &str, mode: u32) -> anyhow::Result<()> {
-        let begun = tempfile::Builder::new()
-            .permissions(Permissions::from_mode(mode))
-            .tempfile_in(&self.path);
-        let written = begun.and_then(|mut new| {
-            new.write_all(text.as_bytes())?;
-            new.as_file().sync_all()?;
-            let named =
-                if self.may_replace { new.persist(file) } else { new.persist_noclobber(file) };
-            named.map(drop).map_err(|refused| refused.error)
-        });
-        written.with_context(|| format!("cannot write {}", file.display()))
-    }
-}
-
-/// Makes an authority in `folder`, where there is none, and a new certificate for trying things out on this machine.
-pub fn for_this_machine(folder: &Path, name: &str, part: Part) -> anyhow::Result<TlsFiles> {
-    let folder = Folder { path: folder.to_owned(), may_replace: true };
-    let [authority, _] = folder.files(AUTHORITY);
-    if !authority.exists() {
-        let cluster = "local".parse::<ClusterName>().map_err(anyhow::Error::msg)?;
-        let (_, issued) = Authority::create(&cluster, 3650).map_err(anyhow::Error::msg)?;
-        folder.write(AUTHORITY, &issued)?;
-    }
-    let host = ["localhost", "127.0.0.1", "::1"].map(str::to_owned).to_vec();
-    folder.issue(name, part, &Leaf { host, days: 365 })?;
-    let [certificate, key] = folder.files(name);
-    Ok(TlsFiles { certificate, key, authority: Some(authority) })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::cli::{Cli, Command, Output};
     use clap::Parser as _;
-    use meridian_client::tls::Tls;
+    use meridian_client::tls::{Tls, TlsFiles};
+    use std::os::unix::fs::PermissionsExt as _;
+    use std::path::Path;
 
     fn cert(folder: &Path, line: &str) -> anyhow::Result<()> {
         let words = ["meridian", "cert", "--dir", folder.to_str().unwrap()];
@@ -230,7 +150,7 @@ mod tests {
             let file = |end: &str| folder.path().join(format!("{name}.{end}"));
             let (certificate, key) = (file("crt"), file("key"));
             let mode = std::fs::metadata(&key).unwrap().permissions().mode();
-            assert_eq!(mode & 0o777, KEY_MODE);
+            assert_eq!(mode & 0o777, 0o600);
             let authority = Some(folder.path().join("ca.crt"));
             let tls = Tls::read(TlsFiles { certificate, key, authority }).unwrap();
             assert_eq!(tls.between_nodes().unwrap().to_string(), holder);

@@ -332,6 +332,19 @@ mod tests {
     }
 
     #[test]
+    fn the_units_run_commands_that_parse() {
+        let units = concat!(env!("CARGO_MANIFEST_DIR"), "/../../deploy/systemd");
+        for unit in ["meridian.service", "meridian-router.service"] {
+            let text = std::fs::read_to_string(format!("{units}/{unit}")).unwrap();
+            let starts: Vec<&str> =
+                text.lines().filter_map(|l| l.strip_prefix("ExecStart=/usr/bin/env ")).collect();
+            assert_eq!(starts.len(), 1, "{unit}");
+            Cli::try_parse_from(starts[0].split(' ')).unwrap();
+            assert!(text.contains("Restart=always"), "{unit}");
+        }
+    }
+
+    #[test]
     fn the_long_version_adds_the_commit_to_the_release() {
         let printed = |flag| Cli::try_parse_from(["meridian", flag]).unwrap_err().to_string();
         let release = concat!("meridian ", env!("CARGO_PKG_VERSION"));

@@ -7,12 +7,12 @@
 //!
 //! Tested below, and by `tests/operations/triggers/`.
 
-use crate::aws_credentials::{Credentials, REJECTED_KEY};
 use anyhow::Context;
 use async_trait::async_trait;
 use bytes::Bytes;
 use http::{Request, Response};
 use http_body_util::Full;
+use meridian_client::aws_credentials::{Credentials, REJECTED_KEY};
 use meridian_client::http::{self as client, NoAnswer, authority};
 use meridian_client::tls::Trust;
 use meridian_client::{AccessKey, operator_file};

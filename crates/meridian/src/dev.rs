@@ -3,8 +3,9 @@
 use crate::cli::DevArgs;
 use crate::console::Embedded;
 use crate::run::{self, Kind};
-use crate::{archive, buckets, cert};
+use crate::{archive, buckets};
 use anyhow::Context;
+use meridian_client::tls::directory::for_this_machine;
 use meridian_client::tls::{Part, Tls, TlsMode};
 use meridian_server::config::{EngineChoice, FailurePolicy, LogFormat, NodeConfig, TlsConfig};
 use meridian_server::credentials::Credentials;
@@ -34,7 +35,7 @@ pub async fn run(args: &DevArgs) -> anyhow::Result<()> {
 
 /// HTTPS beside HTTP, with a certificate for this machine.
 pub fn tls(folder: &Path) -> anyhow::Result<TlsConfig> {
-    let files = cert::for_this_machine(folder, "node-1", Part::Node(1))?;
+    let files = for_this_machine(folder, "node-1", Part::Node(1))?;
     let tls = Tls::read(files).map_err(|problem| anyhow::anyhow!(problem.text))?;
     let everywhere = TlsConfig::everywhere(TlsMode::Optional, tls);
     // It has no peers.

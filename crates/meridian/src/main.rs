@@ -10,7 +10,6 @@
 mod admin;
 mod allocator;
 mod archive;
-mod aws_credentials;
 mod buckets;
 mod cert;
 mod cli;
@@ -30,7 +29,6 @@ mod recover;
 mod router;
 mod run;
 mod serve;
-mod stores;
 
 use clap::FromArgMatches;
 use cli::{Cli, Command, Shell};

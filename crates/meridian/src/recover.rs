@@ -3,13 +3,13 @@
 use crate::cli::RecoverArgs;
 use crate::output::{self, Output};
 use crate::run::Kind;
-use crate::stores::Stores;
 use crate::{launch, serve};
 use anyhow::{Error, ensure};
 use meridian_base::NodeId;
 use meridian_node::{StoppedNode, Takeover};
 use meridian_server::config::{NODE_FIELDS, NodeConfig};
 use meridian_server::logging;
+use meridian_stores::Stores;
 use meridian_transport::Switch;
 use serde_json::json;
 

@@ -3,11 +3,11 @@
 use crate::cli::ConfigArgs;
 use crate::output;
 use crate::run::{self, Kind};
-use crate::stores::Stores;
 use anyhow::ensure;
 use meridian_server::config::{FieldDoc, KeyFiles, NODE_FIELDS, NodeConfig, Overrides, at_hangups};
 use meridian_server::faults::ConfigCheck;
 use meridian_server::{logging, process};
+use meridian_stores::Stores;
 use std::sync::Arc;
 
 /// Runs a node until it is asked to stop.

@@ -15,6 +15,7 @@
 //!
 //! Tested by `tests.rs`.
 
+pub mod directory;
 mod failure;
 mod files;
 mod holder;

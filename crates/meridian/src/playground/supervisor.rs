@@ -16,6 +16,7 @@ use meridian_admin::backend::{AdminBackend, AdminCall, AdminError};
 use meridian_admin::client::AdminClient;
 use meridian_admin::types::NodeStarted;
 use meridian_client::cluster_file::{Cluster, Node, Region};
+use meridian_client::tls::directory::for_this_machine;
 use meridian_client::tls::{Part, Tls, TlsMode};
 use meridian_server::config::TlsConfig;
 use meridian_server::process::replace_file;
@@ -189,7 +190,7 @@ impl Supervisor {
         if !self.is_encrypted {
             return Ok(TlsConfig::default());
         }
-        let files = crate::cert::for_this_machine(&self.folder.join("tls"), name, part)?;
+        let files = for_this_machine(&self.folder.join("tls"), name, part)?;
         let tls = Tls::read(files).map_err(|problem| anyhow::anyhow!(problem.text))?;
         Ok(TlsConfig::everywhere(TlsMode::Required, tls))
     }

@@ -1,0 +1,203 @@
+//! The steps of `deploy render`: validate, compute all files in memory, then write them.
+//!
+//! # Invariants
+//!
+//! - Secrets and node ids are recorded in `state.json` before any host's file contains them, so a
+//!   run can be interrupted at any point and repeated.
+//!
+//! Tested by `tests.rs`.
+
+use crate::certificates::{self, Issuer};
+use crate::directory::{Directory, Files, HOSTS, HOSTS_0_2_0, host_file};
+use crate::report::Report;
+use crate::secrets::{CA_KEY, Secrets};
+use crate::settings::{self, CA_CERTIFICATE, CLUSTER_SECRET, DATA_KEY, Kind, Process};
+use crate::state::{self, NodeRecord, State};
+use crate::topology::Topology;
+use crate::{checks, endpoints, inventory, validation};
+use anyhow::{Context, anyhow, bail};
+use meridian_client::tls::TlsMode;
+use meridian_server::config::StoreKinds;
+use serde::Serialize;
+use std::collections::BTreeSet;
+use std::path::Path;
+
+const CLUSTER_FILE: &str = "cluster.json";
+const INVENTORY: &str = "inventory.yaml";
+
+/// The result of a run, as `--output json` prints it.
+#[derive(Debug, Default, Serialize)]
+pub struct Summary {
+    pub cluster: String,
+    pub out: String,
+    pub nodes: Vec<NodeRecord>,
+    pub routers: Vec<String>,
+    pub added_nodes: Vec<u64>,
+    pub removed_nodes: Vec<u64>,
+    pub created_secrets: Vec<String>,
+    pub written: Vec<String>,
+    pub deleted: Vec<String>,
+    pub warnings: Vec<String>,
+}
+
+pub fn render(
+    file: &Path,
+    out: &Path,
+    renews_all: bool,
+    stores: &dyn StoreKinds,
+) -> anyhow::Result<Summary> {
+    let mut report = Report::default();
+    let topology = Topology::parse(read_toml(file)?, &mut report);
+    checks::check(&topology, &mut report);
+    let mut directory = Directory::open(out)?;
+    let previous = read_state(&directory)?;
+    let mut state = previous.next(&topology, &mut report);
+    let processes = settings::processes(&topology, &state, &mut report);
+    processes.iter().for_each(|process| inventory::check_paths(process, &mut report));
+    let mut secrets = Secrets::new(&directory, &previous);
+    let needed = validation::validate(&processes, stores, &mut secrets, &mut report)?;
+    let name = topology.name.as_ref().filter(|_| topology.tls != TlsMode::Off);
+    let authority = name.and_then(|name| certificates::authority(name, &mut secrets, &mut report));
+    warn_about_secrets(&topology, &secrets, &mut report);
+    secrets.check_master_keys(&mut report);
+    report.check(file.display())?;
+
+    let Secrets { used: secrets, created, .. } = secrets;
+    let mut files = Files::new();
+    for (process, needed) in processes.iter().zip(needed) {
+        add_host_files(process, needed, &secrets, &mut files)?;
+    }
+    if let Some(authority) = authority {
+        let issuer = Issuer { authority, topology: &topology, directory: &directory, renews_all };
+        processes.iter().try_for_each(|process| issuer.add(process, &mut files))?;
+    }
+    let texts = [
+        (CLUSTER_FILE, endpoints::cluster_file(&topology, &processes)?),
+        (INVENTORY, inventory::inventory(&topology, &state, &processes)),
+        ("prometheus/targets.json", endpoints::prometheus_targets(&processes)),
+        ("prometheus/scrape.yaml", endpoints::prometheus_scrape_config(&topology)),
+    ];
+    files.extend(texts.map(|(name, text)| (name.to_owned(), text.into_bytes())));
+    if let Some(certificate) = secrets.get(CA_CERTIFICATE) {
+        files.insert(format!("prometheus/{CA_CERTIFICATE}"), certificate.clone());
+    }
+
+    let routers = processes.iter().filter(|process| matches!(process.kind, Kind::Router(_)));
+    let only_in = |a: &State, b: &State| {
+        a.nodes.iter().map(|node| node.id).filter(|id| !b.has_node(*id)).collect()
+    };
+    let mut summary = Summary {
+        cluster: state.cluster.clone(),
+        out: out.display().to_string(),
+        nodes: state.nodes.clone(),
+        routers: routers.map(Process::client_url).collect(),
+        added_nodes: only_in(&state, &previous),
+        removed_nodes: only_in(&previous, &state),
+        created_secrets: created,
+        warnings: report.warnings,
+        ..Summary::default()
+    };
+    directory.create()?;
+    write(&directory, &mut state, &secrets, &files, &mut summary)?;
+    Ok(summary)
+}
+
+fn read_toml(file: &Path) -> anyhow::Result<toml::Table> {
+    let name = file.display();
+    let text = meridian_client::operator_file::read(file)
+        .with_context(|| format!("cannot read the topology file {name}"))?;
+    toml::from_str(&text)
+        .map_err(|error| anyhow!("{name} is not TOML: {}", error.to_string().trim()))
+}
+
+fn read_state(directory: &Directory) -> anyhow::Result<State> {
+    let path = directory.path(state::FILE);
+    if let Some(bytes) = directory.read(state::FILE)? {
+        let advice = || format!("cannot use {}, which holds the node ids", path.display());
+        return State::parse(&bytes).with_context(advice);
+    }
+    let outputs = [HOSTS, HOSTS_0_2_0, CLUSTER_FILE, INVENTORY].map(|name| directory.path(name));
+    if let Some(existing) = outputs.iter().find(|output| output.exists()) {
+        bail!(
+            "{} exists, but {}, which holds the node ids, does not. Restore it from a backup, or \
+             use a new directory. To adopt a running cluster, copy only its secrets to secrets/ \
+             there, and set `id` on every node",
+            existing.display(),
+            path.display()
+        );
+    }
+    Ok(State::default())
+}
+
+fn warn_about_secrets(topology: &Topology, secrets: &Secrets, report: &mut Report) {
+    let is_created = |name: &str| secrets.created.iter().any(|created| created == name);
+    if secrets.previous.nodes.is_empty() && !is_created(CLUSTER_SECRET) {
+        if topology.nodes().any(|(_, node)| node.id.is_none()) {
+            report.warn(
+                "a cluster secret was supplied, but not every node has an `id`; if the cluster is \
+                 already running, compare the assigned ids with `meridian admin status`",
+            );
+        }
+        for name in &secrets.created {
+            report.warn(format!(
+                "a cluster secret was supplied, but {name} was not and is new; if the running \
+                 cluster has its own, copy that to secrets/, delete hosts/ and render again"
+            ));
+        }
+    }
+    if secrets.previous.secrets.contains(DATA_KEY) && !topology.encryption_at_rest {
+        report.warn("nodes that already have encrypted data cannot start without the master key");
+    }
+}
+
+fn add_host_files(
+    process: &Process,
+    mut needed: BTreeSet<String>,
+    secrets: &Files,
+    files: &mut Files,
+) -> anyhow::Result<()> {
+    let address = &process.host.address;
+    needed.insert(CA_CERTIFICATE.to_owned());
+    for (name, contents) in secrets.iter().filter(|(name, _)| needed.contains(*name)) {
+        files.insert(host_file(address, name), contents.clone());
+    }
+    let name = format!("{}.toml", process.role());
+    files.insert(host_file(address, &name), process.config_file()?.into_bytes());
+    let variant = format!("{HOSTS_0_2_0}/{}/{name}", address.host_name());
+    files.insert(variant, process.config_file_for_0_2_0()?.into_bytes());
+    Ok(())
+}
+
+fn write(
+    directory: &Directory,
+    state: &mut State,
+    secrets: &Files,
+    files: &Files,
+    summary: &mut Summary,
+) -> anyhow::Result<()> {
+    if summary.created_secrets.iter().any(|name| name == CA_KEY) {
+        let mut marked = state.clone();
+        marked.is_creating_authority = true;
+        directory.write(state::FILE, marked.to_json()?.as_bytes())?;
+    }
+    let mut write = |name: &str, contents: &[u8]| -> anyhow::Result<()> {
+        if directory.write(name, contents)? {
+            summary.written.push(name.to_owned());
+        }
+        Ok(())
+    };
+    write(".gitignore", format!("/secrets/\n/{HOSTS}/\n/{HOSTS_0_2_0}/\n").as_bytes())?;
+    for (name, contents) in secrets {
+        write(&format!("secrets/{name}"), contents)?;
+    }
+    state.secrets.extend(secrets.keys().cloned());
+    write(state::FILE, state.to_json()?.as_bytes())?;
+    for (name, contents) in files {
+        write(name, contents)?;
+    }
+    for name in [HOSTS, HOSTS_0_2_0] {
+        let pruned = directory.prune(name, files, &mut summary.deleted);
+        pruned.with_context(|| format!("cannot clean up {}", directory.path(name).display()))?;
+    }
+    Ok(())
+}

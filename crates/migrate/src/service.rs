@@ -1,0 +1,233 @@
+//! Signed calls to one DynamoDB endpoint, with retries.
+//!
+//! # Invariants
+//!
+//! - A call with an unknown outcome is sent again, so callers send only idempotent requests, or accept the error of a
+//!   repeated one.
+//!
+//! Tested below, and through a faulty proxy by `tests/operations/migration/test_migrate.py`.
+
+use anyhow::Context;
+use bytes::Bytes;
+use http_body_util::Full;
+use meridian_client::aws_credentials::{Credentials, REJECTED_KEY};
+use meridian_client::http::{Endpoint, authority};
+use meridian_client::tls::Trust;
+use meridian_client::{AccessKey, region_of_environment, stderr};
+use serde_json::Value;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+/// Longer than any server works on a request, so that a write that timed out cannot overtake a later one.
+const CALL_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a call is retried before the endpoint has ever responded, and afterwards.
+const RETRY_TIMEOUT_FIRST: Duration = Duration::from_secs(2);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(15 * 60);
+const BACKOFF_MIN: Duration = Duration::from_millis(20);
+const BACKOFF_MAX: Duration = Duration::from_secs(3);
+const WARNING_INTERVAL: Duration = Duration::from_secs(30);
+const KEY_RENEWALS_MAX: u32 = 2;
+const STREAM_OPERATIONS: [&str; 3] = ["DescribeStream", "GetRecords", "GetShardIterator"];
+const TRANSIENT: [&str; 6] = [
+    "LimitExceededException",
+    "ProvisionedThroughputExceededException",
+    "ReplicatedWriteConflictException",
+    "RequestLimitExceeded",
+    "ThrottlingException",
+    "TransactionConflictException",
+];
+
+/// How to reach one side.
+#[derive(Debug, Clone)]
+pub struct ServiceOptions {
+    pub url: String,
+    /// The endpoint of DynamoDB Streams, if it cannot be derived from `url`.
+    pub streams_url: Option<String>,
+    pub region: Option<String>,
+    pub profile: Option<String>,
+    /// The certificate authorities to trust, instead of those of the process.
+    pub ca: Option<PathBuf>,
+}
+
+/// An error response that retrying does not change.
+#[derive(Debug, thiserror::Error)]
+#[error("{operation} at the {side}: {code}: {message}")]
+pub struct Refusal {
+    side: &'static str,
+    operation: &'static str,
+    code: String,
+    message: String,
+}
+
+/// The name of the error, if it is a [`Refusal`].
+pub fn code_of(error: &anyhow::Error) -> Option<&str> {
+    error.downcast_ref::<Refusal>().map(|refusal| refusal.code.as_str())
+}
+
+/// Exponential backoff with a timeout.
+pub struct Backoff {
+    delay: Duration,
+    began: Instant,
+    warned: Instant,
+    timeout: Duration,
+}
+
+impl Default for Backoff {
+    fn default() -> Self {
+        let now = Instant::now();
+        Backoff { delay: BACKOFF_MIN, began: now, warned: now, timeout: RETRY_TIMEOUT }
+    }
+}
+
+impl Backoff {
+    /// Waits before the next attempt, or returns `error` after the timeout.
+    pub async fn wait(&mut self, error: anyhow::Error) -> anyhow::Result<()> {
+        if self.began.elapsed() >= self.timeout {
+            return Err(error);
+        }
+        if self.warned.elapsed() >= WARNING_INTERVAL {
+            stderr::line(format_args!("warning: {error:#}; retrying"));
+            self.warned = Instant::now();
+        }
+        sleep(self.delay).await;
+        self.delay = BACKOFF_MAX.min(self.delay * 2);
+        Ok(())
+    }
+}
+
+pub struct Service {
+    /// `source` or `target`.
+    pub side: &'static str,
+    tables: Endpoint,
+    streams: Endpoint,
+    region: String,
+    credentials: Credentials,
+    has_responded: AtomicBool,
+}
+
+impl Service {
+    pub fn new(side: &'static str, options: &ServiceOptions) -> anyhow::Result<Service> {
+        let trust = options.ca.as_deref().map(|file| Trust::read(Some(file), None)).transpose();
+        let trust = trust.map_err(anyhow::Error::msg)?;
+        let endpoint = |url: &str| {
+            let endpoint = Endpoint::new(authority(url).with_context(|| format!("the {side}"))?);
+            anyhow::Ok(trust.iter().cloned().fold(endpoint, Endpoint::trusting))
+        };
+        let tables = endpoint(&options.url)?;
+        let aws = aws_endpoint(tables.address());
+        let streams_url = options.streams_url.as_ref().or(aws.as_ref().map(|(_, url)| url));
+        let streams = endpoint(streams_url.unwrap_or(&options.url))?;
+        let credentials =
+            Credentials::find(options.profile.as_deref(), &side.to_ascii_uppercase())?;
+        let region = options.region.clone().or(aws.map(|(region, _)| region));
+        let region = region.or_else(|| credentials.region.clone()).or_else(region_of_environment);
+        let region = region.unwrap_or_else(|| "us-east-1".to_owned());
+        Ok(Service { side, tables, streams, region, credentials, has_responded: false.into() })
+    }
+
+    /// Calls an operation whose request and response contain no items.
+    pub async fn call(&self, operation: &'static str, request: Value) -> anyhow::Result<Value> {
+        let body = self.call_bytes(operation, request.to_string().into_bytes()).await?;
+        serde_json::from_slice(&body).with_context(|| self.malformed(operation))
+    }
+
+    pub fn malformed(&self, operation: &str) -> String {
+        format!("{operation} at the {}: the response is not valid DynamoDB JSON", self.side)
+    }
+
+    pub async fn call_bytes(
+        &self,
+        operation: &'static str,
+        body: Vec<u8>,
+    ) -> anyhow::Result<Bytes> {
+        let (body, side) = (Bytes::from(body), self.side);
+        let (mut backoff, mut renewals) = (Backoff::default(), 0);
+        if !self.has_responded.load(Ordering::Relaxed) {
+            backoff.timeout = RETRY_TIMEOUT_FIRST;
+        }
+        loop {
+            let key = self.credentials.key().await;
+            let key = key.with_context(|| format!("no credentials for the {side}"))?;
+            let (endpoint, request) = self.request(operation, &key, body.clone())?;
+            let response = match endpoint.call(request, CALL_TIMEOUT).await {
+                Ok(response) => response,
+                Err(error) => {
+                    let what = format!("{operation} at the {side} {}", endpoint.url());
+                    backoff.wait(anyhow::Error::new(error).context(what)).await?;
+                    continue;
+                }
+            };
+            self.has_responded.store(true, Ordering::Relaxed);
+            let status = response.status();
+            if status.is_success() {
+                return Ok(response.into_body());
+            }
+            let error: Value = serde_json::from_slice(response.body()).unwrap_or_default();
+            let code = error["__type"].as_str().and_then(|name| name.rsplit('#').next());
+            let code = code.map_or_else(|| status.to_string(), str::to_owned);
+            let message = error["message"].as_str().or(error["Message"].as_str());
+            let message = message.unwrap_or("the response has no message").to_owned();
+            let is_transient = status.is_server_error()
+                || status == http::StatusCode::TOO_MANY_REQUESTS
+                || TRANSIENT.contains(&code.as_str());
+            if REJECTED_KEY.contains(&code.as_str())
+                && renewals < KEY_RENEWALS_MAX
+                && self.credentials.discard(&key).await
+            {
+                renewals += 1;
+                continue;
+            }
+            let refusal = Refusal { side, operation, code, message }.into();
+            if !is_transient {
+                return Err(refusal);
+            }
+            backoff.wait(refusal).await?;
+        }
+    }
+
+    fn request(
+        &self,
+        operation: &str,
+        key: &AccessKey,
+        body: Bytes,
+    ) -> anyhow::Result<(&Endpoint, http::Request<Full<Bytes>>)> {
+        let (endpoint, api) = if STREAM_OPERATIONS.contains(&operation) {
+            (&self.streams, "DynamoDBStreams")
+        } else {
+            (&self.tables, "DynamoDB")
+        };
+        let host = endpoint.address().trim_end_matches(":443");
+        let mut request = http::Request::post("/")
+            .header("host", host)
+            .header("content-type", "application/x-amz-json-1.0")
+            .header("x-amz-target", format!("{api}_20120810.{operation}"));
+        for (name, value) in key.headers(("dynamodb", &self.region), host, "POST", "/", &body) {
+            request = request.header(name, value);
+        }
+        let request = request.body(Full::new(body));
+        Ok((endpoint, request.context("the access key or the region has an invalid character")?))
+    }
+}
+
+/// The region and the Streams URL of one of AWS's public endpoints.
+fn aws_endpoint(address: &str) -> Option<(String, String)> {
+    let (region, domain) = address.strip_prefix("dynamodb.")?.split_once('.')?;
+    let is_aws = matches!(domain, "amazonaws.com:443" | "amazonaws.com.cn:443");
+    is_aws.then(|| (region.to_owned(), format!("https://streams.{address}")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_endpoints_of_aws_have_a_separate_one_for_streams() {
+        let streams = "https://streams.dynamodb.eu-west-1.amazonaws.com:443".to_owned();
+        let found = aws_endpoint("dynamodb.eu-west-1.amazonaws.com:443");
+        assert_eq!(found, Some(("eu-west-1".to_owned(), streams)));
+        assert_eq!(aws_endpoint("dynamodb.eu-west-1.example.com:443"), None);
+        assert_eq!(aws_endpoint("127.0.0.1:8000"), None);
+    }
+}

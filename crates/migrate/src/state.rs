@@ -1,0 +1,146 @@
+//! The durable state of one table's migration, and the locks of its directory.
+//!
+//! # Invariants
+//!
+//! - The file is replaced atomically, and only by the process that holds `owner.lock`.
+//! - `finish` holds `finish.lock` to make a running migration release `owner.lock`.
+//!
+//! Tested below, and by `tests/operations/migration/test_migrate.py`.
+
+use crate::items::Key;
+use crate::shards::Shards;
+use anyhow::{Context, bail};
+use serde::{Deserialize, Serialize};
+use std::fs::{File, TryLockError};
+use std::io::{ErrorKind, Write};
+use std::path::{Path, PathBuf};
+
+const FORMAT: u64 = 1;
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Phase {
+    /// Nothing has been written to the target.
+    #[default]
+    Preparing,
+    Copying,
+    Following,
+    Finished,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SegmentState {
+    pub after: Option<Key>,
+    pub is_done: bool,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct State {
+    pub phase: Phase,
+    /// The identities of the tables, which change if a table is recreated.
+    pub source: String,
+    pub target: String,
+    pub stream: String,
+    /// The view type that the target's stream receives at the end; none if the application had no stream.
+    pub view_type: Option<String>,
+    /// True once the migration may have enabled, or disabled, the source's stream.
+    pub enabled_stream: bool,
+    pub disabled_stream: bool,
+    pub segments: Vec<SegmentState>,
+    pub shards: Shards,
+    pub copied_items: u64,
+    pub copied_bytes: u64,
+    pub applied_changes: u64,
+}
+
+#[derive(Serialize)]
+struct Stored<'a> {
+    format: u64,
+    #[serde(flatten)]
+    state: &'a State,
+}
+
+impl State {
+    fn encode(&self) -> Vec<u8> {
+        serde_json::to_vec(&Stored { format: FORMAT, state: self }).expect("its keys are strings")
+    }
+
+    fn decode(bytes: &[u8]) -> anyhow::Result<State> {
+        let value: serde_json::Value = serde_json::from_slice(bytes)?;
+        if value["format"] != FORMAT {
+            bail!("this release does not know its format, {}", value["format"]);
+        }
+        Ok(serde_json::from_value(value)?)
+    }
+}
+
+/// Released when dropped, or when the process ends.
+pub struct Lock(#[expect(dead_code, reason = "closing the file releases the lock")] File);
+
+#[derive(Clone)]
+pub struct StateDir(PathBuf);
+
+impl StateDir {
+    pub fn new(root: &Path, target_table: &str) -> StateDir {
+        StateDir(root.join(target_table))
+    }
+
+    pub fn path(&self) -> std::path::Display<'_> {
+        self.0.display()
+    }
+
+    pub fn try_own(&self) -> anyhow::Result<Option<Lock>> {
+        self.try_lock("owner.lock")
+    }
+
+    pub fn try_announce_finish(&self) -> anyhow::Result<Option<Lock>> {
+        self.try_lock("finish.lock")
+    }
+
+    fn try_lock(&self, name: &str) -> anyhow::Result<Option<Lock>> {
+        let failed = || format!("cannot use the state directory {}", self.path());
+        std::fs::create_dir_all(&self.0).with_context(failed)?;
+        let file = File::create(self.0.join(name)).with_context(failed)?;
+        match file.try_lock() {
+            Ok(()) => Ok(Some(Lock(file))),
+            Err(TryLockError::WouldBlock) => Ok(None),
+            Err(TryLockError::Error(error)) => Err(error).with_context(failed),
+        }
+    }
+
+    pub fn load(&self) -> anyhow::Result<Option<State>> {
+        let file = self.0.join("state.json");
+        let loaded = match std::fs::read(&file) {
+            Ok(bytes) => State::decode(&bytes),
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+            Err(error) => Err(error.into()),
+        };
+        loaded.map(Some).with_context(|| format!("cannot read {}", file.display()))
+    }
+
+    pub fn save(&self, state: &State) -> anyhow::Result<()> {
+        let save = || {
+            let temporary = self.0.join("state.json.new");
+            let mut file = File::create(&temporary)?;
+            file.write_all(&state.encode())?;
+            file.sync_all()?;
+            std::fs::rename(temporary, self.0.join("state.json"))?;
+            File::open(&self.0)?.sync_all()
+        };
+        save().with_context(|| format!("cannot save the state in {}", self.path()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_sample_of_format_1_is_read_and_written() {
+        let sample = include_str!("../samples/migration-state-1.json").trim_end();
+        let state = State::decode(sample.as_bytes()).unwrap();
+        assert_eq!((state.phase, state.shards.ready().count()), (Phase::Copying, 2));
+        assert_eq!(state.encode(), sample.as_bytes());
+        assert!(State::decode(sample.replacen(":1,", ":2,", 1).as_bytes()).is_err());
+    }
+}

@@ -1,0 +1,185 @@
+//! The calls of DynamoDB Streams.
+//!
+//! # Invariants
+//!
+//! - A reader that has lost its iterator continues after the last record that it returned.
+//! - Records that can no longer be read are reported as a [`Gap`].
+//!
+//! Tested by `tests/operations/migration/test_migrate.py`.
+
+use crate::decode::{elements, item, members};
+use crate::service::{Backoff, Service, code_of};
+use anyhow::Context;
+use meridian_model::Item;
+use meridian_wire::json::Reader;
+use serde_json::{Value, json};
+
+/// Changes of the source that the migration cannot read.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the source's stream has a gap: {0}. The target may lack changes; delete the target table and its \
+     directory in --state-dir, and migrate again"
+)]
+pub struct Gap(pub String);
+
+#[derive(Debug, Clone)]
+pub struct ListedShard {
+    pub id: String,
+    pub parent: Option<String>,
+    pub is_closed: bool,
+}
+
+pub struct Listing {
+    pub shards: Vec<ListedShard>,
+    /// True if the stream was disabled before the listing began.
+    pub is_disabled: bool,
+}
+
+pub async fn list_shards(service: &Service, stream: &str) -> anyhow::Result<Listing> {
+    let (mut shards, mut is_disabled) = (Vec::new(), true);
+    let mut request = json!({ "StreamArn": stream });
+    loop {
+        let response = service.call("DescribeStream", request.clone()).await.map_err(as_gap)?;
+        let description = &response["StreamDescription"];
+        is_disabled &= description["StreamStatus"] == "DISABLED";
+        for shard in description["Shards"].as_array().into_iter().flatten() {
+            let id = shard["ShardId"].as_str().context("a shard has no id")?.to_owned();
+            let parent = shard["ParentShardId"].as_str().map(str::to_owned);
+            let is_closed = shard["SequenceNumberRange"]["EndingSequenceNumber"].is_string();
+            shards.push(ListedShard { id, parent, is_closed });
+        }
+        match description["LastEvaluatedShardId"].as_str() {
+            Some(last) => request["ExclusiveStartShardId"] = last.into(),
+            None => return Ok(Listing { shards, is_disabled }),
+        }
+    }
+}
+
+fn as_gap(error: anyhow::Error) -> anyhow::Error {
+    match code_of(&error) {
+        Some("TrimmedDataAccessException" | "ResourceNotFoundException") => {
+            Gap(error.to_string()).into()
+        }
+        _ => error,
+    }
+}
+
+#[derive(Default)]
+pub struct Record {
+    pub sequence_number: String,
+    pub created_ms: u64,
+    pub key: Item,
+    pub new_image: Option<Item>,
+    pub is_removal: bool,
+    /// True if time to live removed the item.
+    pub is_expiry: bool,
+}
+
+pub struct ShardReader<'a> {
+    service: &'a Service,
+    stream: &'a str,
+    shard: &'a str,
+    /// The sequence number of the last record that was returned.
+    pub after: Option<String>,
+    iterator: Option<String>,
+    pub has_ended: bool,
+}
+
+impl<'a> ShardReader<'a> {
+    /// Starts after a sequence number, or else at the oldest record.
+    pub fn new(
+        service: &'a Service,
+        stream: &'a str,
+        shard: &'a str,
+        after: Option<String>,
+    ) -> Self {
+        ShardReader { service, stream, shard, after, iterator: None, has_ended: false }
+    }
+
+    /// Skips to the end of the shard. If the iterator expires before a record arrives, reading starts over.
+    pub async fn seek_latest(&mut self) -> anyhow::Result<()> {
+        self.iterator = Some(self.iterator(json!({ "ShardIteratorType": "LATEST" })).await?);
+        Ok(())
+    }
+
+    async fn iterator(&self, mut request: Value) -> anyhow::Result<String> {
+        request["StreamArn"] = self.stream.into();
+        request["ShardId"] = self.shard.into();
+        let response = self.service.call("GetShardIterator", request).await.map_err(as_gap)?;
+        let iterator = response["ShardIterator"].as_str().map(str::to_owned);
+        iterator.with_context(|| self.service.malformed("GetShardIterator"))
+    }
+
+    pub async fn next_page(&mut self) -> anyhow::Result<Vec<Record>> {
+        let mut backoff = Backoff::default();
+        let response = loop {
+            let iterator = match (self.iterator.take(), &self.after) {
+                (Some(iterator), _) => iterator,
+                (None, None) => {
+                    self.iterator(json!({ "ShardIteratorType": "TRIM_HORIZON" })).await?
+                }
+                (None, Some(after)) => {
+                    let kind = "AFTER_SEQUENCE_NUMBER";
+                    self.iterator(json!({ "ShardIteratorType": kind, "SequenceNumber": after }))
+                        .await?
+                }
+            };
+            let request = json!({ "ShardIterator": iterator }).to_string();
+            match self.service.call_bytes("GetRecords", request.into_bytes()).await {
+                Ok(response) => break response,
+                Err(error) if code_of(&error) == Some("ExpiredIteratorException") => {
+                    backoff.wait(error).await?;
+                }
+                Err(error) => return Err(as_gap(error)),
+            }
+        };
+        let mut records = None;
+        members(&mut Reader::new(&response)?, |name, reader| {
+            match name {
+                "Records" => records = Some(elements(reader, read_record)?),
+                "NextShardIterator" => self.iterator = Some(reader.string()?.into_owned()),
+                _ => return Ok(false),
+            }
+            Ok(true)
+        })
+        .with_context(|| self.service.malformed("GetRecords"))?;
+        let records = records.with_context(|| self.service.malformed("GetRecords"))?;
+        self.has_ended = self.iterator.is_none();
+        if let Some(last) = records.last() {
+            self.after = Some(last.sequence_number.clone());
+        }
+        Ok(records)
+    }
+}
+
+fn read_record(reader: &mut Reader<'_>) -> anyhow::Result<Record> {
+    let mut record = Record::default();
+    members(reader, |name, reader| {
+        match name {
+            "eventName" => record.is_removal = reader.string()? == "REMOVE",
+            "userIdentity" => {
+                record.is_expiry = true;
+                return Ok(false);
+            }
+            "dynamodb" => members(reader, |name, reader| {
+                match name {
+                    "Keys" => record.key = item(reader)?,
+                    "NewImage" => record.new_image = Some(item(reader)?),
+                    "SequenceNumber" => record.sequence_number = reader.string()?.into_owned(),
+                    "ApproximateCreationDateTime" => {
+                        // It serves only for estimates, and emulators disagree about its type.
+                        let seconds = reader.clone().number().ok().and_then(|it| it.parse().ok());
+                        record.created_ms = seconds.map_or(0, |it: f64| (it * 1000.0) as u64);
+                        return Ok(false);
+                    }
+                    _ => return Ok(false),
+                }
+                Ok(true)
+            })?,
+            _ => return Ok(false),
+        }
+        Ok(true)
+    })?;
+    anyhow::ensure!(!record.key.is_empty() && !record.sequence_number.is_empty(), "no key");
+    Ok(record)
+}

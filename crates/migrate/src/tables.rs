@@ -1,0 +1,320 @@
+//! The definition and the settings of a table.
+//!
+//! The target is created with the source's keys, indexes, capacity, class and tags. The settings that would disturb the
+//! copy or its consumers are applied by [`apply_final_settings`].
+//!
+//! Tested below, and by `tests/operations/migration/test_migrate.py`.
+
+use crate::service::{Backoff, Service, code_of};
+use anyhow::anyhow;
+use serde_json::{Map, Value, json};
+use std::time::Duration;
+
+const ACTIVE_POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The `Table` of a DescribeTable response.
+#[derive(Clone)]
+pub struct Description(Value);
+
+impl Description {
+    /// Distinguishes the table from others of the same name. Two Meridian clusters can assign the same `TableId`.
+    pub fn identity(&self) -> String {
+        let text = |name: &str| self.0[name].as_str().unwrap_or_default();
+        format!("{} {} {}", text("TableArn"), text("TableId"), self.0["CreationDateTime"])
+    }
+
+    /// The name and the type of the partition key, and of the sort key if there is one.
+    pub fn key(&self) -> Vec<(String, String)> {
+        let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
+        let of_type = |kind: &str| {
+            let name = &list(&self.0["KeySchema"]).iter().find(|it| it["KeyType"] == kind)?["AttributeName"];
+            let definitions = list(&self.0["AttributeDefinitions"]);
+            let definition = definitions.iter().find(|it| it["AttributeName"] == *name)?;
+            Some((text(name), text(&definition["AttributeType"])))
+        };
+        ["HASH", "RANGE"].into_iter().filter_map(of_type).collect()
+    }
+
+    /// The ARN and the view type of the stream, if it is enabled.
+    pub fn stream(&self) -> Option<(&str, &str)> {
+        let specification = &self.0["StreamSpecification"];
+        let view_type = specification["StreamViewType"].as_str();
+        let arn = self.0["LatestStreamArn"].as_str();
+        arn.zip(view_type).filter(|_| specification["StreamEnabled"] == true)
+    }
+
+    /// None for an on-demand table.
+    pub fn provisioned_reads(&self) -> Option<u64> {
+        let is_on_demand = self.0["BillingModeSummary"]["BillingMode"] == "PAY_PER_REQUEST";
+        let units = self.0["ProvisionedThroughput"]["ReadCapacityUnits"].as_u64();
+        units.filter(|units| *units > 0 && !is_on_demand)
+    }
+
+    /// The service's estimate, which may be hours old.
+    pub fn bytes(&self) -> u64 {
+        self.0["TableSizeBytes"].as_u64().unwrap_or(0)
+    }
+
+    fn is_active(&self) -> bool {
+        self.0["TableStatus"] == "ACTIVE"
+    }
+
+    /// The request that creates a table like this one.
+    fn definition(&self, name: &str) -> Value {
+        let is_provisioned = self.provisioned_reads().is_some();
+        let copy = |from: &Value, names: &[&str], has_capacity: bool| {
+            let mut copied = select(from, names);
+            let (setting, parts) = if is_provisioned {
+                ("ProvisionedThroughput", ["ReadCapacityUnits", "WriteCapacityUnits"])
+            } else {
+                ("OnDemandThroughput", ["MaxReadRequestUnits", "MaxWriteRequestUnits"])
+            };
+            let mut capacity = select(&from[setting], &parts);
+            capacity.retain(|_, units| units.as_i64().is_some_and(|units| units > 0));
+            if has_capacity && !capacity.is_empty() {
+                copied.insert(setting.to_owned(), capacity.into());
+            }
+            Value::Object(copied)
+        };
+        let mut request = copy(&self.0, &["KeySchema"], true);
+        request["TableName"] = name.into();
+        request["BillingMode"] =
+            if is_provisioned { "PROVISIONED" } else { "PAY_PER_REQUEST" }.into();
+        let mut keys = list(&self.0["KeySchema"]).to_vec();
+        let settings = [
+            "IndexName",
+            "KeySchema",
+            "Projection",
+            "VectorAttribute",
+            "Dimensions",
+            "DistanceFunction",
+            "SearchSchema",
+        ];
+        for (kind, is_global) in [
+            ("GlobalSecondaryIndexes", true),
+            ("LocalSecondaryIndexes", false),
+            ("VectorIndexes", false),
+        ] {
+            let kept = list(&self.0[kind]).iter().filter(|it| it["IndexStatus"] != "DELETING");
+            let indexes: Vec<Value> = kept.map(|it| copy(it, &settings, is_global)).collect();
+            for schema in ["KeySchema", "SearchSchema"] {
+                keys.extend(indexes.iter().flat_map(|index| list(&index[schema])).cloned());
+            }
+            if !indexes.is_empty() {
+                request[kind] = indexes.into();
+            }
+        }
+        // CreateTable rejects the definition of an attribute that no key uses.
+        let is_key =
+            |it: &&Value| keys.iter().any(|key| key["AttributeName"] == it["AttributeName"]);
+        request["AttributeDefinitions"] =
+            list(&self.0["AttributeDefinitions"]).iter().filter(is_key).cloned().collect();
+        if let Some(class) = self.0["TableClassSummary"]["TableClass"].as_str() {
+            request["TableClass"] = class.into();
+        }
+        request
+    }
+
+    /// The features of this table that refer to other resources, and that a migration therefore omits.
+    pub fn not_copied(&self) -> Vec<String> {
+        let features = [
+            (!list(&self.0["Replicas"]).is_empty(), "replicas in other regions"),
+            (self.0["SSEDescription"]["KMSMasterKeyArn"].is_string(), "the encryption key"),
+        ];
+        features.into_iter().filter(|(has, _)| *has).map(|(_, name)| name.to_owned()).collect()
+    }
+}
+
+fn list(value: &Value) -> &[Value] {
+    value.as_array().map_or(&[], Vec::as_slice)
+}
+
+fn select(from: &Value, names: &[&str]) -> Map<String, Value> {
+    names.iter().filter_map(|name| Some(((*name).to_owned(), from.get(name)?.clone()))).collect()
+}
+
+pub async fn find(service: &Service, name: &str) -> anyhow::Result<Option<Description>> {
+    match service.call("DescribeTable", json!({ "TableName": name })).await {
+        Ok(mut response) => Ok(response.get_mut("Table").map(|it| Description(it.take()))),
+        Err(error) if code_of(&error) == Some("ResourceNotFoundException") => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
+pub async fn describe(service: &Service, name: &str) -> anyhow::Result<Description> {
+    find(service, name).await?.ok_or_else(|| anyhow!("the {} has no table {name}", service.side))
+}
+
+/// Waits until a table that was just created or updated is active and satisfies `is_ready`.
+pub async fn wait_until(
+    service: &Service,
+    name: &str,
+    is_ready: impl Fn(&Description) -> bool,
+) -> anyhow::Result<Description> {
+    let mut backoff = Backoff::default();
+    loop {
+        if let Some(table) = find(service, name).await?.filter(|it| it.is_active() && is_ready(it))
+        {
+            return Ok(table);
+        }
+        tokio::time::sleep(ACTIVE_POLL_INTERVAL).await;
+        backoff.wait(anyhow!("table {name} of the {} is not active yet", service.side)).await?;
+    }
+}
+
+pub async fn create_like(
+    (source, table): (&Service, &Description),
+    target: &Service,
+    name: &str,
+) -> anyhow::Result<()> {
+    let mut request = table.definition(name);
+    let (mut tags, mut page) = (Vec::new(), json!({ "ResourceArn": table.0["TableArn"] }));
+    loop {
+        let response = source.call("ListTagsOfResource", page.clone()).await?;
+        let is_own = |tag: &&Value| tag["Key"].as_str().is_some_and(|key| !key.starts_with("aws:"));
+        tags.extend(list(&response["Tags"]).iter().filter(is_own).cloned());
+        match response["NextToken"].as_str() {
+            Some(token) => page["NextToken"] = token.into(),
+            None => break,
+        }
+    }
+    if !tags.is_empty() {
+        request["Tags"] = tags.into();
+    }
+    match target.call("CreateTable", request).await {
+        // An earlier attempt succeeded without a response.
+        Err(error) if code_of(&error) != Some("ResourceInUseException") => Err(error),
+        _ => Ok(()),
+    }
+}
+
+/// Enables the stream with a view type, or disables it, and waits for the change.
+pub async fn set_stream(
+    service: &Service,
+    name: &str,
+    view_type: Option<&str>,
+) -> anyhow::Result<Description> {
+    let is_set = |table: &Description| table.stream().is_some() == view_type.is_some();
+    if !is_set(&wait_until(service, name, |_| true).await?) {
+        let mut specification = json!({ "StreamEnabled": view_type.is_some() });
+        if let Some(view_type) = view_type {
+            specification["StreamViewType"] = view_type.into();
+        }
+        let request = json!({ "TableName": name, "StreamSpecification": specification });
+        // A repeated request fails if the first one succeeded.
+        if let Err(error) = service.call("UpdateTable", request).await
+            && !is_set(&describe(service, name).await?)
+        {
+            return Err(error);
+        }
+    }
+    wait_until(service, name, is_set).await
+}
+
+/// The attribute by which items expire, if time to live is enabled.
+pub async fn expiry_attribute(service: &Service, name: &str) -> anyhow::Result<Option<String>> {
+    let response = service.call("DescribeTimeToLive", json!({ "TableName": name })).await?;
+    let description = &response["TimeToLiveDescription"];
+    let is_on = matches!(description["TimeToLiveStatus"].as_str(), Some("ENABLED" | "ENABLING"));
+    Ok(description["AttributeName"].as_str().filter(|_| is_on).map(str::to_owned))
+}
+
+/// Gives the target the source's stream, time to live, point-in-time recovery and deletion protection. Returns the
+/// names of those that the source has. It can be repeated.
+pub async fn apply_final_settings(
+    (source, source_name): (&Service, &str),
+    (target, name): (&Service, &str),
+    view_type: Option<&str>,
+    copies_recovery: bool,
+) -> anyhow::Result<Vec<&'static str>> {
+    let mut applied = Vec::new();
+    // It is the most likely to fail, and does no harm if the migration continues.
+    if copies_recovery && copy_recovery((source, source_name), (target, name)).await? {
+        applied.push("point-in-time recovery");
+    }
+    if view_type.is_some() {
+        set_stream(target, name, view_type).await?;
+        applied.push("stream");
+    }
+    if let Some(attribute) = expiry_attribute(source, source_name).await? {
+        let specification = json!({ "Enabled": true, "AttributeName": attribute });
+        let request = json!({ "TableName": name, "TimeToLiveSpecification": specification });
+        if let Err(error) = target.call("UpdateTimeToLive", request).await
+            && expiry_attribute(target, name).await? != Some(attribute)
+        {
+            return Err(error);
+        }
+        applied.push("time to live");
+    }
+    if describe(source, source_name).await?.0["DeletionProtectionEnabled"] == true {
+        if wait_until(target, name, |_| true).await?.0["DeletionProtectionEnabled"] != true {
+            let request = json!({ "TableName": name, "DeletionProtectionEnabled": true });
+            target.call("UpdateTable", request).await?;
+        }
+        applied.push("deletion protection");
+    }
+    Ok(applied)
+}
+
+async fn copy_recovery(
+    (source, source_name): (&Service, &str),
+    (target, name): (&Service, &str),
+) -> anyhow::Result<bool> {
+    let copied = async {
+        let response =
+            source.call("DescribeContinuousBackups", json!({ "TableName": source_name })).await?;
+        let recovery = &response["ContinuousBackupsDescription"]["PointInTimeRecoveryDescription"];
+        if recovery["PointInTimeRecoveryStatus"] != "ENABLED" {
+            return Ok(false);
+        }
+        let mut specification = select(recovery, &["RecoveryPeriodInDays"]);
+        specification.insert("PointInTimeRecoveryEnabled".to_owned(), true.into());
+        let request =
+            json!({ "TableName": name, "PointInTimeRecoverySpecification": specification });
+        target.call("UpdateContinuousBackups", request).await.map(|_| true)
+    };
+    copied.await.map_err(|error| {
+        error.context(
+            "point-in-time recovery cannot be enabled; correct that and \
+             repeat the command, or add --without-recovery",
+        )
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_definition_omits_what_create_table_rejects() {
+        let key = |name: &str| json!([{ "AttributeName": name, "KeyType": "HASH" }]);
+        let attribute = |name: &str| json!({ "AttributeName": name, "AttributeType": "S" });
+        let unused =
+            json!({ "ReadCapacityUnits": 0, "WriteCapacityUnits": 0, "NumberOfDecreasesToday": 0 });
+        let index = |name: &str, status: &str| {
+            json!({ "IndexName": name, "KeySchema": key(name), "Projection": {}, "IndexStatus": status,
+                "ProvisionedThroughput": unused, "ItemCount": 3 })
+        };
+        let vector = json!({ "IndexName": "near", "VectorAttribute": { "AttributeName": "e" }, "Dimensions": 2,
+            "DistanceFunction": "COSINE", "SearchSchema": [{ "AttributeName": "tenant" }] });
+        let table = Description(json!({
+            "KeySchema": key("id"),
+            "VectorIndexes": [vector],
+            "AttributeDefinitions": [attribute("id"), attribute("tenant"), attribute("kept"), attribute("dropped")],
+            "GlobalSecondaryIndexes": [index("kept", "ACTIVE"), index("dropped", "DELETING")],
+            "LocalSecondaryIndexes": [],
+            "ProvisionedThroughput": unused,
+            "OnDemandThroughput": { "MaxReadRequestUnits": -1, "MaxWriteRequestUnits": 50 },
+        }));
+        let expected = json!({
+            "TableName": "copy",
+            "BillingMode": "PAY_PER_REQUEST",
+            "KeySchema": key("id"),
+            "VectorIndexes": [vector],
+            "AttributeDefinitions": [attribute("id"), attribute("tenant"), attribute("kept")],
+            "GlobalSecondaryIndexes": [{ "IndexName": "kept", "KeySchema": key("kept"), "Projection": {} }],
+            "OnDemandThroughput": { "MaxWriteRequestUnits": 50 },
+        });
+        assert_eq!(table.definition("copy"), expected);
+    }
+}
