@@ -2,12 +2,12 @@
 //!
 //! Tested below.
 
-use crate::cli::Shell;
 use crate::output;
 use anyhow::ensure;
 use clap::{Args, Subcommand, ValueEnum};
 use meridian_client::tls::directory::{AUTHORITY, Directory};
 use meridian_client::tls::{Authority, ClusterName, Part, Role};
+use meridian_drill::Shell;
 use serde_json::json;
 use std::path::PathBuf;
 
@@ -119,7 +119,8 @@ pub fn run(args: &CertArgs, shell: &Shell) -> anyhow::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::{Cli, Command, Output};
+    use crate::cli::{Cli, Command};
+    use crate::output::Output;
     use clap::Parser as _;
     use meridian_client::tls::{Tls, TlsFiles};
     use std::os::unix::fs::PermissionsExt as _;

@@ -2,13 +2,13 @@
 //!
 //! Tested by `tests/console`.
 
-use crate::cli::Shell;
 use crate::cluster_extras::ClusterExtras;
 use anyhow::{Context as _, ensure};
 use clap::Args;
 use meridian_client::stderr;
 use meridian_client::tls::{Tls, TlsFiles};
 use meridian_console::{Console, Options, Owner, Source};
+use meridian_drill::Shell;
 use meridian_server::config::LogFormat;
 use meridian_server::{logging, process};
 use std::net::{Ipv4Addr, SocketAddr};

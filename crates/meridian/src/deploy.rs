@@ -1,9 +1,9 @@
 //! `meridian deploy`: the arguments and the output.
 
-use crate::cli::Shell;
 use crate::output;
 use clap::{Args, Subcommand};
 use meridian_deploy::Summary;
+use meridian_drill::Shell;
 use meridian_stores::Stores;
 use std::path::PathBuf;
 

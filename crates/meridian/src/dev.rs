@@ -1,10 +1,12 @@
 //! `meridian dev`: one node of one region in this process.
 
-use crate::cli::DevArgs;
-use crate::console::Embedded;
-use crate::run::{self, Kind};
-use crate::{archive, buckets};
+use crate::console::{Embedded, EmbeddedArgs};
+use crate::node::kind::Kind;
+use crate::node::run;
+use crate::node::{archive, buckets, dev_triggers};
 use anyhow::Context;
+use clap::Args;
+use meridian_base::limits::{SPLIT_BYTES, SPLIT_BYTES_DEFAULT};
 use meridian_client::tls::directory::for_this_machine;
 use meridian_client::tls::{Part, Tls, TlsMode};
 use meridian_server::config::{EngineChoice, FailurePolicy, LogFormat, NodeConfig, TlsConfig};
@@ -13,6 +15,64 @@ use meridian_server::logging;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+
+/// Arguments of `dev`.
+#[derive(Debug, Args)]
+pub struct DevArgs {
+    /// Listen address for clients; port 0 selects a free port.
+    #[arg(long, default_value = "127.0.0.1:8000")]
+    pub listen: SocketAddr,
+    /// Listen address for /health, /metrics and /admin [default: a free port].
+    #[arg(long)]
+    pub listen_admin: Option<SocketAddr>,
+    /// The data directory.
+    #[arg(long, default_value = "meridian-data", conflicts_with = "in_memory")]
+    pub data_dir: PathBuf,
+    /// Post the stream of a table to a URL as Lambda events; may be repeated.
+    #[arg(long, value_name = "TABLE=URL")]
+    pub trigger: Vec<String>,
+    /// The Kinesis endpoint for EnableKinesisStreamingDestination.
+    #[arg(long, value_name = "URL")]
+    pub kinesis: Option<String>,
+    /// Keep the data in memory only.
+    #[arg(long, conflicts_with = "engine")]
+    pub in_memory: bool,
+    /// Storage engine: lsm or sled.
+    #[arg(long, default_value = "lsm")]
+    pub engine: EngineChoice,
+    /// Partitions of a new table.
+    #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u32).range(1..=256))]
+    pub partitions: u32,
+    /// Size at which a partition splits, in bytes.
+    #[arg(long, default_value_t = SPLIT_BYTES_DEFAULT, value_parser = clap::value_parser!(u64).range(SPLIT_BYTES))]
+    pub split_bytes: u64,
+    /// Name of the region.
+    #[arg(long, default_value = "us-east-1", value_parser = region_name)]
+    pub region: String,
+    /// Accept only requests that are signed with one of this file's access keys; by default any
+    /// request is accepted.
+    #[arg(long, value_name = "FILE")]
+    pub credentials: Option<PathBuf>,
+    /// Accept only signed requests, including those signed with keys from `admin key add`.
+    #[arg(long)]
+    pub require_access_keys: bool,
+    /// Serve HTTPS in addition to HTTP, with a generated certificate.
+    #[arg(long)]
+    pub tls: bool,
+    /// Log level or filter.
+    #[arg(long, default_value = "warn")]
+    pub log_level: String,
+    #[command(flatten)]
+    pub console: EmbeddedArgs,
+}
+
+pub fn region_name(text: &str) -> Result<String, String> {
+    let good = text.chars().all(|c| c.is_ascii_alphanumeric() || c == '-');
+    if good && !text.is_empty() && text.len() <= 64 {
+        return Ok(text.to_owned());
+    }
+    Err("a region is named by letters, digits and dashes".to_owned())
+}
 
 /// Runs the node until it is asked to stop.
 pub async fn run(args: &DevArgs) -> anyhow::Result<()> {
@@ -103,7 +163,7 @@ pub fn config(args: &DevArgs) -> anyhow::Result<NodeConfig> {
         archive: (!args.in_memory).then(|| archive::config_in(&data_dir)),
         restore_bytes_per_s_max: 0,
         archive_interval_s: None,
-        destinations: crate::dev_triggers::destinations(args)?,
+        destinations: dev_triggers::destinations(&args.trigger, args.kinesis.as_deref())?,
         vaults: std::collections::BTreeMap::new(),
         backup_memory_bytes: None,
         bucket_dir: (!args.in_memory).then(|| buckets::folder_in(&data_dir)),

@@ -9,30 +9,24 @@
 
 mod admin;
 mod allocator;
-mod archive;
-mod buckets;
 mod cert;
 mod cli;
 mod cluster_extras;
 mod console;
 mod deploy;
-mod destinations;
 mod dev;
-mod dev_triggers;
-mod environment;
-mod help;
-mod launch;
 mod migrate;
+mod node;
 mod output;
 mod playground;
 mod recover;
 mod router;
-mod run;
 mod serve;
 
 use clap::FromArgMatches;
-use cli::{Cli, Command, Shell};
+use cli::{Cli, Command, environment, help};
 use meridian_client::tls::Trust;
+use meridian_drill::Shell;
 use meridian_server::panics::FailFast;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -44,7 +38,7 @@ fn main() -> ExitCode {
         eprintln!("error: {error}");
         return ExitCode::FAILURE;
     }
-    run::restore_process_name();
+    node::run::restore_process_name();
     meridian_client::open_files::raise_limit();
     meridian_server::panics::install_hook();
     let cli = Cli::from_arg_matches(&help::command().get_matches()).unwrap_or_else(|e| e.exit());

@@ -1,10 +1,11 @@
 //! `meridian recover`: repairs the data directory of a stopped node.
 
-use crate::cli::RecoverArgs;
+use crate::node::kind::Kind;
+use crate::node::launch;
 use crate::output::{self, Output};
-use crate::run::Kind;
-use crate::{launch, serve};
+use crate::serve;
 use anyhow::{Error, ensure};
+use clap::Args;
 use meridian_base::NodeId;
 use meridian_node::{StoppedNode, Takeover};
 use meridian_server::config::{NODE_FIELDS, NodeConfig};
@@ -12,6 +13,28 @@ use meridian_server::logging;
 use meridian_stores::Stores;
 use meridian_transport::Switch;
 use serde_json::json;
+use std::path::PathBuf;
+
+/// Arguments of `recover`.
+#[derive(Debug, Args)]
+#[command(group = clap::ArgGroup::new("declaration").required(true))]
+pub struct RecoverArgs {
+    /// The configuration file of the node.
+    #[arg(long, value_name = "FILE")]
+    pub config: PathBuf,
+    /// Override a setting of the file and of `MERIDIAN_<SETTING>`; may be repeated.
+    #[arg(long = "set", value_name = "SETTING=VALUE")]
+    pub set: Vec<String>,
+    /// Declare this node's Raft log lost or rolled back; the node then copies all data from its peers.
+    #[arg(long, group = "declaration")]
+    pub lost_log: bool,
+    /// Let this node vote despite a detected rollback. This can lose acknowledged writes.
+    #[arg(long, group = "declaration")]
+    pub accept_rollback: bool,
+    /// Give up another node's disk permanently, and make this node the only voter where those two were the voters.
+    #[arg(long, group = "declaration", value_name = "NODE")]
+    pub lost_peer: Option<u64>,
+}
 
 pub async fn run(args: &RecoverArgs, output: Output) -> anyhow::Result<()> {
     let overrides = serve::overrides(&args.set, NODE_FIELDS)?;

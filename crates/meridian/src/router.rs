@@ -1,8 +1,7 @@
 //! `meridian router`: the global endpoint.
 
-use crate::cli::ConfigArgs;
 use crate::output;
-use crate::serve::overrides;
+use crate::serve::{ConfigArgs, overrides};
 use meridian_server::config::{ROUTER_FIELDS, RouterConfig, at_hangups};
 use meridian_server::{logging, process, router::Router};
 use std::time::Duration;

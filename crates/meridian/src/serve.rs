@@ -1,14 +1,33 @@
 //! `meridian serve`: one node of a cluster.
 
-use crate::cli::ConfigArgs;
+use crate::node::kind::Kind;
+use crate::node::run;
 use crate::output;
-use crate::run::{self, Kind};
 use anyhow::ensure;
+use clap::Args;
 use meridian_server::config::{FieldDoc, KeyFiles, NODE_FIELDS, NodeConfig, Overrides, at_hangups};
 use meridian_server::faults::ConfigCheck;
 use meridian_server::{logging, process};
 use meridian_stores::Stores;
+use std::path::PathBuf;
 use std::sync::Arc;
+
+/// Arguments of `serve` and `router`.
+#[derive(Debug, Args)]
+pub struct ConfigArgs {
+    /// The configuration file.
+    #[arg(long, value_name = "FILE")]
+    pub config: PathBuf,
+    /// Override a setting of the file and of `MERIDIAN_<SETTING>`; may be repeated.
+    #[arg(long = "set", value_name = "SETTING=VALUE")]
+    pub set: Vec<String>,
+    /// Read the configuration, report every error, and exit.
+    #[arg(long)]
+    pub check_config: bool,
+    /// Print the effective configuration and exit.
+    #[arg(long)]
+    pub print_config: bool,
+}
 
 /// Runs a node until it is asked to stop.
 pub async fn run(args: &ConfigArgs) -> anyhow::Result<()> {

@@ -1,12 +1,21 @@
-//! The command line of `meridian admin`.
+//! The options and the list of commands of `meridian admin`.
 
-use super::archive_args::{ArchiveCommand, BackupCommand, RestoreArgs, TableCommand};
-use super::compare_args::CompareCommand;
+use super::backup::args::{ArchiveCommand, BackupCommand, RestoreArgs};
+use super::compare::args::CompareCommand;
 use super::faults::FaultCommand;
-use super::identity_args::{GroupCommand, HolderCommand, KeyCommand, PolicyCommand, RoleCommand};
-use super::trigger_args::TriggerCommand;
-use crate::cli::span;
+use super::identities::args::{
+    GroupCommand, HolderCommand, KeyCommand, PolicyCommand, RoleCommand,
+};
+use super::membership::init::ClusterCommand;
+use super::membership::nodes::NodeCommand;
+use super::membership::regions::RegionCommand;
+use super::operations::OperationsCommand;
+use super::partitions::PartitionCommand;
+use super::tables::args::TableCommand;
+use super::triggers::args::TriggerCommand;
+use super::upgrade::UpgradeCommand;
 use clap::{Args, Subcommand};
+use meridian_drill::cli::durations::span;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -166,155 +175,4 @@ impl AdminCommand {
             User(_) | Group(_) | Role(_) | Policy(_) | Key(_) => false,
         }
     }
-}
-
-/// The partitions of a table.
-#[derive(Debug, Subcommand)]
-pub enum PartitionCommand {
-    /// Show each partition's range, state, size, load and replicas.
-    List {
-        /// Name of the table, or TABLE/INDEX for a global index.
-        table: String,
-    },
-    /// Split every partition of a table in two, in one region. Partitions are never merged again.
-    Split {
-        /// Name of the table, or TABLE/INDEX for a global index.
-        table: String,
-        /// Split only this partition.
-        #[arg(long, value_name = "ID")]
-        partition: Option<u64>,
-    },
-}
-
-/// Long operations.
-#[derive(Debug, Subcommand)]
-pub enum OperationsCommand {
-    /// Cancel an operation that is listed as cancellable.
-    Cancel {
-        /// Its id, such as drain/4.
-        id: String,
-    },
-}
-
-/// The cluster as a whole.
-#[derive(Debug, Subcommand)]
-pub enum ClusterCommand {
-    /// Bootstrap the cluster, once, from the nodes that have discovered each other.
-    Init {
-        /// Refuse unless exactly this many nodes are known.
-        #[arg(long)]
-        nodes: Option<u64>,
-        /// Succeed if the cluster is already bootstrapped, and wait for nodes that are still starting, for at most
-        /// --timeout.
-        #[arg(long)]
-        if_needed: bool,
-    },
-}
-
-/// Upgrades of the cluster.
-#[derive(Debug, Subcommand)]
-pub enum UpgradeCommand {
-    /// Enable the features of the version that every node runs. Afterwards no node can be rolled back.
-    Finalize,
-}
-
-/// One region.
-#[derive(Debug, Subcommand)]
-pub enum RegionCommand {
-    /// Mark a region Lost.
-    Fail {
-        /// Name of the region.
-        region: String,
-        /// Only if the region's record is still at this epoch.
-        #[arg(long, value_name = "EPOCH")]
-        override_epoch: Option<u64>,
-        /// Proceed even if the global group has lost its majority with the region; the group is
-        /// recreated.
-        #[arg(long)]
-        without_majority: bool,
-        /// Proceed even if the region responds.
-        #[arg(long)]
-        force: bool,
-    },
-    /// Add a new region, made of its running nodes that have nodes of this cluster among their
-    /// seeds.
-    Add {
-        /// Name of the region.
-        region: String,
-        /// Give it replicas of these tables: `all`, or a comma-separated list.
-        #[arg(long, value_name = "TABLES")]
-        tables: Option<String>,
-    },
-    /// Abandon a lost region and backfill new nodes under the same region name.
-    Rebuild {
-        /// Name of the region.
-        region: String,
-        /// Backfill these tables: `all`, or a comma-separated list; by default those that it had.
-        #[arg(long, value_name = "TABLES")]
-        tables: Option<String>,
-    },
-    /// Remove a lost region permanently.
-    Remove {
-        /// Name of the region.
-        region: String,
-        /// Proceed even if it responds, or if the other regions are not known to have received the
-        /// same changes from it.
-        #[arg(long)]
-        force: bool,
-    },
-    /// Bring a region back into service: it catches up, sends what only it holds, and takes traffic again.
-    #[command(alias = "restore")]
-    Failback {
-        /// Name of the region.
-        region: String,
-        /// Return the traffic even if the handover cannot be proven. Updates in flight may be lost.
-        #[arg(long)]
-        force: bool,
-    },
-    /// Move a region's traffic to another without a failed request.
-    Evacuate {
-        /// Name of the region.
-        region: String,
-        /// The region that takes over; chosen by the cluster when absent.
-        #[arg(long, value_name = "REGION")]
-        to: Option<String>,
-        /// Undo a drain that is in progress.
-        #[arg(long, conflicts_with = "to")]
-        abort: bool,
-        /// Leave the tables that the other region lacks in service here, instead of refusing. The
-        /// region's nodes must keep running.
-        #[arg(long, conflicts_with = "abort")]
-        keep_regional: bool,
-    },
-}
-
-/// One node.
-#[derive(Debug, Subcommand)]
-pub enum NodeCommand {
-    /// Restart a node of a running playground, or start a new one.
-    Start {
-        /// Id of the node.
-        node: u64,
-    },
-    /// Allow a node that has joined to receive replicas.
-    Add {
-        /// Id of the node.
-        node: u64,
-    },
-    /// Move every replica off a node that another node can take.
-    Drain {
-        /// Id of the node.
-        node: u64,
-        /// End the drain, so that the node takes replicas again.
-        #[arg(long)]
-        cancel: bool,
-    },
-    /// Remove a node permanently; a live node is drained first.
-    Remove {
-        /// Id of the node.
-        node: u64,
-        /// Remove it immediately; its replicas are rebuilt elsewhere.
-        #[arg(long)]
-        force: bool,
-    },
 }

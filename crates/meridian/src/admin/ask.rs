@@ -2,7 +2,6 @@
 
 use super::AdminArgs;
 use super::args::AdminCommand;
-use crate::cli::Shell;
 use crate::cluster_extras::ClusterExtras;
 use anyhow::{Context, bail};
 use meridian_admin::calls::{self, Call};
@@ -14,6 +13,7 @@ use meridian_admin::types::{
 use meridian_admin::{Body, members};
 use meridian_client::{AccessKey, Secret, cluster_file};
 use meridian_control::feature_level::FeatureLevel;
+use meridian_drill::Shell;
 use meridian_drill::cluster::url::is_confidential;
 use serde_json::Value;
 use std::collections::BTreeMap;

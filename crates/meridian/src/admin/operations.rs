@@ -2,6 +2,7 @@
 
 use super::ask::Cluster;
 use anyhow::{Context, bail};
+use clap::Subcommand;
 use meridian_admin::client::CallError;
 use meridian_admin::types::{CancelRequest, OperationState, Operations};
 use meridian_admin::{Body, calls};
@@ -31,6 +32,16 @@ async fn collect(cluster: &Cluster) -> anyhow::Result<(Operations, Vec<String>)>
     }
     let warning = |(region, error)| format!("the operations of {region} are not listed: {error}");
     Ok((Operations::merged(responses), failures.into_iter().map(warning).collect()))
+}
+
+/// Long operations.
+#[derive(Debug, Subcommand)]
+pub enum OperationsCommand {
+    /// Cancel an operation that is listed as cancellable.
+    Cancel {
+        /// Its id, such as drain/4.
+        id: String,
+    },
 }
 
 pub(super) async fn list(cluster: &Cluster) -> anyhow::Result<Value> {

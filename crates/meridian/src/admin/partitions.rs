@@ -1,8 +1,8 @@
 //! `admin partition`: lists and splits the partitions of a table.
 
-use super::args::PartitionCommand;
 use super::ask::{self, Cluster};
 use anyhow::{Context, bail};
+use clap::Subcommand;
 use meridian_admin::calls;
 use meridian_admin::types::{OperationState, SplitRequest, TableSplitRequest};
 use meridian_control::feature_level::Feature;
@@ -10,6 +10,24 @@ use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The partitions of a table.
+#[derive(Debug, Subcommand)]
+pub enum PartitionCommand {
+    /// Show each partition's range, state, size, load and replicas.
+    List {
+        /// Name of the table, or TABLE/INDEX for a global index.
+        table: String,
+    },
+    /// Split every partition of a table in two, in one region. Partitions are never merged again.
+    Split {
+        /// Name of the table, or TABLE/INDEX for a global index.
+        table: String,
+        /// Split only this partition.
+        #[arg(long, value_name = "ID")]
+        partition: Option<u64>,
+    },
+}
 
 pub(super) async fn run(cluster: &Cluster, command: &PartitionCommand) -> anyhow::Result<Value> {
     match command {

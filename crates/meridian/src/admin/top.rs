@@ -2,7 +2,6 @@
 
 use super::ask::Cluster;
 use super::show;
-use crate::cli::Shell;
 use crate::output;
 use futures_util::future::join_all;
 use meridian_admin::calls::{self, Call};
@@ -10,6 +9,7 @@ use meridian_admin::client::CallError;
 use meridian_admin::top::{self, KeyRow};
 use meridian_admin::types::{HotKeysQuery, SlowRequest, Top};
 use meridian_admin::{Body, ErrorCode};
+use meridian_drill::Shell;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};

@@ -9,12 +9,14 @@
 //!
 //! `shape` plans, `child` holds one process, `supervisor` all of them.
 
+mod args;
 mod child;
 mod ready;
 mod shape;
 mod supervisor;
 
-use crate::cli::{PlaygroundArgs, Shell};
+pub use args::PlaygroundArgs;
+
 use crate::console::Embedded;
 use crate::dev;
 use crate::output;
@@ -23,6 +25,7 @@ use child::Kept;
 use meridian_client::cluster_file::Cluster;
 use meridian_client::tls::{Part, Role, Trust};
 use meridian_console::Source;
+use meridian_drill::Shell;
 use meridian_server::admin::{AdminEdge, Guard};
 use meridian_server::config::{LogFormat, TlsConfig};
 use meridian_server::listener::{HttpServer, ListenLimits};

@@ -7,7 +7,7 @@
 //!
 //! Tested below.
 
-use crate::cli::PlaygroundArgs;
+use super::args::PlaygroundArgs;
 use anyhow::{Context, bail, ensure};
 use meridian_server::config::{
     Address, ArchiveConfig, DISK_FREE_BYTES_MIN_DEFAULT, EngineChoice, FailurePolicy, LogFormat,
@@ -373,10 +373,10 @@ mod tests {
         let shape = Shape::of(&args(), folder.path()).unwrap();
         let latency = Duration::from_millis(60);
         for spot in shape.nodes() {
-            let archive = crate::archive::config_in(folder.path());
-            crate::archive::make_key(&archive).unwrap();
+            let archive = crate::node::archive::config_in(folder.path());
+            crate::node::archive::make_key(&archive).unwrap();
             let data = folder.path().join("data");
-            let buckets = crate::buckets::folder_in(folder.path());
+            let buckets = crate::node::buckets::folder_in(folder.path());
             let config = shape.node_config(&spot, data, archive, buckets, latency);
             let table = toml::from_str(&config.to_toml()).unwrap();
             assert_eq!(NodeConfig::from_table(table, &meridian_stores::Stores).unwrap(), config);

@@ -5,10 +5,10 @@
 //! - `cluster.json` always names the last process of each node, and is replaced atomically.
 //! - After [`Supervisor::stop`] no child runs.
 
+use super::args::PlaygroundArgs;
 use super::child::Kept;
 use super::shape::{Shape, Spot, local};
-use crate::cli::PlaygroundArgs;
-use crate::launch::REHEARSES;
+use crate::node::launch::REHEARSES;
 use anyhow::{Context, bail};
 use async_trait::async_trait;
 use meridian_admin::Body;
@@ -151,10 +151,10 @@ impl Supervisor {
         std::fs::create_dir_all(&folder)
             .with_context(|| format!("cannot make {}", folder.display()))?;
         // All nodes have the one archive, as nodes on machines of their own would.
-        let archive = crate::archive::config_in(&self.folder);
-        crate::archive::make_key(&archive)?;
+        let archive = crate::node::archive::config_in(&self.folder);
+        crate::node::archive::make_key(&archive)?;
         let data = folder.join("data");
-        let buckets = crate::buckets::folder_in(&self.folder);
+        let buckets = crate::node::buckets::folder_in(&self.folder);
         let mut config = self.shape.node_config(spot, data, archive, buckets, self.latency);
         config.credentials_file.clone_from(&self.credentials);
         config.require_access_keys = self.require_access_keys;

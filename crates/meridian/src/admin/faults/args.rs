@@ -2,10 +2,10 @@
 //!
 //! Tested below.
 
-use crate::cli::span;
 use anyhow::{Context, bail, ensure};
 use clap::{ArgGroup, Args, Subcommand, ValueEnum};
 use meridian_admin::fault::{FaultKind, Target, Traffic};
+use meridian_drill::cli::durations::span;
 use std::time::Duration;
 
 /// Injected faults.

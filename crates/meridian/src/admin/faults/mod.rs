@@ -14,7 +14,6 @@ pub(super) use survey::Survey;
 
 use super::ask::Cluster;
 use super::show;
-use crate::cli::Shell;
 use crate::output;
 use anyhow::{bail, ensure};
 use args::StartArgs;
@@ -23,6 +22,7 @@ use meridian_admin::client::{FaultClient, Responses};
 use meridian_admin::fault::{ActiveFault, Fault, FaultKind, Location, StartFault, StopFault};
 use meridian_admin::health::problems::remaining;
 use meridian_admin::types::BlackholeRequest;
+use meridian_drill::Shell;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};

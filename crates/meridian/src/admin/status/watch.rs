@@ -5,10 +5,10 @@
 use super::{Check, Status};
 use crate::admin::AdminArgs;
 use crate::admin::ask::{self, Cluster};
-use crate::cli::{Output, Shell};
 use crate::output;
 use anyhow::bail;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
+use meridian_drill::{Output, Shell};
 use serde_json::json;
 use std::time::{Duration, Instant, SystemTime};
 

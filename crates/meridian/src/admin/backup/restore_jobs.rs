@@ -1,8 +1,8 @@
 //! Has a region execute a restore job, and waits for its outcome.
 
-use super::archive_args::SourceArgs;
-use super::ask::{self, Cluster};
+use super::args::SourceArgs;
 use super::restore::{progress_bar, with_hint};
+use crate::admin::ask::{self, Cluster};
 use anyhow::bail;
 use meridian_admin::calls;
 use meridian_admin::types::{

@@ -1,9 +1,9 @@
 //! `admin region`.
 
-use super::args::RegionCommand;
-use super::ask::{Cluster, is_denied};
-use super::operations;
+use crate::admin::ask::{Cluster, is_denied};
+use crate::admin::operations;
 use anyhow::{Context, bail};
+use clap::Subcommand;
 use meridian_admin::fill_progress::FillProgress;
 use meridian_admin::types::{
     AddRegionRequest, EvacuateRequest, FailRequest, FailbackRequest, FillRequest, RegionAdded,
@@ -17,8 +17,81 @@ use std::time::{Duration, Instant};
 /// Interval between polls of a region's backfill progress.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
+/// One region.
+#[derive(Debug, Subcommand)]
+pub enum RegionCommand {
+    /// Mark a region Lost.
+    Fail {
+        /// Name of the region.
+        region: String,
+        /// Only if the region's record is still at this epoch.
+        #[arg(long, value_name = "EPOCH")]
+        override_epoch: Option<u64>,
+        /// Proceed even if the global group has lost its majority with the region; the group is
+        /// recreated.
+        #[arg(long)]
+        without_majority: bool,
+        /// Proceed even if the region responds.
+        #[arg(long)]
+        force: bool,
+    },
+    /// Add a new region, made of its running nodes that have nodes of this cluster among their
+    /// seeds.
+    Add {
+        /// Name of the region.
+        region: String,
+        /// Give it replicas of these tables: `all`, or a comma-separated list.
+        #[arg(long, value_name = "TABLES")]
+        tables: Option<String>,
+    },
+    /// Abandon a lost region and backfill new nodes under the same region name.
+    Rebuild {
+        /// Name of the region.
+        region: String,
+        /// Backfill these tables: `all`, or a comma-separated list; by default those that it had.
+        #[arg(long, value_name = "TABLES")]
+        tables: Option<String>,
+    },
+    /// Remove a lost region permanently.
+    Remove {
+        /// Name of the region.
+        region: String,
+        /// Proceed even if it responds, or if the other regions are not known to have received the
+        /// same changes from it.
+        #[arg(long)]
+        force: bool,
+    },
+    /// Bring a region back into service: it catches up, sends what only it holds, and takes traffic again.
+    #[command(alias = "restore")]
+    Failback {
+        /// Name of the region.
+        region: String,
+        /// Return the traffic even if the handover cannot be proven. Updates in flight may be lost.
+        #[arg(long)]
+        force: bool,
+    },
+    /// Move a region's traffic to another without a failed request.
+    Evacuate {
+        /// Name of the region.
+        region: String,
+        /// The region that takes over; chosen by the cluster when absent.
+        #[arg(long, value_name = "REGION")]
+        to: Option<String>,
+        /// Undo a drain that is in progress.
+        #[arg(long, conflicts_with = "to")]
+        abort: bool,
+        /// Leave the tables that the other region lacks in service here, instead of refusing. The
+        /// region's nodes must keep running.
+        #[arg(long, conflicts_with = "abort")]
+        keep_regional: bool,
+    },
+}
+
 /// Does what is asked of a region.
-pub(super) async fn run(cluster: &Cluster, command: &RegionCommand) -> anyhow::Result<Value> {
+pub(in crate::admin) async fn run(
+    cluster: &Cluster,
+    command: &RegionCommand,
+) -> anyhow::Result<Value> {
     match command {
         RegionCommand::Fail { region, override_epoch, without_majority, force } => {
             let body = FailRequest {

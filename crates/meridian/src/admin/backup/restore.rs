@@ -1,9 +1,8 @@
 //! `admin restore` and `admin archive`: tables that are filled from an archive.
 
-use super::archive_args::{ArchiveCommand, RestoreArgs, SourceArgs};
-use super::ask::{self, Cluster};
+use super::args::{ArchiveCommand, RestoreArgs, SourceArgs};
 use super::{rebuild, restore_jobs};
-use crate::cli::Shell;
+use crate::admin::ask::{self, Cluster};
 use crate::output;
 use anyhow::{bail, ensure};
 use indicatif::{ProgressBar, ProgressStyle};
@@ -14,6 +13,7 @@ use meridian_admin::types::{
 };
 use meridian_admin::{Body, ErrorCode, calls};
 use meridian_control::feature_level::Feature;
+use meridian_drill::Shell;
 use serde_json::{Value, json};
 use std::time::Duration;
 
@@ -124,7 +124,10 @@ pub(super) async fn wait(cluster: &Cluster, table: &str) -> anyhow::Result<()> {
 }
 
 /// `admin restore`.
-pub(super) async fn restore(cluster: &Cluster, args: &RestoreArgs) -> anyhow::Result<Value> {
+pub(in crate::admin) async fn restore(
+    cluster: &Cluster,
+    args: &RestoreArgs,
+) -> anyhow::Result<Value> {
     let cluster = cluster.only()?;
     if restore_jobs::are_supported(cluster).await? {
         let mut request = restore_jobs::request(RestorePurpose::Restore, &args.from, &args.to);
@@ -143,7 +146,7 @@ pub(super) async fn restore(cluster: &Cluster, args: &RestoreArgs) -> anyhow::Re
 }
 
 /// `admin archive`.
-pub(super) async fn archive(
+pub(in crate::admin) async fn archive(
     cluster: &Cluster,
     command: &ArchiveCommand,
     shell: &Shell,
@@ -151,7 +154,9 @@ pub(super) async fn archive(
     match command {
         ArchiveCommand::List { vault } => {
             let mut listed = list(cluster.only()?, vault.as_ref()).await?;
-            for row in super::show::rows(&mut listed, "archived").filter_map(Value::as_object_mut) {
+            for row in
+                crate::admin::show::rows(&mut listed, "archived").filter_map(Value::as_object_mut)
+            {
                 row.remove("latest_ms");
             }
             Ok(listed)
@@ -162,7 +167,7 @@ pub(super) async fn archive(
             let answer = cluster.change(&calls::rewrap(&body), None).await?;
             let (failed, answer) = (answer.failed.len(), answer.to_json());
             if failed > 0 {
-                output::result(shell.output, &answer, super::show::text);
+                output::result(shell.output, &answer, crate::admin::show::text);
                 bail!("the data keys of {failed} tables or backups were not wrapped again");
             }
             Ok(answer)

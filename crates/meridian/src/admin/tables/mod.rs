@@ -1,7 +1,9 @@
 //! `admin table`: moves traffic, sets RPO limits, renames tables and discards unwanted restored ones.
 
-use super::archive_args::TableCommand;
+pub(super) mod args;
+
 use super::ask::Cluster;
+use args::TableCommand;
 use meridian_admin::types::{
     DropRequest, MoveRequest, PromoteRequest, ReadShare, RegionsQuery, SetRpoRequest,
     ShareReadsRequest, SwapRequest, Tables, WaiveRequest,

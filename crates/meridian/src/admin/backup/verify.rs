@@ -5,17 +5,17 @@
 //! - The scratch table is deleted, also when the comparison failed; one that an earlier run left is
 //!   deleted first.
 
-use super::archive_args::VerifyArgs;
-use super::ask::Cluster;
+use super::args::VerifyArgs;
 use super::restore::{begin, request, wait};
 use super::restore_jobs;
-use crate::cli::Shell;
+use crate::admin::ask::Cluster;
 use crate::output;
 use anyhow::{Context, bail, ensure};
 use meridian_admin::calls;
 use meridian_admin::types::{
     CompareRequest, DropRequest, RestorePurpose, RestoreRequest, RestoreStarted, Verification,
 };
+use meridian_drill::Shell;
 use serde_json::{Value, json};
 use std::time::Duration;
 
@@ -40,14 +40,14 @@ pub(super) async fn run(cluster: &Cluster, args: &VerifyArgs, shell: &Shell) -> 
         let checked = once(cluster, args).await;
         let Some(every) = args.every else {
             let (answer, wrong) = checked?;
-            output::result(shell.output, &answer, super::show::text);
+            output::result(shell.output, &answer, crate::admin::show::text);
             if wrong > 0 {
                 bail!("{wrong} items are wrong");
             }
             return Ok(());
         };
         match checked {
-            Ok((answer, _)) => output::result(shell.output, &answer, super::show::text),
+            Ok((answer, _)) => output::result(shell.output, &answer, crate::admin::show::text),
             Err(error) => output::failed(shell.output, &error),
         }
         tokio::time::sleep(every).await;

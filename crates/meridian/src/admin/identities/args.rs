@@ -1,9 +1,9 @@
 //! The command line of `meridian admin user`, `group`, `role`, `policy` and `key`.
 
-use crate::cli::span;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, Subcommand};
 use meridian_control::identities::AdminPermission;
+use meridian_drill::cli::durations::span;
 use std::path::PathBuf;
 use std::time::Duration;
 

@@ -2,9 +2,11 @@
 //!
 //! Tested by `tests/operations/triggers/`.
 
+pub(super) mod args;
+
 use super::ask::Cluster;
 use super::show;
-use super::trigger_args::{OptionArgs, TriggerCommand};
+use args::{OptionArgs, TriggerCommand};
 use meridian_admin::calls;
 use meridian_admin::health::merged;
 use meridian_admin::types::{

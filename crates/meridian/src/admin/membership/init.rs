@@ -2,8 +2,9 @@
 //!
 //! Tested by `tests/operations/cluster/test_command_line.py`.
 
-use super::ask::Cluster;
+use crate::admin::ask::Cluster;
 use anyhow::anyhow;
+use clap::Subcommand;
 use meridian_admin::client::CallError;
 use meridian_admin::types::InitRequest;
 use meridian_admin::{ErrorCode, calls};
@@ -13,12 +14,30 @@ use std::time::Duration;
 
 const RETRY_BACKOFF: Duration = Duration::from_secs(1);
 
-pub(super) async fn run(cluster: &Cluster, nodes: Option<u64>) -> anyhow::Result<Value> {
+/// The cluster as a whole.
+#[derive(Debug, Subcommand)]
+pub enum ClusterCommand {
+    /// Bootstrap the cluster, once, from the nodes that have discovered each other.
+    Init {
+        /// Refuse unless exactly this many nodes are known.
+        #[arg(long)]
+        nodes: Option<u64>,
+        /// Succeed if the cluster is already bootstrapped, and wait for nodes that are still starting, for at most
+        /// --timeout.
+        #[arg(long)]
+        if_needed: bool,
+    },
+}
+
+pub(in crate::admin) async fn run(cluster: &Cluster, nodes: Option<u64>) -> anyhow::Result<Value> {
     cluster.change(&calls::init_cluster(&InitRequest { nodes }).verbatim(), None).await
 }
 
 /// Retries until the cluster is bootstrapped. That is safe, because an attempt completes an earlier one.
-pub(super) async fn if_needed(cluster: &Cluster, nodes: Option<u64>) -> anyhow::Result<Value> {
+pub(in crate::admin) async fn if_needed(
+    cluster: &Cluster,
+    nodes: Option<u64>,
+) -> anyhow::Result<Value> {
     let mut last_reason = "no node responds".to_owned();
     let attempts = async {
         loop {

@@ -1,10 +1,9 @@
 //! `admin archive rebuild`: selects the tables of a lost region, and restores them to one point in time.
 
-use super::archive_args::RebuildArgs;
-use super::ask::Cluster;
+use super::args::RebuildArgs;
 use super::restore::{begin, list, wait};
 use super::restore_jobs;
-use crate::cli::Shell;
+use crate::admin::ask::Cluster;
 use crate::output;
 use anyhow::bail;
 use meridian_admin::Body;
@@ -12,6 +11,7 @@ use meridian_admin::types::{
     Archive, Archived, ArchivedKind, RestoreJobRequest, RestorePurpose, RestoreRequest,
     RestoredTable,
 };
+use meridian_drill::Shell;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
@@ -242,7 +242,7 @@ pub(super) async fn run(
     if failed.is_empty() {
         return Ok(answer);
     }
-    output::result(shell.output, &answer, super::show::text);
+    output::result(shell.output, &answer, crate::admin::show::text);
     bail!("{} of {} tables were not made", failed.len(), made.len() + failed.len())
 }
 

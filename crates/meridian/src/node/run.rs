@@ -16,8 +16,9 @@ mod tests;
 
 pub use restart::restore_process_name;
 
+use super::kind::Kind;
 use crate::console::{Embedded, local_url};
-use crate::launch::{self, Launched};
+use crate::node::launch::{self, Launched};
 use crate::output;
 use admin_port::AdminPort;
 use anyhow::Context;
@@ -45,15 +46,6 @@ const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(5);
 const FULL_DISK_WINDOW: Duration = Duration::from_secs(30);
 /// Interval between readiness checks of a `dev` node.
 const READY_POLL_INTERVAL: Duration = Duration::from_millis(2);
-
-/// Which kind of node runs.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Kind {
-    /// A single-node cluster that bootstraps itself.
-    Dev,
-    /// A node of a cluster that an operator bootstraps.
-    Cluster,
-}
 
 /// Runs a node until it is asked to stop, or has to be started again.
 ///
@@ -105,7 +97,7 @@ pub async fn node(
             }
             () = running.ready() => {}
         }
-        if let Err(error) = crate::dev_triggers::apply(&running.node, &destinations).await {
+        if let Err(error) = crate::node::dev_triggers::apply(&running.node, &destinations).await {
             running.stop().await;
             return Err(error);
         }

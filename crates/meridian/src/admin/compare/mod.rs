@@ -2,16 +2,18 @@
 //!
 //! Tested by `tests/operations/cluster/test_compare.py`.
 
+pub(super) mod args;
+
 use super::ask::{Cluster, is_not_found};
-use super::compare_args::CompareCommand;
 use super::show;
-use crate::cli::Shell;
 use crate::output;
 use anyhow::ensure;
+use args::CompareCommand;
 use meridian_admin::types::{
     Comparisons, ComparisonsQuery, ReplaceReplicaRequest, StartComparisonsRequest,
 };
 use meridian_admin::{Body, calls};
+use meridian_drill::Shell;
 use std::time::{Duration, Instant};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);

@@ -2,7 +2,6 @@
 //!
 //! Tested by `tests/operations/triggers/`.
 
-use crate::cli::DevArgs;
 use anyhow::{Context, bail, ensure};
 use futures_util::future::try_join_all;
 use meridian_admin::backend::{AdminBackend, AdminCall, TriggerCall};
@@ -13,20 +12,23 @@ use std::collections::BTreeMap;
 
 const PREFIX: &str = "dev.";
 
-pub fn destinations(args: &DevArgs) -> anyhow::Result<BTreeMap<String, DestinationConfig>> {
+pub fn destinations(
+    triggers: &[String],
+    kinesis: Option<&str>,
+) -> anyhow::Result<BTreeMap<String, DestinationConfig>> {
     let checked = |flag: &str, config: DestinationConfig| match config.problems().next() {
         Some((setting, rule)) => bail!("{flag}: the {setting} {rule}"),
         None => Ok(config),
     };
     let mut all = BTreeMap::new();
-    for argument in &args.trigger {
+    for argument in triggers {
         let (table, url) = argument
             .split_once('=')
             .with_context(|| format!("--trigger needs TABLE=URL; found {argument}"))?;
         let earlier = all.insert(format!("{PREFIX}{table}"), checked("--trigger", handler(url))?);
         ensure!(earlier.is_none(), "--trigger names table {table} twice");
     }
-    if let Some(url) = args.kinesis.clone() {
+    if let Some(url) = kinesis.map(str::to_owned) {
         let config = DestinationConfig {
             kind: DestinationKind::Kinesis,
             url,
@@ -43,7 +45,7 @@ fn handler(url: &str) -> DestinationConfig {
     let http = DestinationConfig { url: url.to_owned(), concurrency: 1, ..Default::default() };
     match url
         .strip_suffix("/invocations")
-        .and_then(|it| it.split_once(crate::destinations::FUNCTIONS))
+        .and_then(|it| it.split_once(crate::node::destinations::FUNCTIONS))
     {
         Some((url, name)) => DestinationConfig {
             kind: DestinationKind::Lambda,

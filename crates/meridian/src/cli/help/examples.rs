@@ -13,7 +13,7 @@ pub(super) fn of(command: &str) -> Option<&'static str> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::help::command;
+    use crate::cli::help::command;
 
     #[test]
     fn every_example_parses_and_is_shown_by_its_command() {

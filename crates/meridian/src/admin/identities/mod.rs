@@ -1,17 +1,17 @@
 //! `admin user`, `group`, `role`, `policy` and `key`: the identities that the cluster keeps.
 
+pub(super) mod args;
+
 use super::ask::Cluster;
-use super::identity_args::{
-    GroupCommand, HolderCommand, KeyCommand, Of, PolicyCommand, RoleCommand,
-};
 use super::show;
-use crate::cli::Shell;
 use crate::output;
 use anyhow::{Context, bail, ensure};
+use args::{GroupCommand, HolderCommand, KeyCommand, Of, PolicyCommand, RoleCommand};
 use meridian_admin::calls;
 use meridian_admin::types::{
     AddKeyRequest, HolderName, MemberRequest, PermissionsRequest, PutPolicyRequest, StoredPolicy,
 };
+use meridian_drill::Shell;
 use serde_json::{Value, json};
 use std::path::Path;
 use std::time::Duration;

@@ -1,7 +1,7 @@
 //! Opens the object stores of the point-in-time archive and of the vaults, and generates a key for an archive that was
 //! not configured.
 
-use crate::run::Kind;
+use crate::node::kind::Kind;
 use anyhow::Context;
 use meridian_archive::MasterKey;
 use meridian_backup::archive::{ArchiveOptions, UPLOAD_INTERVAL, Vault};

@@ -8,7 +8,6 @@ pub(super) mod watch;
 use super::ask::Cluster;
 use super::faults::{self, Survey};
 use super::show;
-use crate::cli::Shell;
 use crate::output;
 use meridian_admin::Body;
 use meridian_admin::health::routers::RouterRow;
@@ -17,6 +16,7 @@ use meridian_admin::health::{
     routers,
 };
 use meridian_admin::types::ClusterStatus;
+use meridian_drill::Shell;
 use serde_json::{Map, Value, json};
 use views::Views;
 

@@ -1,7 +1,7 @@
 //! Starts the node behind the listeners.
 
-use crate::run::Kind;
-use crate::{archive, buckets};
+use super::{archive, buckets};
+use crate::node::kind::Kind;
 use anyhow::Context;
 use meridian_api::RequestContext;
 use meridian_base::NodeId;
@@ -138,7 +138,7 @@ pub async fn options(
         named_keys.insert(name.clone(), key);
     }
     let (buckets, vaults) = (buckets::of(config)?, archive::vaults(config).await?);
-    let destinations = crate::destinations::of(config)?;
+    let destinations = crate::node::destinations::of(config)?;
     let credentials = config.credentials.clone();
     let file_keys = Arc::new(move |id: &str| credentials.as_ref()?.get(id));
     Ok(NodeOptions {

@@ -1,18 +1,24 @@
-//! `admin backup`: plans, and copies in vaults.
+//! `admin backup`: plans, and copies in vaults. The submodules restore from backups and from the archive.
 //!
 //! Tested by `tests/operations/backup/test_plans.py`.
 
-use super::archive_args::{BackupCommand, PlanCommand};
+pub(super) mod args;
+mod rebuild;
+pub(super) mod restore;
+mod restore_jobs;
+mod verify;
+
 use super::ask::Cluster;
-use super::{show, verify};
-use crate::cli::Shell;
+use super::show;
 use crate::output;
 use anyhow::{Context, bail};
+use args::{BackupCommand, PlanCommand};
 use meridian_admin::health::merged;
 use meridian_admin::types::{
     ApplyPlanRequest, BackupPlan, CopyBackupRequest, PlanPreview, RegionsQuery, RemovePlanRequest,
 };
 use meridian_admin::{Body, calls};
+use meridian_drill::Shell;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::path::Path;

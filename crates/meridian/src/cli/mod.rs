@@ -1,23 +1,23 @@
-//! The command line.
+//! The top level of the command line. Each command defines its own arguments.
+
+pub mod environment;
+pub mod help;
 
 use crate::admin::AdminArgs;
 use crate::cert::CertArgs;
-use crate::console::{ConsoleArgs, EmbeddedArgs};
+use crate::console::ConsoleArgs;
 use crate::deploy::DeployArgs;
+use crate::dev::DevArgs;
 use crate::migrate::MigrateArgs;
-use clap::{Args, Parser, Subcommand};
-use meridian_base::limits::{SPLIT_BYTES, SPLIT_BYTES_DEFAULT};
-use meridian_drill::DrillArgs;
+use crate::playground::PlaygroundArgs;
+use crate::recover::RecoverArgs;
+use crate::serve::ConfigArgs;
+use clap::{Parser, Subcommand};
 use meridian_drill::bench::BenchArgs;
 use meridian_drill::monitor::MonitorArgs;
 use meridian_drill::verify::VerifyArgs;
-use meridian_server::config::EngineChoice;
-use std::net::SocketAddr;
+use meridian_drill::{DrillArgs, Output};
 use std::path::PathBuf;
-use std::time::Duration;
-
-pub use meridian_drill::cli::durations::span;
-pub use meridian_drill::{Output, Shell};
 
 const GLOBAL: &str = "Global options";
 
@@ -89,147 +89,6 @@ pub enum Command {
         #[arg(long, value_name = "DIR")]
         out: PathBuf,
     },
-}
-
-/// Arguments of `dev`.
-#[derive(Debug, Args)]
-pub struct DevArgs {
-    /// Listen address for clients; port 0 selects a free port.
-    #[arg(long, default_value = "127.0.0.1:8000")]
-    pub listen: SocketAddr,
-    /// Listen address for /health, /metrics and /admin [default: a free port].
-    #[arg(long)]
-    pub listen_admin: Option<SocketAddr>,
-    /// The data directory.
-    #[arg(long, default_value = "meridian-data", conflicts_with = "in_memory")]
-    pub data_dir: PathBuf,
-    /// Post the stream of a table to a URL as Lambda events; may be repeated.
-    #[arg(long, value_name = "TABLE=URL")]
-    pub trigger: Vec<String>,
-    /// The Kinesis endpoint for EnableKinesisStreamingDestination.
-    #[arg(long, value_name = "URL")]
-    pub kinesis: Option<String>,
-    /// Keep the data in memory only.
-    #[arg(long, conflicts_with = "engine")]
-    pub in_memory: bool,
-    /// Storage engine: lsm or sled.
-    #[arg(long, default_value = "lsm")]
-    pub engine: EngineChoice,
-    /// Partitions of a new table.
-    #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u32).range(1..=256))]
-    pub partitions: u32,
-    /// Size at which a partition splits, in bytes.
-    #[arg(long, default_value_t = SPLIT_BYTES_DEFAULT, value_parser = clap::value_parser!(u64).range(SPLIT_BYTES))]
-    pub split_bytes: u64,
-    /// Name of the region.
-    #[arg(long, default_value = "us-east-1", value_parser = region_name)]
-    pub region: String,
-    /// Accept only requests that are signed with one of this file's access keys; by default any
-    /// request is accepted.
-    #[arg(long, value_name = "FILE")]
-    pub credentials: Option<PathBuf>,
-    /// Accept only signed requests, including those signed with keys from `admin key add`.
-    #[arg(long)]
-    pub require_access_keys: bool,
-    /// Serve HTTPS in addition to HTTP, with a generated certificate.
-    #[arg(long)]
-    pub tls: bool,
-    /// Log level or filter.
-    #[arg(long, default_value = "warn")]
-    pub log_level: String,
-    #[command(flatten)]
-    pub console: EmbeddedArgs,
-}
-
-/// Arguments of `playground`.
-#[derive(Debug, Clone, Args)]
-pub struct PlaygroundArgs {
-    /// Names of the regions, the router's preferred one first; at most 9.
-    #[arg(long, value_delimiter = ',', value_parser = region_name)]
-    pub regions: Option<Vec<String>>,
-    /// Nodes in each region, at most 10.
-    #[arg(long, value_parser = clap::value_parser!(u16).range(1..=10))]
-    pub nodes_per_region: Option<u16>,
-    /// Node j of region i serves clients on this + 10 i + j, admin 100 higher, peers 200 higher;
-    /// the router is 90 higher, and its regional listener 91.
-    #[arg(long, value_parser = clap::value_parser!(u16).range(1..=65_000))]
-    pub base_port: Option<u16>,
-    /// The data directory [default: a temporary directory that is deleted on exit].
-    #[arg(long)]
-    pub data_dir: Option<PathBuf>,
-    /// Round-trip time between regions.
-    #[arg(long, default_value = "60ms", value_parser = span)]
-    pub latency: Duration,
-    /// Storage engine: lsm or sled.
-    #[arg(long)]
-    pub engine: Option<EngineChoice>,
-    /// Partitions of a new table.
-    #[arg(long, value_parser = clap::value_parser!(u32).range(1..=256))]
-    pub partitions: Option<u32>,
-    /// Size at which a partition splits, in bytes.
-    #[arg(long, default_value_t = SPLIT_BYTES_DEFAULT, value_parser = clap::value_parser!(u64).range(SPLIT_BYTES))]
-    pub split_bytes: u64,
-    /// Maximum total bytes per second that restores write on each node; 0 for no limit.
-    #[arg(long, default_value_t = 0)]
-    pub restore_bytes_per_s_max: u64,
-    /// Accept only requests that are signed with one of this file's access keys; by default any
-    /// request is accepted.
-    #[arg(long, value_name = "FILE")]
-    pub credentials: Option<PathBuf>,
-    /// Accept only signed requests, including those signed with keys from `admin key add`.
-    #[arg(long)]
-    pub require_access_keys: bool,
-    /// Encrypt all traffic, including between nodes, with generated certificates.
-    #[arg(long)]
-    pub tls: bool,
-    #[command(flatten)]
-    pub console: EmbeddedArgs,
-}
-
-/// Arguments of `serve` and `router`.
-#[derive(Debug, Args)]
-pub struct ConfigArgs {
-    /// The configuration file.
-    #[arg(long, value_name = "FILE")]
-    pub config: PathBuf,
-    /// Override a setting of the file and of `MERIDIAN_<SETTING>`; may be repeated.
-    #[arg(long = "set", value_name = "SETTING=VALUE")]
-    pub set: Vec<String>,
-    /// Read the configuration, report every error, and exit.
-    #[arg(long)]
-    pub check_config: bool,
-    /// Print the effective configuration and exit.
-    #[arg(long)]
-    pub print_config: bool,
-}
-
-/// Arguments of `recover`.
-#[derive(Debug, Args)]
-#[command(group = clap::ArgGroup::new("declaration").required(true))]
-pub struct RecoverArgs {
-    /// The configuration file of the node.
-    #[arg(long, value_name = "FILE")]
-    pub config: PathBuf,
-    /// Override a setting of the file and of `MERIDIAN_<SETTING>`; may be repeated.
-    #[arg(long = "set", value_name = "SETTING=VALUE")]
-    pub set: Vec<String>,
-    /// Declare this node's Raft log lost or rolled back; the node then copies all data from its peers.
-    #[arg(long, group = "declaration")]
-    pub lost_log: bool,
-    /// Let this node vote despite a detected rollback. This can lose acknowledged writes.
-    #[arg(long, group = "declaration")]
-    pub accept_rollback: bool,
-    /// Give up another node's disk permanently, and make this node the only voter where those two were the voters.
-    #[arg(long, group = "declaration", value_name = "NODE")]
-    pub lost_peer: Option<u64>,
-}
-
-fn region_name(text: &str) -> Result<String, String> {
-    let good = text.chars().all(|c| c.is_ascii_alphanumeric() || c == '-');
-    if good && !text.is_empty() && text.len() <= 64 {
-        return Ok(text.to_owned());
-    }
-    Err("a region is named by letters, digits and dashes".to_owned())
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@
 //! Tested by `tests/faults.rs`.
 
 use super::restart::{self, Handover};
-use crate::launch;
+use crate::node::launch;
 use anyhow::Context;
 use async_trait::async_trait;
 use meridian_admin::backend::{AdminBackend, AdminCall, AdminError};

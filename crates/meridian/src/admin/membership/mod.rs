@@ -1,0 +1,5 @@
+//! The members of the cluster: its bootstrap, regions and nodes.
+
+pub(super) mod init;
+pub(super) mod nodes;
+pub(super) mod regions;

@@ -1,0 +1,94 @@
+//! The arguments of `meridian admin table`.
+
+use clap::{ArgGroup, Subcommand};
+use meridian_control::rpo_limit::RpoLimit;
+use meridian_drill::cli::durations::span;
+
+/// Tables.
+#[derive(Debug, Subcommand)]
+pub enum TableCommand {
+    /// Atomically swap the names of two tables.
+    Swap {
+        /// Name of the first table.
+        first: String,
+        /// Name of the second table.
+        second: String,
+    },
+    /// Delete a table that is still being restored, which clients cannot do, or one that
+    /// `backup verify` left behind. Any other table is refused.
+    Drop {
+        /// Name of the table.
+        table: String,
+    },
+    /// Limit the writes that a global table can lose with a region.
+    ///
+    /// A region refuses writes to the table while no other region has acknowledged them to within the limit.
+    SetRpo {
+        /// Name of the global table.
+        table: String,
+        /// A duration from 5s to 24h, or `off`.
+        #[arg(value_parser = rpo_setting)]
+        limit: RpoSetting,
+    },
+    /// Give global tables one write region, without losing an update.
+    ///
+    /// The other regions forward writes and strong reads to it, so no conflicts occur. If it fails, the tables accept no
+    /// writes until it is marked Lost.
+    #[command(group = ArgGroup::new("target").required(true))]
+    Move {
+        /// Names of the tables, separated by commas. They move together.
+        #[arg(required = true, value_delimiter = ',')]
+        tables: Vec<String>,
+        /// The new write region.
+        #[arg(long, value_name = "REGION", group = "target")]
+        to: Option<String>,
+        /// Let every region write again.
+        #[arg(long, group = "target")]
+        anywhere: bool,
+    },
+    /// Have routers send a percentage of eventually consistent reads to a region.
+    #[command(group = ArgGroup::new("target").required(true))]
+    ShareReads {
+        /// Names of the global tables, separated by commas.
+        #[arg(required = true, value_delimiter = ',')]
+        tables: Vec<String>,
+        /// The region that gets the reads while it lags by at most 2 s.
+        #[arg(long, value_name = "REGION", group = "target", requires = "percent")]
+        to: Option<String>,
+        /// From 1 to 100.
+        #[arg(long, value_name = "N", conflicts_with = "off", value_parser = clap::value_parser!(u8).range(1..=100))]
+        percent: Option<u8>,
+        /// Remove the share.
+        #[arg(long, group = "target")]
+        off: bool,
+    },
+    /// List the tables that have a write region or a read share.
+    Routes,
+    /// Accept that a rebuilt replica lacks settings of its predecessor.
+    ///
+    /// A replica that lacks its resource policy serves nothing until it gets one or this command is run.
+    Waive {
+        /// Name of the table.
+        table: String,
+    },
+    /// Let a partial replica serve after the last complete one was lost.
+    ///
+    /// The items that its backfill had not copied are missing afterwards.
+    Promote {
+        /// Name of the table.
+        table: String,
+    },
+}
+
+/// An RPO limit, or none for `off`.
+#[derive(Debug, Clone, Copy)]
+pub struct RpoSetting(pub Option<RpoLimit>);
+
+fn rpo_setting(text: &str) -> Result<RpoSetting, String> {
+    if text == "off" {
+        return Ok(RpoSetting(None));
+    }
+    let duration = span(text).map_err(|_| "give a duration such as 10s or 2m, or `off`")?;
+    let limit = RpoLimit::try_from(duration).map_err(|error| error.to_string())?;
+    Ok(RpoSetting(Some(limit)))
+}

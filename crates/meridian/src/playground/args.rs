@@ -1,0 +1,55 @@
+//! The arguments of `meridian playground`.
+
+use crate::console::EmbeddedArgs;
+use crate::dev::region_name;
+use clap::Args;
+use meridian_base::limits::{SPLIT_BYTES, SPLIT_BYTES_DEFAULT};
+use meridian_drill::cli::durations::span;
+use meridian_server::config::EngineChoice;
+use std::path::PathBuf;
+use std::time::Duration;
+
+/// Arguments of `playground`.
+#[derive(Debug, Clone, Args)]
+pub struct PlaygroundArgs {
+    /// Names of the regions, the router's preferred one first; at most 9.
+    #[arg(long, value_delimiter = ',', value_parser = region_name)]
+    pub regions: Option<Vec<String>>,
+    /// Nodes in each region, at most 10.
+    #[arg(long, value_parser = clap::value_parser!(u16).range(1..=10))]
+    pub nodes_per_region: Option<u16>,
+    /// Node j of region i serves clients on this + 10 i + j, admin 100 higher, peers 200 higher;
+    /// the router is 90 higher, and its regional listener 91.
+    #[arg(long, value_parser = clap::value_parser!(u16).range(1..=65_000))]
+    pub base_port: Option<u16>,
+    /// The data directory [default: a temporary directory that is deleted on exit].
+    #[arg(long)]
+    pub data_dir: Option<PathBuf>,
+    /// Round-trip time between regions.
+    #[arg(long, default_value = "60ms", value_parser = span)]
+    pub latency: Duration,
+    /// Storage engine: lsm or sled.
+    #[arg(long)]
+    pub engine: Option<EngineChoice>,
+    /// Partitions of a new table.
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..=256))]
+    pub partitions: Option<u32>,
+    /// Size at which a partition splits, in bytes.
+    #[arg(long, default_value_t = SPLIT_BYTES_DEFAULT, value_parser = clap::value_parser!(u64).range(SPLIT_BYTES))]
+    pub split_bytes: u64,
+    /// Maximum total bytes per second that restores write on each node; 0 for no limit.
+    #[arg(long, default_value_t = 0)]
+    pub restore_bytes_per_s_max: u64,
+    /// Accept only requests that are signed with one of this file's access keys; by default any
+    /// request is accepted.
+    #[arg(long, value_name = "FILE")]
+    pub credentials: Option<PathBuf>,
+    /// Accept only signed requests, including those signed with keys from `admin key add`.
+    #[arg(long)]
+    pub require_access_keys: bool,
+    /// Encrypt all traffic, including between nodes, with generated certificates.
+    #[arg(long)]
+    pub tls: bool,
+    #[command(flatten)]
+    pub console: EmbeddedArgs,
+}
