@@ -10,10 +10,13 @@
 mod access_key;
 pub mod aws_credentials;
 pub mod cluster_file;
+pub mod dynamo;
 pub mod http;
+pub mod json;
 pub mod name_cache;
 pub mod open_files;
 pub mod operator_file;
+pub mod operator_key;
 mod secret;
 pub mod stderr;
 pub mod tcp;

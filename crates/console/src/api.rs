@@ -2,8 +2,8 @@
 
 use crate::access::credentials::Credentials;
 use crate::command_line;
-use meridian_drill::cluster::client::Outcome;
-use meridian_drill::json::{list, text};
+use meridian_client::dynamo::{Operation, Outcome, error_message};
+use meridian_client::json::{list, text};
 use serde_json::{Value, json};
 use std::time::Duration;
 use tokio::time::timeout;
@@ -47,27 +47,28 @@ pub struct Api<'a> {
 
 impl Api<'_> {
     /// Another node is tried only if the request was certainly not sent.
-    pub async fn call(&self, operation: &str, request: &Value) -> Result<Value, RequestError> {
+    pub async fn call(&self, operation: Operation, request: &Value) -> Result<Value, RequestError> {
         for url in &self.endpoints {
             let client =
                 self.credentials.api(url, self.region).map_err(|error| error.to_string())?;
             let is_read = ["Describe", "Get", "List", "Query", "Scan"]
                 .iter()
-                .any(|verb| operation.starts_with(verb));
+                .any(|verb| operation.name().starts_with(verb));
             let outcome = match is_read {
                 true => timeout(READ_TIMEOUT, client.call(operation, request)).await,
                 false => Ok(client.call(operation, request).await),
             };
             return match outcome.map_err(|_| format!("{} did not respond in time.", self.region))? {
                 Outcome::Ok(response) => Ok(response),
-                Outcome::Failed { code, .. } if code == "NotSent" => continue,
+                Outcome::NotSent(_) => continue,
                 Outcome::Failed { code, body } => {
-                    let message = body.get("message").or(body.get("Message")).unwrap_or(&body);
-                    let message = format!("{code}: {}", message.as_str().unwrap_or_default());
+                    let message = error_message(&body).or(body.as_str());
+                    let message = format!("{code}: {}", message.unwrap_or_default());
                     Err(RequestError { code: Some(code), message })
                 }
                 Outcome::Unknown(why) => Err(format!(
-                    "The outcome of {operation} is unknown ({why}). Check its effect before you repeat it."
+                    "The outcome of {} is unknown ({why}). Check its effect before you repeat it.",
+                    operation.name()
                 )
                 .into()),
             };
@@ -76,23 +77,25 @@ impl Api<'_> {
     }
 
     pub async fn describe(&self, table: &str) -> Result<Value, RequestError> {
-        let mut response = self.call("DescribeTable", &json!({"TableName": table})).await?;
+        let mut response =
+            self.call(Operation::DescribeTable, &json!({"TableName": table})).await?;
         Ok(response.get_mut("Table").map(Value::take).unwrap_or_default())
     }
 
     /// The state of point-in-time recovery.
     pub async fn recovery(&self, table: &str) -> Result<Value, RequestError> {
-        let response = self.call("DescribeContinuousBackups", &json!({"TableName": table})).await?;
+        let response =
+            self.call(Operation::DescribeContinuousBackups, &json!({"TableName": table})).await?;
         Ok(response["ContinuousBackupsDescription"]["PointInTimeRecoveryDescription"].clone())
     }
 
     /// A strongly consistent read.
     pub async fn item(&self, table: &str, key: &Value) -> Result<Option<Value>, RequestError> {
-        let mut response = self.call("GetItem", &get_item(table, key)).await?;
+        let mut response = self.call(Operation::GetItem, &get_item(table, key)).await?;
         Ok(response.get_mut("Item").map(Value::take))
     }
 
-    pub fn command(&self, operation: &str, request: &Value) -> String {
+    pub fn command(&self, operation: Operation, request: &Value) -> String {
         let endpoint = self.endpoints.first().copied().unwrap_or_default();
         command_line::aws(operation, request, endpoint, self.region)
     }

@@ -1,5 +1,6 @@
 //! The command lines that are equivalent to the console's actions, quoted for a POSIX shell.
 
+use meridian_client::dynamo::Operation;
 use serde_json::Value;
 
 /// A longer parameter is shown as a file name, because it would be unreadable and could exceed the kernel's limit.
@@ -27,8 +28,8 @@ fn quote(word: &str) -> String {
 }
 
 /// The AWS CLI's form of a request.
-pub fn aws(operation: &str, request: &Value, endpoint: &str, region: &str) -> String {
-    let mut words = vec!["aws".to_owned(), "dynamodb".to_owned(), kebab_case(operation)];
+pub fn aws(operation: Operation, request: &Value, endpoint: &str, region: &str) -> String {
+    let mut words = vec!["aws".to_owned(), "dynamodb".to_owned(), kebab_case(operation.name())];
     for (name, value) in request.as_object().into_iter().flatten() {
         let name = kebab_case(name);
         let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
@@ -76,7 +77,7 @@ mod tests {
         let request =
             json!({"TableName": "-t", "Key": {"id": {"S": "o'k"}}, "ConsistentRead": true});
         assert_eq!(
-            aws("GetItem", &request, "http://db:8000", "eu"),
+            aws(Operation::GetItem, &request, "http://db:8000", "eu"),
             r#"aws dynamodb get-item --table-name=-t --key '{"id":{"S":"o'\''k"}}' --consistent-read --endpoint-url http://db:8000 --region eu"#
         );
     }

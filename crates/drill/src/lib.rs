@@ -18,7 +18,6 @@ pub mod cli;
 pub mod cluster;
 mod faults;
 mod growth;
-pub mod json;
 pub mod measure;
 pub mod monitor;
 #[cfg(test)]

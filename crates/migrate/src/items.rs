@@ -12,6 +12,7 @@ use crate::read_limit::{ReadLimit, UNIT_BYTES, units};
 use crate::service::{Backoff, Service};
 use anyhow::{Context, anyhow};
 use futures_util::{StreamExt, TryStreamExt, stream};
+use meridian_client::dynamo::Operation;
 use meridian_model::{Item, item_bytes};
 use meridian_wire::json::{Array, Object, Reader};
 use meridian_wire::write_item;
@@ -81,7 +82,7 @@ impl Table {
         }
         request.close();
         let (mut page, mut last) = (None, None);
-        let response = self.service.call_bytes("Scan", body).await?;
+        let response = self.service.call_bytes(Operation::Scan, body).await?;
         members(&mut Reader::new(&response)?, |name, reader| {
             match name {
                 "Items" => page = Some(items(reader)?),
@@ -90,9 +91,9 @@ impl Table {
             }
             Ok(true)
         })
-        .with_context(|| self.service.malformed("Scan"))?;
+        .with_context(|| self.service.malformed(Operation::Scan))?;
         drop(response);
-        let page = page.with_context(|| self.service.malformed("Scan"))?;
+        let page = page.with_context(|| self.service.malformed(Operation::Scan))?;
         segment.after = last.filter(|key| !key.is_empty()).map(|key| self.key_of(&key));
         let bytes: usize = page.iter().map(item_bytes).sum();
         if let Some((units_per_s, mean_bytes)) = units_per_s.zip(bytes.checked_div(page.len())) {
@@ -120,10 +121,11 @@ impl Table {
                 let text = format!(r#"{{"ConsistentRead":true,"Keys":[{}]}}"#, keys.join(","));
                 out.extend_from_slice(text.as_bytes());
             });
-            let response = self.service.call_bytes("BatchGetItem", body).await?;
+            let response = self.service.call_bytes(Operation::BatchGetItem, body).await?;
             let read = |path: &[&str]| {
                 let found = at_path(&mut Reader::new(&response)?, path, &items);
-                let found = found.with_context(|| self.service.malformed("BatchGetItem"))?;
+                let found =
+                    found.with_context(|| self.service.malformed(Operation::BatchGetItem))?;
                 anyhow::Ok(found.unwrap_or_default())
             };
             let page = read(&["Responses", &self.name])?;
@@ -173,10 +175,12 @@ impl Table {
             }
             list.close();
         });
-        let response = self.service.call_bytes("BatchWriteItem", body).await?;
+        let response = self.service.call_bytes(Operation::BatchWriteItem, body).await?;
         let path = ["UnprocessedItems", &self.name];
         let rest = at_path(&mut Reader::new(&response)?, &path, &|it| elements(it, read_write));
-        Ok(rest.with_context(|| self.service.malformed("BatchWriteItem"))?.unwrap_or_default())
+        Ok(rest
+            .with_context(|| self.service.malformed(Operation::BatchWriteItem))?
+            .unwrap_or_default())
     }
 
     fn batch_request(&self, write: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {

@@ -15,6 +15,7 @@ use crate::service::Backoff;
 use crate::state::{Lock, Phase, SegmentState, State, StateDir};
 use crate::tables::{self, Description, describe};
 use anyhow::{Context, anyhow, bail, ensure};
+use meridian_client::dynamo::Operation;
 use meridian_client::stderr;
 use serde::Serialize;
 use serde_json::json;
@@ -222,7 +223,8 @@ impl Migration {
         // A stream that is still being enabled may miss a write that the scan also misses.
         let (request, mut backoff) =
             (json!({ "StreamArn": stream, "Limit": 1 }), Backoff::default());
-        while sides.source.call("DescribeStream", request.clone()).await?["StreamDescription"]["StreamStatus"]
+        while sides.source.call(Operation::DescribeStream, request.clone()).await?["StreamDescription"]
+            ["StreamStatus"]
             != "ENABLED"
         {
             backoff.wait(anyhow!("the source's stream is not enabled yet")).await?;

@@ -11,6 +11,7 @@ use anyhow::Context;
 use bytes::Bytes;
 use http_body_util::Full;
 use meridian_client::aws_credentials::{Credentials, REJECTED_KEY};
+use meridian_client::dynamo::{self, Operation, Signer};
 use meridian_client::http::{Endpoint, authority};
 use meridian_client::tls::Trust;
 use meridian_client::{AccessKey, region_of_environment, stderr};
@@ -29,7 +30,6 @@ const BACKOFF_MIN: Duration = Duration::from_millis(20);
 const BACKOFF_MAX: Duration = Duration::from_secs(3);
 const WARNING_INTERVAL: Duration = Duration::from_secs(30);
 const KEY_RENEWALS_MAX: u32 = 2;
-const STREAM_OPERATIONS: [&str; 3] = ["DescribeStream", "GetRecords", "GetShardIterator"];
 const TRANSIENT: [&str; 6] = [
     "LimitExceededException",
     "ProvisionedThroughputExceededException",
@@ -128,20 +128,20 @@ impl Service {
     }
 
     /// Calls an operation whose request and response contain no items.
-    pub async fn call(&self, operation: &'static str, request: Value) -> anyhow::Result<Value> {
+    pub async fn call(&self, operation: Operation, request: Value) -> anyhow::Result<Value> {
         let body = self.call_bytes(operation, request.to_string().into_bytes()).await?;
         serde_json::from_slice(&body).with_context(|| self.malformed(operation))
     }
 
-    pub fn malformed(&self, operation: &str) -> String {
-        format!("{operation} at the {}: the response is not valid DynamoDB JSON", self.side)
+    pub fn malformed(&self, operation: Operation) -> String {
+        format!(
+            "{} at the {}: the response is not valid DynamoDB JSON",
+            operation.name(),
+            self.side
+        )
     }
 
-    pub async fn call_bytes(
-        &self,
-        operation: &'static str,
-        body: Vec<u8>,
-    ) -> anyhow::Result<Bytes> {
+    pub async fn call_bytes(&self, operation: Operation, body: Vec<u8>) -> anyhow::Result<Bytes> {
         let (body, side) = (Bytes::from(body), self.side);
         let (mut backoff, mut renewals) = (Backoff::default(), 0);
         if !self.has_responded.load(Ordering::Relaxed) {
@@ -154,7 +154,7 @@ impl Service {
             let response = match endpoint.call(request, CALL_TIMEOUT).await {
                 Ok(response) => response,
                 Err(error) => {
-                    let what = format!("{operation} at the {side} {}", endpoint.url());
+                    let what = format!("{} at the {side} {}", operation.name(), endpoint.url());
                     backoff.wait(anyhow::Error::new(error).context(what)).await?;
                     continue;
                 }
@@ -165,9 +165,9 @@ impl Service {
                 return Ok(response.into_body());
             }
             let error: Value = serde_json::from_slice(response.body()).unwrap_or_default();
-            let code = error["__type"].as_str().and_then(|name| name.rsplit('#').next());
+            let code = dynamo::error_code(&error);
             let code = code.map_or_else(|| status.to_string(), str::to_owned);
-            let message = error["message"].as_str().or(error["Message"].as_str());
+            let message = dynamo::error_message(&error);
             let message = message.unwrap_or("the response has no message").to_owned();
             let is_transient = status.is_server_error()
                 || status == http::StatusCode::TOO_MANY_REQUESTS
@@ -179,7 +179,7 @@ impl Service {
                 renewals += 1;
                 continue;
             }
-            let refusal = Refusal { side, operation, code, message }.into();
+            let refusal = Refusal { side, operation: operation.name(), code, message }.into();
             if !is_transient {
                 return Err(refusal);
             }
@@ -189,24 +189,14 @@ impl Service {
 
     fn request(
         &self,
-        operation: &str,
+        operation: Operation,
         key: &AccessKey,
         body: Bytes,
     ) -> anyhow::Result<(&Endpoint, http::Request<Full<Bytes>>)> {
-        let (endpoint, api) = if STREAM_OPERATIONS.contains(&operation) {
-            (&self.streams, "DynamoDBStreams")
-        } else {
-            (&self.tables, "DynamoDB")
-        };
+        let endpoint = if operation.is_streams() { &self.streams } else { &self.tables };
         let host = endpoint.address().trim_end_matches(":443");
-        let mut request = http::Request::post("/")
-            .header("host", host)
-            .header("content-type", "application/x-amz-json-1.0")
-            .header("x-amz-target", format!("{api}_20120810.{operation}"));
-        for (name, value) in key.headers(("dynamodb", &self.region), host, "POST", "/", &body) {
-            request = request.header(name, value);
-        }
-        let request = request.body(Full::new(body));
+        let signer = Signer { key: key.clone(), region: self.region.clone() };
+        let request = dynamo::request(host, operation, Some(&signer), body);
         Ok((endpoint, request.context("the access key or the region has an invalid character")?))
     }
 }

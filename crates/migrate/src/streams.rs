@@ -10,6 +10,7 @@
 use crate::decode::{elements, item, members};
 use crate::service::{Backoff, Service, code_of};
 use anyhow::Context;
+use meridian_client::dynamo::Operation;
 use meridian_model::Item;
 use meridian_wire::json::Reader;
 use serde_json::{Value, json};
@@ -39,7 +40,8 @@ pub async fn list_shards(service: &Service, stream: &str) -> anyhow::Result<List
     let (mut shards, mut is_disabled) = (Vec::new(), true);
     let mut request = json!({ "StreamArn": stream });
     loop {
-        let response = service.call("DescribeStream", request.clone()).await.map_err(as_gap)?;
+        let response =
+            service.call(Operation::DescribeStream, request.clone()).await.map_err(as_gap)?;
         let description = &response["StreamDescription"];
         is_disabled &= description["StreamStatus"] == "DISABLED";
         for shard in description["Shards"].as_array().into_iter().flatten() {
@@ -105,9 +107,10 @@ impl<'a> ShardReader<'a> {
     async fn iterator(&self, mut request: Value) -> anyhow::Result<String> {
         request["StreamArn"] = self.stream.into();
         request["ShardId"] = self.shard.into();
-        let response = self.service.call("GetShardIterator", request).await.map_err(as_gap)?;
+        let response =
+            self.service.call(Operation::GetShardIterator, request).await.map_err(as_gap)?;
         let iterator = response["ShardIterator"].as_str().map(str::to_owned);
-        iterator.with_context(|| self.service.malformed("GetShardIterator"))
+        iterator.with_context(|| self.service.malformed(Operation::GetShardIterator))
     }
 
     pub async fn next_page(&mut self) -> anyhow::Result<Vec<Record>> {
@@ -125,7 +128,7 @@ impl<'a> ShardReader<'a> {
                 }
             };
             let request = json!({ "ShardIterator": iterator }).to_string();
-            match self.service.call_bytes("GetRecords", request.into_bytes()).await {
+            match self.service.call_bytes(Operation::GetRecords, request.into_bytes()).await {
                 Ok(response) => break response,
                 Err(error) if code_of(&error) == Some("ExpiredIteratorException") => {
                     backoff.wait(error).await?;
@@ -142,8 +145,8 @@ impl<'a> ShardReader<'a> {
             }
             Ok(true)
         })
-        .with_context(|| self.service.malformed("GetRecords"))?;
-        let records = records.with_context(|| self.service.malformed("GetRecords"))?;
+        .with_context(|| self.service.malformed(Operation::GetRecords))?;
+        let records = records.with_context(|| self.service.malformed(Operation::GetRecords))?;
         self.has_ended = self.iterator.is_none();
         if let Some(last) = records.last() {
             self.after = Some(last.sequence_number.clone());

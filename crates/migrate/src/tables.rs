@@ -7,6 +7,7 @@
 
 use crate::service::{Backoff, Service, code_of};
 use anyhow::anyhow;
+use meridian_client::dynamo::Operation;
 use serde_json::{Map, Value, json};
 use std::time::Duration;
 
@@ -134,7 +135,7 @@ fn select(from: &Value, names: &[&str]) -> Map<String, Value> {
 }
 
 pub async fn find(service: &Service, name: &str) -> anyhow::Result<Option<Description>> {
-    match service.call("DescribeTable", json!({ "TableName": name })).await {
+    match service.call(Operation::DescribeTable, json!({ "TableName": name })).await {
         Ok(mut response) => Ok(response.get_mut("Table").map(|it| Description(it.take()))),
         Err(error) if code_of(&error) == Some("ResourceNotFoundException") => Ok(None),
         Err(error) => Err(error),
@@ -170,7 +171,7 @@ pub async fn create_like(
     let mut request = table.definition(name);
     let (mut tags, mut page) = (Vec::new(), json!({ "ResourceArn": table.0["TableArn"] }));
     loop {
-        let response = source.call("ListTagsOfResource", page.clone()).await?;
+        let response = source.call(Operation::ListTagsOfResource, page.clone()).await?;
         let is_own = |tag: &&Value| tag["Key"].as_str().is_some_and(|key| !key.starts_with("aws:"));
         tags.extend(list(&response["Tags"]).iter().filter(is_own).cloned());
         match response["NextToken"].as_str() {
@@ -181,7 +182,7 @@ pub async fn create_like(
     if !tags.is_empty() {
         request["Tags"] = tags.into();
     }
-    match target.call("CreateTable", request).await {
+    match target.call(Operation::CreateTable, request).await {
         // An earlier attempt succeeded without a response.
         Err(error) if code_of(&error) != Some("ResourceInUseException") => Err(error),
         _ => Ok(()),
@@ -202,7 +203,7 @@ pub async fn set_stream(
         }
         let request = json!({ "TableName": name, "StreamSpecification": specification });
         // A repeated request fails if the first one succeeded.
-        if let Err(error) = service.call("UpdateTable", request).await
+        if let Err(error) = service.call(Operation::UpdateTable, request).await
             && !is_set(&describe(service, name).await?)
         {
             return Err(error);
@@ -213,7 +214,8 @@ pub async fn set_stream(
 
 /// The attribute by which items expire, if time to live is enabled.
 pub async fn expiry_attribute(service: &Service, name: &str) -> anyhow::Result<Option<String>> {
-    let response = service.call("DescribeTimeToLive", json!({ "TableName": name })).await?;
+    let response =
+        service.call(Operation::DescribeTimeToLive, json!({ "TableName": name })).await?;
     let description = &response["TimeToLiveDescription"];
     let is_on = matches!(description["TimeToLiveStatus"].as_str(), Some("ENABLED" | "ENABLING"));
     Ok(description["AttributeName"].as_str().filter(|_| is_on).map(str::to_owned))
@@ -239,7 +241,7 @@ pub async fn apply_final_settings(
     if let Some(attribute) = expiry_attribute(source, source_name).await? {
         let specification = json!({ "Enabled": true, "AttributeName": attribute });
         let request = json!({ "TableName": name, "TimeToLiveSpecification": specification });
-        if let Err(error) = target.call("UpdateTimeToLive", request).await
+        if let Err(error) = target.call(Operation::UpdateTimeToLive, request).await
             && expiry_attribute(target, name).await? != Some(attribute)
         {
             return Err(error);
@@ -249,7 +251,7 @@ pub async fn apply_final_settings(
     if describe(source, source_name).await?.0["DeletionProtectionEnabled"] == true {
         if wait_until(target, name, |_| true).await?.0["DeletionProtectionEnabled"] != true {
             let request = json!({ "TableName": name, "DeletionProtectionEnabled": true });
-            target.call("UpdateTable", request).await?;
+            target.call(Operation::UpdateTable, request).await?;
         }
         applied.push("deletion protection");
     }
@@ -261,8 +263,9 @@ async fn copy_recovery(
     (target, name): (&Service, &str),
 ) -> anyhow::Result<bool> {
     let copied = async {
-        let response =
-            source.call("DescribeContinuousBackups", json!({ "TableName": source_name })).await?;
+        let response = source
+            .call(Operation::DescribeContinuousBackups, json!({ "TableName": source_name }))
+            .await?;
         let recovery = &response["ContinuousBackupsDescription"]["PointInTimeRecoveryDescription"];
         if recovery["PointInTimeRecoveryStatus"] != "ENABLED" {
             return Ok(false);
@@ -271,7 +274,7 @@ async fn copy_recovery(
         specification.insert("PointInTimeRecoveryEnabled".to_owned(), true.into());
         let request =
             json!({ "TableName": name, "PointInTimeRecoverySpecification": specification });
-        target.call("UpdateContinuousBackups", request).await.map(|_| true)
+        target.call(Operation::UpdateContinuousBackups, request).await.map(|_| true)
     };
     copied.await.map_err(|error| {
         error.context(

@@ -9,8 +9,8 @@
 use crate::options::Owner;
 use anyhow::anyhow;
 use meridian_admin::client::AdminClient;
+use meridian_client::dynamo::Client;
 use meridian_client::{AccessKey, Secret};
-use meridian_drill::cluster::client::Client;
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};

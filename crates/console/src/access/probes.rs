@@ -13,7 +13,7 @@ use meridian_admin::ErrorCode;
 use meridian_admin::calls::{self, Call};
 use meridian_admin::client::CallError;
 use meridian_client::cluster_file::{Cluster, Node};
-use meridian_drill::cluster::client::{Outcome, is_refusal};
+use meridian_client::dynamo::{Operation, Outcome, is_refusal};
 use serde_json::{Value, json};
 use std::time::Duration;
 use tokio::time::timeout;
@@ -91,10 +91,10 @@ async fn node_permits(
 /// Whether the node's DynamoDB API accepts the signature, whatever the policies allow.
 async fn api_accepts(credentials: &Credentials, region: &str, node: &Node) -> Option<bool> {
     let client = credentials.api(&node.endpoint, region).ok()?;
-    match client.call("ListTables", &json!({"Limit": 1})).await {
+    match client.call(Operation::ListTables, &json!({"Limit": 1})).await {
         Outcome::Ok(_) => Some(true),
         Outcome::Failed { code, .. } if is_refusal(&code) => Some(code == "AccessDeniedException"),
-        Outcome::Failed { .. } | Outcome::Unknown(_) => None,
+        Outcome::NotSent(_) | Outcome::Failed { .. } | Outcome::Unknown(_) => None,
     }
 }
 

@@ -62,7 +62,7 @@ pub async fn command(visit: &Visit<'_>, plan: &Plan) -> Result<String, Refusal> 
             displayed(visit, &drill_words(visit, *scenario, region, Path::new("REPORT")))
         }
         Work::Request { region, operation, request, .. } => {
-            visit.api(region).await?.command(operation, request)
+            visit.api(region).await?.command(*operation, request)
         }
     })
 }
@@ -77,8 +77,8 @@ pub async fn perform(visit: &Visit<'_>, plan: &Plan) -> Result<String, Refusal> 
     let job = match &plan.work {
         Work::Request { region, operation, request, next } => {
             let api = visit.api(region).await?;
-            api.call(operation, request).await?;
-            let job = begin(visit, plan, Kind::Request, api.command(operation, request))?;
+            api.call(*operation, request).await?;
+            let job = begin(visit, plan, Kind::Request, api.command(*operation, request))?;
             job.finish(true, Value::Null);
             return Ok(format!("{next}&done={}", job.id));
         }

@@ -1,5 +1,6 @@
 //! An action that has been validated and not yet performed.
 
+use meridian_client::dynamo::Operation;
 use serde_json::Value;
 
 pub struct Plan {
@@ -16,7 +17,7 @@ pub enum Work {
     /// The position among the installed scenarios, and the region to disrupt.
     Drill { scenario: usize, region: String },
     /// A request of the DynamoDB API, and the page that shows its result.
-    Request { region: String, operation: &'static str, request: Value, next: String },
+    Request { region: String, operation: Operation, request: Value, next: String },
 }
 
 impl Plan {

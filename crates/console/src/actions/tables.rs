@@ -6,6 +6,7 @@ use super::plan::{Plan, Work};
 use crate::api::{fingerprint, key_names, key_of, parse_object};
 use crate::parameters::link;
 use crate::visit::{Refusal, Visit};
+use meridian_client::dynamo::Operation;
 use meridian_drill::workload::strong;
 use serde_json::{Value, json};
 use std::time::SystemTime;
@@ -13,7 +14,7 @@ use std::time::SystemTime;
 /// A request in the chosen region, whose result the page at `path` shows for a table.
 fn request(
     visit: &Visit,
-    operation: &'static str,
+    operation: Operation,
     request: Value,
     (path, table): (&str, &str),
 ) -> Result<Work, Refusal> {
@@ -41,14 +42,14 @@ pub fn create_table(visit: &Visit) -> Result<Plan, Refusal> {
         "KeySchema": schema,
         "BillingMode": "PAY_PER_REQUEST",
     });
-    let work = request(visit, "CreateTable", body, ("/table", table))?;
+    let work = request(visit, Operation::CreateTable, body, ("/table", table))?;
     Ok(Plan::new(format!("Create table {table}"), "The table is created in one region.", work))
 }
 
 pub fn add_replica(visit: &Visit) -> Result<Plan, Refusal> {
     let (table, replica) = (visit.parameters.text("table"), visit.region("replica")?);
     let body = json!({"TableName": table, "ReplicaUpdates": [{"Create": {"RegionName": replica}}]});
-    let work = request(visit, "UpdateTable", body, ("/table", table))?;
+    let work = request(visit, Operation::UpdateTable, body, ("/table", table))?;
     Ok(Plan::new(
         format!("Add a replica of {table} in {replica}"),
         "The region receives a copy of all items.",
@@ -66,7 +67,7 @@ fn strong_regions<'v>(visit: &'v Visit) -> Result<(Vec<&'v str>, Option<&'v str>
 pub fn make_strong(visit: &Visit) -> Result<Plan, Refusal> {
     let (table, (replicas, witness)) = (visit.parameters.text("table"), strong_regions(visit)?);
     let body = strong::conversion(table, &replicas, witness);
-    let work = request(visit, "UpdateTable", body, ("/table", table))?;
+    let work = request(visit, Operation::UpdateTable, body, ("/table", table))?;
     let explanation = "Writes and strongly consistent reads then wait for a second region. Transactions and time to \
                        live become unavailable. All three regions store every item, even a witness.";
     Ok(Plan::new(format!("Make {table} strongly consistent"), explanation, work))
@@ -75,7 +76,7 @@ pub fn make_strong(visit: &Visit) -> Result<Plan, Refusal> {
 pub fn make_regional(visit: &Visit) -> Result<Plan, Refusal> {
     let (table, (replicas, witness)) = (visit.parameters.text("table"), strong_regions(visit)?);
     let body = strong::reversal(table, &replicas, witness);
-    let work = request(visit, "UpdateTable", body, ("/table", table))?;
+    let work = request(visit, Operation::UpdateTable, body, ("/table", table))?;
     let title = format!("Keep {table} only in {}", visit.region("region")?);
     let explanation = "The other regions delete their copies. The table cannot become strong again while it has items.";
     Ok(Plan::new(title, explanation, work).confirmed_by(table))
@@ -84,7 +85,7 @@ pub fn make_regional(visit: &Visit) -> Result<Plan, Refusal> {
 pub fn enable_recovery(visit: &Visit) -> Result<Plan, Refusal> {
     let table = visit.parameters.text("table");
     let body = json!({"TableName": table, "PointInTimeRecoverySpecification": {"PointInTimeRecoveryEnabled": true}});
-    let work = request(visit, "UpdateContinuousBackups", body, ("/backups", table))?;
+    let work = request(visit, Operation::UpdateContinuousBackups, body, ("/backups", table))?;
     let explanation = "From now on, the table's changes are written to the archive.";
     Ok(Plan::new(format!("Enable point-in-time recovery for {table}"), explanation, work))
 }
@@ -92,7 +93,7 @@ pub fn enable_recovery(visit: &Visit) -> Result<Plan, Refusal> {
 pub fn create_backup(visit: &Visit) -> Result<Plan, Refusal> {
     let table = visit.parameters.text("table");
     let body = json!({"TableName": table, "BackupName": visit.parameters.text("name").trim()});
-    let work = request(visit, "CreateBackup", body, ("/backups", table))?;
+    let work = request(visit, Operation::CreateBackup, body, ("/backups", table))?;
     Ok(Plan::new(format!("Back up {table}"), "The backup is kept until it is deleted.", work))
 }
 
@@ -102,14 +103,14 @@ pub fn restore(visit: &Visit) -> Result<Plan, Refusal> {
     let mut body = json!({"TargetTableName": target});
     let operation = if let Some(backup) = form.get("backup") {
         body["BackupArn"] = json!(backup);
-        "RestoreTableFromBackup"
+        Operation::RestoreTableFromBackup
     } else {
         body["SourceTableName"] = json!(form.text("table"));
         match form.get("time") {
             Some(time) => body["RestoreDateTime"] = json!(seconds(time)?),
             None => body["UseLatestRestorableTime"] = json!(true),
         }
-        "RestoreTableToPointInTime"
+        Operation::RestoreTableToPointInTime
     };
     let work = request(visit, operation, body, ("/table", target))?;
     Ok(Plan::new(
@@ -154,8 +155,12 @@ pub async fn save_item(visit: &Visit<'_>) -> Result<Plan, Refusal> {
     }
     let next =
         link("/item", &[("region", api.region), ("table", table), ("key", &key.to_string())]);
-    let work =
-        Work::Request { region: api.region.to_owned(), operation: "PutItem", request: body, next };
+    let work = Work::Request {
+        region: api.region.to_owned(),
+        operation: Operation::PutItem,
+        request: body,
+        next,
+    };
     Ok(Plan::new(format!("Save an item in {table}"), "The item is written as a whole.", work))
 }
 
@@ -163,7 +168,7 @@ pub fn delete_item(visit: &Visit) -> Result<Plan, Refusal> {
     let table = visit.parameters.text("table");
     let body =
         json!({"TableName": table, "Key": parse_object("key", visit.parameters.text("key"))?});
-    let work = request(visit, "DeleteItem", body, ("/items", table))?;
+    let work = request(visit, Operation::DeleteItem, body, ("/items", table))?;
     let explanation = "The item is deleted in every region of the table.";
     Ok(Plan::new(format!("Delete an item from {table}"), explanation, work).confirmed_by(table))
 }

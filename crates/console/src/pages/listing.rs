@@ -4,7 +4,8 @@ use crate::pages::widgets::hidden;
 use crate::visit::Visit;
 use futures_util::future::join_all;
 use maud::{Markup, html};
-use meridian_drill::json::list;
+use meridian_client::dynamo::Operation;
+use meridian_client::json::list;
 use serde_json::{Value, json};
 use std::time::Duration;
 
@@ -34,7 +35,7 @@ pub async fn matching(visit: &Visit<'_>, region: &str) -> Result<Vec<String>, St
 async fn listed(visit: &Visit<'_>, region: &str) -> Result<Vec<String>, String> {
     let (api, mut names, mut request) = (visit.api(region).await?, Vec::new(), json!({}));
     loop {
-        let response = api.call("ListTables", &request).await?;
+        let response = api.call(Operation::ListTables, &request).await?;
         names.extend(
             list(&response, "TableNames").iter().filter_map(Value::as_str).map(str::to_owned),
         );
@@ -50,13 +51,14 @@ pub async fn ask_each(
     visit: &Visit<'_>,
     region: &str,
     tables: &[String],
-    operation: &str,
+    operation: Operation,
 ) -> Vec<Result<Value, String>> {
     let api = &visit.api(region).await;
     let calls = tables.iter().map(|table| async move {
         let (api, request) = (api.as_ref()?, json!({"TableName": table}));
         let response = tokio::time::timeout(DETAIL_TIMEOUT, api.call(operation, &request)).await;
-        let response = response.map_err(|_| format!("{operation} did not respond in time."))?;
+        let response =
+            response.map_err(|_| format!("{} did not respond in time.", operation.name()))?;
         response.map_err(String::from)
     });
     join_all(calls.collect::<Vec<_>>()).await

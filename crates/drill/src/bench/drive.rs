@@ -24,7 +24,7 @@ use tokio::net::TcpStream;
 use tokio::task::LocalSet;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use crate::cluster::client::Signer;
+use meridian_client::dynamo::Signer;
 
 use super::request::{Parsed, Sender, Template, parse};
 use super::{BenchArgs, Measured, Operation, intended_rate, table_name};

@@ -26,8 +26,8 @@ use serde_json::{Value, json};
 
 use crate::cli::args::{Output, Shell, rate};
 use crate::cli::durations::span;
-use crate::cluster::client::{Client, Outcome};
 use crate::workload::table::create_table;
+use meridian_client::dynamo::{self, Client, Outcome};
 
 /// Items of one BatchWriteItem; DynamoDB's limit.
 const BATCH_ITEMS_MAX: u32 = 25;
@@ -243,7 +243,7 @@ async fn fill(args: &BenchArgs, client: &Arc<Client>, per_key: u32) -> anyhow::R
         fields.remove("v");
     }
     get["Key"] = last;
-    if let Outcome::Ok(answer) = client.call("GetItem", &get).await
+    if let Outcome::Ok(answer) = client.call(dynamo::Operation::GetItem, &get).await
         && answer["Item"]["v"] == item(total - 1)["v"]
     {
         return Ok(());
@@ -269,7 +269,9 @@ async fn fill(args: &BenchArgs, client: &Arc<Client>, per_key: u32) -> anyhow::R
 
 async fn write_batch(client: Arc<Client>, mut items: Value) -> anyhow::Result<()> {
     for _ in 0..50 {
-        let answer = client.must("BatchWriteItem", &json!({ "RequestItems": items })).await?;
+        let answer = client
+            .must(dynamo::Operation::BatchWriteItem, &json!({ "RequestItems": items }))
+            .await?;
         match answer.get("UnprocessedItems") {
             Some(Value::Object(rest)) if !rest.is_empty() => items = Value::Object(rest.clone()),
             Some(_) | None => return Ok(()),

@@ -11,7 +11,7 @@ use std::ops::Range;
 
 use serde_json::{Value, json};
 
-use crate::cluster::client::{Signer, proof};
+use meridian_client::dynamo::{Operation, Signer, operation_headers, signature_headers};
 
 /// Digits of a key's number.
 const DIGITS: usize = 8;
@@ -39,7 +39,7 @@ pub(crate) struct Sender {
 impl Sender {
     /// The lines of the head that say who sent a request; always of the same length.
     fn proof(&self, body: &[u8]) -> String {
-        let headers = proof(self.signer.as_ref(), &self.host, body);
+        let headers = signature_headers(self.signer.as_ref(), &self.host, body);
         headers.iter().map(|(name, value)| format!("{name}: {value}\r\n")).collect()
     }
 }
@@ -61,7 +61,7 @@ impl Template {
     pub(crate) fn put(sender: &Sender, table: &str, item_bytes: usize) -> Template {
         let value = "x".repeat(item_bytes);
         let item = json!({ "pk": { "S": key(0) }, "s": { "S": STAMP }, "v": { "S": value } });
-        Template::new(sender, "PutItem", &json!({ "TableName": table, "Item": item }))
+        Template::new(sender, Operation::PutItem, &json!({ "TableName": table, "Item": item }))
     }
 
     pub(crate) fn get(sender: &Sender, table: &str, consistent: bool) -> Template {
@@ -70,7 +70,7 @@ impl Template {
             "Key": { "pk": { "S": key(0) } },
             "ConsistentRead": consistent,
         });
-        Template::new(sender, "GetItem", &body)
+        Template::new(sender, Operation::GetItem, &body)
     }
 
     /// Query of one partition key.
@@ -81,18 +81,16 @@ impl Template {
             "ExpressionAttributeValues": { ":pk": { "S": key(0) } },
             "ConsistentRead": consistent,
         });
-        Template::new(sender, "Query", &body)
+        Template::new(sender, Operation::Query, &body)
     }
 
-    fn new(sender: &Sender, operation: &str, body: &Value) -> Template {
+    fn new(sender: &Sender, operation: Operation, body: &Value) -> Template {
         let body = body.to_string();
         let proof = sender.proof(body.as_bytes());
-        let begin = format!(
-            "POST / HTTP/1.1\r\nhost: {}\r\ncontent-type: application/x-amz-json-1.0\r\n\
-             x-amz-target: DynamoDB_20120810.{operation}\r\ncontent-length: {}\r\n",
-            sender.host,
-            body.len()
-        );
+        let headers = operation_headers(&sender.host, operation)
+            .map(|(name, value)| format!("{name}: {value}\r\n"));
+        let begin =
+            format!("POST / HTTP/1.1\r\n{}content-length: {}\r\n", headers.concat(), body.len());
         let text = format!("{begin}{proof}{HEAD_END}{body}");
         let digits_at = text.rfind(&key(0)).map_or(0, |at| at + 1);
         let stamp_at = text.rfind(STAMP);
@@ -185,7 +183,9 @@ mod tests {
 
     #[test]
     fn a_signature_is_that_of_the_changed_body() {
-        let signer = Signer::new("AKID", "hush", "eu-west-1");
+        let key =
+            meridian_client::AccessKey { id: "AKID".into(), secret: "hush".into(), token: None };
+        let signer = Signer { key, region: "eu-west-1".into() };
         let sender = Sender { host: "h:1".to_owned(), signer: Some(signer.clone()) };
         let mut template = Template::put(&sender, "t", 10);
         let first = template.with_key(1, 1).to_vec();
@@ -193,7 +193,7 @@ mod tests {
         let is_right = (0..3).any(|_| {
             let text = String::from_utf8(template.with_key(2, 2).to_vec()).unwrap();
             let (head, body) = text.split_once("\r\n\r\n").unwrap();
-            let expected = signer.headers("h:1", body.as_bytes());
+            let expected = signature_headers(Some(&signer), "h:1", body.as_bytes());
             text.len() == first.len()
                 && expected.iter().all(|(name, value)| head.contains(&format!("{name}: {value}")))
         });

@@ -29,7 +29,7 @@ use meridian_client::cluster_file::Cluster;
 use meridian_client::http::authority;
 use serde_json::Value;
 
-use crate::cluster::operator_key;
+use meridian_client::operator_key;
 
 /// Longest wait for an answer that a node has at hand.
 const QUICK_TIMEOUT: Duration = Duration::from_secs(5);

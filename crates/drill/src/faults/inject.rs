@@ -20,13 +20,13 @@ use meridian_admin::fault::{
 };
 
 use crate::cluster::admin::{self, Admin};
-use crate::cluster::operator_key;
 use crate::cluster::process::{Process, Signal};
 use crate::faults::netns;
 use crate::safety::journal::Undo;
 use crate::scenario::{Action, Disruption, Step};
 use crate::trials::stage::Stage;
 use crate::workload::load::retry;
+use meridian_client::operator_key;
 use old_disk::OldDisk;
 
 /// Added to the longest wait for recovery, to give the deadline of a fault that lasts until then.

@@ -17,7 +17,6 @@ use meridian_admin::types::RegionState;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::cluster::admin::{self, StrandedWrite};
-use crate::cluster::client::CALL_TIMEOUT;
 use crate::faults::inject::Injection;
 use crate::measure::rpo_rto::{MS, Rule, SECOND, first_disturbance, worst_recovery};
 use crate::scenario::{Action, Operation, Routing, Step};
@@ -25,6 +24,7 @@ use crate::trials::stage::Stage;
 use crate::workload::counters::Periods;
 use crate::workload::load::retry;
 use crate::workload::record::{Nanos, Record, nanos};
+use meridian_client::dynamo::CALL_TIMEOUT;
 
 /// Longest time for which a fault that lasts until recovery is probed for its effect.
 const EFFECT_TIMEOUT: Duration = Duration::from_secs(5);

@@ -18,9 +18,9 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use super::args::GrowthArgs;
-use crate::cluster::client::{Client, Outcome};
 use crate::workload::items;
 use crate::workload::record::{Asked, Clock, Fate, Key, Nanos, Record, Seen, Write};
+use meridian_client::dynamo::{Client, Operation, Outcome};
 
 /// The attempts and the first backoff of boto3's default retry policy for DynamoDB.
 const ATTEMPTS: u32 = 10;
@@ -153,8 +153,10 @@ impl Writer {
         let content = (!deletes).then_some(new);
         let call = items::Call { table: &self.table, key, item_bytes: self.args.item_bytes.into() };
         let (operation, body, asked) = match content {
-            Some(new) => ("PutItem", items::put(&call, new), Asked::PutIf { expected: old, new }),
-            None => ("DeleteItem", items::delete(&call), Asked::Delete),
+            Some(new) => {
+                (Operation::PutItem, items::put(&call, new), Asked::PutIf { expected: old, new })
+            }
+            None => (Operation::DeleteItem, items::delete(&call), Asked::Delete),
         };
         let started = self.clock.now();
         let (outcome, in_doubt) = self.send(operation, &items::expecting(body, old)).await;
@@ -175,7 +177,7 @@ impl Writer {
         let Some((key, content)) = self.items.get(at).copied() else { return };
         let body = items::get(&items::Call { table: &self.table, key, item_bytes: 0 });
         let started = self.clock.now();
-        let (outcome, _) = self.send("GetItem", &body).await;
+        let (outcome, _) = self.send(Operation::GetItem, &body).await;
         let fate = match &outcome {
             Outcome::Ok(answer) => {
                 if items::write_of(&answer["Item"]) != Some(content) {
@@ -183,13 +185,13 @@ impl Writer {
                 }
                 Fate::Ok
             }
-            Outcome::Failed { .. } | Outcome::Unknown(_) => Fate::Failed,
+            Outcome::NotSent(_) | Outcome::Failed { .. } | Outcome::Unknown(_) => Fate::Failed,
         };
         self.record(key, Asked::Get, fate, (due, started), &outcome);
     }
 
     /// Returns the last outcome, and whether an earlier attempt may have taken effect.
-    async fn send(&mut self, operation: &str, body: &Value) -> (Outcome, bool) {
+    async fn send(&mut self, operation: Operation, body: &Value) -> (Outcome, bool) {
         let (mut attempt, mut in_doubt) = (1, false);
         loop {
             let outcome = self.client.call(operation, body).await;
@@ -236,8 +238,7 @@ impl Writer {
 
 /// SDKs retry connection errors, server errors and throttling.
 fn is_retryable(outcome: &Outcome) -> bool {
-    const CODES: [&str; 5] = [
-        "NotSent",
+    const CODES: [&str; 4] = [
         "503",
         "ServiceUnavailable",
         "ThrottlingException",
@@ -246,7 +247,7 @@ fn is_retryable(outcome: &Outcome) -> bool {
     match outcome {
         Outcome::Ok(_) => false,
         Outcome::Failed { code, .. } => CODES.contains(&code.as_str()),
-        Outcome::Unknown(_) => true,
+        Outcome::NotSent(_) | Outcome::Unknown(_) => true,
     }
 }
 
@@ -258,8 +259,8 @@ fn fate_of_write(last: &Outcome, in_doubt: bool, content: Option<Write>) -> Fate
             let was_applied = in_doubt && items::write_of(&body["Item"]) == content;
             if was_applied { Fate::Ok } else { Fate::Refused }
         }
-        Outcome::Failed { .. } if !in_doubt => Fate::Failed,
-        Outcome::Failed { .. } | Outcome::Unknown(_) => Fate::Unknown,
+        Outcome::NotSent(_) | Outcome::Failed { .. } if !in_doubt => Fate::Failed,
+        Outcome::NotSent(_) | Outcome::Failed { .. } | Outcome::Unknown(_) => Fate::Unknown,
     }
 }
 

@@ -13,12 +13,12 @@ use std::time::Duration;
 use anyhow::Context as _;
 use serde_json::{Value, json};
 
-use crate::cluster::client::Client;
-use crate::json::{list, text};
 use crate::restore::ledger::{Event, Ledger};
 use crate::workload::items;
 use crate::workload::load::retry;
 use crate::workload::record::{Key, Write};
+use meridian_client::dynamo::{Client, Operation};
+use meridian_client::json::{list, text};
 
 /// How long a request is retried.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -53,7 +53,8 @@ pub struct Reader {
 
 impl Reader {
     pub async fn of(client: Client, table: &str) -> anyhow::Result<Reader> {
-        let described = client.must("DescribeTable", &json!({ "TableName": table })).await?;
+        let described =
+            client.must(Operation::DescribeTable, &json!({ "TableName": table })).await?;
         let arn =
             described["Table"]["LatestStreamArn"].as_str().context("a table without a stream")?;
         Ok(Reader {
@@ -72,7 +73,7 @@ impl Reader {
         self.changes.values().map(Vec::len).sum()
     }
 
-    async fn call(&self, operation: &str, body: &Value) -> anyhow::Result<Value> {
+    async fn call(&self, operation: Operation, body: &Value) -> anyhow::Result<Value> {
         retry(RETRY_TIMEOUT, async || self.client.must(operation, body).await).await
     }
 
@@ -97,7 +98,8 @@ impl Reader {
     async fn list_shards(&mut self) -> anyhow::Result<()> {
         let mut request = json!({ "StreamArn": self.arn });
         loop {
-            let described = &self.call("DescribeStream", &request).await?["StreamDescription"];
+            let described =
+                &self.call(Operation::DescribeStream, &request).await?["StreamDescription"];
             for shard in list(described, "Shards") {
                 let parent = shard["ParentShardId"].as_str().map(str::to_owned);
                 let new = Shard { parent, position: Position::Unread };
@@ -113,10 +115,10 @@ impl Reader {
             Position::At(iterator) => json!(iterator),
             Position::Unread | Position::End => {
                 let request = json!({ "StreamArn": self.arn, "ShardId": id, "ShardIteratorType": "TRIM_HORIZON" });
-                self.call("GetShardIterator", &request).await?["ShardIterator"].take()
+                self.call(Operation::GetShardIterator, &request).await?["ShardIterator"].take()
             }
         };
-        let page = self.call("GetRecords", &json!({ "ShardIterator": iterator })).await?;
+        let page = self.call(Operation::GetRecords, &json!({ "ShardIterator": iterator })).await?;
         for record in list(&page, "Records").iter().map(|record| &record["dynamodb"]) {
             let key = items::key_of(&record["Keys"]).context("a stream record of no client")?;
             let [old, new] = ["OldImage", "NewImage"].map(|image| items::write_of(&record[image]));

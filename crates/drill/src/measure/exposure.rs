@@ -14,13 +14,13 @@ use std::time::Duration;
 use anyhow::Context as _;
 use meridian_client::cluster_file::Cluster;
 
-use crate::cluster::client::Client;
 use crate::faults::timeline::{Event, EventKind, Timeline};
 use crate::measure::rpo_rto::{Contents, Exposure, MS, SECOND};
 use crate::trials::stage::Stage;
 use crate::workload::items;
 use crate::workload::load::Load;
 use crate::workload::record::{Key, Nanos, Record, Write};
+use meridian_client::dynamo::Client;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Time between two reads while replication is cut.

@@ -18,9 +18,9 @@ use serde_json::{Value, json};
 use tokio::sync::broadcast;
 use tokio::task::JoinSet;
 
-use crate::cluster::client::{Client, Outcome};
 use crate::report::LagSample;
 use crate::workload::record::{Clock, Nanos};
+use meridian_client::dynamo::{Client, Operation, Outcome};
 
 /// Interval between markers.
 const MARKER_PERIOD: Duration = Duration::from_millis(200);
@@ -162,7 +162,7 @@ async fn write_markers(
     for number in first.. {
         ticks.tick().await;
         put["Item"]["n"] = json!({ "N": number.to_string() });
-        if let Outcome::Ok(_) = router.call("PutItem", &put).await {
+        if let Outcome::Ok(_) = router.call(Operation::PutItem, &put).await {
             // An error means that no region is being polled, which can be ignored.
             let _ = markers.send(Marker { number, written: clock.now() });
         }
@@ -216,11 +216,11 @@ impl MarkerReader {
 
     /// The number of the marker that the region shows.
     async fn read_marker(&self, client: &Client) -> Option<u64> {
-        match client.call("GetItem", &self.get).await {
+        match client.call(Operation::GetItem, &self.get).await {
             Outcome::Ok(answer) => Some(
                 answer["Item"]["n"]["N"].as_str().and_then(|text| text.parse().ok()).unwrap_or(0),
             ),
-            Outcome::Failed { .. } | Outcome::Unknown(_) => None,
+            Outcome::NotSent(_) | Outcome::Failed { .. } | Outcome::Unknown(_) => None,
         }
     }
 

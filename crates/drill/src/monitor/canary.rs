@@ -22,12 +22,12 @@ use super::detector::{Detector, Outage};
 use super::ledger::{Ledger, Reader, Resolution};
 use super::lock_file::LockFile;
 use super::metrics::Metrics;
-use crate::cluster::client::Client;
 use crate::measure::lag::LagProbe;
 use crate::measure::rpo_rto::{MS, Rule, SECOND};
 use crate::report::{Environment, ms};
 use crate::workload::items::{self, Call};
 use crate::workload::record::{Asked, Clock, Key, Nanos, Record, Write};
+use meridian_client::dynamo::{Client, Operation};
 
 /// Interval between a reader's rounds, and the timeout of a round.
 const READ_PERIOD: Duration = Duration::from_millis(500);
@@ -206,7 +206,7 @@ impl Canary {
             while rest.as_object().is_some_and(|tables| !tables.is_empty()) {
                 let request = json!({ "RequestItems": rest });
                 rest =
-                    self.shared.router.must("BatchWriteItem", &request).await?["UnprocessedItems"]
+                    self.shared.router.must(Operation::BatchWriteItem, &request).await?["UnprocessedItems"]
                         .take();
             }
         }

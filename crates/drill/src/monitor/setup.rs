@@ -7,9 +7,9 @@ use meridian_client::cluster_file::{Cluster, Region};
 use serde_json::{Value, json};
 
 use crate::cli::consistency::ConsistencyArgs;
-use crate::cluster::client::{Client, Outcome, is_refusal};
 use crate::measure::lag;
 use crate::workload::{items, rpo_limit, strong, table};
+use meridian_client::dynamo::{Client, Operation, Outcome, is_refusal};
 
 /// Longest wait for one response.
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
@@ -58,7 +58,7 @@ pub(super) async fn prepare(
     let router = Client::with_timeout(&cluster.router, CALL_TIMEOUT)?;
     // Deleting a key that nobody writes proves the permission to write, and leaves no item.
     let probe = json!({ "TableName": name, "Key": { "pk": { "S": "probe" } } });
-    let served = retry(async || router.must("DeleteItem", &probe).await.map(drop)).await;
+    let served = retry(async || router.must(Operation::DeleteItem, &probe).await.map(drop)).await;
     served.with_context(|| format!("cannot write to table {name} through {}", cluster.router))
 }
 
@@ -93,7 +93,7 @@ async fn retry(attempt: impl AsyncFn() -> anyhow::Result<()>) -> anyhow::Result<
 async fn inspect(region: &Region, name: &str) -> anyhow::Result<Option<(String, bool)>> {
     for url in &region.endpoints {
         let client = Client::with_timeout(url, CALL_TIMEOUT)?;
-        match client.call("Scan", &json!({ "TableName": name, "Limit": 25 })).await {
+        match client.call(Operation::Scan, &json!({ "TableName": name, "Limit": 25 })).await {
             Outcome::Ok(page) => {
                 let is_ours = |item: &Value| {
                     (items::key_of(item).is_some() && items::write_of(item).is_some())
@@ -113,7 +113,7 @@ async fn inspect(region: &Region, name: &str) -> anyhow::Result<Option<(String, 
             {
                 bail!("cannot read table {name} in {}: {code}: {body}", region.name)
             }
-            Outcome::Failed { .. } | Outcome::Unknown(_) => {}
+            Outcome::NotSent(_) | Outcome::Failed { .. } | Outcome::Unknown(_) => {}
         }
     }
     Ok(None)

@@ -11,12 +11,12 @@ use tokio::sync::watch as channel;
 use super::detector::{Detector, Outage};
 use super::ledger::{KEYS_MAX, Ledger, Reader, Resolution};
 use super::*;
-use crate::cluster::client::Client;
 use crate::cluster::scripted::{Script, serve};
 use crate::measure::rpo_rto::{Contents, MS, Rule, SECOND};
 use crate::workload::items;
 use crate::workload::load::eventually;
 use crate::workload::record::{Asked, Fate, Key, Nanos, Record, Seen, Write};
+use meridian_client::dynamo::{Client, Operation};
 
 fn record(intended: Nanos, ended: Nanos, fate: Fate) -> Record {
     let (key, asked, seen) = (Key::Pool(0), Asked::Get, Seen::Unreported);
@@ -280,7 +280,7 @@ async fn a_failover_is_reported_and_the_report_is_updated_when_the_writes_arrive
         for (key, write) in items::read(&home, &table, &keys).await.unwrap() {
             if let Some(write) = write.filter(|_| present[&key].is_none()) {
                 let put = json!({"TableName": table, "Item": items::item(key, write, 0)});
-                away.must("PutItem", &put).await.unwrap();
+                away.must(Operation::PutItem, &put).await.unwrap();
             }
         }
         says("all were recovered").await;

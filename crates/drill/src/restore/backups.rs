@@ -14,11 +14,11 @@ use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use super::site::Site;
-use crate::cluster::client::{Client, Outcome};
 use crate::safety::operator::Operator;
 use crate::workload::load::eventually;
 use crate::workload::record::{Clock, Key, Nanos};
 use crate::workload::table;
+use meridian_client::dynamo::{Client, Operation, Outcome};
 
 /// Longest wait for one answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(20);
@@ -71,7 +71,7 @@ impl Backups {
             "TableName": self.table,
             "PointInTimeRecoverySpecification": { "PointInTimeRecoveryEnabled": true },
         });
-        self.client.must("UpdateContinuousBackups", &update).await?;
+        self.client.must(Operation::UpdateContinuousBackups, &update).await?;
         let timeout = self.timeout.max(CHANGE_TIMEOUT);
         let begun = eventually(timeout, async || latest(&self.client, &self.table).await.is_some());
         anyhow::ensure!(begun.await, "no moment can be restored after {timeout:?}");
@@ -100,7 +100,7 @@ impl Backups {
         let asked = clock.now();
         let deadline = Instant::now() + self.timeout;
         loop {
-            match self.client.call("RestoreTableToPointInTime", &body).await {
+            match self.client.call(Operation::RestoreTableToPointInTime, &body).await {
                 Outcome::Ok(_) => break,
                 Outcome::Failed { code, .. }
                     if code == "InvalidRestoreTimeException" && Instant::now() < deadline =>
@@ -108,6 +108,7 @@ impl Backups {
                     tokio::time::sleep(BACKOFF).await;
                 }
                 Outcome::Failed { code, body } => anyhow::bail!("the restore: {code}: {body}"),
+                Outcome::NotSent(error) => anyhow::bail!("the restore: NotSent: {error:?}"),
                 Outcome::Unknown(why) => anyhow::bail!("the restore: {why}"),
             }
         }
@@ -115,7 +116,8 @@ impl Backups {
         let active = clock.now();
         let key = json!({ "pk": { "S": probe.to_string() } });
         let get = json!({ "TableName": target, "Key": key, "ConsistentRead": true });
-        let served = async || matches!(self.client.call("GetItem", &get).await, Outcome::Ok(_));
+        let served =
+            async || matches!(self.client.call(Operation::GetItem, &get).await, Outcome::Ok(_));
         let read = eventually(self.timeout, served).await;
         anyhow::ensure!(read, "table {target} is ACTIVE and cannot be read");
         Ok(Restored { asked, active, read: clock.now() })
@@ -124,15 +126,15 @@ impl Backups {
     /// Makes a backup on demand, and returns its ARN when it is AVAILABLE.
     pub async fn back_up(&self, name: &str) -> anyhow::Result<String> {
         let create = json!({ "TableName": self.table, "BackupName": name });
-        let answer = self.client.must("CreateBackup", &create).await?;
+        let answer = self.client.must(Operation::CreateBackup, &create).await?;
         let arn = answer["BackupDetails"]["BackupArn"].as_str().context("a backup without ARN")?;
         let describe = json!({ "BackupArn": arn });
         let there = eventually(self.timeout, async || {
-            match self.client.call("DescribeBackup", &describe).await {
+            match self.client.call(Operation::DescribeBackup, &describe).await {
                 Outcome::Ok(answer) => {
                     answer["BackupDescription"]["BackupDetails"]["BackupStatus"] == "AVAILABLE"
                 }
-                Outcome::Failed { .. } | Outcome::Unknown(_) => false,
+                Outcome::NotSent(_) | Outcome::Failed { .. } | Outcome::Unknown(_) => false,
             }
         });
         anyhow::ensure!(there.await, "backup {arn} was not AVAILABLE in {:?}", self.timeout);
@@ -140,16 +142,16 @@ impl Backups {
     }
 
     pub async fn delete_backup(&self, arn: &str) -> anyhow::Result<()> {
-        self.client.must("DeleteBackup", &json!({ "BackupArn": arn })).await.map(drop)
+        self.client.must(Operation::DeleteBackup, &json!({ "BackupArn": arn })).await.map(drop)
     }
 
     /// Deletes a restored table, and waits until it is gone.
     pub async fn delete_table(&self, target: &str) -> anyhow::Result<()> {
         let body = json!({ "TableName": target });
-        self.client.must("DeleteTable", &body).await?;
-        let gone = async || match self.client.call("DescribeTable", &body).await {
+        self.client.must(Operation::DeleteTable, &body).await?;
+        let gone = async || match self.client.call(Operation::DescribeTable, &body).await {
             Outcome::Failed { code, .. } => code == "ResourceNotFoundException",
-            Outcome::Ok(_) | Outcome::Unknown(_) => false,
+            Outcome::Ok(_) | Outcome::NotSent(_) | Outcome::Unknown(_) => false,
         };
         let gone = eventually(CHANGE_TIMEOUT, gone).await;
         anyhow::ensure!(gone, "table {target} was not gone in {CHANGE_TIMEOUT:?}");
@@ -159,9 +161,9 @@ impl Backups {
 
 /// The latest second of a table that can be restored, since the Unix epoch; none while there is none.
 pub async fn latest(client: &Client, table: &str) -> Option<u64> {
-    match client.call("DescribeContinuousBackups", &json!({ "TableName": table })).await {
+    match client.call(Operation::DescribeContinuousBackups, &json!({ "TableName": table })).await {
         Outcome::Ok(answer) => latest_of(&answer),
-        Outcome::Failed { .. } | Outcome::Unknown(_) => None,
+        Outcome::NotSent(_) | Outcome::Failed { .. } | Outcome::Unknown(_) => None,
     }
 }
 

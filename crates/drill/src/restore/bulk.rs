@@ -14,10 +14,10 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
-use crate::cluster::client::{Client, Outcome};
 use crate::workload::items;
 use crate::workload::load::Writers;
 use crate::workload::record::{Asked, Clock, Fate, Key, Record, Seen};
+use meridian_client::dynamo::{Client, Operation, Outcome};
 
 /// Items of one BatchWriteItem; DynamoDB's limit.
 const BATCH_ITEMS_MAX: usize = 25;
@@ -122,12 +122,12 @@ impl Bulk {
         let requests: Vec<Value> = asked.iter().map(|one| self.request(*one)).collect();
         let body = json!({ "RequestItems": { self.table.as_str(): requests } });
         let started = self.clock.now();
-        let outcome = endpoint.call("BatchWriteItem", &body).await;
+        let outcome = endpoint.call(Operation::BatchWriteItem, &body).await;
         let ended = self.clock.now();
         let fate = |key: Key| match &outcome {
             Outcome::Ok(answer) if unprocessed(answer).contains(&key) => Fate::Failed,
             Outcome::Ok(_) => Fate::Ok,
-            Outcome::Failed { .. } => Fate::Failed,
+            Outcome::NotSent(_) | Outcome::Failed { .. } => Fate::Failed,
             Outcome::Unknown(_) => Fate::Unknown,
         };
         let call = |(key, asked): (Key, Asked)| Record {

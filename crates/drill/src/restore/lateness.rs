@@ -18,9 +18,9 @@ use super::backups::latest;
 use super::moment::wall;
 use super::site::Site;
 use crate::cluster::admin;
-use crate::cluster::client::Client;
 use crate::workload::record::{Clock, Nanos};
 use meridian_admin::metrics::Histogram;
+use meridian_client::dynamo::Client;
 
 /// Polling interval.
 const INTERVAL: Duration = Duration::from_millis(200);

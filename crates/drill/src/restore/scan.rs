@@ -15,8 +15,8 @@ use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
 use super::judge::Shown;
-use crate::cluster::client::Client;
 use crate::workload::items;
+use meridian_client::dynamo::Client;
 
 /// Segments that are read at once.
 const SEGMENTS: usize = 6;

@@ -10,7 +10,8 @@ use serde_json::json;
 use super::journal::{self, Journal};
 use super::operator::{Access, Operator};
 use crate::cli::args::{AccessArgs, Output, Shell};
-use crate::cluster::{admin, operator_key};
+use crate::cluster::admin;
+use meridian_client::operator_key;
 
 /// The journals of killed drills of this cluster, and errors for the journals that cannot be read.
 pub async fn journals_of(cluster: &Cluster, directory: &Path) -> (Vec<Journal>, Vec<String>) {

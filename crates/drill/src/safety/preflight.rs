@@ -18,9 +18,9 @@ use meridian_client::cluster_file::{Cluster, Node};
 
 use crate::cli::progress::Progress;
 use crate::cluster::admin::{self, Admin, StatusView};
-use crate::cluster::operator_key;
 use crate::cluster::process::Process;
 use crate::workload::load::retry;
+use meridian_client::operator_key;
 
 /// A node that has relapsed is regarded as slow for up to 10 minutes.
 const SLOW_NODE_TIMEOUT: Duration = Duration::from_secs(11 * 60);

@@ -22,8 +22,9 @@ use crate::cli::args::AccessArgs;
 use crate::cli::interrupts::Interrupts;
 use crate::cli::progress::Progress;
 use crate::cluster::playground::{Ground, Shape};
-use crate::cluster::{operator_key, process};
+use crate::cluster::process;
 use crate::report::{Ending, Environment, Report};
+use meridian_client::operator_key;
 
 /// Time between two runs of the stop condition.
 const CONDITION_INTERVAL: Duration = Duration::from_secs(1);

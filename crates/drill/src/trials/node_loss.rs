@@ -12,7 +12,6 @@ use std::time::Duration;
 use anyhow::Context as _;
 
 use crate::cluster::admin::{self, PartitionView};
-use crate::cluster::client::Client;
 use crate::faults::timeline::{Course, Timeline};
 use crate::measure::rpo_rto::{count, longest_gap};
 use crate::measure::user_tables::add_user_tables;
@@ -26,6 +25,7 @@ use crate::workload::items;
 use crate::workload::load::{Mix, eventually, retry};
 use crate::workload::record::{Asked, Fate, Key, Nanos, Record};
 use crate::workload::succession::Succession;
+use meridian_client::dynamo::Client;
 
 /// Longest wait for every partition to have a leader.
 pub const LEADER_TIMEOUT: Duration = Duration::from_secs(30);

@@ -13,11 +13,11 @@ use std::time::Duration;
 use anyhow::Context as _;
 use meridian_checker::{Operation, State, Verdict, check_durable, check_keys};
 
-use crate::cluster::client::Client;
 use crate::measure::rpo_rto::Contents;
 use crate::trials::stage::Stage;
 use crate::workload::items;
 use crate::workload::record::{Asked, Fate, Key, Record, Seen};
+use meridian_client::dynamo::Client;
 
 /// Share of conditional writes, in hundredths.
 pub const CONDITIONAL_PERCENT: u8 = 30;

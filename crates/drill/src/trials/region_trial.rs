@@ -15,7 +15,6 @@ use anyhow::Context as _;
 use futures_util::future::OptionFuture;
 
 use crate::cluster::admin;
-use crate::cluster::client::Client;
 use crate::faults::timeline::{Course, EventKind, Timeline};
 use crate::measure::exposure::{Observed, Observer};
 use crate::measure::lag::{self, LagProbe};
@@ -33,6 +32,7 @@ use crate::workload::counters::CounterLoad;
 use crate::workload::items;
 use crate::workload::load::Mix;
 use crate::workload::record::{Fate, Key, Nanos, Record, Write};
+use meridian_client::dynamo::Client;
 
 /// Longest wait for the regions to show the same.
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(30);

@@ -20,7 +20,6 @@ use std::time::Duration;
 use anyhow::Context as _;
 use meridian_checker::{Anomaly, check_append};
 
-use crate::cluster::client::Client;
 use crate::faults::timeline::{Course, Timeline};
 use crate::measure::user_tables::add_user_tables;
 use crate::report::{Trial, TrialReport, ms};
@@ -28,6 +27,7 @@ use crate::trials::stage::Stage;
 use crate::verify;
 use load::{ACCOUNTS, EACH, Load, Tally};
 pub use load::{History, seed};
+use meridian_client::dynamo::Client;
 
 /// Longest wait for the node to serve again.
 const NODE_TIMEOUT: Duration = Duration::from_secs(60);

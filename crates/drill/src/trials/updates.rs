@@ -8,7 +8,6 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use futures_util::future::try_join_all;
 
-use crate::cluster::client::Client;
 use crate::faults::timeline::{Course, Timeline};
 use crate::measure::lost_updates::{LostUpdates, lost_updates};
 use crate::report::{TrialReport, count_of};
@@ -17,6 +16,7 @@ use crate::workload::counters::{Counter, CounterLoad, KEY_PREFIX, Update, Update
 use crate::workload::load::retry;
 use crate::workload::record::Fate;
 use crate::workload::table::client_of;
+use meridian_client::dynamo::Client;
 
 /// Longest wait for the regions to agree on a counter.
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(30);

@@ -10,7 +10,7 @@ use super::dump::pages;
 use super::partitions::read_all;
 use super::{Comparison, Work, ask, replicas};
 use crate::cluster::admin::{self, PartitionView};
-use crate::cluster::client::Outcome;
+use meridian_client::dynamo::{Operation, Outcome};
 
 /// Entries by key, each with the hash of what it shows.
 type Entries = BTreeMap<String, String>;
@@ -44,7 +44,7 @@ pub async fn compare(
 
 async fn names(region: &Region, table: &str) -> anyhow::Result<Vec<String>> {
     let Outcome::Ok(answer) =
-        ask(&region.endpoints, "DescribeTable", &json!({ "TableName": table })).await?
+        ask(&region.endpoints, Operation::DescribeTable, &json!({ "TableName": table })).await?
     else {
         return Ok(Vec::new());
     };

@@ -38,7 +38,7 @@ use work::Work;
 use crate::cli::args::{Output, Shell};
 use crate::cli::progress::Progress;
 use crate::cluster::admin;
-use crate::cluster::client::{Client, Outcome};
+use meridian_client::dynamo::{Client, Operation, Outcome};
 
 /// Differences that are named; the rest is counted.
 const NAMED_MAX: usize = 20;
@@ -257,8 +257,10 @@ async fn regions_of<'c>(cluster: &'c Cluster, table: &str) -> anyhow::Result<Vec
     let mut holding = Vec::new();
     let mut replicas = BTreeSet::new();
     let body = json!({ "TableName": table });
-    let requests =
-        cluster.regions.iter().map(|region| ask(&region.endpoints, "DescribeTable", &body));
+    let requests = cluster
+        .regions
+        .iter()
+        .map(|region| ask(&region.endpoints, Operation::DescribeTable, &body));
     for (region, outcome) in cluster.regions.iter().zip(join_all(requests).await) {
         match outcome? {
             Outcome::Ok(answer) => {
@@ -269,6 +271,7 @@ async fn regions_of<'c>(cluster: &'c Cluster, table: &str) -> anyhow::Result<Vec
             }
             Outcome::Failed { code, .. } if code == "ResourceNotFoundException" => {}
             Outcome::Failed { code, body } => anyhow::bail!("DescribeTable: {code}: {body}"),
+            Outcome::NotSent(error) => anyhow::bail!("DescribeTable: NotSent: {error:?}"),
             Outcome::Unknown(why) => anyhow::bail!("DescribeTable: {why}"),
         }
     }
@@ -286,7 +289,7 @@ async fn table_names(cluster: &Cluster) -> anyhow::Result<Vec<String>> {
     for region in &cluster.regions {
         let mut body = json!({});
         loop {
-            let answer = match ask(&region.endpoints, "ListTables", &body).await? {
+            let answer = match ask(&region.endpoints, Operation::ListTables, &body).await? {
                 Outcome::Ok(answer) => answer,
                 other => {
                     anyhow::bail!("region {} does not list its tables: {other:?}", region.name)
@@ -306,14 +309,14 @@ async fn table_names(cluster: &Cluster) -> anyhow::Result<Vec<String>> {
 }
 
 /// The first clear answer of any of these endpoints.
-async fn ask(endpoints: &[String], operation: &str, body: &Value) -> anyhow::Result<Outcome> {
+async fn ask(endpoints: &[String], operation: Operation, body: &Value) -> anyhow::Result<Outcome> {
     let mut last = Outcome::Unknown("the region has no endpoint".to_owned());
     for url in endpoints {
         last = Client::with_timeout(url, ANSWER_TIMEOUT)?.call(operation, body).await;
         match &last {
             Outcome::Ok(_) => return Ok(last),
             Outcome::Failed { code, .. } if code == "ResourceNotFoundException" => return Ok(last),
-            Outcome::Failed { .. } | Outcome::Unknown(_) => {}
+            Outcome::NotSent(_) | Outcome::Failed { .. } | Outcome::Unknown(_) => {}
         }
     }
     Ok(last)

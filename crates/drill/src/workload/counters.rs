@@ -18,8 +18,8 @@ use serde_json::{Value, json};
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 
-use crate::cluster::client::{Client, Outcome};
 use crate::workload::record::{Clock, Fate, Nanos, nanos};
+use meridian_client::dynamo::{Client, Operation, Outcome};
 
 /// Begins the key of every counter.
 pub const KEY_PREFIX: &str = "counter-";
@@ -69,7 +69,7 @@ impl Counter {
     pub async fn read(self, client: &Client, table: &str) -> anyhow::Result<u64> {
         let mut body = self.request(table);
         body["ConsistentRead"] = json!(true);
-        Ok(value_of(&client.must("GetItem", &body).await?["Item"]).unwrap_or(0))
+        Ok(value_of(&client.must(Operation::GetItem, &body).await?["Item"]).unwrap_or(0))
     }
 }
 
@@ -169,7 +169,7 @@ impl Updater {
                 let counters = slots.map(counter);
                 let items = counters.map(|one| json!({ "Update": one.increment(&self.table) }));
                 let body = json!({ "TransactItems": items });
-                let outcome = self.client.call("TransactWriteItems", &body).await;
+                let outcome = self.client.call(Operation::TransactWriteItems, &body).await;
                 counters.map(|one| self.recorded(one, &outcome)).to_vec()
             }
             Request::Increment(slot) | Request::Transaction([slot, _]) => {
@@ -204,7 +204,7 @@ impl Updater {
                     json!({ "N": expected.to_string() });
             }
         }
-        let outcome = self.client.call("UpdateItem", &body).await;
+        let outcome = self.client.call(Operation::UpdateItem, &body).await;
         (self.recorded(counter, &outcome), outcome)
     }
 
@@ -219,7 +219,7 @@ impl Updater {
             Outcome::Failed { code, .. } if REFUSALS.contains(&code.as_str()) => {
                 (Fate::Refused, None)
             }
-            Outcome::Failed { .. } => (Fate::Failed, None),
+            Outcome::NotSent(_) | Outcome::Failed { .. } => (Fate::Failed, None),
             Outcome::Unknown(_) => (Fate::Unknown, None),
         };
         Update { counter, fate, value, ended: self.clock.now() }

@@ -13,9 +13,9 @@ use std::time::Duration;
 use anyhow::Context as _;
 use serde_json::{Value, json};
 
-use crate::cluster::client::{Client, Outcome};
 use crate::measure::rpo_rto::Contents;
 use crate::workload::record::{Asked, Fate, Key, Seen, Write};
+use meridian_client::dynamo::{Client, Operation, Outcome};
 
 /// Keys of one BatchGetItem; DynamoDB's limit.
 const BATCH_KEYS_MAX: usize = 100;
@@ -42,10 +42,10 @@ pub async fn perform(
     asked: Asked,
 ) -> (Fate, Seen, Option<String>) {
     let (operation, body) = match asked {
-        Asked::Get => ("GetItem", get(call)),
-        Asked::Put(new) => ("PutItem", put(call, new)),
-        Asked::Delete => ("DeleteItem", delete(call)),
-        Asked::PutIf { expected, new } => ("PutItem", expecting(put(call, new), expected)),
+        Asked::Get => (Operation::GetItem, get(call)),
+        Asked::Put(new) => (Operation::PutItem, put(call, new)),
+        Asked::Delete => (Operation::DeleteItem, delete(call)),
+        Asked::PutIf { expected, new } => (Operation::PutItem, expecting(put(call, new), expected)),
     };
     let (outcome, region) = client.call_with_region(operation, &body).await;
     let (fate, seen) = match outcome {
@@ -54,7 +54,7 @@ pub async fn perform(
             let content = body.get("Item").map(|item| Seen::Content(write_of(item)));
             (Fate::Refused, content.unwrap_or(Seen::Unreported))
         }
-        Outcome::Failed { .. } => (Fate::Failed, Seen::Unreported),
+        Outcome::NotSent(_) | Outcome::Failed { .. } => (Fate::Failed, Seen::Unreported),
         Outcome::Unknown(_) => (Fate::Unknown, Seen::Unreported),
     };
     (fate, seen, region)
@@ -163,10 +163,13 @@ async fn read_batch(client: std::sync::Arc<Client>, table: String, keys: Vec<Key
     let mut request = json!({ table.as_str(): { "Keys": texts, "ConsistentRead": true } });
     let mut found = Vec::new();
     for _ in 0..READ_ATTEMPTS {
-        let answer =
-            read_with_retries(&client, "BatchGetItem", &json!({ "RequestItems": request }))
-                .await
-                .with_context(|| format!("cannot read {} keys of {table}", keys.len()))?;
+        let answer = read_with_retries(
+            &client,
+            Operation::BatchGetItem,
+            &json!({ "RequestItems": request }),
+        )
+        .await
+        .with_context(|| format!("cannot read {} keys of {table}", keys.len()))?;
         let items = answer.get("Responses").and_then(|tables| tables.get(&table));
         let items = items.and_then(Value::as_array).into_iter().flatten();
         found.extend(items.filter_map(|item| Some((key_of(item)?, write_of(item)?))));
@@ -183,7 +186,7 @@ async fn read_batch(client: std::sync::Arc<Client>, table: String, keys: Vec<Key
 /// attempts would keep an overloaded cluster too slow to complete any.
 async fn read_with_retries(
     client: &Client,
-    operation: &str,
+    operation: Operation,
     body: &Value,
 ) -> anyhow::Result<Value> {
     let mut timeout = client.timeout();
@@ -193,6 +196,7 @@ async fn read_with_retries(
         let error = match client.call_within(operation, body, timeout).await.0 {
             Outcome::Ok(response) => return Ok(response),
             Outcome::Failed { code, body } => format!("{code}: {body}"),
+            Outcome::NotSent(error) => format!("NotSent: {error:?}"),
             Outcome::Unknown(reason) => reason,
         };
         if began.elapsed() >= timeout {
@@ -201,7 +205,8 @@ async fn read_with_retries(
         attempts += 1;
         anyhow::ensure!(
             attempts < READ_ATTEMPTS && timeout <= READ_TIMEOUT_MAX.max(client.timeout()),
-            "{operation}: {error}"
+            "{}: {error}",
+            operation.name()
         );
         tokio::time::sleep(RETRY_INTERVAL).await;
     }
@@ -228,7 +233,7 @@ pub async fn scan(client: &Client, table: &str) -> anyhow::Result<Contents> {
 
 /// Reads one page of a Scan, with retries.
 pub async fn scan_page(client: &Client, body: &Value) -> anyhow::Result<Value> {
-    read_with_retries(client, "Scan", body).await
+    read_with_retries(client, Operation::Scan, body).await
 }
 
 #[cfg(test)]

@@ -20,9 +20,9 @@ use rand::{RngExt as _, SeedableRng as _};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use crate::cluster::client::Client;
 use crate::workload::items::{self, Call};
 use crate::workload::record::{Asked, Clock, Fate, Key, Nanos, Record, Seen, Write};
+use meridian_client::dynamo::Client;
 
 /// Hot keys of each client.
 const HOT_SLOTS: u16 = 4;
@@ -333,9 +333,9 @@ pub async fn retry<T>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::client::CALL_TIMEOUT;
     use crate::cluster::scripted::{Script, serve};
     use crate::workload::record::nanos;
+    use meridian_client::dynamo::CALL_TIMEOUT;
 
     fn profile(mix: Mix) -> Profile {
         Profile {

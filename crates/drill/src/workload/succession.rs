@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
 use crate::cluster::admin::{self, Admin};
-use crate::cluster::client::{Client, Outcome};
+use meridian_client::dynamo::{Client, Operation, Outcome};
 
 /// Chains of writes, so that most partitions have one.
 const CHAINS: u32 = 8;
@@ -106,7 +106,7 @@ impl Chain {
     async fn write(&self, end: &End, number: u64) {
         let item = json!({ "pk": { "S": self.key }, "n": { "N": number.to_string() } });
         let body = json!({ "TableName": self.table, "Item": item });
-        while !matches!(end.client.call("PutItem", &body).await, Outcome::Ok(_)) {
+        while !matches!(end.client.call(Operation::PutItem, &body).await, Outcome::Ok(_)) {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
@@ -117,7 +117,7 @@ impl Chain {
         let body = json!({ "TableName": self.table, "Key": key, "ConsistentRead": true });
         let (written, mut asked) = (Instant::now(), Instant::now());
         loop {
-            if let Outcome::Ok(answer) = end.client.call("GetItem", &body).await
+            if let Outcome::Ok(answer) = end.client.call(Operation::GetItem, &body).await
                 && shown(&answer) == Some(number)
             {
                 return true;

@@ -15,10 +15,10 @@ use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use crate::cli::consistency::ConsistencyArgs;
-use crate::cluster::client::{Client, Outcome, is_refusal};
-use crate::json::{list, text};
 use crate::workload::load::eventually;
 use crate::workload::strong::{self, is_strong};
+use meridian_client::dynamo::{Client, Operation, Outcome, is_refusal};
+use meridian_client::json::{list, text};
 
 /// Longest wait for each change of the table to be done.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -56,7 +56,7 @@ pub async fn prepare(
         let others: Vec<&str> = cluster.others(home).iter().map(|one| one.name.as_str()).collect();
         let update = strong::conversion(table, &others, consistency.witness.as_deref());
         let is_converted = |description: &Value| is_active(description) && is_strong(description);
-        change(&client, "UpdateTable", &update, is_converted).await?;
+        change(&client, Operation::UpdateTable, &update, is_converted).await?;
         for region in cluster.others(home) {
             await_table(&client_of(cluster, &region.name)?, table, is_converted).await?;
         }
@@ -79,7 +79,7 @@ pub async fn add_replica(
         "TableName": table,
         "ReplicaUpdates": [{ "Create": { "RegionName": region } }],
     });
-    change(&client_of(cluster, home)?, "UpdateTable", &update, |description| {
+    change(&client_of(cluster, home)?, Operation::UpdateTable, &update, |description| {
         is_active(description) && replica_is_active(description, region)
     })
     .await?;
@@ -106,7 +106,7 @@ fn indexes_of_drill() -> [Value; 2] {
 
 /// Makes a table unless it is there, and waits until it is active.
 pub async fn create_table(client: &Client, create: &Value) -> anyhow::Result<()> {
-    change(client, "CreateTable", create, is_active).await
+    change(client, Operation::CreateTable, create, is_active).await
 }
 
 /// A client for the first node of a region, with a long timeout.
@@ -118,45 +118,51 @@ pub fn client_of(cluster: &Cluster, region: &str) -> anyhow::Result<Client> {
 /// Asks for a change until it is accepted, or already so, and waits until it is done.
 async fn change(
     client: &Client,
-    operation: &str,
+    operation: Operation,
     body: &Value,
     done: impl Fn(&Value) -> bool,
 ) -> anyhow::Result<()> {
     let table = body["TableName"].as_str().unwrap_or_default().to_owned();
     let deadline = Instant::now() + CHANGE_TIMEOUT;
+    let name = operation.name();
     loop {
         match client.call(operation, body).await {
             Outcome::Ok(_) => break,
             Outcome::Failed { code, .. } if is_there_already(operation, &code) => break,
             Outcome::Failed { code, body } if is_refusal(&code) || Instant::now() >= deadline => {
-                anyhow::bail!("{operation} of {table}: {code}: {body}")
+                anyhow::bail!("{name} of {table}: {code}: {body}")
+            }
+            Outcome::NotSent(error) if Instant::now() >= deadline => {
+                anyhow::bail!("{name} of {table}: NotSent: {error:?}")
             }
             Outcome::Unknown(why) if Instant::now() >= deadline => {
-                anyhow::bail!("{operation} of {table}: {why}")
+                anyhow::bail!("{name} of {table}: {why}")
             }
             Outcome::Failed { code, body } if code == "ValidationException" => {
                 // A repeated request for a replica that is there is refused like this.
                 let described = describe(client, &table).await;
                 anyhow::ensure!(
                     described.is_some_and(|description| done(&description)),
-                    "{operation} of {table}: {code}: {body}"
+                    "{name} of {table}: {code}: {body}"
                 );
                 return Ok(());
             }
-            Outcome::Failed { .. } | Outcome::Unknown(_) => tokio::time::sleep(POLL_INTERVAL).await,
+            Outcome::NotSent(_) | Outcome::Failed { .. } | Outcome::Unknown(_) => {
+                tokio::time::sleep(POLL_INTERVAL).await
+            }
         }
     }
     await_table(client, &table, done).await
 }
 
-fn is_there_already(operation: &str, code: &str) -> bool {
-    operation == "CreateTable" && code == "ResourceInUseException"
+fn is_there_already(operation: Operation, code: &str) -> bool {
+    operation == Operation::CreateTable && code == "ResourceInUseException"
 }
 
 pub async fn describe(client: &Client, table: &str) -> Option<Value> {
-    match client.call("DescribeTable", &json!({ "TableName": table })).await {
+    match client.call(Operation::DescribeTable, &json!({ "TableName": table })).await {
         Outcome::Ok(answer) => answer.get("Table").cloned(),
-        Outcome::Failed { .. } | Outcome::Unknown(_) => None,
+        Outcome::NotSent(_) | Outcome::Failed { .. } | Outcome::Unknown(_) => None,
     }
 }
 
@@ -192,9 +198,9 @@ pub async fn delete(cluster: &Cluster, table: &str) -> anyhow::Result<()> {
                 let replicas: Vec<&str> = regions("Replicas").collect();
                 let update =
                     strong::reversal(table, &replicas, regions("GlobalTableWitnesses").next());
-                client.call("UpdateTable", &update).await;
+                client.call(Operation::UpdateTable, &update).await;
             }
-            match client.call("DeleteTable", &name).await {
+            match client.call(Operation::DeleteTable, &name).await {
                 Outcome::Failed { code, .. } if code == "ResourceNotFoundException" => break,
                 Outcome::Failed { code, body } if is_refusal(&code) => {
                     anyhow::bail!("{code}: {body}")
@@ -211,13 +217,17 @@ pub async fn delete(cluster: &Cluster, table: &str) -> anyhow::Result<()> {
 
 /// Deleting a table with recovery on would leave a backup. Most drill tables have neither, so errors mean nothing.
 async fn forget_history(client: &Client, table: &str) {
-    if let Outcome::Ok(listed) = client.call("ListBackups", &json!({ "TableName": table })).await {
+    if let Outcome::Ok(listed) =
+        client.call(Operation::ListBackups, &json!({ "TableName": table })).await
+    {
         for backup in listed["BackupSummaries"].as_array().into_iter().flatten() {
-            client.call("DeleteBackup", &json!({ "BackupArn": backup["BackupArn"] })).await;
+            client
+                .call(Operation::DeleteBackup, &json!({ "BackupArn": backup["BackupArn"] }))
+                .await;
         }
     }
     let off = json!({ "TableName": table, "PointInTimeRecoverySpecification": { "PointInTimeRecoveryEnabled": false } });
-    client.call("UpdateContinuousBackups", &off).await;
+    client.call(Operation::UpdateContinuousBackups, &off).await;
 }
 
 /// Waits until a table is ACTIVE.

@@ -14,7 +14,8 @@ use crate::parameters::link;
 use crate::visit::{Refusal, Visit};
 use futures_util::future::join_all;
 use maud::{Markup, html};
-use meridian_drill::json::{list, text};
+use meridian_client::dynamo::Operation;
+use meridian_client::json::{list, text};
 use serde_json::{Value, json};
 use std::time::SystemTime;
 
@@ -27,7 +28,7 @@ pub async fn page(visit: &Visit<'_>) -> Result<Page, Refusal> {
     let names = listing::matching(visit, region).await;
     let (shown, pages) = paged(visit, names.as_deref().unwrap_or_default());
     let (windows, backups, restores) = tokio::join!(
-        listing::ask_each(visit, region, shown, "DescribeContinuousBackups"),
+        listing::ask_each(visit, region, shown, Operation::DescribeContinuousBackups),
         list_backups(visit, region),
         restores(visit, region)
     );
@@ -67,7 +68,7 @@ async fn list_backups(visit: &Visit<'_>, region: &str) -> Result<Value, String> 
     if let Some(start) = visit.parameters.get("start") {
         request["ExclusiveStartBackupArn"] = json!(start);
     }
-    visit.api(region).await?.call("ListBackups", &request).await.map_err(String::from)
+    visit.api(region).await?.call(Operation::ListBackups, &request).await.map_err(String::from)
 }
 
 async fn restores(visit: &Visit<'_>, region: &str) -> Markup {

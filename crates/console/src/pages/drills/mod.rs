@@ -11,7 +11,7 @@ use crate::parameters::link;
 use crate::reports::{self, Saved};
 use crate::visit::{Refusal, Visit};
 use maud::{Markup, PreEscaped, html};
-use meridian_drill::json::{list, text};
+use meridian_client::json::{list, text};
 use meridian_drill::report::chart::bars;
 
 const ACTIONS_SHOWN: usize = 10;

@@ -8,6 +8,7 @@ use crate::parameters::link;
 use crate::visit::{Refusal, Visit};
 use futures_util::future::join_all;
 use maud::{Markup, html};
+use meridian_client::dynamo::Operation;
 use serde_json::Value;
 
 type Read = Result<Option<Value>, RequestError>;
@@ -25,7 +26,8 @@ pub async fn page(visit: &Visit<'_>) -> Result<Page, Refusal> {
     reads.retain(|(region, read)| *region == own || !lacks_table(read));
     let found: Vec<&Option<Value>> =
         reads.iter().filter_map(|(_, read)| read.as_ref().ok()).collect();
-    let line = visit.api(own).await.map(|api| api.command("GetItem", &get_item(table, &key)));
+    let line =
+        visit.api(own).await.map(|api| api.command(Operation::GetItem, &get_item(table, &key)));
     let body = html! {
         p.row {
             span.value { a href=(link("/items", &[("region", own), ("table", table)])) { (table) } " › " (format::key(&key)) }

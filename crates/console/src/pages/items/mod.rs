@@ -15,7 +15,8 @@ use crate::api::{indexes, key_type, parse_object};
 use crate::parameters::{Parameters, link};
 use crate::visit::{Refusal, Visit};
 use maud::{Markup, html};
-use meridian_drill::json::{list, text};
+use meridian_client::dynamo::Operation;
+use meridian_client::json::{list, text};
 use serde_json::{Value, json};
 
 const COMPARISONS: [&str; 6] = ["=", "<", "<=", ">", ">=", "begins_with"];
@@ -113,7 +114,7 @@ fn request(
     form: &Parameters,
     table: &Value,
     index: Option<&Value>,
-) -> Result<(&'static str, Value), String> {
+) -> Result<(Operation, Value), String> {
     let mut request = json!({"TableName": table["TableName"], "Limit": results::ITEMS_PER_PAGE});
     if let Some(index) = index {
         request["IndexName"] = index["IndexName"].clone();
@@ -138,8 +139,8 @@ fn request(
         });
     }
     if conditions.is_empty() {
-        return Ok(("Scan", request));
+        return Ok((Operation::Scan, request));
     }
     request["KeyConditionExpression"] = json!(conditions.join(" AND "));
-    Ok(("Query", request))
+    Ok((Operation::Query, request))
 }

@@ -6,7 +6,8 @@ use crate::pages::layout::{Page, Section};
 use crate::pages::widgets::{Tone, action_form, command, notice, region_tabs};
 use crate::visit::{Refusal, Visit};
 use maud::{Markup, html};
-use meridian_drill::json::list;
+use meridian_client::dynamo::Operation;
+use meridian_client::json::list;
 use meridian_expression::partiql::Statement;
 use serde_json::json;
 
@@ -43,7 +44,7 @@ async fn execute(visit: &Visit<'_>, text: &str, statement: &Statement) -> Result
     let call = async {
         match statement.reads() {
             true => select::page(&api, request.clone()).await,
-            false => api.call("ExecuteStatement", &request).await,
+            false => api.call(Operation::ExecuteStatement, &request).await,
         }
     };
     let (response, description) = tokio::join!(call, api.describe(statement.table()));
@@ -57,7 +58,7 @@ async fn execute(visit: &Visit<'_>, text: &str, statement: &Statement) -> Result
                 @if items.len() < ITEMS_PER_PAGE { p { "Only a part of the table has been searched. The next page continues the search." } }
                 (action_form(visit, "statement", &[("region", region), ("statement", text), ("next", token)], html! { button { "Next page" } }))
             }
-            (command(&api.command("ExecuteStatement", &request)))
+            (command(&api.command(Operation::ExecuteStatement, &request)))
         }
     })
 }

@@ -5,7 +5,7 @@ use crate::pages::format::preview;
 use crate::pages::widgets;
 use crate::parameters::link;
 use maud::{Markup, html};
-use meridian_drill::json::text;
+use meridian_client::json::text;
 use serde_json::Value;
 
 pub const ITEMS_PER_PAGE: usize = 25;

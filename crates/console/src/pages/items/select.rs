@@ -7,6 +7,7 @@
 
 use super::results::ITEMS_PER_PAGE;
 use crate::api::{Api, RequestError};
+use meridian_client::dynamo::Operation;
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 
@@ -21,7 +22,7 @@ pub async fn page(api: &Api<'_>, mut request: Value) -> Result<Value, RequestErr
     let (started, mut items, mut limit) = (Instant::now(), Vec::new(), ITEMS_PER_PAGE);
     for _ in 0..CALLS_MAX {
         request["Limit"] = json!(limit);
-        let response = api.call("ExecuteStatement", &request).await?;
+        let response = api.call(Operation::ExecuteStatement, &request).await?;
         let matches = response["Items"].as_array().map(Vec::as_slice).unwrap_or_default();
         let room = ITEMS_PER_PAGE - items.len();
         if matches.len() > room && limit > room {

@@ -7,7 +7,7 @@ use crate::pages::format;
 use crate::pages::widgets::{self, status_badge};
 use crate::visit::Visit;
 use maud::{Markup, html};
-use meridian_drill::json::{list, text};
+use meridian_client::json::{list, text};
 use meridian_drill::workload::strong::is_strong;
 use serde_json::Value;
 

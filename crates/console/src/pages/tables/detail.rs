@@ -11,7 +11,8 @@ use crate::pages::widgets::{self, Tone, action_form, badge, region_tabs, status_
 use crate::parameters::link;
 use crate::visit::{Refusal, Visit};
 use maud::{Markup, html};
-use meridian_drill::json::{list, text};
+use meridian_client::dynamo::Operation;
+use meridian_client::json::{list, text};
 use meridian_drill::workload::strong::is_strong;
 use serde_json::{Value, json};
 
@@ -21,7 +22,7 @@ pub async fn page(visit: &Visit<'_>) -> Result<Page, Refusal> {
         let (api, request) = (visit.api(region).await?, json!({"TableName": name}));
         let (table, expiry, recovery) = tokio::join!(
             api.describe(name),
-            api.call("DescribeTimeToLive", &request),
+            api.call(Operation::DescribeTimeToLive, &request),
             api.recovery(name)
         );
         Ok::<_, String>((table?, expiry.unwrap_or_default(), recovery.unwrap_or_default()))

@@ -15,14 +15,15 @@ use crate::api::key_names;
 use crate::parameters::link;
 use crate::visit::{Refusal, Visit};
 use maud::{Markup, html};
-use meridian_drill::json::{list, text};
+use meridian_client::dynamo::Operation;
+use meridian_client::json::{list, text};
 use serde_json::Value;
 
 pub async fn page(visit: &Visit<'_>) -> Result<Page, Refusal> {
     let region = visit.chosen_region()?;
     let names = listing::matching(visit, region).await;
     let (shown, pages) = paged(visit, names.as_deref().unwrap_or_default());
-    let descriptions = listing::ask_each(visit, region, shown, "DescribeTable").await;
+    let descriptions = listing::ask_each(visit, region, shown, Operation::DescribeTable).await;
     let rows = html! { @for (name, response) in shown.iter().zip(&descriptions) { (row(visit, region, name, response)) } };
     let body = html! {
         (region_tabs(visit, "/tables", region, &[]))

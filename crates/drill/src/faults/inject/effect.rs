@@ -18,9 +18,9 @@ use serde_json::json;
 use tokio::time::Instant;
 
 use crate::cluster::admin::{Admin, MemberView};
-use crate::cluster::client::{Client, Outcome};
 use crate::scenario::{Action, Step};
 use crate::trials::stage::Stage;
+use meridian_client::dynamo::{Client, Operation, Outcome};
 
 const PROBE_INTERVAL: Duration = Duration::from_millis(100);
 /// A write that another region does not show after this time is not being replicated.
@@ -80,10 +80,9 @@ impl Probe<'_> {
         let describe = json!({ "TableName": self.table });
         Ok(match kind {
             FaultKind::Crash | FaultKind::Blackhole => {
-                Some(match Client::new(endpoint)?.call("DescribeTable", &describe).await {
-                    Outcome::Ok(_) => false,
-                    Outcome::Failed { code, .. } => code == "NotSent",
-                    Outcome::Unknown(_) => true,
+                Some(match Client::new(endpoint)?.call(Operation::DescribeTable, &describe).await {
+                    Outcome::Ok(_) | Outcome::Failed { .. } => false,
+                    Outcome::NotSent(_) | Outcome::Unknown(_) => true,
                 })
             }
             FaultKind::Delay { delay_ms } => {
@@ -91,7 +90,7 @@ impl Probe<'_> {
                 let client = Client::with_timeout(endpoint, delay * 4 + CONTROL_TIMEOUT)?;
                 let admin = Admin::of_node(self.cluster, self.node)?;
                 let describe = async || {
-                    matches!(client.call("DescribeTable", &describe).await, Outcome::Ok(_))
+                    matches!(client.call(Operation::DescribeTable, &describe).await, Outcome::Ok(_))
                 };
                 // The admin port is never delayed.
                 let (delayed, usual) = join(
@@ -109,7 +108,7 @@ impl Probe<'_> {
                 // A change that changes nothing, and still needs a control group.
                 let update = json!({ "TableName": self.table, "DeletionProtectionEnabled": false });
                 let outcome = Client::with_timeout(endpoint, CONTROL_TIMEOUT)?
-                    .call("UpdateTable", &update)
+                    .call(Operation::UpdateTable, &update)
                     .await;
                 Some(!matches!(outcome, Outcome::Ok(_)))
             }
@@ -167,7 +166,7 @@ impl Probe<'_> {
     async fn is_unreplicated(&self, endpoint: &str) -> anyhow::Result<Option<bool>> {
         let key = json!({ "pk": { "S": format!("probe-{:x}", rand::random::<u64>()) } });
         let written = Client::new(endpoint)?
-            .call("PutItem", &json!({ "TableName": self.table, "Item": key }))
+            .call(Operation::PutItem, &json!({ "TableName": self.table, "Item": key }))
             .await;
         if !matches!(written, Outcome::Ok(_)) {
             return Ok(None);
@@ -182,7 +181,8 @@ impl Probe<'_> {
             self.cluster.others(region).into_iter().flat_map(|other| other.endpoints.first());
         let clients: Vec<Client> = others.map(|url| Client::new(url)).collect::<Result<_, _>>()?;
         let get = json!({ "TableName": self.table, "Key": key });
-        let reads = join_all(clients.iter().map(|client| client.call("GetItem", &get))).await;
+        let reads =
+            join_all(clients.iter().map(|client| client.call(Operation::GetItem, &get))).await;
         Ok(Some(
             !reads
                 .iter()

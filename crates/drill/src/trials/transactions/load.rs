@@ -12,11 +12,11 @@ use rand::{RngExt as _, SeedableRng as _};
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
-use crate::cluster::client::{Client, Outcome};
 use crate::trials::node_loss::LEADER_TIMEOUT;
 use crate::trials::stage::Stage;
 use crate::workload::load::retry;
 use crate::workload::record::Clock;
+use meridian_client::dynamo::{Client, Operation, Outcome};
 
 /// Accounts, and what each holds in the beginning.
 pub const ACCOUNTS: u64 = 16;
@@ -89,7 +89,7 @@ pub async fn seed(stage: &Stage) -> anyhow::Result<()> {
             // An attempt that timed out must not reset the balance later.
             "ConditionExpression": "attribute_not_exists(pk)",
         });
-        let attempt = async || match client.call("PutItem", &put).await {
+        let attempt = async || match client.call(Operation::PutItem, &put).await {
             Outcome::Ok(_) => Ok(()),
             Outcome::Failed { code, .. } if code == "ConditionalCheckFailedException" => Ok(()),
             other => anyhow::bail!("cannot write account {account} before the load: {other:?}"),
@@ -203,7 +203,7 @@ impl Worker {
     async fn write(&mut self, updates: Vec<Value>) -> Ending {
         let items: Vec<Value> = updates.into_iter().map(|one| json!({ "Update": one })).collect();
         let body = json!({ "TransactItems": items });
-        match self.endpoints[self.at].call("TransactWriteItems", &body).await {
+        match self.endpoints[self.at].call(Operation::TransactWriteItems, &body).await {
             Outcome::Ok(_) => {
                 self.tally.done += 1;
                 self.tally.served.push(self.clock.now());
@@ -213,7 +213,7 @@ impl Worker {
                 self.tally.cancelled += 1;
                 Ending::Failed
             }
-            Outcome::Failed { .. } => {
+            Outcome::NotSent(_) | Outcome::Failed { .. } => {
                 self.tally.failed += 1;
                 self.turn();
                 Ending::Failed
@@ -302,9 +302,9 @@ impl Worker {
 async fn read(client: &Client, table: &str, keys: Vec<Value>) -> Option<Vec<Value>> {
     let get = |key: Value| json!({ "Get": { "TableName": table, "Key": { "pk": key } } });
     let items: Vec<Value> = keys.into_iter().map(get).collect();
-    match client.call("TransactGetItems", &json!({ "TransactItems": items })).await {
+    match client.call(Operation::TransactGetItems, &json!({ "TransactItems": items })).await {
         Outcome::Ok(answer) => answer["Responses"].as_array().cloned(),
-        Outcome::Failed { .. } | Outcome::Unknown(_) => None,
+        Outcome::NotSent(_) | Outcome::Failed { .. } | Outcome::Unknown(_) => None,
     }
 }
 

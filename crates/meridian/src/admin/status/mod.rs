@@ -242,7 +242,7 @@ mod tests {
     use meridian_admin::types::{
         IdentitiesStatus, NodeState, NodeStatus, Partition, PartitionStatus,
     };
-    use meridian_drill::json::list;
+    use meridian_client::json::list;
 
     #[test]
     fn what_is_wrong_comes_first() {

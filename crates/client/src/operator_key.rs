@@ -1,6 +1,6 @@
 //! The access key of `drill --access-key-file`. It replaces all other credentials of the process.
 
-use meridian_client::AccessKey;
+use crate::AccessKey;
 use std::path::Path;
 use std::sync::OnceLock;
 

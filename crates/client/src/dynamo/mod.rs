@@ -1,4 +1,6 @@
-//! The DynamoDB API as the drills use it: one call, one outcome, no retries.
+//! A client of the DynamoDB API: one call, one outcome, no retries.
+//!
+//! A caller that retries or handles raw bodies builds on [`request`] and [`error_code`] instead of [`Client`].
 //!
 //! # Invariants
 //!
@@ -7,21 +9,22 @@
 //!
 //! Tested below against a scripted socket.
 
+mod messages;
+
+pub use meridian_wire::Operation;
+pub use messages::{
+    Signer, error_code, error_message, operation_headers, request, signature_headers,
+};
+
+use crate::AccessKey;
+use crate::http::{Endpoint, NoAnswer, REGION_HEADER, authority};
+use bytes::Bytes;
+use http::StatusCode;
+use serde_json::{Value, json};
 use std::time::Duration;
 
-use bytes::Bytes;
-use http::{Request, StatusCode};
-use http_body_util::Full;
-use meridian_client::http::{Endpoint, NoAnswer, REGION_HEADER, authority};
-use meridian_client::{AccessKey, region_of_environment};
-use serde_json::{Value, json};
-
-use crate::cluster::operator_key;
-
-/// How long a client waits for an answer, connecting included.
+/// How long a client waits for a response, including the time to connect.
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(1);
-
-const STREAM_OPERATIONS: [&str; 3] = ["DescribeStream", "GetRecords", "GetShardIterator"];
 
 /// Errors for a request with an invalid signature or insufficient permissions. Retrying does not
 /// help.
@@ -34,62 +37,21 @@ const REFUSALS: [&str; 6] = [
     "UnrecognizedClientException",
 ];
 
-/// Signs requests with the access key and the region that AWS's tools take from the environment.
-#[derive(Debug, Clone)]
-pub(crate) struct Signer {
-    key: AccessKey,
-    region: String,
-}
-
-impl Signer {
-    /// None where the environment has no access key.
-    pub(crate) fn of_environment() -> Option<Signer> {
-        let region = region_of_environment().unwrap_or_else(|| "us-east-1".to_owned());
-        let key = operator_key::get().cloned().or_else(AccessKey::of_environment)?;
-        Some(Signer { key, region })
-    }
-
-    #[cfg(test)]
-    pub(crate) fn new(id: &str, secret: &str, region: &str) -> Signer {
-        let key = AccessKey { id: id.to_owned(), secret: secret.to_owned(), token: None };
-        Signer { key, region: region.to_owned() }
-    }
-
-    /// The headers of a request to `host` that prove who sent it; of one signer they always have the same length.
-    pub(crate) fn headers(&self, host: &str, body: &[u8]) -> Vec<(String, String)> {
-        self.key.headers(("dynamodb", &self.region), host, "POST", "/", body)
-    }
-}
-
-/// The headers that say who sent a request to `host`, signed where there is a signer.
-pub(crate) fn proof(signer: Option<&Signer>, host: &str, body: &[u8]) -> Vec<(String, String)> {
-    let unsigned = || UNSIGNED.map(|(name, value)| (name.to_owned(), value.to_owned())).to_vec();
-    signer.map_or_else(unsigned, |signer| signer.headers(host, body))
-}
-
-/// What stands there without an access key: a cluster that requires none takes any.
-const UNSIGNED: [(&str, &str); 2] = [
-    ("x-amz-date", "20250101T000000Z"),
-    (
-        "authorization",
-        "AWS4-HMAC-SHA256 Credential=unsigned/20250101/us-east-1/dynamodb/aws4_request, \
-         SignedHeaders=host, Signature=00",
-    ),
-];
-
 /// How a call ended.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Outcome {
-    /// It was done; the answer.
+    /// Applied. Contains the response.
     Ok(Value),
-    /// It was certainly not done; DynamoDB's error name and the body.
+    /// Not applied, because no byte of the request was sent. Contains the cause.
+    NotSent(String),
+    /// Not applied, because the endpoint refused the request.
     Failed {
         /// The error's short name, such as `ConditionalCheckFailedException`.
         code: String,
         /// The body, `null` if there was none.
         body: Value,
     },
-    /// It may or may not have been done; why nobody knows.
+    /// Possibly applied. Contains the reason why the outcome is unknown.
     Unknown(String),
 }
 
@@ -118,14 +80,14 @@ impl Client {
     }
 
     /// Performs one operation, `PutItem` for example.
-    pub async fn call(&self, operation: &str, body: &Value) -> Outcome {
+    pub async fn call(&self, operation: Operation, body: &Value) -> Outcome {
         self.call_with_region(operation, body).await.0
     }
 
     /// Performs one operation, and also returns the region that responded if the response names it.
     pub async fn call_with_region(
         &self,
-        operation: &str,
+        operation: Operation,
         body: &Value,
     ) -> (Outcome, Option<String>) {
         self.call_within(operation, body, self.timeout).await
@@ -138,11 +100,12 @@ impl Client {
     /// Like [`Client::call_with_region`], with another timeout.
     pub async fn call_within(
         &self,
-        operation: &str,
+        operation: Operation,
         body: &Value,
         timeout: Duration,
     ) -> (Outcome, Option<String>) {
-        let request = match self.request(operation, body.to_string()) {
+        let (host, body) = (self.endpoint.address(), body.to_string().into());
+        let request = match request(host, operation, self.signer.as_ref(), body) {
             Ok(request) => request,
             Err(error) => return (failed("InvalidRequest", json!(error.to_string())), None),
         };
@@ -152,42 +115,29 @@ impl Client {
                     answer.headers().get(REGION_HEADER).and_then(|name| name.to_str().ok());
                 (self.explained(outcome(answer.status(), answer.body())), region.map(str::to_owned))
             }
-            Err(NoAnswer::NotSent(why)) => (failed("NotSent", json!(why.to_string())), None),
+            Err(NoAnswer::NotSent(why)) => (Outcome::NotSent(why.to_string()), None),
             Err(NoAnswer::Unknown(why)) => (Outcome::Unknown(why.to_string()), None),
         }
     }
 
     /// Performs one operation that must succeed.
-    pub async fn must(&self, operation: &str, body: &Value) -> anyhow::Result<Value> {
+    pub async fn must(&self, operation: Operation, body: &Value) -> anyhow::Result<Value> {
+        let name = operation.name();
         match self.call(operation, body).await {
             Outcome::Ok(answer) => Ok(answer),
-            Outcome::Failed { code, body } => anyhow::bail!("{operation}: {code}: {body}"),
-            Outcome::Unknown(why) => anyhow::bail!("{operation}: {why}"),
+            Outcome::NotSent(error) => anyhow::bail!("{name}: NotSent: {error:?}"),
+            Outcome::Failed { code, body } => anyhow::bail!("{name}: {code}: {body}"),
+            Outcome::Unknown(why) => anyhow::bail!("{name}: {why}"),
         }
     }
 
-    fn request(&self, operation: &str, body: String) -> http::Result<Request<Full<Bytes>>> {
-        let host = self.endpoint.address();
-        let api =
-            if STREAM_OPERATIONS.contains(&operation) { "DynamoDBStreams" } else { "DynamoDB" };
-        let mut request = Request::post("/")
-            .header("host", host)
-            .header("content-type", "application/x-amz-json-1.0")
-            .header("x-amz-target", format!("{api}_20120810.{operation}"));
-        for (name, value) in proof(self.signer.as_ref(), host, body.as_bytes()) {
-            request = request.header(name, value);
-        }
-        request.body(Full::new(Bytes::from(body)))
-    }
-
-    /// Says what to do where a signature was missed.
+    /// Adds a hint to the refusal of an unsigned request.
     fn explained(&self, outcome: Outcome) -> Outcome {
         match outcome {
             Outcome::Failed { code, body } if self.signer.is_none() && is_refusal(&code) => {
-                let said = body.get("message").or(body.get("Message")).unwrap_or(&body);
-                let said = said.as_str().map_or_else(|| said.to_string(), str::to_owned);
+                let message = error_message(&body).map_or_else(|| body.to_string(), str::to_owned);
                 let hint = "where access keys are required, set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY";
-                failed(&code, json!(format!("{said} ({hint})")))
+                failed(&code, json!(format!("{message} ({hint})")))
             }
             other => other,
         }
@@ -198,7 +148,7 @@ fn failed(code: &str, body: Value) -> Outcome {
     Outcome::Failed { code: code.to_owned(), body }
 }
 
-/// Whether who asked may not do that, so that asking again does not help.
+/// Whether the error concerns authentication or permissions, so that retrying does not help.
 pub fn is_refusal(code: &str) -> bool {
     REFUSALS.contains(&code)
 }
@@ -214,12 +164,8 @@ fn outcome(status: StatusCode, body: &Bytes) -> Outcome {
         };
     }
     let body = parsed.unwrap_or(Value::Null);
-    let code = body
-        .get("__type")
-        .and_then(Value::as_str)
-        .map(|name| name.rsplit('#').next().unwrap_or(name).to_owned())
-        .unwrap_or_else(|| status.as_u16().to_string());
-    // 503 is the answer of those who did not begin; every other 5xx leaves it open.
+    let code = error_code(&body).map_or_else(|| status.as_u16().to_string(), str::to_owned);
+    // A server returns 503 only before it has begun. After any other 5xx, the outcome is unknown.
     if status.is_client_error() || status == StatusCode::SERVICE_UNAVAILABLE {
         Outcome::Failed { code, body }
     } else {
@@ -274,32 +220,33 @@ mod tests {
         let url = scripted(vec![(vec![OK, REFUSED, BUSY, BROKEN], true)]).await;
         let client = Client::new(&url).unwrap();
         let body = json!({});
-        assert_eq!(client.call("PutItem", &body).await, Outcome::Ok(json!({})));
-        match client.call("PutItem", &body).await {
+        assert_eq!(client.call(Operation::PutItem, &body).await, Outcome::Ok(json!({})));
+        match client.call(Operation::PutItem, &body).await {
             Outcome::Failed { code, .. } => assert_eq!(code, "ConditionalCheckFailedException"),
             other => panic!("{other:?}"),
         }
-        assert!(matches!(client.call("PutItem", &body).await, Outcome::Failed { .. }));
-        assert_eq!(client.call("PutItem", &body).await, Outcome::Unknown("500".into()));
+        assert!(matches!(client.call(Operation::PutItem, &body).await, Outcome::Failed { .. }));
+        assert_eq!(client.call(Operation::PutItem, &body).await, Outcome::Unknown("500".into()));
     }
 
     #[tokio::test]
     async fn silence_and_a_lost_connection_are_unknown() {
         let url = scripted(vec![(vec![], true), (vec![""], false)]).await;
         let client = Client::with_timeout(&url, Duration::from_millis(100)).unwrap();
-        assert_eq!(client.call("PutItem", &json!({})).await, Outcome::Unknown("timed out".into()));
-        assert!(matches!(client.call("PutItem", &json!({})).await, Outcome::Unknown(_)));
+        assert_eq!(
+            client.call(Operation::PutItem, &json!({})).await,
+            Outcome::Unknown("timed out".into())
+        );
+        assert!(matches!(client.call(Operation::PutItem, &json!({})).await, Outcome::Unknown(_)));
     }
 
     #[tokio::test]
-    async fn a_refused_connection_is_failed() {
+    async fn a_request_on_a_refused_connection_is_not_sent() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
         drop(listener);
         let client = Client::new(&url).unwrap();
-        match client.call("PutItem", &json!({})).await {
-            Outcome::Failed { code, .. } => assert_eq!(code, "NotSent"),
-            other => panic!("{other:?}"),
-        }
+        let outcome = client.call(Operation::PutItem, &json!({})).await;
+        assert!(matches!(outcome, Outcome::NotSent(_)), "{outcome:?}");
     }
 }
