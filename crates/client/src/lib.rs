@@ -17,6 +17,7 @@ pub mod name_cache;
 pub mod open_files;
 pub mod operator_file;
 pub mod operator_key;
+pub mod prometheus;
 mod secret;
 pub mod stderr;
 pub mod tcp;

@@ -136,7 +136,6 @@ impl Canary {
                 lag.map_or(f64::NAN, ms),
             );
         }
-        self.metrics.compact();
         let mut state = self.shared.lock();
         let now = self.stop.borrow().unwrap_or_else(|| self.clock.now());
         let outage = state.detector.poll(now, last);

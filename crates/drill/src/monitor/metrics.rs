@@ -12,8 +12,8 @@ use http_body_util::Full;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
+use meridian_client::prometheus::Registry;
 use metrics::{counter, gauge, histogram, with_local_recorder};
-use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusRecorder};
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 
@@ -26,15 +26,14 @@ const CONNECTIONS_MAX: usize = 64;
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Clone)]
-pub(super) struct Metrics(Arc<PrometheusRecorder>);
+pub(super) struct Metrics(Arc<Registry>);
 
 impl Metrics {
-    pub(super) fn new() -> anyhow::Result<Metrics> {
-        let builder = PrometheusBuilder::new().set_buckets(&SECONDS)?;
-        let metrics = Metrics(Arc::new(builder.build_recorder()));
+    pub(super) fn new() -> Metrics {
+        let metrics = Metrics(Arc::new(Registry::with_bounds(&SECONDS)));
         metrics.add("meridian_monitor_outages_total", 0);
         metrics.add("meridian_monitor_lost_writes_total", 0);
-        Ok(metrics)
+        metrics
     }
 
     pub(super) fn request(&self, record: &Record) {
@@ -64,11 +63,6 @@ impl Metrics {
 
     pub(super) fn set_for(&self, name: &'static str, region: &str, value: f64) {
         with_local_recorder(&*self.0, || gauge!(name, "region" => region.to_owned()).set(value));
-    }
-
-    /// Folds samples into their histograms; without it they accumulate while nobody scrapes.
-    pub(super) fn compact(&self) {
-        self.0.handle().run_upkeep();
     }
 
     /// Serves `/metrics` until the process ends; returns the address that was bound.
@@ -104,7 +98,7 @@ impl Metrics {
 
     fn respond<B>(&self, request: &Request<B>) -> Response<Full<Bytes>> {
         let (status, text) = match request.uri().path() {
-            "/metrics" => (StatusCode::OK, self.0.handle().render()),
+            "/metrics" => (StatusCode::OK, self.0.render()),
             _ => (StatusCode::NOT_FOUND, "the metrics are at /metrics\n".to_owned()),
         };
         let mut response = Response::new(Full::from(text));

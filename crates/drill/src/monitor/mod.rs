@@ -98,7 +98,7 @@ pub async fn run(args: MonitorArgs, shell: Shell) -> anyhow::Result<ExitCode> {
     std::fs::create_dir_all(&args.report)
         .and_then(|()| tempfile::tempfile_in(&args.report))
         .with_context(|| format!("cannot write reports to {}", args.report.display()))?;
-    let metrics = Metrics::new()?;
+    let metrics = Metrics::new();
     let listening = match args.listen {
         Some(address) => format!("; metrics at http://{}/metrics", metrics.serve(address).await?),
         None => String::new(),

@@ -245,7 +245,7 @@ async fn a_failover_is_reported_and_the_report_is_updated_when_the_writes_arrive
     let folder = tempfile::tempdir().unwrap();
     let line = "monitor --rate 10 --window 1s --rpo-max 0 --report".split(' ');
     let args = Program::parse_from(line.chain(folder.path().to_str())).monitor;
-    let metrics = Metrics::new().unwrap();
+    let metrics = Metrics::new();
     let address = metrics.serve(([127, 0, 0, 1], 0).into()).await.unwrap();
     let page = crate::cluster::admin::Admin::new(&format!("http://{address}"), None).unwrap();
     let canary = Canary::start(&cluster, &args, metrics).unwrap();

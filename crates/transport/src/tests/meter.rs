@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use futures_util::stream;
-use metrics_exporter_prometheus::PrometheusBuilder;
+use meridian_client::prometheus::Registry;
 
 use super::{Echo, TIMEOUT, TWO, address_of, config, connected, listener, pair, until};
 use crate::{Kind, serve};
@@ -10,10 +10,9 @@ use crate::{Kind, serve};
 // One thread: the recorder is set for the thread.
 #[tokio::test]
 async fn calls_and_connections_are_counted() {
-    let recorder = PrometheusBuilder::new().build_recorder();
-    let handle = recorder.handle();
+    let recorder = Registry::default();
     let _set = metrics::set_default_local_recorder(&recorder);
-    let has = |line: &str| handle.render().lines().any(|found| found == line);
+    let has = |line: &str| recorder.render().lines().any(|found| found == line);
 
     let pair = pair(config(1, "a"), config(2, "a")).await;
     connected(&pair.peers).await;
@@ -33,7 +32,7 @@ async fn calls_and_connections_are_counted() {
             let line = format!(
                 "meridian_transport_{name}_total{{direction=\"{direction}\",kind=\"{kind}\"}} {value}"
             );
-            assert!(has(&line), "no {line} in\n{}", handle.render());
+            assert!(has(&line), "no {line} in\n{}", recorder.render());
         }
     }
     assert!(has("meridian_transport_round_trip_seconds_count{kind=\"item\"} 3"));

@@ -1,31 +1,51 @@
-//! Stores and renders the series of a process. The recorder of `metrics-exporter-prometheus` cannot serve
-//! here, because it removes series only for being idle, which a counter of errors usually is.
+//! A recorder for the `metrics` facade, which renders Prometheus's text format.
 //!
 //! # Invariants
 //!
+//! - Recording through a handle takes no lock, and a histogram keeps no samples.
 //! - A series that the filter rejects is never rendered.
 //! - It is freed once no handle refers to it, so a cached handle still works if its subject returns.
 //! - The filter is called without any lock of the registry.
 //!
 //! Tested below, and by `tests/operations/cluster/test_metrics.py`.
 
-use super::buckets::Buckets;
+mod buckets;
+
+use buckets::{Buckets, DEFAULT_BOUNDS_S};
 use metrics::{Counter, Gauge, Histogram, Key, KeyName, Metadata, Recorder, SharedString, Unit};
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
 
-type Filter = Arc<dyn Fn(&Key) -> bool + Send + Sync>;
+/// Returns whether the subject of a series, such as a table, still exists.
+pub type Filter = Arc<dyn Fn(&Key) -> bool + Send + Sync>;
 
-#[derive(Default)]
-pub(super) struct Registry {
+pub struct Registry {
+    bounds_s: &'static [f64],
     counters: SeriesMap<AtomicU64>,
     gauges: SeriesMap<AtomicU64>,
     histograms: SeriesMap<Buckets>,
     filter: RwLock<Option<Filter>>,
 }
 
+impl Default for Registry {
+    fn default() -> Registry {
+        Registry::with_bounds(&DEFAULT_BOUNDS_S)
+    }
+}
+
 impl Registry {
+    /// `bounds_s` are the inclusive upper bounds of every histogram's buckets, in ascending order.
+    pub fn with_bounds(bounds_s: &'static [f64]) -> Registry {
+        Registry {
+            bounds_s,
+            counters: SeriesMap::new(),
+            gauges: SeriesMap::new(),
+            histograms: SeriesMap::new(),
+            filter: RwLock::default(),
+        }
+    }
+
     pub fn set_filter(&self, filter: Filter) {
         *self.filter.write().unwrap_or_else(PoisonError::into_inner) = Some(filter);
     }
@@ -35,6 +55,7 @@ impl Registry {
         filter.unwrap_or_else(|| Arc::new(|_| true))
     }
 
+    /// Frees the series that the filter rejects.
     pub fn expire(&self) {
         let filter = self.filter();
         self.counters.retain(&filter);
@@ -62,28 +83,31 @@ impl Recorder for Registry {
     fn describe_histogram(&self, _: KeyName, _: Option<Unit>, _: SharedString) {}
 
     fn register_counter(&self, key: &Key, _: &Metadata<'_>) -> Counter {
-        Counter::from_arc(self.counters.get_or_create(key))
+        Counter::from_arc(self.counters.get_or_create(key, AtomicU64::default))
     }
 
     fn register_gauge(&self, key: &Key, _: &Metadata<'_>) -> Gauge {
-        Gauge::from_arc(self.gauges.get_or_create(key))
+        Gauge::from_arc(self.gauges.get_or_create(key, AtomicU64::default))
     }
 
     fn register_histogram(&self, key: &Key, _: &Metadata<'_>) -> Histogram {
-        Histogram::from_arc(self.histograms.get_or_create(key))
+        Histogram::from_arc(self.histograms.get_or_create(key, || Buckets::new(self.bounds_s)))
     }
 }
 
 /// All series of one kind.
-#[derive(Default)]
 struct SeriesMap<T>(RwLock<HashMap<Arc<Key>, Arc<T>>>);
 
-impl<T: Default> SeriesMap<T> {
-    fn get_or_create(&self, key: &Key) -> Arc<T> {
+impl<T> SeriesMap<T> {
+    fn new() -> Self {
+        SeriesMap(RwLock::default())
+    }
+
+    fn get_or_create(&self, key: &Key, create: impl FnOnce() -> T) -> Arc<T> {
         let known = self.0.read().unwrap_or_else(PoisonError::into_inner).get(key).cloned();
         known.unwrap_or_else(|| {
             let mut all = self.0.write().unwrap_or_else(PoisonError::into_inner);
-            Arc::clone(all.entry(Arc::new(key.clone())).or_default())
+            Arc::clone(all.entry(Arc::new(key.clone())).or_insert_with(|| Arc::new(create())))
         })
     }
 
@@ -142,7 +166,6 @@ fn sample(
 mod tests {
     use super::*;
     use metrics::{counter, gauge, histogram, with_local_recorder};
-    use metrics_exporter_prometheus::PrometheusBuilder;
 
     fn record(table: &'static str) {
         counter!("requests_total", "table" => table, "access" => "read").increment(2);
@@ -154,21 +177,53 @@ mod tests {
     }
 
     #[test]
-    fn the_page_has_the_lines_of_the_reference_exporter() {
-        let bounds: Vec<f64> =
-            Buckets::default().counts().map(|(le, _)| le.parse().unwrap()).collect();
-        let builder = PrometheusBuilder::new().set_buckets(bounds.split_last().unwrap().1);
-        let (own, reference) = (Registry::default(), builder.unwrap().build_recorder());
-        for table in ["a", "a", "\"b\"\n\\c"] {
-            with_local_recorder(&own, || record(table));
-            with_local_recorder(&reference, || record(table));
+    fn the_page_is_in_the_text_format() {
+        let registry = Registry::with_bounds(&[0.25, 1.0]);
+        for _ in 0..2 {
+            with_local_recorder(&registry, || record("a"));
         }
-        let [own, reference] = [own.render(), reference.handle().render()].map(|page| {
-            let mut lines = Vec::from_iter(page.lines().map(str::to_owned));
-            lines.sort();
-            lines
+        let expected = r#"# TYPE requests_total counter
+requests_total{table="a",access="read"} 4
+
+# TYPE lag_ms gauge
+lag_ms{table="a"} 1.5
+
+# TYPE unknown gauge
+unknown NaN
+
+# TYPE wait_seconds histogram
+wait_seconds_bucket{table="a",le="0.25"} 4
+wait_seconds_bucket{table="a",le="1"} 6
+wait_seconds_bucket{table="a",le="+Inf"} 8
+wait_seconds_sum{table="a"} 129.5
+wait_seconds_count{table="a"} 8
+
+"#;
+        assert_eq!(registry.render(), expected);
+    }
+
+    #[test]
+    fn label_values_are_escaped_and_a_family_has_one_type_line() {
+        let registry = Registry::default();
+        for table in ["a", "\"b\"\n\\c"] {
+            with_local_recorder(&registry, || record(table));
+        }
+        let page = registry.render();
+        assert!(page.lines().any(|line| line == r#"lag_ms{table="\"b\"\n\\c"} 1.5"#), "{page}");
+        assert_eq!(page.matches("# TYPE lag_ms gauge").count(), 1);
+        assert!(page.contains(r#"wait_seconds_bucket{table="a",le="0.0001"} 1"#), "{page}");
+    }
+
+    #[test]
+    fn concurrent_samples_are_all_counted() {
+        let registry = Registry::with_bounds(&[1.0]);
+        let wait = || (0..1000).for_each(|_| histogram!("wait_seconds").record(0.5));
+        std::thread::scope(|scope| {
+            for _ in 0..4 {
+                scope.spawn(|| with_local_recorder(&registry, wait));
+            }
         });
-        assert_eq!(own, reference);
+        assert!(registry.render().ends_with("wait_seconds_sum 2000\nwait_seconds_count 4000\n\n"));
     }
 
     #[test]

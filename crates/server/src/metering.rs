@@ -1,10 +1,7 @@
 //! The metrics of the process as Prometheus reads them.
 
-mod buckets;
-mod registry;
-
+use meridian_client::prometheus::Registry;
 use metrics::Key;
-use registry::Registry;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
