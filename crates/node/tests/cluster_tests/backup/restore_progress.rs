@@ -3,12 +3,12 @@
 use crate::cluster_tests::harness::testing::definition;
 use meridian_backup::restore::progress::publish_progress;
 use meridian_base::{LogIndex, NodeId, PartitionId, RegionId, TableId};
+use meridian_client::prometheus::Registry;
 use meridian_control::NodeAddresses;
 use meridian_control::region::{
     Command, Done, LaterSettings, PartitionPlacement, RegionState, RestoreSource, Restored,
 };
 use meridian_model::KeyRange;
-use metrics_exporter_prometheus::PrometheusBuilder;
 use std::collections::BTreeSet;
 
 fn done(state: &mut RegionState, command: &Command) -> Done {
@@ -49,17 +49,16 @@ fn a_table_is_shown_while_it_is_restored_and_then_that_nothing_is_left() {
     let Done::Table(table) = done(&mut state, &create) else { panic!("no table was made") };
     let partition: PartitionId = state.tables()["t"].partitions[0];
 
-    let recorder = PrometheusBuilder::new().build_recorder();
-    let page = recorder.handle();
+    let recorder = Registry::default();
     let _set = metrics::set_default_local_recorder(&recorder);
     let shown = publish_progress(&state, 2_000, BTreeSet::new());
-    assert!(shown.is_empty() && !page.render().contains("meridian_restore"));
+    assert!(shown.is_empty() && !recorder.render().contains("meridian_restore"));
 
     let restored = Restored { items: 3, bytes: 100, bytes_total: 500 };
     done(&mut state, &Command::RestoreProgress { table, partition, restored });
     let shown = publish_progress(&state, 3_000, shown);
     let says = |line: &str| {
-        let page = page.render();
+        let page = recorder.render();
         assert!(page.lines().any(|one| one == line), "{line}: {page}");
     };
     says("meridian_restore_items{table=\"t\"} 3");
