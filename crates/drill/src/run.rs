@@ -14,6 +14,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::cli::print_quick_build_notice;
 use anyhow::Context as _;
 use meridian_client::cluster_file::Cluster;
 
@@ -49,6 +50,9 @@ const STEPS_PER_TRIAL: u64 = 6;
 
 /// Runs a drill; success only if nothing was lost and everything was found in order.
 pub async fn run(args: DrillArgs, shell: Shell) -> anyhow::Result<ExitCode> {
+    if !matches!(args.command, DrillCommand::Cleanup(_) | DrillCommand::Compare(_)) {
+        print_quick_build_notice();
+    }
     let (scenario, home, common) = match args.command {
         DrillCommand::Run(args) => (file::read(&args.file), args.region, args.common),
         DrillCommand::Chaos(args) => (Ok(chaos::scenario(args.minutes)), None, args.common),

@@ -42,6 +42,7 @@ pub async fn run(args: &ConfigArgs) -> anyhow::Result<()> {
         return Ok(());
     }
     logging::start(config.log_format, &config.log_level);
+    log_quick_build_notice();
     config.warn();
     let (running, keys) = (config.clone(), KeyFiles::of(&config));
     let renew = |new: &NodeConfig| [running.renew(new), keys.changed(new)].concat();
@@ -68,4 +69,10 @@ pub fn overrides(assignments: &[String], known: &[FieldDoc]) -> anyhow::Result<O
         ensure!(overrides.add(assignment), "--set needs SETTING=VALUE; found {assignment}");
     }
     Ok(overrides)
+}
+
+pub fn log_quick_build_notice() {
+    if let Some(notice) = meridian_drill::cli::QUICK_BUILD_NOTICE {
+        tracing::info!("{notice}");
+    }
 }

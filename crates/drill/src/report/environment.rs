@@ -26,6 +26,9 @@ pub struct Environment {
     pub date: String,
     /// Of the binary that measured.
     version: &'static str,
+    /// Whether that binary has debug assertions, which distort its figures.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    quick_build: bool,
     nodes: Vec<Node>,
     round_trips: Vec<RoundTrip>,
 }
@@ -54,6 +57,7 @@ impl Default for Environment {
         Environment {
             date: humantime::format_rfc3339_seconds(SystemTime::now()).to_string(),
             version: env!("CARGO_PKG_VERSION"),
+            quick_build: cfg!(debug_assertions),
             nodes: Vec::new(),
             round_trips: Vec::new(),
         }
@@ -135,9 +139,10 @@ impl Environment {
 
     /// Everything, line by line.
     pub(super) fn lines(&self) -> Vec<(String, String)> {
+        let build = if self.quick_build { " (quick build)" } else { "" };
         let mut lines = vec![
             ("date".to_owned(), self.date.clone()),
-            ("measured by".to_owned(), format!("meridian {}", self.version)),
+            ("measured by".to_owned(), format!("meridian {}{build}", self.version)),
         ];
         for region in self.regions() {
             let nodes = || self.nodes.iter().filter(|node| node.region == region);

@@ -74,6 +74,7 @@ impl Folder {
 /// Runs a playground until it is asked to stop.
 pub async fn run(args: &PlaygroundArgs, shell: &Shell) -> anyhow::Result<()> {
     logging::start(LogFormat::Text, "info");
+    crate::serve::log_quick_build_notice();
     let folder = Folder::new(args.data_dir.as_ref())?;
     let shape = Shape::of(args, folder.path())?;
     shape.store(folder.path())?;
