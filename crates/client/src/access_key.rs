@@ -43,7 +43,7 @@ impl AccessKey {
         let (id, secret) = (field("access_key_id"), field("secret_access_key"));
         let (id, secret) = id.zip(secret).with_context(|| {
             format!(
-                "{} holds no access key: it must be what `meridian admin key add --output json` printed",
+                "{} contains no access key; it must be the output of `meridian admin key add --output json`",
                 file.display()
             )
         })?;

@@ -76,7 +76,7 @@ impl Cluster {
     ) -> anyhow::Result<Cluster> {
         let text = crate::operator_file::read(file)
             .with_context(|| format!("cannot read the cluster file {}", file.display()))?;
-        parse(&text).with_context(|| format!("{} is no cluster file", file.display()))
+        parse(&text).with_context(|| format!("{} is not a valid cluster file", file.display()))
     }
 
     /// Parses the file's text; there must be a region, and a node in each.
@@ -158,7 +158,7 @@ mod tests {
         std::fs::write(&file, empty).unwrap();
         assert_eq!(Cluster::read(&file).unwrap().regions.len(), 1);
         let error = format!("{:#}", Cluster::read_whole(&file, None).unwrap_err());
-        assert!(error.ends_with("is no cluster file: region r has no node"), "{error}");
+        assert!(error.ends_with("is not a valid cluster file: region r has no node"), "{error}");
         std::fs::write(&file, TWO_REGIONS).unwrap();
         std::fs::write(&secret, "correct-horse-battery\n").unwrap();
         let cluster = Cluster::read_whole(&file, Some(&secret)).unwrap();

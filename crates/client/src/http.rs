@@ -222,7 +222,9 @@ impl Endpoint {
         let connection = told.await.unwrap_or_else(|_| Err(io::Error::other("connecting ended")));
         let connection = connection.map_err(NoAnswer::NotSent)?;
         self.exchange(connection, request, is_out).await.unwrap_or_else(|_unsent| {
-            Err(NoAnswer::NotSent(io::Error::other("the connection closed at once")))
+            Err(NoAnswer::NotSent(io::Error::other(
+                "the connection was closed before the request was sent",
+            )))
         })
     }
 
@@ -353,7 +355,7 @@ pub fn authority(url: &str) -> anyhow::Result<String> {
         Some("https") => (ENCRYPTED, 443),
         _ => anyhow::bail!("{url} is neither an http:// nor an https:// address"),
     };
-    let host = uri.host().ok_or_else(|| anyhow::anyhow!("{url} names no host"))?;
+    let host = uri.host().ok_or_else(|| anyhow::anyhow!("{url} has no host"))?;
     Ok(format!("{before}{host}:{}", uri.port_u16().unwrap_or(port)))
 }
 

@@ -44,7 +44,7 @@ impl Secret {
         let text = crate::operator_file::read(file).map_err(|e| format!("cannot be read: {e}"))?;
         let lines: Vec<&str> = text.trim_end_matches(['\n', '\r']).lines().collect();
         if lines.iter().any(|line| line.len() < SECRET_BYTES_MIN) || lines.is_empty() {
-            return Err(format!("holds fewer than {SECRET_BYTES_MIN} bytes"));
+            return Err(format!("contains fewer than {SECRET_BYTES_MIN} bytes"));
         }
         let is_readable = lines.iter().all(|line| line.chars().all(|c| c.is_ascii_graphic()));
         match lines.as_slice() {
@@ -66,7 +66,7 @@ impl Secret {
         let text = crate::operator_file::read(file)
             .with_context(|| format!("cannot read the cluster secret {}", file.display()))?;
         let line = text.lines().next().unwrap_or_default().trim();
-        anyhow::ensure!(!line.is_empty(), "{} holds no cluster secret", file.display());
+        anyhow::ensure!(!line.is_empty(), "{} contains no cluster secret", file.display());
         Ok(Secret::new(line))
     }
 }

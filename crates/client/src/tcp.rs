@@ -17,7 +17,7 @@ pub async fn connect(address: &str) -> io::Result<TcpStream> {
 
 /// Tries the addresses in order, without waiting for a silent one to time out. Fails with the last error.
 pub async fn connect_any(addresses: Vec<SocketAddr>) -> io::Result<TcpStream> {
-    let mut error = io::Error::new(io::ErrorKind::NotFound, "its name has no address");
+    let mut error = io::Error::new(io::ErrorKind::NotFound, "its host name resolves to no address");
     let (mut untried, mut attempts) = (addresses.into_iter(), FuturesUnordered::new());
     loop {
         attempts.extend(untried.next().map(TcpStream::connect));

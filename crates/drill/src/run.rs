@@ -188,12 +188,12 @@ fn regions(
     if let Some(home) = home {
         let place = names.iter().position(|name| *name == home);
         let place =
-            place.with_context(|| format!("region {home} is none of {}", names.join(", ")))?;
+            place.with_context(|| format!("region {home} is not one of {}", names.join(", ")))?;
         names[..=place].rotate_right(1);
     }
     anyhow::ensure!(
         !(scenario.is_preset && is_about_regions) || names.len() > 1,
-        "a region can only be left for another one"
+        "this drill requires a second region to fail over to"
     );
     common.consistency.check(&names.iter().map(String::as_str).collect::<Vec<_>>())?;
     Ok(names)

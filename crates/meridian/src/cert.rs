@@ -14,18 +14,18 @@ use std::path::PathBuf;
 /// Arguments of `cert`.
 #[derive(Debug, Args)]
 pub struct CertArgs {
-    /// Where the files are written, and where the authority is.
+    /// The directory for the files, which also contains the authority.
     #[arg(long, global = true, value_name = "FOLDER", default_value = ".")]
     pub dir: PathBuf,
-    /// Replace files that are there.
+    /// Overwrite existing files.
     #[arg(long, global = true)]
     pub force: bool,
-    /// What to make.
+    /// What to create.
     #[command(subcommand)]
     pub command: CertCommand,
 }
 
-/// What to make.
+/// What to create.
 #[derive(Debug, Subcommand)]
 pub enum CertCommand {
     /// Create a cluster's certificate authority, once: ca.crt, which is distributed to everyone,
@@ -39,7 +39,7 @@ pub enum CertCommand {
         #[arg(long, default_value_t = 3650, value_parser = days())]
         days: u32,
     },
-    /// The certificate of a node: node-ID.crt and node-ID.key.
+    /// Issue the certificate of a node: node-ID.crt and node-ID.key.
     Node {
         /// Id of the node, as in its configuration.
         #[arg(value_parser = clap::value_parser!(u64).range(1..))]
@@ -47,9 +47,9 @@ pub enum CertCommand {
         #[command(flatten)]
         of: Leaf,
     },
-    /// The certificate of a router or an operator: ROLE.crt and ROLE.key.
+    /// Issue the certificate of a router or an operator: ROLE.crt and ROLE.key.
     Client {
-        /// What it allows.
+        /// The role of its holder.
         role: RoleName,
         #[command(flatten)]
         of: Leaf,
@@ -88,18 +88,18 @@ pub fn run(args: &CertArgs, shell: &Shell) -> anyhow::Result<()> {
             folder.check(AUTHORITY)?;
             let (_, issued) = Authority::create(name, *days).map_err(anyhow::Error::msg)?;
             folder.write(AUTHORITY, &issued)?;
-            let next = "Every node, router and client gets ca.crt. Whoever has ca.key can issue certificates: keep \
-                        it away from the cluster.";
+            let next = "Copy ca.crt to every node, router and client. Anyone with ca.key can issue certificates, so \
+                        keep it outside the cluster.";
             (AUTHORITY.to_owned(), next)
         }
         CertCommand::Node { node, of } => {
             ensure!(
                 !of.host.is_empty(),
-                "--host is needed: at which names and addresses is node {node} reached?"
+                "--host is required: give the DNS names and IP addresses of node {node}"
             );
             let name = format!("node-{node}");
             folder.issue(&name, Part::Node(*node), &of.host, of.days)?;
-            (name, "Both files go to the node, with ca.crt.")
+            (name, "Copy both files and ca.crt to the node.")
         }
         CertCommand::Client { role, of } => {
             let role = match role {
@@ -107,7 +107,7 @@ pub fn run(args: &CertArgs, shell: &Shell) -> anyhow::Result<()> {
                 RoleName::Admin => Role::Admin,
             };
             folder.issue(role.name(), Part::Role(role), &of.host, of.days)?;
-            (role.name().to_owned(), "Both files go to whoever has that role, with ca.crt.")
+            (role.name().to_owned(), "Copy both files and ca.crt to the holder of that role.")
         }
     };
     let [certificate, key] = folder.files(&name).map(|file| file.display().to_string());
@@ -137,9 +137,9 @@ mod tests {
     fn a_cluster_gets_what_it_needs() {
         let folder = tempfile::tempdir().unwrap();
         let refused = |line: &str| cert(folder.path(), line).unwrap_err().to_string();
-        assert!(refused("node 4 --host db").contains("`meridian cert ca CLUSTER` makes it"));
+        assert!(refused("node 4 --host db").contains("create it with `meridian cert ca CLUSTER`"));
         cert(folder.path(), "ca prod").unwrap();
-        assert!(refused("node 4").contains("--host is needed"));
+        assert!(refused("node 4").contains("--host is required"));
         cert(folder.path(), "node 4 --host 10.1.0.11 --host db.example").unwrap();
         cert(folder.path(), "client router --host db.example --days 30").unwrap();
         cert(folder.path(), "client admin").unwrap();
@@ -166,7 +166,7 @@ mod tests {
         let file = folder.path().join("ca.key");
         let first = std::fs::read(&file).unwrap();
         let error = cert(folder.path(), "ca prod").unwrap_err().to_string();
-        assert!(error.contains("is there already; --force replaces it"), "{error}");
+        assert!(error.contains("already exists; --force replaces it"), "{error}");
         assert_eq!(std::fs::read(&file).unwrap(), first);
         let foreign = folder.path().join("ca.new");
         std::fs::write(&foreign, "the operator's").unwrap();

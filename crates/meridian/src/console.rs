@@ -83,7 +83,7 @@ pub async fn run(
     let file = shell
         .cluster
         .clone()
-        .context("which cluster? give --cluster FILE, or set MERIDIAN_CLUSTER")?;
+        .context("no cluster is specified; give --cluster FILE, or set MERIDIAN_CLUSTER")?;
     for file in [Some(&file), args.cluster_secret_file.as_ref(), args.access_key_file.as_ref()]
         .into_iter()
         .flatten()

@@ -71,14 +71,14 @@ pub fn region_name(text: &str) -> Result<String, String> {
     if good && !text.is_empty() && text.len() <= 64 {
         return Ok(text.to_owned());
     }
-    Err("a region is named by letters, digits and dashes".to_owned())
+    Err("a region name consists of letters, digits and dashes".to_owned())
 }
 
 /// Runs the node until it is asked to stop.
 pub async fn run(args: &DevArgs) -> anyhow::Result<()> {
     anyhow::ensure!(
         logging::filter_is_valid(&args.log_level),
-        "--log-level {} is no level or filter",
+        "--log-level {} is not a valid level or filter",
         args.log_level
     );
     logging::start(LogFormat::Text, &args.log_level);
@@ -117,7 +117,7 @@ pub fn config(args: &DevArgs) -> anyhow::Result<NodeConfig> {
     let data_dir = if args.in_memory {
         PathBuf::new()
     } else {
-        std::path::absolute(&args.data_dir).context("no data folder")?
+        std::path::absolute(&args.data_dir).context("cannot resolve the data directory")?
     };
     Ok(NodeConfig {
         node_id: 1,

@@ -34,7 +34,7 @@ pub async fn run(args: &ConfigArgs) -> anyhow::Result<()> {
         signal = process::asked_to_stop() => signal?,
         never = at_hangups(hangups, read, |new| running.renew(new)) => match never {},
     };
-    tracing::info!(signal, "router stops");
+    tracing::info!(signal, "stopping the router");
     router.stop(STOP_TIMEOUT).await;
     Ok(())
 }

@@ -30,13 +30,13 @@ fn reload_files(tls: &Tls, reported: &mut Option<String>) {
     let problem = match tls.renew() {
         Ok(false) => None,
         Ok(true) => {
-            tracing::info!(until = tls.validity().last_day(), "a new certificate is in force");
+            tracing::info!(until = tls.validity().last_day(), "loaded a new certificate");
             None
         }
         Err(problem) => Some(problem.text),
     };
     if let Some(problem) = problem.as_ref().filter(|new| reported.as_ref() != Some(*new)) {
-        tracing::error!(problem, "the certificate stays as it was");
+        tracing::error!(problem, "cannot load the new certificate; keeping the current one");
     }
     *reported = problem;
     let left = tls.validity().left(SystemTime::now()).as_secs_f64() / DAY_SECONDS;

@@ -113,19 +113,19 @@ enum Kind {
 impl Kind {
     /// The kind of a URL, and the path in its bucket.
     fn of(url: &str) -> anyhow::Result<(Kind, Url, StorePath)> {
-        let parsed = Url::parse(url).with_context(|| format!("{url} is no URL"))?;
+        let parsed = Url::parse(url).with_context(|| format!("{url} is not a URL"))?;
         ensure!(
             parsed.password().is_none() && parsed.query().is_none(),
-            "a URL of a store has neither a password nor a query"
+            "the URL of a store must not have a password or a query"
         );
         let (scheme, path) = ObjectStoreScheme::parse(&parsed)
-            .map_err(|_| anyhow!("{url} is no s3, gs, az, abfss or file URL"))?;
+            .map_err(|_| anyhow!("{url} is not an s3, gs, az, abfss or file URL"))?;
         let kind = match scheme {
             ObjectStoreScheme::Local => Kind::Folder,
             ObjectStoreScheme::AmazonS3 => Kind::S3,
             ObjectStoreScheme::GoogleCloudStorage => Kind::Gcs,
             ObjectStoreScheme::MicrosoftAzure => Kind::Azure,
-            _ => bail!("{url} is no s3, gs, az, abfss or file URL"),
+            _ => bail!("{url} is not an s3, gs, az, abfss or file URL"),
         };
         Ok((kind, parsed, path))
     }
@@ -153,7 +153,7 @@ fn file_of(kind: Kind, option: &str) -> Option<&str> {
 }
 
 fn folder(url: &Url) -> anyhow::Result<PathBuf> {
-    url.to_file_path().map_err(|()| anyhow!("{url} is the path of no folder"))
+    url.to_file_path().map_err(|()| anyhow!("{url} is not a valid directory path"))
 }
 
 /// Options and their values, those of files read.
@@ -193,7 +193,7 @@ fn open_url(store: &UrlStore, uses_environment: bool) -> anyhow::Result<Arc<dyn 
                 } else if let Ok(key) = option.parse() {
                     ensure!(
                         key != AmazonS3ConfigKey::ConditionalPut || value != "disabled",
-                        "{option}: data keys need puts that succeed only where nothing is"
+                        "{option}: data keys require conditional puts"
                     );
                     builder = builder.with_config(key, value);
                 }
@@ -267,15 +267,19 @@ mod tests {
     #[test]
     fn errors_in_a_url_or_an_option_are_reported() {
         let wrong = |url, options: &[_]| Stores.check(&store(url, options)).unwrap_err();
-        assert!(wrong("bucket", &[]).starts_with("bucket is no URL"));
-        assert_eq!(wrong("ftp://bucket", &[]), "ftp://bucket is no s3, gs, az, abfss or file URL");
+        assert!(wrong("bucket", &[]).starts_with("bucket is not a URL"));
+        assert_eq!(
+            wrong("ftp://bucket", &[]),
+            "ftp://bucket is not an s3, gs, az, abfss or file URL"
+        );
         assert_eq!(
             wrong("https://host/x", &[]),
-            "https://host/x is no s3, gs, az, abfss or file URL"
+            "https://host/x is not an s3, gs, az, abfss or file URL"
         );
-        assert!(wrong("s3://id:secret@bucket", &[]).contains("neither a password"));
+        assert!(wrong("s3://id:secret@bucket", &[]).contains("must not have a password"));
         assert!(
-            wrong("s3://bucket", &[("aws_conditional_put", "disabled")]).contains("only where")
+            wrong("s3://bucket", &[("aws_conditional_put", "disabled")])
+                .contains("conditional puts")
         );
         assert!(wrong("s3://bucket", &[("aws_allow_http", "perhaps")]).contains("perhaps"));
         let missing = wrong("s3://bucket", &[("aws_secret_access_key_file", "/none/such")]);

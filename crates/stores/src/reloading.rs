@@ -53,7 +53,7 @@ pub fn open(
             Err(error) => {
                 tracing::error!(
                     error = format!("{error:#}"),
-                    "an object store keeps its previous credentials"
+                    "cannot reload the credentials of an object store; keeping the current ones"
                 );
             }
         }

@@ -73,7 +73,7 @@ def test_variables_name_the_cluster(program, folder, node):
             error = fails(program, command, **{name: f"{folder}/absent"})
             assert f"{name}: " in error and f"{folder}/absent" in error, error
         succeeds(program, f"admin status {flags}", **{name: f"{folder}/absent"})
-    assert "which cluster?" in fails(program, "admin status", **{CLUSTER: ""})
+    assert "no cluster is specified" in fails(program, "admin status", **{CLUSTER: ""})
     assert "secret is missing" in fails(program, "admin status", **{SECRET_FILE: ""})
 
     assert "give --cluster-secret-file" in fails(program, f"admin status --endpoint {node.admin}")

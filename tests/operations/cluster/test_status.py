@@ -166,8 +166,8 @@ def failed_hand_over_and_failover(cluster):
             cluster.processes[node].kill()
     cluster.processes[last].terminate()
     cluster.processes[last].wait(SECONDS)
-    assert cluster.warned(last, "leaders were not handed over in time")
-    until("the failover is a warning", lambda: cluster.warned("router", "traffic moves"), SECONDS)
+    assert cluster.warned(last, "leadership transfer timed out")
+    until("the failover is a warning", lambda: cluster.warned("router", "moving traffic"), SECONDS)
     _, status = cluster.problem("no node of region eu responds")
     assert status["routers"][0]["traffic_to"] == "us", status
 

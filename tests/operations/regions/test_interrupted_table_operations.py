@@ -249,7 +249,7 @@ def test_interrupted_rebuild_from_the_archive(program, folder):
             assert all(all_items(cluster.endpoint(), table=table) == ITEMS for table in tables)
             made = cluster.admin(*rebuild)["made"]
             assert [it["table"] for it in made] == tables and made[0]["at"] == made[1]["at"]
-            with pytest.raises(OSError, match="2 of 2 tables were not made"):
+            with pytest.raises(OSError, match="2 of 2 tables were not restored"):
                 cluster.admin(*rebuild)
             for table in tables:
                 delete(cluster, table)

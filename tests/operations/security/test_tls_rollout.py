@@ -58,7 +58,7 @@ def renew(server):
 
     def count():
         with open(f"{server.path}.log") as log:
-            return log.read().count("the configuration was read again")
+            return log.read().count("reloaded the configuration")
 
     before = count()
     server.process.send_signal(signal.SIGHUP)

@@ -159,7 +159,7 @@ fn outcome(status: StatusCode, body: &Bytes) -> Outcome {
         return match parsed {
             Ok(value) => Outcome::Ok(value),
             Err(error) => {
-                Outcome::Unknown(format!("{status} with a body that is no JSON: {error}"))
+                Outcome::Unknown(format!("{status} with a body that is not JSON: {error}"))
             }
         };
     }

@@ -37,7 +37,7 @@ impl Directory {
         let [certificate, key] = self.files(AUTHORITY);
         ensure!(
             certificate.exists(),
-            "{} is not there; `meridian cert ca CLUSTER` makes it, --dir says where it is",
+            "{} does not exist; create it with `meridian cert ca CLUSTER`, or give its directory with --dir",
             certificate.display()
         );
         let authority = Authority::read(&certificate, &key).map_err(anyhow::Error::msg)?;
@@ -50,7 +50,7 @@ impl Directory {
     pub fn check(&self, name: &str) -> anyhow::Result<()> {
         let there = self.files(name).into_iter().find(|file| !self.may_replace && file.exists());
         let Some(file) = there else { return Ok(()) };
-        Err(anyhow!("{} is there already; --force replaces it", file.display()))
+        Err(anyhow!("{} already exists; --force replaces it", file.display()))
     }
 
     pub fn write(&self, name: &str, issued: &Issued) -> anyhow::Result<()> {

@@ -53,7 +53,7 @@ fn of_tls(error: &Error) -> String {
     match error {
         Error::InvalidCertificate(error) => of_certificate(error),
         Error::AlertReceived(alert) => of_alert(*alert),
-        Error::NoCertificatesPresented => "it shows no certificate".to_owned(),
+        Error::NoCertificatesPresented => "it presented no certificate".to_owned(),
         Error::InvalidMessage(_) => "it does not speak TLS".to_owned(),
         other => other.to_string(),
     }
@@ -62,8 +62,8 @@ fn of_tls(error: &Error) -> String {
 fn of_certificate(error: &CertificateError) -> String {
     match error {
         CertificateError::UnknownIssuer | CertificateError::BadSignature => {
-            "its certificate is signed by none of the authorities that are trusted here: it belongs to another \
-             cluster, or its authority is missing in the file of authorities"
+            "its certificate is not signed by a trusted authority: it belongs to another cluster, or its \
+             authority is missing from the local CA file"
                 .to_owned()
         }
         CertificateError::NotValidForNameContext { expected, presented } => {
@@ -77,9 +77,9 @@ fn of_certificate(error: &CertificateError) -> String {
         }
         CertificateError::NotValidYetContext { not_before, .. } => {
             let begin = UNIX_EPOCH + Duration::from_secs(not_before.as_secs());
-            format!("its certificate is valid from {} on; compare the clocks", day(begin))
+            format!("its certificate is not valid before {}; compare the clocks", day(begin))
         }
-        other => format!("its certificate is refused: {other}"),
+        other => format!("its certificate was rejected: {other}"),
     }
 }
 
@@ -93,19 +93,19 @@ fn of_alert(alert: AlertDescription) -> String {
     match alert {
         // The latter where an authority of the same name is trusted.
         AlertDescription::UnknownCA | AlertDescription::DecryptError => {
-            "it trusts none of the authorities that signed the certificate shown here: it belongs to another \
-             cluster, or that authority is missing in its file of authorities"
+            "it does not trust the authority of the local certificate: it belongs to another cluster, or that \
+             authority is missing from its CA file"
                 .to_owned()
         }
         AlertDescription::BadCertificate => {
-            "it refuses the certificate shown here: that is for another cluster, node or host".to_owned()
+            "it rejected the local certificate, which is for another cluster, node or host".to_owned()
         }
         AlertDescription::CertificateExpired => {
-            "it finds that the certificate shown here is not valid now; check its validity dates \
+            "it rejected the local certificate as expired or not yet valid; check its validity dates \
              and both clocks"
                 .to_owned()
         }
-        AlertDescription::CertificateRequired => "it wants a certificate, and got none".to_owned(),
+        AlertDescription::CertificateRequired => "it requires a client certificate, but none was presented".to_owned(),
         other => format!("it ended the TLS handshake with the alert {other:?}"),
     }
 }

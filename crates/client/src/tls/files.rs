@@ -24,8 +24,8 @@ pub fn certificates_in(bytes: Vec<u8>) -> Result<Vec<CertificateDer<'static>>, S
         let certificate = CertificateDer::from(bytes);
         return match Validity::of(&certificate) {
             Some(_) => Ok(vec![certificate]),
-            None => Err("holds no certificate, neither as PEM nor as DER; a .p12 or .pfx file is \
-                         converted by `openssl pkcs12 -in FILE -out NEW -nodes`"
+            None => Err("contains no certificate in PEM or DER format; convert a .p12 or .pfx \
+                         file with `openssl pkcs12 -in FILE -out NEW -nodes`"
                 .to_owned()),
         };
     }
@@ -33,14 +33,14 @@ pub fn certificates_in(bytes: Vec<u8>) -> Result<Vec<CertificateDer<'static>>, S
     let found = found.map_err(|error| format!("has a damaged PEM section: {error}"))?;
     if found.is_empty() {
         let what = if has(&bytes, "PRIVATE KEY-----") {
-            "holds a private key and no certificate; are the two files exchanged?"
+            "contains a private key but no certificate; check whether the two files are swapped"
         } else {
-            "holds no section BEGIN CERTIFICATE"
+            "contains no BEGIN CERTIFICATE section"
         };
         return Err(what.to_owned());
     }
     match found.iter().position(|certificate| Validity::of(certificate).is_none()) {
-        Some(at) => Err(format!("has a damaged certificate, the {}. of the file", at + 1)),
+        Some(at) => Err(format!("has a damaged certificate at position {}", at + 1)),
         None => Ok(found),
     }
 }
@@ -53,22 +53,22 @@ pub(super) fn key(file: &Path) -> Result<PrivateKeyDer<'static>, String> {
 /// Finds the private key in the content of a file.
 pub fn key_in(bytes: Vec<u8>) -> Result<PrivateKeyDer<'static>, String> {
     if has(&bytes, "BEGIN ENCRYPTED PRIVATE KEY") || has(&bytes, "Proc-Type: 4,ENCRYPTED") {
-        return Err("is encrypted with a passphrase, which nobody enters when a process starts; \
-                    write it without one by `openssl pkey -in FILE -out NEW`, and let only the \
-                    process read it"
+        return Err("is encrypted with a passphrase, which is not supported; remove it with \
+                    `openssl pkey -in FILE -out NEW`, and make the file readable only by the process"
             .to_owned());
     }
     if has(&bytes, "-----BEGIN ") {
         return PrivateKeyDer::from_pem_slice(&bytes).map_err(|_| {
             if has(&bytes, "BEGIN CERTIFICATE") {
-                "holds a certificate and no private key; are the two files exchanged?".to_owned()
+                "contains a certificate but no private key; check whether the two files are swapped"
+                    .to_owned()
             } else {
-                "holds no section BEGIN PRIVATE KEY that is whole".to_owned()
+                "contains no complete BEGIN PRIVATE KEY section".to_owned()
             }
         });
     }
     let found = PrivateKeyDer::try_from(bytes);
-    found.map_err(|_| "holds no private key, neither as PEM nor as DER".to_owned())
+    found.map_err(|_| "contains no private key in PEM or DER format".to_owned())
 }
 
 fn read(file: &Path) -> Result<Vec<u8>, String> {

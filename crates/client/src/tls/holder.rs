@@ -29,7 +29,7 @@ impl FromStr for ClusterName {
         if good && inner && (1..=LABEL_BYTES_MAX).contains(&text.len()) {
             return Ok(ClusterName(text.to_owned()));
         }
-        Err("a cluster is named by up to 63 lower-case letters, digits and dashes".to_owned())
+        Err("a cluster name consists of up to 63 lower-case letters, digits and dashes".to_owned())
     }
 }
 

@@ -63,7 +63,7 @@ impl Authority {
         // The first of a bundle is the newest: those of before are trusted, and issue nothing more.
         let certificate = found.swap_remove(0);
         let cluster = cluster_of(&certificate).ok_or_else(|| {
-            let text = "was not made by `meridian cert ca`; let your authority sign the certificates itself, \
+            let text = "was not created by `meridian cert ca`; issue the certificates with your own authority, \
                         with the names that docs/operations/certificates.md lists";
             named(certificate_file, text.to_owned())
         })?;
@@ -96,7 +96,7 @@ impl Authority {
         let chain = [certificate.der().clone()];
         for purpose in [Purpose::Server, Purpose::Client] {
             verify(&chain, std::slice::from_ref(&self.certificate), purpose).map_err(|_| {
-                "the key of the authority does not fit its certificate, or that has expired"
+                "the authority's key does not match its certificate, or the certificate has expired"
                     .to_owned()
             })?;
         }

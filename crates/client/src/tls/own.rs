@@ -110,7 +110,8 @@ impl Tls {
             let holder = new.between_nodes()?;
             if let Some(known) = old.holder.as_ref().filter(|known| **known != holder) {
                 let file = new.files.certificate.display();
-                let text = format!("{file} is for {holder}, and the one in force for {known}");
+                let text =
+                    format!("{file} is for {holder}, but the current certificate is for {known}");
                 return Err(FileProblem { file: TlsFile::Certificate, text });
             }
         }
@@ -178,7 +179,7 @@ impl Loaded {
         let file = self.files.certificate.display();
         let wrong = |text: String| FileProblem { file: TlsFile::Certificate, text };
         let Some(authority) = &self.files.authority else {
-            let text = "is needed to know the nodes of the cluster".to_owned();
+            let text = "is required to authenticate the nodes of the cluster".to_owned();
             return Err(FileProblem { file: TlsFile::Authority, text });
         };
         for (purpose, usage) in [(Purpose::Server, "serverAuth"), (Purpose::Client, "clientAuth")] {
@@ -186,21 +187,20 @@ impl Loaded {
                 // The latter where the other authority has the same name.
                 webpki::Error::UnknownIssuer | webpki::Error::InvalidSignatureForPublicKey => {
                     wrong(format!(
-                        "{file} is signed by no authority of {}; add the one that signed it",
+                        "{file} is not signed by any authority in {}; add the one that signed it",
                         authority.display()
                     ))
                 }
                 webpki::Error::RequiredEkuNotFoundContext(_) => wrong(format!(
-                    "{file} may not be used so between nodes: its extended key usage lacks {usage}"
+                    "{file} cannot be used between nodes: its extended key usage lacks {usage}"
                 )),
-                other => wrong(format!("{file} will be refused by other nodes: {other}")),
+                other => wrong(format!("{file} will be rejected by other nodes: {other}")),
             })?;
         }
         self.holder.clone().ok_or_else(|| {
             wrong(format!(
-                "{file} does not say whose it is; it needs the DNS names node-ID.CLUSTER.meridian.internal \
-                 and nodes.CLUSTER.meridian.internal, or router.CLUSTER.meridian.internal, as \
-                 `meridian cert` puts them in"
+                "{file} does not identify its holder; it needs the DNS names node-ID.CLUSTER.meridian.internal \
+                 and nodes.CLUSTER.meridian.internal, or router.CLUSTER.meridian.internal, which `meridian cert` adds"
             ))
         })
     }
@@ -288,13 +288,13 @@ fn certified(
 fn valid_now(validity: Validity, now: SystemTime) -> Result<(), String> {
     if validity.end <= now {
         return Err(format!(
-            "expired on {}; issue a new one, with `meridian cert` or by your authority",
+            "expired on {}; issue a new one, with `meridian cert` or your own authority",
             day(validity.end)
         ));
     }
     if validity.begin > now {
         return Err(format!(
-            "is valid from {} on, and it is {} here; compare the clocks",
+            "is not valid before {}, and the local time is {}; compare the clocks",
             humantime::format_rfc3339_seconds(validity.begin),
             humantime::format_rfc3339_seconds(now)
         ));

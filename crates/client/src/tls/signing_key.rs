@@ -26,7 +26,7 @@ impl SigningKey {
 
     pub(super) fn read(key: &PrivateKeyDer<'_>) -> Result<SigningKey, String> {
         SigningKey::of(key.secret_der())
-            .map_err(|_| "is no key that `meridian cert ca` made".to_owned())
+            .map_err(|_| "is not a key that `meridian cert ca` created".to_owned())
     }
 
     fn of(pkcs8: &[u8]) -> Result<SigningKey, String> {

@@ -139,7 +139,7 @@ fn errors_in_a_file_are_reported_with_its_name() {
         ("node.key", &other_key, TlsFile::Key, "is not the key of the certificate in"),
         ("node.key", &encrypted, TlsFile::Key, "openssl pkey"),
         ("node.key", &|f, _| read(&f.path("ca.crt")).into(), TlsFile::Key, "exchanged"),
-        ("node.key", &|_, _| b"no key".into(), TlsFile::Key, "neither as PEM nor as DER"),
+        ("node.key", &|_, _| b"no key".into(), TlsFile::Key, "in PEM or DER format"),
         ("node.crt", &|f, _| read(&f.path("ca.key")).into(), TlsFile::Certificate, "exchanged"),
         ("node.crt", &expired, TlsFile::Certificate, "expired on"),
         ("node.crt", &|_, _| b"0\x82no".into(), TlsFile::Certificate, "openssl pkcs12"),
@@ -161,7 +161,7 @@ fn a_certificate_of_another_authority_is_no_use_between_nodes() {
     let (folder, other) = (with_node(), with_node());
     let files = TlsFiles { authority: Some(other.path("ca.crt")), ..folder.files("node") };
     let problem = Tls::read(files).unwrap().between_nodes().unwrap_err();
-    assert!(problem.text.contains("is signed by no authority of"), "{problem}");
+    assert!(problem.text.contains("is not signed by any authority in"), "{problem}");
     let files = TlsFiles { authority: None, ..folder.files("node") };
     let problem = Tls::read(files).unwrap().between_nodes().unwrap_err();
     assert_eq!(problem.file, TlsFile::Authority);
@@ -172,12 +172,12 @@ fn an_authority_issues_only_with_its_own_key_and_for_hosts() {
     let (folder, other) = (Folder::new("prod"), Folder::new("prod"));
     let mixed = Authority::read(&folder.path("ca.crt"), &other.path("ca.key")).unwrap();
     let error = mixed.issue(&node("prod", 1), &[], DAYS).err().unwrap();
-    assert!(error.contains("does not fit"), "{error}");
+    assert!(error.contains("does not match"), "{error}");
     let error = folder.authority().issue(&node("prod", 1), &["10.0.0.1:8000".to_owned()], DAYS);
     assert!(error.err().unwrap().contains("leave out the port"));
     folder.issue("node", &node("prod", 1), DAYS);
     let error = Authority::read(&folder.path("node.crt"), &folder.path("node.key")).err().unwrap();
-    assert!(error.contains("node.crt was not made by `meridian cert ca`"), "{error}");
+    assert!(error.contains("node.crt was not created by `meridian cert ca`"), "{error}");
 }
 
 #[test]
@@ -201,13 +201,16 @@ fn what_nodes_are_shown_is_renewed_only_by_what_they_accept() {
     tls.between_nodes().unwrap();
     folder.issue("node", &node("prod", 7), DAYS);
     let problem = tls.renew().unwrap_err().text;
-    assert!(problem.contains("is for node 7 of cluster prod, and the one in force for node 1"));
+    assert!(
+        problem
+            .contains("is for node 7 of cluster prod, but the current certificate is for node 1")
+    );
     folder.issue("node", &node("prod", 1), DAYS);
     assert_eq!(tls.renew(), Ok(true));
     // The new authority alone, while the certificate is still of the old one.
     let new = Folder::new("prod");
     folder.change("ca.crt", |_| read(&new.path("ca.crt")).into());
-    assert!(tls.renew().unwrap_err().text.contains("is signed by no authority of"));
+    assert!(tls.renew().unwrap_err().text.contains("is not signed by any authority in"));
 }
 
 /// What both sides say of a handshake between two holders: who the other is, or why not.
@@ -259,15 +262,15 @@ async fn nodes_of_a_cluster_know_each_other_and_no_others() {
     let other = with_node();
     let foreign = Tls::read(other.files("node")).unwrap();
     let [dialler, acceptor] = handshake(&one, &foreign).await.map(Result::unwrap_err);
-    assert!(dialler.contains("signed by none of the authorities"), "{dialler}");
-    assert!(acceptor.contains("it trusts none of the authorities"), "{acceptor}");
+    assert!(dialler.contains("not signed by a trusted authority"), "{dialler}");
+    assert!(acceptor.contains("it does not trust the authority"), "{acceptor}");
 
     // It trusts both authorities, and is trusted by one side only.
     other.change("ca.crt", |own| (own + &read(&folder.path("ca.crt"))).into());
     let half = Tls::read(other.files("node")).unwrap();
     let [dialler, acceptor] = handshake(&half, &one).await.map(Result::unwrap_err);
-    assert!(dialler.contains("it trusts none of the authorities"), "{dialler}");
-    assert!(acceptor.contains("signed by none of the authorities"), "{acceptor}");
+    assert!(dialler.contains("it does not trust the authority"), "{dialler}");
+    assert!(acceptor.contains("not signed by a trusted authority"), "{acceptor}");
 }
 
 #[tokio::test]
@@ -295,7 +298,7 @@ async fn who_writes_after_a_refusal_learns_its_reason() {
         }
         tokio::task::yield_now().await;
     };
-    let says = "it trusts none of the authorities";
+    let says = "it does not trust the authority";
     assert!(explain(&error).contains(says), "{error}");
     assert!(stream.failure().reason().unwrap().contains(says));
 }
@@ -335,7 +338,7 @@ async fn https_addresses_are_spoken_to_by_those_who_trust_them() {
         assert!(Trust::read(Some(&foreign), None).is_err(), "its folder is gone");
         let other = Folder::new("prod");
         let error = ask(Trust::read(Some(&other.path("ca.crt")), None).unwrap()).await.unwrap_err();
-        assert!(error.to_string().contains("signed by none of the authorities"), "{error}");
+        assert!(error.to_string().contains("not signed by a trusted authority"), "{error}");
     };
     tokio::select! {
         () = asking => {}

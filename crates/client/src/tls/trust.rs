@@ -138,7 +138,6 @@ impl Trust {
 fn server_name(address: &str) -> io::Result<ServerName<'static>> {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
-    let wrong =
-        |_| io::Error::other(format!("{address} names no host that a certificate could be for"));
+    let wrong = |_| io::Error::other(format!("{address} is not a valid TLS server name"));
     ServerName::try_from(host).map_err(wrong)
 }

@@ -199,7 +199,9 @@ impl BenchClient {
             match parse(buffer) {
                 Parsed::Head { status, bytes } if buffer.len() >= bytes => break status,
                 Parsed::Head { .. } | Parsed::More => {}
-                Parsed::Bad => return Err("an answer that is no HTTP with a length".to_owned()),
+                Parsed::Bad => {
+                    return Err("the response is not HTTP with a Content-Length".to_owned());
+                }
             }
         };
         *kept = Some(connection);

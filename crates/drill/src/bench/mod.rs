@@ -278,5 +278,5 @@ async fn write_batch(client: Arc<Client>, mut items: Value) -> anyhow::Result<()
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
-    anyhow::bail!("the table cannot be filled: items stay unprocessed")
+    anyhow::bail!("cannot load the table: items remain unprocessed")
 }

@@ -118,7 +118,7 @@ pub struct RegionLossArgs {
     /// How the region is lost.
     #[arg(long, value_enum, default_value_t = RegionFault::Kill)]
     pub fault: RegionFault,
-    /// The region that is lost; the first one when absent.
+    /// The region that is lost; by default the first one.
     #[arg(long, value_name = "REGION")]
     pub lose: Option<String>,
     /// Everything else.
@@ -283,8 +283,7 @@ pub struct Common {
     /// Round trip between the regions of the playground.
     #[arg(long, default_value = "60ms", value_parser = span)]
     pub latency: Duration,
-    /// Names of the regions of the playground; three for region drills, one for node drills when
-    /// absent.
+    /// Names of the regions of the playground; by default three, or one for most node drills.
     #[arg(long, value_delimiter = ',', value_name = "REGION,…")]
     pub regions: Vec<String>,
     /// Nodes in each region of the playground.
@@ -293,7 +292,7 @@ pub struct Common {
     /// Storage engine of the playground.
     #[arg(long)]
     pub engine: Option<String>,
-    /// Where the playground keeps its data; a temporary folder when absent.
+    /// The playground's data directory; by default a temporary one.
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
     /// Shell command that runs your own load or test during each trial, with the router's URL in DRILL_ENDPOINT and
@@ -303,7 +302,7 @@ pub struct Common {
     /// How long the workload may continue after a trial before it gets SIGTERM.
     #[arg(long, value_name = "DURATION", default_value = "0s", value_parser = span, requires = "workload")]
     pub workload_wait: Duration,
-    /// Where `report.html`, `report.json` and `junit.xml` go; `history` in it keeps a copy of every report.
+    /// Where `report.html`, `report.json` and `junit.xml` are written; `history` in it keeps a copy of every report.
     #[arg(long, value_name = "DIR", default_value = "drill-report")]
     pub report: PathBuf,
     /// The 99th percentile latency up to which the load counts as recovered [default: 500ms, unless the scenario
@@ -322,7 +321,7 @@ pub struct Common {
     /// Timeout for recovery, after which a trial is abandoned.
     #[arg(long, alias = "patience", default_value = "60s", value_parser = span)]
     pub recovery_timeout: Duration,
-    /// The window that must be good for the load to count as recovered.
+    /// How long latency must stay within --p99-limit for the load to count as recovered.
     #[arg(long, default_value = "10s", value_parser = span)]
     pub window: Duration,
     #[command(flatten)]
@@ -330,7 +329,7 @@ pub struct Common {
     /// Shell command that kills the node NODE_ID, for example through ssh or kubectl.
     #[arg(long, value_name = "COMMAND")]
     pub stop_node: Option<String>,
-    /// Seed of the phases, the keys and the steps of a chaos run; random when absent, and printed.
+    /// Seed for timing, keys and chaos steps; by default random, and printed.
     #[arg(long)]
     pub seed: Option<u64>,
 }
@@ -377,7 +376,7 @@ fn minutes(text: &str) -> Result<Duration, String> {
 pub(crate) fn rate(text: &str) -> Result<f64, String> {
     match text.parse::<f64>() {
         Ok(rate) if rate > 0.0 && rate <= 1e7 => Ok(rate),
-        Ok(_) => Err("a rate is above 0 and at most 10,000,000 a second".to_owned()),
+        Ok(_) => Err("the rate must be above 0 and at most 10,000,000 per second".to_owned()),
         Err(error) => Err(error.to_string()),
     }
 }

@@ -23,7 +23,7 @@ enum Consistency {
 
 #[derive(Debug, Clone, Default, Args)]
 pub struct ConsistencyArgs {
-    /// The mode of the table; `bounded` gives it an RPO limit [default: eventual; the monitor's table stays as it is].
+    /// The mode of the table; `bounded` gives it an RPO limit [default: eventual; the monitor keeps its table's mode].
     #[arg(long, value_name = "MODE", value_enum)]
     consistency: Option<Consistency>,
     /// The limit of `--consistency bounded`. One second more is the default of --rpo-max [default: 5s].

@@ -15,7 +15,7 @@ pub fn span(text: &str) -> Result<Duration, String> {
         "h" => 3600.0,
         "d" => 86_400.0,
         "" if number == "0" => 1.0,
-        _ => return Err(format!("{text} is no span of time; write 60ms, 5s, 2m, 12h or 7d")),
+        _ => return Err(format!("{text} is not a duration; write 60ms, 5s, 2m, 12h or 7d")),
     };
     let value: f64 = number.parse().map_err(|_| format!("{number} is not a number"))?;
     Duration::try_from_secs_f64(value * seconds).map_err(|error| error.to_string())

@@ -283,7 +283,7 @@ pub async fn regions(cluster: &Cluster) -> anyhow::Result<RegionsView> {
 
 /// The tables of a region, each with the other regions in which it has an active replica.
 pub async fn tables(cluster: &Cluster, region: &str) -> anyhow::Result<Vec<(String, Vec<String>)>> {
-    let node = cluster.region(region)?.nodes.first().context("a region without nodes")?;
+    let node = cluster.region(region)?.nodes.first().context("the region has no nodes")?;
     let response = Admin::of_node(cluster, node.id)?.send(&calls::tables()).await?;
     let table = |table: Table| {
         let active = table

@@ -83,7 +83,7 @@ impl Ground {
         let data_dir = match (&shape.data_dir, &folder) {
             (Some(named), _) => named.clone(),
             (None, Some(folder)) => folder.path().join("data"),
-            (None, None) => anyhow::bail!("no data folder"),
+            (None, None) => anyhow::bail!("cannot resolve the data directory"),
         };
         std::fs::create_dir_all(&data_dir)?;
         let log = data_dir.join(LOG_FILE);
@@ -168,9 +168,8 @@ async fn wait_ready(child: &mut Child) -> anyhow::Result<()> {
     let line = tokio::time::timeout(READY_TIMEOUT, lines.next_line())
         .await
         .with_context(|| format!("the playground was not ready in {READY_TIMEOUT:?}"))??
-        .context("the playground ended before it was ready")?;
-    Cluster::parse_whole(&line)
-        .context("the playground printed something else than its cluster")?;
+        .context("the playground exited before it was ready")?;
+    Cluster::parse_whole(&line).context("the playground's output is not a cluster description")?;
     // Nothing more is expected, but a closed pipe must never stop the playground.
     tokio::spawn(async move { while let Ok(Some(_)) = lines.next_line().await {} });
     Ok(())
@@ -181,7 +180,7 @@ fn tail(log: &Path) -> String {
     let text = std::fs::read_to_string(log).unwrap_or_default();
     let lines: Vec<&str> = text.lines().collect();
     let from = lines.len().saturating_sub(15);
-    format!("the playground's last words:\n{}", lines[from..].join("\n"))
+    format!("the playground's log ends with:\n{}", lines[from..].join("\n"))
 }
 
 /// Finds a base port with every port of a playground of that shape free.

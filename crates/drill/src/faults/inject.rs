@@ -75,7 +75,7 @@ impl<'a> Injection<'a> {
     /// Resolves the target of a step and chooses the method. `turn` is that of [`crate::scenario::Scope::targets`].
     pub fn plan(stage: &'a Stage, step: &Step, turn: usize) -> anyhow::Result<Injection<'a>> {
         let Action::Fault { disruption, scope, duration } = &step.action else {
-            bail!("the step is no fault")
+            bail!("the step is not a fault")
         };
         let region = stage.region_of(step)?;
         let targets = scope.targets(&region, &stage.survey.nodes, turn)?;

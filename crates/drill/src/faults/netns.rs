@@ -17,9 +17,11 @@ const TABLE: &str = "inet meridian_drill";
 
 /// Refuses a process that shares the drill's own network, or whose packets the drill cannot filter.
 pub async fn check(pid: u32) -> anyhow::Result<()> {
-    let own = std::fs::read_link("/proc/self/ns/net").context("no network namespaces here")?;
-    let theirs = std::fs::read_link(format!("/proc/{pid}/ns/net"))
-        .with_context(|| format!("cannot see the network of process {pid}; root is needed"))?;
+    let own =
+        std::fs::read_link("/proc/self/ns/net").context("this host has no network namespaces")?;
+    let theirs = std::fs::read_link(format!("/proc/{pid}/ns/net")).with_context(|| {
+        format!("cannot read the network namespace of process {pid}; run the drill as root")
+    })?;
     anyhow::ensure!(
         theirs != own,
         "process {pid} shares the network of this drill: blackhole-net needs a cluster in \

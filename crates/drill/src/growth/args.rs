@@ -39,7 +39,7 @@ pub struct GrowthArgs {
     /// Exit with status 3 if a node ends further from its region's mean in bytes.
     #[arg(long, value_name = "PERCENT", default_value_t = 15)]
     pub deviation_max: u32,
-    /// Longest wait for the next split, for balance, for a consumer to catch up, and for a restore.
+    /// Timeout for the next split, for balance, for a consumer to catch up, and for a restore.
     #[arg(long, default_value = "5m", value_parser = span)]
     pub recovery_timeout: Duration,
     /// Shell command that runs every second; when it fails, the drill stops and undoes its changes.
@@ -48,15 +48,15 @@ pub struct GrowthArgs {
     /// Print each phase and event on stderr when it begins.
     #[arg(long)]
     pub verbose: bool,
-    /// Where the playground keeps its data; a temporary folder when absent.
+    /// The playground's data directory; by default a temporary one.
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
-    /// Where `report.html`, `report.json` and `junit.xml` go.
+    /// Where `report.html`, `report.json` and `junit.xml` are written.
     #[arg(long, value_name = "DIR", default_value = "drill-report")]
     pub report: PathBuf,
     #[command(flatten)]
     pub access: AccessArgs,
-    /// Seed of the load; random when absent, and printed.
+    /// Seed of the load; by default random, and printed.
     #[arg(long)]
     pub seed: Option<u64>,
 }

@@ -118,7 +118,7 @@ async fn add_nodes(site: &Site<'_>, course: &mut Course) -> anyhow::Result<()> {
     let cluster = site.cluster()?;
     let control = Admin::new(cluster.control.as_deref().context("no playground")?, None)?;
     let members = &cluster.region(site.home())?.nodes;
-    let last = members.iter().map(|node| node.id).max().context("a region without nodes")?;
+    let last = members.iter().map(|node| node.id).max().context("the region has no nodes")?;
     let member = Admin::of_node(&cluster, last)?;
     for node in (last + 1..).take(site.args.add_nodes.into()) {
         let body = NodeRequest { node };

@@ -56,7 +56,7 @@ impl Reader {
         let described =
             client.must(Operation::DescribeTable, &json!({ "TableName": table })).await?;
         let arn =
-            described["Table"]["LatestStreamArn"].as_str().context("a table without a stream")?;
+            described["Table"]["LatestStreamArn"].as_str().context("the table has no stream")?;
         Ok(Reader {
             arn: arn.to_owned(),
             client,
@@ -120,7 +120,8 @@ impl Reader {
         };
         let page = self.call(Operation::GetRecords, &json!({ "ShardIterator": iterator })).await?;
         for record in list(&page, "Records").iter().map(|record| &record["dynamodb"]) {
-            let key = items::key_of(&record["Keys"]).context("a stream record of no client")?;
+            let key = items::key_of(&record["Keys"])
+                .context("a stream record was not written by any client")?;
             let [old, new] = ["OldImage", "NewImage"].map(|image| items::write_of(&record[image]));
             let sequence = text(record, "SequenceNumber").parse().context("a sequence number")?;
             self.changes.entry(key).or_default().push(Change { old, new, sequence });

@@ -232,7 +232,7 @@ impl<'a, 'stage> Observer<'a, 'stage> {
     ) -> anyhow::Result<Option<Contents>> {
         let endpoints = &self.cluster.regions[region].endpoints;
         let url = endpoints.get(self.failed_reads.get() % endpoints.len().max(1));
-        let client = Arc::new(Client::new(url.context("a region without endpoint")?)?);
+        let client = Arc::new(Client::new(url.context("the region has no endpoint")?)?);
         let read = items::read(&client, &self.stage.table, keys);
         let shown = tokio::time::timeout(CUT_READ_TIMEOUT, read).await.ok().and_then(Result::ok);
         self.failed_reads.update(|count| count + usize::from(shown.is_none()));

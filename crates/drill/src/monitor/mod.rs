@@ -54,7 +54,7 @@ pub struct MonitorArgs {
     /// Writes per second, and as many reads. An outage is measured to within 1/RATE seconds.
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u16).range(1..=200))]
     pub rate: u16,
-    /// Folder that gets one subfolder with a report for each outage.
+    /// The directory for reports, with one subdirectory for each outage.
     #[arg(long, value_name = "DIR", default_value = "monitor-report")]
     pub report: PathBuf,
     /// The monitor's global table; created if it does not exist. Monitors can share it.

@@ -48,17 +48,17 @@ pub struct RestoreArgs {
     /// Storage engine of the playground.
     #[arg(long)]
     pub engine: Option<String>,
-    /// Where the playground keeps its data; a temporary folder when absent.
+    /// The playground's data directory; by default a temporary one.
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
-    /// Where `report.html`, `report.json` and `junit.xml` go.
+    /// Where `report.html`, `report.json` and `junit.xml` are written.
     #[arg(long, value_name = "DIR", default_value = "drill-report")]
     pub report: PathBuf,
     #[command(flatten)]
     pub access: AccessArgs,
     #[command(flatten)]
     pub limits: LimitArgs,
-    /// Seed of the keys and of the damage; random when absent, and printed.
+    /// Seed of the keys and of the damage; by default random, and printed.
     #[arg(long)]
     pub seed: Option<u64>,
 }

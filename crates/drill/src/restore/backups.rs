@@ -60,7 +60,7 @@ impl Backups {
 
     /// Those of any table. `timeout` applies to a restore or a backup.
     pub fn new(endpoints: &[String], table: &str, timeout: Duration) -> anyhow::Result<Backups> {
-        let endpoint = endpoints.first().context("a region without endpoint")?;
+        let endpoint = endpoints.first().context("the region has no endpoint")?;
         let client = Client::with_timeout(endpoint, ANSWER_TIMEOUT)?;
         Ok(Backups { client: Arc::new(client), table: table.to_owned(), timeout })
     }
@@ -74,7 +74,7 @@ impl Backups {
         self.client.must(Operation::UpdateContinuousBackups, &update).await?;
         let timeout = self.timeout.max(CHANGE_TIMEOUT);
         let begun = eventually(timeout, async || latest(&self.client, &self.table).await.is_some());
-        anyhow::ensure!(begun.await, "no moment can be restored after {timeout:?}");
+        anyhow::ensure!(begun.await, "there is no restorable time after {timeout:?}");
         Ok(())
     }
 
@@ -127,7 +127,7 @@ impl Backups {
     pub async fn back_up(&self, name: &str) -> anyhow::Result<String> {
         let create = json!({ "TableName": self.table, "BackupName": name });
         let answer = self.client.must(Operation::CreateBackup, &create).await?;
-        let arn = answer["BackupDetails"]["BackupArn"].as_str().context("a backup without ARN")?;
+        let arn = answer["BackupDetails"]["BackupArn"].as_str().context("the backup has no ARN")?;
         let describe = json!({ "BackupArn": arn });
         let there = eventually(self.timeout, async || {
             match self.client.call(Operation::DescribeBackup, &describe).await {
@@ -154,7 +154,7 @@ impl Backups {
             Outcome::Ok(_) | Outcome::NotSent(_) | Outcome::Unknown(_) => false,
         };
         let gone = eventually(CHANGE_TIMEOUT, gone).await;
-        anyhow::ensure!(gone, "table {target} was not gone in {CHANGE_TIMEOUT:?}");
+        anyhow::ensure!(gone, "table {target} was not deleted within {CHANGE_TIMEOUT:?}");
         Ok(())
     }
 }

@@ -57,7 +57,7 @@ struct Found {
 pub async fn run(args: RestoreArgs, shell: &Shell) -> anyhow::Result<Report> {
     anyhow::ensure!(
         args.pairs == 0 || args.restore_bytes_per_s_max > 0 || shell.cluster.is_some(),
-        "--pairs measures a restore with a limit: give --restore-bytes-per-s-max"
+        "--pairs requires a rate limit for restores; give --restore-bytes-per-s-max"
     );
     let seed = args.seed.unwrap_or_else(rand::random);
     let parts = u64::from(args.trials) + u64::from(args.pairs);
@@ -94,7 +94,7 @@ pub async fn run(args: RestoreArgs, shell: &Shell) -> anyhow::Result<Report> {
 
 async fn perform(site: &mut Site, found: &mut Found) -> anyhow::Result<()> {
     site.fill().await?;
-    site.progress.step("turning recovery on");
+    site.progress.step("enabling point-in-time recovery");
     Backups::of(site)?.turn_on().await?;
     for number in 0..site.args.trials {
         site.progress.part(format!("trial {}/{}", number + 1, site.args.trials));

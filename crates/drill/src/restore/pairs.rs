@@ -43,7 +43,7 @@ pub async fn run(site: &mut Site, pairs: &mut Vec<Pair>) -> anyhow::Result<()> {
     let backups = Backups::of(site)?;
     let mut made = Made::default();
     let measured = measure(site, &backups, pairs, &mut made).await;
-    site.progress.step("deleting what was restored");
+    site.progress.step("deleting the restored tables");
     for table in &made.tables {
         backups.delete_table(table).await?;
     }

@@ -85,7 +85,9 @@ async fn read_segment(
     let (mut found, mut bytes, mut odd) = (Vec::new(), 0, Vec::new());
     loop {
         let page = items::scan_page(&client, &body).await?;
-        for item in page.get("Items").and_then(Value::as_array).context("a page without items")? {
+        for item in
+            page.get("Items").and_then(Value::as_array).context("the scan response has no Items")?
+        {
             bytes += bytes_of(item);
             match item.get("pk").and_then(text) {
                 Some(key) => found.push((

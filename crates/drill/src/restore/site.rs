@@ -77,7 +77,7 @@ impl Site {
     /// The client URLs of the nodes of the region.
     pub fn endpoints(&self) -> anyhow::Result<Vec<String>> {
         let region = self.cluster()?.regions.into_iter().next().context("no region")?;
-        anyhow::ensure!(!region.endpoints.is_empty(), "a region without endpoint");
+        anyhow::ensure!(!region.endpoints.is_empty(), "the region has no endpoint");
         Ok(region.endpoints)
     }
 

@@ -97,7 +97,8 @@ fn report(seen: &Seen<'_>, verdict: Verdict) -> TrialReport {
     let gap = longest_gap(records, (line, restored.read), |one| Some(one.client));
     let mut findings = verdict.findings.clone();
     if verdict.faults() > findings.len() as u64 {
-        findings.push(format!("{} items are not as they were", verdict.faults()));
+        findings
+            .push(format!("{} items differ from their state before the damage", verdict.faults()));
     }
     findings.extend(seen.table.odd.iter().take(NAMED_MAX).map(|odd| format!("odd item: {odd}")));
     TrialReport {

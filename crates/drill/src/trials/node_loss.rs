@@ -68,7 +68,7 @@ pub async fn run(stage: &mut Stage, number: u32) -> anyhow::Result<TrialReport> 
     let leader = leader_now(stage, home, &target).await.or(target.leader);
     let mut nodes = stage.survey.nodes.iter().filter(|at| at.region == *home);
     let turn =
-        nodes.position(|at| Some(at.node) == leader).context("a partition without leader")?;
+        nodes.position(|at| Some(at.node) == leader).context("the partition has no leader")?;
     let succession = match stage.scenario.has_clock_fault() {
         true => Some(Succession::start(&stage.cluster()?, &stage.table, number)?),
         false => None,

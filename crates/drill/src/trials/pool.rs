@@ -26,7 +26,7 @@ pub const CONDITIONAL_PERCENT: u8 = 30;
 async fn read(stage: &mut Stage, keys: u32) -> anyhow::Result<Contents> {
     let cluster = stage.cluster()?;
     let url =
-        cluster.region(&stage.home)?.endpoints.first().context("a region without endpoint")?;
+        cluster.region(&stage.home)?.endpoints.first().context("the region has no endpoint")?;
     let client = Arc::new(Client::with_timeout(url, Duration::from_secs(5))?);
     let keys: BTreeSet<Key> = (0..keys).map(Key::Pool).collect();
     let started = stage.clock.now();

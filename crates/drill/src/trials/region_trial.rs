@@ -89,7 +89,7 @@ async fn conclude(stage: &mut Stage, recorded: &Recorded) -> anyhow::Result<Tria
     let mut findings = course.findings.clone();
     let (finals, equal) = await_convergence(stage, records).await?;
     if !equal {
-        findings.push("the regions do not show the same to clients".to_owned());
+        findings.push("the regions return different data to clients".to_owned());
     }
     let cluster = stage.cluster()?;
     let comparison = verify::compare(&cluster, &stage.table).await?;
@@ -218,7 +218,7 @@ fn explain(losses: &Losses) -> Vec<String> {
         losses.unlisted.iter().map(write).collect(),
     );
     name(
-        "keys with content that nobody can have written",
+        "keys with content that no client wrote",
         losses.foreign.iter().map(Key::to_string).collect(),
     );
     findings
@@ -236,7 +236,7 @@ async fn await_convergence(
     loop {
         let mut finals = Vec::new();
         for region in &cluster.regions {
-            let url = region.endpoints.first().context("a region without endpoint")?;
+            let url = region.endpoints.first().context("the region has no endpoint")?;
             let client = Arc::new(Client::with_timeout(url, Duration::from_secs(5))?);
             finals.push(items::read(&client, &stage.table, &keys).await?);
         }
@@ -265,7 +265,7 @@ pub async fn partitions_of(stage: &Stage, region: &str) -> anyhow::Result<BTreeM
 pub async fn final_check(stage: &Stage) -> anyhow::Result<Vec<String>> {
     let mut lost = BTreeMap::new();
     for region in &stage.cluster()?.regions {
-        let url = region.endpoints.first().context("a region without endpoint")?;
+        let url = region.endpoints.first().context("the region has no endpoint")?;
         let client = Client::with_timeout(url, Duration::from_secs(10))?;
         let contents = items::scan(&client, &stage.table).await;
         let contents = contents.with_context(|| format!("cannot scan {}", region.name))?;

@@ -49,7 +49,7 @@ pub async fn run(stage: &Stage, number: u32, history: &mut History) -> anyhow::R
     tokio::time::sleep(stage.common.cooldown).await;
     let tally = load.finish(history).await;
 
-    stage.progress.step("waiting until nothing is held");
+    stage.progress.step("waiting until all intents are resolved");
     let client = Client::with_timeout(endpoints.first().context("no endpoint")?, NODE_TIMEOUT)?;
     let (total, free_after_ms) = read_all(stage, &client, course.returned, history).await?;
     stage.progress.step("checking the history");
@@ -102,19 +102,19 @@ fn judge(total: Option<u64>, free_after_ms: f64, history: &History) -> Vec<Strin
         history
             .wrong_totals()
             .take(NAMED_MAX)
-            .map(|total| format!("a reading found the total {total}, not {}", ACCOUNTS * EACH)),
+            .map(|total| format!("a read returned the total {total}, not {}", ACCOUNTS * EACH)),
     );
     let anomalies = check_append(history.transactions());
     findings.extend(anomalies.iter().take(NAMED_MAX).map(told));
     if anomalies.len() > NAMED_MAX {
-        findings.push(format!("and {} anomalies more", anomalies.len() - NAMED_MAX));
+        findings.push(format!("and {} more anomalies", anomalies.len() - NAMED_MAX));
     }
     findings
 }
 
 fn told(anomaly: &Anomaly) -> String {
     match anomaly {
-        Anomaly::Circle(circle) => format!("no serial order: transactions {circle:?} in a circle"),
+        Anomaly::Circle(circle) => format!("no serial order: transactions {circle:?} form a cycle"),
         other => format!("{other:?}"),
     }
 }

@@ -54,7 +54,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Arguments of `meridian verify`.
 #[derive(Debug, Clone, Args)]
 pub struct VerifyArgs {
-    /// The table; all tables when absent. `indexes TABLE` compares its global indexes alone.
+    /// The table; by default all tables. `indexes TABLE` compares its global indexes alone.
     #[arg(value_name = "[indexes] TABLE", num_args = 0..=2)]
     pub table: Vec<String>,
     /// The file that contains the cluster secret [default: $MERIDIAN_ADMIN_SECRET_FILE].
@@ -278,7 +278,7 @@ async fn regions_of<'c>(cluster: &'c Cluster, table: &str) -> anyhow::Result<Vec
     anyhow::ensure!(!holding.is_empty(), "no region has a table {table}");
     anyhow::ensure!(
         holding.len() == 1 || !replicas.is_empty(),
-        "table {table} stands in {} but is not replicated: nothing to compare between regions",
+        "table {table} exists in {} but is not replicated: nothing to compare between regions",
         Vec::from_iter(holding.iter().map(|region| region.name.as_str())).join(", ")
     );
     Ok(holding)

@@ -72,7 +72,8 @@ impl FromStr for Write {
     type Err = anyhow::Error;
 
     fn from_str(text: &str) -> anyhow::Result<Write> {
-        let parts = text.split_once(':').ok_or_else(|| anyhow::anyhow!("{text} is no write"))?;
+        let parts =
+            text.split_once(':').ok_or_else(|| anyhow::anyhow!("{text} is not a write id"))?;
         Ok(Write { client: parts.0.parse()?, sequence: parts.1.parse()? })
     }
 }
@@ -114,7 +115,7 @@ impl FromStr for Key {
         }
         match text.strip_prefix('p') {
             Some(number) => Ok(Key::Pool(number.parse()?)),
-            None => anyhow::bail!("{text} is no key of a drill"),
+            None => anyhow::bail!("{text} is not a key of a drill"),
         }
     }
 }

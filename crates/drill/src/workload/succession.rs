@@ -64,7 +64,7 @@ impl Succession {
         let findings = Findings::default();
         let mut tasks = JoinSet::new();
         let [one, other, ..] = cluster.regions.as_slice() else {
-            anyhow::bail!("writes can only follow each other between two regions");
+            anyhow::bail!("dependent writes require two regions");
         };
         for chain in 0..CHAINS {
             let ends = [End::new(cluster, one)?, End::new(cluster, other)?];
@@ -124,7 +124,7 @@ impl Chain {
             }
             if written.elapsed() > SHOWN_WITHIN {
                 self.found(format!(
-                    "write {number} of {} in {origin} was beaten by the one before it in {}",
+                    "write {number} of {} in {origin} lost the conflict with its predecessor in {}",
                     self.key, end.region
                 ));
                 return false;
@@ -146,7 +146,7 @@ impl Chain {
                 let missing = MISSING_LONG.as_secs();
                 let region = &end.region;
                 self.found(format!(
-                    "{region} tells a lag of {ms} ms, and lacks a write of {missing} s"
+                    "{region} reports a lag of {ms} ms, but lacks a write that is {missing} s old"
                 ));
             }
             return;

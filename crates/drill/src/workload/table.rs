@@ -111,7 +111,7 @@ pub async fn create_table(client: &Client, create: &Value) -> anyhow::Result<()>
 
 /// A client for the first node of a region, with a long timeout.
 pub fn client_of(cluster: &Cluster, region: &str) -> anyhow::Result<Client> {
-    let url = cluster.region(region)?.endpoints.first().context("a region without endpoint")?;
+    let url = cluster.region(region)?.endpoints.first().context("the region has no endpoint")?;
     Client::with_timeout(url, ANSWER_TIMEOUT)
 }
 

@@ -125,7 +125,7 @@ pub enum AdminCommand {
     Archive(ArchiveCommand),
     /// Restore a new table from the archive, and wait until it serves requests.
     Restore(RestoreArgs),
-    /// Verify that a backup or a table's archive can be restored.
+    /// Plan, list, copy and verify backups.
     #[command(subcommand)]
     Backup(BackupCommand),
     /// Move a table's traffic, set its RPO limit, swap two tables, or drop an unfinished restore.

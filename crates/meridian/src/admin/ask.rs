@@ -81,7 +81,7 @@ impl Cluster {
             }
             (None, false) => cluster.regions.push((String::new(), args.endpoint.clone())),
             (None, true) => bail!(
-                "which cluster? give --cluster FILE or --endpoint URL, or set MERIDIAN_CLUSTER"
+                "no cluster is specified; give --cluster FILE or --endpoint URL, or set MERIDIAN_CLUSTER"
             ),
         }
         if let Some(region) = &args.in_region {
@@ -134,7 +134,7 @@ impl Cluster {
         if let [_] = self.regions.as_slice() {
             return Ok(self);
         }
-        bail!("which of the {} regions? give --in REGION: {}", self.regions.len(), self.names())
+        bail!("the cluster has {} regions; give --in REGION: {}", self.regions.len(), self.names())
     }
 
     /// Asks one node for what may take long.
@@ -281,7 +281,7 @@ impl Cluster {
                 Err(error) => failure = Some(error),
             }
         }
-        Err(failure.map_or_else(|| anyhow::anyhow!("a region without nodes"), Into::into))
+        Err(failure.map_or_else(|| anyhow::anyhow!("the region has no nodes"), Into::into))
     }
 
     /// Has something done by a node, outside `region` where there is a choice.
@@ -366,7 +366,7 @@ impl Cluster {
                 Err(error) => return Err(error.into()),
             }
         }
-        Err(failure.map_or_else(|| anyhow::anyhow!("a cluster without nodes"), Into::into))
+        Err(failure.map_or_else(|| anyhow::anyhow!("the cluster has no nodes"), Into::into))
     }
 
     /// Lets the known routers return to a region. One that fails does not keep the others from being asked.

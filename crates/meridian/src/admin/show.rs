@@ -8,7 +8,9 @@ use serde_json::{Map, Value};
 pub(super) fn joined(objects: Vec<Value>) -> anyhow::Result<Value> {
     let mut whole = Map::new();
     for object in objects {
-        let Value::Object(fields) = object else { anyhow::bail!("a node answered {object}") };
+        let Value::Object(fields) = object else {
+            anyhow::bail!("a node returned an unexpected response: {object}")
+        };
         for (name, value) in fields {
             match (whole.get_mut(&name), value) {
                 (None, value) => drop(whole.insert(name, value)),

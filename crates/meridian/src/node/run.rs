@@ -68,7 +68,7 @@ pub async fn node(
         tokio::select! {
             biased;
             signal = &mut stop => {
-                tracing::info!(signal = signal?, "node stops");
+                tracing::info!(signal = signal?, "stopping the node");
                 admin.stop().await;
                 return Ok(());
             }
@@ -91,7 +91,7 @@ pub async fn node(
         tokio::select! {
             biased;
             signal = &mut stop => {
-                tracing::info!(signal = signal?, "node stops");
+                tracing::info!(signal = signal?, "stopping the node");
                 running.stop().await;
                 return Ok(());
             }
@@ -113,7 +113,7 @@ pub async fn node(
     }
     let ended = tokio::select! {
         signal = &mut stop => {
-            tracing::info!(signal = signal?, "node stops");
+            tracing::info!(signal = signal?, "stopping the node");
             Ok(())
         }
         () = admin.wait_for_crash() => return Err(admin.crash(false).await),
@@ -198,7 +198,7 @@ impl Running {
         let tls = &config.tls;
         let clients = edge
             .serve(clients, tls.for_clients(), admin.switch.clone(), limits)
-            .context("clients cannot be served")?;
+            .context("cannot start the client listener")?;
         admin.serve(&config)?;
         tracing::info!(
             node = config.node_id,
@@ -236,7 +236,11 @@ impl Running {
             kept => {
                 let kept = kept.unwrap_or_default();
                 let first = kept.first().map(|group| self.node.describe_group(*group));
-                tracing::warn!(groups = kept.len(), first, "leaders were not handed over in time");
+                tracing::warn!(
+                    groups = kept.len(),
+                    first,
+                    "leadership transfer timed out; continuing the shutdown"
+                );
             }
         }
         self.notice.announce().await;

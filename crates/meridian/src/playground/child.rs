@@ -47,7 +47,7 @@ impl Kept {
         let mut ended = self.ended.clone();
         match ended.wait_for(Option::is_some).await {
             Ok(how) => how.clone().unwrap_or_default(),
-            Err(_) => "its keeper is gone".to_owned(),
+            Err(_) => "the thread that supervises it has exited".to_owned(),
         }
     }
 

@@ -55,11 +55,11 @@ impl Folder {
     fn new(named: Option<&PathBuf>) -> anyhow::Result<Self> {
         let Some(named) = named else {
             let folder = tempfile::Builder::new().prefix("meridian-playground-").tempdir();
-            return Ok(Folder::Temporary(folder.context("cannot make a temporary folder")?));
+            return Ok(Folder::Temporary(folder.context("cannot create a temporary directory")?));
         };
         std::fs::create_dir_all(named)
-            .with_context(|| format!("cannot make {}", named.display()))?;
-        let whole = std::path::absolute(named).context("the folder has no whole path")?;
+            .with_context(|| format!("cannot create {}", named.display()))?;
+        let whole = std::path::absolute(named).context("cannot resolve the data directory")?;
         Ok(Folder::Named(whole))
     }
 
@@ -86,7 +86,7 @@ pub async fn run(args: &PlaygroundArgs, shell: &Shell) -> anyhow::Result<()> {
     let stop = process::asked_to_stop();
     let played = tokio::select! {
         played = play(args, shell, supervisor.clone(), ended) => played,
-        signal = stop => signal.map(|signal| tracing::info!(signal, "playground stops")).map_err(Into::into),
+        signal = stop => signal.map(|signal| tracing::info!(signal, "stopping the playground")).map_err(Into::into),
     };
     let again = async {
         // A second request: hurry.
@@ -94,7 +94,7 @@ pub async fn run(args: &PlaygroundArgs, shell: &Shell) -> anyhow::Result<()> {
     };
     supervisor.stop(again).await;
     if let Folder::Temporary(folder) = folder {
-        folder.close().context("the temporary folder was not removed")?;
+        folder.close().context("cannot remove the temporary directory")?;
     }
     played
 }
@@ -144,7 +144,7 @@ async fn control(
     let edge = AdminEdge::new(supervisor, Guard::new(None), MetricsPage::install(), Switch::new());
     let limits = ListenLimits::for_admin();
     HttpServer::start_with(listener, tls.for_admin(), Switch::new(), limits, Arc::new(edge))
-        .context("no control listener")
+        .context("cannot open the control listener")
 }
 
 /// The port if it is free, else any.
@@ -185,7 +185,7 @@ fn announce(
         }
         if let Some(file) = authority {
             text.push_str(&format!(
-                "\nEverybody trusts it with AWS_CA_BUNDLE={}\n",
+                "\nClients trust its certificates with AWS_CA_BUNDLE={}\n",
                 file.display()
             ));
         }

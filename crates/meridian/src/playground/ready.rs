@@ -21,7 +21,7 @@ const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(30);
 /// Bootstraps the cluster, unless the data directory already holds one.
 pub(super) async fn found(supervisor: &Supervisor) -> anyhow::Result<()> {
     let spots: Vec<_> = supervisor.shape().nodes().collect();
-    let first = spots.first().context("a playground without nodes")?;
+    let first = spots.first().context("the playground has no nodes")?;
     let deadline = Instant::now() + READY_TIMEOUT;
     loop {
         let status = supervisor.admin(first, POLL_TIMEOUT).send(&calls::status()).await;

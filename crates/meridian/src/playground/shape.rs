@@ -71,7 +71,7 @@ impl Shape {
         match meridian_client::operator_file::read(&file) {
             Ok(text) => {
                 let shape: Shape = serde_json::from_str(&text)
-                    .with_context(|| format!("{} makes no sense", file.display()))?;
+                    .with_context(|| format!("{} is invalid", file.display()))?;
                 Ok(Some(shape))
             }
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),

@@ -145,11 +145,11 @@ impl Supervisor {
 
     async fn spawn(&self, inner: &mut Inner, spot: &Spot) -> anyhow::Result<u32> {
         if inner.stopping {
-            bail!("the playground is ending");
+            bail!("the playground is shutting down");
         }
         let folder = self.node_folder(spot.id);
         std::fs::create_dir_all(&folder)
-            .with_context(|| format!("cannot make {}", folder.display()))?;
+            .with_context(|| format!("cannot create {}", folder.display()))?;
         // All nodes have the one archive, as nodes on machines of their own would.
         let archive = crate::node::archive::config_in(&self.folder);
         crate::node::archive::make_key(&archive)?;
@@ -172,7 +172,10 @@ impl Supervisor {
         if std::env::var_os(THREADS).is_none() {
             command.env(THREADS, threads_of_node(self.shape.nodes().count()).to_string());
         }
-        command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log.context("no log file")?);
+        command
+            .stdin(Stdio::null())
+            .stdout(Stdio::null())
+            .stderr(log.context("cannot open the log file")?);
         let child = Kept::start(command).await?;
         let (kept, id, ends) = (child.clone(), spot.id, self.ends.clone());
         tokio::spawn(async move {
@@ -219,7 +222,7 @@ impl Supervisor {
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
-        bail!("node {} does not answer {} after {LIVE_TIMEOUT:?}", spot.id, admin.address())
+        bail!("node {} does not respond to {} after {LIVE_TIMEOUT:?}", spot.id, admin.address())
     }
 
     /// The end of a node's log.
@@ -332,7 +335,7 @@ impl Supervisor {
             () = ended => return,
             () = tokio::time::sleep(STOP_TIMEOUT) => {
                 let left = children.iter().filter(|child| child.ended().is_none()).count();
-                tracing::warn!(left, "nodes did not end in time and are killed");
+                tracing::warn!(left, "nodes did not exit in time; killing them");
             }
             () = hurry => {}
         }

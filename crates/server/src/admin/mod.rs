@@ -71,7 +71,7 @@ impl Denial {
         let (code, text) = match self {
             Denial::NotLocal => (
                 ErrorCode::Forbidden,
-                "without a cluster secret, admin calls are taken from this machine only",
+                "without a cluster secret, admin calls are accepted only from this machine",
             ),
             Denial::WrongSecret => {
                 (ErrorCode::SecretRequired, "the cluster secret is missing or wrong")
@@ -261,7 +261,11 @@ impl AdminEdge {
     }
 
     fn health(&self, check: Result<(), String>) -> HttpResponse {
-        readiness(if self.switch.is_on() { Err("the black hole is on".to_owned()) } else { check })
+        readiness(if self.switch.is_on() {
+            Err("a blackhole fault is active".to_owned())
+        } else {
+            check
+        })
     }
 
     async fn act(
@@ -383,7 +387,7 @@ impl AdminEdge {
         let (switch, faults) = (self.switch.clone(), self.faults.clone());
         tokio::spawn(async move {
             tokio::time::sleep(BLACKHOLE_DELAY).await;
-            tracing::info!(on, "black hole switched");
+            tracing::info!(on, "blackhole fault toggled");
             match faults {
                 Some(faults) => faults.set_untimed(FaultKind::Blackhole, on),
                 None => switch.set(on),
@@ -398,7 +402,7 @@ fn wrongly_signed(refused: Refused, call: &mut Option<Call>) -> HttpResponse {
     if let ApiError::ServiceUnavailable(why) = &refused.error {
         return error(StatusCode::SERVICE_UNAVAILABLE, why);
     }
-    tracing::warn!(access_key = ?refused.access_key, "an admin call with a wrong signature was refused");
+    tracing::warn!(access_key = ?refused.access_key, "an admin call with an invalid signature was refused");
     if let Some(call) = call {
         call.entry.access_key_id = refused.access_key;
     }
@@ -442,7 +446,7 @@ async fn read_bytes(body: Incoming) -> Result<Bytes, HttpResponse> {
         BodyError::TooLarge => error(StatusCode::PAYLOAD_TOO_LARGE, "the body is too large"),
         BodyError::Slow => error(StatusCode::REQUEST_TIMEOUT, "the body did not arrive in time"),
         BodyError::Broken | BodyError::NoMemory => {
-            error(StatusCode::BAD_REQUEST, "the body broke off")
+            error(StatusCode::BAD_REQUEST, "the body is incomplete")
         }
     })
 }

@@ -100,7 +100,7 @@ fn reading(path: &[&str], query: &Query<'_>) -> Result<AdminCall, Unroutable> {
         ["admin", "restore-jobs"] => {
             let named = query.text("region").zip(query.number("number")?);
             let (region, number) =
-                named.ok_or_else(|| invalid("`region` and `number` are needed"))?;
+                named.ok_or_else(|| invalid("`region` and `number` are required"))?;
             AdminCall::RestoreJob { id: RestoreJobId { region, number }, acknowledge: false }
         }
         ["admin", "restoring", table] => AdminCall::Restoring { table: table.to_owned() },
@@ -290,7 +290,7 @@ fn restore(request: RestoreRequest) -> Result<AdminCall, Unroutable> {
 /// Reads a request in which a nullable field must be present, so that a misspelled name does not remove a setting.
 fn with_field<R: Body>(body: &Value, field: &str, if_null: &str) -> Result<R, Unroutable> {
     let request = R::from_json(body)?;
-    body.get(field).ok_or_else(|| invalid(&format!("`{field}` is needed; null {if_null}")))?;
+    body.get(field).ok_or_else(|| invalid(&format!("`{field}` is required; null {if_null}")))?;
     Ok(request)
 }
 

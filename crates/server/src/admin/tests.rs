@@ -230,7 +230,7 @@ async fn an_rpo_limit_is_validated_and_needs_the_operate_permission() {
     for (body, why) in [
         (
             json!({"table": "t", "limit_ms": 5000}),
-            "`rpo_limit_ms` is needed; null removes the limit",
+            "`rpo_limit_ms` is required; null removes the limit",
         ),
         (
             json!({"table": "t", "rpo_limit_ms": "5s"}),
@@ -432,7 +432,7 @@ async fn calls_about_identities_are_understood() {
             400,
             "it may have read, operate and identities",
         ),
-        ("key/add", json!({}), 400, "`user`, `group` or `role` is needed"),
+        ("key/add", json!({}), 400, "`user`, `group` or `role` is required"),
         ("key/add", json!({"user": "a", "role": "b"}), 400, "only one of"),
         ("user/alice/paint", json!({}), 404, "no such admin call"),
     ] {

@@ -62,7 +62,7 @@ impl Files {
             match self.rotate() {
                 Ok(()) => length = 0,
                 Err(error) => {
-                    tracing::warn!(file = %self.path.display(), %error, "no new file of the audit log can be begun: it grows");
+                    tracing::warn!(file = %self.path.display(), %error, "cannot rotate the audit log; the current file keeps growing");
                 }
             }
         }

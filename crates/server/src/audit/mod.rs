@@ -252,11 +252,11 @@ impl Writer {
         match result {
             Err(error) if !self.is_failing => {
                 let file = self.files.path().display();
-                tracing::error!(%file, %error, "the audit log cannot be written: lines are dropped and counted");
+                tracing::error!(%file, %error, "cannot write the audit log; dropping and counting its lines");
                 self.is_failing = true;
             }
             Ok(()) if self.is_failing => {
-                tracing::info!("the audit log is written again");
+                tracing::info!("writing to the audit log has resumed");
                 self.is_failing = false;
             }
             Ok(()) | Err(_) => {}

@@ -114,7 +114,7 @@ pub(super) fn keys(r: &mut Reading, settings: KeySettings, raw: RawKeys) -> Opti
     }
     let current = match (file, command) {
         (Some(_), Some(_)) => {
-            let why = format!("is instead of {file_name}; only one of them may be there");
+            let why = format!("conflicts with {file_name}; set only one of them");
             r.problem(command_name, why);
             return None;
         }
@@ -131,7 +131,7 @@ pub(super) fn keys(r: &mut Reading, settings: KeySettings, raw: RawKeys) -> Opti
         (None, Some(command)) => KeySource::Command(command),
         (None, None) => {
             if !old_files.is_empty() {
-                r.problem(old_name, format!("is beside {file_name} or {command_name}"));
+                r.problem(old_name, format!("requires {file_name} or {command_name}"));
             }
             return None;
         }
@@ -165,7 +165,7 @@ async fn printed(command: &str, within: Duration) -> Result<MasterKey, String> {
     let mut shell = Command::new("sh");
     let run = shell.arg("-c").arg(command).stdin(Stdio::null()).kill_on_drop(true).output();
     let run = tokio::time::timeout(within, run).await;
-    let run = run.map_err(|_| format!("`{command}` takes longer than {} s", within.as_secs()))?;
+    let run = run.map_err(|_| format!("`{command}` timed out after {} s", within.as_secs()))?;
     let run = run.map_err(|error| format!("`{command}` cannot be run: {error}"))?;
     if !run.status.success() {
         let said = String::from_utf8_lossy(&run.stderr);
@@ -224,7 +224,7 @@ mod tests {
         let file = key_file(folder.path(), "key", 1);
         let at = "archive_dir = \"/a\"\n";
         let both = format!("{at}archive_key_file = {file:?}\narchive_key_command = \"x\"\n");
-        assert!(problems(&both).starts_with("archive_key_command: is instead of"));
+        assert!(problems(&both).starts_with("archive_key_command: conflicts with"));
         assert!(problems(&format!("{at}archive_key_command = \" \"\n")).contains("is empty"));
         let old =
             format!("{at}archive_key_file = {file:?}\narchive_old_key_files = [\"/nowhere\"]\n");
@@ -241,6 +241,6 @@ mod tests {
         }
         // Without `exec` the shell would be killed and what it started go on, with all that it inherited.
         let why = printed("exec sleep 600", Duration::from_secs(1)).await.unwrap_err();
-        assert_eq!(why, "`exec sleep 600` takes longer than 1 s");
+        assert_eq!(why, "`exec sleep 600` timed out after 1 s");
     }
 }

@@ -219,7 +219,7 @@ impl NodeConfig {
         ]);
         if self.require_access_keys && !self.require_s3_permissions {
             tracing::warn!(
-                "whoever may import a table can read every export, unless a policy denies it: allow \
+                "anyone who may import a table can read every export, unless a policy denies it: allow \
                  the s3: actions in the policies, then set `require_s3_permissions = true`"
             );
         }
@@ -358,7 +358,7 @@ fn validate(raw: RawNodeConfig, kinds: &dyn StoreKinds) -> Result<NodeConfig, Co
     let tls = tls::tls(&mut r, raw.tls, &tls::PEERS, |holder: &Holder| match holder.part {
         Part::Node(node) if node == node_id => Ok(()),
         Part::Node(_) | Part::Role(_) => {
-            Err(format!("is for {holder}, and this is node {node_id}: `node_id` says so"))
+            Err(format!("is for {holder}, but `node_id` is {node_id}"))
         }
     });
     let require_s3_permissions = r.or("require_s3_permissions", raw.require_s3_permissions, false);

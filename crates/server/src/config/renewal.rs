@@ -31,11 +31,13 @@ pub async fn at_hangups<C>(
             std::future::pending::<()>().await;
         }
         match read().map(|new| renew(&new).join(", ")) {
-            Ok(waiting) if waiting.is_empty() => tracing::info!("the configuration was read again"),
+            Ok(waiting) if waiting.is_empty() => tracing::info!("reloaded the configuration"),
             Ok(waiting) => {
-                tracing::warn!(%waiting, "the configuration was read again; settings wait for a restart");
+                tracing::warn!(%waiting, "reloaded the configuration; some settings require a restart");
             }
-            Err(error) => tracing::error!(%error, "the configuration stays as it was"),
+            Err(error) => {
+                tracing::error!(%error, "cannot reload the configuration; keeping the current one")
+            }
         }
     }
 }

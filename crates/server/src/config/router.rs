@@ -309,7 +309,7 @@ fn validate(raw: RawRouterConfig) -> Result<RouterConfig, ConfigErrors> {
     let tls = tls::tls(&mut r, raw.tls, &tls::NODES, |holder: &Holder| match holder.part {
         Part::Role(Role::Router) => Ok(()),
         Part::Role(_) | Part::Node(_) => Err(format!(
-            "is for {holder}, and nodes want one with the role `router`: `meridian cert client router`"
+            "is for {holder}, but nodes require one with the role `router`: `meridian cert client router`"
         )),
     });
     let complete = listen.zip(listen_admin).zip(log_format);

@@ -83,11 +83,11 @@ pub(super) fn archive(
     let options = r.maybe(OPTIONS, raw.options).unwrap_or_default();
     let keys = master_key::keys(r, ARCHIVE, raw.keys);
     if url.is_none() && !options.is_empty() {
-        r.problem(OPTIONS, "is for an archive_url");
+        r.problem(OPTIONS, "requires archive_url");
     }
     let store = match (dir, url) {
         (Some(_), Some(_)) => {
-            r.problem("archive_url", "is instead of archive_dir; only one of them may be there");
+            r.problem("archive_url", "conflicts with archive_dir; set only one of them");
             None
         }
         (Some(dir), None) => Some(StoreConfig::Folder(dir)),
@@ -131,7 +131,7 @@ pub(super) fn buckets(
     let options = r.maybe(OPTIONS, options).unwrap_or_default();
     let urls: Vec<&String> = buckets.values().filter(|place| is_url(place)).collect();
     if urls.is_empty() && !options.is_empty() {
-        r.problem(OPTIONS, "is for buckets that are URLs");
+        r.problem(OPTIONS, "applies only to buckets that are URLs");
     } else {
         unknown(r, OPTIONS, &options, |option| urls.iter().any(|url| kinds.takes(url, option)));
     }
@@ -242,7 +242,7 @@ mod tests {
         std::fs::write(&key, "07".repeat(32)).unwrap();
         let key = format!("archive_key_file = {key:?}\n");
         let both = "archive_dir = \"/a\"\narchive_url = \"few://b\"\n";
-        assert!(problems(&format!("{both}{key}")).starts_with("archive_url: is instead of"));
+        assert!(problems(&format!("{both}{key}")).starts_with("archive_url: conflicts with"));
         assert!(problems(&key).starts_with("archive_dir: or archive_url is required"));
         let url = "archive_url = \"few://b/c\"\n";
         assert!(problems(url).starts_with("archive_key_file: or archive_key_command is required"));
@@ -250,7 +250,7 @@ mod tests {
         let text = problems(&format!("{url}{key}{options}"));
         assert_eq!(text, "archive_options.few_regoin: the store has no such option\n");
         let text = problems(&format!("archive_dir = \"/a\"\n{key}{options}"));
-        assert_eq!(text, "archive_options: is for an archive_url\n");
+        assert_eq!(text, "archive_options: requires archive_url\n");
         let text = problems(&format!("archive_url = \"ftp://b\"\n{key}"));
         assert_eq!(text, "archive_url: ftp://b is no store\n");
     }
@@ -277,6 +277,6 @@ mod tests {
             "bucket_options.x: the store has no such option\nbuckets.b: ftp://b is no store\n"
         );
         let text = problems("[buckets]\nb = \"/b\"\n[bucket_options]\nx = \"y\"\n");
-        assert_eq!(text, "bucket_options: is for buckets that are URLs\n");
+        assert_eq!(text, "bucket_options: applies only to buckets that are URLs\n");
     }
 }

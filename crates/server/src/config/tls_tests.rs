@@ -69,7 +69,7 @@ fn mistakes_in_the_section_are_named() {
         "{text}"
     );
     let text = errors("router", "peers = \"required\"");
-    assert!(text.contains("is for the role router of cluster prod, and this is node 1"), "{text}");
+    assert!(text.contains("is for the role router of cluster prod, but `node_id` is 1"), "{text}");
     let text = errors("1", "mode = \"on\"\nnodes = \"off\"\nclient = \"off\"");
     assert!(text.contains("3 mistakes") && text.contains("tls.mode: must be `\"off\"`"), "{text}");
     assert!(text.contains("tls.client: no such setting; did you mean `tls.clients`?"), "{text}");

@@ -75,8 +75,8 @@ fn identity(one: &RawCredential, policies: &mut Policies<'_>) -> Result<Identity
         None => None,
         Some([]) => {
             return Err(
-                "policy_files is empty: without it the key may do everything, with one policy \
-                        what that allows"
+                "policy_files is empty: omit it to allow everything, or name at least one \
+                        policy"
                     .to_owned(),
             );
         }

@@ -522,7 +522,7 @@ fn refused(error: BodyError, kind: &'static str) -> HttpResponse {
 }
 
 const NO_MEMORY: &str =
-    "Too many requests are under way: there is no memory for this one. Send it again later.";
+    "Too many requests are in progress, and there is no memory for this one. Retry later.";
 const SLOW: &str = r#"{"__type":"com.amazon.coral.service#RequestTimeoutException","message":"The body of the request did not arrive in time"}"#;
 
 /// DynamoDB's answer to what is no request of its API.

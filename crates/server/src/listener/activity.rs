@@ -95,10 +95,10 @@ impl Watch {
         match state {
             State::Answering => Verdict::Fine,
             State::HalfHead if lasted >= self.head => {
-                Verdict::Stuck("the request head is half sent")
+                Verdict::Stuck("the request head is incomplete")
             }
             State::Between { .. } if lasted >= self.idle && self.told => {
-                Verdict::Stuck("the answer is not read")
+                Verdict::Stuck("the client does not read the response")
             }
             State::Between { .. } if lasted >= self.idle => {
                 self.told = true;

@@ -68,7 +68,7 @@ pub struct Caller {
 const TLS_HANDSHAKE: u8 = 0x16;
 /// The answer to a request that is not encrypted and has to be.
 const NEEDS_TLS: &str =
-    "only encrypted requests are answered here: use https:// in place of http://";
+    "this listener accepts only encrypted requests: use https:// in place of http://";
 
 /// How long clients are told to use another connection. Most send something within that time.
 const ENDING: Duration = Duration::from_secs(1);
@@ -285,7 +285,7 @@ async fn accept<A: Answer>(
         tokio::spawn(async move {
             tokio::select! {
                 () = connection => {}
-                () = evicted(leave) => slow(remote, "others wait, and it has not proven who it is"),
+                () = evicted(leave) => slow(remote, "it is unauthenticated, and other connections are waiting"),
             }
         });
     }
@@ -318,7 +318,7 @@ async fn open(
             None
         }
         Err(_) => {
-            slow(remote, "the TLS handshake is half done");
+            slow(remote, "the TLS handshake is incomplete");
             None
         }
     }
@@ -404,7 +404,7 @@ async fn serve_connection<S>(
         tokio::select! {
             ended = &mut connection => {
                 if let Err(error) = ended {
-                    tracing::debug!(%remote, %error, "a client connection broke");
+                    tracing::debug!(%remote, %error, "a client connection failed");
                 }
                 break;
             }

@@ -37,7 +37,7 @@ pub fn end_with_parent() -> io::Result<()> {
     if getppid() == expected {
         return Ok(());
     }
-    Err(io::Error::other("the process that started this one has ended"))
+    Err(io::Error::other("the parent process has exited"))
 }
 
 /// Keeps the kernel from backing memory by huge pages: a process of a few MB would hold tens.

@@ -96,7 +96,7 @@ impl RouterAdmin {
         if !self.shared.choice().readmit(&region) {
             return error(StatusCode::NOT_FOUND, &format!("no region {region}"));
         }
-        tracing::info!(region = region.as_str(), "region may take traffic again");
+        tracing::info!(region = region.as_str(), "region is eligible for traffic again");
         self.shared.announce();
         json(StatusCode::OK, &self.status().to_json())
     }

@@ -44,7 +44,7 @@ impl Membership {
         for ((region, client), admin) in listed {
             let Ok(address) = client.parse::<Address>() else { continue };
             let named = self.nodes.entry((region, client)).or_insert_with(|| {
-                tracing::info!(node = %address, "the cluster names a node that the configuration does not");
+                tracing::info!(node = %address, "the cluster has a node that is missing from the router's configuration");
                 let node = Arc::new(Node::in_region(&shared.config, address, region));
                 let mut probes = JoinSet::new();
                 probes.spawn(probe::probe(Arc::clone(shared), Arc::clone(&node)));

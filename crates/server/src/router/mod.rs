@@ -247,9 +247,9 @@ impl Shared {
         // A failover needs attention; an evacuation or a return was asked for.
         if gone.is_some() || matches!(step.reason, Reason::Notice | Reason::Unproven) {
             let last_resort = step.is_last_resort;
-            tracing::warn!(from, to, reason = ?step.reason, last_resort, "traffic moves to another region");
+            tracing::warn!(from, to, reason = ?step.reason, last_resort, "moving traffic to another region");
         } else {
-            tracing::info!(from, to, reason = ?step.reason, "traffic moves to another region");
+            tracing::info!(from, to, reason = ?step.reason, "moving traffic to another region");
         }
         metrics::counter!("meridian_router_moves_total").increment(1);
         self.course.send_replace(Course { region: step.to, gone, held_for, tokens });
@@ -284,7 +284,7 @@ impl Shared {
             regions.map(|at| (self.name(at).to_owned(), self.tables().names(at))).collect();
         let state = state_file::State { abandoned, notices, waiting, tables };
         if let Err(error) = state_file::write(file, &state) {
-            tracing::warn!(file = %file.display(), %error, "cannot remember the abandoned regions");
+            tracing::warn!(file = %file.display(), %error, "cannot persist the abandoned regions");
         }
     }
 }
@@ -323,7 +323,7 @@ impl Router {
         let (address, expected) = (clients.local_addr()?, config.listen);
         if address != expected {
             return Err(std::io::Error::other(format!(
-                "the socket that was handed over listens on {address}, and `listen` is {expected}: give both the \
+                "the inherited socket listens on {address}, and `listen` is {expected}: give both the \
                  same address (ListenStream= of meridian-router.socket)"
             )));
         }

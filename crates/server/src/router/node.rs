@@ -133,7 +133,7 @@ impl Node {
         self.endpoint.close_idle();
         *self.usable_until() = Duration::ZERO;
         if self.healthy.swap(false, Ordering::Relaxed) {
-            tracing::info!(node = %self.address, reason, "node does not answer");
+            tracing::info!(node = %self.address, reason, "node does not respond");
         }
         self.fell.notify_waiters();
     }
@@ -262,7 +262,7 @@ impl Node {
         let problem = error.filter(|error| is_of_tls(error)).map(ToString::to_string);
         let mut known = self.problem.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(reason) = problem.as_ref().filter(|new| known.as_ref() != Some(*new)) {
-            tracing::warn!(node = %self.address, reason, "node cannot be spoken to over TLS");
+            tracing::warn!(node = %self.address, reason, "TLS connection to node failed");
         }
         *known = problem;
     }

@@ -25,7 +25,7 @@ pub(super) fn read(file: &Path) -> State {
         Ok(text) => text,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return State::default(),
         Err(error) => {
-            tracing::warn!(file = %file.display(), %error, "the router's state was not read");
+            tracing::warn!(file = %file.display(), %error, "cannot read the router's state file");
             return State::default();
         }
     };

@@ -112,13 +112,13 @@ async fn nodes_of_another_cluster_or_authority_are_refused() {
     let says = "is for node-2.staging.meridian.internal";
     refused(certificates.node(1, Mode::Required), staging(2), says).await;
     let other = Certificates::new("prod");
-    let says = "signed by none of the authorities that are trusted here";
+    let says = "not signed by a trusted authority";
     refused(certificates.node(1, Mode::Required), other.node(2, Mode::Required), says).await;
     // It trusts the authority of node 2, which does not trust its own.
     let mut one = certificates.node(1, Mode::Required);
     let tls = certificates.issue("prod", 1, &other.folder.path().join("ca.crt"));
     one.encryption = Some(Encryption { tls, is_required: true });
-    let says = "it trusts none of the authorities that signed the certificate shown here";
+    let says = "it does not trust the authority of the local certificate";
     refused(one, other.node(2, Mode::Required), says).await;
 }
 

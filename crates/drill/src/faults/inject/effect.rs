@@ -176,7 +176,7 @@ impl Probe<'_> {
             .cluster
             .nodes()
             .find(|(_, node)| node.id == self.node)
-            .context("an unknown node")?;
+            .context("the node is not in the cluster file")?;
         let others =
             self.cluster.others(region).into_iter().flat_map(|other| other.endpoints.first());
         let clients: Vec<Client> = others.map(|url| Client::new(url)).collect::<Result<_, _>>()?;

@@ -126,7 +126,7 @@ impl Load {
         seed: u64,
         first: Element,
     ) -> anyhow::Result<Load> {
-        anyhow::ensure!(!endpoints.is_empty(), "a region without endpoint");
+        anyhow::ensure!(!endpoints.is_empty(), "the region has no endpoint");
         let (ends, next) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(first)));
         let count = stage.load.clients.min(CLIENTS_MAX);
         let interval = Duration::from_secs_f64(f64::from(count) / stage.load.rate);
@@ -330,6 +330,6 @@ pub async fn read_lists(
     };
     let read: Option<Vec<(ListId, Vec<Element>)>> =
         lists.iter().zip(&found).map(|(list, one)| Some((*list, elements(one)?))).collect();
-    let action = Action::Read(read.context("a list of other things").ok()?);
+    let action = Action::Read(read.context("the list has unexpected elements").ok()?);
     Some(Transaction { action, invoked, completed: clock.now() })
 }

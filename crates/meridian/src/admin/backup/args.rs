@@ -14,7 +14,7 @@ pub struct SourceArgs {
     #[arg(long, conflicts_with = "at")]
     pub backup: bool,
     /// As of this time: 2026-11-28T07:30:59Z (Z is UTC), 2026-11-28T08:30:59+01:00, or whole
-    /// seconds since 1970; the latest when absent.
+    /// seconds since 1970; by default the latest.
     #[arg(long, value_name = "TIME", value_parser = moment)]
     pub at: Option<u64>,
     /// From the archive of this cluster, by its id.

@@ -49,7 +49,7 @@ fn plan(rows: &[Archived], args: &RebuildArgs) -> Result<Plan, String> {
         match (&row.name, row.latest_ms, &row.error) {
             (_, _, Some(why)) => left.push((label, why.clone())),
             (Some(name), Some(latest_ms), None) => usable.push((row, name, latest_ms)),
-            (_, _, None) => left.push((label, "nothing of it can be brought back".to_owned())),
+            (_, _, None) => left.push((label, "it has no restorable data".to_owned())),
         }
     }
     let is_usable = |name: &str| usable.iter().any(|(_, one, _)| *one == name);
@@ -57,7 +57,7 @@ fn plan(rows: &[Archived], args: &RebuildArgs) -> Result<Plan, String> {
     if let Some(name) = args.table.iter().find(|name| !is_usable(name)) {
         let backup = only_backups.into_iter().find(|(one, _)| one == name);
         let why = backup.map_or_else(
-            || format!("the archive has nothing of it that can be brought back{}", first_of(&left)),
+            || format!("the archive has no restorable data of it{}", first_of(&left)),
             |(_, why)| why,
         );
         return Err(format!("--table {name}: {why}"));
@@ -91,8 +91,8 @@ fn plan(rows: &[Archived], args: &RebuildArgs) -> Result<Plan, String> {
     let last_ms = chosen.iter().map(|(_, _, latest_ms)| *latest_ms).min();
     let Some(last_ms) = last_ms else {
         return Err(format!(
-            "the archive has no table of region {} of cluster {} that can be made again{}; \
-             `admin archive list` shows what it has",
+            "the archive has no table of region {} of cluster {} that can be restored{}; \
+             see `admin archive list`",
             args.from_region,
             args.from_cluster,
             first_of(&left)
@@ -142,7 +142,7 @@ fn plan_from_vault(rows: &[Archived], args: &RebuildArgs) -> Result<Plan, String
     let missing = args.table.iter().find(|name| !newest.contains_key(name.as_str()));
     if missing.is_some() || newest.is_empty() {
         return Err(format!(
-            "the vault has no copy of {} of region {} of cluster {}{}; `admin archive list --vault` shows what it has",
+            "the vault has no copy of {} of region {} of cluster {}{}; see `admin archive list --vault`",
             missing.map_or("any table".to_owned(), |name| format!("table {name}")),
             args.from_region,
             args.from_cluster,
@@ -243,7 +243,7 @@ pub(super) async fn run(
         return Ok(answer);
     }
     output::result(shell.output, &answer, crate::admin::show::text);
-    bail!("{} of {} tables were not made", failed.len(), made.len() + failed.len())
+    bail!("{} of {} tables were not restored", failed.len(), made.len() + failed.len())
 }
 
 /// Executes the request in a cluster without restore jobs.

@@ -107,7 +107,7 @@ pub(super) async fn wait(cluster: &Cluster, table: &str) -> anyhow::Result<()> {
                 TableState::Creating => {
                     if let Some(why) = now.failure {
                         bail!(
-                            "table {table} cannot be restored now: {why}. It is tried again until \
+                            "table {table} cannot be restored now: {why}. The restore is retried until \
                              the table is dropped (`admin table drop`)"
                         );
                     }
@@ -168,7 +168,7 @@ pub(in crate::admin) async fn archive(
             let (failed, answer) = (answer.failed.len(), answer.to_json());
             if failed > 0 {
                 output::result(shell.output, &answer, crate::admin::show::text);
-                bail!("the data keys of {failed} tables or backups were not wrapped again");
+                bail!("the data keys of {failed} tables or backups were not rewrapped");
             }
             Ok(answer)
         }

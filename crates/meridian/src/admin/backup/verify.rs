@@ -103,7 +103,7 @@ async fn step_by_step(
 }
 
 fn not_deleted(table: &str) -> String {
-    format!("the scratch table is still there; `meridian admin table drop {table}` deletes it")
+    format!("the scratch table still exists; `meridian admin table drop {table}` deletes it")
 }
 
 async fn compare(

@@ -44,9 +44,9 @@ fn permission_parser() -> impl TypedValueParser<Value = String> {
 pub enum GroupCommand {
     #[command(flatten)]
     Holder(HolderCommand),
-    /// Put a user into a group.
+    /// Add a user to a group.
     Join { group: String, user: String },
-    /// Take a user out of a group.
+    /// Remove a user from a group.
     Leave { group: String, user: String },
 }
 

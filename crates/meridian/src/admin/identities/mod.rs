@@ -104,7 +104,7 @@ fn seconds(span: Duration) -> anyhow::Result<u64> {
 async fn new_key(cluster: &Cluster, body: &AddKeyRequest, shell: &Shell) -> anyhow::Result<()> {
     let made = cluster.change(&calls::add_key(body).verbatim(), None).await;
     let made =
-        made.context("no secret can be shown; `admin key list` tells whether there is a key")?;
+        made.context("no secret can be shown; `admin key list` shows whether the key was created")?;
     output::result(shell.output, &made, |made: &Value| {
         format!("{}\n\nThe secret is shown only now.", show::text(made))
     });

@@ -35,7 +35,7 @@ pub enum RegionCommand {
         #[arg(long)]
         force: bool,
     },
-    /// Add a new region, made of its running nodes that have nodes of this cluster among their
+    /// Add a new region, consisting of its running nodes that have nodes of this cluster among their
     /// seeds.
     Add {
         /// Name of the region.
@@ -74,10 +74,10 @@ pub enum RegionCommand {
     Evacuate {
         /// Name of the region.
         region: String,
-        /// The region that takes over; chosen by the cluster when absent.
+        /// The region that takes over; by default the cluster chooses one.
         #[arg(long, value_name = "REGION")]
         to: Option<String>,
-        /// Undo a drain that is in progress.
+        /// Cancel an evacuation that is in progress.
         #[arg(long, conflicts_with = "to")]
         abort: bool,
         /// Leave the tables that the other region lacks in service here, instead of refusing. The
@@ -160,7 +160,7 @@ pub(in crate::admin) async fn run(
                         && cluster.uses_access_key()
                         && is_denied(&error) => {}
                 told => told.with_context(|| {
-                    format!("{region} is rebuilt, but the router was not told to return to it")
+                    format!("{region} is rebuilt, but the router was not notified to return to it")
                 })?,
             }
             added(&answer, &tables)
@@ -179,13 +179,13 @@ pub(in crate::admin) async fn run(
                     "routers do not accept access keys, so they return to {region} when they see that it is Active"
                 ),
                 told => told.with_context(|| {
-                    format!("{region} is restored, but the router was not told to return to it")
+                    format!("{region} is restored, but the router was not notified to return to it")
                 })?,
             }
             let made = &answer.made_meanwhile;
             if !made.is_empty() {
                 eprintln!(
-                    "tables were made while {region} was away. To have them there too: admin region add \
+                    "tables were created while {region} was out of service. To replicate them there: admin region add \
                      {region} --tables {}",
                     made.join(",")
                 );
@@ -247,12 +247,12 @@ async fn await_votes(cluster: &Cluster) -> anyhow::Result<()> {
             answer.regions.iter().map(|one| format!("{} {}", one.name, one.votes.unwrap_or(0)));
         let votes = votes.collect::<Vec<_>>().join(", ");
         if told != votes {
-            eprintln!("votes of the global group are being spread: {votes}");
+            eprintln!("redistributing the votes of the global group: {votes}");
         }
         if began.elapsed() >= cluster.time() {
             bail!(
-                "the votes of the global group are not spread as they should be ({votes}): the loss of one region may \
-                 cost its majority. `admin status` shows which nodes do not answer; the same command waits again"
+                "the votes of the global group are not yet redistributed ({votes}): the loss of one region may \
+                 cost its majority. `admin status` shows which nodes do not respond; repeat the command to wait again"
             );
         }
         told = votes;
@@ -301,8 +301,8 @@ async fn fill(
             }
             let problem = progress.problem();
             bail!(
-                "{region} has {finished} of {total} tables so far{}: they go on being filled. The same command waits \
-                 for them, with --tables {}",
+                "{region} has {finished} of {total} tables so far{}: the backfill continues. To wait for it, repeat \
+                 the command with --tables {}",
                 problem.map_or_else(String::new, |problem| format!(" ({problem})")),
                 wanted.as_ref().map_or_else(|| "all".to_owned(), |wanted| wanted.join(","))
             );

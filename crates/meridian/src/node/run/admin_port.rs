@@ -126,7 +126,7 @@ impl AdminPort {
                 let (tls, limits) = (config.tls.for_admin(), ListenLimits::for_admin());
                 let server =
                     HttpServer::start_with(listener, tls, Switch::new(), limits, Arc::new(edge));
-                Listener::Serving(server.context("the admin listener cannot be served")?)
+                Listener::Serving(server.context("cannot start the admin listener")?)
             }
             other => other,
         };

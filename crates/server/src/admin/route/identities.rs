@@ -74,14 +74,14 @@ fn holder(body: &Value) -> Result<Option<Holder>, Unroutable> {
         if let Some(name) = name
             && named.replace(Holder { kind, name }).is_some()
         {
-            return Err(invalid("only one of `user`, `group` and `role` may be there"));
+            return Err(invalid("only one of `user`, `group` and `role` may be given"));
         }
     }
     Ok(named)
 }
 
 fn needed_holder(body: &Value) -> Result<Holder, Unroutable> {
-    holder(body)?.ok_or_else(|| invalid("`user`, `group` or `role` is needed"))
+    holder(body)?.ok_or_else(|| invalid("`user`, `group` or `role` is required"))
 }
 
 fn permissions(body: &Value) -> Result<BTreeSet<AdminPermission>, Unroutable> {
