@@ -12,14 +12,14 @@ use std::time::Duration;
 /// Arguments of `playground`.
 #[derive(Debug, Clone, Args)]
 pub struct PlaygroundArgs {
-    /// Names of the regions, the router's preferred one first; at most 9.
+    /// Names of the regions, the router's preferred one first; at most 9 [default: us-east-1,eu-west-1,ap-northeast-1].
     #[arg(long, value_delimiter = ',', value_parser = region_name)]
     pub regions: Option<Vec<String>>,
-    /// Nodes in each region, at most 10.
+    /// Nodes in each region, at most 10 [default: 3].
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=10))]
     pub nodes_per_region: Option<u16>,
     /// Node j of region i serves clients on this + 10 i + j, admin 100 higher, peers 200 higher;
-    /// the router is 90 higher, and its regional listener 91.
+    /// the router is 90 higher, and its regional listener 91 [default: 8000].
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=65_000))]
     pub base_port: Option<u16>,
     /// The data directory [default: a temporary directory that is deleted on exit].
@@ -28,10 +28,10 @@ pub struct PlaygroundArgs {
     /// Round-trip time between regions.
     #[arg(long, default_value = "60ms", value_parser = span)]
     pub latency: Duration,
-    /// Storage engine: lsm or sled.
+    /// Storage engine: lsm or sled [default: lsm].
     #[arg(long)]
     pub engine: Option<EngineChoice>,
-    /// Partitions of a new table.
+    /// Partitions of a new table [default: 4].
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=256))]
     pub partitions: Option<u32>,
     /// Size at which a partition splits, in bytes.

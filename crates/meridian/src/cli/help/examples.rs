@@ -1,13 +1,22 @@
-//! The examples of the commands. In `examples.txt`, each paragraph begins with the name of a command in brackets.
+//! The examples and notes of the commands. In `examples.txt` and `notes.txt`, each paragraph begins
+//! with the name of a command in brackets.
 
-fn paragraphs() -> impl Iterator<Item = (&'static str, &'static str)> {
-    let paragraphs = include_str!("examples.txt").split("\n\n");
+const EXAMPLES: &str = include_str!("examples.txt");
+const NOTES: &str = include_str!("notes.txt");
+
+fn paragraphs(file: &'static str) -> impl Iterator<Item = (&'static str, &'static str)> {
+    let paragraphs = file.split("\n\n");
     paragraphs.filter_map(|paragraph| paragraph.strip_prefix('[')?.split_once("]\n"))
 }
 
 /// The lines of shell input for a command such as `meridian admin status`.
 pub(super) fn of(command: &str) -> Option<&'static str> {
-    paragraphs().find(|(name, _)| *name == command).map(|(_, examples)| examples)
+    paragraphs(EXAMPLES).find(|(name, _)| *name == command).map(|(_, examples)| examples)
+}
+
+/// The details of a command that only `--help` and its man page show.
+pub(super) fn notes_of(command: &str) -> Option<&'static str> {
+    paragraphs(NOTES).find(|(name, _)| *name == command).map(|(_, notes)| notes)
 }
 
 #[cfg(test)]
@@ -17,7 +26,7 @@ mod tests {
 
     #[test]
     fn every_example_parses_and_is_shown_by_its_command() {
-        for (name, examples) in paragraphs() {
+        for (name, examples) in paragraphs(EXAMPLES) {
             let help = command().try_get_matches_from(name.split(' ').chain(["--help"]));
             let help = help.unwrap_err().to_string();
             for line in examples.lines() {
@@ -29,6 +38,15 @@ mod tests {
                 let words = line.split(' ').take_while(|word| *word != ">");
                 command().try_get_matches_from(words).unwrap_or_else(|e| panic!("{line}: {e}"));
             }
+        }
+    }
+
+    #[test]
+    fn every_note_is_shown_by_its_command() {
+        for (name, notes) in paragraphs(NOTES) {
+            let help = command().try_get_matches_from(name.split(' ').chain(["--help"]));
+            let help = help.unwrap_err().to_string();
+            assert!(notes.lines().all(|line| help.contains(line)), "{name}: {help}");
         }
     }
 

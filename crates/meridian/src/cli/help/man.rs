@@ -41,9 +41,10 @@ fn page(command: &Command, name: &str) -> io::Result<Vec<u8>> {
         man.render_subcommands_section(&mut page)?;
     }
     let mut rest = Roff::new();
-    if let Some(examples) = examples::of(name) {
-        rest.control("SH", ["EXAMPLES"]).control("nf", []);
-        for line in examples.lines() {
+    for (title, text) in [("NOTES", examples::notes_of(name)), ("EXAMPLES", examples::of(name))] {
+        let Some(text) = text else { continue };
+        rest.control("SH", [title]).control("nf", []);
+        for line in text.lines() {
             rest.text([roman(line)]);
         }
         rest.control("fi", []);

@@ -1,7 +1,9 @@
-//! The documentation that the binary generates: examples in `--help`, man pages and shell completion.
+//! The documentation that the binary generates: notes and examples in `--help`, man pages and shell completion.
 
 mod examples;
 mod man;
+#[cfg(test)]
+mod reference;
 
 pub use man::write_pages;
 
@@ -9,7 +11,7 @@ use crate::cli::Cli;
 use crate::output;
 use clap::{Command, CommandFactory};
 
-/// The command line, with the examples in the help of each command.
+/// The command line, with the notes and examples in the help of each command.
 pub fn command() -> Command {
     with_examples(Cli::command(), "meridian")
 }
@@ -19,10 +21,21 @@ fn with_examples(command: Command, name: &str) -> Command {
         let name = format!("{name} {}", subcommand.get_name());
         with_examples(subcommand, &name)
     });
-    let Some(examples) = examples::of(name) else { return command };
     let heading = *command.get_styles().get_header();
-    let lines: String = examples.lines().map(|line| format!("\n  {line}")).collect();
-    command.after_help(format!("{heading}Examples:{heading:#}{lines}"))
+    let section = |title: &str, text: &str| {
+        let lines: String = text.lines().map(|line| format!("\n  {line}")).collect();
+        format!("{heading}{title}:{heading:#}{lines}")
+    };
+    let notes = examples::notes_of(name).map(|text| section("Notes", text));
+    let examples = examples::of(name).map(|text| section("Examples", text));
+    match (notes, examples) {
+        (None, None) => command,
+        (None, Some(examples)) => command.after_help(examples),
+        (Some(notes), None) => command.after_long_help(notes),
+        (Some(notes), Some(examples)) => {
+            command.after_long_help(format!("{notes}\n\n{examples}")).after_help(examples)
+        }
+    }
 }
 
 /// Prints the completion script for a shell.
