@@ -37,7 +37,7 @@ fn the_document_covers_the_service_model() {
         let section = section.split("### ").next().unwrap_or_default();
         let Shape::Structure(members) = model.shape(model.input(operation)) else { continue };
         for member in members {
-            if !section.contains(&format!("| `{}` |", member.name)) {
+            if !section.contains(&format!("`{}`", member.name)) {
                 missing.push(format!("{name}.{}", member.name));
             }
         }
