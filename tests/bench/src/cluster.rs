@@ -2,7 +2,7 @@
 
 use crate::client::{Client, load, paced, post, request};
 use crate::server::Server;
-use crate::{ITEMS, ROUNDS, create_table, fill, get, median, put};
+use crate::{ITEMS, create_table, fill, get, median, put};
 use anyhow::{Result, ensure};
 use serde_json::json;
 use std::collections::BTreeMap;
@@ -111,11 +111,12 @@ fn measure(program: &Path) -> Result<Rows> {
 }
 
 /// Measures the programs in turn, and prints the medians.
-pub fn run(programs: &[PathBuf]) -> Result<()> {
+pub fn run(programs: &[PathBuf], rounds: usize) -> Result<()> {
     let mut figures = BTreeMap::<String, Vec<Vec<f64>>>::new();
-    for round in 1..=ROUNDS {
+    for round in 1..=rounds {
         for (column, program) in programs.iter().enumerate() {
             for (row, value) in measure(program)? {
+                // `tests/support/figure_tables.py` reads these lines.
                 eprintln!("round {round}, {}: {row}: {value:.0}", program.display());
                 let columns =
                     figures.entry(row).or_insert_with(|| vec![Vec::new(); programs.len()]);
@@ -124,7 +125,7 @@ pub fn run(programs: &[PathBuf]) -> Result<()> {
         }
     }
     let names: Vec<_> = programs.iter().map(|it| it.display().to_string()).collect();
-    println!("| median of {ROUNDS} rounds | {} |", names.join(" | "));
+    println!("| median of {rounds} rounds | {} |", names.join(" | "));
     println!("|---|{}", "---|".repeat(names.len()));
     for (row, columns) in figures {
         let cell = |all: &Vec<f64>| match all.is_empty() {

@@ -222,8 +222,10 @@ fn main() -> Result<()> {
         return bare::serve(([127, 0, 0, 1], port.parse()?).into());
     }
     let programs: Vec<PathBuf> = arguments.iter().map(PathBuf::from).collect();
-    if arguments.first().is_some_and(|mode| mode == "--cluster") {
-        return cluster::run(&programs[1..]);
+    match arguments.first().map(String::as_str) {
+        Some("--cluster") => return cluster::run(&programs[1..], ROUNDS),
+        Some("--cluster-once") => return cluster::run(&programs[1..], 1),
+        _ => {}
     }
     let mut columns = vec!["bare server".to_owned()];
     for program in &programs {

@@ -125,6 +125,7 @@ def main() -> None:
     defaults = [f"{name}={row.trials}" for name, row in ROWS.items()]
     parser.add_argument("rows", nargs="*", metavar="ROW[=TRIALS]", help=f"default: {' '.join(defaults)}")
     parser.add_argument("--options", default=OPTIONS, help=f"for each drill (default: {OPTIONS})")
+    parser.add_argument("--json", type=pathlib.Path, metavar="FILE", help="also write the trials of each row")
     arguments = parser.parse_args()
     counts = {}
     for word in arguments.rows or defaults:
@@ -162,6 +163,8 @@ def main() -> None:
                         cluster.expect_state(before)
         finally:
             print_table(results)
+            if arguments.json:
+                arguments.json.write_text(json.dumps({ROWS[row].title: results[row] for row in results}))
         if failed:
             sys.exit(f"these rows are incomplete, because a drill did not pass: {', '.join(failed)}")
 

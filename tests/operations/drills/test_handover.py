@@ -173,6 +173,7 @@ def test_planned_moves_lose_no_update(program, folder, cycles=20, pause_ms_max=5
                 figures.check(f"median pause, {name}", statistics.median(pauses), pause_ms_max, "ms")
                 for one in updaters:
                     own = [one.pause_ms(*span) for span in spans]
+                    figures.record(f"median pause of a client, {name}", statistics.median(own))
                     client = f"{one.request.__name__} through {one.dynamodb.meta.endpoint_url}"
                     print(f"  {client}: median {statistics.median(own):.0f} ms, longest {max(own):.0f} ms")
             assert lost == dict.fromkeys(("added", "compared", "left", "right"), 0)
