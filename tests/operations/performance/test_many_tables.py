@@ -34,10 +34,14 @@ def median_ms(seconds):
     return statistics.median(seconds) * 1000
 
 
+def partition_gauges(node):
+    lines = get(f"{node['admin']}/metrics").splitlines()
+    return dict(line.rsplit(" ", 1) for line in lines if line.startswith("meridian_partitions"))
+
+
 def awake(node):
     """How many partitions of a node do not sleep."""
-    lines = get(f"{node['admin']}/metrics").splitlines()
-    shown = dict(line.rsplit(" ", 1) for line in lines if line.startswith("meridian_partitions"))
+    shown = partition_gauges(node)
     return float(shown["meridian_partitions"]) - float(shown["meridian_partitions_asleep"])
 
 
@@ -91,6 +95,9 @@ def measure(figures, program, folder, nodes, tables, followed, idle_seconds):
     first_ms, last_ms = median_ms(made[:SOME]), median_ms(made[-SOME:])
     figures.check("creating one of the first tables", first_ms, 10_000 if followed else 1000, "ms")
     figures.check("creating one of the last tables", last_ms, 3 * first_ms + 100, "ms")
+    # The gauges are updated periodically, so they may not count any of a few new tables yet.
+    counted = lambda node: float(partition_gauges(node)["meridian_partitions"])
+    until("the gauges count the tables", lambda: all(counted(node) >= tables for node in nodes))
     await_sleep(nodes)
     check_idle(figures, nodes, idle_seconds)
     figures.check("awake after the idle period", sum(map(awake, nodes)), 0, "replicas")
