@@ -59,7 +59,7 @@ jobs:
         if: always()
         with:
           name: soak-${{ matrix.shard }}
-          path: target/ci/soak
+          path: target/debug/soak
 
   simulation:
     runs-on: ubuntu-24.04
@@ -75,4 +75,4 @@ jobs:
         if: always()
         with:
           name: simulation
-          path: target/ci/soak
+          path: target/debug/soak

@@ -1,43 +1,31 @@
-//! The one build: tests, their programs and `meridian` itself, optimised, by the profile `ci`.
+//! The quick build of the programs and the tests.
 //!
 //! # Invariants
 //!
-//! - Everything is asked for with the same packages and profile, so that nothing is compiled twice.
+//! - Every command selects the whole workspace, so that dependencies have the same features and nothing is compiled
+//!   twice. `tidy` checks that a plain `cargo run` uses those features too.
 
 use crate::{cargo, metadata, succeeds};
 use anyhow::{Context, Result, ensure};
 use std::path::PathBuf;
 use std::process::Command;
 
-/// Which packages and which profile; every call of cargo that compiles says just this.
-pub const WHAT: [&str; 3] = ["--workspace", "--profile", "ci"];
-
-fn command(targets: &[&str]) -> Result<Command> {
-    let mut command = cargo()?;
-    command.arg("build").args(WHAT).arg("--quiet").args(targets);
-    Ok(command)
-}
-
-/// The command that builds all programs.
-pub fn programs_command() -> Result<Command> {
-    // One small test is included so that cargo selects the same features of dependencies as for all tests.
-    command(&["--bins", "--test", "faults"])
-}
-
-/// The command that builds all tests.
-pub fn tests_command() -> Result<Command> {
-    command(&["--tests"])
-}
-
-/// Builds the programs, where they are not there yet.
+/// Builds `meridian`, `sim` and `golden`, unless they are current.
 pub fn programs() -> Result<()> {
-    ensure!(succeeds(&mut programs_command()?)?, "the programs are not built");
+    ensure!(succeeds(&mut command("build", &["--bins"])?)?, "cannot build the programs");
     Ok(())
 }
 
-/// Where a program is.
+/// A command of cargo for some targets of the workspace.
+pub fn command(subcommand: &str, targets: &[&str]) -> Result<Command> {
+    let mut command = cargo()?;
+    command.args([subcommand, "--workspace", "--quiet"]).args(targets);
+    Ok(command)
+}
+
+/// The path of a program.
 pub fn program(name: &str) -> Result<PathBuf> {
     let metadata = metadata()?;
     let target = metadata["target_directory"].as_str().context("cargo names its folder")?;
-    Ok(PathBuf::from(target).join("ci").join(name))
+    Ok(PathBuf::from(target).join("debug").join(name))
 }

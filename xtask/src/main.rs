@@ -1,14 +1,14 @@
 //! The single entry point for the project's checks and packages. It depends on no product crate, so it
 //! builds in seconds. Checks that need one are programs in `xtask/programs`, which it builds and starts.
 //!
-//! Tested by running it: `cargo xtask ci` is what continuous integration calls.
+//! Tested by running it: `cargo xtask test --all` is what continuous integration calls.
 
 mod build;
-mod ci;
 mod dist;
 mod proto;
 mod soak;
 mod steps;
+mod test;
 mod tidy;
 
 use anyhow::{Context, Result};
@@ -26,8 +26,8 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Task {
-    /// Format, lints, tests, tidy and simulation seeds.
-    Ci(ci::Arguments),
+    /// Runs the Rust tests, and optionally all other checks.
+    Test(test::Arguments),
     /// The rules of the house: layers, sizes, names, documents.
     Tidy,
     /// Runs the long tests and new simulation seeds.
@@ -57,7 +57,7 @@ fn main() -> ExitCode {
         succeeds(Command::new(build::program(name)?).args(passed.arguments))
     };
     let done = match Arguments::parse().task {
-        Task::Ci(arguments) => ci::run(&arguments),
+        Task::Test(arguments) => test::run(&arguments),
         Task::Tidy => tidy::run(),
         Task::Soak(arguments) => soak::run(&arguments),
         Task::Golden(passed) => program("golden", passed),

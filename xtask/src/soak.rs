@@ -65,7 +65,7 @@ pub struct Arguments {
     /// The `meridian` binary of an earlier release, for the upgrade tests.
     #[arg(long, value_name = "PROGRAM")]
     released: Option<PathBuf>,
-    /// The directory for logs and recorded outcomes [default: target/ci/soak].
+    /// The directory for logs and recorded outcomes [default: target/debug/soak].
     #[arg(long, value_name = "DIR")]
     out: Option<PathBuf>,
 }

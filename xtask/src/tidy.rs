@@ -9,6 +9,7 @@
 mod cycles;
 mod determinism;
 mod documents;
+mod features;
 mod file_names;
 mod layers;
 mod sources;
@@ -53,6 +54,7 @@ pub fn run() -> Result<bool> {
         modules.add(&shown(&root, &path), &text);
     }
     modules.check(&mut findings);
+    features::check(&mut findings)?;
     file_names::check(&root, &mut findings)?;
     documents::check(&root, &crates, &mut findings)?;
     findings.failures.extend(proto::stale(&root)?);

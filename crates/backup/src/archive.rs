@@ -31,6 +31,7 @@ use meridian_control::region::{
 };
 use meridian_control::shared::Shared;
 use meridian_control::stored::Stored;
+use meridian_derive::ThreadSafe;
 use meridian_replica::context::NodeContext;
 use meridian_runtime as rt;
 use object_store::ObjectStore;
@@ -92,6 +93,7 @@ impl ArchiveOptions {
 }
 
 /// The archive as a node uses it.
+#[derive(ThreadSafe)]
 pub struct Archive {
     pub node: Arc<NodeContext>,
     pub settings: Option<ArchiveOptions>,

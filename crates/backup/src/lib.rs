@@ -23,6 +23,7 @@ pub mod inventory;
 pub mod jobs;
 mod last_windows;
 pub mod objects;
+pub mod plans;
 pub mod restore;
 pub mod sleep;
 pub mod store;

@@ -14,7 +14,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::cli::print_quick_build_notice;
+use crate::cli::quick_build::print_quick_build_notice;
 use anyhow::Context as _;
 use meridian_client::cluster_file::Cluster;
 

@@ -83,7 +83,7 @@ pub async fn run(args: &DevArgs) -> anyhow::Result<()> {
     );
     logging::start(LogFormat::Text, &args.log_level);
     // Not a log line, which the default level of `dev` would hide.
-    meridian_drill::cli::print_quick_build_notice();
+    meridian_drill::cli::quick_build::print_quick_build_notice();
     let mut config = config(args)?;
     // Dropped when the node has stopped.
     let temporary = args.in_memory.then(tempfile::tempdir).transpose()?;

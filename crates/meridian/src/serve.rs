@@ -72,7 +72,7 @@ pub fn overrides(assignments: &[String], known: &[FieldDoc]) -> anyhow::Result<O
 }
 
 pub fn log_quick_build_notice() {
-    if let Some(notice) = meridian_drill::cli::QUICK_BUILD_NOTICE {
+    if let Some(notice) = meridian_drill::cli::quick_build::QUICK_BUILD_NOTICE {
         tracing::info!("{notice}");
     }
 }

@@ -15,6 +15,7 @@ use meridian_client::dynamo::{self, Operation, Signer};
 use meridian_client::http::{Endpoint, authority};
 use meridian_client::tls::Trust;
 use meridian_client::{AccessKey, region_of_environment, stderr};
+use meridian_derive::ThreadSafe;
 use serde_json::Value;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -97,6 +98,7 @@ impl Backoff {
     }
 }
 
+#[derive(ThreadSafe)]
 pub struct Service {
     /// `source` or `target`.
     pub side: &'static str,

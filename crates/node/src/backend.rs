@@ -42,7 +42,7 @@ const ACTIVE_TIMEOUT: Duration = Duration::from_secs(5);
 const BACKUP_POINT_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a request waits for the catalog to catch up with the region group. A router tries a read at the next node
 /// after 1.5 s.
-pub(crate) const CATALOG_TIMEOUT: Duration = Duration::from_secs(1);
+pub const CATALOG_TIMEOUT: Duration = Duration::from_secs(1);
 const CATCH_UP_INTERVAL: Duration = Duration::from_millis(20);
 /// How often a command is planned again when the catalog has moved under it.
 const STALE_ATTEMPTS: usize = 8;
@@ -107,11 +107,11 @@ impl Node {
 #[async_trait]
 impl Backend for Node {
     fn out_of_service(&self) -> Option<String> {
-        self.excluded().or_else(|| self.not_joined())
+        self.membership.out_of_service()
     }
 
     fn unconfirmed_catalog(&self) -> Option<String> {
-        self.unconfirmed_tables()
+        self.readiness.unconfirmed_tables()
     }
 
     fn feature_level(&self) -> FeatureLevel {
@@ -127,11 +127,7 @@ impl Backend for Node {
     }
 
     fn table(&self, name: &str) -> Option<Arc<TableRecord>> {
-        let table = self.catalog().table(name).filter(|table| table.is_visible()).cloned()?;
-        let own = table.global.as_ref().and_then(|all| all.replicas.get(&self.options.region));
-        // It stays until the other regions have what was written here.
-        let is_going = own == Some(&ReplicaStatus::Deleting);
-        Some(if is_going { with_status(&table, TableStatus::Deleting) } else { table })
+        self.visible_table(name)
     }
 
     async fn is_complete(&self, table: &TableRecord) -> bool {
@@ -259,7 +255,7 @@ impl Backend for Node {
     }
 
     fn key_names(&self) -> Vec<String> {
-        self.table_keys.names().to_vec()
+        self.replicas.table_keys.names().to_vec()
     }
 
     fn archives(&self) -> bool {
@@ -407,7 +403,7 @@ impl Backend for Node {
         table: &Arc<TableRecord>,
         write: Write,
     ) -> Result<WriteOutcome, BackendError> {
-        self.write_item(table, Arc::new(write)).await
+        self.item_access.write_item(table, Arc::new(write)).await
     }
 
     async fn get(
@@ -416,7 +412,7 @@ impl Backend for Node {
         key: Key,
         consistency: Consistency,
     ) -> Result<GetOutcome, BackendError> {
-        self.get_item(table, key, consistency).await
+        self.item_access.get_item(table, key, consistency).await
     }
 
     async fn page(
@@ -427,7 +423,7 @@ impl Backend for Node {
         consistency: Consistency,
     ) -> Result<Page, BackendError> {
         let index = index.map(|name| table.index(name).ok_or(BackendError::ResourceNotFound));
-        self.read_page(table, index.transpose()?, request, consistency).await
+        self.item_access.read_page(table, index.transpose()?, request, consistency).await
     }
 
     async fn search_vectors(
@@ -436,7 +432,7 @@ impl Backend for Node {
         index: &IndexRecord,
         request: SearchRequest,
     ) -> Result<SearchPage, BackendError> {
-        self.search_index(table, index, request).await
+        self.item_access.search_index(table, index, request).await
     }
 
     async fn transact_write(
@@ -444,14 +440,14 @@ impl Backend for Node {
         writes: Vec<TransactWrite>,
         token: Option<TransactToken>,
     ) -> Result<TransactWriteOutcome, BackendError> {
-        self.write_transaction(writes, token).await
+        self.item_access.write_transaction(writes, token).await
     }
 
     async fn transact_get(
         &self,
         reads: Vec<(Arc<TableRecord>, Key)>,
     ) -> Result<TransactGetOutcome, BackendError> {
-        self.read_transaction(reads).await
+        self.item_access.read_transaction(reads).await
     }
 
     fn now_ms(&self) -> u64 {

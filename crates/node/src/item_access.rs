@@ -6,9 +6,8 @@
 //!
 //! Tested by `api_tests`, and by `cluster_tests/tables/throughput_limits.rs`.
 
-use crate::diagnosis::hot_keys;
 use crate::indexes::await_writes;
-use crate::node::Node;
+use crate::throughput::throughput_limits::ThroughputLimits;
 use meridian_api::backend::{BackendError, Consistency};
 use meridian_api::items::capacity::{Consumed, read_units};
 use meridian_api::timing;
@@ -18,13 +17,18 @@ use meridian_api::transactions::transact::{
 use meridian_base::TableId;
 use meridian_control::region::{IndexRecord, TableRecord};
 use meridian_model::Key;
+use meridian_monitors::diagnosis::hot_keys;
+use meridian_monitors::diagnosis::hot_keys::KeyCounts;
 use meridian_partition::vectors::{SearchPage, SearchRequest};
 use meridian_partition::{Get, GetOutcome, Page, PageRequest, Write, WriteOutcome};
 use meridian_replica::admission::{self, Class, Overloaded, Permit};
+use meridian_replica::context::NodeContext;
 use meridian_replica::errors::item_error;
 use meridian_replica::messages::items::{ItemAnswer, ItemRequest, put_bytes_of};
 use meridian_replica::throughput_buckets::Access;
 use meridian_replica::vectors::fan_out;
+use meridian_transactions::Coordinator;
+use std::ops::Deref;
 use std::sync::Arc;
 
 fn is_throttled<T>(result: &Result<T, BackendError>) -> bool {
@@ -39,7 +43,31 @@ fn overloaded(_: Overloaded) -> BackendError {
     BackendError::Overloaded
 }
 
-impl Node {
+pub struct ItemAccess {
+    node: Arc<NodeContext>,
+    pub limits: ThroughputLimits,
+    transactions: Coordinator,
+    pub(crate) key_counts: KeyCounts,
+}
+
+impl Deref for ItemAccess {
+    type Target = NodeContext;
+
+    fn deref(&self) -> &NodeContext {
+        &self.node
+    }
+}
+
+impl ItemAccess {
+    pub fn new(node: &Arc<NodeContext>) -> Self {
+        ItemAccess {
+            node: Arc::clone(node),
+            limits: ThroughputLimits::new(Arc::clone(node)),
+            transactions: Coordinator { node: Arc::clone(node) },
+            key_counts: KeyCounts::default(),
+        }
+    }
+
     async fn admit_points(&self, table: TableId, cost: u64) -> Result<Permit<'_>, BackendError> {
         self.hosting.admission.admit(Class::Point, table, cost).await.map_err(overloaded)
     }
@@ -65,7 +93,7 @@ impl Node {
     ) -> Result<WriteOutcome, BackendError> {
         let key = hot_keys::Access::of_item(table, &write.key);
         let result = async {
-            self.admit_write(table).await?;
+            self.limits.admit_write(table).await?;
             let cost = admission::cost(1, put_bytes_of(&write));
             let _permit = self
                 .items
@@ -75,7 +103,8 @@ impl Node {
             let request = ItemRequest::Write(write);
             match self.items.in_write_region(table, &request).await.map_err(item_error)? {
                 ItemAnswer::Write(outcome) => {
-                    self.charge(table, Access::Write, || Consumed::of_outcome(table, &outcome));
+                    self.limits
+                        .charge(table, Access::Write, || Consumed::of_outcome(table, &outcome));
                     Ok(outcome)
                 }
                 _ => Err(BackendError::Internal),
@@ -86,7 +115,7 @@ impl Node {
         result
     }
 
-    pub(crate) async fn get_item(
+    pub async fn get_item(
         &self,
         table: &Arc<TableRecord>,
         key: Key,
@@ -94,7 +123,7 @@ impl Node {
     ) -> Result<GetOutcome, BackendError> {
         let (counted, get) = (hot_keys::Access::of_item(table, &key), Get { key });
         let result = async {
-            self.admit(table, None, Access::Read).await?;
+            self.limits.admit(table, None, Access::Read).await?;
             let _permit = self.admit_points(table.id, 1).await?;
             let answer = match consistency {
                 Consistency::Eventual if self.items.is_readable(table) => {
@@ -107,7 +136,7 @@ impl Node {
             match answer.map_err(item_error)? {
                 ItemAnswer::Get(outcome) => {
                     let used = || Consumed::from(read_units(outcome.bytes, consistency));
-                    self.charge(table, Access::Read, used);
+                    self.limits.charge(table, Access::Read, used);
                     Ok(outcome)
                 }
                 _ => Err(BackendError::Internal),
@@ -128,7 +157,7 @@ impl Node {
         let (key, strong) =
             (hot_keys::Access::of_page(table, index, &request), consistency == Consistency::Strong);
         let result = async {
-            self.admit(table, index, Access::Read).await?;
+            self.limits.admit(table, index, Access::Read).await?;
             self.hosting.admission.pass(Class::Point, table.id).await.map_err(overloaded)?;
             if let Some(index) = index {
                 self.items.check_readable(table.id).await?;
@@ -145,7 +174,7 @@ impl Node {
                 self.items.page(from, request, strong).await.map_err(item_error)?
             };
             let used = || Consumed::of_page(index.map(IndexRecord::name), &page, consistency);
-            self.charge(table, Access::Read, used);
+            self.limits.charge(table, Access::Read, used);
             Ok(page)
         }
         .await;
@@ -163,7 +192,7 @@ impl Node {
             self.hosting.admission.pass(Class::Point, table.id).await.map_err(overloaded)?;
             self.items.check_readable(table.id).await?;
             await_writes(self, table, index).await;
-            fan_out::search(&self.context, index.id, request).await.map_err(item_error)
+            fan_out::search(&self.node, index.id, request).await.map_err(item_error)
         }
         .await;
         self.account((table.id, Access::Read), None, is_throttled(&result));
@@ -187,13 +216,13 @@ impl Node {
             writes.iter().map(|it| put_bytes_of(&it.write)).sum(),
         );
         let result = async {
-            if let Some(reasons) = self.stopped(&tables, Access::Write).await? {
+            if let Some(reasons) = self.limits.stopped(&tables, Access::Write).await? {
                 return Ok(TransactWriteOutcome::Cancelled(reasons));
             }
             let ids: Vec<_> = tables.iter().map(|table| table.id).collect();
             let _permit =
                 self.items.admit_write(Class::Point, &ids, cost).await.map_err(overloaded)?;
-            let outcome = self.coordinate(writes, token).await?;
+            let outcome = self.transactions.coordinate(writes, token).await?;
             // Both phases count (AWS: transactions).
             let used = match &outcome {
                 TransactWriteOutcome::Done(done) => {
@@ -207,7 +236,7 @@ impl Node {
             };
             for (table, mut used) in tables.iter().zip(used) {
                 used.scale(2.0);
-                self.charge(table, Access::Write, || used);
+                self.limits.charge(table, Access::Write, || used);
             }
             Ok(outcome)
         }
@@ -227,16 +256,16 @@ impl Node {
         let counted: Vec<_> =
             reads.iter().filter_map(|(table, key)| hot_keys::Access::of_item(table, key)).collect();
         let result = async {
-            if let Some(reasons) = self.stopped(&tables, Access::Read).await? {
+            if let Some(reasons) = self.limits.stopped(&tables, Access::Read).await? {
                 return Ok(TransactGetOutcome::Cancelled(reasons));
             }
             let _permit = self.admit_points(first, admission::cost(tables.len(), 0)).await?;
             let keys = reads.into_iter().map(|(table, key)| (table.id, key)).collect();
-            let outcome = self.read_together(&tables, keys).await?;
+            let outcome = self.transactions.read_together(&tables, keys).await?;
             if let TransactGetOutcome::Items(found) = &outcome {
                 for (table, found) in tables.iter().zip(found) {
                     let units = 2.0 * read_units(found.bytes, Consistency::Strong);
-                    self.charge(table, Access::Read, || Consumed::from(units));
+                    self.limits.charge(table, Access::Read, || Consumed::from(units));
                 }
             }
             Ok(outcome)

@@ -1,46 +1,29 @@
-//! A node: assembles the components, serves clients and operators, and runs the background tasks.
+//! A node: assembles the components, and serves clients, operators and peers.
 //!
-//! Replicas are implemented in `meridian-replica`, cross-region replication in
-//! `meridian-replication`, and backups in `meridian-backup`.
+//! Each feature is a type that owns its state, most of them in crates of their own; [`Node`] only lists them.
+//!
+//! Tested by `tests/`, which starts whole clusters.
 
-mod admin;
+pub mod admin;
 mod auth;
-mod backend;
-mod backup_plans;
-mod comparison;
-mod delivery;
-mod diagnosis;
+pub mod backend;
+mod backup_regions;
 mod encryption;
 mod expiry;
 mod faults;
-mod handler;
+pub mod handler;
 mod indexes;
 mod item_access;
-mod membership;
-mod monitors;
+mod metric_subjects;
 mod node;
-mod operations;
-mod placement;
 mod recovery;
-mod sleep;
-mod splits;
 mod startup;
-mod stream_retention;
-mod streams;
-mod strong;
+pub mod streams;
 mod throughput;
-mod transact;
-
-// Tests that start whole clusters. They use private items, so they are compiled as modules of this crate.
-#[cfg(test)]
-#[path = "../tests/api_tests/mod.rs"]
-mod api_tests;
-#[cfg(test)]
-#[path = "../tests/cluster_tests/mod.rs"]
-mod cluster_tests;
 
 pub use auth::known_keys::KnownKeys;
-pub use delivery::destination::{CallError, Destination, Endpoint};
+pub use meridian_delivery::destination::{CallError, Destination, Endpoint};
+pub use metric_subjects::has_metric_subject;
 pub use node::Node;
 pub use recovery::lost_peer::Takeover;
 pub use recovery::offline::StoppedNode;

@@ -39,6 +39,7 @@ use crate::wide_area::WideArea;
 use bytes::Bytes;
 use follower_reads::Subscription;
 use meridian_base::{GroupId, LogIndex, NodeId, boxed};
+use meridian_derive::ThreadSafe;
 use meridian_runtime as rt;
 use openraft::errors::{
     ClientWriteError, Fatal, InitializeError, LinearizableReadError, RaftError,
@@ -169,6 +170,7 @@ impl std::ops::Deref for Group {
 }
 
 /// What the clones of a [`Group`] share.
+#[derive(ThreadSafe)]
 pub struct Replica {
     id: GroupId,
     node: NodeId,

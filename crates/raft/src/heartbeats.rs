@@ -27,6 +27,7 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use meridian_base::codec::DecodeError;
 use meridian_base::{GroupId, NodeId};
+use meridian_derive::ThreadSafe;
 use meridian_runtime as rt;
 use message::Beat;
 use participant::{Listing, Reply};
@@ -52,6 +53,7 @@ pub trait HeartbeatNetwork: Send + Sync + 'static {
 pub type UsesLeases = Box<dyn Fn() -> bool + Send + Sync>;
 
 /// The batched heartbeats of one node.
+#[derive(ThreadSafe)]
 pub struct Heartbeats {
     network: Arc<dyn HeartbeatNetwork>,
     timing: Timing,

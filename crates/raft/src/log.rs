@@ -18,6 +18,7 @@ pub use sync_timer::SyncTimes;
 use crate::entry_cache::CacheBudget;
 use crate::read_lease::Promises;
 use batching::Batching;
+use meridian_derive::ThreadSafe;
 use meridian_runtime as rt;
 use meridian_storage::{
     Location, LogReader, LogRecord, Pin, RecoveredGroup, SegmentedLog, StorageError,
@@ -58,7 +59,7 @@ pub struct LogOptions {
 }
 
 /// A handle to the node's log; clones share the writer.
-#[derive(Clone)]
+#[derive(Clone, ThreadSafe)]
 pub struct NodeLog {
     queue: mpsc::Sender<Job>,
     reader: LogReader,

@@ -2,6 +2,7 @@
 //! the cluster.
 
 use crate::clock::NodeClock;
+use crate::control::control_client::ProposalError;
 use crate::control::control_client::{ControlClient, confirms_leadership};
 use crate::health::disk_space::DiskSpace;
 use crate::health::performance::Performance;
@@ -17,20 +18,31 @@ use crate::partitions::hosting::{HostedPartition, Hosting};
 use crate::partitions::pipeline::Order;
 use crate::sleep::closed_replicas::LivenessRound;
 use crate::tasks::task_board::TaskBoard;
+use meridian_admin::backend::AdminError;
 use meridian_base::{GroupId, NodeId, PartitionId, RegionId, TableId, boxed};
 use meridian_control::feature_level::FeatureLevel;
+use meridian_control::region::TableRecord;
 use meridian_control::region::{Catalog, Command, RegionState};
+use meridian_control::table::{ReplicaStatus, TableStatus};
+use meridian_derive::ThreadSafe;
 use meridian_partition::Consumer;
 use meridian_raft::Group;
 use meridian_raft::heartbeats::Heartbeats;
 use meridian_raft::log::NodeLog;
+use meridian_runtime as rt;
 use meridian_storage::Engine;
 use meridian_transport::Peers;
 use serde_json::Value;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::watch;
 
+/// How long an operator's command waits for the region group to elect a leader.
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
 /// What every part of a node works with.
+#[derive(ThreadSafe)]
 pub struct NodeContext {
     /// Whether an archive is configured, which point-in-time recovery needs.
     pub has_archive: bool,
@@ -59,6 +71,8 @@ pub struct NodeContext {
     pub liveness_round: watch::Sender<Arc<LivenessRound>>,
     /// The background tasks that belong to no single partition.
     pub tasks: Arc<TaskBoard>,
+    /// The term in which this node leads the region group, once it has applied everything from earlier terms.
+    pub confirmed_term: watch::Sender<Option<u64>>,
     /// True once the node stops.
     pub stop: watch::Sender<bool>,
 }
@@ -111,6 +125,68 @@ impl NodeContext {
         }
         let join = Command::JoinNode { node: self.id(), zone, addresses };
         self.control.region_after(&join).await
+    }
+
+    /// The confirmed state of the region, for an operator's command, which nothing retries.
+    #[boxed]
+    pub async fn await_region_quorum(&self) -> Result<Arc<RegionState>, AdminError> {
+        let began = rt::now();
+        loop {
+            match self.region_as_of_now().await {
+                Some(state) => return Ok(state),
+                None if began.elapsed() < ELECTION_TIMEOUT => rt::sleep(POLL_INTERVAL).await,
+                None => {
+                    return Err(AdminError::Unavailable("the region group has no quorum".into()));
+                }
+            }
+        }
+    }
+
+    /// Call after registering a group: a stopping node shuts down only those that were registered before it began.
+    pub async fn shuts_down_if_stopping(&self, group: &Group) -> bool {
+        let is_stopping = *self.stop.borrow();
+        if is_stopping {
+            group.shutdown().await;
+        }
+        is_stopping
+    }
+
+    /// Whether a group is a global group that was replaced.
+    pub fn is_replaced(&self, group: GroupId) -> bool {
+        self.identity_file.global_group().replaces(group)
+    }
+
+    /// A replica names its last leader for as long as no other is elected, even when too few voters
+    /// are left to elect one: only the links to them tell.
+    pub fn reaches_majority(&self, group: &Group) -> Result<(), String> {
+        let reached = |id: &NodeId| *id == self.id() || self.peers.link(*id).connected;
+        for voters in group.status().configs {
+            let away: Vec<String> =
+                voters.iter().filter(|id| !reached(id)).map(NodeId::to_string).collect();
+            if away.len() * 2 >= voters.len() {
+                let away = away.join(", ");
+                return Err(format!(
+                    "no majority of the region's nodes is reachable: no link to {away}"
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// Has a group that sleeps here opened, by its sent form.
+    pub fn want(&self, group: u64) {
+        if let GroupId::Partition(id) = GroupId::from_u64(group) {
+            self.hosting.want(id, true);
+        }
+    }
+
+    /// A table as clients see it. A replica that is being removed stays until the other regions have its writes.
+    pub fn visible_table(&self, name: &str) -> Option<Arc<TableRecord>> {
+        let table = self.catalog().table(name).filter(|table| table.is_visible()).cloned()?;
+        if table.replica_status(&self.options.region) != Some(ReplicaStatus::Deleting) {
+            return Some(table);
+        }
+        Some(Arc::new(TableRecord { status: TableStatus::Deleting, ..TableRecord::clone(&table) }))
     }
 
     /// Lets go of a partition's change log for a reader that nothing wants; true when that is done. The
@@ -172,10 +248,14 @@ impl NodeContext {
         format!("partition {partition}{}", table.unwrap_or_default())
     }
 
-    /// Tells the region group something once.
-    pub async fn propose_to_region(&self, command: &Command) -> Result<(), String> {
-        let told = self.control.region(command).await.map_err(|e| e.to_string())?;
-        told.map(drop).map_err(|refusal| refusal.to_string())
+    /// Proposes a command to the region group once.
+    pub async fn propose_to_region(&self, command: &Command) -> Result<(), ProposalError> {
+        ProposalError::flatten(self.control.region(command).await)
+    }
+
+    /// As [`NodeContext::propose_to_region`], but applied only while this node leads the group in `term`.
+    pub async fn propose_in_term(&self, term: u64, command: &Command) -> Result<(), ProposalError> {
+        ProposalError::flatten(self.control.region_in_term(term, command).await)
     }
 
     /// Asks another node about regions.

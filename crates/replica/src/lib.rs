@@ -27,6 +27,7 @@ pub mod notices;
 pub mod options;
 pub mod pacer;
 pub mod partitions;
+pub mod rebuild;
 pub mod refused;
 pub mod sleep;
 pub mod tasks;

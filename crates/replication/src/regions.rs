@@ -18,6 +18,7 @@ use meridian_admin::backend::AdminError;
 use meridian_base::{NodeId, PartitionId, Received, RegionId, TableId};
 use meridian_control::global::{GlobalState, RegionRecord, RegionStatus, Replica};
 use meridian_control::table::ReplicaStatus;
+use meridian_derive::ThreadSafe;
 use meridian_partition::header::{Consumer, Freeze};
 use meridian_partition::{Link, Marks};
 use meridian_replica::items::RegionGate;
@@ -105,6 +106,7 @@ pub struct Target {
 }
 
 /// The regions as this node knows them.
+#[derive(ThreadSafe)]
 pub struct Regions {
     own: String,
     hosting: Arc<Hosting>,

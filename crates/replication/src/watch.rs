@@ -8,8 +8,10 @@
 use crate::context::Replication;
 use crate::failover::{evacuate, fences, handover};
 use crate::global_tables::replicas;
+use crate::global_tables::settings::SettingsCopier;
 use crate::progress::{ALL_TABLES, Elsewhere, Heard, MOVED_AFTER};
 use crate::sleep::local_partitions;
+use async_trait::async_trait;
 use meridian_base::limits::CLOCK_AHEAD_MS_MAX;
 use meridian_base::{GroupId, Hlc, NodeId, Received, TableId};
 use meridian_control::global::{AutoPolicy, Command, RegionStatus};
@@ -18,6 +20,8 @@ use meridian_control::strong::Phase;
 use meridian_model::KeyRange;
 use meridian_raft::Group;
 use meridian_replica::messages::regions::{RegionsAnswer, RegionsRequest};
+use meridian_replica::tasks::leader_tasks::Next;
+use meridian_replica::tasks::region_tasks::{Follows, RegionTask};
 use meridian_runtime as rt;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -42,10 +46,8 @@ const HEARD_AGE_MAX: Duration = Duration::from_secs(60);
 
 /// Starts the loops; they run until the node stops.
 pub fn start(node: &Arc<Replication>) {
-    node.spawn_restartable("global tables", node, |node, _| keep_replicas(node));
-    node.spawn_restartable("settings copies", node, |node, _| {
-        crate::global_tables::settings::run(node)
-    });
+    node.spawn_region_task("global tables", node, GlobalTables::new);
+    node.spawn_region_task("settings copies", node, SettingsCopier::new);
     node.spawn_restartable("replication lag", node, |node, _| note_received(node));
     node.spawn_restartable("sleeping timestamps", node, |node, _| local_partitions::announce(node));
     node.spawn_restartable("handover fences", node, |node, _| fences::cancel_abandoned(node));
@@ -59,25 +61,26 @@ fn leads(group: Option<Group>) -> bool {
     group.is_some_and(|group| group.leading().is_some())
 }
 
-async fn keep_replicas(node: Arc<Replication>) {
-    let (mut global, mut region) = (node.control.watch_global(), node.control.watch_region());
-    loop {
-        global.borrow_and_update();
-        region.borrow_and_update();
-        if leads(node.hosting.group(GroupId::Region)) {
-            evacuate::end_abandoned(&node).await;
-        }
-        let is_busy = match node.region_term() {
-            Some(term) => replicas::step(&node, term).await || is_pending(&node),
-            None => false,
-        };
-        let interval = if is_busy { BUSY_INTERVAL } else { IDLE_INTERVAL };
-        tokio::select! {
-            biased;
-            () = rt::sleep(interval) => {}
-            _ = global.changed() => {}
-            _ = region.changed() => {}
-        }
+struct GlobalTables {
+    node: Arc<Replication>,
+}
+
+impl GlobalTables {
+    fn new(node: Arc<Replication>) -> Self {
+        GlobalTables { node }
+    }
+}
+
+#[async_trait]
+impl RegionTask for GlobalTables {
+    fn follows(&self) -> Follows {
+        Follows::RegionAndGlobal
+    }
+
+    async fn tick(&mut self, term: u64) -> Result<Next, String> {
+        evacuate::end_abandoned(&self.node).await;
+        let is_busy = replicas::step(&self.node, term).await || is_pending(&self.node);
+        Ok(Some(if is_busy { BUSY_INTERVAL } else { IDLE_INTERVAL }))
     }
 }
 

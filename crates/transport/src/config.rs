@@ -6,6 +6,7 @@
 //!
 //! Tested by `tests/`.
 
+use meridian_derive::ThreadSafe;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::{Arc, OnceLock};
@@ -191,7 +192,7 @@ impl Default for Timing {
 }
 
 /// What [`crate::Peers`] and [`crate::serve`] of one node share.
-#[derive(Clone)]
+#[derive(Clone, ThreadSafe)]
 pub struct PeerConfig {
     /// Who this node is.
     pub identity: Identity,

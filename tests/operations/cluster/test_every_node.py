@@ -1,6 +1,6 @@
 """Runs the golden transcripts and the unmodified clients through every node of a playground.
 
-`cargo xtask ci --all` runs the same scripts through one node of each region.
+`cargo xtask test --all` runs the same scripts through one node of each region.
 """
 
 import subprocess

@@ -8,7 +8,7 @@ use super::Findings;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Cycles that stay: the crate, one of its modules, and why.
-const ACCEPTED: [(&str, &str, &str); 14] = [
+const ACCEPTED: [(&str, &str, &str); 12] = [
     (
         "api",
         "backend",
@@ -27,12 +27,6 @@ const ACCEPTED: [(&str, &str, &str); 14] = [
     ),
     ("expression", "compile", "a condition has operands, and an operand may be in a condition"),
     ("interchange", "source", "a source picks its decoder, which reads from it"),
-    (
-        "meridian",
-        "cli",
-        "the command line is made of those of its commands, which share its global flags",
-    ),
-    ("meridian", "launch", "what a node is launched with is read where it is run"),
     ("model", "key", "a schema says what a key looks like, and a key is checked against it"),
     ("partition", "command", "a header holds what the last command left, and a command changes it"),
     ("server", "config", "how to log is a setting, and mistakes in settings are logged"),

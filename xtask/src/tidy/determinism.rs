@@ -3,8 +3,21 @@
 use super::Findings;
 use super::sources::is_test;
 
-const SIMULATED: [&str; 7] =
-    ["raft", "transport", "replica", "replication", "backup", "node", "sim"];
+const SIMULATED: [&str; 13] = [
+    "raft",
+    "transport",
+    "replica",
+    "replication",
+    "backup",
+    "monitors",
+    "transactions",
+    "delivery",
+    "placement",
+    "comparison",
+    "membership",
+    "node",
+    "sim",
+];
 /// The simulation's own runtime, and delays that are injected into real sockets.
 const EXEMPT: [&str; 2] =
     ["crates/sim/src/environment/runtime.rs", "crates/transport/src/injection/delayed_io.rs"];

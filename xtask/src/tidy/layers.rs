@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 /// Most crates under `crates/`.
-const CRATES_MAX: usize = 36;
+const CRATES_MAX: usize = 40;
 /// The highest layer without clocks, threads and sockets.
 const PURE_LAYER_MAX: u64 = 3;
 
@@ -149,10 +149,10 @@ mod tests {
 
     #[test]
     fn too_many_crates_fail() {
-        let many: Vec<Crate> = (0..37)
+        let many: Vec<Crate> = (0..41)
             .map(|n| member(&format!("meridian-c{n}"), &format!("c{n}"), Some(0), &[]))
             .collect();
-        assert_eq!(failures(&many), ["37 crates; at most 36"]);
+        assert_eq!(failures(&many), ["41 crates; at most 40"]);
     }
 
     #[test]

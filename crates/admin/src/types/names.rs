@@ -2,8 +2,10 @@
 //!
 //! Tested by `samples.rs`, and pinned by the OpenAPI description.
 
+use super::OperationState;
 use crate::open_enum::open_enum;
 use meridian_control::global::RegionStatus;
+use meridian_control::global::operations::Outcome;
 use meridian_control::health;
 use meridian_control::region::Stage;
 use meridian_control::table::{ReplicaStatus, TableStatus};
@@ -79,6 +81,19 @@ open_enum! {
         Active = "Active",
         Updating = "Updating",
         Deleting = "Deleting",
+    }
+}
+
+impl OperationState {
+    /// The state of a recorded operation, and its error if it has failed.
+    /// The state of a recorded operation, and the reason of its failure.
+    pub fn of(ended: Option<&(u64, Outcome)>) -> (OperationState, Option<String>) {
+        match ended {
+            None => (OperationState::Running, None),
+            Some((_, Outcome::Completed)) => (OperationState::Completed, None),
+            Some((_, Outcome::Cancelled)) => (OperationState::Cancelled, None),
+            Some((_, Outcome::Failed(reason))) => (OperationState::Failed, Some(reason.clone())),
+        }
     }
 }
 

@@ -305,7 +305,7 @@ impl Archiver {
         let unmerged = segments.iter().filter(|name| !merged.contains_key(name)).copied().collect();
         let goes_on = match self.go_on(unmerged, base, reached, cursor).await {
             // What a damaged one was merged of may still be there.
-            Err(Interrupted::Hole { .. }) if !merged.is_empty() => {
+            Err(Interrupted::Gap(_)) if !merged.is_empty() => {
                 self.go_on(segments, base, reached, cursor).await
             }
             goes_on => goes_on,
@@ -314,7 +314,7 @@ impl Archiver {
             Ok((archived, segments)) => {
                 Ok(Some(Reached { base, archived, history_start, segments }))
             }
-            Err(why @ Interrupted::Hole { .. }) => {
+            Err(why @ Interrupted::Gap(_)) => {
                 tracing::warn!(
                     partition = partition.0,
                     %why,

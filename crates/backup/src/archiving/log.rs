@@ -3,7 +3,10 @@
 use crate::objects::{ObjectError, Objects};
 use meridian_archive::{ArchivedChange, LogSegment, ObjectName, Watermark};
 use meridian_base::Position;
-use meridian_partition::{ChangeRecord, PartitionError, ReadLimits, read_changes};
+use meridian_partition::Gap;
+use meridian_partition::{ChangeRecord, PartitionError, ReadLimits};
+use meridian_replica::control::control_client::ProposalError;
+use meridian_replica::partitions::change_reads::ReadError;
 use meridian_replica::partitions::hosting::HostedPartition;
 use meridian_replica::refused::Refused;
 use meridian_runtime as rt;
@@ -26,16 +29,12 @@ pub enum Interrupted {
     #[error(transparent)]
     Storage(#[from] meridian_storage::StorageError),
     #[error("the region group: {0}")]
-    Control(String),
+    Control(ProposalError),
     #[error("the partition was split, and its items belong to its children")]
     Sealed,
     /// The change log lacks what is not archived.
-    #[error("the change log has a gap after position {after}: its first record is {first}")]
-    Hole {
-        after: Position,
-        /// Where the change log goes on.
-        first: Position,
-    },
+    #[error(transparent)]
+    Gap(Gap),
 }
 
 /// A segment that was put.
@@ -64,27 +63,20 @@ impl LogWriter {
         Ok(PutSegment { name, last, bytes })
     }
 
-    /// The next changes after a position, as many as are asked for and make a segment. Error: `Hole`, when
+    /// The next changes after a position, as many as are asked for and make a segment. Error: `Gap`, when
     /// the change log does not hold the first of them.
     pub async fn changes(&self, after: Position, most: usize) -> Result<LogSegment, Interrupted> {
-        let (engine, partition) = (Arc::clone(&self.hosted.engine), self.hosted.spec.partition);
+        let (hosted, partition) = (Arc::clone(&self.hosted), self.hosted.spec.partition);
         let limits = ReadLimits { records: most.min(SEGMENT.records), ..SEGMENT };
-        let page = rt::blocking(move || read_changes(engine.as_ref(), partition, after, limits));
-        let page = page.await?;
-        let (mut changes, mut last) = (Vec::new(), after);
-        for record in page.records {
-            if record.position == last.next() {
-                last = record.position;
-                changes.push(archived(record));
-            } else if changes.is_empty() {
-                return Err(Interrupted::Hole { after, first: record.position });
-            } else {
-                break;
+        let page = match rt::blocking(move || hosted.read_after(after, limits)).await {
+            Ok(page) if page.records.is_empty() => {
+                Err(Interrupted::Gap(Gap { after, first: Position(u64::MAX) }))
             }
-        }
-        if changes.is_empty() {
-            return Err(Interrupted::Hole { after, first: Position(u64::MAX) });
-        }
+            Ok(page) => Ok(page),
+            Err(ReadError::Gap(gap)) => Err(Interrupted::Gap(gap)),
+            Err(ReadError::Partition(error)) => Err(error.into()),
+        }?;
+        let (last, changes) = (page.upto, page.records.into_iter().map(archived).collect());
         Ok(LogSegment { partition, first: after.next(), last, changes })
     }
 

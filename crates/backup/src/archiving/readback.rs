@@ -29,7 +29,7 @@ const BETWEEN_CHUNKS: Duration = Duration::from_millis(50);
 ///
 /// # Errors
 ///
-/// `Hole` when the change log does not hold a change any more that the store has lost; the store's.
+/// `Gap` when the change log does not hold a change any more that the store has lost; the store's.
 pub async fn repair_log(
     log: &LogWriter,
     names: &mut Vec<ObjectName>,
@@ -85,7 +85,7 @@ pub async fn close_gaps(
         match upload(log, begin, end).await {
             Ok(uploaded) => names.extend(uploaded),
             // Reading back reports it.
-            Err(Interrupted::Hole { .. }) => {}
+            Err(Interrupted::Gap(_)) => {}
             Err(error) => return Err(error),
         }
     }
@@ -185,7 +185,7 @@ async fn differs(log: &LogWriter, segment: &LogSegment) -> Result<Option<Positio
         let after = Position(first.position.0.saturating_sub(1));
         let kept = match log.changes(after, stored.len()).await {
             Ok(kept) => kept.changes,
-            Err(Interrupted::Hole { .. }) => return Ok(None),
+            Err(Interrupted::Gap(_)) => return Ok(None),
             Err(error) => return Err(error),
         };
         if let Some((one, _)) = stored.iter().zip(&kept).find(|(one, kept)| one != kept) {

@@ -11,30 +11,44 @@
 
 use crate::archive::{Archive, backup_subject};
 use crate::objects::ObjectError;
+use async_trait::async_trait;
 use meridian_archive::Subject;
-use meridian_base::boxed;
 use meridian_control::region::{BackupCommand, BackupRecord, Command};
-use meridian_replica::tasks::task_board::Report;
-use meridian_runtime as rt;
+use meridian_replica::tasks::leader_tasks::Next;
+use meridian_replica::tasks::region_tasks::RegionTask;
 use std::sync::Arc;
 use std::time::Duration;
 
 /// Polling interval.
 const INTERVAL: Duration = Duration::from_secs(2);
 
-/// Runs until the node stops.
-#[boxed]
-pub async fn run(node: Arc<Archive>, report: Arc<Report>) {
-    while node.is_kept() {
-        let leads = node.region_term().is_some();
-        let outcome = if leads { tick(&node).await } else { Ok(()) };
-        report.outcome(outcome);
-        rt::sleep(INTERVAL).await;
+pub struct Cleaner {
+    node: Arc<Archive>,
+}
+
+impl Cleaner {
+    pub fn new(node: Arc<Archive>) -> Self {
+        Cleaner { node }
+    }
+}
+
+#[async_trait]
+impl RegionTask for Cleaner {
+    fn timeout(&self) -> Option<Duration> {
+        None
+    }
+
+    async fn tick(&mut self, _: u64) -> Result<Next, String> {
+        if !self.node.is_kept() {
+            return Ok(None);
+        }
+        clean(&self.node).await.map_err(|error| error.to_string())?;
+        Ok(Some(INTERVAL))
     }
 }
 
 /// Returns the last error; one backup that fails does not delay the others.
-async fn tick(node: &Archive) -> Result<(), ObjectError> {
+async fn clean(node: &Archive) -> Result<(), ObjectError> {
     let mut outcome = Ok(());
     let state = node.control.region_state();
     let now_ms = node.options.clock.now_ms();

@@ -18,6 +18,7 @@ mod importer;
 pub use bulk_put::Authorizer;
 
 use crate::archive::Archive;
+use async_trait::async_trait;
 use exporter::Exporter;
 use importer::Importer;
 use meridian_api::backend::{BackendError, ChangeError};
@@ -26,10 +27,14 @@ use meridian_control::region::{
     Command, Done, ExportCommand, ExportRecord, ExportRequest, Failure, ImportCommand,
     ImportRecord, ImportRequest, JobId, RegionState,
 };
+use meridian_replica::control::control_client::ProposalError;
 use meridian_replica::tasks::backoff::Backoff;
+use meridian_replica::tasks::leader_tasks::Next;
+use meridian_replica::tasks::region_tasks::{Follows, RegionTask};
+use meridian_replica::tasks::subtasks::Subtasks;
 use meridian_replica::tasks::task::Task;
 use meridian_runtime as rt;
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -37,7 +42,7 @@ use std::time::Duration;
 pub const RUNNING_MAX: usize = 4;
 /// The maximum number of input objects of a job, as in DynamoDB.
 const OBJECTS_MAX: usize = 50_000;
-/// Interval between leadership checks.
+/// Interval between checks for jobs whose tasks have returned without ending them.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Initial and maximum backoff after a failure.
 const BACKOFF_MIN: Duration = Duration::from_millis(200);
@@ -66,87 +71,77 @@ impl Stop {
     }
 }
 
-/// Runs until the node stops.
-pub async fn run(node: Arc<Archive>, authorizer: Arc<dyn Authorizer>) {
-    let mut state = node.control.watch_region();
-    let mut running = Running::default();
-    loop {
-        let leads = node.region_term();
-        let now = Arc::clone(&state.borrow_and_update());
-        match leads {
-            Some(term) => {
-                running.follow(&node, term, &now);
-                running.follow_bulk_puts(&node, &authorizer, &now);
-            }
-            None => running = Running::default(),
-        }
-        tokio::select! {
-            biased;
-            changed = state.changed() => if changed.is_err() { return },
-            () = rt::sleep(POLL_INTERVAL) => {}
+pub struct Jobs {
+    node: Arc<Archive>,
+    authorizer: Arc<dyn Authorizer>,
+    exports: Subtasks<JobId>,
+    imports: Subtasks<JobId>,
+    bulk_puts: Subtasks<JobId>,
+}
+
+impl Jobs {
+    pub fn new(node: Arc<Archive>, authorizer: Arc<dyn Authorizer>) -> Self {
+        Jobs {
+            node,
+            authorizer,
+            exports: Subtasks::default(),
+            imports: Subtasks::default(),
+            bulk_puts: Subtasks::default(),
         }
     }
 }
 
-/// The jobs that run here, in one term.
-#[derive(Default)]
-struct Running {
-    term: u64,
-    exports: BTreeMap<JobId, Task>,
-    imports: BTreeMap<JobId, Task>,
-    bulk_puts: BTreeMap<JobId, Task>,
-}
-
-impl Running {
-    /// Ends tasks of jobs that have ended, and starts what is to be done.
-    fn follow(&mut self, node: &Arc<Archive>, term: u64, state: &RegionState) {
-        if self.term != term {
-            *self = Running { term, ..Running::default() };
-        }
-        let jobs = state.jobs();
-        let open = |ended: Option<bool>| ended == Some(false);
-        self.exports.retain(|id, _| open(jobs.exports.get(id).map(|job| job.ended.is_some())));
-        self.imports.retain(|id, _| open(jobs.imports.get(id).map(|job| job.ended.is_some())));
-        for export in jobs.exports.values().filter(|job| job.ended.is_none()).take(RUNNING_MAX) {
-            let start = || {
-                let (node, export) = (Arc::clone(node), export.clone());
-                Exporter { node, term, export }.start()
-            };
-            self.exports.entry(export.id).or_insert_with(start);
-        }
-        for import in jobs.imports.values().filter(|job| job.ended.is_none()).take(RUNNING_MAX) {
-            let start = || {
-                let (node, import) = (Arc::clone(node), import.clone());
-                Importer { token: node.job_token(term), node, term, import }.start()
-            };
-            self.imports.entry(import.id).or_insert_with(start);
-        }
+#[async_trait]
+impl RegionTask for Jobs {
+    fn follows(&self) -> Follows {
+        Follows::Region
     }
 
-    fn follow_bulk_puts(
-        &mut self,
-        node: &Arc<Archive>,
-        authorizer: &Arc<dyn Authorizer>,
-        state: &RegionState,
-    ) {
-        self.bulk_puts
-            .retain(|id, _| state.bulk_puts().get(id).is_some_and(|it| it.ended_ms.is_none()));
-        for record in state.unfinished_bulk_puts() {
+    async fn tick(&mut self, term: u64) -> Result<Next, String> {
+        let (node, state) = (&self.node, self.node.control.region_state());
+        let (exports, imports) = (&state.jobs().exports, &state.jobs().imports);
+        let unfinished = exports.values().filter(|job| job.ended.is_none()).map(|job| job.id);
+        self.exports.reconcile(due(unfinished, &self.exports), |id| {
+            Exporter { node: Arc::clone(node), term, export: exports[id].clone() }.start()
+        });
+        let unfinished = imports.values().filter(|job| job.ended.is_none()).map(|job| job.id);
+        self.imports.reconcile(due(unfinished, &self.imports), |id| {
+            let (node, import) = (Arc::clone(node), imports[id].clone());
+            Importer { token: node.job_token(term), node, term, import }.start()
+        });
+        self.reconcile_bulk_puts(term, &state);
+        Ok(Some(POLL_INTERVAL))
+    }
+}
+
+impl Jobs {
+    fn reconcile_bulk_puts(&mut self, term: u64, state: &RegionState) {
+        let unfinished = || state.unfinished_bulk_puts();
+        let mut wanted: BTreeSet<JobId> =
+            unfinished().map(|it| it.id).filter(|id| self.bulk_puts.contains(id)).collect();
+        for record in unfinished() {
             // A cancellation does not wait for the operation's turn.
-            if self.bulk_puts.len() < RUNNING_MAX || record.is_cancelled {
-                self.bulk_puts.entry(record.id).or_insert_with(|| {
-                    let (node, authorizer) = (Arc::clone(node), Arc::clone(authorizer));
-                    let operation = bulk_put::Operation {
-                        node,
-                        authorizer,
-                        term: self.term,
-                        record: record.clone(),
-                    };
-                    Task::start_background(bulk_put::run(operation))
-                });
+            if wanted.len() < RUNNING_MAX || record.is_cancelled {
+                wanted.insert(record.id);
             }
         }
+        self.bulk_puts.reconcile(wanted, |id| {
+            let (node, authorizer) = (Arc::clone(&self.node), Arc::clone(&self.authorizer));
+            let record = unfinished().find(|it| it.id == *id).expect("it is wanted").clone();
+            Task::start_background(bulk_put::run(bulk_put::Operation {
+                node,
+                authorizer,
+                term,
+                record,
+            }))
+        });
     }
+}
+
+/// Of the unfinished jobs, the oldest and those that are already running.
+fn due(unfinished: impl Iterator<Item = JobId>, running: &Subtasks<JobId>) -> Vec<JobId> {
+    let due = unfinished.enumerate().filter(|(at, id)| *at < RUNNING_MAX || running.contains(id));
+    due.map(|(_, id)| id).collect()
 }
 
 /// How often a job was tried, and how long it waits before it is tried again.
@@ -187,13 +182,13 @@ impl Archive {
     pub async fn report_job(&self, term: u64, command: &Command) {
         let mut backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
         loop {
-            match self.control.region_in_term(term, command).await {
-                Ok(Ok(_)) => return,
-                Ok(Err(refusal)) => {
+            match self.propose_in_term(term, command).await {
+                Ok(()) => return,
+                Err(ProposalError::Refused(refusal)) => {
                     tracing::warn!(%refusal, "the region group refused to record the end of a job");
                     return;
                 }
-                Err(why) => {
+                Err(why @ (ProposalError::NotApplied | ProposalError::Unknown)) => {
                     tracing::debug!(%why, "cannot report the end of a job to the region group; retrying")
                 }
             }

@@ -33,6 +33,7 @@ use meridian_archive::{
     TableMeta, open, seal, unbroken,
 };
 use meridian_base::{Clock, PartitionId, Position, boxed};
+use meridian_derive::ThreadSafe;
 use meridian_runtime as rt;
 use object_store::path::Path;
 use object_store::{ObjectMeta, PutMode};
@@ -106,6 +107,7 @@ pub fn as_put<T>(read: Result<T, ObjectError>) -> Result<Result<T, ArchiveError>
 }
 
 /// The objects of one table, or of one backup.
+#[derive(ThreadSafe)]
 pub struct Objects {
     store: Store,
     workspace: Arc<Workspace>,

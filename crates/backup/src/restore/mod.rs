@@ -1,7 +1,15 @@
 //! Restores: reading the archive, filling partitions, limiting the rate and reporting progress.
 
+mod compare;
+pub(crate) mod driver;
+pub mod error;
+pub mod jobs;
+mod listing;
 pub mod progress;
 pub mod rate_limit;
 pub mod reading;
 pub mod restorer;
+pub mod restores;
 mod sizing;
+pub mod sources;
+pub(crate) mod tables;

@@ -24,6 +24,7 @@ use meridian_control::feature_level::Feature;
 use meridian_control::region::{Command, RestoreSource, Restored};
 use meridian_partition::{Consumer, Replicated, ReplicatedOutcome, layout};
 use meridian_replica::admission::Chunk;
+use meridian_replica::control::control_client::ProposalError;
 use meridian_replica::partitions::hosting::HostedPartition;
 use meridian_replica::partitions::pipeline::Order;
 use meridian_replica::refused::Refused;
@@ -71,7 +72,7 @@ pub enum Interrupted {
     #[error("the archive has no description of the table")]
     Undescribed,
     #[error("the region group: {0}")]
-    Control(String),
+    Control(ProposalError),
 }
 
 impl Interrupted {
@@ -195,7 +196,7 @@ impl Restorer {
     /// Whether the partition is still to be restored, according to the current state of the region.
     async fn is_pending(&self) -> Result<bool, Interrupted> {
         let state = self.node.region_as_of_now().await;
-        let state = state.ok_or_else(|| Interrupted::Control("no quorum responds".to_owned()))?;
+        let state = state.ok_or(Interrupted::Control(ProposalError::NotApplied))?;
         let restore = state.table_by_id(self.hosted.spec.table).and_then(|it| it.restore.as_ref());
         Ok(restore.is_some_and(|restore| restore.pending.contains(&self.hosted.spec.partition)))
     }

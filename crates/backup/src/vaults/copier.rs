@@ -11,14 +11,16 @@ use super::holds_items;
 use crate::archive::Archive;
 use crate::objects::{OBJECT_BYTES, ObjectError};
 use crate::restore::reading::backup_objects;
+use async_trait::async_trait;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use meridian_archive::{ObjectName, Subject, TableMeta, Watermark};
-use meridian_base::boxed;
 use meridian_control::region::{BackupRecord, Command, RegionState, RunCommand};
 use meridian_replica::tasks::backoff::Backoff;
+use meridian_replica::tasks::leader_tasks::Next;
+use meridian_replica::tasks::region_tasks::RegionTask;
+use meridian_replica::tasks::subtasks::Subtasks;
 use meridian_replica::tasks::task::Task;
-use meridian_runtime as rt;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -46,24 +48,26 @@ fn pending(state: &RegionState) -> impl Iterator<Item = (&String, &BackupRecord)
     })
 }
 
-/// Runs until the node stops.
-#[boxed]
-pub async fn run(node: Arc<Archive>) {
-    let mut running: BTreeMap<String, Task> = BTreeMap::new();
-    loop {
-        let leads = node.region_term().is_some();
-        let state = node.control.region_state();
-        let wanted: BTreeSet<&String> = match leads {
-            true => pending(&state).map(|(vault, _)| vault).collect(),
-            false => BTreeSet::new(),
-        };
-        running.retain(|vault, _| wanted.contains(vault));
-        for vault in wanted {
-            let start = || Task::start_background(fill(Arc::clone(&node), vault.clone()));
-            running.entry(vault.clone()).or_insert_with(start);
-        }
-        drop(state);
-        rt::sleep(POLL_INTERVAL).await;
+pub struct Copier {
+    node: Arc<Archive>,
+    vaults: Subtasks<String>,
+}
+
+impl Copier {
+    pub fn new(node: Arc<Archive>) -> Self {
+        Copier { node, vaults: Subtasks::default() }
+    }
+}
+
+#[async_trait]
+impl RegionTask for Copier {
+    async fn tick(&mut self, _: u64) -> Result<Next, String> {
+        let state = self.node.control.region_state();
+        let wanted = pending(&state).map(|(vault, _)| vault.clone());
+        self.vaults.reconcile(wanted, |vault| {
+            Task::start_background(fill(Arc::clone(&self.node), vault.clone()))
+        });
+        Ok(Some(POLL_INTERVAL))
     }
 }
 

@@ -46,6 +46,7 @@ pub use command::{Command, CommandResult, Done, Refusal};
 pub use deliveries::{Delivered, DeliveryKey, DeliveryReport};
 pub use fencing::Expected;
 pub use handover::{Completed, Completion, DrainStart, Handover};
+use meridian_derive::ThreadSafe;
 use operations::Operation;
 use refound::Predecessors;
 pub use settings_copies::SettingsCommand;
@@ -196,7 +197,7 @@ pub struct ClusterInfo {
 }
 
 /// The global group's state.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, ThreadSafe)]
 pub struct GlobalState {
     #[serde(with = "stored::id")]
     pub(crate) applied: LogIndex,

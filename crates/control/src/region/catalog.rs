@@ -10,12 +10,13 @@
 use super::{PartitionRecord, RegionNode, RegionState, TableRecord};
 use crate::shared::Shared;
 use meridian_base::{LogIndex, NodeId, PartitionId, RegionId, TableId};
+use meridian_derive::ThreadSafe;
 use meridian_model::KeyRange;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// A [`RegionState`] for routing.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, ThreadSafe)]
 pub struct Catalog {
     state: Arc<RegionState>,
     has_policies: bool,

@@ -79,13 +79,14 @@ use crate::table_map::{HasTableId, TableMap};
 use crate::table_route::{RetainedRoute, WriteRegion};
 use crate::time::iso_label;
 use meridian_base::{BackupId, GroupId, LogIndex, NodeId, PartitionId, RegionId, TableId};
+use meridian_derive::ThreadSafe;
 use meridian_model::KeyRange;
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 /// A table of the region.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ThreadSafe)]
 pub struct TableRecord {
     /// Its id, the same in every region that has a replica.
     #[serde(with = "stored::id")]
@@ -394,7 +395,7 @@ impl RegionNode {
 }
 
 /// The region group's state.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, ThreadSafe)]
 pub struct RegionState {
     #[serde(with = "stored::id")]
     pub(crate) applied: LogIndex,

@@ -13,6 +13,7 @@ use meridian_admin::types::{
 use meridian_admin::{Body, members};
 use meridian_client::{AccessKey, Secret, cluster_file};
 use meridian_control::feature_level::FeatureLevel;
+use meridian_derive::ThreadSafe;
 use meridian_drill::Shell;
 use meridian_drill::cluster::url::is_confidential;
 use serde_json::Value;
@@ -25,7 +26,7 @@ const READ_TIMEOUT: Duration = Duration::from_secs(5);
 const MEMBERS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The admin listeners of a cluster.
-#[derive(Clone)]
+#[derive(Clone, ThreadSafe)]
 pub(super) struct Cluster {
     /// By region; one region without a name where only endpoints are known.
     regions: Vec<(String, Vec<String>)>,

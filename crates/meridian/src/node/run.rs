@@ -170,7 +170,7 @@ impl Running {
         let is_region: IsRegion = Arc::new(move |name| state.borrow().regions().contains_key(name));
         let kept: FindKey = {
             let node = Arc::clone(&node);
-            Arc::new(move |id| node.access_key(id))
+            Arc::new(move |id| node.identities.access_key(id))
         };
         let of_file = config.credentials.take();
         let signatures = config

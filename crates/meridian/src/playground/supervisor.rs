@@ -18,6 +18,7 @@ use meridian_admin::types::NodeStarted;
 use meridian_client::cluster_file::{Cluster, Node, Region};
 use meridian_client::tls::directory::for_this_machine;
 use meridian_client::tls::{Part, Tls, TlsMode};
+use meridian_derive::ThreadSafe;
 use meridian_server::config::TlsConfig;
 use meridian_server::process::replace_file;
 use meridian_server::router::Router;
@@ -47,6 +48,7 @@ const THREADS: &str = "TOKIO_WORKER_THREADS";
 const ENDS_MAX: usize = 1024;
 
 /// The children of a playground and what is known of them.
+#[derive(ThreadSafe)]
 pub(super) struct Supervisor {
     folder: PathBuf,
     program: PathBuf,

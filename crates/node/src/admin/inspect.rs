@@ -1,7 +1,9 @@
 //! Inspection calls for operators: status, tables, digests and dumps.
 
-use super::comparisons;
 use super::rpo_limit::enforced_limits;
+use crate::admin::operations::incomplete_regions;
+use crate::admin::partitions::describe_partition;
+use crate::admin::partitions::has_majority;
 use crate::node::Node;
 use futures_util::future::join_all;
 use meridian_admin::backend::AdminError;
@@ -12,6 +14,7 @@ use meridian_admin::types::{
     VersionedItem,
 };
 use meridian_base::{GroupId, hex};
+use meridian_comparison::reports as comparisons;
 use meridian_partition::indexes::index;
 use meridian_partition::{layout, record, replica};
 use meridian_raft::Group;
@@ -42,268 +45,260 @@ pub(super) fn ensure_unsealed(hosted: &HostedPartition) -> Result<(), AdminError
     Ok(())
 }
 
-impl Node {
-    /// The cluster, this region's groups and nodes, as this node knows them.
-    pub(crate) async fn status(&self) -> ClusterStatus {
-        let (global, state) = (self.control.global_state(), self.control.region_state());
-        let (
-            Seen {
-                groups: observed,
-                held_back,
-                wrong_clocks,
-                trimmed_streams,
-                archive_failures,
-                ..
-            },
-            versions,
-            compared,
-            triggers,
-        ) = tokio::join!(
-            observe_region(self, &Scope::All),
-            self.versions(&global),
-            comparisons::for_status(self),
-            crate::delivery::progress::of_region(self)
-        );
-        let nodes = global
-            .nodes()
-            .iter()
-            .map(|(id, known)| {
-                let heard = self.peers.link(*id).silent;
-                let heard = heard.map(|ago| u64::try_from(ago.as_millis()).unwrap_or(u64::MAX));
-                let silent = if *id == self.id() { Some(0) } else { heard };
-                let version = versions.get(id).and_then(Option::as_ref);
-                NodeStatus {
-                    id: id.0,
-                    region: known.region.clone(),
-                    zone: known.zone.clone(),
-                    state: NodeState::from(known.state),
-                    incarnation: known.incarnation(),
-                    version: version.map(|known| known.version.clone()),
-                    feature_level_max: version.map(|known| known.feature_level_max.0),
-                    alive: self.answers(*id) && silent.is_some_and(|ms| ms <= ALIVE_MS_MAX),
-                    silent_ms: silent,
-                    short_of_disk: held_back.contains(id) && !wrong_clocks.contains(id),
-                    wrong_clock: wrong_clocks.contains(id),
-                    client: known.addresses.client.clone(),
-                    admin: known.addresses.admin.clone(),
-                }
-            })
-            .collect();
-        let partitions = state.partitions().values().map(|record| {
-            let table = state.table_by_id(record.table).map(|table| table.name.clone());
-            let said = observed.get(&GroupId::Partition(record.id));
-            let applied = self.hosting.applied(GroupId::Partition(record.id));
-            let observed = said.map(|(_, said)| said);
-            PartitionStatus {
-                info: self.describe_partition(record, observed),
-                table,
-                epoch: record.epoch,
-                applied: applied.map(|index| index.0),
-                asleep: self.hosting.sleeping_partition(record.id).is_some(),
-                has_majority: Some(self.has_majority(record, observed)),
+/// The cluster, this region's groups and nodes, as this node knows them.
+pub async fn status(node: &Node) -> ClusterStatus {
+    let (global, state) = (node.control.global_state(), node.control.region_state());
+    let (
+        Seen {
+            groups: observed, held_back, wrong_clocks, trimmed_streams, archive_failures, ..
+        },
+        versions,
+        compared,
+        triggers,
+    ) = tokio::join!(
+        observe_region(node, &Scope::All),
+        node.upgrade.versions(&global),
+        comparisons::for_status(&node.comparator),
+        meridian_delivery::progress::of_region(node)
+    );
+    let nodes = global
+        .nodes()
+        .iter()
+        .map(|(id, known)| {
+            let heard = node.peers.link(*id).silent;
+            let heard = heard.map(|ago| u64::try_from(ago.as_millis()).unwrap_or(u64::MAX));
+            let silent = if *id == node.id() { Some(0) } else { heard };
+            let version = versions.get(id).and_then(Option::as_ref);
+            NodeStatus {
+                id: id.0,
+                region: known.region.clone(),
+                zone: known.zone.clone(),
+                state: NodeState::from(known.state),
+                incarnation: known.incarnation(),
+                version: version.map(|known| known.version.clone()),
+                feature_level_max: version.map(|known| known.feature_level_max.0),
+                alive: node.answers(*id) && silent.is_some_and(|ms| ms <= ALIVE_MS_MAX),
+                silent_ms: silent,
+                short_of_disk: held_back.contains(id) && !wrong_clocks.contains(id),
+                wrong_clock: wrong_clocks.contains(id),
+                client: known.addresses.client.clone(),
+                admin: known.addresses.admin.clone(),
             }
-        });
-        let (partitions, unrouted) = partitions.partition(|one| one.info.is_routed());
-        let leader = |group: Option<Group>| group.and_then(|g| g.leader()).map(|n| n.0);
-        let own = self.hosting.group(GroupId::Region);
-        let regions = global
-            .regions()
-            .iter()
-            .map(|(name, region)| RegionSummary {
-                name: name.clone(),
-                state: RegionState::from(&region.status),
-                epoch: region.epoch,
-            })
-            .collect();
-        let trimmed = trimmed_streams.iter().filter_map(|id| state.table_by_id(*id));
-        let trimmed = trimmed.map(|table| TrimmedStream {
-            region: self.options.region.clone(),
-            table: table.name.clone(),
-        });
-        let archive_failures = archive_failures.into_iter().map(|(node, error)| ArchiveFailure {
-            region: self.options.region.clone(),
-            node: node.0,
-            error,
-        });
-        ClusterStatus {
-            backups: crate::backup_plans::protection::list(self),
-            archive_failures: archive_failures.collect(),
-            triggers,
-            incomplete_regions: self.incomplete_regions(),
-            cluster_id: global.cluster().map(|cluster| cluster.id.clone()),
-            feature_level: Some(global.feature_level().0),
-            node: self.id().0,
-            region: self.options.region.clone(),
-            ready: self.ready().err(),
-            groups: vec![
-                GroupStatus {
-                    group: "global".to_owned(),
-                    region: None,
-                    leader: leader(self.hosting.global()),
-                },
-                GroupStatus {
-                    group: "region".to_owned(),
-                    region: Some(self.options.region.clone()),
-                    leader: leader(own),
-                },
-            ],
-            regions,
-            nodes,
-            health: Some(self.performance.regions().into_iter().map(Into::into).collect()),
-            partitions,
-            unrouted_partitions: unrouted,
-            rpo_limits: enforced_limits(&state),
-            table_findings: super::table_findings::list(&global, &state),
-            trimmed_streams: trimmed.collect(),
-            differing_replicas: compared.differing_replicas,
-            differing_items: compared.differing_items,
-            identities: Vec::from_iter(self.identities_status()),
-        }
-    }
-
-    fn identities_status(&self) -> Option<IdentitiesStatus> {
-        let is_used = !self.control.global_state().identities().is_unused();
-        is_used.then(|| IdentitiesStatus {
-            region: self.options.region.clone(),
-            node: self.id().0,
-            age_ms: self
-                .identities
-                .age()
-                .map(|age| u64::try_from(age.as_millis()).unwrap_or(u64::MAX)),
-            problem: self.identities.problem(),
         })
+        .collect();
+    let partitions = state.partitions().values().map(|record| {
+        let table = state.table_by_id(record.table).map(|table| table.name.clone());
+        let said = observed.get(&GroupId::Partition(record.id));
+        let applied = node.hosting.applied(GroupId::Partition(record.id));
+        let observed = said.map(|(_, said)| said);
+        PartitionStatus {
+            info: describe_partition(node, record, observed),
+            table,
+            epoch: record.epoch,
+            applied: applied.map(|index| index.0),
+            asleep: node.hosting.sleeping_partition(record.id).is_some(),
+            has_majority: Some(has_majority(node, record, observed)),
+        }
+    });
+    let (partitions, unrouted) = partitions.partition(|one| one.info.is_routed());
+    let leader = |group: Option<Group>| group.and_then(|g| g.leader()).map(|n| n.0);
+    let own = node.hosting.group(GroupId::Region);
+    let regions = global
+        .regions()
+        .iter()
+        .map(|(name, region)| RegionSummary {
+            name: name.clone(),
+            state: RegionState::from(&region.status),
+            epoch: region.epoch,
+        })
+        .collect();
+    let trimmed = trimmed_streams.iter().filter_map(|id| state.table_by_id(*id));
+    let trimmed = trimmed.map(|table| TrimmedStream {
+        region: node.options.region.clone(),
+        table: table.name.clone(),
+    });
+    let archive_failures = archive_failures.into_iter().map(|(id, error)| ArchiveFailure {
+        region: node.options.region.clone(),
+        node: id.0,
+        error,
+    });
+    ClusterStatus {
+        backups: meridian_backup::plans::protection::list(node),
+        archive_failures: archive_failures.collect(),
+        triggers,
+        incomplete_regions: incomplete_regions(node),
+        cluster_id: global.cluster().map(|cluster| cluster.id.clone()),
+        feature_level: Some(global.feature_level().0),
+        node: node.id().0,
+        region: node.options.region.clone(),
+        ready: node.readiness.ready().err(),
+        groups: vec![
+            GroupStatus {
+                group: "global".to_owned(),
+                region: None,
+                leader: leader(node.hosting.global()),
+            },
+            GroupStatus {
+                group: "region".to_owned(),
+                region: Some(node.options.region.clone()),
+                leader: leader(own),
+            },
+        ],
+        regions,
+        nodes,
+        health: Some(node.performance.regions().into_iter().map(Into::into).collect()),
+        partitions,
+        unrouted_partitions: unrouted,
+        rpo_limits: enforced_limits(&state),
+        table_findings: super::table_findings::list(&global, &state),
+        trimmed_streams: trimmed.collect(),
+        differing_replicas: compared.differing_replicas,
+        differing_items: compared.differing_items,
+        identities: Vec::from_iter(identities_status(node)),
     }
+}
 
-    /// The tables of this region.
-    pub(crate) async fn list_tables(&self) -> Tables {
-        let state = self.control.region_state();
-        let tables = state
-            .tables()
-            .values()
-            .filter(|table| table.restore_test().is_none())
-            .map(|table| {
-                let replicas = table.global.as_ref().map(|global| {
-                    let named = global.replicas.iter();
-                    named
-                        .map(|(r, s)| TableReplica {
-                            region: r.clone(),
-                            status: ReplicaState::from(*s),
-                        })
-                        .collect()
-                });
-                let replicas = replicas.unwrap_or_default();
-                let witness = table.strong().and_then(|strong| strong.witness.as_ref());
-                Table {
-                    name: table.name.clone(),
-                    id: table.id.0,
-                    status: TableState::from(table.status),
-                    partitions: table.partitions.iter().map(|p| p.0).collect(),
-                    replicas,
-                    rpo_limit_ms: table.rpo_limit().map(|limit| limit.ms()),
-                    consistency: if table.strong().is_some() {
-                        Consistency::Strong
-                    } else {
-                        Consistency::Eventual
-                    },
-                    witness: witness.map(|witness| witness.region.clone()),
-                    is_witness: table.is_witness(),
-                }
-            })
-            .collect();
-        Tables { region: self.options.region.clone(), tables }
-    }
+fn identities_status(node: &Node) -> Option<IdentitiesStatus> {
+    let is_used = !node.control.global_state().identities().is_unused();
+    is_used.then(|| IdentitiesStatus {
+        region: node.options.region.clone(),
+        node: node.id().0,
+        age_ms: node
+            .identities
+            .keys
+            .age()
+            .map(|age| u64::try_from(age.as_millis()).unwrap_or(u64::MAX)),
+        problem: node.identities.keys.problem(),
+    })
+}
 
-    /// The size of this node's replicas of a table, and the requests that each has had since it was opened. This wakes
-    /// no partition.
-    pub(crate) fn list_replicas(&self, table: &str) -> Result<Replicas, AdminError> {
-        let catalog = self.catalog();
-        let unknown = || AdminError::no_table(table);
-        let replicas =
-            catalog.table(table).ok_or_else(unknown)?.partitions.iter().filter_map(|id| {
-                let (items, bytes) = *self.hosting.contents(*id)?.sizes.first()?;
-                let open = self.hosting.partition(*id);
-                let requests = open.map_or(0, |open| open.uses.load(Ordering::Relaxed));
-                Some(ReplicaUsage { partition: id.0, items, bytes, requests })
+/// The tables of this region.
+pub(crate) async fn list_tables(node: &Node) -> Tables {
+    let state = node.control.region_state();
+    let tables = state
+        .tables()
+        .values()
+        .filter(|table| table.restore_test().is_none())
+        .map(|table| {
+            let replicas = table.global.as_ref().map(|global| {
+                let named = global.replicas.iter();
+                named
+                    .map(|(r, s)| TableReplica {
+                        region: r.clone(),
+                        status: ReplicaState::from(*s),
+                    })
+                    .collect()
             });
-        Ok(Replicas { node: self.id().0, replicas: replicas.collect() })
-    }
-
-    async fn hosted_of(
-        &self,
-        table: &str,
-        partition: Option<u64>,
-    ) -> Result<Vec<Arc<HostedPartition>>, AdminError> {
-        let catalog = self.catalog();
-        let Some(record) = catalog.table(table) else {
-            return Err(AdminError::no_table(table));
-        };
-        let wanted = |id: &u64| partition.is_none_or(|only| only == *id);
-        let ids = record.partitions.iter().filter(|id| wanted(&id.0));
-        let opened = ids.map(|id| self.hosting.wake(*id));
-        Ok(join_all(opened).await.into_iter().flatten().collect())
-    }
-
-    /// One digest for each replica of the table that this node holds.
-    pub(crate) async fn digests(
-        &self,
-        table: &str,
-        partition: Option<u64>,
-    ) -> Result<Vec<Digest>, AdminError> {
-        let hosted = self.hosted_of(table, partition).await?;
-        let mut digests = Vec::new();
-        for hosted in &hosted {
-            digests.push(rt::long_work::run(|| self.digest(hosted)).await?);
-        }
-        Ok(digests)
-    }
-
-    fn digest(&self, hosted: &HostedPartition) -> Result<Digest, AdminError> {
-        // The header that goes with the view is the one in the view.
-        let view = hosted.engine.view().map_err(broken)?;
-        ensure_unsealed(hosted)?;
-        let key = layout::header_key(hosted.spec.partition);
-        let header = view.get(&key).map_err(broken)?;
-        let header = header.map(|bytes| meridian_partition::Header::decode(&bytes));
-        let header = header.transpose().map_err(broken)?.unwrap_or_default();
-        let hash = replica::state_hash(view.as_ref(), &hosted.spec).map_err(broken)?;
-        let indexes = index::differences(view.as_ref(), &hosted.spec).map_err(broken)?;
-        let indexes = indexes.into_iter().map(|one| IndexDifference {
-            index: one.index,
-            missing: one.missing,
-            stale: one.stale,
-        });
-        Ok(Digest {
-            partition: hosted.spec.partition.0,
-            node: self.id().0,
-            applied: header.applied.map_or(0, |at| at.index.0),
-            hash: format!("{hash:016x}"),
-            items: header.items,
-            index_differences: indexes.collect(),
+            let replicas = replicas.unwrap_or_default();
+            let witness = table.strong().and_then(|strong| strong.witness.as_ref());
+            Table {
+                name: table.name.clone(),
+                id: table.id.0,
+                status: TableState::from(table.status),
+                partitions: table.partitions.iter().map(|p| p.0).collect(),
+                replicas,
+                rpo_limit_ms: table.rpo_limit().map(|limit| limit.ms()),
+                consistency: if table.strong().is_some() {
+                    Consistency::Strong
+                } else {
+                    Consistency::Eventual
+                },
+                witness: witness.map(|witness| witness.region.clone()),
+                is_witness: table.is_witness(),
+            }
         })
-    }
+        .collect();
+    Tables { region: node.options.region.clone(), tables }
+}
 
-    /// A page of the items of a replica, with their versions.
-    pub(crate) async fn dump(
-        &self,
-        table: &str,
-        partition: u64,
-        after: Option<&str>,
-    ) -> Result<ItemPage, AdminError> {
-        let hosted = self.hosted_of(table, Some(partition)).await?;
-        let Some(hosted) = hosted.first() else {
-            return Err(AdminError::NotFound(format!(
-                "no replica of partition {partition} on this node"
-            )));
-        };
-        let bad =
-            || AdminError::Invalid("`after` must be the `next` value of the previous page".into());
-        let after = after.map(|text| hex::decode(text).ok_or_else(bad)).transpose()?;
-        let view = hosted.engine.view().map_err(broken)?;
-        ensure_unsealed(hosted)?;
-        let (items, next) =
-            rt::long_work::run(move || dump_page(view.as_ref(), hosted, after)).await?;
-        Ok(ItemPage { partition, node: self.id().0, items, next })
+/// The size of this node's replicas of a table, and the requests that each has had since it was opened. This wakes
+/// no partition.
+pub(crate) fn list_replicas(node: &Node, table: &str) -> Result<Replicas, AdminError> {
+    let catalog = node.catalog();
+    let unknown = || AdminError::no_table(table);
+    let replicas = catalog.table(table).ok_or_else(unknown)?.partitions.iter().filter_map(|id| {
+        let (items, bytes) = *node.hosting.contents(*id)?.sizes.first()?;
+        let open = node.hosting.partition(*id);
+        let requests = open.map_or(0, |open| open.uses.load(Ordering::Relaxed));
+        Some(ReplicaUsage { partition: id.0, items, bytes, requests })
+    });
+    Ok(Replicas { node: node.id().0, replicas: replicas.collect() })
+}
+
+async fn hosted_of(
+    node: &Node,
+    table: &str,
+    partition: Option<u64>,
+) -> Result<Vec<Arc<HostedPartition>>, AdminError> {
+    let catalog = node.catalog();
+    let Some(record) = catalog.table(table) else {
+        return Err(AdminError::no_table(table));
+    };
+    let wanted = |id: &u64| partition.is_none_or(|only| only == *id);
+    let ids = record.partitions.iter().filter(|id| wanted(&id.0));
+    let opened = ids.map(|id| node.hosting.wake(*id));
+    Ok(join_all(opened).await.into_iter().flatten().collect())
+}
+
+/// One digest for each replica of the table that this node holds.
+pub async fn digests(
+    node: &Node,
+    table: &str,
+    partition: Option<u64>,
+) -> Result<Vec<Digest>, AdminError> {
+    let hosted = hosted_of(node, table, partition).await?;
+    let mut digests = Vec::new();
+    for hosted in &hosted {
+        digests.push(rt::long_work::run(|| digest(node, hosted)).await?);
     }
+    Ok(digests)
+}
+
+fn digest(node: &Node, hosted: &HostedPartition) -> Result<Digest, AdminError> {
+    // The header that goes with the view is the one in the view.
+    let view = hosted.engine.view().map_err(broken)?;
+    ensure_unsealed(hosted)?;
+    let key = layout::header_key(hosted.spec.partition);
+    let header = view.get(&key).map_err(broken)?;
+    let header = header.map(|bytes| meridian_partition::Header::decode(&bytes));
+    let header = header.transpose().map_err(broken)?.unwrap_or_default();
+    let hash = replica::state_hash(view.as_ref(), &hosted.spec).map_err(broken)?;
+    let indexes = index::differences(view.as_ref(), &hosted.spec).map_err(broken)?;
+    let indexes = indexes.into_iter().map(|one| IndexDifference {
+        index: one.index,
+        missing: one.missing,
+        stale: one.stale,
+    });
+    Ok(Digest {
+        partition: hosted.spec.partition.0,
+        node: node.id().0,
+        applied: header.applied.map_or(0, |at| at.index.0),
+        hash: format!("{hash:016x}"),
+        items: header.items,
+        index_differences: indexes.collect(),
+    })
+}
+
+/// A page of the items of a replica, with their versions.
+pub(crate) async fn dump(
+    node: &Node,
+    table: &str,
+    partition: u64,
+    after: Option<&str>,
+) -> Result<ItemPage, AdminError> {
+    let hosted = hosted_of(node, table, Some(partition)).await?;
+    let Some(hosted) = hosted.first() else {
+        return Err(AdminError::NotFound(format!(
+            "no replica of partition {partition} on this node"
+        )));
+    };
+    let bad =
+        || AdminError::Invalid("`after` must be the `next` value of the previous page".into());
+    let after = after.map(|text| hex::decode(text).ok_or_else(bad)).transpose()?;
+    let view = hosted.engine.view().map_err(broken)?;
+    ensure_unsealed(hosted)?;
+    let (items, next) = rt::long_work::run(move || dump_page(view.as_ref(), hosted, after)).await?;
+    Ok(ItemPage { partition, node: node.id().0, items, next })
 }
 
 fn dump_page(

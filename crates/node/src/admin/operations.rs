@@ -2,11 +2,11 @@
 //!
 //! Tested by `cluster_tests/regions/operations.rs` and `cluster_tests/membership/lifecycle.rs`.
 
-use super::restore_jobs;
 use crate::node::Node;
 use futures_util::future::join_all;
 use meridian_admin::backend::AdminError;
 use meridian_admin::types::{Operation, OperationState, Operations};
+use meridian_backup::restore::jobs as restore_jobs;
 use meridian_base::{NodeId, TableId};
 use meridian_control::global::operations::{self as recorded, Executor, Kind, Outcome, Work};
 use meridian_control::node::Intent;
@@ -15,6 +15,7 @@ use meridian_control::region::{
     RestorePurpose, TableRecord, TableSplitChange,
 };
 use meridian_control::table::{IndexStatus, ReplicaStatus, TableStatus};
+use meridian_membership::regions::operations::operation_id;
 use meridian_replica::errors::refused;
 
 /// How long an operation on a node or table stays listed after its end.
@@ -33,170 +34,141 @@ enum Cancellation {
 
 type Entry = (Operation, Option<Cancellation>);
 
-pub(super) fn operation_id(region: &str, work: &Work) -> String {
-    let verb = match work {
-        Work::Evacuate(_) => "evacuate",
-        Work::Failback(_) => "failback",
-        Work::Add(work) if work.is_rebuild => "rebuild",
-        Work::Add(_) => "add-region",
-        Work::Remove(_) => "remove-region",
-        Work::Move(work) => {
-            return format!("move-tables/{}", work.to.as_deref().unwrap_or("anywhere"));
+pub async fn list_operations(node: &Node) -> Operations {
+    let revision = node.control.global_state().revision();
+    let region_revision = Some(node.control.region_state().applied().0);
+    let entries = entries(node).await.into_iter();
+    let operations =
+        entries.map(|(it, cancellation)| Operation { cancellable: cancellation.is_some(), ..it });
+    Operations { operations: operations.collect(), revision, region_revision }
+}
+
+pub async fn cancel_operation(node: &Node, id: &str) -> Result<Operation, AdminError> {
+    futures_util::join!(node.replication.confirm_global(), node.region_as_of_now());
+    let Some((operation, cancellation)) =
+        entries(node).await.into_iter().find(|(it, _)| it.id == id)
+    else {
+        return Err(AdminError::NotFound(format!(
+            "there is no operation {id}: `meridian admin operations` lists them"
+        )));
+    };
+    let mut progress = String::new();
+    match cancellation {
+        Some(Cancellation::AbortEvacuation) => {
+            progress =
+                node.replication.abort_evacuation(&operation.region).await?.warnings.join("; ");
+        }
+        Some(Cancellation::End(executor)) => {
+            refused(
+                node.control
+                    .global(&node.replication.end_command(executor, Outcome::Cancelled))
+                    .await,
+            )?;
+        }
+        Some(Cancellation::CancelDrain(id)) => node.membership.cancel_drain(id).await?,
+        Some(Cancellation::DropTable(name)) => drop(node.restores.table_drop(&name).await?),
+        Some(Cancellation::BulkPut(id)) => {
+            refused(node.control.region(&Command::BulkPut(BulkCommand::Cancel { id })).await)?;
+        }
+        Some(Cancellation::RestoreJob(number)) => {
+            let now_ms = node.options.clock.now_ms();
+            let change = RestoreJobChange::Abort { now_ms, outcome: Outcome::Cancelled };
+            refused(node.control.region(&Command::RestoreJob { number, change }).await)?;
+        }
+        Some(Cancellation::TableSplit { table, number }) => {
+            let change = TableSplitChange::End {
+                at_ms: node.options.clock.now_ms(),
+                outcome: Outcome::Cancelled,
+            };
+            refused(node.control.region(&Command::TableSplit { table, number, change }).await)?;
+        }
+        None if operation.state == OperationState::Cancelled => return Ok(operation),
+        None => {
+            return Err(AdminError::Refused(format!(
+                "{id} is {}, and cannot be cancelled",
+                operation.state
+            )));
+        }
+    }
+    tracing::info!(id, "an operation was cancelled");
+    let ended_ms = Some(node.options.clock.now_ms());
+    Ok(Operation { state: OperationState::Cancelled, progress, ended_ms, ..operation })
+}
+
+pub(super) fn incomplete_regions(node: &Node) -> Vec<Operation> {
+    let global = node.control.global_state();
+    let additions =
+        global.operations().iter().filter(|it| it.work.kind() == Kind::Add).map(of_record);
+    additions
+        .filter(|it| matches!(it.state, OperationState::Running | OperationState::Failed))
+        .collect()
+}
+
+async fn entries(node: &Node) -> Vec<Entry> {
+    let (global, state) = (node.control.global_state(), node.control.region_state());
+    let mut entries = of_nodes(node, &state);
+    entries.extend(state.tables().values().flat_map(|table| of_table(&state, table)));
+    entries.extend(of_jobs(&state).into_iter().map(|job| (job, None)));
+    entries.extend(of_bulk_puts(&state));
+    entries.extend(state.restore_jobs().filter_map(|job| of_restore_job(&state, job)));
+    let now_ms = node.options.clock.now_ms();
+    entries
+        .retain(|(it, _)| it.ended_ms.is_none_or(|ended| now_ms.saturating_sub(ended) < LISTED_MS));
+    entries.extend(join_all(global.operations().iter().map(|it| of_region(node, it))).await);
+    entries
+}
+
+async fn of_region(node: &Node, record: &recorded::Operation) -> Entry {
+    if !record.is_running() {
+        return (of_record(record), None);
+    }
+    let cancellation = match &record.work {
+        Work::Evacuate(_) => Some(Cancellation::AbortEvacuation),
+        Work::Add(work) if !work.has_joined => None,
+        Work::Add(_) | Work::Failback(_) | Work::Remove(_) | Work::Move(_) => {
+            Some(Cancellation::End(record.executor))
         }
     };
-    format!("{verb}/{region}")
+    let progress = node.regions.progress_of(record).await;
+    let progress = progress
+        .unwrap_or_else(|| "waiting for the leader of the global group to continue it".into());
+    (Operation { progress, ..of_record(record) }, cancellation)
 }
 
-impl Node {
-    pub(crate) async fn list_operations(&self) -> Operations {
-        let revision = self.control.global_state().revision();
-        let region_revision = Some(self.control.region_state().applied().0);
-        let entries = self.entries().await.into_iter();
-        let operations = entries
-            .map(|(it, cancellation)| Operation { cancellable: cancellation.is_some(), ..it });
-        Operations { operations: operations.collect(), revision, region_revision }
-    }
-
-    pub(crate) async fn cancel_operation(&self, id: &str) -> Result<Operation, AdminError> {
-        futures_util::join!(self.replication.confirm_global(), self.region_as_of_now());
-        let Some((operation, cancellation)) =
-            self.entries().await.into_iter().find(|(it, _)| it.id == id)
-        else {
-            return Err(AdminError::NotFound(format!(
-                "there is no operation {id}: `meridian admin operations` lists them"
-            )));
+fn of_nodes(node: &Node, state: &RegionState) -> Vec<Entry> {
+    let entries = state.nodes().iter().filter_map(|(id, known)| {
+        let (lifecycle, held) =
+            (known.lifecycle(), node.membership.holds(*id).map(|held| format!("it holds {held}")));
+        let (verb, progress) = match lifecycle.intent {
+            Intent::Active => return None,
+            Intent::Joining => ("add-node", Some("waiting for the node to join".to_owned())),
+            Intent::Draining => {
+                ("drain", held.map(|held| node.membership.lack_of_spare(*id).unwrap_or(held)))
+            }
+            Intent::Removing => ("remove-node", held.or(Some("recording the removal".to_owned()))),
+            Intent::Removed => ("remove-node", held),
         };
-        let mut progress = String::new();
-        match cancellation {
-            Some(Cancellation::AbortEvacuation) => {
-                progress =
-                    self.replication.abort_evacuation(&operation.region).await?.warnings.join("; ");
-            }
-            Some(Cancellation::End(executor)) => {
-                refused(
-                    self.control
-                        .global(&self.replication.end_command(executor, Outcome::Cancelled))
-                        .await,
-                )?;
-            }
-            Some(Cancellation::CancelDrain(node)) => self.cancel_drain(node).await?,
-            Some(Cancellation::DropTable(name)) => drop(self.table_drop(&name).await?),
-            Some(Cancellation::BulkPut(id)) => {
-                refused(self.control.region(&Command::BulkPut(BulkCommand::Cancel { id })).await)?;
-            }
-            Some(Cancellation::RestoreJob(number)) => {
-                let now_ms = self.options.clock.now_ms();
-                let change = RestoreJobChange::Abort { now_ms, outcome: Outcome::Cancelled };
-                refused(self.control.region(&Command::RestoreJob { number, change }).await)?;
-            }
-            Some(Cancellation::TableSplit { table, number }) => {
-                let change = TableSplitChange::End {
-                    at_ms: self.options.clock.now_ms(),
-                    outcome: Outcome::Cancelled,
-                };
-                refused(self.control.region(&Command::TableSplit { table, number, change }).await)?;
-            }
-            None if operation.state == OperationState::Cancelled => return Ok(operation),
-            None => {
-                return Err(AdminError::Refused(format!(
-                    "{id} is {}, and cannot be cancelled",
-                    operation.state
-                )));
-            }
-        }
-        tracing::info!(id, "an operation was cancelled");
-        let ended_ms = Some(self.options.clock.now_ms());
-        Ok(Operation { state: OperationState::Cancelled, progress, ended_ms, ..operation })
-    }
-
-    pub(super) fn incomplete_regions(&self) -> Vec<Operation> {
-        let global = self.control.global_state();
-        let additions =
-            global.operations().iter().filter(|it| it.work.kind() == Kind::Add).map(of_record);
-        additions
-            .filter(|it| matches!(it.state, OperationState::Running | OperationState::Failed))
-            .collect()
-    }
-
-    async fn entries(&self) -> Vec<Entry> {
-        let (global, state) = (self.control.global_state(), self.control.region_state());
-        let mut entries = self.of_nodes(&state);
-        entries.extend(state.tables().values().flat_map(|table| of_table(&state, table)));
-        entries.extend(of_jobs(&state).into_iter().map(|job| (job, None)));
-        entries.extend(of_bulk_puts(&state));
-        entries.extend(state.restore_jobs().filter_map(|job| of_restore_job(&state, job)));
-        let now_ms = self.options.clock.now_ms();
-        entries.retain(|(it, _)| {
-            it.ended_ms.is_none_or(|ended| now_ms.saturating_sub(ended) < LISTED_MS)
-        });
-        entries.extend(join_all(global.operations().iter().map(|it| self.of_region(it))).await);
-        entries
-    }
-
-    async fn of_region(&self, record: &recorded::Operation) -> Entry {
-        if !record.is_running() {
-            return (of_record(record), None);
-        }
-        let cancellation = match &record.work {
-            Work::Evacuate(_) => Some(Cancellation::AbortEvacuation),
-            Work::Add(work) if !work.has_joined => None,
-            Work::Add(_) | Work::Failback(_) | Work::Remove(_) | Work::Move(_) => {
-                Some(Cancellation::End(record.executor))
-            }
+        let is_leaving = matches!(lifecycle.intent, Intent::Draining | Intent::Removing);
+        let operation = Operation {
+            id: format!("{verb}/{id}"),
+            region: state.name().to_owned(),
+            state: if progress.is_some() {
+                OperationState::Running
+            } else {
+                OperationState::Completed
+            },
+            started_ms: Some(lifecycle.since_ms).filter(|since| *since > 0),
+            ended_ms: (progress.is_none() && !is_leaving).then_some(lifecycle.since_ms),
+            progress: progress.unwrap_or_default(),
+            ..Operation::default()
         };
-        let progress = self.progress_of(record).await;
-        let progress = progress
-            .unwrap_or_else(|| "waiting for the leader of the global group to continue it".into());
-        (Operation { progress, ..of_record(record) }, cancellation)
-    }
-
-    fn of_nodes(&self, state: &RegionState) -> Vec<Entry> {
-        let entries = state.nodes().iter().filter_map(|(id, known)| {
-            let (lifecycle, held) =
-                (known.lifecycle(), self.holds(*id).map(|held| format!("it holds {held}")));
-            let (verb, progress) = match lifecycle.intent {
-                Intent::Active => return None,
-                Intent::Joining => ("add-node", Some("waiting for the node to join".to_owned())),
-                Intent::Draining => {
-                    ("drain", held.map(|held| self.lack_of_spare(*id).unwrap_or(held)))
-                }
-                Intent::Removing => {
-                    ("remove-node", held.or(Some("recording the removal".to_owned())))
-                }
-                Intent::Removed => ("remove-node", held),
-            };
-            let is_leaving = matches!(lifecycle.intent, Intent::Draining | Intent::Removing);
-            let operation = Operation {
-                id: format!("{verb}/{id}"),
-                region: state.name().to_owned(),
-                state: if progress.is_some() {
-                    OperationState::Running
-                } else {
-                    OperationState::Completed
-                },
-                started_ms: Some(lifecycle.since_ms).filter(|since| *since > 0),
-                ended_ms: (progress.is_none() && !is_leaving).then_some(lifecycle.since_ms),
-                progress: progress.unwrap_or_default(),
-                ..Operation::default()
-            };
-            Some((operation, is_leaving.then_some(Cancellation::CancelDrain(*id))))
-        });
-        entries.collect()
-    }
-}
-
-/// The state of a recorded operation, and the reason of its failure.
-pub(super) fn state_of(ended: Option<&(u64, Outcome)>) -> (OperationState, Option<String>) {
-    match ended {
-        None => (OperationState::Running, None),
-        Some((_, Outcome::Completed)) => (OperationState::Completed, None),
-        Some((_, Outcome::Cancelled)) => (OperationState::Cancelled, None),
-        Some((_, Outcome::Failed(reason))) => (OperationState::Failed, Some(reason.clone())),
-    }
+        Some((operation, is_leaving.then_some(Cancellation::CancelDrain(*id))))
+    });
+    entries.collect()
 }
 
 fn of_record(record: &recorded::Operation) -> Operation {
-    let (state, failure) = state_of(record.ended.as_ref());
+    let (state, failure) = OperationState::of(record.ended.as_ref());
     let progress = failure.unwrap_or_else(|| match &record.work {
         Work::Move(work) => Vec::from_iter(work.tables.clone()).join(", "),
         _ => String::new(),
@@ -264,7 +236,7 @@ fn of_table(state: &RegionState, table: &TableRecord) -> Vec<Entry> {
 
 fn of_table_split(region: &RegionState, table: &TableRecord) -> Option<Entry> {
     let split = table.requested_split.as_ref()?;
-    let ((state, failure), done) = (state_of(split.ended.as_ref()), split.done.len());
+    let ((state, failure), done) = (OperationState::of(split.ended.as_ref()), split.done.len());
     let progress = failure.unwrap_or_else(|| {
         format!("{done} of {} partitions are split", done + split.pending.len())
     });
@@ -279,7 +251,8 @@ fn of_table_split(region: &RegionState, table: &TableRecord) -> Option<Entry> {
 }
 
 fn of_restore_job(region: &RegionState, job: &RestoreJob) -> Option<Entry> {
-    let (name, (state, failure)) = (job.plan.sources.keys().next()?, state_of(job.ended.as_ref()));
+    let (name, (state, failure)) =
+        (job.plan.sources.keys().next()?, OperationState::of(job.ended.as_ref()));
     let progress = failure.unwrap_or_else(|| restore_jobs::progress(region, job));
     let number = job.number;
     let operation = match job.plan.purpose {

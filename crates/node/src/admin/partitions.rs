@@ -1,10 +1,8 @@
 //! Lists and splits the partitions of a table.
 
-use super::operations::state_of;
 use crate::node::Node;
-use crate::splits::procedure::catalog_obstacle;
-use crate::strong::members::by_region;
 use meridian_admin::backend::AdminError;
+use meridian_admin::types::OperationState;
 use meridian_admin::types::{
     Partition, PartitionState, Partitions, Split, StrongPlacement, TableSplit, TableSplitRequest,
 };
@@ -13,10 +11,11 @@ use meridian_control::feature_level::Feature;
 use meridian_control::planner::Observed;
 use meridian_control::region::{Command, PartitionRecord, RegionState, Stage, TableSplitChange};
 use meridian_model::key::HASH_BYTES;
+use meridian_placement::splits::procedure::catalog_obstacle;
+use meridian_placement::strong::members::by_region;
 use meridian_replica::errors::{refused, unavailable};
 use meridian_replica::health::observe::{Scope, observe_region};
 use meridian_runtime as rt;
-use std::sync::Weak;
 use std::time::Duration;
 
 /// How long a call waits for the split of a table to end.
@@ -28,169 +27,150 @@ fn hash_of(boundary: &[u8]) -> String {
     hex::encode(&padded.take(HASH_BYTES).collect::<Vec<u8>>())
 }
 
-impl Node {
-    /// A partition as the catalog records it and as its leader reports it.
-    pub(super) fn describe_partition(
-        &self,
-        record: &PartitionRecord,
-        observed: Option<&Observed>,
-    ) -> Partition {
-        let learners = || record.replicas.learners.iter();
-        Partition {
-            region: self.options.region.clone(),
-            partition: record.id.0,
-            state: PartitionState::from(record.stage),
-            parent: record.parent.map(|parent| parent.0),
-            start: hash_of(&record.range.start),
-            end: record.range.end.as_deref().map(hash_of),
-            bytes: observed.and_then(|observed| observed.bytes),
-            requests_per_s: observed.and_then(|observed| observed.requests_per_s),
-            leader: observed.map(|observed| observed.leader.0),
-            replicas: record.replicas.nodes().map(|node| node.0).collect(),
-            learners: learners().map(|learner| learner.node.0).collect(),
-            replaces: learners().map(|learner| learner.replaces.map(|node| node.0)).collect(),
-            strong: self
-                .catalog()
-                .state()
-                .is_strong(record.id)
-                .then(|| self.strong_placement(observed)),
-        }
+/// A partition as the catalog records it and as its leader reports it.
+pub(super) fn describe_partition(
+    node: &Node,
+    record: &PartitionRecord,
+    observed: Option<&Observed>,
+) -> Partition {
+    let learners = || record.replicas.learners.iter();
+    Partition {
+        region: node.options.region.clone(),
+        partition: record.id.0,
+        state: PartitionState::from(record.stage),
+        parent: record.parent.map(|parent| parent.0),
+        start: hash_of(&record.range.start),
+        end: record.range.end.as_deref().map(hash_of),
+        bytes: observed.and_then(|observed| observed.bytes),
+        requests_per_s: observed.and_then(|observed| observed.requests_per_s),
+        leader: observed.map(|observed| observed.leader.0),
+        replicas: record.replicas.nodes().map(|node| node.0).collect(),
+        learners: learners().map(|learner| learner.node.0).collect(),
+        replaces: learners().map(|learner| learner.replaces.map(|node| node.0)).collect(),
+        strong: node
+            .catalog()
+            .state()
+            .is_strong(record.id)
+            .then(|| strong_placement(node, observed)),
     }
+}
 
-    fn strong_placement(&self, observed: Option<&Observed>) -> StrongPlacement {
-        let global = self.control.global_state();
-        let leader = observed.and_then(|observed| global.nodes().get(&observed.leader));
-        let voters = observed.map(|observed| {
-            let counts = by_region(&global, &observed.all_voters()).into_iter();
-            counts.map(|(region, count)| (region.to_owned(), count)).collect()
-        });
-        StrongPlacement {
-            strong: true,
-            leader_region: leader.map(|leader| leader.region.clone()),
-            voters,
-        }
+fn strong_placement(node: &Node, observed: Option<&Observed>) -> StrongPlacement {
+    let global = node.control.global_state();
+    let leader = observed.and_then(|observed| global.nodes().get(&observed.leader));
+    let voters = observed.map(|observed| {
+        let counts = by_region(&global, &observed.all_voters()).into_iter();
+        counts.map(|(region, count)| (region.to_owned(), count)).collect()
+    });
+    StrongPlacement {
+        strong: true,
+        leader_region: leader.map(|leader| leader.region.clone()),
+        voters,
     }
+}
 
-    /// Whether this node hears a majority of a partition's voters, in all regions.
-    pub(super) fn has_majority(
-        &self,
-        record: &PartitionRecord,
-        observed: Option<&Observed>,
-    ) -> bool {
-        if !self.catalog().state().is_strong(record.id) {
-            return self.majority_answers(&record.replicas.voters);
-        }
-        match self
-            .hosting
-            .partition(record.id)
-            .filter(|_| record.replicas.voters.contains(&self.id()))
-        {
-            Some(hosted) => hosted.group.is_quorum(|voter| self.answers(voter)),
-            None => {
-                observed.is_some_and(|it| self.majority_answers(&Vec::from_iter(it.all_voters())))
-            }
-        }
+/// Whether this node hears a majority of a partition's voters, in all regions.
+pub(super) fn has_majority(
+    node: &Node,
+    record: &PartitionRecord,
+    observed: Option<&Observed>,
+) -> bool {
+    if !node.catalog().state().is_strong(record.id) {
+        return node.majority_answers(&record.replicas.voters);
     }
-
-    /// Those that serve requests are in the order of their ranges. This wakes no partition.
-    pub(super) async fn list_partitions(&self, table: &str) -> Result<Partitions, AdminError> {
-        let catalog = self.catalog();
-        let table = catalog.table(table).ok_or_else(|| self.no_table(table))?;
-        let seen =
-            observe_region(self, &Scope::Some(table.family().map(GroupId::Partition).collect()))
-                .await;
-        let rows = table.family().filter_map(|id| {
-            let observed = seen.groups.get(&GroupId::Partition(id)).map(|(_, observed)| observed);
-            Some(self.describe_partition(catalog.partition(id)?, observed))
-        });
-        let (routed, unrouted) = rows.partition(Partition::is_routed);
-        Ok(Partitions {
-            table: table.name.clone(),
-            partitions: routed,
-            unrouted_partitions: unrouted,
-        })
+    match node.hosting.partition(record.id).filter(|_| record.replicas.voters.contains(&node.id()))
+    {
+        Some(hosted) => hosted.group.is_quorum(|voter| node.answers(voter)),
+        None => observed.is_some_and(|it| node.majority_answers(&Vec::from_iter(it.all_voters()))),
     }
+}
 
-    pub(super) async fn partition_split(
-        &self,
-        table: &str,
-        partition: u64,
-    ) -> Result<Split, AdminError> {
-        let (catalog, id) = (self.catalog(), PartitionId(partition));
-        let table_id = catalog.table(table).ok_or_else(|| self.no_table(table))?.id;
-        let hint = format!("see `meridian admin partition list {table}`");
-        let Some(record) = catalog.partition(id).filter(|record| record.table == table_id) else {
-            let region = &self.options.region;
-            let text = format!("table {table} has no partition {partition} in {region}; {hint}");
-            return Err(AdminError::NotFound(text));
-        };
-        if record.stage == Stage::Retired {
-            return Err(AdminError::Refused(format!(
-                "the partition has already been split; {hint}"
+/// Those that serve requests are in the order of their ranges. This wakes no partition.
+pub(super) async fn list_partitions(node: &Node, table: &str) -> Result<Partitions, AdminError> {
+    let catalog = node.catalog();
+    let table = catalog.table(table).ok_or_else(|| no_table(node, table))?;
+    let seen =
+        observe_region(node, &Scope::Some(table.family().map(GroupId::Partition).collect())).await;
+    let rows = table.family().filter_map(|id| {
+        let observed = seen.groups.get(&GroupId::Partition(id)).map(|(_, observed)| observed);
+        Some(describe_partition(node, catalog.partition(id)?, observed))
+    });
+    let (routed, unrouted) = rows.partition(Partition::is_routed);
+    Ok(Partitions { table: table.name.clone(), partitions: routed, unrouted_partitions: unrouted })
+}
+
+pub(super) async fn partition_split(
+    node: &Node,
+    table: &str,
+    partition: u64,
+) -> Result<Split, AdminError> {
+    let (catalog, id) = (node.catalog(), PartitionId(partition));
+    let table_id = catalog.table(table).ok_or_else(|| no_table(node, table))?.id;
+    let hint = format!("see `meridian admin partition list {table}`");
+    let Some(record) = catalog.partition(id).filter(|record| record.table == table_id) else {
+        let region = &node.options.region;
+        let text = format!("table {table} has no partition {partition} in {region}; {hint}");
+        return Err(AdminError::NotFound(text));
+    };
+    if record.stage == Stage::Retired {
+        return Err(AdminError::Refused(format!("the partition has already been split; {hint}")));
+    }
+    let children = node.splits.split_partition(id).await?;
+    Ok(Split { partition, children: children.map(|child| child.0).to_vec() })
+}
+
+pub async fn table_split(
+    node: &Node,
+    request: &TableSplitRequest,
+) -> Result<TableSplit, AdminError> {
+    let allowed = node.feature_level().require(Feature::Fencing);
+    allowed.map_err(|error| AdminError::Refused(error.to_string()))?;
+    let state = node.await_region_quorum().await?;
+    let name = &request.table;
+    let table = state.tables().get(name).ok_or_else(|| no_table(node, name))?.id;
+    let latest = |state: &RegionState| state.table_by_id(table)?.requested_split.clone();
+    let at_ms = node.options.clock.now_ms();
+    let (number, change) = match (request.number, latest(&state)) {
+        (Some(number), Some(split)) if number == split.number => {
+            (number, request.acknowledge.then_some(TableSplitChange::Acknowledge))
+        }
+        (Some(number), _) => {
+            return Err(AdminError::NotFound(format!(
+                "split {number} is not the latest of table {name}; see `meridian admin operations`"
             )));
         }
-        let node = self.this.get().and_then(Weak::upgrade).expect("a node that serves has started");
-        let children = node.split_partition(id).await.map_err(AdminError::Refused)?;
-        Ok(Split { partition, children: children.map(|child| child.0).to_vec() })
-    }
-
-    pub(crate) async fn table_split(
-        &self,
-        request: &TableSplitRequest,
-    ) -> Result<TableSplit, AdminError> {
-        let allowed = self.feature_level().require(Feature::Fencing);
-        allowed.map_err(|error| AdminError::Refused(error.to_string()))?;
-        let state = self.await_region_quorum().await?;
-        let name = &request.table;
-        let table = state.tables().get(name).ok_or_else(|| self.no_table(name))?.id;
-        let latest = |state: &RegionState| state.table_by_id(table)?.requested_split.clone();
-        let at_ms = self.options.clock.now_ms();
-        let (number, change) = match (request.number, latest(&state)) {
-            (Some(number), Some(split)) if number == split.number => {
-                (number, request.acknowledge.then_some(TableSplitChange::Acknowledge))
-            }
-            (Some(number), _) => {
-                return Err(AdminError::NotFound(format!(
-                    "split {number} is not the latest of table {name}; see `meridian admin operations`"
-                )));
-            }
-            (None, _) if request.acknowledge => {
-                return Err(AdminError::Invalid("`acknowledge` requires `number`".to_owned()));
-            }
-            (None, Some(split)) if split.is_current(at_ms) => (split.number, None),
-            (None, split) => {
-                let mut records = state.tables()[name]
-                    .partitions
-                    .iter()
-                    .filter_map(|id| state.partitions().get(id));
-                if let Some(why) = records.find_map(|record| catalog_obstacle(self, &state, record))
-                {
-                    return Err(AdminError::Refused(format!("cannot split table {name}: {why}")));
-                }
-                (split.map_or(1, |it| it.number + 1), Some(TableSplitChange::Start { at_ms }))
-            }
-        };
-        if let Some(change) = change {
-            refused(self.control.region(&Command::TableSplit { table, number, change }).await)?;
-        } else {
-            let mut states = self.control.watch_region();
-            let ended = states.wait_for(|state| latest(state).is_none_or(|it| !it.is_running()));
-            let _ = rt::timeout(POLL_TIMEOUT, ended).await;
+        (None, _) if request.acknowledge => {
+            return Err(AdminError::Invalid("`acknowledge` requires `number`".to_owned()));
         }
-        let split = latest(&self.control.region_state()).filter(|it| it.number == number);
-        let split = split.ok_or_else(|| {
-            unavailable("the catalog does not show the split; repeat the command")
-        })?;
-        let (state, failure) = state_of(split.ended.as_ref());
-        let splits = split.done.iter().map(|it| Split {
-            partition: it.parent.0,
-            children: it.children.map(|id| id.0).to_vec(),
-        });
-        let pending = split.pending.iter().map(|id| id.0).collect();
-        Ok(TableSplit { number, state, failure, splits: splits.collect(), pending })
+        (None, Some(split)) if split.is_current(at_ms) => (split.number, None),
+        (None, split) => {
+            let mut records =
+                state.tables()[name].partitions.iter().filter_map(|id| state.partitions().get(id));
+            if let Some(why) = records.find_map(|record| catalog_obstacle(node, &state, record)) {
+                return Err(AdminError::Refused(format!("cannot split table {name}: {why}")));
+            }
+            (split.map_or(1, |it| it.number + 1), Some(TableSplitChange::Start { at_ms }))
+        }
+    };
+    if let Some(change) = change {
+        refused(node.control.region(&Command::TableSplit { table, number, change }).await)?;
+    } else {
+        let mut states = node.control.watch_region();
+        let ended = states.wait_for(|state| latest(state).is_none_or(|it| !it.is_running()));
+        let _ = rt::timeout(POLL_TIMEOUT, ended).await;
     }
+    let split = latest(&node.control.region_state()).filter(|it| it.number == number);
+    let split = split
+        .ok_or_else(|| unavailable("the catalog does not show the split; repeat the command"))?;
+    let (state, failure) = OperationState::of(split.ended.as_ref());
+    let splits = split
+        .done
+        .iter()
+        .map(|it| Split { partition: it.parent.0, children: it.children.map(|id| id.0).to_vec() });
+    let pending = split.pending.iter().map(|id| id.0).collect();
+    Ok(TableSplit { number, state, failure, splits: splits.collect(), pending })
+}
 
-    fn no_table(&self, table: &str) -> AdminError {
-        AdminError::TableNotFound(format!("there is no table {table} in {}", self.options.region))
-    }
+fn no_table(node: &Node, table: &str) -> AdminError {
+    AdminError::TableNotFound(format!("there is no table {table} in {}", node.options.region))
 }

@@ -11,7 +11,6 @@ use meridian_control::region::{self, LocalChange, RegionState};
 use meridian_control::regional_settings::MissingSetting;
 use meridian_control::table::ReplicaStatus;
 use meridian_replica::errors::{refused, unavailable};
-use std::collections::BTreeMap;
 
 fn names(settings: impl IntoIterator<Item = MissingSetting>) -> Vec<String> {
     settings.into_iter().map(|setting| setting.name().to_owned()).collect()
@@ -51,36 +50,6 @@ pub(super) fn list(global: &GlobalState, state: &RegionState) -> Vec<TableFindin
     findings
 }
 
-/// What the rebuild of a region does not carry over. `before` precedes the removal of its previous incarnation.
-pub(super) fn rebuild_warnings(
-    before: &GlobalState,
-    after: &GlobalState,
-    region: &str,
-    tables: &[String],
-) -> Vec<String> {
-    let mut by_settings: BTreeMap<_, Vec<&str>> = BTreeMap::new();
-    for (table, missing) in after.missing_after_rebuild(region, tables) {
-        by_settings.entry(missing).or_default().push(table);
-    }
-    let missing = by_settings.into_iter().map(|(missing, tables)| {
-        format!(
-            "the replicas of {} in {region} do not inherit: {}. Set them again there",
-            tables.join(", "),
-            names(missing).join("; ")
-        )
-    });
-    let shares = before.tables_of(region).filter_map(|(name, table, _)| {
-        let share = table.read_share.as_ref()?;
-        after.tables().get(name).is_none_or(|it| it.read_share.is_none()).then(|| {
-            format!(
-                "table {name} has lost its read share; afterwards, run `table share-reads {name} --to {} --percent {}`",
-                share.region, share.percent
-            )
-        })
-    });
-    missing.chain(shares).collect()
-}
-
 pub(super) async fn waive(
     node: &Node,
     WaiveRequest { table }: WaiveRequest,
@@ -101,7 +70,7 @@ pub(super) async fn waive(
 }
 
 /// Promotes all partial replicas together, so that they exchange the items that they have.
-pub(super) async fn promote(
+pub async fn promote(
     node: &Node,
     PromoteRequest { table: name }: PromoteRequest,
 ) -> Result<Promoted, AdminError> {

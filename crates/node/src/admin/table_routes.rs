@@ -39,7 +39,7 @@ pub(super) async fn change_retained(
     refused(node.control.region(&retain).await).map(|_| true)
 }
 
-pub(super) async fn move_tables(
+pub async fn move_tables(
     node: &Node,
     MoveRequest { tables, write_region }: MoveRequest,
 ) -> Result<TablesMoved, AdminError> {
@@ -53,7 +53,7 @@ pub(super) async fn move_tables(
     node.replication.move_tables(tables, write_region).await
 }
 
-pub(super) async fn share_reads(
+pub async fn share_reads(
     node: &Node,
     ShareReadsRequest { tables, read_share }: ShareReadsRequest,
 ) -> Result<ReadsShared, AdminError> {

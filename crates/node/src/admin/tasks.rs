@@ -21,63 +21,60 @@ struct Count {
     last_error: Option<(Duration, String)>,
 }
 
-impl Node {
-    pub(crate) fn list_tasks(&self) -> Tasks {
-        let mut counts: BTreeMap<&'static str, Count> = BTreeMap::new();
-        let mut failing = Vec::new();
-        let hosted = self.hosting.partitions();
-        let boards = hosted.iter().map(|one| (Some(&one.spec), &one.tasks));
-        for (spec, board) in boards.chain([(None, &self.tasks)]) {
-            for task in board.all() {
-                let count = counts.entry(task.name).or_default();
-                count.panics += task.panics;
-                count.last_error = count.last_error.take().into_iter().chain(task.last_error).min();
-                match task.state {
-                    TaskState::Finished => count.finished += 1,
-                    TaskState::Waits => count.waiting += 1,
-                    TaskState::Works => count.working += 1,
-                    TaskState::Fails { why, times, since } => {
-                        count.failing += 1;
-                        let table = spec.map(|spec| self.table_name(spec.table));
-                        failing.push((
-                            since,
-                            table,
-                            spec.map(|spec| spec.partition.0),
-                            task.name,
-                            task.about,
-                            times,
-                            why,
-                        ));
-                    }
+pub(crate) fn list_tasks(node: &Node) -> Tasks {
+    let mut counts: BTreeMap<&'static str, Count> = BTreeMap::new();
+    let mut failing = Vec::new();
+    let hosted = node.hosting.partitions();
+    let boards = hosted.iter().map(|one| (Some(&one.spec), &one.tasks));
+    for (spec, board) in boards.chain([(None, &node.tasks)]) {
+        for task in board.all() {
+            let count = counts.entry(task.name).or_default();
+            count.panics += task.panics;
+            count.last_error = count.last_error.take().into_iter().chain(task.last_error).min();
+            match task.state {
+                TaskState::Finished => count.finished += 1,
+                TaskState::Waits => count.waiting += 1,
+                TaskState::Works => count.working += 1,
+                TaskState::Fails { why, times, since } => {
+                    count.failing += 1;
+                    let table = spec.map(|spec| node.table_name(spec.table));
+                    failing.push((
+                        since,
+                        table,
+                        spec.map(|spec| spec.partition.0),
+                        task.name,
+                        task.about,
+                        times,
+                        why,
+                    ));
                 }
             }
         }
-        failing.sort_by_key(|(since, ..)| std::cmp::Reverse(*since));
-        let failing = failing.into_iter().take(FAILING_MAX);
-        let failing =
-            failing.map(|(since, table, partition, task, about, times, error)| FailingTask {
-                node: self.id().0,
-                task: task.to_owned(),
-                about,
-                table,
-                partition,
-                failures: times,
-                since_s: since.as_secs(),
-                error,
-            });
-        let tasks = counts.into_iter().map(|(name, count)| {
-            let (age, last_error) = count.last_error.unzip();
-            TaskCounts {
-                task: name.to_owned(),
-                working: count.working,
-                waiting: count.waiting,
-                failing: count.failing,
-                finished: count.finished,
-                panics: count.panics,
-                last_error_age_s: age.map(|age| age.as_secs()),
-                last_error,
-            }
-        });
-        Tasks { failing: failing.collect(), tasks: tasks.collect() }
     }
+    failing.sort_by_key(|(since, ..)| std::cmp::Reverse(*since));
+    let failing = failing.into_iter().take(FAILING_MAX);
+    let failing = failing.map(|(since, table, partition, task, about, times, error)| FailingTask {
+        node: node.id().0,
+        task: task.to_owned(),
+        about,
+        table,
+        partition,
+        failures: times,
+        since_s: since.as_secs(),
+        error,
+    });
+    let tasks = counts.into_iter().map(|(name, count)| {
+        let (age, last_error) = count.last_error.unzip();
+        TaskCounts {
+            task: name.to_owned(),
+            working: count.working,
+            waiting: count.waiting,
+            failing: count.failing,
+            finished: count.finished,
+            panics: count.panics,
+            last_error_age_s: age.map(|age| age.as_secs()),
+            last_error,
+        }
+    });
+    Tasks { failing: failing.collect(), tasks: tasks.collect() }
 }

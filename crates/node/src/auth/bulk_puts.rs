@@ -17,9 +17,9 @@ impl Authorizer for Node {
         access: BulkAccess,
     ) -> Result<(), Stop> {
         let check = || {
-            let key = match (self.file_keys)(&caller.access_key) {
+            let key = match (self.identities.file_keys)(&caller.access_key) {
                 Some(key) => Some(key),
-                None => self.access_key(&caller.access_key).map_err(Stop::again)?,
+                None => self.identities.access_key(&caller.access_key).map_err(Stop::again)?,
             };
             check_bulk_put(self, &self.options.region, request, caller, key.as_deref(), access)
                 .map_err(|error| Stop::failed("AccessDenied", error.message().unwrap_or_default()))
@@ -30,7 +30,7 @@ impl Authorizer for Node {
         // The node that accepted the request may know a newer key or policy than this one.
         self.catch_up().await.map_err(Stop::again)?;
         self.replication.confirm_global().await;
-        self.identities.follow(|| self.control.global_state().identities().clone());
+        self.identities.keys.follow(|| self.control.global_state().identities().clone());
         check()
     }
 }

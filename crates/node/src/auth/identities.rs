@@ -4,10 +4,16 @@
 //!
 //! Tested by `cluster_tests/security/identities.rs`.
 
-use crate::node::Node;
+use crate::auth::known_keys::KnownKeys;
+use meridian_api::identities::{FileKeys, KnownKey};
 use meridian_control::global::{Command, GlobalState};
 use meridian_control::identities::Change;
+use meridian_membership::nodes::membership::Membership;
+use meridian_replica::context::NodeContext;
+use meridian_replica::control::freshness::Freshness;
+use meridian_replication::context::Replication;
 use meridian_runtime as rt;
+use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,10 +21,10 @@ use std::time::Duration;
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Follows the identities of the cluster; runs until the node stops.
-pub async fn follow(node: Arc<Node>) {
+pub async fn follow(node: Arc<Authentication>) {
     let mut states = node.control.watch_global();
     loop {
-        node.identities.follow(|| states.borrow_and_update().identities().clone());
+        node.keys.follow(|| states.borrow_and_update().identities().clone());
         if states.changed().await.is_err() {
             return;
         }
@@ -27,7 +33,7 @@ pub async fn follow(node: Arc<Node>) {
 
 /// Persists changes, rewraps the identity key after the cluster secret has changed, and records the
 /// age of the state. Runs until the node stops.
-pub async fn maintain(node: Arc<Node>) {
+pub async fn maintain(node: Arc<Authentication>) {
     let mut stored = node.control.global_state().identities().clone();
     loop {
         let state = node.control.global_state();
@@ -45,17 +51,58 @@ pub async fn maintain(node: Arc<Node>) {
     }
 }
 
-impl Node {
+/// The access keys with which this node authenticates clients.
+pub struct Authentication {
+    pub(crate) replication: Arc<Replication>,
+    pub(crate) membership: Arc<Membership>,
+    /// Those that the cluster keeps.
+    pub keys: KnownKeys,
+    pub(crate) file_keys: FileKeys,
+}
+
+impl Deref for Authentication {
+    type Target = NodeContext;
+
+    fn deref(&self) -> &NodeContext {
+        &self.replication
+    }
+}
+
+impl Authentication {
+    /// The access key of an id among those that the cluster keeps; none if there is no such key, or it is off.
+    ///
+    /// # Errors
+    ///
+    /// Why this node cannot tell.
+    pub fn access_key(&self, id: &str) -> Result<Option<Arc<KnownKey>>, String> {
+        // Read before the keys, which are updated before it is raised.
+        match (self.control.global_freshness.get(), self.keys.key(id)) {
+            (Freshness::Stored | Freshness::Confirmed, Some(key)) => Ok(Some(key)),
+            (Freshness::Confirmed, None) if self.keys.is_unreadable(id) => Err(format!(
+                "node {} cannot decrypt the cluster's access keys; see `meridian admin status`",
+                self.id()
+            )),
+            // A node that was removed hears of no new keys.
+            (Freshness::Confirmed, None) => self.membership.excluded().map_or(Ok(None), Err),
+            _ => Err(self.membership.not_joined().unwrap_or_else(|| {
+                format!(
+                    "node {} has not caught up with the cluster's access keys since it started",
+                    self.id()
+                )
+            })),
+        }
+    }
+
     /// Wraps the identity key with this node's cluster secret, if the node leads the global group and another
     /// secret has wrapped it.
     async fn rewrap_identity_key(&self, state: &GlobalState) {
         let leads = self.hosting.global().is_some_and(|g| g.leading().is_some());
         let Some(from) = state.identities().identity_key().filter(|_| leads) else { return };
-        if self.identities.is_wrapped_so(from) {
+        if self.keys.is_wrapped_so(from) {
             return;
         }
-        let Ok(key) = self.identities.open(state.identities()) else { return };
-        let (from, to) = (from.clone(), self.identities.wrap(&key));
+        let Ok(key) = self.keys.open(state.identities()) else { return };
+        let (from, to) = (from.clone(), self.keys.wrap(&key));
         let rewrap = Command::ChangeIdentities(Change::Rewrap { from, to });
         // The next check detects a failure.
         if let Ok(Ok(_)) = self.control.global(&rewrap).await {
@@ -66,11 +113,11 @@ impl Node {
     async fn confirm_identities(&self) {
         let asked = rt::now();
         if self.replication.confirm_global().await {
-            self.identities.confirm(asked);
+            self.keys.confirm(asked);
         }
-        let usable = f64::from(u8::from(self.identities.problem().is_none()));
+        let usable = f64::from(u8::from(self.keys.problem().is_none()));
         metrics::gauge!("meridian_identities_usable").set(usable);
-        if let Some(age) = self.identities.age() {
+        if let Some(age) = self.keys.age() {
             metrics::gauge!("meridian_identities_age_seconds").set(age.as_secs_f64());
         }
     }

@@ -17,7 +17,7 @@
 use meridian_archive::{ArchiveError, KeyId, MasterKey, NONCE_BYTES};
 use meridian_base::codec::{DecodeError, Reader, put_bytes};
 use meridian_replica::identity::IdentityFile;
-use meridian_replica::options::{DataDir, Options};
+use meridian_replica::options::DataDir;
 use meridian_replica::volume::replace_bytes;
 use meridian_runtime as rt;
 use meridian_storage::{
@@ -109,11 +109,12 @@ impl NodeKeys {
     ///
     /// The data cannot be decrypted. Nothing is changed in any case.
     pub fn check(
-        options: &Options,
+        data: &DataDir,
+        engine: EngineKind,
         master: Option<MasterKey>,
         unused: BTreeMap<String, MasterKey>,
     ) -> Result<NodeKeys, KeysError> {
-        let DataDir::Path(dir) = &options.data else { return Ok(NodeKeys::default()) };
+        let DataDir::Path(dir) = data else { return Ok(NodeKeys::default()) };
         let dir = dir.clone();
         let (first, copy) = (read(&dir.join(FILE))?, read(&dir.join(COPY))?);
         let Wrapped { own: stored, named: of_names } = match (&first, &copy) {
@@ -143,7 +144,7 @@ impl NodeKeys {
                 None => Ok(NodeKeys { dir, ..NodeKeys::default() }),
             };
         };
-        if options.engine == EngineKind::Sled {
+        if engine == EngineKind::Sled {
             return Err(KeysError::Sled);
         }
         let unwrap = |key: &Vec<u8>| {
@@ -407,7 +408,6 @@ fn decode(bytes: &[u8]) -> Result<Wrapped, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster_tests::harness::testing::options;
     use meridian_base::NodeId;
 
     /// A data directory, and what is in it.
@@ -433,11 +433,9 @@ mod tests {
             master: Option<MasterKey>,
             named: BTreeMap<String, MasterKey>,
         ) -> Result<Option<Cipher>, KeysError> {
-            let mut options = options(1, "127.0.0.1:1".into());
-            options.data = DataDir::Path(self.0.path().to_owned());
-            options.engine = EngineKind::Lsm;
-            let mut keys = NodeKeys::check(&options, master, named)?;
-            keys.open(&IdentityFile::open(&options.data, NodeId(1), "region-1").unwrap())
+            let data = DataDir::Path(self.0.path().to_owned());
+            let mut keys = NodeKeys::check(&data, EngineKind::Lsm, master, named)?;
+            keys.open(&IdentityFile::open(&data, NodeId(1), "region-1").unwrap())
         }
 
         /// The message of a refusal, which has changed nothing.

@@ -2,4 +2,3 @@
 
 pub(crate) mod data_keys;
 pub(crate) mod rewrite;
-pub(crate) mod table_keys;

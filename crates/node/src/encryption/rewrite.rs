@@ -7,8 +7,8 @@
 //!
 //! Tested by `cluster_tests/security/encryption.rs`.
 
-use crate::monitors::log_limit;
-use crate::node::Node;
+use meridian_placement::log_limit;
+use meridian_placement::replicas::local::LocalReplicas;
 use meridian_replica::options::DataDir;
 use meridian_runtime as rt;
 use meridian_storage::{Store, plain_bytes};
@@ -20,13 +20,13 @@ use std::time::Duration;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Runs until the node stops; at once where nothing is to be encrypted.
-pub async fn watch(node: Arc<Node>) {
+pub async fn watch(node: Arc<LocalReplicas>) {
     let DataDir::Path(dir) = node.options.data.clone() else { return };
     let Some(cipher) = node.options.cipher.clone() else { return };
     let mut before = None;
     let mut choice = None;
     loop {
-        node.table_keys.release(&node, || node.moving.lock().expect("no holder panics").is_empty());
+        node.table_keys.release(&node, || node.is_idle());
         if std::mem::replace(&mut choice, cipher.choice()) != choice {
             // The log picks up the key choice on its next write.
             let _ = node.log.write_durably(Vec::new()).await;

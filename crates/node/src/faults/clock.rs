@@ -10,18 +10,18 @@
 //!
 //! Tested below, and with real nodes by `cluster_tests/faults/clocks.rs`.
 
-use crate::monitors::clocks;
-use crate::node::Node;
+use super::Faults;
 use futures_util::future::join_all;
 use meridian_admin::backend::AdminError;
 use meridian_admin::fault::{Fault, FaultKind, Location, Target};
 use meridian_base::{CLOCK_APART_MS_MAX, NodeId};
+use meridian_monitors::clocks;
 use std::collections::BTreeSet;
 
 /// Fewest clocks, or regions, among which one is a minority.
 const VOTES_MIN: usize = 3;
 
-impl Node {
+impl Faults {
     pub(super) fn set_clock_faults(&self, faults: &[Fault]) {
         let offsets = faults.iter().filter_map(|fault| match fault.kind {
             FaultKind::Clock { offset_ms } => Some(offset_ms),

@@ -3,18 +3,42 @@
 mod clock;
 mod network;
 
-use crate::node::Node;
 use meridian_admin::backend::AdminError;
 use meridian_admin::fault::{Fault, FaultKind, Location, Member};
+use meridian_monitors::clocks::ClockHold;
+use meridian_replica::context::NodeContext;
 use meridian_replica::options::DataDir;
+use meridian_replication::context::Replication;
 use meridian_runtime as rt;
+use std::ops::Deref;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering;
 
 /// Groups that are made to write when the disk becomes full. Each holds a blocking thread until the fault ends, and
 /// all share one engine, so a few are enough.
 const FULL_DISK_GROUPS: usize = 4;
 
-impl Node {
+pub struct Faults {
+    replication: Arc<Replication>,
+    pub(crate) clock_hold: ClockHold,
+    has_full_disk_fault: AtomicBool,
+}
+
+impl Deref for Faults {
+    type Target = NodeContext;
+
+    fn deref(&self) -> &NodeContext {
+        &self.replication
+    }
+}
+
+impl Faults {
+    pub fn new(replication: Arc<Replication>) -> Self {
+        let (clock_hold, has_full_disk_fault) = Default::default();
+        Faults { replication, clock_hold, has_full_disk_fault }
+    }
+
     /// Makes exactly these faults effective, except for crashes and black holes, which belong to the process.
     pub fn set_faults(&self, faults: &[Fault]) {
         self.set_clock_faults(faults);

@@ -8,7 +8,7 @@
 //!
 //! Tested by `cluster_tests/faults/network_faults.rs` and `cluster_tests/faults/paused_replication.rs`.
 
-use crate::node::Node;
+use super::Faults;
 use meridian_admin::fault::{Fault, FaultKind, Location, Target, Traffic};
 use meridian_base::codec::Reader;
 use meridian_base::{GroupId, NodeId};
@@ -20,7 +20,7 @@ use meridian_transport::{FaultRules, Impairment, Kind};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-impl Node {
+impl Faults {
     /// Enforces the network faults among `faults`, and ends all others.
     pub fn set_network_faults(&self, faults: &[Fault]) {
         let (region, zone) = (self.options.region.clone(), self.options.zone.clone());
@@ -31,7 +31,7 @@ impl Node {
         };
         let enforced: Vec<Fault> = faults.iter().filter(is_enforced).cloned().collect();
         let rules = (!enforced.is_empty()).then(|| {
-            Arc::new(Rules { faults: enforced, node: Arc::downgrade(&self.context) }) as _
+            Arc::new(Rules { faults: enforced, node: Arc::downgrade(&self.replication.node) }) as _
         });
         self.options.switch.set_rules(rules);
         self.replication.regions.pauses.set(faults.iter().filter_map(pause).collect());

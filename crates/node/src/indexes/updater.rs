@@ -11,7 +11,7 @@ use meridian_control::region::Command;
 use meridian_model::GlobalIndex;
 use meridian_partition::{
     Consumer, IndexBatch, IndexEntry, PartitionSpec, ReadLimits, entries_of_change,
-    entry_of_stored, layout, read_changes,
+    entry_of_stored, layout,
 };
 use meridian_replica::admission::Chunk;
 use meridian_replica::context::NodeContext;
@@ -164,15 +164,8 @@ impl IndexUpdater {
     /// Sends the changes after a position; gives that of the last one.
     async fn send_changes(&self, after: Position) -> Result<Position, String> {
         let spec = &self.hosted.spec;
-        let page = read_changes(self.hosted.engine.as_ref(), spec.partition, after, READ);
-        let page = page.map_err(|e| e.to_string())?;
+        let page = self.hosted.read_after(after, READ).map_err(|error| error.to_string())?;
         let Some(first) = page.records.first() else { return Ok(after) };
-        if first.position != after.next() {
-            return Err(format!(
-                "the change log has a gap after position {after}: its first record is {}",
-                first.position
-            ));
-        }
         let mut entries = Vec::new();
         for record in &page.records {
             let found = entries_of_change(&spec.schema, &self.index, record);

@@ -1,9 +1,4 @@
-//! Recovery of a node whose engine or Raft log was lost or rolled back.
+//! Commands that repair the data directory of a stopped node.
 
-pub(crate) mod evidence;
-pub(crate) mod lost_log;
-pub(crate) mod lost_peer;
-pub(crate) mod offline;
-pub(crate) mod rebuild;
-pub(crate) mod rollback;
-pub(crate) mod snapshot_arrivals;
+pub mod lost_peer;
+pub mod offline;

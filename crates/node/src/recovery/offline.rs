@@ -9,8 +9,8 @@
 
 use crate::encryption::data_keys::NodeKeys;
 use crate::startup::options::NodeOptions;
-use crate::startup::start_counter::StartCounter;
 use crate::startup::stores;
+use meridian_membership::recovery::start_counter::StartCounter;
 use meridian_replica::identity::IdentityFile;
 use meridian_replica::options::{DataDir, Options};
 use meridian_replica::volume::Directory;
@@ -44,7 +44,7 @@ impl StoppedNode {
         let identity = IdentityFile::open(&options.data, options.node, &options.region);
         let identity = identity.map_err(|e| e.to_string())?;
         identity.founding().ok_or_else(no_member)?;
-        let keys = NodeKeys::check(&options, master_key, named_keys);
+        let keys = NodeKeys::check(&options.data, options.engine, master_key, named_keys);
         options.cipher =
             keys.and_then(|mut keys| keys.open(&identity)).map_err(|e| e.to_string())?;
         let starts = StartCounter::open(&options.data)?;

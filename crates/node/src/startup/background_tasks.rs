@@ -3,97 +3,117 @@
 //! `replica::tasks::supervisor` defines what a critical and a restartable task are.
 
 use crate::auth::identities;
-use crate::backup_plans::{protection, restore_tests, scheduler};
 use crate::encryption::rewrite;
-use crate::membership::{addresses, auto_join, discovery, duplicate, lifecycle, registrar};
-use crate::monitors::{
-    clocks, disk_watch, eviction, health_watch, hot_partitions, log_limit, performance,
-};
 use crate::node::Node;
-use crate::placement::{children, partitions, planner};
-use crate::recovery::rollback;
-use crate::{sleep, splits};
-use meridian_backup::backups::cleaner;
-use meridian_backup::jobs;
+use crate::streams::EnableRollover;
+use meridian_backup::backups::cleaner::Cleaner;
+use meridian_backup::bundles::sweeper;
+use meridian_backup::jobs::Jobs;
+use meridian_backup::plans::protection;
+use meridian_backup::plans::restore_tests::RestoreTests;
+use meridian_backup::plans::scheduler::Scheduler;
+use meridian_backup::restore::jobs::executor::RestoreJobs;
 use meridian_backup::restore::progress;
-use meridian_backup::vaults::copier;
+use meridian_backup::sleep::watermarks;
+use meridian_backup::vaults::copier::Copier;
+use meridian_comparison::coordinator;
+use meridian_delivery::kinesis::Transitions;
+use meridian_delivery::reporter::Reporter;
+use meridian_membership::discovery::{addresses, survey};
+use meridian_membership::nodes::lifecycle::Lifecycles;
+use meridian_membership::nodes::{auto_join, registrar};
+use meridian_membership::recovery::{duplicate, rollback};
+use meridian_membership::regions::operations;
+use meridian_membership::upgrade;
+use meridian_monitors::{clocks, disk_watch, eviction, health_watch, hot_partitions, performance};
+use meridian_placement::planner::passes::{self, Planner};
+use meridian_placement::replicas::{children, partitions};
+use meridian_placement::table_tasks::TableTasks;
+use meridian_placement::{log_limit, sleep, splits};
 use meridian_replica::sleep::liveness_round;
-use meridian_replica::tasks::notifications;
+use meridian_replica::tasks::{notifications, region_tasks};
+use meridian_replica::vectors::builder;
 use std::sync::Arc;
 
 /// Starts the tasks that do not belong to the startup sequence.
 pub fn start(node: &Arc<Node>) {
-    let (context, archive) = (&node.context, &node.archive);
-    // Membership.
-    node.spawn_restartable("discovery", node, |node, _| discovery::announce(node));
+    start_membership(node);
+    start_replicas(node);
+    start_monitors(node);
+    start_region_tasks(node);
+    let (context, archive, keys) = (&node.context, &node.archive, &node.identities);
+    node.spawn_restartable("encryption", &node.replicas, |node, _| rewrite::watch(node));
+    node.spawn_restartable("identities", keys, |node, _| identities::follow(node));
+    node.spawn_restartable("identity upkeep", keys, |node, _| identities::maintain(node));
+    node.spawn_restartable("trigger metrics", context, |node, _| {
+        meridian_delivery::progress::publish(node)
+    });
+    node.spawn_restartable("bundle cleanup", archive, sweeper::run);
+    node.spawn_restartable("backup metrics", context, |node, _| protection::publish(node));
+    node.spawn_restartable("restore progress", archive, |node, _| progress::show(node));
+    node.spawn_restartable("sleeping watermarks", archive, |node, _| watermarks::run(node));
+    meridian_replication::watch::start(&node.replication);
+}
+
+fn start_membership(node: &Node) {
+    let membership = &node.membership;
+    let (guard, book) = (&membership.guard, &membership.addresses);
+    node.spawn_restartable("discovery", &node.context, |node, _| survey::announce(node));
     if node.options.auto_join {
-        node.spawn_restartable("auto join", node, |node, _| auto_join::run(node));
+        node.spawn_restartable("auto join", membership, |node, _| auto_join::run(node));
     }
-    node.spawn_restartable("duplicate check", node, |node, _| duplicate::watch(node));
-    node.spawn_restartable("registration", node, registrar::run);
-    node.spawn_restartable("peer addresses", node, |node, _| addresses::discover_moved_nodes(node));
-    node.spawn_restartable("start report", node, |node, _| rollback::report_periodically(node));
-    node.spawn_restartable("node lifecycles", node, |node, _| lifecycle::run(node));
-    node.spawn_restartable("operations", node, |node, _| crate::operations::run(node));
-    // Replicas.
+    node.spawn_restartable("duplicate check", guard, |node, _| duplicate::watch(node));
+    node.spawn_restartable("registration", membership, registrar::run);
+    node.spawn_restartable("peer addresses", book, |node, _| addresses::discover_moved_nodes(node));
+    node.spawn_restartable("start report", guard, |node, _| rollback::report_periodically(node));
+    node.spawn_restartable("finalization", &node.upgrade, |node, _| upgrade::resume(node));
+    node.spawn_restartable("operations", &node.regions, |node, _| operations::run(node));
+    node.spawn_restartable("global planner", &node.context, passes::run_global);
+}
+
+fn start_replicas(node: &Node) {
+    let (context, replicas) = (&node.context, &node.replicas);
     node.spawn_critical("admission", context, |node, _| async move {
-        let mut stop = node.stop.subscribe();
-        tokio::select! {
-            biased;
-            _ = stop.wait_for(|stops| *stops) => {}
-            () = node.hosting.admission.run() => {}
-        }
+        node.until_stopped(node.hosting.admission.run()).await;
     });
     node.spawn_critical("state changes", context, |node, _| notifications::follow(node));
-    node.spawn_critical("replicas", node, partitions::reconcile);
-    node.spawn_critical("split children", node, |node, _| children::open_pending(node));
-    node.spawn_restartable("splits", node, |node, _| splits::run(node));
-    node.spawn_restartable("planner", node, |node, _| planner::run(node));
-    node.spawn_restartable("comparison", node, |node, _| crate::comparison::coordinator::run(node));
-    node.spawn_restartable("vector caches", context, |node, _| {
-        meridian_replica::vectors::builder::run(node)
-    });
-    // Sleeping partitions.
-    node.spawn_critical("sleep", node, |node, _| sleep::put_to_sleep(node));
-    node.spawn_critical("wake", node, |node, _| sleep::wake(node));
-    node.spawn_restartable("scheduled wake", node, |node, _| sleep::watch_due(node));
+    node.spawn_critical("replicas", replicas, partitions::reconcile);
+    node.spawn_critical("split children", replicas, |node, _| children::open_pending(node));
+    node.spawn_restartable("splits", &node.splits, |node, _| splits::run(node));
+    node.spawn_restartable("comparison", &node.comparator, |node, _| coordinator::run(node));
+    node.spawn_restartable("vector caches", context, |node, _| builder::run(node));
+    node.spawn_restartable("log trimming", context, |node, _| log_limit::watch(node));
+    node.spawn_critical("sleep", replicas, |node, _| sleep::put_to_sleep(node));
+    node.spawn_critical("wake", replicas, |node, _| sleep::wake(node));
+    node.spawn_restartable("scheduled wake", replicas, |node, _| sleep::watch_due(node));
     node.spawn_restartable("liveness rounds", context, |node, _| liveness_round::run(node));
-    // Monitors.
+}
+
+fn start_monitors(node: &Node) {
+    let (context, hold) = (&node.context, node.faults.clock_hold.clone());
     node.spawn_restartable("disk space", context, disk_watch::watch);
     node.spawn_restartable("performance", context, |node, _| performance::watch(node));
     node.spawn_restartable("eviction", context, |node, _| eviction::watch(node));
     node.spawn_restartable("replica health", context, |node, _| health_watch::watch(node));
     node.spawn_restartable("hot partitions", context, |node, _| hot_partitions::watch(node));
-    let hold = node.clock_hold.clone();
     node.spawn_restartable("clocks", context, move |node, _| clocks::watch(node, hold.clone()));
-    // Storage and identities.
-    node.spawn_restartable("log trimming", node, |node, _| log_limit::watch(node));
-    node.spawn_restartable("encryption", node, |node, _| rewrite::watch(node));
-    node.spawn_restartable("identities", node, |node, _| identities::follow(node));
-    node.spawn_restartable("identity upkeep", node, |node, _| identities::maintain(node));
-    // Triggers and Kinesis destinations.
-    node.spawn_restartable("trigger metrics", context, |node, _| {
-        crate::delivery::progress::publish(node)
+}
+
+fn start_region_tasks(node: &Arc<Node>) {
+    let (context, archive) = (&node.context, &node.archive);
+    node.spawn_restartable("region term", context, |node, _| region_tasks::follow_term(node));
+    node.spawn_region_task("planner", context, Planner::new);
+    node.spawn_region_task("table operations", &node.splits, TableTasks::new);
+    node.spawn_region_task("node lifecycles", &node.membership, Lifecycles::new);
+    node.spawn_region_task("shard rollover", context, EnableRollover::new);
+    node.spawn_region_task("kinesis destinations", &node.delivery, Transitions::new);
+    node.spawn_region_task("delivery reports", &node.replication, Reporter::new);
+    node.spawn_region_task("backup cleanup", archive, Cleaner::new);
+    node.spawn_region_task("backup plans", &node.plans, Scheduler::new);
+    node.spawn_region_task("restore tests", &node.plans, RestoreTests::new);
+    node.spawn_region_task("restore jobs", &node.restores, RestoreJobs::new);
+    node.spawn_region_task("vault copies", archive, Copier::new);
+    node.spawn_region_task("exports and imports", node, |node| {
+        Jobs::new(Arc::clone(&node.archive), node)
     });
-    node.spawn_restartable("kinesis destinations", &node.delivery, |delivery, _| {
-        crate::delivery::kinesis::complete_transitions(delivery)
-    });
-    node.spawn_restartable("delivery reports", &node.replication, |node, _| {
-        crate::delivery::reporter::run(node)
-    });
-    // Backup.
-    node.spawn_restartable("backup cleanup", archive, cleaner::run);
-    node.spawn_restartable("bundle cleanup", archive, meridian_backup::bundles::sweeper::run);
-    node.spawn_restartable("backup plans", node, scheduler::run);
-    node.spawn_restartable("restore tests", node, restore_tests::run);
-    node.spawn_restartable("backup metrics", node, |node, _| protection::publish(node));
-    node.spawn_restartable("vault copies", archive, |node, _| copier::run(node));
-    node.spawn_restartable("restore progress", archive, |node, _| progress::show(node));
-    node.spawn_restartable("exports and imports", node, |node, _| {
-        jobs::run(Arc::clone(&node.archive), node)
-    });
-    node.spawn_restartable("sleeping watermarks", archive, |node, _| {
-        meridian_backup::sleep::watermarks::run(node)
-    });
-    meridian_replication::watch::start(&node.replication);
 }

@@ -12,10 +12,9 @@
 //!
 //! Tested by `cluster_tests/membership/joining.rs`, and over HTTP by `run/identity_tests.rs` of the crate `meridian`.
 
-use crate::node::Node;
-use crate::startup::freshness::{Freshness, FreshnessCell};
-use meridian_api::identities::KnownKey;
+use crate::auth::identities::Authentication;
 use meridian_base::GroupId;
+use meridian_replica::control::freshness::{Freshness, FreshnessCell};
 use meridian_replica::tasks::backoff::Backoff;
 use meridian_runtime as rt;
 use std::sync::Arc;
@@ -33,7 +32,7 @@ enum Control {
 }
 
 /// Call when the control groups have replayed their logs. Confirms both replicas in the background.
-pub fn start(node: &Arc<Node>, has_lost_log: bool) {
+pub fn start(node: &Arc<Authentication>, has_lost_log: bool) {
     for (name, control) in
         [("region catch-up", Control::Region), ("global catch-up", Control::Global)]
     {
@@ -44,7 +43,7 @@ pub fn start(node: &Arc<Node>, has_lost_log: bool) {
     }
 }
 
-async fn confirm(node: Arc<Node>, control: Control, has_lost_log: bool) {
+async fn confirm(node: Arc<Authentication>, control: Control, has_lost_log: bool) {
     let mut backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
     let (mut region, mut global) = (node.control.watch_region(), node.control.watch_global());
     loop {
@@ -54,7 +53,7 @@ async fn confirm(node: Arc<Node>, control: Control, has_lost_log: bool) {
             }
             // The group has no quorum, so the replica has all that it can get. But a node that lost its log replays
             // a history that names it from the beginning, with access keys that were deleted since.
-            let is_original = !has_lost_log && node.identity.incarnation() == 0;
+            let is_original = !has_lost_log && node.peers.identity().incarnation() == 0;
             if control.has_reached_floor(&node).unwrap_or(is_original) {
                 control.raise(&node, Freshness::Stored);
             }
@@ -70,7 +69,7 @@ async fn confirm(node: Arc<Node>, control: Control, has_lost_log: bool) {
 
 impl Control {
     /// Whether the replica's state includes the node.
-    fn names(self, node: &Node) -> bool {
+    fn names(self, node: &Authentication) -> bool {
         match self {
             Control::Region => node.control.region_state().nodes().contains_key(&node.id()),
             Control::Global => node.control.global_state().nodes().contains_key(&node.id()),
@@ -78,7 +77,7 @@ impl Control {
     }
 
     /// Whether the replica has applied what the group had when the node last rejoined; none if that is not recorded.
-    fn has_reached_floor(self, node: &Node) -> Option<bool> {
+    fn has_reached_floor(self, node: &Authentication) -> Option<bool> {
         let id = match self {
             Control::Region => GroupId::Region,
             Control::Global => node.identity_file.global_group().id(),
@@ -88,7 +87,7 @@ impl Control {
     }
 
     /// Waits until the replica has everything that the group had committed before this call.
-    async fn confirm(self, node: &Node) -> bool {
+    async fn confirm(self, node: &Authentication) -> bool {
         if let Control::Global = self {
             return node.replication.confirm_global().await;
         }
@@ -101,69 +100,14 @@ impl Control {
         catalog.wait_for(|catalog| catalog.applied() >= state.applied()).await.is_ok()
     }
 
-    fn raise(self, node: &Node, freshness: Freshness) {
+    fn raise(self, node: &Authentication, freshness: Freshness) {
         let cell: &FreshnessCell = match self {
-            Control::Region => &node.region_freshness,
+            Control::Region => &node.control.region_freshness,
             Control::Global => {
-                node.identities.follow(|| node.control.global_state().identities().clone());
-                &node.global_freshness
+                node.keys.follow(|| node.control.global_state().identities().clone());
+                &node.control.global_freshness
             }
         };
         cell.raise(freshness);
-    }
-}
-
-impl Node {
-    /// Why the node has no control state yet.
-    pub(crate) fn not_joined(&self) -> Option<String> {
-        if self.region_freshness.get().min(self.global_freshness.get()) > Freshness::Unknown {
-            return None;
-        }
-        let id = self.id();
-        Some(if self.identity_file.founding().is_none() {
-            let obstacle = self.join_obstacle.lock().expect("no holder panics").clone();
-            let why = obstacle.unwrap_or_else(|| {
-                format!("run `meridian admin cluster init`, or `meridian admin node add {id}`")
-            });
-            format!("the node belongs to no cluster: {why}")
-        } else {
-            format!(
-                "node {id} is joining its cluster and does not know its tables and access keys yet"
-            )
-        })
-    }
-
-    /// Why the catalog may lack tables.
-    pub(crate) fn unconfirmed_tables(&self) -> Option<String> {
-        (self.region_freshness.get() < Freshness::Confirmed).then(|| {
-            format!(
-                "node {} has not caught up with its region's tables since it started",
-                self.id()
-            )
-        })
-    }
-
-    /// The access key of an id among those that the cluster keeps; none if there is no such key, or it is off.
-    ///
-    /// # Errors
-    ///
-    /// Why this node cannot tell.
-    pub fn access_key(&self, id: &str) -> Result<Option<Arc<KnownKey>>, String> {
-        // Read before the keys, which are updated before it is raised.
-        match (self.global_freshness.get(), self.identities.key(id)) {
-            (Freshness::Stored | Freshness::Confirmed, Some(key)) => Ok(Some(key)),
-            (Freshness::Confirmed, None) if self.identities.is_unreadable(id) => Err(format!(
-                "node {} cannot decrypt the cluster's access keys; see `meridian admin status`",
-                self.id()
-            )),
-            // A node that was removed hears of no new keys.
-            (Freshness::Confirmed, None) => self.excluded().map_or(Ok(None), Err),
-            _ => Err(self.not_joined().unwrap_or_else(|| {
-                format!(
-                    "node {} has not caught up with the cluster's access keys since it started",
-                    self.id()
-                )
-            })),
-        }
     }
 }

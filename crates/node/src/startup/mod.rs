@@ -1,14 +1,12 @@
 //! Starting and stopping a node: its options, its stores, its background tasks, and the checks before it serves
 //! clients.
 
-pub(crate) mod background_tasks;
-pub(crate) mod catch_up;
-pub(crate) mod conversion;
-pub(crate) mod freshness;
-pub(crate) mod options;
-pub(crate) mod readiness;
-pub(crate) mod start;
-pub(crate) mod start_counter;
-pub(crate) mod start_error;
-pub(crate) mod start_history;
-pub(crate) mod stores;
+mod background_tasks;
+mod catch_up;
+mod conversion;
+mod leader_tasks;
+pub mod options;
+pub mod readiness;
+mod start;
+pub mod start_error;
+pub mod stores;

@@ -1,10 +1,10 @@
 //! The startup options of a node.
 
-use crate::delivery::destination::Destination;
 use meridian_api::identities::FileKeys;
 use meridian_archive::MasterKey;
 use meridian_backup::archive::{ArchiveOptions, Vault};
 use meridian_backup::buckets::Buckets;
+use meridian_delivery::destination::Destination;
 use meridian_replica::options::Options;
 use std::collections::BTreeMap;
 use std::ops::{Deref, DerefMut};

@@ -3,38 +3,74 @@
 //!
 //! Tested by `cluster_tests/recovery/readiness.rs`.
 
-use crate::node::Node;
 use meridian_base::{GroupId, NodeId};
 use meridian_control::region::Stage;
 use meridian_control::table::TableStatus;
+use meridian_membership::nodes::membership::Membership;
 use meridian_raft::Group;
+use meridian_replica::context::NodeContext;
+use meridian_replica::control::freshness::Freshness;
 use meridian_replica::health::observe::planner_limits;
+use meridian_replica::partitions::table_keys::TableKeys;
 use meridian_runtime as rt;
+use std::ops::Deref;
+use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-/// What a removed node tells its clients and its operators.
-const REMOVED: &str = "this node was removed from its cluster; stop it";
 /// For this long, an election in the region group does not affect a node that has been ready.
 const ELECTION_GRACE: Duration = Duration::from_secs(5);
 
-impl Node {
-    /// Whether the node has lost its log and cannot rejoin yet, which [`Node::ready`] then gives as its reason.
+pub struct Readiness {
+    membership: Arc<Membership>,
+    table_keys: Arc<TableKeys>,
+    /// True once the node has been ready.
+    served: AtomicBool,
+    /// When a check last found a leader of the region group.
+    region_leader_seen: Mutex<Option<rt::Instant>>,
+}
+
+impl Deref for Readiness {
+    type Target = NodeContext;
+
+    fn deref(&self) -> &NodeContext {
+        &self.membership
+    }
+}
+
+impl Readiness {
+    pub fn new(membership: Arc<Membership>, table_keys: Arc<TableKeys>) -> Self {
+        let (served, region_leader_seen) = Default::default();
+        Readiness { membership, table_keys, served, region_leader_seen }
+    }
+
+    /// Why the catalog may lack tables.
+    pub(crate) fn unconfirmed_tables(&self) -> Option<String> {
+        (self.control.region_freshness.get() < Freshness::Confirmed).then(|| {
+            format!(
+                "node {} has not caught up with its region's tables since it started",
+                self.id()
+            )
+        })
+    }
+
+    /// Whether the node has lost its log and cannot rejoin yet, which [`Self::ready`] then gives as its reason.
     pub fn is_waiting_to_rejoin(&self) -> bool {
-        self.waits_for.lock().expect("no holder panics").is_some()
+        self.membership.rejoin.obstacle().is_some()
     }
 
     /// `Ok` when the node serves clients; otherwise what it waits for. After its start that is also each
     /// of its partitions; later one that has no leader, as a new table's, holds up only its own requests.
     pub fn ready(&self) -> Result<(), String> {
-        if let Some(why) = self.waits_for.lock().expect("no holder panics").clone() {
+        if let Some(why) = self.membership.rejoin.obstacle() {
             return Err(format!("the node's log was lost, and it is waiting to rejoin: {why}"));
         }
-        if let Some(why) = self.excluded() {
+        if let Some(why) = self.membership.excluded() {
             return Err(why);
         }
         let Some(founded) = self.identity_file.founding() else {
-            return Err(self.not_joined().unwrap_or_default());
+            return Err(self.membership.not_joined().unwrap_or_default());
         };
         let region = self.hosting.group(GroupId::Region).ok_or("the region group is not open")?;
         if !self.has_recent_leader(&region) {
@@ -52,7 +88,7 @@ impl Node {
         if own.any(|(id, _)| !state.nodes().contains_key(&NodeId(*id))) {
             return Err("the region does not know all its initial members yet".into());
         }
-        if let Some(why) = self.not_joined().or_else(|| self.unconfirmed_tables()) {
+        if let Some(why) = self.membership.not_joined().or_else(|| self.unconfirmed_tables()) {
             return Err(why);
         }
         if let Some((group, since)) = self.replica_health.worst() {
@@ -66,7 +102,7 @@ impl Node {
             return Err("the node is catching up with its region".into());
         }
         // Until a node that replaced its disk votes again, the loss of another node would cost groups their majority.
-        let is_refilling = self.identity.incarnation() > 0
+        let is_refilling = self.peers.identity().incarnation() > 0
             && state.nodes().get(&self.id()).is_some_and(|own| own.state.takes_replicas());
         let replicas = planner_limits(self).replicas;
         let is_missed = |voters: &[NodeId]| {
@@ -117,34 +153,5 @@ impl Node {
             return true;
         }
         self.served.load(Ordering::Relaxed) && seen.is_some_and(|at| at.elapsed() < ELECTION_GRACE)
-    }
-
-    /// Why this process is no longer part of its cluster.
-    pub(crate) fn excluded(&self) -> Option<String> {
-        let removed = self.replica_health.is_removed().then(|| REMOVED.to_owned());
-        removed.or_else(|| self.displaced())
-    }
-
-    /// Why this process must exit in favour of another one with its id.
-    pub(crate) fn displaced(&self) -> Option<String> {
-        let superseded = self.identity.check_incarnation().err().map(|error| error.to_string());
-        superseded.or_else(|| self.duplicate.get().cloned())
-    }
-
-    /// A replica names its last leader for as long as no other is elected, even when too few voters
-    /// are left to elect one: only the links to them tell.
-    pub(crate) fn reaches_majority(&self, group: &Group) -> Result<(), String> {
-        let reached = |id: &NodeId| *id == self.id() || self.peers.link(*id).connected;
-        for voters in group.status().configs {
-            let away: Vec<String> =
-                voters.iter().filter(|id| !reached(id)).map(NodeId::to_string).collect();
-            if away.len() * 2 >= voters.len() {
-                let away = away.join(", ");
-                return Err(format!(
-                    "no majority of the region's nodes is reachable: no link to {away}"
-                ));
-            }
-        }
-        Ok(())
     }
 }

@@ -1,8 +1,8 @@
 //! The errors that prevent a node from starting.
 
 use crate::encryption::data_keys::KeysError;
-use crate::membership::duplicate::Duplicate;
-use meridian_base::GroupId;
+use meridian_membership::control_groups::open::OpenError;
+use meridian_membership::recovery::rollback::CheckError;
 use meridian_replica::identity::IdentityError;
 use meridian_storage::StorageError;
 use meridian_transport::Superseded;
@@ -25,21 +25,15 @@ pub enum StartError {
     /// Its log was lost, and it cannot be noted.
     #[error("cannot record the loss of the Raft log: {0}")]
     Loss(String),
-    /// With the evidence.
-    #[error(
-        "the data directory was rolled back ({0}); the node stops, because its votes could lose acknowledged writes. \
-         Start it while the other nodes of its region have a leader, or see docs/operations/damaged-data.md"
-    )]
-    RolledBack(String),
-    /// Another process runs as this node.
+    /// Its data directory is a copy of a running node, or was rolled back.
     #[error(transparent)]
-    Duplicate(#[from] Duplicate),
+    Check(#[from] CheckError),
     /// A later incarnation of this node has joined.
     #[error(transparent)]
     Superseded(#[from] Superseded),
     /// A control group cannot be opened.
-    #[error("the {group} group cannot be opened: {why}")]
-    Group { group: GroupId, why: String },
+    #[error(transparent)]
+    Group(#[from] OpenError),
     /// It cannot listen to its peers.
     #[error("cannot listen for peers")]
     Listen(#[source] std::io::Error),

@@ -14,8 +14,8 @@
 //!
 //! Tested by `cluster_tests/tables/throughput_limits.rs` and `replica/src/throughput_buckets.rs`.
 
-use crate::node::Node;
 use crate::throughput::prefetch::Admission;
+use crate::throughput::prefetch::TokensAhead;
 use meridian_api::backend::{BackendError, Exceeded};
 use meridian_api::items::capacity::Consumed;
 use meridian_api::transactions::transact::CancelReason;
@@ -23,9 +23,11 @@ use meridian_base::TableId;
 use meridian_control::region::{IndexRecord, TableRecord};
 use meridian_control::replica_settings::ReadOverride;
 use meridian_control::table::{BillingMode, IndexStatus, OnDemandMaximum, Throughput};
+use meridian_replica::context::NodeContext;
 use meridian_replica::messages::items::{ItemAnswer, ItemRequest};
 use meridian_replica::throughput_buckets::{Access, Lease, Limit, Milli};
 use meridian_wire::arn::{index_arn, table_arn};
+use std::ops::Deref;
 use std::sync::Arc;
 
 /// The limit of a table or index with this billing mode and these settings.
@@ -79,7 +81,24 @@ fn overridden(limit: Option<Limit>, own: Option<ReadOverride>, access: Access) -
     }
 }
 
-impl Node {
+pub struct ThroughputLimits {
+    node: Arc<NodeContext>,
+    tokens_ahead: TokensAhead,
+}
+
+impl Deref for ThroughputLimits {
+    type Target = NodeContext;
+
+    fn deref(&self) -> &NodeContext {
+        &self.node
+    }
+}
+
+impl ThroughputLimits {
+    pub fn new(node: Arc<NodeContext>) -> Self {
+        ThroughputLimits { node, tokens_ahead: TokensAhead::default() }
+    }
+
     /// Lets a request on a table, or on a global index of it, through, or refuses it.
     pub async fn admit(
         &self,

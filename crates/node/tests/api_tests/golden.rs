@@ -6,7 +6,7 @@ use crate::cluster_tests::harness::testing::TIMEOUT;
 use async_trait::async_trait;
 use meridian_api::golden::{Answering, differences, parse, render, run, status_of};
 use meridian_api::handle;
-use meridian_node::node::Node;
+use meridian_node::Node;
 use meridian_runtime as rt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

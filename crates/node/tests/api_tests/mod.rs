@@ -13,6 +13,7 @@ mod partiql;
 mod streams;
 mod tables;
 
+use crate::cluster_tests::harness::testing::suspend_planner;
 use crate::cluster_tests::harness::testing::{Cluster, TIMEOUT, eventually};
 use meridian_api::{RequestContext, handle};
 use meridian_archive::MasterKey;
@@ -21,7 +22,7 @@ use meridian_backup::buckets::Buckets;
 use meridian_base::Clock;
 use meridian_control::region::{IndexRecord, TableSettings};
 use meridian_control::table::{IndexStatus, ReplicaStatus, TableStatus};
-use meridian_node::node::Node;
+use meridian_node::Node;
 use meridian_runtime as rt;
 use meridian_wire::{ApiError, Operation};
 use object_store::ObjectStore;
@@ -93,22 +94,16 @@ impl Served {
     /// Lets no change of a table settle that begins from now on.
     async fn hold(&self) {
         self.settled().await;
-        self.cluster
-            .nodes
-            .iter()
-            .for_each(|node| node.planner_suspended.store(true, Ordering::Relaxed));
+        self.cluster.nodes.iter().for_each(|node| suspend_planner(node, true));
     }
 
     fn is_held(&self) -> bool {
-        self.cluster.nodes.iter().any(|node| node.planner_suspended.load(Ordering::Relaxed))
+        self.cluster.nodes.iter().any(|node| node.tasks.is_suspended("planner"))
     }
 
     /// Ends that.
     fn go_on(&self) {
-        self.cluster
-            .nodes
-            .iter()
-            .for_each(|node| node.planner_suspended.store(false, Ordering::Relaxed));
+        self.cluster.nodes.iter().for_each(|node| suspend_planner(node, false));
     }
 
     async fn settled(&self) {

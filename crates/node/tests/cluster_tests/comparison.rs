@@ -13,7 +13,8 @@ use meridian_api::backend::{Backend, ReplicaChange};
 use meridian_base::{PartitionId, TableId};
 use meridian_control::feature_level::FeatureLevel;
 use meridian_model::{AttributeValue, Key};
-use meridian_node::node::Node;
+use meridian_node::Node;
+use meridian_node::admin::inspect::status;
 use meridian_partition::layout;
 use meridian_partition::record::{decode_item_record, encode_item_record};
 use meridian_runtime as rt;
@@ -94,7 +95,7 @@ async fn replace(at: &Node, partition: PartitionId, node: u64) -> Result<(), Adm
 async fn status_suggests(node: &Node, command: &str) {
     eventually(command, async || {
         let mut report = Report::default();
-        problems::find(&node.status().await, &Evidence::default(), &[], &mut report);
+        problems::find(&status(node).await, &Evidence::default(), &[], &mut report);
         report
             .concerns
             .iter()
@@ -167,7 +168,7 @@ async fn sleeping_replicas_are_compared_asleep_and_the_result_survives_a_restart
     })
     .await;
 
-    join_all(region.nodes.values().map(|node| node.comparisons.save())).await;
+    join_all(region.nodes.values().map(|node| node.comparator.save())).await;
     region.stop_nodes().await;
     for id in 1..=3 {
         region.start_node(id).await;
@@ -254,7 +255,7 @@ async fn between_regions_outdated_items_are_repaired_and_others_only_reported() 
         assert_eq!(get(damaged, key).await.as_deref(), value, "{key}");
     }
     status_suggests(damaged, "compare show --keys").await;
-    assert!(damaged.status().await.differing_items.iter().all(|it| it.keys.is_empty()));
+    assert!(status(damaged).await.differing_items.iter().all(|it| it.keys.is_empty()));
 
     // The remedy of the runbook.
     put(intact, "diverged", "new").await;
@@ -291,7 +292,7 @@ async fn writes_splits_and_leader_changes_cause_no_report() {
     let watch = async {
         loop {
             for node in [near, far] {
-                let status = node.status().await;
+                let status = status(node).await;
                 assert_eq!((status.differing_replicas, status.differing_items), (vec![], vec![]));
             }
             rt::sleep(Duration::from_millis(50)).await;

@@ -18,7 +18,7 @@ mod tasks;
 use harness::testing::{Cluster, eventually, options};
 use meridian_admin::backend::{AdminBackend, AdminCall, AdminError};
 use meridian_api::backend::{Backend, ReplicaChange};
-use meridian_node::node::Node;
+use meridian_node::Node;
 use serde_json::Value;
 use std::time::Duration;
 
@@ -200,11 +200,14 @@ async fn nodes_that_have_one_seed_in_common_found_a_cluster() {
         nodes.push(Node::start(options, listener).await.unwrap());
     }
     // By one that knows the seed alone; the seed knows who has called it.
-    eventually("bootstrap completes", async || nodes[2].cluster_init(Some(4)).await.is_ok()).await;
+    eventually("bootstrap completes", async || {
+        nodes[2].membership.cluster_init(Some(4)).await.is_ok()
+    })
+    .await;
     for node in &nodes {
         eventually("a node is ready", async || node.ready().is_ok()).await;
     }
-    let again = nodes[1].cluster_init(None).await;
+    let again = nodes[1].membership.cluster_init(None).await;
     assert!(matches!(again, Err(AdminError::AlreadyBootstrapped { .. })), "{again:?}");
     futures_util::future::join_all(nodes.iter().map(|node| node.stop())).await;
 }

@@ -3,7 +3,7 @@
 use crate::cluster_tests::harness::testing::{eventually, make_table, options, put};
 use async_trait::async_trait;
 use meridian_admin::backend::{AdminBackend, AdminCall};
-use meridian_node::node::Node;
+use meridian_node::Node;
 use meridian_replica::options::DataDir;
 use meridian_replica::tasks::leader_tasks::{self, LeaderTask, Next};
 use serde_json::Value;
@@ -96,6 +96,12 @@ async fn admin_tasks_lists_all_tasks_and_a_stop_ends_them() {
         "trigger metrics",
         "vault copies",
         "wake",
+        "finalization",
+        "global planner",
+        "region term",
+        "restore jobs",
+        "shard rollover",
+        "table operations",
     ];
     let of_leader =
         ["backups", "indexes", "replication", "stream", "time to live", "transactions", "triggers"];

@@ -36,6 +36,32 @@ pub struct ChangesPage {
     pub upto: Position,
 }
 
+/// The change log was trimmed beyond a reader's cursor.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("the change log has a gap after position {after}: its first record is {first}")]
+pub struct Gap {
+    pub after: Position,
+    pub first: Position,
+}
+
+impl Gap {
+    /// Checks records that were read after a position, from a log that had been trimmed up to `trimmed` when the read
+    /// ended. Drops the records that follow a later gap, which the next read reports.
+    pub fn check(
+        records: &mut Vec<ChangeRecord>,
+        after: Position,
+        trimmed: Position,
+    ) -> Result<(), Gap> {
+        let first = records.first().map_or(trimmed.max(after).next(), |record| record.position);
+        if first != after.next() {
+            return Err(Gap { after, first });
+        }
+        let consecutive = records.iter().zip(first.0..).take_while(|(it, at)| it.position.0 == *at);
+        records.truncate(consecutive.count());
+        Ok(())
+    }
+}
+
 /// Reads the change log of a partition after a position.
 pub fn read_changes(
     engine: &dyn Engine,

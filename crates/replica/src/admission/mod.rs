@@ -21,6 +21,7 @@ use fair_queue::Grant;
 use lane::{Entry, Lane, Pressure};
 use meridian_api::timing;
 use meridian_base::TableId;
+use meridian_derive::ThreadSafe;
 use meridian_runtime as rt;
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard};
@@ -87,6 +88,7 @@ pub fn cost(items: usize, bytes: usize) -> u64 {
     (items + bytes / BYTES_PER_COST) as u64
 }
 
+#[derive(ThreadSafe)]
 pub struct Admission {
     cores: u64,
     state: Mutex<State>,

@@ -6,12 +6,14 @@
 //! - When a proposal returns, this node's own replica has applied it, so the caller can read its
 //!   own write.
 
+use crate::control::freshness::FreshnessCell;
 use crate::messages::control::{ControlAnswer, ControlRequest, decode, encode};
 use crate::messages::regions::{RegionsAnswer, RegionsRequest};
 use crate::partitions::hosting::Hosting;
 use bytes::Bytes;
 use meridian_base::{GroupId, LogIndex, NodeId, boxed};
 use meridian_control::{Stored, global, region};
+use meridian_derive::ThreadSafe;
 use meridian_raft::{Group, ProposeError};
 use meridian_runtime as rt;
 use meridian_transport::{CallError, Kind, Peers};
@@ -45,8 +47,31 @@ pub enum ControlError {
     Unknown,
 }
 
+/// Why a command to the region group is not known to have succeeded.
+#[derive(Debug, Clone, thiserror::Error)]
+pub enum ProposalError {
+    /// The group has rejected it, and would do so again in the same state.
+    #[error(transparent)]
+    Refused(region::Refusal),
+    #[error("{}", ControlError::NoLeader("region"))]
+    NotApplied,
+    /// It may have been applied.
+    #[error("{}", ControlError::Unknown)]
+    Unknown,
+}
+
+impl ProposalError {
+    pub(crate) fn flatten(result: Result<region::CommandResult, ControlError>) -> Result<(), Self> {
+        match result {
+            Ok(result) => result.map(drop).map_err(ProposalError::Refused),
+            Err(ControlError::NoLeader(_)) => Err(ProposalError::NotApplied),
+            Err(ControlError::Unknown) => Err(ProposalError::Unknown),
+        }
+    }
+}
+
 /// Proposes to the control groups.
-#[derive(Clone)]
+#[derive(Clone, ThreadSafe)]
 pub struct ControlClient {
     node: NodeId,
     hosting: Arc<Hosting>,
@@ -54,6 +79,8 @@ pub struct ControlClient {
     global: watch::Receiver<Arc<global::GlobalState>>,
     region: watch::Receiver<Arc<region::RegionState>>,
     catalog: watch::Receiver<Arc<region::Catalog>>,
+    pub region_freshness: Arc<FreshnessCell>,
+    pub global_freshness: Arc<FreshnessCell>,
 }
 
 impl ControlClient {
@@ -66,7 +93,17 @@ impl ControlClient {
         region: watch::Receiver<Arc<region::RegionState>>,
         catalog: watch::Receiver<Arc<region::Catalog>>,
     ) -> Self {
-        ControlClient { node, hosting, peers, global, region, catalog }
+        let (region_freshness, global_freshness) = Default::default();
+        ControlClient {
+            node,
+            hosting,
+            peers,
+            global,
+            region,
+            catalog,
+            region_freshness,
+            global_freshness,
+        }
     }
 
     /// The region's state as this node knows it.

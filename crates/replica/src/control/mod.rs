@@ -3,6 +3,7 @@
 pub mod catalog;
 pub mod control_client;
 pub mod control_machine;
+pub mod freshness;
 pub mod table_size;
 pub mod tables;
 mod votes;

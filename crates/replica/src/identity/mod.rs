@@ -10,6 +10,7 @@
 //!   this node is no longer a member of any group. In between, the node participates in no group.
 //! - A later incarnation is stored in one write with the cluster and the loss of the log.
 
+pub mod incarnations;
 mod members;
 
 pub use members::Members;

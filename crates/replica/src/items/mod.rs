@@ -44,6 +44,7 @@ use meridian_base::limits::is_long_work;
 use meridian_base::{GroupId, NodeId, PartitionId, Position, TableId, boxed};
 use meridian_control::feature_level::Feature;
 use meridian_control::region::{Catalog, PartitionRecord};
+use meridian_derive::ThreadSafe;
 use meridian_partition::Get;
 use meridian_partition::transact::Transact;
 use meridian_runtime as rt;
@@ -67,6 +68,7 @@ const BACKOFF_MIN: Duration = Duration::from_millis(5);
 const BACKOFF_MAX: Duration = Duration::from_millis(80);
 
 /// Item requests of a node.
+#[derive(ThreadSafe)]
 pub struct Items {
     node: NodeId,
     hosting: Arc<Hosting>,

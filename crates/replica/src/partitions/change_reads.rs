@@ -3,8 +3,32 @@
 use crate::partitions::hosting::HostedPartition;
 use meridian_base::Position;
 use meridian_partition::{ChangesPage, ReadLimits, read_changes};
+use meridian_partition::{Gap, PartitionError};
+
+#[derive(Debug, thiserror::Error)]
+pub enum ReadError {
+    #[error(transparent)]
+    Gap(#[from] Gap),
+    #[error(transparent)]
+    Partition(#[from] PartitionError),
+}
 
 impl HostedPartition {
+    /// The changes that directly follow a consumer's cursor; none if it has read them all.
+    pub fn read_after(
+        &self,
+        cursor: Position,
+        limits: ReadLimits,
+    ) -> Result<ChangesPage, ReadError> {
+        let mut records =
+            read_changes(self.engine.as_ref(), self.spec.partition, cursor, limits)?.records;
+        // The header is needed only to explain an empty page, and reading it waits for the replica's lock.
+        let trimmed = if records.is_empty() { self.replica.header().trimmed } else { cursor };
+        Gap::check(&mut records, cursor, trimmed)?;
+        Ok(ChangesPage { upto: records.last().map_or(cursor, |last| last.position), records })
+    }
+
+    /// The oldest changes that the log still has after a position.
     pub fn local_changes(
         &self,
         after: Position,

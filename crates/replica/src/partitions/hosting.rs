@@ -19,11 +19,13 @@ use crate::partitions::range_reads::RangeReads;
 use crate::partitions::rpo_gate::RpoGate;
 use crate::partitions::strong::StrongReplica;
 use crate::partitions::vector_caches::{Source, VectorCaches};
+use crate::rebuild::arrivals::Rebuilds;
 use crate::refused::Refused;
 use crate::sleep::closed_replicas::SleepingPartition;
 use crate::sleep::sleep_state::SleepState;
 use crate::tasks::task_board::TaskBoard;
 use meridian_base::{GroupId, LogIndex, PartitionId, Position, TableId, boxed};
+use meridian_derive::ThreadSafe;
 use meridian_partition::transact::{Abandoned, Transact, TransactAnswer};
 use meridian_partition::{
     ClosedCommitTime, ClosedTimestamp, Consumer, IndexBatch, Marks, PartitionSpec, Replicated,
@@ -39,6 +41,7 @@ use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
 
 /// A replica of a partition, with its pipeline.
+#[derive(ThreadSafe)]
 pub struct HostedPartition {
     /// What the partition is.
     pub spec: PartitionSpec,
@@ -269,7 +272,7 @@ enum Place {
 pub type Wanted = BTreeMap<PartitionId, bool>;
 
 /// All groups of a node.
-#[derive(Default)]
+#[derive(Default, ThreadSafe)]
 pub struct Hosting {
     groups: RwLock<BTreeMap<GroupId, Group>>,
     partitions: RwLock<BTreeMap<PartitionId, Place>>,
@@ -280,6 +283,8 @@ pub struct Hosting {
     pub seals: watch::Sender<()>,
     pub admission: Arc<Admission>,
     pub vector_caches: VectorCaches,
+    /// The replicas that await a snapshot which they have requested.
+    pub rebuilds: Rebuilds,
 }
 
 impl Hosting {

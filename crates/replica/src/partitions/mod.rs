@@ -1,7 +1,7 @@
 //! The open replicas of partitions: their registry, state machine, write pipeline and read barrier.
 
 pub mod barrier;
-mod change_reads;
+pub mod change_reads;
 mod client_writes;
 pub mod guard;
 pub mod handover_fence;
@@ -16,4 +16,5 @@ pub mod range_reads;
 pub mod rpo_gate;
 mod steward;
 pub mod strong;
+pub mod table_keys;
 pub mod vector_caches;

@@ -20,6 +20,10 @@ impl Task {
     pub fn start_background(work: impl Future<Output = ()> + Send + 'static) -> Self {
         Task(rt::spawn_background(link(work)))
     }
+
+    pub fn is_finished(&self) -> bool {
+        self.0.is_finished()
+    }
 }
 
 impl Drop for Task {

@@ -61,6 +61,7 @@ struct Row {
     panics: u64,
     last_error: Option<(rt::Instant, String)>,
     is_finished: bool,
+    is_suspended: bool,
 }
 
 /// The rows by the name of the task and what it is about.
@@ -81,11 +82,28 @@ impl TaskBoard {
         let mut entries = self.entries();
         // The one before may not have ended yet.
         let number = entries.get(&id).map_or(0, |row| row.number + 1);
-        let row =
-            Row { number, entry: Entry::Waits, panics: 0, last_error: None, is_finished: false };
+        let row = Row {
+            number,
+            entry: Entry::Waits,
+            panics: 0,
+            last_error: None,
+            is_finished: false,
+            is_suspended: false,
+        };
         entries.insert(id.clone(), row);
         drop(entries);
         Report { board: Arc::clone(self), id, number }
+    }
+
+    /// Suspends or resumes a task of the region's leader, so that a test can observe the states between its steps.
+    pub fn set_suspended(&self, name: &'static str, is_suspended: bool) {
+        let mut entries = self.entries();
+        entries.get_mut(&(name, String::new())).expect("the task has started").is_suspended =
+            is_suspended;
+    }
+
+    pub fn is_suspended(&self, name: &'static str) -> bool {
+        self.entries().get(&(name, String::new())).is_some_and(|row| row.is_suspended)
     }
 
     /// Whether no task has anything to do before something is asked, stored or changed.
@@ -133,10 +151,23 @@ impl Report {
         self.id.0
     }
 
+    pub fn is_suspended(&self) -> bool {
+        self.board.is_suspended(self.id.0)
+    }
+
     /// All is well: it works, or waits for the replica to lead.
     pub fn works(&self, leads: bool) {
         self.note(|row| {
             row.entry = if leads { Entry::Works { allows_sleep: true } } else { Entry::Waits }
+        });
+    }
+
+    /// Shows a waiting task as working before its first result. A failure stays visible.
+    pub(crate) fn begins(&self) {
+        self.note(|row| {
+            if matches!(row.entry, Entry::Waits) {
+                row.entry = Entry::Works { allows_sleep: true };
+            }
         });
     }
 

@@ -42,7 +42,7 @@ impl Replication {
         let is_fenced = || self.catalog().state().handover_fences().get(region) >= Some(&epoch);
         if !is_fenced() {
             let command = Command::FenceHandover { region: region.to_owned(), epoch };
-            self.propose_to_region(&command).await?;
+            self.propose_to_region(&command).await.map_err(|error| error.to_string())?;
         }
         if !is_fenced() {
             return Err("the catalog does not show the fence yet".to_owned());
@@ -143,7 +143,8 @@ impl Replication {
     }
 }
 
-/// Cancels the handovers that remain fenced in this region for too long.
+/// Cancels the handovers that remain fenced in this region for too long. This is no `RegionTask`: followers also measure
+/// the time, so that a change of leader does not prolong a fence beyond the timeout of its senders.
 pub(crate) async fn cancel_abandoned(node: Arc<Replication>) {
     let (mut region, mut global) = (node.control.watch_region(), node.control.watch_global());
     let is_open = |name: &str, fence: u64| {

@@ -18,7 +18,7 @@ use futures_util::future::join_all;
 use meridian_base::{Cause, Change, Position, TableId, boxed};
 use meridian_control::global::{GlobalState, RegionRecord, RegionStatus};
 use meridian_control::table::ReplicaStatus;
-use meridian_partition::{ChangeRecord, ChangesPage, Consumer, has_parked_from, read_changes};
+use meridian_partition::{ChangeRecord, ChangesPage, Consumer, has_parked_from};
 use meridian_replica::partitions::hosting::HostedPartition;
 use meridian_replica::tasks::attempts::Retries;
 use std::collections::BTreeMap;
@@ -90,18 +90,7 @@ impl Relay {
 
 /// Fails if the log is trimmed beyond `after`. Only the lost region's cursor retains it, and advances if that still runs.
 fn read_complete(hosted: &HostedPartition, after: Position) -> Result<ChangesPage, String> {
-    let page = read_changes(hosted.engine.as_ref(), hosted.spec.partition, after, READ);
-    let page = page.map_err(|error| error.to_string())?;
-    let first = page
-        .records
-        .first()
-        .map_or_else(|| hosted.replica.state().0.trimmed.next(), |it| it.position);
-    if first > after.next() {
-        return Err(format!(
-            "the change log has a gap after position {after}: its first record is {first}"
-        ));
-    }
-    Ok(page)
+    hosted.read_after(after, READ).map_err(|error| error.to_string())
 }
 
 /// The regions that have or are creating a replica of a table.

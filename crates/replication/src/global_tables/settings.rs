@@ -5,48 +5,60 @@
 //! Tested by `cluster_tests/regions/succession.rs` of `meridian-node`.
 
 use crate::context::Replication;
+use async_trait::async_trait;
 use meridian_control::global::Command;
 use meridian_control::region::{RegionState, TableRecord};
+use meridian_replica::tasks::leader_tasks::Next;
+use meridian_replica::tasks::region_tasks::{Follows, RegionTask};
 use meridian_runtime as rt;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How often the leadership is checked, and a failed copy is retried.
+/// How often the feature level is checked.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How often all tables are compared. A new global group may lack a copy, and room for a larger one may have become free.
 const FULL_PASS_INTERVAL: Duration = Duration::from_secs(30);
 
-pub(crate) async fn run(node: Arc<Replication>) {
-    let mut states = node.control.watch_region();
-    // A state whose settings were all copied, and when its full pass began.
-    let mut copied: Option<(Arc<RegionState>, rt::Instant)> = None;
-    loop {
-        let (state, global) =
-            (Arc::clone(&states.borrow_and_update()), node.control.global_state());
-        let leads = node.region_term().is_some() && global.has_succession();
-        copied = copied.filter(|(_, since)| leads && since.elapsed() < FULL_PASS_INTERVAL);
-        let known = copied.as_ref().map(|(known, _)| known);
-        if leads && known.is_none_or(|known| !Arc::ptr_eq(known, &state)) {
-            let may_differ = |table: &TableRecord| {
-                known
-                    .and_then(|known| known.table_by_id(table.id))
-                    .is_none_or(|it| !std::ptr::eq(it, table))
-            };
-            match global.settings_to_copy(&state, may_differ, node.options.clock.now_ms()) {
-                None => copied = Some((state, copied.map_or_else(rt::now, |(_, since)| since))),
-                Some(command) => match node.change_globally(&Command::Settings(command)).await {
-                    Ok(()) => continue,
-                    Err(error) => {
-                        tracing::debug!(%error, "cannot copy the settings of replicas; retrying");
-                        rt::sleep(POLL_INTERVAL).await;
-                    }
-                },
-            }
+pub(crate) struct SettingsCopier {
+    node: Arc<Replication>,
+    /// A state whose settings were all copied, and when its full pass began.
+    copied: Option<(Arc<RegionState>, rt::Instant)>,
+}
+
+impl SettingsCopier {
+    pub(crate) fn new(node: Arc<Replication>) -> Self {
+        SettingsCopier { node, copied: None }
+    }
+}
+
+#[async_trait]
+impl RegionTask for SettingsCopier {
+    fn follows(&self) -> Follows {
+        Follows::Region
+    }
+
+    async fn tick(&mut self, _: u64) -> Result<Next, String> {
+        let node = &self.node;
+        let (state, global) = (node.control.region_state(), node.control.global_state());
+        self.copied.take_if(|(_, since)| since.elapsed() >= FULL_PASS_INTERVAL);
+        let known = self.copied.as_ref().map(|(known, _)| known);
+        if !global.has_succession() || known.is_some_and(|known| Arc::ptr_eq(known, &state)) {
+            return Ok(Some(POLL_INTERVAL));
         }
-        tokio::select! {
-            biased;
-            changed = states.changed() => if changed.is_err() { return },
-            () = rt::sleep(POLL_INTERVAL) => {}
-        }
+        let may_differ = |table: &TableRecord| {
+            known
+                .and_then(|known| known.table_by_id(table.id))
+                .is_none_or(|it| !std::ptr::eq(it, table))
+        };
+        let Some(command) =
+            global.settings_to_copy(&state, may_differ, node.options.clock.now_ms())
+        else {
+            let since = self.copied.as_ref().map_or_else(rt::now, |(_, since)| *since);
+            self.copied = Some((state, since));
+            return Ok(Some(POLL_INTERVAL));
+        };
+        let copied = node.change_globally(&Command::Settings(command)).await;
+        copied.map_err(|error| format!("cannot copy the settings of replicas: {error}"))?;
+        Ok(Some(Duration::ZERO))
     }
 }

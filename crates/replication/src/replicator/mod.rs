@@ -18,10 +18,10 @@ use futures_util::stream::{FuturesOrdered, FuturesUnordered};
 use futures_util::{FutureExt, StreamExt};
 use meridian_base::{Change, Hlc, NodeId, Position};
 use meridian_geo::{ReplicationBatch, Sender, SenderLimits};
+use meridian_partition::Gap;
 use meridian_partition::transact::TokenRecord;
-use meridian_partition::{
-    ChangeRecord, ClosedTimestamp, Consumer, ReadLimits, outgoing, read_changes,
-};
+use meridian_partition::{ChangeRecord, ClosedTimestamp, Consumer, ReadLimits, outgoing};
+use meridian_replica::partitions::change_reads::ReadError;
 use meridian_replica::partitions::hosting::HostedPartition;
 use meridian_replica::partitions::pipeline::Order;
 use meridian_replica::tasks::attempts::Retries;
@@ -126,13 +126,11 @@ impl Replicator {
                 self.order(Order::DropConsumer(region)).await?;
                 std::future::pending().await
             }
-            Broken::Gap(first) => {
+            Broken::Gap(gap) => {
                 // Never trimmed before it was read; but if it was, everything is copied again.
                 let again = Order::DropConsumer(region);
                 self.order(again).await?;
-                Err(format!(
-                    "the change log has a gap after position {cursor}: its first record is {first}"
-                ))
+                Err(gap.to_string())
             }
         }
     }
@@ -219,11 +217,20 @@ type Saved<'f> = Pin<Box<dyn Future<Output = Option<Position>> + Send + 'f>>;
 
 /// Why a stream ended.
 enum Broken {
-    /// Changes that were not sent are gone; the log begins there.
-    Gap(Position),
+    /// Changes that were not sent have been trimmed.
+    Gap(Gap),
     /// The partition is sealed, and the region has all of its changes.
     Drained(Position),
     Other(String),
+}
+
+impl From<ReadError> for Broken {
+    fn from(error: ReadError) -> Self {
+        match error {
+            ReadError::Gap(gap) => Broken::Gap(gap),
+            ReadError::Partition(error) => Broken::Other(error.to_string()),
+        }
+    }
 }
 
 impl From<String> for Broken {
@@ -365,7 +372,6 @@ impl<'f> Stream<'f> {
 
     /// Reads and sends as much as the window takes.
     async fn fill(&mut self) -> Result<(), Broken> {
-        let partition = self.feed.hosted.spec.partition;
         let end = *self.position.borrow_and_update();
         if rt::now() < self.send_at {
             return Ok(());
@@ -386,16 +392,15 @@ impl<'f> Stream<'f> {
                 // A deposed leader must not resend changes whose tombstones the receiver may have dropped since.
                 self.feed.hosted.barrier.pass().await.map_err(|e| e.to_string())?;
             }
-            let engine = self.feed.hosted.engine.as_ref();
-            let page = read_changes(engine, partition, after, read).map_err(|e| e.to_string())?;
+            let page = self.feed.hosted.read_after(after, read);
             // The page may hold changes that were committed after a pause began.
             if self.feed.is_paused() {
                 self.feed.wait_while_paused().await;
                 continue;
             }
-            let Some(first) = page.records.first() else { break };
-            if first.position != after.next() {
-                return Err(Broken::Gap(first.position));
+            let page = page?;
+            if page.records.is_empty() {
+                break;
             }
             let (upto, is_behind) = (page.upto, page.records.len() >= READ.records);
             let closed = page.records.iter().filter_map(ChangeRecord::closes).max();

@@ -52,6 +52,7 @@ use http::HeaderValue;
 use leaders::Leaders;
 use meridian_base::{NodeId, boxed};
 use meridian_client::open_files::Budget;
+use meridian_derive::ThreadSafe;
 use meridian_transport::Switch;
 use node::Node;
 use region_selector::{Move, Policy, Reason, RegionSelector};
@@ -80,6 +81,7 @@ struct Course {
 }
 
 /// What the parts of a router share.
+#[derive(ThreadSafe)]
 struct Shared {
     config: RouterConfig,
     /// Those of the configuration, then those that the cluster named.

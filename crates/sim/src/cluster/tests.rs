@@ -1,6 +1,6 @@
 //! The simulation finds a planted bug, and the seed that finds it replays.
 //!
-//! A seed takes several seconds, so `cargo xtask ci` runs the good seeds as a step of their own, and
+//! A seed takes several seconds, so `cargo xtask test --checks` runs the good seeds as a step of their own, and
 //! the soak searches for the other planted bugs.
 
 use super::bugs::Bug;

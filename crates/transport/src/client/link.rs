@@ -9,6 +9,7 @@
 //!
 //! Tested by `tests/links.rs`.
 
+use meridian_derive::ThreadSafe;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -55,6 +56,7 @@ pub(crate) struct Link {
     task: AbortHandle,
 }
 
+#[derive(ThreadSafe)]
 struct Shared {
     to: NodeId,
     lane: Lane,

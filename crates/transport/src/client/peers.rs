@@ -8,6 +8,7 @@
 //!
 //! Tested by `tests/`.
 
+use meridian_derive::ThreadSafe;
 use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
@@ -26,7 +27,7 @@ use crate::meter::Meter;
 use crate::{CallError, Kind, LinkState, Payload, PeerAddress, PeerConfig, transfer};
 
 /// The peers of a node. Clones are the same; the last one to go closes every connection.
-#[derive(Clone)]
+#[derive(Clone, ThreadSafe)]
 pub struct Peers(Arc<Inner>);
 
 struct Inner {
@@ -45,6 +46,11 @@ impl Peers {
             meter: Meter::new(),
             changes: Arc::new(watch::Sender::new(0)),
         }))
+    }
+
+    /// What this node presents to its peers in handshakes.
+    pub fn identity(&self) -> &crate::Identity {
+        &self.0.config.identity
     }
 
     /// Enters a peer, or moves it. The same address again changes nothing; this node itself and

@@ -10,6 +10,7 @@
 //!
 //! Tested by `tests/`.
 
+use meridian_derive::ThreadSafe;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -51,6 +52,7 @@ pub(crate) enum Stage {
 #[derive(Clone)]
 pub(crate) struct Service(Arc<Shared>);
 
+#[derive(ThreadSafe)]
 struct Shared {
     handler: Arc<dyn Handler>,
     config: PeerConfig,

@@ -59,7 +59,7 @@ fn main() -> ExitCode {
 
 fn in_process(bless: bool) -> Result<bool> {
     let mut command = Command::new("cargo");
-    command.args(["test", "-p", "meridian-node", "--profile", "ci", "--lib", "api_tests::golden"]);
+    command.args(["test", "--workspace", "--test", "cluster", "api_tests::golden"]);
     command.current_dir(ROOT);
     if bless {
         command.env("MERIDIAN_GOLDEN", "rewrite");

@@ -139,7 +139,7 @@ impl AdminPort {
         self.backend.node.get_or_init(|| Arc::clone(node));
         let node = Arc::downgrade(node);
         self.metrics.retain(move |series| {
-            node.upgrade().is_none_or(|node| node.has_metric_subject(series))
+            node.upgrade().is_none_or(|node| meridian_node::has_metric_subject(&node, series))
         });
     }
 
@@ -208,7 +208,7 @@ struct Backend {
 impl Backend {
     fn key(&self, id: &str) -> Result<Option<Arc<KnownKey>>, String> {
         match self.node() {
-            Ok(node) => node.access_key(id),
+            Ok(node) => node.identities.access_key(id),
             Err(_) => self.keys.key(id).map(Some).ok_or_else(|| {
                 "the node is not running and does not know this access key".to_owned()
             }),
@@ -251,7 +251,7 @@ impl AdminBackend for Backend {
     }
 
     async fn region_ready(&self) -> Result<(), String> {
-        self.node()?.region_ready()
+        self.node()?.region_ready().await
     }
 
     async fn call(&self, call: AdminCall) -> Result<Value, AdminError> {
@@ -264,14 +264,14 @@ struct Host(Arc<Node>);
 #[async_trait]
 impl FaultHost for Host {
     fn apply(&self, faults: &[Fault]) {
-        self.0.set_faults(faults);
+        self.0.faults.set_faults(faults);
     }
 
     async fn check(&self, fault: &Fault) -> Result<(), AdminError> {
-        self.0.check_fault(fault).await
+        self.0.faults.check_fault(fault).await
     }
 
     fn members(&self) -> Vec<Member> {
-        self.0.members()
+        self.0.faults.members()
     }
 }

@@ -93,7 +93,7 @@ async fn an_extended_identity_policy_is_stored_only_after_finalizing() {
     let put = async |document: &str| {
         let change =
             Change::PutPolicy { name: "app".into(), document: document.into(), holder: None };
-        served.node().manage_identities(IdentityCall::Change(change)).await
+        served.node().identities.manage_identities(IdentityCall::Change(change)).await
     };
     put(&plain).await.unwrap();
     let error = put(&extended).await.unwrap_err();
@@ -114,7 +114,7 @@ async fn a_restore_before_finalizing_keeps_the_statements_that_have_an_effect() 
     node.change_own("table", set).await.unwrap();
     recover(&served, 0, "table").await;
     let restored_policy = async |to: &str| {
-        node.begin_restore(&archived(), to, None, RestoreKind::AllSettings).await.unwrap();
+        node.restores.begin_restore(&archived(), to, None, RestoreKind::AllSettings).await.unwrap();
         eventually("the table exists", async || node.table(to).is_some()).await;
         node.table(to).unwrap().own.policy.clone().unwrap().text
     };
@@ -136,9 +136,14 @@ async fn a_restore_before_finalizing_refuses_a_policy_about_bulk_put() {
     };
     served.node().change_own("table", set).await.unwrap();
     recover(&served, 0, "table").await;
-    let result =
-        served.node().begin_restore(&archived(), "copy", None, RestoreKind::AllSettings).await;
-    assert!(matches!(result, Err(AdminError::Refused(text)) if text.contains("feature level 3")));
+    let result = served
+        .node()
+        .restores
+        .begin_restore(&archived(), "copy", None, RestoreKind::AllSettings)
+        .await;
+    assert!(
+        matches!(result.map_err(AdminError::from), Err(AdminError::Refused(text)) if text.contains("feature level 3"))
+    );
     served.cluster.stop().await;
 }
 

@@ -1,5 +1,6 @@
 //! Global tables, as each of their regions shows them.
 
+use crate::cluster_tests::harness::testing::suspend_planner;
 use meridian_wire::{ApiError, Operation};
 use std::sync::atomic::Ordering;
 
@@ -44,7 +45,7 @@ async fn a_table_is_active_and_can_be_deleted_when_its_replicas_are_filled() {
     let served = Served::start(3).await;
     make_table(&served, "replicas").await;
     served.hold().await;
-    served.node().planner_suspended.store(false, Ordering::Relaxed);
+    suspend_planner(served.node(), false);
     update(&served, r#"{"Create":{"RegionName":"us-test-1"}}"#).await.unwrap();
     let named = r#"{"TableName":"replicas"}"#;
     let text = "Attempt to change a resource which is still in use: Table: replicas is being used.";

@@ -17,7 +17,7 @@ use meridian_backup::objects::{BaseBackups, First, Objects};
 use meridian_base::{PartitionId, Position};
 use meridian_control::region::{LaterSettings, RestoreSource};
 use meridian_control::table::TableStatus;
-use meridian_node::node::Node;
+use meridian_node::Node;
 use meridian_partition::Consumer;
 use meridian_storage::EngineKind;
 use object_store::path::Path;

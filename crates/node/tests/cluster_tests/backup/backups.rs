@@ -9,7 +9,7 @@ use meridian_api::backend::Backend;
 use meridian_base::BackupId;
 use meridian_control::region::{BackupKind, Command, LastBackup, LaterSettings, RestoreSource};
 use meridian_model::KeyRange;
-use meridian_node::node::Node;
+use meridian_node::Node;
 use meridian_storage::EngineKind;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

@@ -9,7 +9,7 @@ use meridian_admin::backend::{ArchivedSource, RestoreKind};
 use meridian_api::backend::Backend;
 use meridian_archive::{MasterKey, bundle_index_range};
 use meridian_backup::archive::ArchiveOptions;
-use meridian_node::node::Node;
+use meridian_node::Node;
 use meridian_storage::EngineKind;
 use object_store::ObjectStoreExt;
 use object_store::path::Path;

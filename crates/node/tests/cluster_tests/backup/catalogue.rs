@@ -12,7 +12,7 @@ use meridian_backup::archive::ArchiveOptions;
 use meridian_control::region::{LocalChange, Setting, TableSettings};
 use meridian_control::table::{StreamView, TableStatus};
 use meridian_model::{AttributeValue, Item};
-use meridian_node::node::Node;
+use meridian_node::Node;
 use meridian_partition::Action;
 use meridian_storage::EngineKind;
 use serde_json::{Value, json};

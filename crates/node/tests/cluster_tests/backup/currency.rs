@@ -38,15 +38,15 @@ async fn a_backup_waits_for_earlier_writes_or_states_that_it_may_lack_them() {
         assert!(has_write || complete_ms < after_ms, "it claims a write that it lacks");
         (has_write, complete_ms >= before_ms)
     };
-    node.set_network_faults(&[region_fault(FaultKind::Delay { delay_ms: 150 }, 2)]);
+    node.faults.set_network_faults(&[region_fault(FaultKind::Delay { delay_ms: 150 }, 2)]);
     let mut attempts = 0..;
     // On a busy machine, the wait can time out.
     eventually("a backup has waited", async || {
         back_up(&format!("b{}", attempts.next().unwrap())).await == (true, true)
     })
     .await;
-    node.set_network_faults(&[pause_replication(2)]);
-    cluster.node(1).set_network_faults(&[pause_replication(2)]);
+    node.faults.set_network_faults(&[pause_replication(2)]);
+    cluster.node(1).faults.set_network_faults(&[pause_replication(2)]);
     assert!(!back_up("paused").await.0);
     cluster.stop().await;
 }

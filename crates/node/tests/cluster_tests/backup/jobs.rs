@@ -23,7 +23,7 @@ use meridian_control::table::{
 };
 use meridian_control::time::iso_label;
 use meridian_model::{GlobalIndex, IndexProjection, KeyAttribute, KeyAttributes, KeyKind};
-use meridian_node::node::Node;
+use meridian_node::Node;
 use meridian_partition::Consumer;
 use meridian_runtime as rt;
 use meridian_storage::EngineKind;

@@ -11,7 +11,7 @@ use meridian_admin::types::{
 };
 use meridian_api::backend::Backend;
 use meridian_control::time::iso_label;
-use meridian_node::node::Node;
+use meridian_node::Node;
 use meridian_replica::health::observe::{Scope, observe_region};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -141,7 +141,8 @@ async fn a_restore_test_reads_the_vault_and_fails_on_a_damaged_object() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restore_test_that_two_leaders_begin_passes() {
-    use meridian_node::backup_plans::restore_tests;
+    use meridian_backup::plans::restore_tests::RestoreTests;
+    use meridian_replica::tasks::region_tasks::RegionTask;
     use meridian_replica::tasks::task::Task;
     let region = cluster(7, &Arc::new(FaultyStore::new())).await;
     let node = region.node(region.region_leader().await);
@@ -153,7 +154,15 @@ async fn a_restore_test_that_two_leaders_begin_passes() {
     let mut testers = Vec::new();
     for _ in 0..10 {
         let start = |()| {
-            Task::start(restore_tests::run(Arc::clone(node), node.tasks.begin("rival", "").into()))
+            let (mut rival, node) = (RestoreTests::new(Arc::clone(&node.plans)), Arc::clone(node));
+            Task::start(async move {
+                loop {
+                    tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+                    if let Some(term) = node.region_term() {
+                        let _ = rival.tick(term).await;
+                    }
+                }
+            })
         };
         testers.extend([(), ()].map(start));
         tokio::time::sleep(std::time::Duration::from_millis(100)).await;

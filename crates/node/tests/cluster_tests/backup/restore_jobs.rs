@@ -2,14 +2,17 @@
 
 use super::catalogue::archived;
 use crate::cluster_tests::harness::region::Region;
+use crate::cluster_tests::harness::testing::suspend_planner;
 use crate::cluster_tests::harness::testing::{answered, change, eventually};
 use meridian_admin::backend::AdminError;
 use meridian_admin::types::{
     OperationState, RestoreJob, RestoreJobId, RestoreJobRequest, RestorePurpose,
 };
 use meridian_api::backend::Backend;
-use meridian_node::admin::restore_jobs::{follow, start};
-use meridian_node::node::Node;
+use meridian_backup::restore::jobs::{follow, start};
+use meridian_node::Node;
+use meridian_node::admin::operations::cancel_operation;
+use meridian_node::admin::operations::list_operations;
 use meridian_storage::EngineKind;
 use std::sync::atomic::Ordering;
 
@@ -19,15 +22,18 @@ fn request(purpose: RestorePurpose, sources: &[(&str, &str)]) -> RestoreJobReque
 }
 
 async fn begin(node: &Node, request: &RestoreJobRequest) -> u64 {
-    answered(async || start(node, request.clone()).await).await.id.number
+    answered(async || start(&node.restores, request.clone()).await).await.id.number
 }
 
 async fn outcome(node: &Node, number: u64, acknowledge: bool) -> RestoreJob {
     answered(async || {
-        let job =
-            follow(node, RestoreJobId { region: node.options.region.clone(), number }, acknowledge)
-                .await
-                .ok();
+        let job = follow(
+            &node.restores,
+            RestoreJobId { region: node.options.region.clone(), number },
+            acknowledge,
+        )
+        .await
+        .ok();
         job.filter(|it| it.state != OperationState::Running).ok_or("it has not ended")
     })
     .await
@@ -78,19 +84,24 @@ async fn a_job_can_be_cancelled_and_an_impossible_one_is_not_recorded() {
         (verify(&[("copy", "none")]), "has no table none"),
         (RestoreJobRequest { at_ms: Some(1), ..verify(&[("copy", "t")]) }, "is not archived"),
     ] {
-        let refusal = answered(async || match start(node, request.clone()).await.unwrap_err() {
-            AdminError::Unavailable(reason) => Err(reason),
-            refusal => Ok(refusal.to_string()),
-        });
+        let refusal =
+            answered(async || match start(&node.restores, request.clone()).await.unwrap_err() {
+                AdminError::Unavailable(reason) => Err(reason),
+                refusal => Ok(refusal.to_string()),
+            });
         assert!(refusal.await.contains(expected), "{expected}");
     }
-    (1..=3).for_each(|id| region.node(id).planner_suspended.store(true, Ordering::Relaxed));
+    (1..=3).for_each(|id| suspend_planner(region.node(id), true));
     assert_eq!(begin(node, &verify(&[("copy", "t")])).await, 1);
-    let listed = node.list_operations().await.operations;
+    let listed = list_operations(node).await.operations;
     let listed = listed.iter().find(|it| it.id.starts_with("verify-backup/")).unwrap();
     let has_ended = || !node.control.region_state().restore_job(1).unwrap().is_running();
-    change(async || node.cancel_operation(&listed.id).await, has_ended).await;
+    change(async || cancel_operation(node, &listed.id).await, has_ended).await;
     assert_eq!(outcome(node, 1, true).await.state, OperationState::Cancelled);
-    assert!(follow(node, RestoreJobId { region: "other".into(), number: 1 }, false).await.is_err());
+    assert!(
+        follow(&node.restores, RestoreJobId { region: "other".into(), number: 1 }, false)
+            .await
+            .is_err()
+    );
     region.stop().await;
 }

@@ -16,7 +16,7 @@ use meridian_archive::{ObjectName, TableMeta};
 use meridian_backup::archiving::maintenance::expire_parents;
 use meridian_base::PartitionId;
 use meridian_control::region::{BackupKind, ExportScope};
-use meridian_node::node::Node;
+use meridian_node::Node;
 use meridian_storage::EngineKind;
 use std::sync::Arc;
 use std::time::Duration;
@@ -314,7 +314,7 @@ async fn backups_and_the_deletion_of_a_table_race_with_splits() {
         is_splitting().await;
         change(async || node.delete_table("t").await, is_gone).await;
     };
-    let _ = tokio::join!(node.split_partition(table.partitions()[3]), remove);
+    let _ = tokio::join!(node.splits.split_partition(table.partitions()[3]), remove);
     eventually("the table is gone", async || is_gone()).await;
     let system = || node.backups().into_iter().find(|one| one.kind == BackupKind::System);
     backups.push(answered(async || system().ok_or("no backup")).await.id);

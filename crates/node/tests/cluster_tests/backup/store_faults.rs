@@ -21,7 +21,7 @@ use meridian_control::region::BackupKind;
 use meridian_control::table::TableStatus;
 use meridian_model::KeyRange;
 use meridian_model::{AttributeValue, Key};
-use meridian_node::node::Node;
+use meridian_node::Node;
 use meridian_partition::Consumer;
 use meridian_storage::EngineKind;
 use object_store::path::Path;

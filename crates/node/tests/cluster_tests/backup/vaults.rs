@@ -12,7 +12,7 @@ use meridian_admin::types::{Archive, Backup, Backups, CopyBackupRequest};
 use meridian_api::backend::Backend;
 use meridian_archive::MasterKey;
 use meridian_backup::archive::{ArchiveOptions, Vault};
-use meridian_node::node::Node;
+use meridian_node::Node;
 use meridian_storage::EngineKind;
 use std::sync::Arc;
 use std::time::Duration;

@@ -20,7 +20,7 @@ async fn mistakes_are_refused_and_store_nothing() {
         assert!(error.contains(expected), "{error}");
     };
     refuses(json!({}), "upgrade finalize").await;
-    node.finalize_upgrade().await.unwrap();
+    node.upgrade.finalize_upgrade().await.unwrap();
     refuses(json!({}), "no table t").await;
     cluster.make_table().await;
     refuses(json!({}), "no enabled stream").await;

@@ -8,6 +8,7 @@ use crate::cluster_tests::list;
 use crate::cluster_tests::tables::streams::turn_on;
 use meridian_api::backend::Backend;
 use meridian_control::region::{KinesisChange, KinesisStatus};
+use meridian_node::admin::inspect::status;
 use meridian_storage::EngineKind;
 use serde_json::json;
 
@@ -56,6 +57,6 @@ async fn rejected_records_are_repeated_oversized_ones_are_counted_and_disabling_
     )
     .await;
     assert_eq!(kinesis.records().len(), 2);
-    assert!(node.status().await.triggers.is_empty());
+    assert!(status(node).await.triggers.is_empty());
     region.stop().await;
 }

@@ -13,7 +13,8 @@ use crate::cluster_tests::tables::streams::turn_on;
 use meridian_admin::backend::{AdminBackend, AdminCall, AdminError, TriggerCall};
 use meridian_admin::types::TriggerProgress;
 use meridian_api::{RequestContext, handle};
-use meridian_node::node::Node;
+use meridian_node::Node;
+use meridian_node::admin::inspect::status;
 use meridian_storage::EngineKind;
 use meridian_wire::{ApiError, Operation};
 use serde_json::{Value, json};
@@ -82,7 +83,7 @@ pub(super) async fn receives(handler: &Handler, expected: &str) {
 
 pub(super) async fn shows(node: &Node, holds: impl Fn(&TriggerProgress) -> bool) {
     answered(async || {
-        let rows = node.status().await.triggers;
+        let rows = status(node).await.triggers;
         if rows.iter().any(&holds) { Ok(()) } else { Err(rows) }
     })
     .await;

@@ -5,7 +5,7 @@ use crate::cluster_tests::list;
 use crate::cluster_tests::sleep::idle::fall_asleep;
 use crate::cluster_tests::splits::split_all;
 use meridian_api::backend::Backend;
-use meridian_node::node::Node;
+use meridian_node::Node;
 use meridian_wire::arn::stream_arn;
 use meridian_wire::{ApiError, Operation};
 use serde_json::{Value, json};

@@ -10,7 +10,7 @@ use meridian_api::backend::Backend;
 use meridian_control::region::{KinesisChange, KinesisStatus};
 use meridian_control::table::{StreamView, TableDefinition};
 use meridian_model::{AttributeValue, Item};
-use meridian_node::node::Node;
+use meridian_node::Node;
 use meridian_partition::Action;
 use meridian_storage::EngineKind;
 use serde_json::json;

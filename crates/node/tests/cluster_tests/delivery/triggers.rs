@@ -10,7 +10,7 @@ use crate::cluster_tests::tables::streams::turn_on_everywhere;
 use meridian_admin::types::TriggerState;
 use meridian_api::backend::Backend;
 use meridian_control::region::STREAM_KEPT_MS;
-use meridian_node::delivery::destination::CallError;
+use meridian_delivery::destination::CallError;
 use serde_json::{Value, json};
 
 fn payload(failure: &Value) -> String {

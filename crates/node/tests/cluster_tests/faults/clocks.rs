@@ -50,19 +50,21 @@ async fn injected_clock_faults_do_not_move_the_agreed_time() {
         |target| Fault { id: "f".into(), kind: FaultKind::Clock { offset_ms: 600_000 }, target };
     let [first, second] = [1, 2].map(|node| fault(Target::Node { node }));
     let whole = fault(Target::Region { region: region.node(1).options.region.clone() });
-    eventually("one node is accepted", async || region.node(1).check_fault(&first).await.is_ok())
-        .await;
-    region.node(1).check_fault(&whole).await.unwrap_err();
-    region.node(1).set_faults(&[first]);
+    eventually("one node is accepted", async || {
+        region.node(1).faults.check_fault(&first).await.is_ok()
+    })
+    .await;
+    region.node(1).faults.check_fault(&whole).await.unwrap_err();
+    region.node(1).faults.set_faults(&[first]);
     eventually("a second is refused", async || {
-        let checked = region.node(2).check_fault(&second).await;
+        let checked = region.node(2).faults.check_fault(&second).await;
         checked.is_err_and(|error| error.to_string().contains("node 1 is already wrong"))
     })
     .await;
     eventually("the node knows", async || region.node(1).clock.is_wrong()).await;
     // Like a faulty region that is cut off from the others: all clocks that it hears agree.
     let before_ms = region.node(1).clock.now_ms();
-    region.nodes.values().for_each(|node| node.set_faults(std::slice::from_ref(&whole)));
+    region.nodes.values().for_each(|node| node.faults.set_faults(std::slice::from_ref(&whole)));
     eventually("it has compared again", async || !region.node(1).clock.is_wrong()).await;
     assert!(region.nodes.values().all(|node| node.clock.now_ms() < before_ms + MINUTES / 2));
     region.stop().await;

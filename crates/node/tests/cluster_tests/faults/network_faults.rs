@@ -16,17 +16,17 @@ fn isolate(traffic: Traffic) -> FaultKind {
 async fn an_isolated_region_serves_its_clients_and_catches_up_afterwards() {
     let cluster = Cluster::global_table(2).await;
     let (one, two) = (cluster.node(1), cluster.node(2));
-    two.set_network_faults(&[region_fault(isolate(Traffic::Both), 2)]);
+    two.faults.set_network_faults(&[region_fault(isolate(Traffic::Both), 2)]);
     cluster.put(1, "a", "from 1").await;
     cluster.put(2, "b", "from 2").await;
     eventually("both sides notice", async || !one.answers(two.id()) && !two.answers(one.id()))
         .await;
     assert_eq!((cluster.get(2, "a").await, cluster.get(1, "b").await), (None, None));
-    two.set_network_faults(&[]);
+    two.faults.set_network_faults(&[]);
     cluster.shows(2, "a", "from 1").await;
     cluster.shows(1, "b", "from 2").await;
 
-    two.set_network_faults(&[region_fault(isolate(Traffic::Control), 2)]);
+    two.faults.set_network_faults(&[region_fault(isolate(Traffic::Control), 2)]);
     let is_confirmed = async || {
         let (first, second) =
             tokio::join!(one.replication.confirm_global(), two.replication.confirm_global());
@@ -37,7 +37,7 @@ async fn an_isolated_region_serves_its_clients_and_catches_up_afterwards() {
         cluster.put(writer, &format!("c{writer}"), "replicated").await;
         cluster.shows(reader, &format!("c{writer}"), "replicated").await;
     }
-    two.set_network_faults(&[]);
+    two.faults.set_network_faults(&[]);
     eventually("the global group works again", is_confirmed).await;
     cluster.stop().await;
 }
@@ -51,13 +51,13 @@ async fn an_isolated_zone_keeps_the_connections_between_its_nodes() {
     .await;
     let target = Target::Zone { region: "region-1".into(), zone: "b".into() };
     let fault = [Fault { id: "f1".into(), kind: isolate(Traffic::Both), target }];
-    cluster.nodes.iter().for_each(|node| node.set_network_faults(&fault));
+    cluster.nodes.iter().for_each(|node| node.faults.set_network_faults(&fault));
     let reaches = async |from, to| {
         cluster.node(from).call_regions(NodeId(to), &RegionsRequest::Clock).await.is_ok()
     };
     assert_eq!(tokio::join!(reaches(1, 2), reaches(3, 1)), (false, false));
     eventually("the zone's nodes reach each other", async || reaches(2, 3).await).await;
-    cluster.nodes.iter().for_each(|node| node.set_network_faults(&[]));
+    cluster.nodes.iter().for_each(|node| node.faults.set_network_faults(&[]));
     eventually("the zone is reachable", async || reaches(1, 2).await).await;
     cluster.stop().await;
 }
@@ -77,7 +77,7 @@ async fn delays_add_up_and_round_trips_are_reported() {
     })
     .await;
     let delay = |delay_ms| region_fault(FaultKind::Delay { delay_ms }, 2);
-    two.set_network_faults(&[delay(100), delay(200)]);
+    two.faults.set_network_faults(&[delay(100), delay(200)]);
     eventually("a delayed call succeeds", async || {
         let began = meridian_runtime::now();
         let succeeded = ping().await;

@@ -8,9 +8,10 @@ use meridian_admin::Body;
 use meridian_admin::backend::{AdminBackend, AdminCall};
 use meridian_admin::fault::FaultKind;
 use meridian_api::backend::{Backend, ReplicaChange};
+use meridian_node::admin::regions::lags;
 
 async fn lag_ms(cluster: &Cluster, region: usize) -> Option<u64> {
-    list(&cluster.node(region).lags().await.to_json(), "lag").first()?["lag_ms"].as_u64()
+    list(&lags(cluster.node(region)).await.to_json(), "lag").first()?["lag_ms"].as_u64()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -23,7 +24,7 @@ async fn either_side_alone_stops_both_directions_and_nothing_is_lost() {
         })
         .await;
         let key = |region| format!("{enforcing}-{region}");
-        cluster.node(enforcing).set_network_faults(&[pause_replication(2)]);
+        cluster.node(enforcing).faults.set_network_faults(&[pause_replication(2)]);
         for region in [1, 2] {
             cluster.put(region, &key(region), "held").await;
         }
@@ -37,7 +38,7 @@ async fn either_side_alone_stops_both_directions_and_nothing_is_lost() {
         eventually("it is not silence", async || cluster.node(1).region_answers("region-2")).await;
 
         let other_table = FaultKind::PauseReplication { tables: vec!["other".into()] };
-        cluster.node(enforcing).set_network_faults(&[region_fault(other_table, 2)]);
+        cluster.node(enforcing).faults.set_network_faults(&[region_fault(other_table, 2)]);
         cluster.shows(1, &key(2), "held").await;
         cluster.shows(2, &key(1), "held").await;
     }
@@ -49,7 +50,7 @@ async fn operations_that_would_wait_for_a_pause_are_refused() {
     let cluster = Cluster::global_table(2).await;
     let node = cluster.node(1);
     let tables = FaultKind::PauseReplication { tables: vec!["t".into()] };
-    node.set_network_faults(&[region_fault(tables, 2)]);
+    node.faults.set_network_faults(&[region_fault(tables, 2)]);
     let is_refused = |error: String| error.contains("f1") && error.contains("admin fault stop");
     for region in ["region-1", "region-2"] {
         let error = node.replication.evacuate(region, None, false).await.unwrap_err();

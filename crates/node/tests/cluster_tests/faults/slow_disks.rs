@@ -7,7 +7,9 @@ use crate::cluster_tests::sleep::idle::fall_asleep;
 use meridian_admin::Body;
 use meridian_admin::notice::Notice;
 use meridian_control::health::{Cause, Condition, RegionHealth, Verdict};
-use meridian_node::node::Node;
+use meridian_node::Node;
+use meridian_node::admin::health::region_ready;
+use meridian_node::admin::inspect::status;
 use meridian_replica::options::DataDir;
 use meridian_storage::EngineKind;
 
@@ -17,7 +19,7 @@ fn leads(node: &Node) -> usize {
 
 /// What the node's status reports of a region.
 async fn reported(node: &Node, region: &str) -> RegionHealth {
-    let health = node.status().await.to_json()["health"].take();
+    let health = status(node).await.to_json()["health"].take();
     let regions: Vec<RegionHealth> = serde_json::from_value(health).unwrap();
     regions.into_iter().find(|it| it.region == region).unwrap_or_default()
 }
@@ -82,7 +84,7 @@ async fn a_region_without_disk_space_is_degraded_but_keeps_its_traffic_if_it_is_
     eventually("it is degraded", async || {
         let health = reported(node, &node.options.region).await;
         (health.condition, health.cause) == (Condition::Degraded, Some(Cause::FullDisks))
-            && node.region_ready().is_ok()
+            && region_ready(node).is_ok()
     })
     .await;
     region.set_free(2, 2 * FREE_MIN);
@@ -106,16 +108,16 @@ async fn a_region_whose_disks_hang_withdraws_while_another_can_replace_it() {
     eventually("it has withdrawn", async || {
         let degraded_ms = first.performance.probe().degraded_ms;
         degraded_ms.is_some_and(|ms| second.performance.probe().can_replace("region-1", ms))
-            && first.region_ready() == Err("the region is degraded by slow or hung disks".into())
+            && region_ready(first) == Err("the region is degraded by slow or hung disks".into())
             && reported(second, "region-1").await.condition == Condition::Degraded
     })
     .await;
-    assert_eq!((first.ready(), second.region_ready()), (Ok(()), Ok(())));
+    assert_eq!((first.ready(), region_ready(second)), (Ok(()), Ok(())));
 
     let disks = [disk, HungDisk::of(second)];
     eventually("both are degraded, and both serve", async || {
         second.performance.probe().degraded_ms.is_some()
-            && first.region_ready().and(second.region_ready()).is_ok()
+            && region_ready(first).and(region_ready(second)).is_ok()
     })
     .await;
     drop(disks);
@@ -141,10 +143,10 @@ async fn a_region_that_a_router_has_left_withdraws_unless_the_other_was_left_too
     };
     leave("region-1");
     eventually("it has withdrawn", async || {
-        first.region_ready().is_err_and(|reason| reason.contains("a router has left"))
+        region_ready(first).is_err_and(|reason| reason.contains("a router has left"))
     })
     .await;
     leave("region-2");
-    eventually("it serves", async || first.region_ready().is_ok()).await;
+    eventually("it serves", async || region_ready(first).is_ok()).await;
     cluster.stop().await;
 }

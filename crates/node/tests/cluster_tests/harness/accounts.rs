@@ -5,7 +5,7 @@ use meridian_api::backend::{Backend, ReplicaChange};
 use meridian_api::{RequestContext, handle};
 use meridian_control::feature_level::FeatureLevel;
 use meridian_control::table::ReplicaStatus::Active;
-use meridian_node::node::Node;
+use meridian_node::Node;
 use meridian_wire::{ApiError, Operation};
 use serde_json::{Value, json};
 

@@ -5,10 +5,11 @@ use crate::cluster_tests::harness::testing::{answered, eventually, listen_again,
 use futures_util::future::join_all;
 use meridian_admin::backend::{AdminBackend, AdminCall};
 use meridian_base::GroupId;
-use meridian_node::node::Node;
-use meridian_node::recovery::offline::StoppedNode;
-use meridian_node::startup::options::NodeOptions;
-use meridian_node::startup::start_error::StartError;
+use meridian_node::Node;
+use meridian_node::NodeOptions;
+use meridian_node::StartError;
+use meridian_node::StoppedNode;
+use meridian_placement::planner::passes::global_voters;
 use meridian_replica::options::DataDir;
 use meridian_storage::EngineKind;
 use std::collections::BTreeMap;
@@ -37,7 +38,8 @@ impl Fleet {
         for id in ids {
             fleet.start(*id, if *id == ids[0] { &[] } else { &ids[..1] }).await;
         }
-        answered(async || fleet.node(ids[0]).cluster_init(Some(ids.len() as u64)).await).await;
+        answered(async || fleet.node(ids[0]).membership.cluster_init(Some(ids.len() as u64)).await)
+            .await;
         fleet.is_ready().await;
         fleet
     }
@@ -127,7 +129,7 @@ impl Fleet {
             let state = node.control.region_state();
             region.is_some_and(|s| s.members_settled && s.configs.len() == 1 && s.voters.len() == 3)
                 && state.partitions().values().all(|one| one.replicas.voters.len() == 3)
-                && node.global_voters().1
+                && global_voters(node).1
         };
         let near = || self.nodes.range(..FAR).map(|(_, node)| node);
         eventually("all groups have three voters", async || near().all(has_three)).await;

@@ -2,7 +2,7 @@
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use meridian_node::delivery::destination::{CallError, Destination, Endpoint};
+use meridian_delivery::destination::{CallError, Destination, Endpoint};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};

@@ -1,7 +1,7 @@
 //! A disk whose syncs do not return.
 
 use crate::cluster_tests::harness::testing::TIMEOUT;
-use meridian_node::node::Node;
+use meridian_node::Node;
 use meridian_replica::options::DataDir;
 use meridian_storage::fault::{Slowdown, set_slow};
 use std::path::PathBuf;

@@ -7,9 +7,9 @@ use meridian_archive::MasterKey;
 use meridian_backup::archive::{ArchiveOptions, Vault};
 use meridian_backup::buckets::Buckets;
 use meridian_base::Clock;
-use meridian_node::membership::bootstrap;
-use meridian_node::node::Node;
-use meridian_node::startup::start_error::StartError;
+use meridian_membership::bootstrap::record as bootstrap;
+use meridian_node::Node;
+use meridian_node::StartError;
 use meridian_replica::identity::BootstrapNode;
 use meridian_replica::options::{DataDir, SystemClock};
 use meridian_storage::EngineKind;
@@ -131,7 +131,7 @@ impl Region {
             region.nodes.values().map(|node| (node.id().0, node.founder())).collect();
         let founded = bootstrap::plan(founders, cluster, 1);
         for node in region.nodes.values() {
-            node.found(&founded).await.unwrap();
+            node.membership.groups.found(&founded).await.unwrap();
         }
         region.is_ready().await;
         region

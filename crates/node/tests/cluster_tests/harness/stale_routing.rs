@@ -1,7 +1,7 @@
 //! Requests through a node whose catalog lags.
 
 use meridian_control::region::Catalog;
-use meridian_node::node::Node;
+use meridian_node::Node;
 use meridian_replica::control::control_client::ControlClient;
 use meridian_replica::items::Items;
 use std::sync::Arc;

@@ -8,10 +8,10 @@ use meridian_control::NodeAddresses;
 use meridian_control::feature_level::FeatureLevel;
 use meridian_control::region::{LocalChange, TableRecord};
 use meridian_control::table::{BillingMode, OnDemandMaximum, ReplicaStatus, TableDefinition};
+use meridian_membership::bootstrap::record as bootstrap;
 use meridian_model::{AttributeValue, Item, Key, KeyAttribute, KeyKind, KeySchema};
-use meridian_node::membership::bootstrap;
-use meridian_node::node::Node;
-use meridian_node::startup::options::NodeOptions;
+use meridian_node::Node;
+use meridian_node::NodeOptions;
 use meridian_partition::{Action, GetOutcome, Returns, Write, WriteOutcome};
 use meridian_replica::identity::{Bootstrap, BootstrapNode};
 use meridian_replica::options::{DataDir, Options, SystemClock, system_resolver};
@@ -129,7 +129,7 @@ impl Cluster {
             nodes.iter().map(|node| (node.id().0, node.founder())).collect();
         let founded = Bootstrap { feature_level, ..bootstrap::plan(founders, 7, 1) };
         for node in &nodes {
-            node.found(&founded).await.unwrap();
+            node.membership.groups.found(&founded).await.unwrap();
         }
         let cluster = Cluster { nodes };
         for node in &cluster.nodes {
@@ -346,5 +346,12 @@ pub async fn within(timeout: Duration, what: &str, mut holds: impl AsyncFnMut() 
     while !holds().await {
         assert!(rt::now() < deadline, "in vain: {what}");
         rt::sleep(Duration::from_millis(10)).await;
+    }
+}
+
+/// Suspends or resumes the tasks that place replicas and complete the operations on tables.
+pub fn suspend_planner(node: &Node, is_suspended: bool) {
+    for task in ["planner", "global planner", "table operations", "restore jobs"] {
+        node.tasks.set_suspended(task, is_suspended);
     }
 }

@@ -7,8 +7,8 @@ use meridian_base::NodeId;
 use meridian_control::NodeState;
 use meridian_control::feature_level::FeatureLevel;
 use meridian_control::global::{Claim, RegionStatus};
-use meridian_node::membership::bootstrap;
-use meridian_node::startup::options::NodeOptions;
+use meridian_membership::bootstrap::record as bootstrap;
+use meridian_node::NodeOptions;
 use meridian_replica::identity::Bootstrap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,16 +21,16 @@ async fn nodes_wait_for_init_and_later_ones_join_together() {
     fleet.start_auto_with(1, &[], silence).await;
     fleet.start_auto_with(2, &[1], silence).await;
     fleet.waits_for(2, "cluster init").await;
-    answered(async || fleet.node(1).cluster_init(Some(2)).await).await;
+    answered(async || fleet.node(1).membership.cluster_init(Some(2)).await).await;
     for id in 3..=5 {
         fleet.start_auto_with(id, &[1], silence).await;
     }
     // A script adds one of them while it joins, and one afterwards through a node that is not its seed.
-    answered(async || fleet.node(1).node_add(5).await).await;
+    answered(async || fleet.node(1).membership.node_add(5).await).await;
     fleet.is_ready().await;
-    fleet.node(2).callers.lock().unwrap().clear();
-    assert!(answered(async || fleet.node(2).node_add(3).await).await.added);
-    assert!(fleet.nodes.values().all(|node| node.identity.incarnation() == 0));
+    fleet.node(2).membership.callers.lock().unwrap().clear();
+    assert!(answered(async || fleet.node(2).membership.node_add(3).await).await.added);
+    assert!(fleet.nodes.values().all(|node| node.peers.identity().incarnation() == 0));
     fleet.stop().await;
 }
 
@@ -44,7 +44,7 @@ async fn a_node_waits_for_a_quorum_and_a_removed_id_stays_refused() {
     fleet.is_ready().await;
 
     fleet.wipe(3).await;
-    answered(async || fleet.node(1).node_remove(3, true).await).await;
+    answered(async || fleet.node(1).membership.node_remove(3, true).await).await;
     fleet.start_auto(3, &[1]).await;
     fleet.waits_for(3, "node 3 was removed").await;
     fleet.stop().await;
@@ -55,7 +55,7 @@ async fn a_new_region_needs_region_add_and_an_evacuated_one_does_not() {
     let mut fleet = Fleet::bootstrap(&[1]).await;
     fleet.start_auto(FAR, &[1]).await;
     fleet.waits_for(FAR, "region add region-9").await;
-    answered(async || fleet.node(1).region_add("region-9", false).await).await;
+    answered(async || fleet.node(1).regions.region_add("region-9", false).await).await;
     fleet.is_ready().await;
 
     let status = || fleet.node(1).control.global_state().regions()["region-1"].status.clone();
@@ -94,9 +94,9 @@ async fn a_node_does_not_choose_between_clusters_or_join_one_that_is_not_finaliz
         fleet.waits_for(id, "upgrade finalize").await;
     }
     fleet.stop_node(2).await;
-    answered(async || old.node(1).node_add(3).await).await;
+    answered(async || old.node(1).membership.node_add(3).await).await;
     assert_eq!(old.node(1).control.global_state().nodes()[&NodeId(3)].claim, None);
-    answered(async || old.node(1).finalize_upgrade().await).await;
+    answered(async || old.node(1).upgrade.finalize_upgrade().await).await;
     fleet.is_ready().await;
     tokio::join!(fleet.stop(), other.stop(), old.stop());
 }
@@ -108,15 +108,15 @@ async fn an_initial_member_waits_for_an_interrupted_init_to_be_repeated() {
     fleet.start(2, &[1]).await;
     fleet.start_auto(3, &[1]).await;
     let nodes = fleet.nodes.iter().map(|(id, node)| (*id, node.founder())).collect();
-    let directories = [(3, fleet.node(3).starts.directory())].into();
+    let directories = [(3, fleet.node(3).membership.guard.starts.directory())].into();
     let record = Bootstrap { directories, ..bootstrap::plan(nodes, 7, 1) };
     for id in [1, 2] {
-        fleet.node(id).found(&record).await.unwrap();
+        fleet.node(id).membership.groups.found(&record).await.unwrap();
     }
     fleet.waits_for(3, "the bootstrap is not complete").await;
-    answered(async || fleet.node(3).cluster_init(Some(3)).await).await;
+    answered(async || fleet.node(3).membership.cluster_init(Some(3)).await).await;
     fleet.is_ready().await;
-    assert_eq!(fleet.node(3).identity.incarnation(), 0);
+    assert_eq!(fleet.node(3).peers.identity().incarnation(), 0);
     fleet.stop().await;
 }
 
@@ -126,11 +126,14 @@ async fn a_node_of_a_new_region_that_restarted_before_its_invitation_gets_no_rep
     fleet.start_auto(FAR, &[1]).await;
     fleet.waits_for(FAR, "region add region-9").await;
     let first = Arc::clone(fleet.node(1));
-    answered(async || first.region_add("region-9", false).await).await;
+    answered(async || first.regions.region_add("region-9", false).await).await;
     fleet.is_ready().await;
     fleet.stop_node(FAR).await;
     fleet.start_auto_with(late.0, &[1], Duration::from_secs(3600)).await;
-    eventually("it has called", async || first.callers.lock().unwrap().contains_key(&late.0)).await;
+    eventually("it has called", async || {
+        first.membership.callers.lock().unwrap().contains_key(&late.0)
+    })
+    .await;
     let earlier = Claim { process: 1, incarnation: 0 };
     let claim = bootstrap::claim_command(late, &fleet.node(late.0).founder(), earlier);
     answered(async || first.control.global(&claim).await).await.unwrap();
@@ -143,7 +146,7 @@ async fn a_node_of_a_new_region_that_restarted_before_its_invitation_gets_no_rep
         eventually("the addition lists it", is_listed).await;
         fleet.start_auto(FAR, &[1]).await;
     };
-    let add = answered(async || first.region_add("region-9", false).await);
+    let add = answered(async || first.regions.region_add("region-9", false).await);
     futures_util::future::join(add, restart).await;
     let state = || fleet.node(FAR).control.region_state().nodes().get(&late).map(|it| it.state);
     eventually("the region knows it", async || state().is_some()).await;

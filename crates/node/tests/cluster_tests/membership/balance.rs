@@ -5,6 +5,7 @@ use crate::cluster_tests::harness::testing::{eventually, put};
 use meridian_admin::Body;
 use meridian_admin::backend::{AdminBackend, AdminCall};
 use meridian_base::NodeId;
+use meridian_node::admin::inspect::status;
 use meridian_runtime as rt;
 use meridian_storage::EngineKind;
 
@@ -32,7 +33,7 @@ async fn a_new_node_fills_at_the_snapshot_rate_and_sheds_when_its_disk_fills() {
     }
     let mut sizes = Vec::new();
     eventually("the leaders report their sizes", async || {
-        let status = node.status().await.to_json();
+        let status = status(node).await.to_json();
         let partitions = status["partitions"].as_array().unwrap().iter();
         sizes = partitions.filter_map(|one| one["bytes"].as_u64()).collect();
         sizes.iter().sum::<u64>() >= 4_000_000

@@ -2,6 +2,7 @@
 //! order.
 
 use crate::cluster_tests::harness::region::Region;
+use crate::cluster_tests::harness::testing::suspend_planner;
 use crate::cluster_tests::harness::testing::{Cluster, answered, eventually, get, put};
 use crate::cluster_tests::sleep::idle::fall_asleep;
 use meridian_admin::backend::{AdminBackend, AdminCall, AdminError};
@@ -10,7 +11,7 @@ use meridian_base::GroupId;
 use meridian_control::global::RegionStatus;
 use meridian_control::node::Intent;
 use meridian_control::region::Command;
-use meridian_node::node::Node;
+use meridian_node::Node;
 use meridian_storage::EngineKind;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -23,7 +24,7 @@ fn status(node: &Node, region: &str) -> RegionStatus {
 async fn a_removed_node_gives_up_its_leaderships_without_the_planner() {
     let region = Region::start(EngineKind::Memory).await;
     region.is_whole().await;
-    region.nodes.values().for_each(|node| node.planner_suspended.store(true, Ordering::Relaxed));
+    region.nodes.values().for_each(|node| suspend_planner(node, true));
     let leads = |node: &Node| node.hosting.group(GroupId::Region).unwrap().leading().is_some();
     let leader =
         answered(async || region.nodes.values().find(|it| leads(it)).ok_or("no leader")).await;

@@ -7,8 +7,9 @@ use meridian_admin::backend::{AdminBackend, AdminCall, AdminError};
 use meridian_api::backend::Backend;
 use meridian_base::NodeId;
 use meridian_control::NodeState;
-use meridian_node::startup::options::NodeOptions;
-use meridian_node::startup::start_error::StartError;
+use meridian_membership::recovery::rollback::CheckError;
+use meridian_node::NodeOptions;
+use meridian_node::StartError;
 use meridian_replica::options::ROLLBACK_CHECK_TIMEOUT;
 use meridian_runtime as rt;
 use meridian_transport::Switch;
@@ -54,7 +55,7 @@ async fn a_copy_of_a_running_node_does_not_start() {
             options.addresses.peer = advertised.unwrap_or(options.addresses.peer.clone());
         };
         let refusal = fleet.try_start(COPY, as_three).await.unwrap_err();
-        assert!(matches!(refusal, StartError::Duplicate(_)), "{refusal}");
+        assert!(matches!(refusal, StartError::Check(CheckError::Duplicate(_))), "{refusal}");
         assert!(refusal.to_string().contains(&format!("already running at {original}")));
     }
     assert_eq!(std::fs::read(&starts).unwrap(), counted);
@@ -87,7 +88,7 @@ async fn a_node_with_another_name_for_its_address_is_no_copy_of_itself() {
     let renamed = format!("localhost:{}", fleet.addresses[&3].rsplit(':').next().unwrap());
     fleet.try_start(3, |options| options.addresses.peer.clone_from(&renamed)).await.unwrap();
     eventually("its record has the new name", async || {
-        assert_eq!(fleet.node(3).duplicate.get(), None);
+        assert_eq!(fleet.node(3).membership.guard.duplicate.get(), None);
         fleet.node(1).control.global_state().nodes()[&THREE].addresses.peer == renamed
     })
     .await;

@@ -5,7 +5,8 @@ use bytes::Bytes;
 use meridian_admin::backend::{AdminBackend, AdminCall, AdminError};
 use meridian_base::{GroupId, NodeId};
 use meridian_control::feature_level::FeatureLevel;
-use meridian_node::node::Node;
+use meridian_membership::upgrade::store_feature_level;
+use meridian_node::Node;
 use meridian_replica::messages::control::{ControlRequest, encode};
 use meridian_transport::{CallError, Kind};
 use std::sync::Arc;
@@ -54,7 +55,7 @@ async fn finalizing_requires_every_node_and_otherwise_changes_nothing() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_interrupted_finalization_completes_unaided() {
     let cluster = Cluster::start_at(FeatureLevel::BASELINE, 3, |_| ()).await;
-    cluster.node(2).store_feature_level(FeatureLevel::LATEST).unwrap();
+    store_feature_level(cluster.node(2), FeatureLevel::LATEST).unwrap();
     for node in &cluster.nodes {
         eventually("it is finalized", async || has_level(node, FeatureLevel::LATEST)).await;
     }
@@ -86,7 +87,7 @@ async fn a_node_that_fails_the_handshake_is_not_registered() {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let mut caller = node.founder();
     caller.addresses.peer = listener.local_addr().unwrap().to_string();
-    node.callers.lock().unwrap().insert(2, caller);
+    node.membership.callers.lock().unwrap().insert(2, caller);
     assert!(node.call(AdminCall::NodeAdd { node: 2 }).await.is_err());
     assert!(!node.control.global_state().nodes().contains_key(&NodeId(2)));
     cluster.stop().await;

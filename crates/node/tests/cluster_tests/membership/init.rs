@@ -8,10 +8,10 @@ use futures_util::future::join_all;
 use meridian_admin::backend::AdminError;
 use meridian_base::NodeId;
 use meridian_control::feature_level::FeatureLevel;
+use meridian_membership::bootstrap::record as bootstrap;
+use meridian_node::Node;
+use meridian_node::NodeOptions;
 use meridian_node::handler::PeerHandler;
-use meridian_node::membership::bootstrap;
-use meridian_node::node::Node;
-use meridian_node::startup::options::NodeOptions;
 use meridian_replica::identity::Bootstrap;
 use meridian_replica::messages::control::{ControlRequest, decode};
 use meridian_transport::{Handler, Kind, PeerConfig, PeerServer, serve};
@@ -73,16 +73,19 @@ async fn interrupted(step: Step) -> (Fleet, Vec<PeerServer>) {
         };
         fleet.try_start(id, relayed).await.unwrap();
         let node = Arc::clone(fleet.node(id));
-        let config = PeerConfig::new(node.identity.clone());
+        let config = PeerConfig::new(node.peers.identity().clone());
         let relay = Relay { node, step, has_failed: AtomicBool::new(false) };
         relays.push(serve(listener, Arc::new(relay), config).unwrap());
     }
-    eventually("both have called", async || fleet.node(1).callers.lock().unwrap().len() == 2).await;
+    eventually("both have called", async || {
+        fleet.node(1).membership.callers.lock().unwrap().len() == 2
+    })
+    .await;
     let obstacle = fleet.data(1).join("node.json.new");
     if step == Step::OwnRecord {
         std::fs::create_dir(&obstacle).unwrap();
     }
-    let failed = fleet.node(1).cluster_init(Some(3)).await;
+    let failed = fleet.node(1).membership.cluster_init(Some(3)).await;
     assert!(matches!(failed, Err(AdminError::Unavailable(_))), "{step:?}: {failed:?}");
     let _ = std::fs::remove_dir(&obstacle);
     (fleet, relays)
@@ -100,14 +103,14 @@ async fn repeat(step: Step, at: u64) {
     fleet.start(1, &[]).await;
     // As configured seeds would, for a node that forgot who has called it.
     let others = [2, 3].map(|id| (id, fleet.node(id).founder()));
-    fleet.node(1).callers.lock().unwrap().extend(others);
+    fleet.node(1).membership.callers.lock().unwrap().extend(others);
 
-    let result = answered(async || fleet.node(at).cluster_init(Some(3)).await).await;
+    let result = answered(async || fleet.node(at).membership.cluster_init(Some(3)).await).await;
     assert_eq!(result.nodes, [1, 2, 3]);
     let all = records(&fleet);
     assert_eq!(all, vec![first.unwrap_or(all[0].clone()); 3], "{step:?} at {at}");
     fleet.is_ready().await;
-    let again = fleet.node(at).cluster_init(Some(3)).await;
+    let again = fleet.node(at).membership.cluster_init(Some(3)).await;
     assert!(
         matches!(again, Err(AdminError::AlreadyBootstrapped { .. })),
         "{step:?} at {at}: {again:?}"
@@ -131,11 +134,11 @@ async fn a_repeated_init_keeps_the_feature_level_of_the_first_attempt() {
     let nodes = fleet.nodes.iter().map(|(id, node)| (*id, node.founder())).collect();
     let first = Bootstrap {
         feature_level: FeatureLevel::BASELINE,
-        directories: [(2, fleet.node(2).starts.directory())].into(),
+        directories: [(2, fleet.node(2).membership.guard.starts.directory())].into(),
         ..bootstrap::plan(nodes, 7, 1)
     };
-    fleet.node(1).found(&first).await.unwrap();
-    answered(async || fleet.node(2).cluster_init(None).await).await;
+    fleet.node(1).membership.groups.found(&first).await.unwrap();
+    answered(async || fleet.node(2).membership.cluster_init(None).await).await;
     fleet.is_ready().await;
     assert!(fleet.nodes.values().all(|node| node.feature_level() == FeatureLevel::BASELINE));
     fleet.stop().await;
@@ -148,7 +151,7 @@ async fn init_does_not_make_a_founder_that_lost_its_directory_a_voter_again() {
     fleet.start(3, &[1]).await;
     for at in [1, 3] {
         eventually("it is refused", async || {
-            let refusal = fleet.node(at).cluster_init(Some(3)).await.unwrap_err();
+            let refusal = fleet.node(at).membership.cluster_init(Some(3)).await.unwrap_err();
             matches!(refusal, AdminError::Refused(_) | AdminError::AlreadyBootstrapped { .. })
                 && refusal.to_string().contains("node remove 3")
         })
@@ -181,12 +184,12 @@ async fn one_name_of_all_nodes_is_enough_as_a_seed() {
     start_with_name(&mut fleet, &[1, 2, 3], &addresses).await;
     // Without a count, the dead address may be a node that would be left out.
     for count in [None, Some(4)] {
-        let refusal = fleet.node(1).cluster_init(count).await.unwrap_err();
+        let refusal = fleet.node(1).membership.cluster_init(count).await.unwrap_err();
         assert!(refusal.to_string().contains(&dead.to_string()), "{refusal}");
     }
-    answered(async || fleet.node(1).cluster_init(Some(3)).await).await;
+    answered(async || fleet.node(1).membership.cluster_init(Some(3)).await).await;
     start_with_name(&mut fleet, &[4], &addresses).await;
-    answered(async || fleet.node(3).node_add(4).await).await;
+    answered(async || fleet.node(3).membership.node_add(4).await).await;
     fleet.is_ready().await;
     fleet.stop().await;
 }

@@ -10,8 +10,8 @@ use meridian_api::RequestContext;
 use meridian_api::backend::Backend;
 use meridian_control::identities::{Change, Holder, Kind};
 use meridian_control::region::Command;
-use meridian_node::membership::bootstrap;
-use meridian_node::node::Node;
+use meridian_membership::bootstrap::record as bootstrap;
+use meridian_node::Node;
 use meridian_replica::health::observe::{Scope, observe_region};
 use meridian_runtime as rt;
 use std::collections::BTreeSet;
@@ -60,8 +60,8 @@ async fn an_addition_can_be_repeated_after_the_node_has_stopped_calling() {
     fleet.add(2).await;
     fleet.is_ready().await;
     // A restart has this effect.
-    fleet.node(1).callers.lock().unwrap().clear();
-    assert!(answered(async || fleet.node(1).node_add(2).await).await.added);
+    fleet.node(1).membership.callers.lock().unwrap().clear();
+    assert!(answered(async || fleet.node(1).membership.node_add(2).await).await.added);
     fleet.stop().await;
 }
 
@@ -73,13 +73,13 @@ async fn a_new_node_is_unavailable_until_it_knows_tables_and_access_keys() {
     let new = fleet.node(2);
     assert_eq!(get_item(new, "notes").await, UNAVAILABLE);
     assert_eq!(request(new, "ListTables", "{}").await, UNAVAILABLE);
-    assert!(new.access_key(&key).is_err_and(|why| why.contains("node add 2")));
+    assert!(new.identities.access_key(&key).is_err_and(|why| why.contains("node add 2")));
 
     let add = answered(async || fleet.node(1).call(AdminCall::NodeAdd { node: 2 }).await);
     let never_wrong = async {
         loop {
             let is_ready = new.ready().is_ok();
-            let (found, known) = (get_item(new, "notes").await, new.access_key(&key));
+            let (found, known) = (get_item(new, "notes").await, new.identities.access_key(&key));
             assert!(found != NOT_FOUND && !matches!(known, Ok(None)));
             if is_ready {
                 return assert!(known.is_ok() && new.table("notes").is_some());
@@ -89,8 +89,10 @@ async fn a_new_node_is_unavailable_until_it_knows_tables_and_access_keys() {
     };
     rt::timeout(TIMEOUT, async { tokio::join!(add, never_wrong) }).await.unwrap();
     assert_eq!(get_item(new, "absent").await, NOT_FOUND);
-    eventually("it refuses a wrong key", async || matches!(new.access_key("wrong"), Ok(None)))
-        .await;
+    eventually("it refuses a wrong key", async || {
+        matches!(new.identities.access_key("wrong"), Ok(None))
+    })
+    .await;
     fleet.stop().await;
 }
 
@@ -103,10 +105,10 @@ async fn without_a_quorum_a_restarted_node_serves_what_it_knows_and_denies_nothi
     }
     fleet.start(1, &[]).await;
     answered(async || get_item(fleet.node(1), "notes").await).await;
-    assert!(matches!(fleet.node(1).access_key(&key), Ok(Some(_))));
+    assert!(matches!(fleet.node(1).identities.access_key(&key), Ok(Some(_))));
     assert_eq!(get_item(fleet.node(1), "absent").await, UNAVAILABLE);
     assert_eq!(request(fleet.node(1), "ListTables", "{}").await, UNAVAILABLE);
-    assert!(fleet.node(1).access_key("wrong").is_err());
+    assert!(fleet.node(1).identities.access_key("wrong").is_err());
 
     fleet.start(2, &[]).await;
     fleet.is_ready().await;
@@ -132,7 +134,7 @@ async fn a_new_table_avoids_a_node_whose_addition_was_interrupted() {
         placed.is_some_and(|all| all.iter().all(|one| !one.voters.contains(&new.id())))
     })
     .await;
-    answered(async || member.node_add(4).await).await;
+    answered(async || member.membership.node_add(4).await).await;
     fleet.is_ready().await;
     fleet.stop().await;
 }

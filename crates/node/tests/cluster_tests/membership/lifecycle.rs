@@ -5,7 +5,10 @@ use crate::cluster_tests::harness::testing::{answered, change, eventually, make_
 use meridian_base::{GroupId, NodeId};
 use meridian_control::NodeState;
 use meridian_control::node::Intent;
-use meridian_node::membership::bootstrap;
+use meridian_membership::bootstrap::record as bootstrap;
+use meridian_node::admin::operations::cancel_operation;
+use meridian_placement::planner::passes::global_voters;
+use meridian_placement::planner::steps::step_here;
 use meridian_replica::messages::control::{ControlAnswer, GroupChange, GroupStep};
 use meridian_runtime as rt;
 use std::time::Duration;
@@ -28,24 +31,26 @@ async fn a_drain_without_a_spare_node_keeps_the_third_replica_until_it_is_remove
     make_table(node).await;
     fleet.has_three_voters().await;
     assert!(
-        answered(async || node.node_drain(3).await).await.warnings[0].contains("it keeps them")
+        answered(async || node.membership.node_drain(3).await).await.warnings[0]
+            .contains("it keeps them")
     );
     await_state(&fleet, 3, NodeState::Draining).await;
     rt::sleep(Duration::from_secs(3)).await;
     fleet.has_three_voters().await;
-    assert!(node.global_voters().0.contains(&drained));
+    assert!(global_voters(node).0.contains(&drained));
 
     let lifecycle = || node.control.region_state().nodes()[&drained].lifecycle();
     let stale = lifecycle();
-    change(async || node.cancel_operation("drain/3").await, || lifecycle() != stale).await;
+    change(async || cancel_operation(node, "drain/3").await, || lifecycle() != stale).await;
     await_state(&fleet, 3, NodeState::Active).await;
-    assert!(node.set_intent(drained, stale, Intent::Removed).await.is_err());
+    assert!(node.membership.set_intent(drained, stale, Intent::Removed).await.is_err());
 
     // All that a removal does before it is interrupted.
-    answered(async || node.set_intent(drained, lifecycle(), Intent::Removing).await).await;
+    answered(async || node.membership.set_intent(drained, lifecycle(), Intent::Removing).await)
+        .await;
     await_state(&fleet, 3, NodeState::Removed { replaced_by: None }).await;
-    answered(async || node.node_remove(3, false).await).await;
-    assert_eq!(node.holds(drained), None);
+    answered(async || node.membership.node_remove(3, false).await).await;
+    assert_eq!(node.membership.holds(drained), None);
     fleet.stop().await;
 }
 
@@ -61,7 +66,7 @@ async fn a_node_that_was_registered_but_not_invited_gets_no_replica_and_joins_la
     })
     .await;
     make_table(fleet.node(1)).await;
-    assert_eq!(fleet.node(1).holds(NodeId(3)), None);
+    assert_eq!(fleet.node(1).membership.holds(NodeId(3)), None);
     fleet.start(3, &[1]).await;
     await_state(&fleet, 3, NodeState::Active).await;
     fleet.has_three_voters().await;
@@ -79,7 +84,7 @@ async fn a_delayed_change_of_voters_does_not_drop_a_newer_voter() {
         let change = GroupChange::ChangeVoters(vec![1, 2], false);
         let step = GroupStep { group: group.to_u64(), change, before: Some([1].into()) };
         for node in fleet.nodes.values() {
-            let response = node.step_here(NodeId(1), step.clone()).await;
+            let response = step_here(node, NodeId(1), step.clone()).await;
             assert!(!matches!(response, Ok(ControlAnswer::Done)), "{group}");
         }
     }

@@ -1,6 +1,7 @@
 //! Empty data directories under the id of a member.
 
 use crate::cluster_tests::harness::fleet::Fleet;
+use crate::cluster_tests::harness::testing::suspend_planner;
 use crate::cluster_tests::harness::testing::{
     TIMEOUT, answered, eventually, make_table, put, strong_get,
 };
@@ -11,9 +12,9 @@ use meridian_base::{GroupId, NodeId};
 use meridian_control::global::Command as GlobalCommand;
 use meridian_control::planner::Step;
 use meridian_model::{AttributeValue, Key};
-use meridian_node::placement::planner::carry_out;
-use meridian_node::startup::options::NodeOptions;
-use meridian_node::startup::start_error::StartError;
+use meridian_node::NodeOptions;
+use meridian_node::StartError;
+use meridian_placement::planner::passes::carry_out;
 use meridian_runtime as rt;
 use std::fs;
 use std::sync::atomic::Ordering;
@@ -41,7 +42,7 @@ async fn claim_three(fleet: &mut Fleet, slot: u64, silence: Duration) {
 
 fn suspend_planners(fleet: &Fleet, is_suspended: bool) {
     for id in [1, 2] {
-        fleet.node(id).planner_suspended.store(is_suspended, Ordering::Relaxed);
+        suspend_planner(fleet.node(id), is_suspended);
     }
 }
 
@@ -67,7 +68,7 @@ async fn an_empty_disk_rejoins_and_the_old_one_is_refused_after_all_nodes_restar
     fleet.stop_node(3).await;
     fleet.start_auto(3, &[1]).await;
     assert_eq!(quarantined_at(&fleet.data(3), "log"), None, "mistaken for a rollback");
-    assert_eq!(fleet.node(3).identity.incarnation(), 1);
+    assert_eq!(fleet.node(3).peers.identity().incarnation(), 1);
     fleet.is_ready().await;
     fleet.has_three_voters().await;
     assert_eq!(strong_get(fleet.node(3), "t", "k").await.as_deref(), Some("first"));
@@ -134,7 +135,7 @@ async fn a_live_predecessor_keeps_its_id_and_one_of_two_claimants_gets_it_afterw
     fleet.stop_node(3).await;
     fleet.waits_for(4, "has been silent for 120 s").await;
     fleet.stop_node(4).await;
-    assert_eq!(fleet.node(1).identity.latest_incarnation(THREE), 0);
+    assert_eq!(fleet.node(1).peers.identity().latest_incarnation(THREE), 0);
 
     for slot in [4, 5] {
         claim_three(&mut fleet, slot, Duration::from_secs(1)).await;
@@ -146,7 +147,10 @@ async fn a_live_predecessor_keeps_its_id_and_one_of_two_claimants_gets_it_afterw
             && fleet.node(loser).out_of_service().is_some_and(has_lost)
     };
     eventually("one of them is node 3", async || has_won(4, 5) || has_won(5, 4)).await;
-    assert_ne!(fleet.node(4).identity.incarnation(), fleet.node(5).identity.incarnation());
+    assert_ne!(
+        fleet.node(4).peers.identity().incarnation(),
+        fleet.node(5).peers.identity().incarnation()
+    );
     fleet.stop().await;
 }
 
@@ -168,9 +172,9 @@ async fn a_node_that_crashes_while_rejoining_opens_no_group_before_it_has_left_t
     for _ in 0..2 {
         fleet.start_auto(3, &[1]).await;
         fleet.waits_for(3, "still counts it as a member").await;
-        answered(async || fleet.node(1).node_add(3).await).await;
+        answered(async || fleet.node(1).membership.node_add(3).await).await;
         assert!(fleet.node(3).hosting.groups().is_empty());
-        assert_eq!(fleet.node(3).identity.incarnation(), 2);
+        assert_eq!(fleet.node(3).peers.identity().incarnation(), 2);
         fleet.stop_node(3).await;
     }
     suspend_planners(&fleet, false);
@@ -244,7 +248,7 @@ async fn a_majority_of_empty_disks_neither_rejoins_nor_bootstraps() {
     fleet.start_auto(2, &[3]).await;
     fleet.start_auto(3, &[2]).await;
     fleet.waits_for(2, "add a running member to `seeds`").await;
-    let refusal = fleet.node(3).cluster_init(None).await.unwrap_err();
+    let refusal = fleet.node(3).membership.cluster_init(None).await.unwrap_err();
     // The last dial of the stopped node 3 may have arrived too.
     assert!(refusal.to_string().contains("belongs to cluster"), "{refusal}");
 
@@ -254,7 +258,7 @@ async fn a_majority_of_empty_disks_neither_rejoins_nor_bootstraps() {
     for id in [2, 3] {
         eventually("init is refused", async || {
             matches!(
-                fleet.node(id).cluster_init(None).await.unwrap_err(),
+                fleet.node(id).membership.cluster_init(None).await.unwrap_err(),
                 AdminError::Refused(_) | AdminError::AlreadyBootstrapped { .. }
             )
         })
@@ -276,7 +280,7 @@ async fn an_old_disk_that_a_partition_needs_is_not_superseded() {
         eventually("it reaches all", async || (1..=5).all(|id| node.answers(NodeId(id)))).await;
     }
     make_table(fleet.node(1)).await;
-    fleet.nodes.values().for_each(|node| node.planner_suspended.store(true, Ordering::Relaxed));
+    fleet.nodes.values().for_each(|node| suspend_planner(node, true));
     let state = fleet.node(1).control.region_state();
     let voters = &state.partitions().values().next().unwrap().replicas.voters;
     let (first, second, survivor) = (voters[0].0, voters[1].0, voters[2].0);
@@ -287,7 +291,7 @@ async fn an_old_disk_that_a_partition_needs_is_not_superseded() {
     }
     for id in [first, second] {
         fleet.waits_for(id, &format!("has no majority without node {id}")).await;
-        assert_eq!(fleet.node(survivor).identity.latest_incarnation(NodeId(id)), 0);
+        assert_eq!(fleet.node(survivor).peers.identity().latest_incarnation(NodeId(id)), 0);
         eventually("it counts as down", async || !fleet.node(survivor).answers(NodeId(id))).await;
     }
     fleet.stop().await;

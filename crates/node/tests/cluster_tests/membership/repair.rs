@@ -1,14 +1,18 @@
 //! What a region does while one of its nodes is down.
 
 use crate::cluster_tests::harness::region::Region;
+use crate::cluster_tests::harness::testing::suspend_planner;
 use crate::cluster_tests::harness::testing::{answered, eventually, put};
 use meridian_admin::backend::{AdminBackend, AdminCall};
 use meridian_api::backend::Backend;
 use meridian_base::{GroupId, NodeId};
 use meridian_control::planner::Step;
 use meridian_control::region::{Command, Learner, Replicas};
-use meridian_node::placement::planner::carry_out;
-use meridian_node::sleep::{Idle, sleep_idle_partitions};
+use meridian_placement::planner::confirm::has_voters;
+use meridian_placement::planner::passes::carry_out;
+use meridian_placement::planner::promotion::confirm_learner;
+use meridian_placement::planner::steps::step_here;
+use meridian_placement::sleep::{Idle, sleep_idle_partitions};
 use meridian_replica::messages::control::{ControlAnswer, GroupChange, GroupStep};
 use meridian_storage::EngineKind;
 use std::collections::BTreeSet;
@@ -32,7 +36,7 @@ async fn an_idle_partition_keeps_its_log_for_a_member_that_is_away() {
     let before = purged();
     for _ in 0..10 {
         for node in region.nodes.values() {
-            sleep_idle_partitions(node, &mut Idle::default(), Duration::ZERO).await;
+            sleep_idle_partitions(&node.replicas, &mut Idle::default(), Duration::ZERO).await;
         }
     }
     assert_eq!(purged(), before);
@@ -54,7 +58,7 @@ async fn an_idle_partition_keeps_its_log_for_a_member_that_is_away() {
     region.is_whole().await;
     for node in region.nodes.values() {
         let mut idle = Idle::default();
-        let attempt = sleep_idle_partitions(node, &mut idle, Duration::ZERO);
+        let attempt = sleep_idle_partitions(&node.replicas, &mut idle, Duration::ZERO);
         tokio::time::timeout(Duration::from_secs(29), attempt).await.unwrap();
     }
     region.stop().await;
@@ -92,12 +96,12 @@ async fn a_node_that_died_before_the_others_restarted_is_replaced() {
 async fn voters_are_recorded_only_if_a_majority_confirms_them() {
     let mut region = Region::start(EngineKind::Lsm).await;
     region.is_whole().await;
-    region.nodes.values().for_each(|node| node.planner_suspended.store(true, Ordering::Relaxed));
+    region.nodes.values().for_each(|node| suspend_planner(node, true));
     let partition = region.node(1).table("t").unwrap().partitions[0];
     let (group, all) = (GroupId::Partition(partition), BTreeSet::from([1, 2, 3]));
     let leader = answered(async || {
         for id in 1..=3 {
-            if region.node(id).has_voters(region.node(id).id(), group, &all).await {
+            if has_voters(region.node(id), region.node(id).id(), group, &all).await {
                 return Ok(id);
             }
         }
@@ -118,7 +122,7 @@ async fn voters_are_recorded_only_if_a_majority_confirms_them() {
 
     region.stop_node(second).await;
     region.stop_node(third).await;
-    assert!(!region.node(leader).has_voters(region.node(leader).id(), group, &all).await);
+    assert!(!has_voters(region.node(leader), region.node(leader).id(), group, &all).await);
     region.stop().await;
 }
 
@@ -126,7 +130,7 @@ async fn voters_are_recorded_only_if_a_majority_confirms_them() {
 async fn a_withdrawn_learner_cannot_be_promoted() {
     let region = Region::start(EngineKind::Lsm).await;
     region.is_whole().await;
-    region.nodes.values().for_each(|node| node.planner_suspended.store(true, Ordering::Relaxed));
+    region.nodes.values().for_each(|node| suspend_planner(node, true));
     let partition = region.node(1).table("t").unwrap().partitions[0];
     let (group, voters) = (GroupId::Partition(partition), BTreeSet::from([NodeId(1), NodeId(2)]));
     let leader_of = async |group| {
@@ -171,7 +175,7 @@ async fn a_withdrawn_learner_cannot_be_promoted() {
 
     // A promotion that has begun invalidates the withdrawals that were planned before it.
     let (stale, epoch) = (recording(&[]), record().epoch);
-    answered(async || region.node(1).confirm_learner(partition, NodeId(3)).await).await;
+    answered(async || confirm_learner(region.node(1), partition, NodeId(3)).await).await;
     let result = answered(async || region.node(1).control.region(&stale).await).await;
     assert!(result.is_err() && record().epoch > epoch, "{result:?}");
     let all: BTreeSet<NodeId> = (1..=3).map(NodeId).collect();
@@ -203,7 +207,7 @@ async fn a_withdrawn_learner_cannot_be_promoted() {
 async fn a_leader_that_has_removed_itself_accepts_no_change_of_members() {
     let region = Region::start(EngineKind::Memory).await;
     region.is_whole().await;
-    region.nodes.values().for_each(|node| node.planner_suspended.store(true, Ordering::Relaxed));
+    region.nodes.values().for_each(|node| suspend_planner(node, true));
     let id = GroupId::Partition(region.node(1).table("t").unwrap().partitions[0]);
     let (node, removed) = (region.node(1), NodeId(1));
     let group = node.hosting.wake_group(id).await.unwrap();
@@ -217,7 +221,7 @@ async fn a_leader_that_has_removed_itself_accepts_no_change_of_members() {
     .await;
     let step =
         GroupStep { group: id.to_u64(), change: GroupChange::AddLearner(removed.0), before: None };
-    let response = node.step_here(removed, step).await;
+    let response = step_here(node, removed, step).await;
     assert!(matches!(response, Ok(ControlAnswer::NotLeader { .. })), "{response:?}");
     drop(group);
     region.stop().await;

@@ -5,7 +5,9 @@ use crate::cluster_tests::harness::testing::{answered, eventually, make_table, p
 use crate::cluster_tests::recovery::damage::{copy, quarantined_at};
 use meridian_admin::backend::{AdminBackend, AdminCall};
 use meridian_base::{GroupId, NodeId};
-use meridian_node::startup::start_error::StartError;
+use meridian_membership::recovery::rollback::CheckError;
+use meridian_node::StartError;
+use meridian_placement::planner::passes::global_voters;
 use std::fs;
 
 /// Node 1, the only initial member of its region, after nodes 2 and 3 have joined.
@@ -87,7 +89,9 @@ async fn the_last_node_of_a_region_keeps_its_data_when_its_log_is_lost() {
     fleet.stop_node(1).await;
     fs::remove_dir_all(fleet.data(1).join("log")).unwrap();
     let refused = fleet.try_start(1, |_| ()).await;
-    assert!(refused.is_err_and(|error| !matches!(error, StartError::Duplicate(_))));
+    assert!(
+        refused.is_err_and(|error| !matches!(error, StartError::Check(CheckError::Duplicate(_))))
+    );
     assert!(quarantined_at(&fleet.data(1), "engine").is_none());
     fleet.stop().await;
 }
@@ -117,7 +121,7 @@ async fn a_node_is_removed_if_only_the_region_group_has_recorded_its_drain() {
         at_ms: 1,
     };
     answered(async || fleet.node(2).control.region(&drain).await).await.unwrap();
-    answered(async || fleet.node(2).node_remove(1, false).await).await;
-    assert!(!fleet.node(2).global_voters().0.contains(&NodeId(1)));
+    answered(async || fleet.node(2).membership.node_remove(1, false).await).await;
+    assert!(!global_voters(fleet.node(2)).0.contains(&NodeId(1)));
     fleet.stop().await;
 }

@@ -3,9 +3,9 @@
 use crate::cluster_tests::harness::region::{Region, closed};
 use crate::cluster_tests::harness::testing::{eventually, get, make_table, options, put};
 use meridian_base::NodeId;
-use meridian_node::node::Node;
-use meridian_node::startup::start_counter::StartCounter;
-use meridian_node::startup::start_error::StartError;
+use meridian_membership::recovery::start_counter::StartCounter;
+use meridian_node::Node;
+use meridian_node::StartError;
 use meridian_replica::identity::IdentityFile;
 use meridian_replica::options::DataDir;
 use meridian_storage::{EngineKind, StorageError};
@@ -218,9 +218,15 @@ async fn a_snapshot_of_a_running_node_is_detected_without_a_leader_that_remember
     // The log stays complete, so only the counter is evidence.
     let file = region.data(3).join("starts.json");
     let snapshot = std::fs::read(&file).unwrap();
-    let counted = region.node(3).starts.own().unwrap();
+    let counted = region.node(3).membership.guard.starts.own().unwrap();
     eventually("a peer has a later value", async || {
-        region.node(1).starts.remembered(3).is_some_and(|mark| mark.counter > counted.counter)
+        region
+            .node(1)
+            .membership
+            .guard
+            .starts
+            .remembered(3)
+            .is_some_and(|mark| mark.counter > counted.counter)
     })
     .await;
     region.stop_node(3).await;

@@ -5,7 +5,8 @@ use crate::cluster_tests::harness::testing::{TIMEOUT, answered, eventually, get,
 use meridian_admin::Body;
 use meridian_api::backend::{Backend, BackendError};
 use meridian_model::{AttributeValue, Item, Key};
-use meridian_node::node::Node;
+use meridian_node::Node;
+use meridian_node::admin::inspect::status;
 use meridian_partition::{Action, Returns, Write, WriteOutcome};
 use meridian_runtime as rt;
 use meridian_storage::EngineKind;
@@ -52,7 +53,7 @@ async fn a_node_short_of_disk_leads_nothing_and_the_region_goes_on() {
     eventually("it leads nothing still", async || leads(region.node(2)) == 0).await;
     region.is_whole().await;
     eventually("it is shown", async || {
-        let status = region.node(1).status().await.to_json();
+        let status = status(region.node(1)).await.to_json();
         let nodes = status["nodes"].as_array().unwrap().iter();
         let short: Vec<bool> = nodes.map(|node| node["short_of_disk"].as_bool().unwrap()).collect();
         short == [false, true, false]

@@ -4,8 +4,8 @@ use crate::cluster_tests::harness::region::Region;
 use crate::cluster_tests::harness::testing::{change, eventually, get, make_table, put};
 use meridian_api::backend::Backend;
 use meridian_base::{GroupId, Position};
-use meridian_node::placement::partitions::close;
 use meridian_partition::{layout, leftovers};
+use meridian_placement::replicas::partitions::close;
 use meridian_storage::{Batch, EngineKind, LogRecord};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -60,7 +60,7 @@ async fn a_replica_that_was_given_back_keeps_its_data() {
     let has_data = || node.engine.get(&layout::header_key(partition)).unwrap().is_some();
     eventually("the replica has applied an entry", async || has_data()).await;
     // The node acts on an earlier state, in which the replica had been moved away.
-    assert!(!close(node, partition, true).await);
+    assert!(!close(&node.replicas, partition, true).await);
     assert!(has_data() && node.log.knows(GroupId::Partition(partition).to_u64()));
     region.stop().await;
 }

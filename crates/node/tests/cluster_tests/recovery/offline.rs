@@ -7,8 +7,8 @@ use crate::cluster_tests::recovery::damage::quarantined_at;
 use crate::cluster_tests::recovery::rollback::{meet_witness, rolled_back};
 use meridian_base::NodeId;
 use meridian_control::region::Command;
-use meridian_node::recovery::lost_peer::Takeover;
-use meridian_node::startup::start_error::StartError;
+use meridian_node::StartError;
+use meridian_node::Takeover;
 
 #[track_caller]
 fn assert_refused<T>(result: Result<T, String>, text: &str) {
@@ -24,7 +24,9 @@ async fn a_declared_loss_keeps_a_node_from_voting_without_any_witness() {
     // With three voters, nothing changes and node 3 is not shut out.
     assert_eq!(fleet.recover(2).unwrap().declare_lost_peer(NodeId(3)), Ok(Takeover::default()));
     fleet.start(3, &[]).await;
-    assert!(fleet.node(3).is_waiting_to_rejoin() && fleet.node(3).hosting.groups().is_empty());
+    assert!(
+        fleet.node(3).readiness.is_waiting_to_rejoin() && fleet.node(3).hosting.groups().is_empty()
+    );
     assert!(quarantined_at(&fleet.data(3), "log").is_some());
     fleet.start(2, &[]).await;
     fleet.start(1, &[]).await;

@@ -2,7 +2,7 @@
 
 use crate::cluster_tests::harness::region::Region;
 use crate::cluster_tests::harness::testing::{eventually, get, put};
-use meridian_node::monitors::log_limit::trim_log;
+use meridian_placement::log_limit::trim_log;
 use meridian_storage::EngineKind;
 
 /// Somewhat more than two segments.

@@ -4,6 +4,7 @@ use crate::cluster_tests::harness::region::Region;
 use crate::cluster_tests::harness::testing::{definition, eventually};
 use meridian_api::backend::Backend;
 use meridian_base::GroupId;
+use meridian_membership::recovery::lost_log::control_floors;
 use meridian_runtime as rt;
 use meridian_storage::EngineKind;
 use std::time::Duration;
@@ -88,7 +89,7 @@ async fn a_node_without_a_majority_is_not_ready_until_it_has_one_again() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_restarts_below_a_control_floor_serves_nothing() {
     let mut region = Region::start(EngineKind::Lsm).await;
-    let reached = region.node(3).control_floors();
+    let reached = control_floors(region.node(3));
     assert_eq!(reached.len(), 2);
     region.stop_nodes().await;
     region.start_node(3).await;

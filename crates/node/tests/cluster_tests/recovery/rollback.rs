@@ -4,7 +4,8 @@ use crate::cluster_tests::harness::fleet::Fleet;
 use crate::cluster_tests::harness::testing::{TIMEOUT, eventually, make_table, put, strong_get};
 use crate::cluster_tests::recovery::damage::{copy, quarantined_at};
 use meridian_base::NodeId;
-use meridian_node::startup::start_error::StartError;
+use meridian_membership::recovery::rollback::CheckError;
+use meridian_node::StartError;
 use meridian_runtime as rt;
 
 /// Three stopped nodes. Nodes 1 and 3 have acknowledged the value `new`, and node 3 has forgotten it.
@@ -29,7 +30,7 @@ pub async fn rolled_back() -> Fleet {
 pub async fn meet_witness(fleet: &mut Fleet) {
     fleet.start(3, &[]).await;
     // As if it had waited for five minutes.
-    (0..60).for_each(|_| fleet.node(3).starts.advance());
+    (0..60).for_each(|_| fleet.node(3).membership.guard.starts.advance());
     fleet.start(2, &[]).await;
     let why = rt::timeout(TIMEOUT, fleet.node(3).broken()).await.unwrap();
     assert!(why.contains("rolled back (node 2 remembers"), "{why}");
@@ -39,7 +40,10 @@ pub async fn meet_witness(fleet: &mut Fleet) {
         link.problem.is_some_and(|why| why.contains("node 3 was rolled back"))
     })
     .await;
-    let (mark, starts) = (fleet.node(2).starts.remembered(3).unwrap(), &fleet.node(3).starts);
+    let (mark, starts) = (
+        fleet.node(2).membership.guard.starts.remembered(3).unwrap(),
+        &fleet.node(3).membership.guard.starts,
+    );
     assert!(mark.counter < starts.own().unwrap().counter && starts.lacks(mark));
     fleet.stop_node(3).await;
 }
@@ -51,7 +55,10 @@ async fn returning_peers_refuse_a_directory_whose_counter_has_caught_up() {
 
     // The directory keeps the evidence and the data.
     fleet.stop_node(2).await;
-    assert!(matches!(fleet.try_start(3, |_| ()).await, Err(StartError::RolledBack(_))));
+    assert!(matches!(
+        fleet.try_start(3, |_| ()).await,
+        Err(StartError::Check(CheckError::RolledBack(_)))
+    ));
     assert_eq!(quarantined_at(&fleet.data(3), "log"), None);
 
     fleet.start(1, &[]).await;
@@ -62,6 +69,6 @@ async fn returning_peers_refuse_a_directory_whose_counter_has_caught_up() {
     fleet.is_ready().await;
     fleet.has_three_voters().await;
     assert_eq!(strong_get(fleet.node(3), "t", "k").await.as_deref(), Some("new"));
-    assert_eq!(fleet.node(3).starts.evidence(), None);
+    assert_eq!(fleet.node(3).membership.guard.starts.evidence(), None);
     fleet.stop().await;
 }

@@ -26,7 +26,7 @@ pub(super) fn status(cluster: &Cluster, region: usize) -> Option<ReplicaStatus> 
 
 /// Adds a replica whose backfill lasts until the region's faults are removed.
 pub(super) async fn begin_backfill(cluster: &Cluster, region: usize) {
-    cluster.node(region).set_network_faults(&[pause_replication(region as u64)]);
+    cluster.node(region).faults.set_network_faults(&[pause_replication(region as u64)]);
     let create = vec![ReplicaChange::Create(format!("region-{region}"))];
     let add = async || cluster.node(1).update_replicas(TABLE, create.clone()).await;
     change(add, || status(cluster, region).is_some()).await;
@@ -38,7 +38,7 @@ pub(super) async fn begin_backfill(cluster: &Cluster, region: usize) {
 
 pub(super) async fn finish_backfill(cluster: &Cluster, region: usize) {
     let delay = region_fault(FaultKind::Delay { delay_ms: 60 }, region as u64);
-    cluster.node(region).set_network_faults(&[delay]);
+    cluster.node(region).faults.set_network_faults(&[delay]);
     eventually("it takes over", async || status(cluster, region) == Some(ReplicaStatus::Active))
         .await;
 }
@@ -109,7 +109,7 @@ async fn another_complete_replica_serves_when_the_source_fails() {
     cluster.node(1).stop().await;
     assert!(balance(&cluster, 3, TABLE, "b").await.is_some());
     succeeds(&cluster, 3, &increment()).await;
-    answered(async || cluster.node(2).region_fail("region-1", None, true).await).await;
+    answered(async || cluster.node(2).regions.region_fail("region-1", None, true).await).await;
     assert_eq!(lost_among(&cluster, &[3], finish_backfill(&cluster, 3)).await, 0);
     cluster.stop().await;
 }
@@ -127,9 +127,9 @@ async fn the_last_partial_replica_serves_only_after_its_promotion() {
     .await;
 
     cluster.node(1).stop().await;
-    answered(async || node.region_fail("region-1", None, true).await).await;
-    answered(async || node.region_remove("region-1", true).await).await;
-    node.set_network_faults(&[]);
+    answered(async || node.regions.region_fail("region-1", None, true).await).await;
+    answered(async || node.regions.region_remove("region-1", true).await).await;
+    node.faults.set_network_faults(&[]);
     let findings = async || node.call(AdminCall::Status).await.unwrap()["table_findings"].clone();
     assert_eq!(
         findings().await,

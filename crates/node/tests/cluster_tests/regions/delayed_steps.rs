@@ -10,7 +10,7 @@ use meridian_base::GroupId;
 use meridian_control::feature_level::FeatureLevel;
 use meridian_control::global::{Command, RegionStatus};
 use meridian_control::table::{ReplicaStatus, TableStatus};
-use meridian_node::node::Node;
+use meridian_node::Node;
 use meridian_runtime as rt;
 use std::time::Duration;
 
@@ -38,7 +38,7 @@ async fn propose(node: &Node, command: Command) {
 
 /// Starts to remove the replica of region 2, which cannot deliver its last write and therefore stays frozen.
 async fn begin_removal(cluster: &Cluster) {
-    cluster.nodes.iter().for_each(|node| node.set_network_faults(&[pause_replication(2)]));
+    cluster.nodes.iter().for_each(|node| node.faults.set_network_faults(&[pause_replication(2)]));
     cluster.put(2, "k", "last").await;
     let (name, region) = ("t".to_owned(), "region-2".to_owned());
     propose(cluster.node(1), Command::RemoveReplica { name, region, at_ms: 1 }).await;
@@ -53,7 +53,7 @@ async fn a_leader_with_a_stale_global_state_does_not_thaw_a_replica_that_is_bein
     begin_removal(&cluster).await;
     node.options.switch.set(true);
     eventually("it is isolated", async || !node.replication.confirm_global().await).await;
-    node.global_shown.send_replace(stale);
+    node.membership.groups.global_shown.send_replace(stale);
     rt::sleep(Duration::from_secs(1)).await;
     assert!(is_frozen_in(node, Some(1)));
     cluster.stop().await;
@@ -128,12 +128,15 @@ async fn a_removal_that_was_checked_before_a_failback_removes_nothing() {
         let checked = node.control.global_state();
         set_status(RegionStatus::Recovering, 2).await;
         eventually("the removal is refused", async || {
-            matches!(node.retire(&checked, region, 2).await.unwrap_err(), AdminError::Refused(_))
+            matches!(
+                node.regions.retire(&checked, region, 2).await.unwrap_err(),
+                AdminError::Refused(_)
+            )
         })
         .await;
         assert_eq!(counts(), (1, 1));
 
-        answered(async || node.region_remove(region, true).await).await;
+        answered(async || node.regions.region_remove(region, true).await).await;
         eventually("the region is removed", async || counts() == (0, 0)).await;
         cluster.stop().await;
     }
@@ -147,7 +150,7 @@ async fn a_replica_that_is_added_again_gets_the_writes_of_a_region_that_missed_i
     let update = async |change| node.update_replicas("t", vec![change]).await;
     // Only the first replica in region 2 acknowledges this write, and region 3 does not learn of its removal.
     let isolated = region_fault(FaultKind::Isolate { traffic: Traffic::Control }, 3);
-    cluster.node(3).set_network_faults(&[isolated, pause_replication(1)]);
+    cluster.node(3).faults.set_network_faults(&[isolated, pause_replication(1)]);
     cluster.put(3, "k", "from 3").await;
     cluster.shows(2, "k", "from 3").await;
     change(async || update(ReplicaChange::Delete("region-2".into())).await, || status().is_none())
@@ -158,7 +161,7 @@ async fn a_replica_that_is_added_again_gets_the_writes_of_a_region_that_missed_i
     rt::sleep(Duration::from_secs(2)).await;
     assert_eq!(status(), Some(ReplicaStatus::Creating));
 
-    cluster.node(3).set_network_faults(&[pause_replication(1)]);
+    cluster.node(3).faults.set_network_faults(&[pause_replication(1)]);
     eventually("it has taken over", async || {
         described_status(&cluster) == Some(ReplicaStatus::Active)
     })
@@ -172,7 +175,7 @@ async fn a_replica_whose_only_source_is_lost_stays_incomplete_until_that_returns
     let cluster = Cluster::start(3).await;
     cluster.make_table().await;
     cluster.put(1, "k", "v").await;
-    cluster.node(1).set_network_faults(&[pause_replication(2)]);
+    cluster.node(1).faults.set_network_faults(&[pause_replication(2)]);
     let status = || cluster.node(2).control.global_state().tables().get("t")?.status_in("region-2");
     let create = vec![ReplicaChange::Create("region-2".into())];
     change(
@@ -180,7 +183,7 @@ async fn a_replica_whose_only_source_is_lost_stays_incomplete_until_that_returns
         || status().is_some(),
     )
     .await;
-    answered(async || cluster.node(2).region_fail("region-1", None, true).await).await;
+    answered(async || cluster.node(2).regions.region_fail("region-1", None, true).await).await;
     eventually("the table exists", async || {
         cluster.node(2).table("t").is_some_and(|it| it.serves())
     })
@@ -188,7 +191,7 @@ async fn a_replica_whose_only_source_is_lost_stays_incomplete_until_that_returns
     rt::sleep(Duration::from_secs(2)).await;
     assert_eq!(status(), Some(ReplicaStatus::Creating));
 
-    cluster.node(1).set_network_faults(&[]);
+    cluster.node(1).faults.set_network_faults(&[]);
     eventually("it has taken over", async || {
         described_status(&cluster) == Some(ReplicaStatus::Active)
     })

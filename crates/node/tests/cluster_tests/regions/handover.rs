@@ -145,7 +145,10 @@ pub(super) async fn lost_among(
 }
 
 fn slow_down(cluster: &Cluster) {
-    cluster.node(2).set_network_faults(&[region_fault(FaultKind::Delay { delay_ms: 60 }, 2)]);
+    cluster
+        .node(2)
+        .faults
+        .set_network_faults(&[region_fault(FaultKind::Delay { delay_ms: 60 }, 2)]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -194,7 +197,7 @@ async fn no_write_is_forwarded_before_its_freeze_is_committed() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_write_that_was_held_until_an_abort_stays_in_its_region() {
     let cluster = two_regions().await;
-    cluster.node(2).set_network_faults(&[pause_replication(2)]);
+    cluster.node(2).faults.set_network_faults(&[pause_replication(2)]);
     succeeds(&cluster, 1, &increment()).await;
     drain(&cluster).await;
     let node = cluster.node(1);
@@ -206,7 +209,7 @@ async fn a_write_that_was_held_until_an_abort_stays_in_its_region() {
     let abort = async {
         admin(&cluster, evacuate(true, false)).await;
         succeeds(&cluster, 1, &increment()).await;
-        cluster.node(2).set_network_faults(&[]);
+        cluster.node(2).faults.set_network_faults(&[]);
     };
     let (may_forward, ()) =
         tokio::join!(node.replication.regions.drained(partition, &freeze), abort);
@@ -221,7 +224,7 @@ async fn an_evacuation_waits_for_the_writes_that_preceded_the_last_failback() {
         async |call: AdminCall| answered(async || cluster.node(1).call(call.clone()).await).await;
     for heals in [true, false] {
         // Only the link from region 2 to region 3 is paused.
-        cluster.node(2).set_network_faults(&[pause_replication(3)]);
+        cluster.node(2).faults.set_network_faults(&[pause_replication(3)]);
         succeeds(&cluster, 2, &increment()).await;
         let written = balance(&cluster, 2, TABLES[0], "a").await;
         admin(fail_back(&cluster, false)).await;
@@ -243,7 +246,7 @@ async fn an_evacuation_waits_for_the_writes_that_preceded_the_last_failback() {
         let repair = async {
             if heals {
                 tokio::time::sleep(Duration::from_secs(2)).await;
-                cluster.node(2).set_network_faults(&[]);
+                cluster.node(2).faults.set_network_faults(&[]);
             }
         };
         tokio::join!(evacuation, repair);
@@ -267,7 +270,7 @@ async fn an_aborted_evacuation_loses_nothing_or_is_reported_as_a_failover() {
     .await;
 
     drain(&cluster).await;
-    cluster.node(2).set_network_faults(&[pause_replication(2)]);
+    cluster.node(2).faults.set_network_faults(&[pause_replication(2)]);
     succeeds(&cluster, 2, &increment()).await;
     let response = admin(&cluster, evacuate(true, false)).await;
     assert_eq!((&response["state"], &response["handover"]), (&json!("Active"), &json!("unproven")));
@@ -357,7 +360,7 @@ async fn park_deletion(cluster: &Cluster, ahead_ms: u64) {
 }
 
 pub(super) async fn deliver_deletion(
-    [origin, node]: [&meridian_node::node::Node; 2],
+    [origin, node]: [&meridian_node::Node; 2],
     table: &str,
     ahead_ms: u64,
     is_late: bool,
@@ -511,7 +514,7 @@ async fn a_table_that_is_being_backfilled_cannot_be_kept() {
     let cluster = Cluster::start(2).await;
     cluster.make_table().await;
     // The backfill waits for the pause, of which only the target knows.
-    cluster.node(2).set_network_faults(&[pause_replication(2)]);
+    cluster.node(2).faults.set_network_faults(&[pause_replication(2)]);
     let (node, create) = (cluster.node(1), vec![ReplicaChange::Create("region-2".into())]);
     let is_added = || node.control.global_state().tables_of("region-2").next().is_some();
     change(async || node.update_replicas("t", create.clone()).await, is_added).await;

@@ -117,7 +117,7 @@ async fn a_partly_replicated_transaction_is_in_progress_until_the_rest_arrives()
     // The first table has the home partition.
     for (paused, replicated) in [(TABLES[0], TABLES[1]), (TABLES[1], TABLES[0])] {
         let pause = FaultKind::PauseReplication { tables: vec![paused.to_owned()] };
-        cluster.node(2).set_network_faults(&[region_fault(pause, 1)]);
+        cluster.node(2).faults.set_network_faults(&[region_fault(pause, 1)]);
         let name = paused;
         let request = transaction(name, TABLES.map(|table| json!({"Update": add(table, name)})));
         succeeds(&cluster, 1, &request).await;
@@ -126,7 +126,7 @@ async fn a_partly_replicated_transaction_is_in_progress_until_the_rest_arrives()
         is_in_progress(&cluster, 2, &request).await;
         assert_eq!(balance(&cluster, 2, paused, name).await, None);
 
-        cluster.node(2).set_network_faults(&[]);
+        cluster.node(2).faults.set_network_faults(&[]);
         succeeds(&cluster, 2, &request).await;
         for (region, table) in [1, 2].into_iter().flat_map(|it| TABLES.map(|table| (it, table))) {
             assert_eq!(balance(&cluster, region, table, name).await, Some(100));
@@ -144,8 +144,8 @@ async fn effects_that_arrive_through_a_third_region_bring_their_token() {
     succeeds(&cluster, 3, &copied).await;
     reach(&cluster, 3, &["copied"], 100).await;
 
-    cluster.node(1).set_network_faults(&[pause_replication(3)]);
-    cluster.node(3).set_network_faults(&[pause_replication(1)]);
+    cluster.node(1).faults.set_network_faults(&[pause_replication(3)]);
+    cluster.node(3).faults.set_network_faults(&[pause_replication(1)]);
     let (built_on, relayed) = (deposit("built-on", &["x"]), deposit("relayed", &KEYS));
     for request in [&relayed, &built_on] {
         succeeds(&cluster, 1, request).await;
@@ -161,7 +161,7 @@ async fn effects_that_arrive_through_a_third_region_bring_their_token() {
     eventually("the records are forwarded", async || token_records(&cluster, 3) == records).await;
     is_in_progress(&cluster, 3, &relayed).await;
     cluster.node(1).options.switch.set(true);
-    cluster.node(3).set_network_faults(&[]);
+    cluster.node(3).faults.set_network_faults(&[]);
     let fail = || AdminCall::RegionFail {
         region: "region-1".to_owned(),
         override_epoch: None,

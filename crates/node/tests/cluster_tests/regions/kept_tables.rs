@@ -59,10 +59,10 @@ async fn a_kept_table_is_frozen_while_the_target_has_a_complete_replica() {
     assert_eq!((repeated.kept_tables.unwrap().len(), repeated.proof.unwrap().len()), (0, 2));
 
     // Only a forwarded write can be visible in the target now.
-    cluster.node(2).set_network_faults(&[pause_replication(2)]);
+    cluster.node(2).faults.set_network_faults(&[pause_replication(2)]);
     let written = succeeds(&cluster, 1, &increment()).await["Attributes"]["n"]["N"].clone();
     assert_eq!(written, balance(&cluster, 2, TABLE, "a").await.unwrap().to_string());
-    cluster.node(2).set_network_faults(&[]);
+    cluster.node(2).faults.set_network_faults(&[]);
 
     remove_second_replica(&cluster).await;
     succeeds(&cluster, 1, &increment()).await;

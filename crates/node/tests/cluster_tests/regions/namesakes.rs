@@ -4,7 +4,7 @@ use crate::cluster_tests::harness::testing::{Cluster, answered, eventually, make
 use meridian_admin::backend::AdminError;
 
 async fn lose_second_region(cluster: &Cluster) {
-    answered(async || cluster.node(1).region_fail("region-2", None, true).await).await;
+    answered(async || cluster.node(1).regions.region_fail("region-2", None, true).await).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -11,7 +11,10 @@ use meridian_api::backend::Backend;
 use meridian_base::GroupId;
 use meridian_control::global::RegionStatus;
 use meridian_control::global::operations::{Kind, Selection};
-use meridian_node::node::Node;
+use meridian_node::Node;
+use meridian_node::admin::inspect::status;
+use meridian_node::admin::operations::cancel_operation;
+use meridian_node::admin::operations::list_operations;
 use std::sync::Arc;
 
 const REGION: &str = "region-1";
@@ -32,7 +35,7 @@ async fn interrupt<T>(
 
 async fn await_state(node: &Node, id: &str, state: OperationState) {
     answered(async || {
-        let listed = node.list_operations().await.operations;
+        let listed = list_operations(node).await.operations;
         if listed.iter().any(|it| it.id == id && it.state == state) { Ok(()) } else { Err(listed) }
     })
     .await;
@@ -58,7 +61,7 @@ async fn an_evacuation_outlives_its_executor_and_is_reported_again() {
     let again = answered(async || node.replication.evacuate(REGION, None, false).await).await;
     assert_eq!((again.state, again.epoch), (RegionState::Evacuated, 3));
     assert!(matches!(
-        node.cancel_operation("evacuate/region-1").await,
+        cancel_operation(node, "evacuate/region-1").await,
         Err(AdminError::Refused(_))
     ));
     cluster.stop().await;
@@ -68,12 +71,12 @@ async fn an_evacuation_outlives_its_executor_and_is_reported_again() {
 async fn an_interrupted_failback_completes_and_keeps_its_stranded_writes() {
     let cluster = Cluster::global_table(2).await;
     let node = cluster.node(2);
-    cluster.node(1).set_network_faults(&[pause_replication(1)]);
+    cluster.node(1).faults.set_network_faults(&[pause_replication(1)]);
     cluster.put(1, "k", "stranded").await;
     // Exceeds the tolerance for clocks, within which the next failback would list the write in any case.
     meridian_runtime::sleep(std::time::Duration::from_millis(1100)).await;
-    answered(async || node.region_fail(REGION, None, true).await).await;
-    cluster.node(1).set_network_faults(&[]);
+    answered(async || node.regions.region_fail(REGION, None, true).await).await;
+    cluster.node(1).faults.set_network_faults(&[]);
     let failback = async || node.replication.fail_back(REGION, false).await;
     interrupt(node, Kind::Failback, failback).await;
     await_state(node, "failback/region-1", OperationState::Completed).await;
@@ -102,15 +105,15 @@ async fn an_interrupted_failback_completes_and_keeps_its_stranded_writes() {
 async fn a_cancelled_failback_leaves_the_region_recovering() {
     let cluster = Cluster::global_table(2).await;
     let node = cluster.node(2);
-    answered(async || node.region_fail(REGION, None, true).await).await;
+    answered(async || node.regions.region_fail(REGION, None, true).await).await;
     // The executor does not know of the pause, and waits.
-    cluster.node(1).set_network_faults(&[pause_replication(1)]);
+    cluster.node(1).faults.set_network_faults(&[pause_replication(1)]);
     cluster.put(1, "k", "stranded").await;
     interrupt(node, Kind::Failback, async || node.replication.fail_back(REGION, false).await).await;
-    answered(async || node.cancel_operation("failback/region-1").await).await;
+    answered(async || cancel_operation(node, "failback/region-1").await).await;
     await_state(node, "failback/region-1", OperationState::Cancelled).await;
     assert_eq!(record(node), (RegionStatus::Recovering, 4));
-    cluster.node(1).set_network_faults(&[]);
+    cluster.node(1).faults.set_network_faults(&[]);
     assert_eq!(
         answered(async || node.replication.fail_back(REGION, false).await).await.stranded.len(),
         1
@@ -125,9 +128,9 @@ async fn an_interrupted_rebuild_restores_exactly_the_former_tables() {
     cluster.put(2, "k", "kept").await;
     let _ = node.create_table("regional", definition(), Vec::new()).await;
     cluster.nodes.remove(0).stop().await;
-    answered(async || node.region_fail(REGION, None, true).await).await;
+    answered(async || node.regions.region_fail(REGION, None, true).await).await;
     let new = empty_node(11, REGION, &node).await;
-    let rebuild = async || node.region_add_and_fill(REGION, true, Selection::Former).await;
+    let rebuild = async || node.regions.region_add_and_fill(REGION, true, Selection::Former).await;
     interrupt(&node, Kind::Add, rebuild).await;
     await_state(&node, "rebuild/region-1", OperationState::Completed).await;
     assert_eq!(get(&new, "k").await.as_deref(), Some("kept"));
@@ -136,11 +139,11 @@ async fn an_interrupted_rebuild_restores_exactly_the_former_tables() {
     assert_eq!(answered(rebuild).await.tables.unwrap(), ["t"]);
 
     let misspelled = || Selection::Named(vec!["none".into()]);
-    answered(async || node.region_add_and_fill(REGION, true, misspelled()).await).await;
+    answered(async || node.regions.region_add_and_fill(REGION, true, misspelled()).await).await;
     await_state(&node, "rebuild/region-1", OperationState::Failed).await;
     assert!(!node.control.global_state().has_completed_rebuild(REGION));
     assert_eq!(
-        node.status().await.incomplete_regions[0].progress,
+        status(&node).await.incomplete_regions[0].progress,
         "no other region has a table none"
     );
     cluster.nodes.push(new);
@@ -152,12 +155,14 @@ async fn an_addition_during_a_rebuild_keeps_the_former_tables() {
     let mut cluster = Cluster::global_table(3).await;
     let node = Arc::clone(cluster.node(2));
     cluster.nodes.remove(0).stop().await;
-    answered(async || node.region_fail(REGION, None, true).await).await;
+    answered(async || node.regions.region_fail(REGION, None, true).await).await;
     let new = empty_node(11, REGION, &node).await;
-    let rebuild = async || node.region_add_and_fill(REGION, true, Selection::Former).await;
+    let rebuild = async || node.regions.region_add_and_fill(REGION, true, Selection::Former).await;
     interrupt(&node, Kind::Add, rebuild).await;
-    answered(async || node.region_add_and_fill(REGION, false, Selection::Named(Vec::new())).await)
-        .await;
+    answered(async || {
+        node.regions.region_add_and_fill(REGION, false, Selection::Named(Vec::new())).await
+    })
+    .await;
     eventually("it has ended", async || {
         node.control.global_state().running_operation(REGION, Kind::Add).is_none()
     })
@@ -174,10 +179,12 @@ async fn concurrent_additions_of_a_region_choose_one_founder() {
         empty_node(11, "new", cluster.node(1)).await,
         empty_node(12, "new", cluster.node(2)).await,
     ];
-    let has_caller = |region, id| cluster.node(region).callers.lock().unwrap().contains_key(&id);
+    let has_caller =
+        |region, id| cluster.node(region).membership.callers.lock().unwrap().contains_key(&id);
     eventually("both have called", async || has_caller(1, 11) && has_caller(2, 12)).await;
-    let add =
-        async |region| answered(async || cluster.node(region).region_add("new", false).await).await;
+    let add = async |region| {
+        answered(async || cluster.node(region).regions.region_add("new", false).await).await
+    };
     tokio::join!(add(1), add(2));
     assert_eq!(
         new.iter().filter(|it| it.identity_file.founding().unwrap().founds_region).count(),

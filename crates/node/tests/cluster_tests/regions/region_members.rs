@@ -7,9 +7,9 @@ use meridian_admin::backend::{AdminBackend, AdminCall, AdminError};
 use meridian_api::backend::Backend;
 use meridian_control::feature_level::FeatureLevel;
 use meridian_control::global::{Command, RegionStatus};
-use meridian_node::membership::bootstrap;
-use meridian_node::node::Node;
-use meridian_node::startup::options::NodeOptions;
+use meridian_membership::bootstrap::record as bootstrap;
+use meridian_node::Node;
+use meridian_node::NodeOptions;
 use meridian_replica::messages::regions::{RegionsAnswer, RegionsRequest};
 use serde_json::Value;
 use std::sync::Arc;
@@ -175,8 +175,8 @@ async fn regions_are_not_rebuilt_or_removed_on_an_unconfirmed_global_state() {
     futures_util::future::join(cluster.node(2).stop(), cluster.node(3).stop()).await;
     let (node, began) = (cluster.node(1), std::time::Instant::now());
     for done in [
-        node.region_add("region-2", true).await.map(drop),
-        node.region_remove("region-2", false).await.map(drop),
+        node.regions.region_add("region-2", true).await.map(drop),
+        node.regions.region_remove("region-2", false).await.map(drop),
     ] {
         assert!(done.unwrap_err().to_string().contains("the global group has no quorum"));
     }
@@ -219,8 +219,8 @@ async fn a_node_without_a_catalog_does_not_deny_a_table() {
 
 /// Marks region 1 Lost and removes it. Only a call that found no quorum is repeated.
 async fn remove_first_region(survivor: &Node) {
-    answered(async || survivor.region_fail("region-1", None, true).await).await;
-    let remove = async || match survivor.region_remove("region-1", true).await {
+    answered(async || survivor.regions.region_fail("region-1", None, true).await).await;
+    let remove = async || match survivor.regions.region_remove("region-1", true).await {
         Err(AdminError::Unavailable(why)) => Err(why),
         result => Ok(result),
     };
@@ -284,7 +284,7 @@ async fn a_region_is_not_reported_as_filled_on_an_unconfirmed_state() {
 async fn a_region_is_not_reported_as_lost_on_an_unconfirmed_state() {
     let cluster = Cluster::start(3).await;
     let node = cluster.node(2);
-    let fail = async || node.region_fail("region-1", None, true).await;
+    let fail = async || node.regions.region_fail("region-1", None, true).await;
     answered(fail).await;
     node.options.switch.set(true);
     eventually("it cannot be confirmed", async || !node.replication.confirm_global().await).await;
@@ -305,16 +305,16 @@ async fn a_rebuild_names_a_waiting_node_whose_id_was_used() {
     for command in [add, bootstrap::upsert_command(first.id(), &first.founder())] {
         let _ = answered(async || node.control.global(&command).await).await;
     }
-    answered(async || node.region_fail(region, None, true).await).await;
+    answered(async || node.regions.region_fail(region, None, true).await).await;
 
     let advice = "node 11 cannot join because its id was used before";
     eventually("the refusal names the node", async || {
-        let refusal = node.region_add(region, true).await.unwrap_err().to_response();
+        let refusal = node.regions.region_add(region, true).await.unwrap_err().to_response();
         refusal.used_node_ids == [11] && refusal.error.contains(advice)
     })
     .await;
     // A rebuild removes the node by itself only while it does not respond.
-    answered(async || node.region_remove(region, true).await).await;
+    answered(async || node.regions.region_remove(region, true).await).await;
     let second = empty_node(12, region, &node).await;
     let rebuild = AdminCall::RegionAdd { region: region.to_owned(), rebuild: true };
     let rebuilt = call_with_retries(&node, rebuild).await;
@@ -331,10 +331,10 @@ async fn an_interrupted_rebuild_of_a_region_that_is_lost_again_continues_after_a
     cluster.nodes.remove(0).stop().await;
     remove_first_region(&survivor).await;
     cluster.nodes.push(empty_node(11, region, &survivor).await);
-    let rebuild = async || survivor.region_add(region, true).await;
+    let rebuild = async || survivor.regions.region_add(region, true).await;
     // The command is interrupted after this call, before it fills the region.
     answered(rebuild).await;
-    answered(async || survivor.region_fail(region, None, true).await).await;
+    answered(async || survivor.regions.region_fail(region, None, true).await).await;
 
     eventually("the new node responds", async || survivor.replication.region_answers(region)).await;
     let refusal = answered(async || match rebuild().await {

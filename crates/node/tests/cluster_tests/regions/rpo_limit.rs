@@ -115,7 +115,7 @@ async fn every_kind_of_write_is_refused_without_effect_while_replication_is_paus
     let committed = deposit("committed", &KEYS);
     succeeds(&cluster, 1, &committed).await;
 
-    node.set_network_faults(&[pause_replication(2)]);
+    node.faults.set_network_faults(&[pause_replication(2)]);
     await_refusals(&cluster).await;
     let with = |table| {
         transaction(
@@ -150,7 +150,7 @@ async fn every_kind_of_write_is_refused_without_effect_while_replication_is_paus
     succeeds(&cluster, 1, &update(BOUNDED, "a")).await;
     set_limit(&cluster, Some(RpoLimit::MIN)).await;
     await_refusals(&cluster).await;
-    node.set_network_faults(&[]);
+    node.faults.set_network_faults(&[]);
     succeeds(&cluster, 1, &deposit("two phases", &KEYS)).await;
     cluster.stop().await;
 }
@@ -221,9 +221,9 @@ async fn the_limit_is_waived_while_the_only_other_replica_is_lost_and_ends_with_
         node.call(AdminCall::RegionRestore { region: "region-2".into(), force: false }).await
     })
     .await;
-    node.set_network_faults(&[pause_replication(2)]);
+    node.faults.set_network_faults(&[pause_replication(2)]);
     await_refusals(&cluster).await;
-    node.set_network_faults(&[]);
+    node.faults.set_network_faults(&[]);
 
     let removal = vec![ReplicaChange::Delete("region-2".into())];
     let is_regional = || node.table(BOUNDED).unwrap().global.is_none();
@@ -294,9 +294,9 @@ async fn rosters_do_not_renew_the_limit_of_a_lost_or_paused_region() {
         assert!(acknowledged_in_sleep_ms(&cluster) <= Some(since_ms));
     };
     fall_asleep([node]).await;
-    cluster.node(2).set_network_faults(&[pause_replication(1)]);
+    cluster.node(2).faults.set_network_faults(&[pause_replication(1)]);
     assert_not_renewed().await;
-    cluster.node(2).set_network_faults(&[]);
+    cluster.node(2).faults.set_network_faults(&[]);
     let resumed_ms = node.now_ms();
     eventually("it is renewed", async || {
         fall_asleep([node]).await;
@@ -311,7 +311,10 @@ async fn rosters_do_not_renew_the_limit_of_a_lost_or_paused_region() {
 /// Keeps a region's global replica where it is.
 fn isolate_control(cluster: &Cluster, region: u64) {
     let fault = region_fault(FaultKind::Isolate { traffic: Traffic::Control }, region);
-    cluster.nodes.iter().for_each(|node| node.set_network_faults(std::slice::from_ref(&fault)));
+    cluster
+        .nodes
+        .iter()
+        .for_each(|node| node.faults.set_network_faults(std::slice::from_ref(&fault)));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -329,7 +332,7 @@ async fn a_region_leader_with_a_stale_global_state_keeps_the_limit() {
     eventually("the catalog has it", async || limit().is_some()).await;
     rt::sleep(Duration::from_secs(3)).await;
     assert_eq!(limit(), Some(RpoLimit::MIN));
-    cluster.nodes.iter().for_each(|node| node.set_network_faults(&[]));
+    cluster.nodes.iter().for_each(|node| node.faults.set_network_faults(&[]));
     eventually("a confirmed state replaces it", async || limit().is_none()).await;
     cluster.stop().await;
 }

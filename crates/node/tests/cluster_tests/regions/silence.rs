@@ -4,7 +4,7 @@
 use crate::cluster_tests::harness::testing::{Cluster, answered, eventually};
 use meridian_base::NodeId;
 use meridian_control::global::{Claim, Command, RegionStatus};
-use meridian_node::membership::bootstrap::claim_command;
+use meridian_membership::bootstrap::record::claim_command;
 use std::sync::{Arc, Barrier};
 use std::time::Duration;
 

@@ -13,7 +13,7 @@ use meridian_backup::archive::ArchiveOptions;
 use meridian_control::global::{Command, SettingsCommand};
 use meridian_control::region::{ExpectedPolicy, InsightsMode, LocalChange, TableSettings};
 use meridian_control::regional_settings::{MissingSetting, RegionalSettings};
-use meridian_node::node::Node;
+use meridian_node::Node;
 use meridian_wire::{ApiError, Operation};
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -37,7 +37,7 @@ async fn start(handlers: &Handlers) -> Cluster {
 
 async fn lose_first_region(cluster: &Cluster) {
     cluster.node(1).options.switch.set(true);
-    answered(async || cluster.node(2).region_fail("region-1", None, true).await).await;
+    answered(async || cluster.node(2).regions.region_fail("region-1", None, true).await).await;
 }
 
 /// Replaces the node of region 1, and returns the command's response.

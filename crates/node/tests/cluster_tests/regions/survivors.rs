@@ -22,7 +22,7 @@ async fn survivors_have_what_either_had_of_a_lost_region() {
         cluster.shows(3, key, "before").await;
     }
     // Nothing more reaches region 3.
-    cluster.node(1).set_network_faults(&[pause_replication(3)]);
+    cluster.node(1).faults.set_network_faults(&[pause_replication(3)]);
     for n in 0..20 {
         cluster.put(1, &format!("k{n}"), "only in 2").await;
     }
@@ -67,7 +67,7 @@ async fn survivors_have_what_either_had_of_a_lost_region() {
     // When the region returns, only what nobody had was stranded, and what region 3 had not seen when it wrote.
     cluster.put(1, "stranded", "only in 1").await;
     cluster.node(1).options.switch.set(false);
-    cluster.node(1).set_network_faults(&[]);
+    cluster.node(1).faults.set_network_faults(&[]);
     let mut restored = serde_json::Value::Null;
     eventually("it is restored", async || {
         let restore = AdminCall::RegionRestore { region: region(), force: false };
@@ -88,14 +88,14 @@ async fn survivors_have_what_either_had_of_a_lost_region() {
 async fn a_region_is_not_removed_while_a_second_lost_region_lacks_its_writes() {
     let cluster = Cluster::global_table(3).await;
     let node = cluster.node(2);
-    cluster.node(1).set_network_faults(&[pause_replication(3)]);
+    cluster.node(1).faults.set_network_faults(&[pause_replication(3)]);
     cluster.put(1, "k", "only in 2").await;
     cluster.shows(2, "k", "only in 2").await;
     fail_reachable(&cluster, 3).await;
     fail_reachable(&cluster, 1).await;
     cluster.node(1).options.switch.set(true);
     eventually("the removal is refused", async || {
-        let refusal = node.region_remove("region-1", false).await.unwrap_err();
+        let refusal = node.regions.region_remove("region-1", false).await.unwrap_err();
         refusal.to_string().contains("region failback region-3")
     })
     .await;
@@ -104,7 +104,10 @@ async fn a_region_is_not_removed_while_a_second_lost_region_lacks_its_writes() {
         node.call(AdminCall::RegionRestore { region: "region-3".into(), force: false }).await
     })
     .await;
-    eventually("it is removed", async || node.region_remove("region-1", false).await.is_ok()).await;
+    eventually("it is removed", async || {
+        node.regions.region_remove("region-1", false).await.is_ok()
+    })
+    .await;
     assert_eq!(cluster.get(3, "k").await.as_deref(), Some("only in 2"));
     cluster.stop().await;
 }
@@ -195,7 +198,10 @@ async fn tombstones_stay_while_a_reachable_region_is_lost() {
 async fn tombstones_stay_while_the_global_state_cannot_be_confirmed() {
     let cluster = Cluster::global_table(3).await;
     let fault = region_fault(FaultKind::Isolate { traffic: Traffic::Control }, 2);
-    cluster.nodes.iter().for_each(|node| node.set_network_faults(std::slice::from_ref(&fault)));
+    cluster
+        .nodes
+        .iter()
+        .for_each(|node| node.faults.set_network_faults(std::slice::from_ref(&fault)));
     eventually("it cannot be confirmed", async || {
         !cluster.node(2).replication.confirm_global().await
     })
@@ -203,7 +209,7 @@ async fn tombstones_stay_while_the_global_state_cannot_be_confirmed() {
     write_and_delete(&cluster).await;
     await_stable(&cluster).await;
     assert!(keeps_tombstone(&cluster).await);
-    cluster.nodes.iter().for_each(|node| node.set_network_faults(&[]));
+    cluster.nodes.iter().for_each(|node| node.faults.set_network_faults(&[]));
     eventually("the tombstone is dropped", async || !keeps_tombstone(&cluster).await).await;
     cluster.stop().await;
 }
@@ -221,7 +227,7 @@ async fn a_table_with_two_replicas_has_no_relay_to_wait_for() {
 async fn a_region_is_not_evacuated_on_an_unconfirmed_catalog() {
     let cluster = Cluster::start(3).await;
     let fault = region_fault(FaultKind::Isolate { traffic: Traffic::Control }, 1);
-    cluster.node(1).set_network_faults(&[fault]);
+    cluster.node(1).faults.set_network_faults(&[fault]);
     let evacuate = || AdminCall::RegionEvacuate {
         region: "region-1".into(),
         target: None,
@@ -233,7 +239,7 @@ async fn a_region_is_not_evacuated_on_an_unconfirmed_catalog() {
         why.to_string().contains("region-1 has no quorum")
     })
     .await;
-    cluster.node(1).set_network_faults(&[]);
+    cluster.node(1).faults.set_network_faults(&[]);
     answered(async || cluster.node(2).call(evacuate()).await).await;
     cluster.stop().await;
 }
@@ -255,7 +261,10 @@ async fn a_removed_replica_without_generations_is_not_added_again_while_a_third_
     eventually("the replica is removed", async || status().is_none()).await;
 
     let fault = region_fault(FaultKind::Isolate { traffic: Traffic::Both }, 3);
-    cluster.nodes.iter().for_each(|node| node.set_network_faults(std::slice::from_ref(&fault)));
+    cluster
+        .nodes
+        .iter()
+        .for_each(|node| node.faults.set_network_faults(std::slice::from_ref(&fault)));
     eventually("the region is silent", async || !node.region_answers("region-3")).await;
     // The global group may have to elect a leader first.
     eventually("the refusal names the region", async || {
@@ -264,7 +273,7 @@ async fn a_removed_replica_without_generations_is_not_added_again_while_a_third_
     })
     .await;
 
-    cluster.nodes.iter().for_each(|node| node.set_network_faults(&[]));
+    cluster.nodes.iter().for_each(|node| node.faults.set_network_faults(&[]));
     cluster.add_replica(2).await;
     cluster.shows(2, "k", "from 3").await;
     cluster.stop().await;
@@ -277,7 +286,7 @@ async fn survivors_differ_until_a_late_or_parked_change_is_relayed() {
     cluster.put(2, "a", "before").await;
     cluster.shows(3, "a", "before").await;
     lost.options.switch.set(true);
-    answered(async || node.region_fail("region-1", None, true).await).await;
+    answered(async || node.regions.region_fail("region-1", None, true).await).await;
     let are_equal = async || {
         node.replication.survivors_are_equal(&node.control.global_state(), "region-1").await
     };
@@ -285,10 +294,10 @@ async fn survivors_differ_until_a_late_or_parked_change_is_relayed() {
 
     // The version of a new leader's write can be ahead of the clock.
     tokio::time::sleep(std::time::Duration::from_secs(1)).await;
-    node.set_network_faults(&[pause_replication(3)]);
+    node.faults.set_network_faults(&[pause_replication(3)]);
     super::handover::deliver_deletion([lost, node], "t", 0, false).await;
     let with_late_change = are_equal().await;
-    node.set_network_faults(&[]);
+    node.faults.set_network_faults(&[]);
     eventually("it is relayed", async || cluster.get(3, "a").await.is_none() && are_equal().await)
         .await;
 

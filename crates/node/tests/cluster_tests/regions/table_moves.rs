@@ -16,6 +16,9 @@ use meridian_api::fencing::{Hold, Tokens};
 use meridian_control::feature_level::FeatureLevel;
 use meridian_control::global::operations::{TableMove, Work};
 use meridian_control::table_route::WriteRegion;
+use meridian_node::admin::operations::cancel_operation;
+use meridian_node::admin::operations::list_operations;
+use meridian_node::admin::regions::list_conflicts;
 use meridian_partition::Generations;
 use meridian_replica::partitions::pipeline::Order;
 use meridian_replica::refused::Refused;
@@ -63,7 +66,7 @@ async fn begin(cluster: &Cluster, to: usize) -> Execution {
 
 async fn await_end(cluster: &Cluster, state: OperationState) {
     answered(async || {
-        let listed = cluster.node(1).list_operations().await.operations;
+        let listed = list_operations(cluster.node(1)).await.operations;
         let is_meant = listed.iter().any(|it| it.id == "move-tables/region-2" && it.state == state);
         if is_meant { Ok(()) } else { Err(listed) }
     })
@@ -75,7 +78,7 @@ async fn moves_lose_no_increment_of_any_region() {
     let cluster = start(FeatureLevel::LATEST, 3, 3, &[TABLE]).await;
     for region in 1..=3 {
         let delay = region_fault(FaultKind::Delay { delay_ms: 40 }, region as u64);
-        cluster.node(region).set_network_faults(&[delay]);
+        cluster.node(region).faults.set_network_faults(&[delay]);
     }
     move_to(&cluster, Some(1)).await;
     let moves = async {
@@ -87,7 +90,7 @@ async fn moves_lose_no_increment_of_any_region() {
     assert_eq!(attempt(&cluster, Some(1)).await.unwrap().took_ms, None);
     assert_eq!(lost_among(&cluster, &[2], move_to(&cluster, None)).await, 0);
     for region in 1..=3 {
-        assert_eq!(cluster.node(region).list_conflicts(TABLE).await.unwrap().conflicts, []);
+        assert_eq!(list_conflicts(cluster.node(region), TABLE).await.unwrap().conflicts, []);
     }
     cluster.stop().await;
 }
@@ -96,14 +99,14 @@ async fn moves_lose_no_increment_of_any_region() {
 async fn strong_reads_are_forwarded_and_transactions_and_stale_tokens_are_refused() {
     let cluster = start(FeatureLevel::LATEST, 2, 2, &TABLES).await;
     move_to(&cluster, Some(2)).await;
-    cluster.node(2).set_network_faults(&[pause_replication(2)]);
+    cluster.node(2).faults.set_network_faults(&[pause_replication(2)]);
     succeeds(&cluster, 1, &increment()).await;
     assert_eq!(balance(&cluster, 1, TABLE, "a").await, Some(100));
     for (is_strong, count) in [(true, 1), (false, 0)] {
         let scan = (Operation::Scan, json!({"TableName": TABLE, "ConsistentRead": is_strong}));
         assert_eq!(succeeds(&cluster, 1, &scan).await["Count"], count);
     }
-    cluster.node(2).set_network_faults(&[]);
+    cluster.node(2).faults.set_network_faults(&[]);
 
     let token = Tokens::default().with_table(TABLE, writer(&cluster, 2).epoch);
     let deposit = deposit("first", &KEYS);
@@ -124,18 +127,18 @@ async fn strong_reads_are_forwarded_and_transactions_and_stale_tokens_are_refuse
 async fn a_move_without_its_executor_is_completed_or_rolled_back() {
     let cluster = start(FeatureLevel::LATEST, 2, 2, &[TABLE]).await;
     move_to(&cluster, Some(1)).await;
-    cluster.node(1).set_network_faults(&[pause_replication(1)]);
+    cluster.node(1).faults.set_network_faults(&[pause_replication(1)]);
     succeeds(&cluster, 1, &increment()).await;
     drop(begin(&cluster, 2).await);
     await_end(&cluster, OperationState::Failed).await;
     assert_eq!(balance(&cluster, 2, TABLE, "a").await, Some(100));
 
     let running = begin(&cluster, 2).await;
-    answered(async || cluster.node(2).cancel_operation("move-tables/region-2").await).await;
+    answered(async || cancel_operation(cluster.node(2), "move-tables/region-2").await).await;
     drop(running);
     assert_eq!(balance(&cluster, 2, TABLE, "a").await, Some(100));
 
-    cluster.node(1).set_network_faults(&[]);
+    cluster.node(1).faults.set_network_faults(&[]);
     eventually("a resumed move completes", async || {
         drop(begin(&cluster, 2).await);
         eventually("it ends", async || !writer(&cluster, 1).is_moving).await;
@@ -180,7 +183,7 @@ async fn an_evacuated_or_lost_region_gives_up_its_tables() {
     assert_eq!(lost_among(&cluster, &[1, 2], evacuation).await, 0);
     assert!(writer(&cluster, 1).is("region-2"));
 
-    answered(async || cluster.node(1).region_fail("region-2", None, true).await).await;
+    answered(async || cluster.node(1).regions.region_fail("region-2", None, true).await).await;
     eventually("region 1 takes over", async || writer(&cluster, 1).is("region-1")).await;
     succeeds(&cluster, 1, &increment()).await;
     cluster.stop().await;

@@ -13,8 +13,10 @@ use meridian_base::{Founding, GroupId, NodeId};
 use meridian_control::feature_level::FeatureLevel;
 use meridian_control::global::{Command, RegionStatus};
 use meridian_control::table::ReplicaStatus;
-use meridian_node::membership::bootstrap;
-use meridian_node::node::Node;
+use meridian_membership::bootstrap::record as bootstrap;
+use meridian_membership::upgrade::store_feature_level;
+use meridian_node::Node;
+use meridian_placement::planner::passes::global_voters;
 use meridian_replica::identity::{BootstrapNode, GlobalGroup};
 use meridian_replica::options::DataDir;
 use meridian_runtime as rt;
@@ -47,7 +49,7 @@ impl Two {
         let founded = bootstrap::plan(founders, 7, 1);
         assert_eq!(founded.global_voters, [1, 2, 3], "the first region has the majority");
         for node in two.nodes.values() {
-            node.found(&founded).await.unwrap();
+            node.membership.groups.found(&founded).await.unwrap();
         }
         for node in two.nodes.values() {
             eventually("a node is ready", async || node.ready().is_ok()).await;
@@ -125,7 +127,7 @@ async fn the_region_without_the_majority_goes_on_alone_and_takes_the_other_back(
 
     // What the region acknowledges and decides last reaches nobody.
     for id in FIRST {
-        two.node(id).set_network_faults(&[pause_replication(2)]);
+        two.node(id).faults.set_network_faults(&[pause_replication(2)]);
     }
     put(two.node(1), "stranded", "only in 1").await;
     let survivor = Arc::clone(two.node(3));
@@ -147,7 +149,7 @@ async fn the_region_without_the_majority_goes_on_alone_and_takes_the_other_back(
     // bootstrap.
     let old = two.node(4).identity_file.global_group();
     let cut_off = GlobalGroup::later(GroupId::Global(Founding::later(5)), &[old], NodeId(3));
-    two.node(4).enter_global_group(&cut_off).await.unwrap();
+    two.node(4).membership.groups.enter_global_group(&cut_off).await.unwrap();
     two.stop_nodes([4]).await;
     let alone = survivor.call(fail("region-1")).await;
     assert!(matches!(alone, Err(AdminError::Unavailable(_))), "no majority here: {alone:?}");
@@ -190,8 +192,8 @@ async fn the_region_without_the_majority_goes_on_alone_and_takes_the_other_back(
             assert!(shows(&format!("during-{n}")).await, "an acknowledged write is lost: {n}");
         }
     }
-    eventually("the votes are spread again", async || survivor.global_voters().1).await;
-    assert_eq!(survivor.global_voters().0.len(), 3);
+    eventually("the votes are spread again", async || global_voters(&survivor).1).await;
+    assert_eq!(global_voters(&survivor).0.len(), 3);
     two.stop().await;
 }
 
@@ -242,8 +244,8 @@ async fn of_two_regions_that_both_went_on_alone_an_operator_chooses_one() {
 async fn a_late_inquiry_about_the_own_group_reports_no_rival() {
     let two = Two::start().await;
     let own = two.node(1).identity_file.global_group().id();
-    two.node(1).consider_global_group(NodeId(3), own).await;
-    assert!(two.node(1).rivals.lock().unwrap().is_empty());
+    two.node(1).membership.groups.consider_global_group(NodeId(3), own).await;
+    assert!(two.node(1).membership.groups.rivals.lock().unwrap().is_empty());
     two.stop().await;
 }
 
@@ -256,7 +258,7 @@ async fn a_group_that_replaces_a_finalized_one_returns_to_its_feature_level() {
     other.call(fail("region-1")).await.unwrap();
     // The earlier group finalized the upgrade, and the replica from which its successor began had not learned that.
     for node in [one, other] {
-        node.store_feature_level(FeatureLevel::LATEST).unwrap();
+        store_feature_level(node, FeatureLevel::LATEST).unwrap();
     }
     other.options.switch.set(false);
     for node in [one, other] {
@@ -289,7 +291,7 @@ async fn a_founder_that_lost_its_disk_does_not_bootstrap_its_group_again() {
     let node = fleet.node(founder);
     eventually("it enters the group", async || !node.identity_file.global_group().is_first()).await;
     assert!(!is_founder(node));
-    eventually("it has the state", async || node.not_joined().is_none()).await;
+    eventually("it has the state", async || node.membership.not_joined().is_none()).await;
     fleet.stop().await;
 }
 
@@ -299,7 +301,7 @@ async fn a_node_that_has_no_state_of_its_new_group_can_enter_a_rival_of_it() {
     let (node, first) = (cluster.node(1), [GlobalGroup::default()]);
     for id in [5, 6] {
         let group = GlobalGroup::later(GroupId::Global(Founding::later(id)), &first, NodeId(2));
-        node.enter_global_group(&group).await.unwrap();
+        node.membership.groups.enter_global_group(&group).await.unwrap();
         assert_eq!(node.hosting.global().unwrap().id(), group.id());
     }
     cluster.stop().await;
@@ -312,6 +314,8 @@ async fn a_rival_is_replaced_although_a_node_of_its_region_has_entered_the_other
         let (id, first) = (GroupId::Global(Founding::later(id)), [GlobalGroup::default()]);
         fleet
             .node(node)
+            .membership
+            .groups
             .enter_global_group(&GlobalGroup::later(id, &first, NodeId(founder)))
             .await
             .unwrap();

@@ -3,8 +3,8 @@
 use crate::cluster_tests::harness::region::Region;
 use crate::cluster_tests::harness::testing::{eventually, get, put};
 use meridian_archive::MasterKey;
-use meridian_node::node::Node;
-use meridian_node::startup::start_error::StartError;
+use meridian_node::Node;
+use meridian_node::StartError;
 use meridian_storage::EngineKind;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

@@ -3,7 +3,7 @@
 use crate::cluster_tests::harness::testing::{Cluster, answered, eventually};
 use meridian_admin::backend::{AdminBackend, AdminCall, AdminError, IdentityCall};
 use meridian_control::identities::{Change, Holder, Kind};
-use meridian_node::node::Node;
+use meridian_node::Node;
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -41,9 +41,11 @@ async fn a_region_that_is_cut_off_goes_on_with_the_identities_that_it_knows() {
     .await;
     let known = new_key(one).await;
     for node in [one, two, three] {
-        eventually("every region knows the key", async || node.identities.key(&known).is_some())
-            .await;
-        eventually("and how old that is", async || node.identities.age().is_some()).await;
+        eventually("every region knows the key", async || {
+            node.identities.keys.key(&known).is_some()
+        })
+        .await;
+        eventually("and how old that is", async || node.identities.keys.age().is_some()).await;
     }
 
     three.options.switch.set(true);
@@ -53,7 +55,7 @@ async fn a_region_that_is_cut_off_goes_on_with_the_identities_that_it_knows() {
     answered(async || change(one, IdentityCall::Change(off.clone())).await).await;
     for node in [one, two] {
         eventually("the others know that it is off", async || {
-            node.identities.key(&known).is_none() && node.identities.key(&later).is_some()
+            node.identities.keys.key(&known).is_none() && node.identities.keys.key(&later).is_some()
         })
         .await;
     }
@@ -64,12 +66,14 @@ async fn a_region_that_is_cut_off_goes_on_with_the_identities_that_it_knows() {
         status["identities"][0]["age_ms"].as_u64() > Some(4_000)
     })
     .await;
-    assert!(three.identities.key(&known).is_some() && three.identities.key(&later).is_none());
+    assert!(
+        three.identities.keys.key(&known).is_some() && three.identities.keys.key(&later).is_none()
+    );
     three.options.switch.set(false);
     eventually("it learns the rest", async || {
-        three.identities.key(&known).is_none()
-            && three.identities.key(&later).is_some()
-            && three.identities.age() < Some(old)
+        three.identities.keys.key(&known).is_none()
+            && three.identities.keys.key(&later).is_some()
+            && three.identities.keys.age() < Some(old)
     })
     .await;
     cluster.stop().await;

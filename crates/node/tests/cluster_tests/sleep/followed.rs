@@ -13,8 +13,8 @@ use meridian_api::backend::{Backend, ReplicaChange};
 use meridian_backup::inventory::content;
 use meridian_control::region::LocalSettings;
 use meridian_control::stored::Stored;
-use meridian_node::node::Node;
-use meridian_node::sleep::{Idle, sleep_idle_partitions};
+use meridian_node::Node;
+use meridian_placement::sleep::{Idle, sleep_idle_partitions};
 use meridian_storage::EngineKind;
 use object_store::ObjectStoreExt;
 use serde_json::Value;
@@ -309,13 +309,13 @@ async fn a_pause_on_either_side_stops_the_closed_timestamps_of_sleeping_partitio
     let cluster = Cluster::global_table(2).await;
     replicated_in_sleep(&cluster).await;
     for enforcing in [1, 2] {
-        cluster.node(enforcing).set_network_faults(&[pause_replication(2)]);
+        cluster.node(enforcing).faults.set_network_faults(&[pause_replication(2)]);
         let paused_ms = cluster.node(1).now_ms();
         for _ in 0..3 {
             next_liveness_round(cluster.node(1)).await;
         }
         assert!((1..=paused_ms).contains(&received_ms(cluster.node(2), 1).await));
-        cluster.node(enforcing).set_network_faults(&[]);
+        cluster.node(enforcing).faults.set_network_faults(&[]);
         eventually("they resume", async || received_ms(cluster.node(2), 1).await > paused_ms).await;
     }
     cluster.stop().await;
@@ -325,7 +325,7 @@ async fn a_pause_on_either_side_stops_the_closed_timestamps_of_sleeping_partitio
 async fn survivors_that_sleep_become_equal_and_the_lost_region_returns() {
     let cluster = Cluster::global_table(3).await;
     replicated_in_sleep(&cluster).await;
-    cluster.node(1).set_network_faults(&[pause_replication(3)]);
+    cluster.node(1).faults.set_network_faults(&[pause_replication(3)]);
     cluster.put(1, "a", "only in 2").await;
     let written_ms = cluster.node(1).now_ms();
     cluster.shows(2, "a", "only in 2").await;
@@ -359,7 +359,8 @@ async fn survivors_that_sleep_become_equal_and_the_lost_region_returns() {
     let woken = answered(async || cluster.node(2).hosting.wake(idle).await.ok_or("asleep")).await;
     answered(async || woken.close().await).await;
     eventually("it sleeps again", async || {
-        sleep_idle_partitions(cluster.node(2), &mut Idle::default(), Duration::ZERO).await;
+        sleep_idle_partitions(&cluster.node(2).replicas, &mut Idle::default(), Duration::ZERO)
+            .await;
         cluster.node(2).hosting.sleeping_partition(idle).is_some()
     })
     .await;
@@ -367,7 +368,7 @@ async fn survivors_that_sleep_become_equal_and_the_lost_region_returns() {
     cluster.put(1, "a", "stranded").await;
     cluster.put(2, "a", "in 2").await;
     cluster.node(1).options.switch.set(false);
-    cluster.node(1).set_network_faults(&[]);
+    cluster.node(1).faults.set_network_faults(&[]);
     eventually("the regions agree", async || {
         cluster.get(1, "a").await == cluster.get(2, "a").await
     })

@@ -10,10 +10,11 @@ use meridian_api::backend::Backend;
 use meridian_base::GroupId;
 use meridian_control::region::{STREAM_KEPT_MS, Setting, TableSettings};
 use meridian_model::{AttributeValue, Item, Number};
-use meridian_node::node::Node;
-use meridian_node::placement::partitions::{Begins, Moving, open};
-use meridian_node::sleep::{Duties, Idle, sleep_idle_partitions};
+use meridian_node::Node;
 use meridian_partition::{Action, Consumer};
+use meridian_placement::replicas::local::Moving;
+use meridian_placement::replicas::partitions::{Begins, open};
+use meridian_placement::sleep::{Duties, Idle, sleep_idle_partitions};
 use meridian_replica::items::written::CATCH_UP_TIMEOUT;
 use meridian_replica::partitions::hosting::HostedPartition;
 use meridian_runtime as rt;
@@ -30,7 +31,7 @@ pub(crate) async fn fall_asleep(nodes: impl IntoIterator<Item = &Arc<Node>>) {
     let nodes: Vec<&Arc<Node>> = nodes.into_iter().collect();
     eventually("all partitions sleep", async || {
         for node in &nodes {
-            sleep_idle_partitions(node, &mut Idle::default(), Duration::ZERO).await;
+            sleep_idle_partitions(&node.replicas, &mut Idle::default(), Duration::ZERO).await;
         }
         nodes.iter().all(|node| {
             node.hosting.partitions().is_empty() && !node.hosting.sleeping_partitions().is_empty()
@@ -47,7 +48,8 @@ async fn a_replica_that_wakes_while_its_node_stops_is_shut_down() {
     node.stop().await;
     let catalog = node.catalog();
     let record = catalog.partitions().next().unwrap();
-    let moving = answered(async || Moving::begin(node, record.id).ok_or("it is moving")).await;
+    let moving =
+        answered(async || Moving::begin(&node.replicas, record.id).ok_or("it is moving")).await;
     open(moving, record, catalog.table_by_id(record.table).unwrap(), Begins::Open).await.unwrap();
     let group = node.hosting.partition(record.id).unwrap().group.clone();
     eventually("it has stopped", async || group.stopped().is_some()).await;
@@ -111,7 +113,7 @@ async fn no_write_is_lost_or_refused_while_partitions_fall_asleep() {
         let mut idle: BTreeMap<u64, Idle> = BTreeMap::new();
         loop {
             for (id, node) in &region.nodes {
-                sleep_idle_partitions(node, idle.entry(*id).or_default(), IDLE).await;
+                sleep_idle_partitions(&node.replicas, idle.entry(*id).or_default(), IDLE).await;
             }
             rt::sleep(Duration::from_millis(5)).await;
         }
@@ -194,21 +196,21 @@ async fn a_table_with_an_index_a_stream_and_time_to_live_sleeps_until_something_
 
     let sleeps = || region.nodes.values().all(|node| node.hosting.partitions().is_empty());
     fall_asleep(region.nodes.values()).await;
-    region.nodes.values().for_each(|node| Duties::now(node).wake(|_| true));
+    region.nodes.values().for_each(|node| Duties::now(&node.replicas).wake(|_| true));
     assert!(sleeps(), "nothing is due");
     put(node, "new", "x").await;
     indexes::equals_the_table(node, "by-v", 3).await;
 
     fall_asleep(region.nodes.values()).await;
     region.pass((LATER_S + 1) * 1000).await;
-    region.nodes.values().for_each(|node| Duties::now(node).wake(|_| true));
+    region.nodes.values().for_each(|node| Duties::now(&node.replicas).wake(|_| true));
     indexes::equals_the_table(node, "by-v", 2).await;
     assert_eq!(strong_get(node, "t", "goes").await, None);
 
     // A day later the stream lets go of what it kept.
     fall_asleep(region.nodes.values()).await;
     region.pass(STREAM_KEPT_MS).await;
-    region.nodes.values().for_each(|node| Duties::now(node).wake(|_| true));
+    region.nodes.values().for_each(|node| Duties::now(&node.replicas).wake(|_| true));
     eventually("the changes are gone", async || {
         let open = region.nodes.values().flat_map(|node| node.hosting.partitions());
         let kept = |one: &Arc<HostedPartition>| {

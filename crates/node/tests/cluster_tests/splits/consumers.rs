@@ -7,7 +7,7 @@ use meridian_admin::backend::{AdminBackend, AdminCall};
 use meridian_api::backend::Backend;
 use meridian_api::transactions::transact::{TransactToken, TransactWrite, TransactWriteOutcome};
 use meridian_model::{AttributeValue, Item, Key};
-use meridian_node::node::Node;
+use meridian_node::Node;
 use meridian_partition::{Action, Consumer, Returns, Write};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -7,15 +7,17 @@ mod whole_table;
 use crate::cluster_tests::harness::testing::{answered, eventually, put, strong_get};
 use meridian_api::backend::Backend;
 use meridian_base::PartitionId;
-use meridian_node::node::Node;
+use meridian_node::Node;
 use std::sync::Arc;
 
 /// Splits a partition, and waits until the node routes to its children.
 pub(crate) async fn split(node: &Arc<Node>, id: PartitionId) {
     let is_routed =
         || node.catalog().state().tables().values().any(|table| table.partitions.contains(&id));
-    answered(async || if is_routed() { node.split_partition(id).await.map(drop) } else { Ok(()) })
-        .await;
+    answered(
+        async || if is_routed() { node.splits.split_partition(id).await.map(drop) } else { Ok(()) },
+    )
+    .await;
     eventually("the children are routed to", async || !is_routed()).await;
 }
 

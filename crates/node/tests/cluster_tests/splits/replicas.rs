@@ -9,8 +9,8 @@ use meridian_base::PartitionId;
 use meridian_control::feature_level::FeatureLevel;
 use meridian_control::region::{PartitionRecord, Stage, TableSettings};
 use meridian_control::table::Throughput;
-use meridian_node::placement::ownership::may_open;
 use meridian_partition::leftovers;
+use meridian_placement::replicas::ownership::may_open;
 use meridian_storage::EngineKind;
 use std::collections::BTreeSet;
 
@@ -94,18 +94,18 @@ async fn a_node_returns_after_the_parents_were_removed() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_growing_table_splits_by_itself_once_the_feature_level_allows_it() {
-    let small =
-        |options: &mut meridian_node::startup::options::NodeOptions| options.splits.bytes = 2_000;
+    let small = |options: &mut meridian_node::NodeOptions| options.splits.bytes = 2_000;
     let cluster = Cluster::start_at(FeatureLevel::BASELINE, 1, small).await;
     cluster.make_table().await;
     let node = cluster.node(1);
     for n in 0..100 {
         put(node, &format!("k{n}"), &"x".repeat(100)).await;
     }
-    let refused = node.split_partition(node.table("t").unwrap().partitions[0]).await.unwrap_err();
-    assert!(refused.contains("upgrade finalize"), "{refused}");
+    let refused =
+        node.splits.split_partition(node.table("t").unwrap().partitions[0]).await.unwrap_err();
+    assert!(refused.to_string().contains("upgrade finalize"), "{refused}");
     assert_eq!(node.catalog().partitions().count(), 2);
-    node.finalize_upgrade().await.unwrap();
+    node.upgrade.finalize_upgrade().await.unwrap();
     eventually("no partition is too large", async || {
         let table = node.table("t").unwrap();
         let sizes = node.contents(table.partitions.clone()).await;
@@ -127,8 +127,8 @@ async fn the_child_of_an_aborted_split_is_never_opened() {
     let real = &state.partitions()[&node.table("t").unwrap().partitions[0]];
     let pending =
         |id| PartitionRecord { id, stage: Stage::Pending, ..PartitionRecord::clone(real) };
-    assert!(may_open(node, &state, &pending(real.id)));
-    assert!(!may_open(node, &state, &pending(PartitionId(99))));
+    assert!(may_open(&node.replicas, &state, &pending(real.id)));
+    assert!(!may_open(&node.replicas, &state, &pending(PartitionId(99))));
     cluster.stop().await;
 }
 

@@ -1,16 +1,20 @@
 //! Requests to split a whole table, which the cluster executes without their command.
 
 use crate::cluster_tests::harness::region::Region;
+use crate::cluster_tests::harness::testing::suspend_planner;
 use crate::cluster_tests::harness::testing::{Cluster, answered, eventually};
 use meridian_admin::types::{OperationState, TableSplit, TableSplitRequest};
 use meridian_api::backend::Backend;
-use meridian_node::node::Node;
+use meridian_node::Node;
+use meridian_node::admin::operations::cancel_operation;
+use meridian_node::admin::operations::list_operations;
+use meridian_node::admin::partitions::table_split;
 use meridian_storage::EngineKind;
 use std::sync::atomic::Ordering;
 
 async fn send(node: &Node, number: Option<u64>, acknowledge: bool) -> TableSplit {
     let request = TableSplitRequest { table: "t".to_owned(), number, acknowledge };
-    answered(async || node.table_split(&request).await).await
+    answered(async || table_split(node, &request).await).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -41,12 +45,12 @@ async fn a_table_split_is_listed_and_can_be_cancelled() {
     let cluster = Cluster::start(1).await;
     cluster.make_table().await;
     let node = cluster.node(1);
-    node.planner_suspended.store(true, Ordering::Relaxed);
+    suspend_planner(node, true);
     send(node, None, false).await;
-    let listed = node.list_operations().await.operations.remove(0);
+    let listed = list_operations(node).await.operations.remove(0);
     assert_eq!((listed.id.as_str(), listed.cancellable), ("split-table/region-1/t", true));
-    answered(async || node.cancel_operation(&listed.id).await).await;
-    node.planner_suspended.store(false, Ordering::Relaxed);
+    answered(async || cancel_operation(node, &listed.id).await).await;
+    suspend_planner(node, false);
     tokio::time::sleep(std::time::Duration::from_secs(2)).await;
     let split = send(node, Some(1), false).await;
     assert_eq!((split.state, split.splits), (OperationState::Cancelled, Vec::new()));
@@ -57,14 +61,14 @@ async fn a_table_split_is_listed_and_can_be_cancelled() {
 async fn an_evacuation_fails_a_table_split_and_prevents_the_next() {
     let cluster = Cluster::global_table(2).await;
     let node = cluster.node(1);
-    node.planner_suspended.store(true, Ordering::Relaxed);
+    suspend_planner(node, true);
     send(node, None, false).await;
     answered(async || node.replication.evacuate("region-1", None, false).await).await;
-    node.planner_suspended.store(false, Ordering::Relaxed);
+    suspend_planner(node, false);
     let failure =
         answered(async || send(node, Some(1), false).await.failure.ok_or("no failure")).await;
     assert!(failure.contains("the region is not Active"), "{failure}");
     let request = TableSplitRequest { table: "t".to_owned(), ..Default::default() };
-    assert!(node.table_split(&request).await.is_err());
+    assert!(table_split(node, &request).await.is_err());
     cluster.stop().await;
 }

@@ -13,8 +13,9 @@ use meridian_archive::MasterKey;
 use meridian_backup::archive::ArchiveOptions;
 use meridian_base::Position;
 use meridian_control::region::RestoreSource;
-use meridian_node::node::Node;
-use meridian_node::stream_retention::StreamConsumer;
+use meridian_node::Node;
+use meridian_node::admin::inspect::status;
+use meridian_node::streams::retention::StreamConsumer;
 use serde_json::json;
 use std::sync::Arc;
 use std::time::Duration;
@@ -121,7 +122,7 @@ async fn any_replica_region_runs_a_trigger_and_closes_a_shard() {
     }
     receives(&handlers.main, "a b c").await;
     eventually("the checkpoints are stored", async || {
-        cluster.node(2).status().await.triggers[0].backlog == 0
+        status(cluster.node(2)).await.triggers[0].backlog == 0
     })
     .await;
     cluster.stop().await;

@@ -1,6 +1,7 @@
 //! Conversion, its reversal, and the placement of voters and leaders.
 
 use super::{await_voters, convert, is_led_from, isolate, leaders, region, start, three_replicas};
+use crate::cluster_tests::harness::testing::suspend_planner;
 use crate::cluster_tests::harness::testing::{
     Cluster, answered, change, definition, eventually, put, strong_get,
 };
@@ -12,7 +13,8 @@ use meridian_control::feature_level::FeatureLevel;
 use meridian_control::global::Refusal;
 use meridian_control::region::TableSettings;
 use meridian_control::table::Throughput;
-use meridian_node::node::Node;
+use meridian_node::Node;
+use meridian_placement::planner::steps::step_here;
 use meridian_replica::messages::control::{GroupChange, GroupStep};
 use meridian_replica::partitions::strong::is_caught_up;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -217,8 +219,7 @@ async fn a_large_region_gets_no_majority_and_changes_no_foreign_member() {
             let mut refused = false;
             for node in &cluster.nodes {
                 let step = GroupStep { group, change: change.clone(), before: None };
-                refused |= node
-                    .step_here(cluster.node(1).id(), step)
+                refused |= step_here(node, cluster.node(1).id(), step)
                     .await
                     .is_err_and(|why| why.contains(text));
             }
@@ -253,7 +254,7 @@ async fn a_reversal_does_not_wait_for_a_node_that_is_short_of_disk() {
 async fn a_single_voter_waits_for_two_others() {
     let cluster = start(&[1, 2, 3], |_| ()).await;
     let (home, late) = (cluster.node(1), cluster.node(3));
-    late.planner_suspended.store(true, Ordering::Relaxed);
+    suspend_planner(late, true);
     let observe = async {
         let joining = || leaders(&cluster.nodes).unwrap_or_default().into_iter().map(|(_, it)| it);
         eventually("region 2 has caught up", async || {
@@ -263,7 +264,7 @@ async fn a_single_voter_waits_for_two_others() {
         // Its planner asks for the promotion meanwhile.
         meridian_runtime::sleep(std::time::Duration::from_secs(2)).await;
         assert_eq!(joining().map(|status| status.voters).collect::<Vec<_>>(), [[home.id()]; 2]);
-        late.planner_suspended.store(false, Ordering::Relaxed);
+        suspend_planner(late, false);
     };
     tokio::join!(convert(&cluster, home, &[2, 3], None), observe);
     await_voters(&cluster.nodes, [1, 1, 1]).await;

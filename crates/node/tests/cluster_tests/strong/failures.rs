@@ -13,10 +13,14 @@ use crate::cluster_tests::regions::region_members::empty_node;
 use meridian_admin::backend::AdminCall;
 use meridian_api::backend::{Backend, BackendError, Consistency};
 use meridian_base::NodeId;
+use meridian_membership::recovery::rollback::CheckError;
 use meridian_model::{AttributeValue, Key};
-use meridian_node::startup::options::NodeOptions;
-use meridian_node::startup::start_error::StartError;
+use meridian_node::NodeOptions;
+use meridian_node::StartError;
 use meridian_partition::{Action, Returns, Write};
+use meridian_placement::planner::passes::global_voters;
+use meridian_placement::strong::members::check_quorum;
+use meridian_placement::strong::members::has_local_voters;
 use std::sync::Arc;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -127,7 +131,7 @@ async fn two_remaining_regions_shrink_together_and_a_table_without_a_majority_ca
     assert!(survivor.delete_table("t").await.is_err());
 
     eventually("the global group needs no other region", async || {
-        survivor.global_voters() == ([1, 2, 3].map(NodeId).into(), true)
+        global_voters(&survivor) == ([1, 2, 3].map(NodeId).into(), true)
     })
     .await;
     for node in cluster.nodes.split_off(2) {
@@ -163,7 +167,7 @@ async fn strong_fleet(regions: &[u64]) -> Fleet {
     for id in 1..=count {
         start_in(&mut fleet, regions, id).await.unwrap();
     }
-    answered(async || fleet.node(1).cluster_init(Some(count)).await).await;
+    answered(async || fleet.node(1).membership.cluster_init(Some(count)).await).await;
     fleet.is_ready().await;
     make_table(fleet.node(1)).await;
     let cluster = Cluster { nodes: fleet.nodes.values().cloned().collect() };
@@ -197,7 +201,7 @@ async fn a_voter_that_has_lost_its_log_is_part_of_no_quorum() {
     start_in(&mut fleet, REGIONS, voter).await.unwrap();
     let (other, voter) = (fleet.node(voter % 3 + 1), NodeId(voter));
     eventually("it responds, but does not count", async || {
-        other.answers(voter) && other.check_quorum(&[other.id(), voter].into()).is_err()
+        other.answers(voter) && check_quorum(other, &[other.id(), voter].into()).is_err()
     })
     .await;
     fleet.stop().await;
@@ -207,12 +211,12 @@ async fn a_voter_that_has_lost_its_log_is_part_of_no_quorum() {
 async fn a_reversal_does_not_leave_two_voters_because_a_node_is_down() {
     let mut fleet = strong_fleet(&[1, 1, 1, 2, 3]).await;
     let (two, three) = ([1, 2, 4, 5].map(NodeId), [1, 2, 3, 4, 5].map(NodeId));
-    eventually("three suffice", async || fleet.node(1).has_local_voters(&three).await).await;
+    eventually("three suffice", async || has_local_voters(fleet.node(1), &three).await).await;
     fleet.stop_node(3).await;
     let node = fleet.node(1);
-    assert!(!node.has_local_voters(&two).await);
+    assert!(!has_local_voters(node, &two).await);
     eventually("it is silent", async || !node.answers(NodeId(3))).await;
-    assert!(!node.has_local_voters(&two).await && !node.has_local_voters(&three).await);
+    assert!(!has_local_voters(node, &two).await && !has_local_voters(node, &three).await);
     fleet.stop().await;
 }
 
@@ -234,17 +238,27 @@ async fn a_region_that_was_rolled_back_does_not_vote() {
     const REGIONS: &[u64] = &[1, 2, 3];
     let mut fleet = strong_fleet(REGIONS).await;
     let (data, snapshot) = (fleet.data(3), fleet.data(30));
-    let before = fleet.node(3).starts.own().unwrap();
+    let before = fleet.node(3).membership.guard.starts.own().unwrap();
     fleet.stop_node(3).await;
     copy(&data, &snapshot);
     start_in(&mut fleet, REGIONS, 3).await.unwrap();
-    let has_heard =
-        |peer| fleet.node(peer).starts.remembered(3).is_some_and(|it| it.counter > before.counter);
+    let has_heard = |peer| {
+        fleet
+            .node(peer)
+            .membership
+            .guard
+            .starts
+            .remembered(3)
+            .is_some_and(|it| it.counter > before.counter)
+    };
     assert!(has_heard(1) || has_heard(2), "the start is reported before the node serves");
     put(fleet.node(1), "k", "v").await;
     assert_eq!(strong_get(fleet.node(3), "t", "k").await.as_deref(), Some("v"));
     fleet.wipe(3).await;
     copy(&snapshot, &data);
-    assert!(matches!(start_in(&mut fleet, REGIONS, 3).await, Err(StartError::RolledBack(_))));
+    assert!(matches!(
+        start_in(&mut fleet, REGIONS, 3).await,
+        Err(StartError::Check(CheckError::RolledBack(_)))
+    ));
     fleet.stop().await;
 }

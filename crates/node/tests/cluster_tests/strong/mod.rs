@@ -9,9 +9,9 @@ use crate::cluster_tests::harness::testing::{Cluster, answered, change, eventual
 use meridian_admin::backend::{AdminBackend, AdminCall};
 use meridian_admin::fault::{FaultKind, Traffic};
 use meridian_api::backend::Backend;
-use meridian_node::node::Node;
-use meridian_node::startup::options::NodeOptions;
-use meridian_node::strong::members::by_region;
+use meridian_node::Node;
+use meridian_node::NodeOptions;
+use meridian_placement::strong::members::by_region;
 use meridian_raft::GroupStatus;
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -94,7 +94,7 @@ async fn await_voters(nodes: &[Arc<Node>], counts: [usize; 3]) {
 fn isolate(cluster: &Cluster, region: Option<u64>) {
     let fault = |region| region_fault(FaultKind::Isolate { traffic: Traffic::Both }, region);
     let faults = Vec::from_iter(region.map(fault));
-    cluster.nodes.iter().for_each(|node| node.set_network_faults(&faults));
+    cluster.nodes.iter().for_each(|node| node.faults.set_network_faults(&faults));
 }
 
 async fn admin(node: &Node, call: AdminCall) -> Value {

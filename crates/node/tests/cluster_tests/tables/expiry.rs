@@ -9,7 +9,7 @@ use meridian_api::backend::Backend;
 use meridian_base::{Cause, Position};
 use meridian_control::region::{Setting, TableSettings};
 use meridian_model::{AttributeValue, Item, Number};
-use meridian_node::node::Node;
+use meridian_node::Node;
 use meridian_partition::{Action, ReadLimits, read_changes};
 use meridian_runtime as rt;
 use std::time::Duration;
@@ -91,7 +91,7 @@ async fn expiry_waits_for_the_renewals_of_other_regions() {
     let cluster = Cluster::global_table(2).await;
     let node = cluster.node(1);
     enable(node).await;
-    node.set_network_faults(&[pause_replication(2)]);
+    node.faults.set_network_faults(&[pause_replication(2)]);
     let due_s = node.now_ms() / 1000 + 2;
     for key in ["renewed", "expired"] {
         put_until(node, key, due_s).await;
@@ -100,7 +100,7 @@ async fn expiry_waits_for_the_renewals_of_other_regions() {
     rt::sleep(Duration::from_secs(1)).await;
     put_until(cluster.node(2), "renewed", due_s + 1000).await;
     rt::sleep(Duration::from_secs(4)).await;
-    node.set_network_faults(&[]);
+    node.faults.set_network_faults(&[]);
     for region in [1, 2] {
         eventually("an item expires", async || cluster.get(region, "expired").await.is_none())
             .await;
@@ -129,7 +129,7 @@ async fn expiry_does_not_wait_for_a_lost_or_evacuated_region() {
         let node = cluster.node(1);
         enable(node).await;
         answered(async || node.call(call.clone()).await).await;
-        node.set_network_faults(&[pause_replication(2)]);
+        node.faults.set_network_faults(&[pause_replication(2)]);
         put_until(node, "k", node.now_ms() / 1000 + 2).await;
         eventually("the item expires", async || cluster.get(1, "k").await.is_none()).await;
         cluster.stop().await;

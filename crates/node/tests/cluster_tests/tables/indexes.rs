@@ -9,7 +9,7 @@ use meridian_control::table::{GlobalIndexDefinition, IndexStatus, OnDemandMaximu
 use meridian_model::{
     AttributeValue, GlobalIndex, IndexProjection, Item, KeyAttribute, KeyAttributes, KeyKind,
 };
-use meridian_node::node::Node;
+use meridian_node::Node;
 use meridian_partition::PageRequest;
 use meridian_storage::EngineKind;
 use std::ops::Bound;

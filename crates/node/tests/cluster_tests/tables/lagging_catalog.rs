@@ -25,7 +25,7 @@ async fn a_node_whose_catalog_lags_does_not_deny_a_new_table() {
     let (leader, lagging) = (region.node(leader), region.node(leader % 3 + 1));
     let (kind, target) =
         (FaultKind::Delay { delay_ms: 200 }, Target::Node { node: lagging.id().0 });
-    lagging.set_network_faults(&[Fault { id: "f1".into(), kind, target }]);
+    lagging.faults.set_network_faults(&[Fault { id: "f1".into(), kind, target }]);
     for name in ["first", "second", "third"] {
         let create = async || leader.create_table(name, definition(), Vec::new()).await;
         change(create, || leader.table(name).is_some()).await;

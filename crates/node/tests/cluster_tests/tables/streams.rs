@@ -10,7 +10,8 @@ use meridian_base::{PartitionId, Position};
 use meridian_control::region::{RegionState, Setting, TableSettings};
 use meridian_control::table::{StreamView, TableStatus};
 use meridian_model::{AttributeValue, Item};
-use meridian_node::node::Node;
+use meridian_node::Node;
+use meridian_node::admin::inspect::status;
 use meridian_partition::Consumer;
 use meridian_runtime as rt;
 use meridian_storage::EngineKind;
@@ -227,7 +228,7 @@ async fn a_stream_is_trimmed_early_only_while_a_disk_is_short_and_that_is_report
     tick();
     rt::sleep(Duration::from_millis(300)).await;
     assert_eq!((written, retained().await), (12, 12));
-    assert!(node.status().await.to_json().get("trimmed_streams").is_none());
+    assert!(status(node).await.to_json().get("trimmed_streams").is_none());
 
     let engine = &region.node(3).engine;
     engine.persist().unwrap();
@@ -236,7 +237,7 @@ async fn a_stream_is_trimmed_early_only_while_a_disk_is_short_and_that_is_report
     eventually("the oldest records are trimmed, and the status shows it", async || {
         tick();
         retained().await < written
-            && node.status().await.to_json()["trimmed_streams"][0]["table"] == "t"
+            && status(node).await.to_json()["trimmed_streams"][0]["table"] == "t"
     })
     .await;
     assert!(retained().await > 0);

@@ -8,7 +8,7 @@ use meridian_control::region::{OnDemandChange, Setting, TableSettings};
 use meridian_control::replica_settings::{ReadOverride, ReplicaOverrides};
 use meridian_control::table::{ReplicaStatus, TableStatus};
 use meridian_model::{AttributeValue, Item, Key};
-use meridian_node::node::Node;
+use meridian_node::Node;
 use meridian_partition::{Action, Returns, Write, WriteOutcome};
 use meridian_runtime as rt;
 use meridian_storage::EngineKind;

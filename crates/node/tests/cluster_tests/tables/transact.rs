@@ -12,13 +12,14 @@ use meridian_api::transactions::transact::{
 use meridian_base::{PartitionId, Position};
 use meridian_expression::{Condition, ExpressionKind, Placeholders, Update};
 use meridian_model::{AttributeValue, Item, Key, Number};
-use meridian_node::node::Node;
+use meridian_node::Node;
 use meridian_partition::transact::{Place, Transact, TransactAnswer, TransactId, TransactRef};
 use meridian_partition::{Action, ChangeRecord, ReadLimits, Returns, Write, read_changes};
 use meridian_replica::options::DataDir;
 use meridian_replica::partitions::barrier::Urgency;
 use meridian_replica::partitions::hosting::HostedPartition;
 use meridian_storage::EngineKind;
+use meridian_transactions::transact_at;
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
@@ -223,7 +224,7 @@ async fn what_a_coordinator_leaves_behind_is_finished_even_on_full_disks() {
     };
     let home = place_of(0);
     let elsewhere = (1..ACCOUNTS).find(|n| place_of(*n) != home).unwrap();
-    let send = async |place: Place, step: Transact| node.transact_at(place, step).await.unwrap();
+    let send = async |place: Place, step: Transact| transact_at(node, place, step).await.unwrap();
     let set_short_of_disk = async |is_short: bool| {
         (1..=3).for_each(|id| region.set_free(id, if is_short { 0 } else { 100 * FREE_MIN }));
         let all = async || region.nodes.values().all(|node| node.disk_space.refuses() == is_short);
@@ -259,7 +260,7 @@ async fn what_a_coordinator_leaves_behind_is_finished_even_on_full_disks() {
         }
     }
     set_short_of_disk(true).await;
-    answered(async || node.transact_at(home, Transact::Close).await).await;
+    answered(async || transact_at(node, home, Transact::Close).await).await;
     region.stop().await;
 }
 

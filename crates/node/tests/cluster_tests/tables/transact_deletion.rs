@@ -5,9 +5,10 @@ use crate::cluster_tests::harness::testing::{Cluster, answered, change, eventual
 use meridian_api::backend::Backend;
 use meridian_control::feature_level::FeatureLevel;
 use meridian_model::{AttributeValue, Item, Key};
-use meridian_node::node::Node;
+use meridian_node::Node;
 use meridian_partition::transact::{Place, Transact, TransactAnswer, TransactId, TransactRef};
 use meridian_partition::{Action, Returns, Write};
+use meridian_transactions::transact_at;
 
 const TABLES: [&str; 3] = ["home", "second", "third"];
 
@@ -37,7 +38,7 @@ async fn a_deletion_waits_for_the_transactions_that_its_table_has_committed() {
     let put =
         Write { key, action: Action::Put(item), condition: None, returns: Returns::default() };
     let send = async |place, step: Transact| {
-        answered(async || node.transact_at(place, step.clone()).await).await
+        answered(async || transact_at(node, place, step.clone()).await).await
     };
     // A time in the future defers the recovery until the deletion has begun.
     let head =

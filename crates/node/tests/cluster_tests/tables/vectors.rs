@@ -11,7 +11,7 @@ use meridian_control::feature_level::FeatureLevel;
 use meridian_control::region::IndexChange;
 use meridian_model::DistanceFunction::Euclidean;
 use meridian_model::{AttributeValue, Item, KeyRange, Number, VectorSpec};
-use meridian_node::node::Node;
+use meridian_node::Node;
 use meridian_partition::Action;
 use meridian_partition::vectors::{Query, SearchRequest};
 use meridian_storage::EngineKind;

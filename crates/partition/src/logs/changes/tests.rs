@@ -198,3 +198,21 @@ fn deliver(leader: &mut Leader, changes: Vec<Change>) {
         leader.flush();
     }
 }
+
+#[test]
+fn a_gap_is_reported_also_when_no_record_follows_it() {
+    let mut leader = Leader::new(1);
+    leader.evaluator.start_consumer(Consumer::Stream).unwrap();
+    (1..=3).for_each(|key| drop(leader.done(&put(key, "v"))));
+    let all = read(&leader, 0, ALL).records;
+    let check = |kept: &[usize], after, trimmed| {
+        let mut records = kept.iter().map(|at| all[*at].clone()).collect();
+        Gap::check(&mut records, Position(after), Position(trimmed)).map(|()| records.len())
+    };
+    let gap = |after, first| Err(Gap { after: Position(after), first: Position(first) });
+    assert_eq!(check(&[0, 1, 2], 0, 0), Ok(3));
+    assert_eq!(check(&[0, 2], 0, 0), Ok(1));
+    assert_eq!(check(&[], 3, 2), Ok(0));
+    assert_eq!(check(&[2], 1, 2), gap(1, 3));
+    assert_eq!(check(&[], 1, 3), gap(1, 4));
+}

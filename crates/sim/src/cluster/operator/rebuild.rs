@@ -168,7 +168,7 @@ async fn lose_majority(operator: &mut Session, hosts: &[Arc<Host>]) {
     }
     for node in hosts.iter().filter_map(|host| host.node()) {
         let readiness = node.ready();
-        if readiness.is_ok() || !node.is_waiting_to_rejoin() {
+        if readiness.is_ok() || !node.readiness.is_waiting_to_rejoin() {
             let detail = format!("node {} lost its log, but reports {readiness:?}", node.id());
             world.journal.violation("loss-reported", detail);
         }

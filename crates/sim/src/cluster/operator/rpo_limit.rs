@@ -72,7 +72,7 @@ async fn check_availability(operator: &mut Session, limit: RpoLimit) {
         host.call(|node| async move {
             if let Some(partition) = split {
                 // It may be refused while a replica moves.
-                let _ = node.split_partition(partition).await;
+                let _ = node.splits.split_partition(partition).await;
             }
             node.hand_over().await;
         });

@@ -30,7 +30,8 @@ pub async fn run(world: Arc<World>) {
             crash_one_of(&mut operator, &voters).await;
             rt::sleep(operator.dice.millis(100, 400)).await;
         }
-        let Some(response) = host.call(|node| async move { node.split_partition(id).await }) else {
+        let Some(response) = host.call(|node| async move { node.splits.split_partition(id).await })
+        else {
             continue;
         };
         let what = format!("partition {id} of {}, on node {}", host.site, host.id);
@@ -39,7 +40,8 @@ pub async fn run(world: Arc<World>) {
         if operator.dice.chance(400) {
             crash_one_of(&mut operator, &voters).await;
         }
-        let result = response.await.unwrap_or_else(|_| Err("the process ended".to_owned()));
+        let result = response.await.map_err(|_| "the process ended".to_owned());
+        let result = result.and_then(|split| split.map_err(|error| error.to_string()));
         world.journal.note(format_args!("the split of partition {id} returns {result:?}"));
         if result.is_ok() && world.plan.enables(Event::RegionPowerLoss) && operator.dice.chance(250)
         {

@@ -11,6 +11,8 @@ use crate::cluster_tests::harness::testing::{Cluster, answered, change, eventual
 use meridian_admin::fault::{self, FaultKind, Target, Traffic};
 use meridian_api::Backend;
 use meridian_control::feature_level::FeatureLevel;
+use meridian_node::admin::operations::cancel_operation;
+use meridian_node::admin::operations::list_operations;
 use meridian_storage::EngineKind;
 use meridian_wire::{ApiError, Operation};
 use object_store::ObjectStoreExt;
@@ -138,9 +140,9 @@ async fn an_operator_cancels_an_operation_whose_bucket_hangs() {
     let node = cluster.node(1);
     bucket.0.set(Fault::Hangs);
     let operation = start(node, None, &request()).await;
-    let listed = node.list_operations().await.operations;
+    let listed = list_operations(node).await.operations;
     let id = &listed.iter().find(|it| it.id.starts_with("bulk-put/")).unwrap().id;
-    answered(async || node.cancel_operation(id).await).await;
+    answered(async || cancel_operation(node, id).await).await;
     assert_eq!(outcome(node, &operation).await, json!(["CANCELLED", "Cancelled", 0, 0]));
     cluster.stop().await;
 }
@@ -218,12 +220,12 @@ async fn a_leader_without_a_quorum_writes_no_further_chunk() {
         kind: kind.clone(),
         target: Target::Node { node },
     });
-    (1..=3).for_each(|id| region.node(id).set_network_faults(&faults));
+    (1..=3).for_each(|id| region.node(id).faults.set_network_faults(&faults));
     let before = item_count(region.node(1)).await;
     tokio::time::sleep(std::time::Duration::from_secs(3)).await;
     let after = item_count(region.node(1)).await;
     assert!(after <= before + 256, "{before} items became {after}");
-    (1..=3).for_each(|id| region.node(id).set_network_faults(&[]));
+    (1..=3).for_each(|id| region.node(id).faults.set_network_faults(&[]));
     eventually("it continues", async || item_count(region.node(1)).await > after + 256).await;
     region.stop().await;
 }

@@ -9,7 +9,7 @@ use crate::cluster_tests::harness::testing::{Cluster, answered, definition, even
 use flate2::read::GzDecoder;
 use meridian_api::{Backend, RequestContext, Sender, handle};
 use meridian_backup::buckets::{Buckets, Place};
-use meridian_node::node::Node;
+use meridian_node::Node;
 use meridian_runtime as rt;
 use meridian_wire::{ApiError, Fault, Operation};
 use object_store::ObjectStoreExt;

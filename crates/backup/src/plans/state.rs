@@ -1,0 +1,59 @@
+//! What backup plans work with.
+
+use crate::archive::Archive;
+use crate::restore::restores::Restores;
+use async_trait::async_trait;
+use meridian_admin::backend::AdminError;
+use meridian_base::Clock;
+use meridian_base::{PartitionId, TableId};
+use meridian_control::feature_level::Feature;
+use meridian_control::global::GlobalState;
+use meridian_control::region::TableRecord;
+use meridian_replica::context::NodeContext;
+use std::ops::{Deref, RangeInclusive};
+use std::sync::Arc;
+
+/// How many writes the clients of this region have sent to a partition's current leader.
+pub struct ClientWrites {
+    pub table: TableId,
+    pub partition: PartitionId,
+    pub leader: u64,
+    pub count: u64,
+}
+
+/// What backup plans need from replication.
+#[async_trait]
+pub trait Regions: Send + Sync {
+    /// Waits until this node has the current global state; false if that cannot be confirmed.
+    async fn confirm_global(&self) -> bool;
+
+    /// The current global state, if the cluster supports `feature`.
+    async fn confirmed_state_with(&self, feature: Feature) -> Result<Arc<GlobalState>, AdminError>;
+
+    /// Waits for the writes that other regions have acknowledged. If some are missing, returns the time up to which all
+    /// have arrived.
+    async fn await_earlier_writes(&self, table: &TableRecord) -> Option<u64>;
+
+    async fn client_writes(&self, tables: RangeInclusive<TableId>) -> Vec<ClientWrites>;
+}
+
+pub struct Plans {
+    pub archive: Arc<Archive>,
+    pub restores: Arc<Restores>,
+    pub regions: Box<dyn Regions>,
+}
+
+impl Deref for Plans {
+    type Target = NodeContext;
+
+    fn deref(&self) -> &NodeContext {
+        &self.archive
+    }
+}
+
+impl Plans {
+    /// Schedules are followed only once this node's clock has been found to agree with the others.
+    pub(super) fn trusts_clock(&self) -> bool {
+        self.clock.is_sure() && !self.clock.is_wrong()
+    }
+}

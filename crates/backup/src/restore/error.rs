@@ -1,0 +1,56 @@
+//! Why a table cannot be restored or compared.
+
+use crate::objects::ObjectError;
+use meridian_admin::backend::AdminError;
+use meridian_replica::control::control_client::ProposalError;
+
+#[derive(Debug, thiserror::Error)]
+pub enum RestoreError {
+    #[error(transparent)]
+    Object(#[from] ObjectError),
+    #[error(transparent)]
+    Proposal(#[from] ProposalError),
+    /// A group has no leader, or a resource is in use.
+    #[error("{0}")]
+    Unavailable(String),
+    #[error("{0}")]
+    Refused(String),
+    #[error("{0}")]
+    Invalid(String),
+    #[error("{0}")]
+    SourceNotFound(String),
+    #[error("there is no table {0}")]
+    TableNotFound(String),
+    #[error("{0}")]
+    TimeNotArchived(String),
+}
+
+impl RestoreError {
+    /// Whether the same step may succeed later.
+    pub fn is_transient(&self) -> bool {
+        matches!(
+            self,
+            RestoreError::Object(
+                ObjectError::Store(_) | ObjectError::Silent | ObjectError::Spill(_)
+            ) | RestoreError::Proposal(ProposalError::NotApplied | ProposalError::Unknown)
+                | RestoreError::Unavailable(_)
+        )
+    }
+}
+
+pub fn unavailable(error: impl ToString) -> RestoreError {
+    RestoreError::Unavailable(error.to_string())
+}
+
+impl From<RestoreError> for AdminError {
+    fn from(error: RestoreError) -> Self {
+        match error {
+            error if error.is_transient() => AdminError::Unavailable(error.to_string()),
+            RestoreError::Invalid(text) => AdminError::Invalid(text),
+            RestoreError::SourceNotFound(text) => AdminError::NotFound(text),
+            RestoreError::TableNotFound(name) => AdminError::no_table(&name),
+            RestoreError::TimeNotArchived(text) => AdminError::TimeNotArchived(text),
+            error => AdminError::Refused(error.to_string()),
+        }
+    }
+}

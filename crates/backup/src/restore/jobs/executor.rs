@@ -1,0 +1,151 @@
+//! Executes restore jobs on the leader of the region group.
+
+use super::{leftover_scratch, record_of, source_of, totals_of};
+use crate::restore::driver::{Driver, Procedure, Step};
+use crate::restore::error::{RestoreError, unavailable};
+use crate::restore::restores::Restores;
+use crate::restore::tables::Requester;
+use async_trait::async_trait;
+use meridian_admin::backend::RestoreKind;
+use meridian_admin::types::Comparison;
+use meridian_control::global::operations::Outcome;
+use meridian_control::region::{Command, RegionState, RestoreJob, RestoreJobChange, RestoreStep};
+use meridian_control::table::TableStatus;
+use meridian_replica::tasks::leader_tasks::Next;
+use meridian_replica::tasks::region_tasks::{Follows, RegionTask};
+use meridian_replica::tasks::subtasks::Subtasks;
+use meridian_replica::tasks::task::Task;
+use meridian_runtime as rt;
+use std::sync::Arc;
+use std::time::Duration;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+pub struct RestoreJobs {
+    node: Arc<Restores>,
+    jobs: Subtasks<u64>,
+}
+
+impl RestoreJobs {
+    pub fn new(node: Arc<Restores>) -> Self {
+        RestoreJobs { node, jobs: Subtasks::default() }
+    }
+}
+
+#[async_trait]
+impl RegionTask for RestoreJobs {
+    fn follows(&self) -> Follows {
+        Follows::Region
+    }
+
+    async fn tick(&mut self, term: u64) -> Result<Next, String> {
+        let state = self.node.control.region_state();
+        let running = state.restore_jobs().filter(|it| it.is_running()).map(|it| it.number);
+        self.jobs
+            .reconcile(running, |number| Task::start(run(Arc::clone(&self.node), term, *number)));
+        Ok(None)
+    }
+}
+
+/// Runs until it is cancelled.
+async fn run(node: Arc<Restores>, term: u64, number: u64) {
+    let job = Job { state: node.control.region_state(), node: Arc::clone(&node), term, number };
+    let mut driver = Driver::new(node, term, job);
+    loop {
+        match driver.advance().await {
+            Ok(true) => {}
+            Ok(false) => rt::sleep(POLL_INTERVAL).await,
+            Err(error) => {
+                tracing::warn!(job = number, %error, "a step of a restore job failed");
+                rt::sleep(RETRY_INTERVAL).await;
+            }
+        }
+    }
+}
+
+struct Job {
+    node: Arc<Restores>,
+    term: u64,
+    number: u64,
+    /// The state from which the last step was derived.
+    state: Arc<RegionState>,
+}
+
+impl Job {
+    fn record(&self) -> Option<&RestoreJob> {
+        self.state.restore_job(self.number).filter(|it| it.is_running())
+    }
+
+    async fn create(&self, job: &RestoreJob, name: &str) -> Result<Step, RestoreError> {
+        if let Some(old) = leftover_scratch(&self.state, &job.plan, name)? {
+            let is_deleting = old.status == TableStatus::Deleting;
+            return Ok(if is_deleting { Step::Wait } else { Step::Drop(Arc::new(old.clone())) });
+        }
+        let kind = match (job.is_verification(), job.plan.all_settings) {
+            (true, _) => RestoreKind::Scratch,
+            (false, true) => RestoreKind::AllSettings,
+            (false, false) => RestoreKind::Usual,
+        };
+        let source = self.node.archived_source(&source_of(&job.plan, name)).await?;
+        let (name, requester) = (name.to_owned(), Requester::Job(self.number));
+        Ok(Step::Create { source, name, at_ms: job.at_ms, kind, requester })
+    }
+
+    /// A refusal is transient: it shows that the step was derived from an outdated record.
+    async fn change(&self, change: RestoreJobChange) -> Result<(), RestoreError> {
+        let command = Command::RestoreJob { number: self.number, change };
+        self.node.propose_in_term(self.term, &command).await.map_err(unavailable)
+    }
+}
+
+#[async_trait]
+impl Procedure for Job {
+    const RETRY_TIMEOUT: Duration = Duration::from_secs(120);
+
+    async fn next_step(&mut self) -> Result<Step, RestoreError> {
+        self.state = self.node.control.region_state();
+        let Some(job) = self.record() else { return Ok(Step::Wait) };
+        Ok(match job.next_step(&self.state) {
+            RestoreStep::Create(name) => self.create(job, name).await?,
+            RestoreStep::Wait => Step::Wait,
+            RestoreStep::Compare(scratch) => Step::Compare {
+                reference: self.node.source_of(scratch)?,
+                table: Arc::new(scratch.clone()),
+                with_live: true,
+                position: job.compared(),
+            },
+            RestoreStep::Finish => Step::Finish,
+        })
+    }
+
+    async fn compared(
+        &mut self,
+        result: Comparison,
+        partitions: usize,
+    ) -> Result<(), RestoreError> {
+        let verification = self.record().and_then(|job| job.verification.as_ref());
+        let mut totals = verification.map(totals_of).unwrap_or_default();
+        totals.add(result);
+        self.change(RestoreJobChange::Compared(Box::new(record_of(totals, partitions)))).await
+    }
+
+    async fn finish(&mut self) -> Result<(), RestoreError> {
+        self.change(RestoreJobChange::Finish { now_ms: self.node.options.clock.now_ms() }).await
+    }
+
+    async fn fail(&mut self, error: &RestoreError) -> Result<bool, RestoreError> {
+        let (reason, now_ms) = (error.to_string(), self.node.options.clock.now_ms());
+        let change = match self.record().map(|job| job.next_step(&self.state)) {
+            Some(RestoreStep::Create(name)) => {
+                RestoreJobChange::Refuse { table: name.to_owned(), reason }
+            }
+            Some(RestoreStep::Compare(_)) => {
+                RestoreJobChange::Abort { now_ms, outcome: Outcome::Failed(reason) }
+            }
+            Some(RestoreStep::Wait | RestoreStep::Finish) | None => return Ok(false),
+        };
+        tracing::warn!(job = self.number, %error, "a step of a restore job failed permanently");
+        self.change(change).await.map(|()| true)
+    }
+}

@@ -1,0 +1,214 @@
+//! Reports and starts the comparisons of this node's region, and replaces a replica that differs.
+//!
+//! # Invariants
+//!
+//! - Only a replica that a comparison has found to differ is replaced, and only from the majority unless the operator
+//!   names the source.
+//!
+//! Tested below and by `cluster_tests/comparison.rs` of `meridian-node`.
+
+use crate::serve::call;
+use crate::state::Comparator;
+use futures_util::future::join_all;
+use meridian_admin::backend::AdminError;
+use meridian_admin::types::{
+    ComparisonProgress, Comparisons, DifferingItems, DifferingReplicas, ReplaceReplicaRequest,
+    ReplicaReplaced,
+};
+use meridian_base::boxed;
+use meridian_base::{NodeId, TableId};
+use meridian_control::feature_level::Feature;
+use meridian_replica::messages::comparison::{
+    ComparisonRequest as Request, ComparisonResponse as Response, Difference, Subject,
+};
+use meridian_runtime as rt;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How long `admin status` waits for a node's summary.
+const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long the other calls wait for a node.
+const NODE_TIMEOUT: Duration = Duration::from_secs(3);
+
+fn require_level(node: &Comparator) -> Result<(), AdminError> {
+    node.feature_level()
+        .require(Feature::Comparison)
+        .map_err(|e| AdminError::Refused(e.to_string()))
+}
+
+async fn call_region(
+    node: &Arc<Comparator>,
+    request: &Request,
+    timeout: Duration,
+) -> Vec<(u64, Option<Response>)> {
+    let state = node.control.region_state();
+    let members = state.nodes().iter().filter(|(_, known)| !known.state.is_removed());
+    let calls = members.map(|(id, _)| async move {
+        (
+            id.0,
+            rt::timeout(timeout, call(node, *id, request.clone())).await.ok().and_then(Result::ok),
+        )
+    });
+    join_all(calls).await
+}
+
+#[boxed]
+pub async fn show(node: &Arc<Comparator>, with_keys: bool) -> Result<Comparisons, AdminError> {
+    require_level(node)?;
+    Ok(collect(node, with_keys, NODE_TIMEOUT).await)
+}
+
+/// Empty until the upgrade is finalized.
+#[boxed]
+pub async fn for_status(node: &Arc<Comparator>) -> Comparisons {
+    if require_level(node).is_err() {
+        return Comparisons::default();
+    }
+    collect(node, false, STATUS_TIMEOUT).await
+}
+
+async fn collect(node: &Arc<Comparator>, with_keys: bool, timeout: Duration) -> Comparisons {
+    let mut all = Comparisons::default();
+    let mut progress =
+        ComparisonProgress { region: node.options.region.clone(), ..Default::default() };
+    for (id, response) in call_region(node, &Request::Summary { with_keys }, timeout).await {
+        let Some(Response::Summary(summary)) = response else {
+            progress.silent_nodes.push(id);
+            continue;
+        };
+        progress.scheduled += summary.scheduled;
+        progress.completed += summary.completed;
+        progress.pending += summary.pending;
+        progress.overdue += summary.overdue;
+        if let Some((Subject { table, partition, .. }, error)) = summary.failure {
+            let table = node.table_name(TableId(table));
+            progress.last_error = Some(format!("partition {partition} of table {table}: {error}"));
+        }
+        summary
+            .differences
+            .into_iter()
+            .for_each(|(subject, found)| add(node, &mut all, subject, found));
+    }
+    all.regions.push(progress);
+    all
+}
+
+fn add(node: &Comparator, all: &mut Comparisons, subject: Subject, found: Difference) {
+    let (id, partition) = (TableId(subject.table), subject.partition);
+    let (region, table) = (node.options.region.clone(), node.table_name(id));
+    match found {
+        Difference::Replicas(groups) => {
+            let (majority, minority) = split_majority(&groups);
+            all.differing_replicas.push(DifferingReplicas {
+                region,
+                table,
+                partition,
+                majority,
+                minority,
+            });
+        }
+        Difference::Items(items) => all.differing_items.push(DifferingItems {
+            region,
+            table,
+            partition,
+            other_region: subject.region.map(|number| node.region_name(number)).unwrap_or_default(),
+            absent: items.absent,
+            diverged: items.diverged,
+            repaired: items.repaired,
+            keys: items.keys.iter().map(|key| node.key_json(id, &key.0)).collect(),
+        }),
+    }
+}
+
+fn split_majority(groups: &[Vec<u64>]) -> (Vec<u64>, Vec<u64>) {
+    match groups {
+        [largest, rest @ ..] if largest.len() > rest.concat().len() => {
+            (largest.clone(), rest.concat())
+        }
+        _ => (Vec::new(), groups.concat()),
+    }
+}
+
+/// A table includes its global indexes and its witness.
+#[boxed]
+pub async fn start(node: &Arc<Comparator>, table: Option<&str>) -> Result<(), AdminError> {
+    require_level(node)?;
+    let state = node.control.region_state();
+    let ids = |name: &str| {
+        let named = state
+            .tables()
+            .values()
+            .filter(|it| it.name == name || it.name.split(['/', '#']).next() == Some(name));
+        let ids: Vec<u64> = named.map(|table| table.id.0).collect();
+        if ids.is_empty() { Err(AdminError::no_table(name)) } else { Ok(ids) }
+    };
+    let request = Request::Start { tables: table.map(ids).transpose()? };
+    match call_region(node, &request, NODE_TIMEOUT)
+        .await
+        .iter()
+        .find(|(_, response)| response.is_none())
+    {
+        None => Ok(()),
+        Some((id, _)) => Err(AdminError::Unavailable(format!(
+            "node {id} is down or not ready, so not all comparisons were started; see `meridian admin status`"
+        ))),
+    }
+}
+
+#[boxed]
+pub async fn replace(
+    node: &Arc<Comparator>,
+    request: ReplaceReplicaRequest,
+) -> Result<ReplicaReplaced, AdminError> {
+    require_level(node)?;
+    let ReplaceReplicaRequest { partition, node: target, from } = request;
+    let mut known = collect(node, false, NODE_TIMEOUT).await.differing_replicas.into_iter();
+    let Some(found) =
+        known.find(|it| it.partition == partition && it.nodes().any(|id| id == target))
+    else {
+        return Err(AdminError::NotFound(format!(
+            "no difference is known for partition {partition} on node {target}; see `meridian admin compare show`"
+        )));
+    };
+    let sources = sources(&found, target, from).map_err(AdminError::Refused)?;
+    let replaced = call(node, NodeId(target), Request::Replace { partition, sources }).await;
+    replaced.map_err(AdminError::Unavailable)?;
+    // Every coordinator is a voter. One that misses this request rechecks the difference on its schedule.
+    let tables = Some(Vec::from_iter(node.catalog().table(&found.table).map(|table| table.id.0)));
+    let voters = Vec::from_iter(found.nodes().map(NodeId));
+    join_all(
+        voters.into_iter().map(|id| call(node, id, Request::Start { tables: tables.clone() })),
+    )
+    .await;
+    Ok(ReplicaReplaced { table: found.table, partition, node: target })
+}
+
+fn sources(found: &DifferingReplicas, target: u64, from: Option<u64>) -> Result<Vec<u64>, String> {
+    let refusal = match from {
+        Some(from) if from != target && found.nodes().any(|id| id == from) => {
+            return Ok(vec![from]);
+        }
+        Some(from) => format!("node {from} is not one of the other replicas"),
+        None if found.majority.is_empty() => "no majority of the replicas is equal".to_owned(),
+        None if found.majority.contains(&target) => {
+            format!("node {target} agrees with the majority")
+        }
+        None => return Ok(found.majority.clone()),
+    };
+    Err(format!("{refusal}; to replace the replica, name a node with the correct data in --from"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn without_a_majority_the_operator_names_the_source() {
+        let (majority, minority) = split_majority(&[vec![1], vec![2]]);
+        let found = DifferingReplicas { majority, minority, ..Default::default() };
+        assert_eq!(sources(&found, 2, Some(1)), Ok(vec![1]));
+        for from in [None, Some(2), Some(3)] {
+            assert!(sources(&found, 2, from).is_err(), "{from:?}");
+        }
+    }
+}

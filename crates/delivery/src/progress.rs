@@ -1,0 +1,228 @@
+//! The lag, errors and discarded records of subscriptions, for the status and for metrics.
+//!
+//! # Invariants
+//!
+//! - Progress is derived from stored checkpoints, so a partition without a leader still shows its lag.
+//!
+//! Tested by `cluster_tests/delivery` of `meridian-node`.
+
+use super::subscription::{KINESIS, Subscription, TASK};
+use bytes::Bytes;
+use futures_util::future::join_all;
+use meridian_admin::types::{TriggerProgress, TriggerState};
+use meridian_base::{NodeId, boxed};
+use meridian_control::global::GlobalState;
+use meridian_control::region::RegionState;
+use meridian_partition::{Marks, PartitionSpec};
+use meridian_replica::context::NodeContext;
+use meridian_replica::messages::control::{
+    ControlAnswer, ControlRequest, DeliveryProgress, decode, encode,
+};
+use meridian_replica::partitions::hosting::HostedPartition;
+use meridian_replica::tasks::task_board::TaskState;
+use meridian_runtime as rt;
+use meridian_transport::Kind;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+const CALL_TIMEOUT: Duration = Duration::from_millis(500);
+const METRICS_INTERVAL: Duration = Duration::from_secs(5);
+/// Fewer consecutive failures are usual during a change of leaders.
+const FAILURES_MIN: u32 = 3;
+
+/// The progress according to this node's replicas.
+pub fn of_node(node: &NodeContext) -> Vec<DeliveryProgress> {
+    let (global, state) = (node.control.global_state(), node.control.region_state());
+    let mut rows =
+        Vec::from_iter(node.hosting.partitions().iter().flat_map(|it| of_open(node, it)));
+    for sleeping in node.hosting.sleeping_partitions() {
+        let (spec, marks) = (&sleeping.spec, sleeping.marks());
+        let all = Subscription::of_partition(&global, &state, spec, &marks);
+        rows.extend(all.iter().map(|it| stored(it, spec, &marks)).filter(|it| it.discarded > 0));
+    }
+    rows
+}
+
+fn stored(subscription: &Subscription, spec: &PartitionSpec, marks: &Marks) -> DeliveryProgress {
+    let checkpoint = marks.checkpoints.get(&subscription.key).copied().unwrap_or_default();
+    DeliveryProgress {
+        table: subscription.table.clone(),
+        name: subscription.name.clone(),
+        partition: spec.partition.0,
+        position: checkpoint.position.0,
+        discarded: checkpoint.discarded,
+        discarded_ms: checkpoint.discarded_ms,
+        ..DeliveryProgress::default()
+    }
+}
+
+fn of_open(node: &NodeContext, hosted: &HostedPartition) -> Vec<DeliveryProgress> {
+    let (global, state) = (node.control.global_state(), node.control.region_state());
+    let ((header, marks), now_ms) = (hosted.replica.state(), node.options.clock.now_ms());
+    let row = |subscription: &Subscription| {
+        let row = stored(subscription, &hosted.spec, &marks);
+        let (backlog, oldest_ms) = subscription.undelivered(hosted, &marks, header.position)?;
+        let task =
+            hosted.tasks.all().into_iter().find(|it| it.name == TASK && it.about == row.name);
+        let error = task.and_then(|task| match task.state {
+            TaskState::Fails { why, times, .. } if times >= FAILURES_MIN => Some(why),
+            _ => None,
+        });
+        let lag_ms = oldest_ms.map_or(0, |ms| now_ms.saturating_sub(ms));
+        Some(DeliveryProgress { backlog, lag_ms, error, ..row })
+    };
+    Subscription::of_partition(&global, &state, &hosted.spec, &marks)
+        .iter()
+        .filter_map(row)
+        .collect()
+}
+
+async fn ask(node: &NodeContext, other: NodeId) -> Vec<DeliveryProgress> {
+    if other == node.id() {
+        return of_node(node);
+    }
+    let request = Bytes::from(encode(&ControlRequest::Deliveries));
+    match node.peers.call(other, Kind::Control, request, CALL_TIMEOUT).await.map(|it| decode(&it)) {
+        Ok(Ok(ControlAnswer::Deliveries(rows))) => rows,
+        _ => Vec::new(),
+    }
+}
+
+/// One row for each subscription of this region, from the most advanced replica of each partition.
+#[boxed]
+pub async fn of_region(node: &NodeContext) -> Vec<TriggerProgress> {
+    let (global, state) = (node.control.global_state(), node.control.region_state());
+    let subscriptions = Subscription::of_region(&global, &state);
+    let now_ms = node.options.clock.now_ms();
+    if subscriptions.is_empty() {
+        return with_losses(&global, &state, of_removed_regions(&global).collect(), now_ms);
+    }
+    let members = state.nodes().iter().filter(|(_, it)| !it.state.is_removed());
+    let mut rows = join_all(members.map(|(id, _)| ask(node, *id))).await.concat();
+    rows.sort_by_key(|it| (it.position, it.error.is_some(), it.backlog));
+    let mut newest: BTreeMap<_, BTreeMap<u64, &DeliveryProgress>> = BTreeMap::new();
+    for row in &rows {
+        newest.entry((&row.table, &row.name)).or_default().insert(row.partition, row);
+    }
+    let summary = |it: &Subscription| {
+        let parts = || newest.get(&(&it.table, &it.name)).into_iter().flat_map(BTreeMap::values);
+        let error = parts().find_map(|part| part.error.clone());
+        let discarded_ms = parts().map(|part| part.discarded_ms).max().filter(|ms| *ms > 0);
+        Some(TriggerProgress {
+            region: state.name().to_owned(),
+            table: it.table.clone(),
+            trigger: it.name.clone(),
+            state: state_of(&state, it, error.is_some())?,
+            lag_ms: parts().map(|part| part.lag_ms).max().unwrap_or(0),
+            backlog: parts().map(|part| part.backlog).sum(),
+            discarded: parts().map(|part| part.discarded).sum(),
+            last_discard_age_s: discarded_ms.map(|ms| now_ms.saturating_sub(ms) / 1000),
+            error,
+        })
+    };
+    let rows = subscriptions.iter().filter_map(summary).chain(of_removed_regions(&global));
+    with_losses(&global, &state, rows.collect(), now_ms)
+}
+
+/// Counts the backlogs that were lost with a replica of this region, or with a removed region, as discarded.
+fn with_losses(
+    global: &GlobalState,
+    state: &RegionState,
+    mut rows: Vec<TriggerProgress>,
+    now_ms: u64,
+) -> Vec<TriggerProgress> {
+    let is_reported =
+        |region: &str| region == state.name() || global.nodes_of(region).next().is_none();
+    for (_, it) in global.deliveries().filter(|(_, it)| it.lost > 0 && is_reported(&it.region)) {
+        let trigger = global.triggers().iter().find(|(_, trigger)| Some(trigger.id) == it.trigger);
+        let new = TriggerProgress {
+            region: it.region.clone(),
+            table: it.table_name.clone(),
+            trigger: trigger.map_or(KINESIS, |(name, _)| name).to_owned(),
+            state: TriggerState::NoTable,
+            ..TriggerProgress::default()
+        };
+        let is_same = |row: &TriggerProgress| {
+            (&row.region, &row.table, &row.trigger) == (&new.region, &new.table, &new.trigger)
+        };
+        let age_s = now_ms.saturating_sub(it.lost_ms) / 1000;
+        if age_s < TriggerProgress::DISCARD_AGE_S_MAX && !rows.iter().any(is_same) {
+            rows.push(new.clone());
+        }
+        if let Some(row) = rows.iter_mut().find(|row| is_same(row)) {
+            row.discarded += it.lost;
+            row.last_discard_age_s = Some(row.last_discard_age_s.unwrap_or(age_s).min(age_s));
+        }
+    }
+    rows
+}
+
+/// Every region reports these, because none delivers them.
+fn of_removed_regions(global: &GlobalState) -> impl Iterator<Item = TriggerProgress> {
+    global.triggers().iter().filter_map(|(name, it)| {
+        Some(TriggerProgress {
+            region: it
+                .source
+                .region
+                .clone()
+                .filter(|region| global.nodes_of(region).next().is_none())?,
+            table: it.source.table.clone(),
+            trigger: name.clone(),
+            state: TriggerState::NoTable,
+            ..TriggerProgress::default()
+        })
+    })
+}
+
+/// Whether the status still reports a discard of this partition, which must then not be removed.
+pub fn has_recent_discard(marks: &Marks, now_ms: u64) -> bool {
+    marks.checkpoints.values().any(|it| {
+        now_ms.saturating_sub(it.discarded_ms) / 1000 < TriggerProgress::DISCARD_AGE_S_MAX
+    })
+}
+
+/// None for a trigger in origin mode in a region without the table.
+fn state_of(
+    state: &RegionState,
+    subscription: &Subscription,
+    is_failing: bool,
+) -> Option<TriggerState> {
+    Some(match state.tables().get(&subscription.table) {
+        None if subscription.skips_replicated => return None,
+        None => TriggerState::NoTable,
+        Some(_) if subscription.settings.is_paused => TriggerState::Paused,
+        Some(_) if is_failing => TriggerState::Failing,
+        Some(it) if subscription.kinesis.is_none() && it.definition.stream.is_none() => {
+            TriggerState::NoStream
+        }
+        Some(_) => TriggerState::Active,
+    })
+}
+
+/// Publishes the lag of the partitions for which this node delivers, until the node stops.
+pub async fn publish(node: Arc<NodeContext>) {
+    loop {
+        rt::sleep(METRICS_INTERVAL).await;
+        let subscriptions =
+            Subscription::of_region(&node.control.global_state(), &node.control.region_state());
+        if subscriptions.is_empty() {
+            continue;
+        }
+        let mut lags_ms: BTreeMap<(String, String), u64> = BTreeMap::new();
+        let mut open = node.hosting.partitions();
+        open.retain(|it| it.tasks.all().iter().any(|task| task.name == TASK));
+        for row in open.iter().flat_map(|it| of_open(&node, it)) {
+            let lag_ms = lags_ms.entry((row.table, row.name)).or_default();
+            *lag_ms = row.lag_ms.max(*lag_ms);
+        }
+        for it in subscriptions {
+            let labels = it.labels();
+            let lag_ms = lags_ms.remove(&(it.table, it.name)).unwrap_or(0);
+            metrics::gauge!("meridian_trigger_lag_seconds", &labels)
+                .set(Duration::from_millis(lag_ms));
+            // An alert sees the first increase only of a series that already exists.
+            metrics::counter!("meridian_trigger_discarded_total", &labels).increment(0);
+        }
+    }
+}

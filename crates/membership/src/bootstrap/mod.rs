@@ -1,0 +1,5 @@
+//! Bootstraps a new cluster.
+
+mod init;
+mod joining;
+pub mod record;

@@ -1,0 +1,218 @@
+//! Tracks which global group this node belongs to, and moves the node to a group that replaces it.
+//!
+//! # Invariants
+//!
+//! - A node belongs to one global group, and leaves it only for a group that replaces it.
+//! - The old group's state remains readable until the new group has a state.
+//!
+//! Tested by `cluster_tests/regions/two_regions.rs` of `meridian-node`.
+
+use crate::control_groups::open::ControlGroups;
+use bytes::Bytes;
+use meridian_base::{GroupId, NodeId};
+use meridian_control::global::GlobalState;
+use meridian_replica::control::control_machine::{ControlMachine, delete_state};
+use meridian_replica::identity::GlobalGroup;
+use meridian_replica::messages::control::{ControlAnswer, ControlRequest, decode, encode};
+use meridian_runtime as rt;
+use meridian_transport::{CallError, GLOBAL_GROUP_REPLACED, Kind};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How long a node may take to say to which group it belongs.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long the node waits for confirmation that the group works.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// What an operator does about a group without a majority.
+pub(crate) const RECOVER: &str = "start the missing nodes with their data. Empty data directories cannot replace a majority; if \
+                       the data is gone, see docs/operations/lost-node.md";
+
+/// What a node says of its global group.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Standing {
+    pub group: GlobalGroup,
+    /// How new the state is that it shows.
+    pub revision: u64,
+    /// Whether the group has a leader with a majority, which the node reaches.
+    pub works: bool,
+}
+
+impl ControlGroups {
+    /// Enters a global group; when this returns, the node has left the one before for good.
+    ///
+    /// # Errors
+    ///
+    /// The group does not replace the node's own, or cannot be opened.
+    pub async fn enter_global_group(&self, next: &GlobalGroup) -> Result<(), String> {
+        let _entering = self.entering.lock().await;
+        let own = self.identity_file.global_group();
+        if own.id() == next.id() {
+            return Ok(());
+        }
+        if !next.replaces(own.id()) && !self.is_stranded_in(&own, next) {
+            return Err("the new global group does not replace this node's global group".into());
+        }
+        if self.unopened.lock().expect("no holder panics").is_some() {
+            return Err("this node has not opened its groups yet".into());
+        }
+        let state = self.control.global_state().for_successor();
+        // A founder without a state has lost its disk, and may have bootstrapped the group before.
+        let next =
+            &if state.cluster().is_some() { next.clone() } else { next.joined_by(self.id()) };
+        let (id, engine, shown) =
+            (next.id(), Arc::clone(&self.engine), Arc::clone(&self.global_shown));
+        let machine = rt::blocking(move || ControlMachine::begin(id, engine, state, shown)).await;
+        let machine = machine.map_err(|error| error.to_string())?;
+        self.identity_file.enter_global_group(next)?;
+        self.follow_global_group();
+        if let Some(left) = self.hosting.take_global() {
+            left.shutdown().await;
+        }
+        machine.show();
+        self.open_global_group(Box::new(machine)).await.map_err(|error| error.to_string())?;
+        self.rivals.lock().expect("no holder panics").clear();
+        self.forget_replaced_groups().await;
+        tracing::warn!("the global group lost its majority and was replaced; joined its successor");
+        Ok(())
+    }
+
+    /// Whether this node entered a group that never started, because the command to bootstrap it
+    /// was interrupted, before `next` replaced their common predecessor.
+    fn is_stranded_in(&self, own: &GlobalGroup, next: &GlobalGroup) -> bool {
+        !own.is_founded_by(self.id())
+            && self.control.global_state().is_predecessor()
+            && own.replaced().any(|before| next.replaces(before))
+    }
+
+    /// Once the global group has been replaced, refuses peers whose release knows only the first
+    /// global group.
+    pub(crate) fn follow_global_group(&self) {
+        if !self.identity_file.global_group().is_first() {
+            self.peers.identity().require_protocol(GLOBAL_GROUP_REPLACED);
+        }
+    }
+
+    /// Drops what is left here of global groups that were replaced.
+    pub(crate) async fn forget_replaced_groups(&self) {
+        for id in self.identity_file.global_group().replaced() {
+            if !self.log.knows(id.to_u64()) {
+                continue;
+            }
+            let deleted = delete_state(id, self.engine.as_ref()).map_err(|error| error.to_string());
+            let forgotten = match deleted {
+                Ok(()) => self.log.forget(id.to_u64()).await,
+                failed => failed,
+            };
+            if let Err(why) = forgotten {
+                tracing::warn!(
+                    why,
+                    "cannot delete a replaced global group; it will be deleted at the next start"
+                );
+            }
+        }
+    }
+
+    /// Sees to a message of a group that has no replica here. If it is a global group that is not this node's, gives
+    /// the answer: where the node is to enter that group, it does so by itself, and the sender tries again.
+    pub fn meet_global_group(self: &Arc<Self>, from: NodeId, id: GroupId) -> Option<&'static str> {
+        let own = self.identity_file.global_group();
+        if !matches!(id, GroupId::Global(_)) || own.id() == id {
+            return None;
+        }
+        if own.replaces(id) {
+            return Some("this global group lost its majority, and was replaced");
+        }
+        let node = Arc::clone(self);
+        rt::spawn(async move { node.consider_global_group(from, id).await });
+        Some(
+            "this node belongs to another global group, and is checking whether that group was \
+             replaced",
+        )
+    }
+
+    pub async fn consider_global_group(&self, from: NodeId, id: GroupId) {
+        let Some(theirs) = self.find_global_group(from, id).await else { return };
+        let own = self.identity_file.global_group();
+        // Another message may have made this node enter that group, or its successor, meanwhile.
+        if own.id() == id || own.replaces(id) {
+            return;
+        }
+        let state = self.control.global_state();
+        let is_region_peer =
+            state.nodes().get(&from).is_some_and(|known| known.region == self.options.region);
+        if theirs.replaces(own.id()) || is_region_peer && self.is_stranded_in(&own, &theirs) {
+            // The group is running. A founder that has lost its disk must not bootstrap it a second time.
+            if let Err(why) = self.enter_global_group(&theirs.joined_by(self.id())).await {
+                tracing::warn!(
+                    why,
+                    "the global group was replaced, but this node cannot join its successor"
+                );
+            }
+            return;
+        }
+        let Some(region) = state.nodes().get(&from).map(|known| known.region.clone()) else {
+            return;
+        };
+        if self.rivals.lock().expect("no holder panics").insert(region.clone()) {
+            tracing::error!(
+                event = "rival_global_group",
+                region,
+                "this region and another have each created a global group without the other: run \
+                 `region fail OTHER --without-majority` in the region whose record of tables and \
+                 regions you want to keep"
+            );
+        }
+    }
+
+    /// Asks about a group whoever sent a message of it, and where that one is not reached, the other nodes.
+    async fn find_global_group(&self, from: NodeId, id: GroupId) -> Option<GlobalGroup> {
+        let state = self.control.global_state();
+        let others = state.nodes().keys().copied().filter(|other| *other != from);
+        for node in std::iter::once(from).chain(others) {
+            match self.ask_global_group(node).await {
+                Ok(standing) if standing.group.id() == id => return Some(standing.group),
+                Ok(_) | Err(_) => {}
+            }
+        }
+        None
+    }
+
+    /// What this node says of its global group.
+    pub async fn global_standing(&self) -> Standing {
+        let works = rt::timeout(CONFIRM_TIMEOUT, self.replication.confirm_global()).await;
+        let state = self.control.global_state();
+        let works = works.unwrap_or(false) && !state.is_predecessor();
+        let group = self.identity_file.global_group();
+        Standing { group, revision: state.revision(), works }
+    }
+
+    /// Asks a node about its global group. A node of release 0.1.0 refuses the request.
+    pub(crate) async fn ask_global_group(&self, node: NodeId) -> Result<Standing, CallError> {
+        if node == self.id() {
+            return Ok(self.global_standing().await);
+        }
+        let message = Bytes::from(encode(&ControlRequest::GlobalGroup));
+        let answer = self.peers.call(node, Kind::Control, message, REQUEST_TIMEOUT).await?;
+        match decode(&answer) {
+            Ok(ControlAnswer::GlobalGroup { group, revision, works }) => {
+                Ok(Standing { group, revision, works })
+            }
+            Ok(_) | Err(_) => Err(CallError::Unknown),
+        }
+    }
+
+    pub(crate) async fn confirmed_global(&self) -> Result<Arc<GlobalState>, String> {
+        if !self.global_standing().await.works {
+            return Err(format!("the global group has no quorum: {RECOVER}"));
+        }
+        Ok(self.control.global_state())
+    }
+
+    /// As [`Self::confirmed_global`], for an operator's command, which nothing retries.
+    pub(crate) async fn await_confirmed_global(&self) -> Result<Arc<GlobalState>, String> {
+        // After a timeout, the confirmation reports the error.
+        let _ = self.replication.await_global_quorum().await;
+        self.confirmed_global().await
+    }
+}

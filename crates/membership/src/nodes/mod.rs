@@ -1,0 +1,9 @@
+//! Adds, registers and removes nodes.
+
+mod addition;
+mod admission;
+pub mod auto_join;
+pub mod lifecycle;
+pub mod membership;
+pub mod registrar;
+mod removal;

@@ -1,0 +1,231 @@
+//! Draining and removing nodes. With `Feature::Fencing` a command records the intent and waits, while
+//! `membership::lifecycle` completes it. Below that level the command itself proposes each step to both control groups.
+//!
+//! Tested by `cluster_tests/membership/lifecycle.rs` of `meridian-node`.
+
+use crate::nodes::membership::Membership;
+use meridian_admin::backend::AdminError;
+use meridian_admin::types::{self, NodeChanged};
+use meridian_base::NodeId;
+use meridian_control::NodeState;
+use meridian_control::global::Command as GlobalCommand;
+use meridian_control::node::Intent;
+use meridian_control::region::{Command as RegionCommand, Refusal, RegionNode};
+use meridian_replica::errors::{refused, unavailable};
+use meridian_replica::health::observe::planner_limits;
+use meridian_runtime as rt;
+use std::time::Duration;
+
+/// How long a command waits for a node to give up its replicas.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(300);
+/// How long it waits for a removed node to lose its votes.
+const VOTE_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long it waits for the region group to elect a leader.
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+impl Membership {
+    /// Starts moving the replicas off a node.
+    pub async fn node_drain(&self, id: u64) -> Result<NodeChanged, AdminError> {
+        let node = NodeId(id);
+        let known = self.confirmed_node(node).await?;
+        if self.is_fenced() {
+            match known.state {
+                _ if known.lifecycle().intent == Intent::Removing => {
+                    return Err(AdminError::Refused(format!(
+                        "node {id} is being removed: see `meridian admin operations`"
+                    )));
+                }
+                NodeState::LostLog { .. } => {
+                    return Err(AdminError::Refused(Refusal::NodeLostLog.to_string()));
+                }
+                NodeState::Joining => {
+                    return Err(AdminError::Refused(format!(
+                        "node {id} has not joined yet: it can only be removed"
+                    )));
+                }
+                NodeState::Active | NodeState::Draining | NodeState::Removed { .. } => {
+                    self.change_intent(node, &known, Intent::Draining).await?
+                }
+            }
+        } else {
+            refused(self.control.region(&RegionCommand::DrainNode { node }).await)?;
+            refused(self.control.global(&GlobalCommand::DrainNode { node, drain: true }).await)?;
+        }
+        Ok(NodeChanged {
+            node: id,
+            state: types::NodeState::Draining,
+            warnings: Vec::from_iter(self.lack_of_spare(node)),
+        })
+    }
+
+    /// What a drain does if too few other nodes can take the replicas.
+    pub fn lack_of_spare(&self, node: NodeId) -> Option<String> {
+        let state = self.control.region_state();
+        let others = state
+            .nodes()
+            .iter()
+            .filter(|(id, it)| **id != node && it.state.takes_replicas())
+            .count();
+        let effect = match self.is_fenced() {
+            true => format!("it keeps them until a node is added, or until `node remove {node}`"),
+            false => format!(
+                "each partition is left with {others}, because the upgrade is not finalized"
+            ),
+        };
+        (others < planner_limits(self).replicas).then(|| {
+            format!("no other node can take the replicas of node {node}: {effect}. `node drain {node} --cancel` ends the drain")
+        })
+    }
+
+    /// Has a node that is being drained or removed take replicas again.
+    pub async fn cancel_drain(&self, node: NodeId) -> Result<(), AdminError> {
+        if self.is_fenced() {
+            return self
+                .change_intent(node, &self.confirmed_node(node).await?, Intent::Active)
+                .await;
+        }
+        refused(self.control.region(&RegionCommand::ActivateNode { node }).await)?;
+        refused(self.control.global(&GlobalCommand::DrainNode { node, drain: false }).await)
+            .map(drop)
+    }
+
+    async fn change_intent(
+        &self,
+        node: NodeId,
+        known: &RegionNode,
+        intent: Intent,
+    ) -> Result<(), AdminError> {
+        let lifecycle = self.set_intent(node, known.lifecycle(), intent).await?;
+        // Without a quorum of the global group, its copy follows later.
+        let _ = self.advance_lifecycle(node, lifecycle).await;
+        Ok(())
+    }
+
+    /// Removes a node permanently. One that is running gives up its replicas first, unless it is forced out.
+    pub async fn node_remove(&self, id: u64, force: bool) -> Result<NodeChanged, AdminError> {
+        let node = NodeId(id);
+        let known = self.confirmed_node(node).await?;
+        let drains = !force
+            && self.answers(node)
+            && matches!(known.state, NodeState::Active | NodeState::Draining);
+        if self.is_fenced() {
+            self.await_removal(
+                node,
+                &known,
+                if drains { Intent::Removing } else { Intent::Removed },
+            )
+            .await?;
+        } else {
+            if drains {
+                self.empty(node, known.state).await?;
+            }
+            refused(
+                self.control.region(&RegionCommand::RemoveNode { node, replaced_by: None }).await,
+            )?;
+            refused(
+                self.control.global(&GlobalCommand::RemoveNode { node, replaced_by: None }).await,
+            )?;
+        }
+        let deadline = rt::now() + VOTE_TIMEOUT;
+        // A removed node does not learn how the groups continue.
+        while let Some(group) = self.voted_group(node).filter(|_| node != self.id()) {
+            if rt::now() >= deadline {
+                return Err(unavailable(format!(
+                    "node {node} is removed, but still has a vote in the {group} group, which therefore tolerates \
+                     fewer failures: see `meridian admin status`, and repeat the command to wait again"
+                )));
+            }
+            rt::sleep(POLL_INTERVAL).await;
+        }
+        Ok(NodeChanged { node: id, state: types::NodeState::Removed, warnings: Vec::new() })
+    }
+
+    async fn await_removal(
+        &self,
+        node: NodeId,
+        known: &RegionNode,
+        intent: Intent,
+    ) -> Result<(), AdminError> {
+        let mut lifecycle = self.set_intent(node, known.lifecycle(), intent).await?;
+        let deadline = rt::now() + DRAIN_TIMEOUT;
+        let continues = |reason: String| {
+            unavailable(format!(
+                "{reason}; the removal continues, and `meridian admin operations` shows or cancels it"
+            ))
+        };
+        loop {
+            let obstacle = match self.advance_lifecycle(node, lifecycle).await {
+                Ok(next) if next.intent == Intent::Removed => return Ok(()),
+                Ok(next) if next.intent != Intent::Removing => {
+                    return Err(AdminError::Refused(format!(
+                        "the removal of node {node} was cancelled"
+                    )));
+                }
+                Ok(_) => {
+                    format!("node {node} still holds {}", self.holds(node).unwrap_or_default())
+                }
+                Err(AdminError::Unavailable(reason)) => return Err(continues(reason)),
+                // Usually the region's leader has just completed it.
+                Err(refusal) => refusal.to_string(),
+            };
+            if rt::now() >= deadline {
+                return Err(continues(obstacle));
+            }
+            rt::sleep(POLL_INTERVAL).await;
+            let state = self.control.region_state();
+            let current = state.nodes().get(&node).map(RegionNode::lifecycle);
+            lifecycle = current.filter(|it| it.version > lifecycle.version).unwrap_or(lifecycle);
+        }
+    }
+
+    /// Drains a node and waits until it holds nothing; undoes that when it takes too long.
+    async fn empty(&self, node: NodeId, known: NodeState) -> Result<(), AdminError> {
+        // This also completes a drain that has not reached the global group.
+        if let Err(error) = self.node_drain(node.0).await {
+            if known == NodeState::Active {
+                let _ = self.cancel_drain(node).await;
+            }
+            return Err(error);
+        }
+        let deadline = rt::now() + DRAIN_TIMEOUT;
+        while let Some(holds) = self.holds(node) {
+            if rt::now() < deadline {
+                rt::sleep(POLL_INTERVAL).await;
+                continue;
+            }
+            let mut text = format!("node {node} still holds {holds}");
+            if known == NodeState::Active {
+                self.cancel_drain(node).await?;
+                text.push_str(", and remains in service");
+            }
+            text.push_str(": drain it and wait, or remove it at once with --force");
+            return Err(AdminError::Unavailable(text));
+        }
+        Ok(())
+    }
+
+    /// The current record of a node of this region.
+    async fn confirmed_node(&self, node: NodeId) -> Result<RegionNode, AdminError> {
+        let global = self.control.global_state();
+        if let Some(known) = global.nodes().get(&node).filter(|it| it.region != self.options.region)
+        {
+            let region = &known.region;
+            return Err(AdminError::NotFound(format!(
+                "node {node} belongs to region {region}: send the request to a node of that region"
+            )));
+        }
+        let known = || {
+            let record = self.control.region_state().nodes().get(&node).cloned();
+            record.ok_or_else(|| AdminError::NotFound(format!("there is no node {node}")))
+        };
+        let deadline = rt::now() + ELECTION_TIMEOUT;
+        while !known()?.state.is_removed() && self.region_as_of_now().await.is_none() {
+            if rt::now() >= deadline {
+                return Err(unavailable("the region group has no reachable leader"));
+            }
+            rt::sleep(POLL_INTERVAL).await;
+        }
+        known()
+    }
+}

@@ -1,0 +1,8 @@
+//! Adds, fails, rebuilds and removes regions.
+
+mod addition;
+mod failure;
+pub mod operations;
+mod refound;
+mod removal;
+pub mod state;

@@ -1,0 +1,197 @@
+//! Removes a region permanently.
+//!
+//! # Invariants
+//!
+//! - A region is removed only once the remaining regions all have every change that any of them
+//!   received from it, unless the operator forces the removal.
+//!
+//! Tested by `cluster_tests/regions/region_members.rs` of `meridian-node`.
+
+use crate::regions::state::RegionOperations;
+use meridian_admin::backend::AdminError;
+use meridian_admin::types::{RegionRemoved, RegionState};
+use meridian_control::feature_level::Feature;
+use meridian_control::global::operations::Removal;
+use meridian_control::global::{Command, GlobalState, Refusal, RegionStatus};
+use meridian_replica::errors::{refused, unavailable};
+use meridian_replication::failover::relay::absent_from_relay;
+use meridian_replication::regions::record;
+use meridian_runtime as rt;
+use std::time::Duration;
+
+/// How long a removal waits for the survivors to become equal.
+const RELAY_TIMEOUT: Duration = Duration::from_secs(3);
+/// Interval between comparisons of the survivors.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+impl RegionOperations {
+    /// Removes the replicas and nodes of a lost region, or reports what its removal took away.
+    pub async fn region_remove(
+        &self,
+        region: &str,
+        force: bool,
+    ) -> Result<RegionRemoved, AdminError> {
+        let global = self.groups.await_confirmed_global().await.map_err(unavailable)?;
+        let previous =
+            global.last_removal(region).filter(|_| global.nodes_of(region).next().is_none());
+        if previous.is_none() {
+            let epoch = self.check_removal(&global, region, force).await?;
+            self.retire(&global, region, epoch).await?;
+            tracing::info!(region, "removed a lost region");
+        }
+        let Removal { nodes, tables, gone } =
+            previous.cloned().unwrap_or_else(|| global.removal(region));
+        Ok(RegionRemoved {
+            region: region.to_owned(),
+            state: RegionState::Removed,
+            nodes: nodes.iter().map(|node| node.0).collect(),
+            tables: Vec::from_iter(tables),
+            gone: Vec::from_iter(gone),
+        })
+    }
+
+    /// Returns the epoch at which the region may be removed.
+    pub(super) async fn check_removal(
+        &self,
+        global: &GlobalState,
+        region: &str,
+        force: bool,
+    ) -> Result<u64, AdminError> {
+        let known = record(global, region)?;
+        if !matches!(known.status, RegionStatus::Lost | RegionStatus::Recovering) {
+            return Err(AdminError::Refused(format!(
+                "{region} is {}: only a Lost region can be removed. Evacuate it, stop its nodes, \
+                 and mark it Lost with `region fail {region}`",
+                known.status.name()
+            )));
+        }
+        if !force && self.replication.region_answers(region) {
+            return Err(AdminError::Refused(format!(
+                "{region} still responds: return it to service with `region failback {region}`, \
+                 or stop its nodes; --force discards the writes that only it has"
+            )));
+        }
+        if !force && let Some(other) = absent_from_relay(global, region) {
+            return Err(AdminError::Refused(format!(
+                "{other} is Lost too, and may lack the last writes of {region}: run `region failback {other}` \
+                 first. If it will not return with its data, wait until `admin regions` shows that the survivors \
+                 are equal, and run `region remove {other} --force`"
+            )));
+        }
+        let mut epoch = known.epoch;
+        if known.status == RegionStatus::Recovering {
+            // Its disks were lost during a failback. The survivors relay only the changes of a Lost region.
+            epoch = self.replication.move_region(region, RegionStatus::Lost, epoch).await?;
+        }
+        if !force && !self.await_equal_survivors(global, region).await {
+            return Err(AdminError::Unavailable(format!(
+                "the other regions are still relaying the writes of {region} to each other: try \
+                 again in a few seconds, or once no replica of its tables is CREATING. If its \
+                 clock was ahead, this lasts until the time of its last write. `admin regions` \
+                 shows when they are equal, and `admin tasks` shows failing tasks; --force does \
+                 not wait"
+            )));
+        }
+        let had: Vec<&str> = global.tables_of(region).map(|(name, _, _)| name.as_str()).collect();
+        tracing::info!(region, tables = had.join(","), "a lost region is being given up");
+        Ok(epoch)
+    }
+
+    /// Waits briefly, because the proof is unavailable while a partition changes its leader. Only a conditional
+    /// removal may wait: `global` can become stale meanwhile.
+    async fn await_equal_survivors(&self, global: &GlobalState, region: &str) -> bool {
+        let (began, may_wait) = (rt::now(), global.feature_level().allows(Feature::Fencing));
+        while !self.replication.survivors_are_equal(global, region).await {
+            if !may_wait || began.elapsed() >= RELAY_TIMEOUT {
+                return false;
+            }
+            rt::sleep(POLL_INTERVAL).await;
+        }
+        true
+    }
+
+    /// The removal of a region, provided that its tables have the replicas for which the survivors were compared.
+    pub(super) fn retirement(&self, global: &GlobalState, region: &str, epoch: u64) -> Command {
+        let at_ms = self.options.clock.now_ms();
+        Command::If {
+            expected: global
+                .tables_of(region)
+                .map(|(name, ..)| global.table_unchanged(name))
+                .collect(),
+            commands: vec![Command::RetireRegion {
+                region: region.to_owned(),
+                expected_epoch: epoch,
+                at_ms,
+            }],
+        }
+    }
+
+    /// Removes the replicas and nodes of a region that is Lost at `epoch`.
+    pub async fn retire(
+        &self,
+        global: &GlobalState,
+        region: &str,
+        epoch: u64,
+    ) -> Result<(), AdminError> {
+        let at_ms = self.options.clock.now_ms();
+        if global.is_fenced() {
+            return match self.control.global(&self.retirement(global, region, epoch)).await {
+                Ok(Err(Refusal::StaleVersion { .. })) => Err(tables_changed(region)),
+                Ok(Err(Refusal::StaleEpoch { .. })) => {
+                    Err(removal_stopped(region, "nothing was removed"))
+                }
+                result => refused(result).map(drop),
+            };
+        }
+        for (name, _, _) in global.tables_of(region) {
+            let next_steps = || self.control.global_state().retirement_steps(name, region, at_ms);
+            while let steps @ [_, ..] = next_steps().as_slice() {
+                for step in steps {
+                    self.propose_while_lost(region, epoch, step).await?;
+                }
+            }
+        }
+        for (node, _) in global.nodes_of(region) {
+            let command = Command::RemoveNode { node, replaced_by: None };
+            self.propose_while_lost(region, epoch, &command).await?;
+        }
+        Ok(())
+    }
+
+    /// Proposes one step of a removal below feature level 3. This is no fence: the step can take effect just after a
+    /// failback has begun.
+    async fn propose_while_lost(
+        &self,
+        region: &str,
+        epoch: u64,
+        command: &Command,
+    ) -> Result<(), AdminError> {
+        let global = self.groups.confirmed_global().await.map_err(unavailable)?;
+        if record(&global, region)?.epoch != epoch {
+            return Err(removal_stopped(
+                region,
+                "some of its replicas and nodes may have been removed",
+            ));
+        }
+        match self.control.global(command).await {
+            // The table changed concurrently, and its steps are planned again.
+            Ok(Err(Refusal::TableNotFound | Refusal::ReplicaNotFound | Refusal::LastReplica)) => {
+                Ok(())
+            }
+            result => refused(result).map(drop),
+        }
+    }
+}
+
+fn removal_stopped(region: &str, effect: &str) -> AdminError {
+    AdminError::Refused(format!(
+        "the state of {region} changed during its removal, for example by a failback, and {effect}: check \
+         `admin regions`, and repeat the command if the region is still to be removed"
+    ))
+}
+
+pub(super) fn tables_changed(region: &str) -> AdminError {
+    unavailable(format!(
+        "nothing was removed, because a table of {region} changed meanwhile: repeat the command"
+    ))
+}

@@ -1,0 +1,83 @@
+//! Monitors free disk space, and transfers leaderships away and frees trimmed change records when it is low.
+//!
+//! Tested by `cluster_tests/recovery/full_disk.rs` of `meridian-node`.
+
+use meridian_base::{PartitionId, Position};
+use meridian_partition::{Consumer, layout};
+use meridian_replica::context::NodeContext;
+use meridian_replica::health::leaderships::hand_over;
+use meridian_replica::tasks::task_board::Report;
+use meridian_runtime as rt;
+use meridian_storage::Range;
+use std::collections::BTreeMap;
+use std::ops::Bound;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Interval between checks of the free disk space.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Each reclamation flushes the memtable and discards the compactions that it overlaps.
+const RECLAIM_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Runs until the node stops; at once for a node in memory.
+pub async fn watch(node: Arc<NodeContext>, report: Arc<Report>) {
+    let Some(volume) = node.options.data.volume() else { return };
+    let least = node.options.disk_free_bytes_min;
+    let (mut reclaimed, mut reclaim_at) = (BTreeMap::new(), rt::now());
+    loop {
+        let (free_bytes, place) = (Arc::clone(&node.options.free_bytes), volume.path().to_owned());
+        match rt::blocking(move || free_bytes(&place)).await {
+            Ok(free) => {
+                report.works(true);
+                node.disk_space.note(free, least);
+                metrics::gauge!("meridian_disk_free_bytes").set(free as f64);
+            }
+            Err(error) => {
+                tracing::warn!(%error, "cannot read the free disk space");
+                report.fails(format!("cannot read the free disk space: {error}"));
+            }
+        }
+        if let Some(error) = node.engine.take_scrub_failure() {
+            tracing::error!(
+                error,
+                "a file of the engine is unreadable; if the disk is failing, replace the node: see docs/operations/damaged-data.md"
+            );
+        }
+        let waited = node.engine.longest_wait();
+        metrics::histogram!("meridian_engine_wait_seconds").record(waited.as_secs_f64());
+        let short = node.disk_space.is_short();
+        metrics::gauge!("meridian_disk_short").set(if short { 1.0 } else { 0.0 });
+        if short {
+            hand_over(&node).await;
+            node.disk_space.refuse();
+            if rt::now() >= reclaim_at {
+                reclaim_change_logs(&node, &mut reclaimed).await;
+                reclaim_at = rt::now() + RECLAIM_INTERVAL;
+            }
+        }
+        rt::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Frees the files of trimmed stream records. Trimming only marks records as deleted, and the compaction that would
+/// drop them waits for further writes. `reclaimed` holds the position that each partition has reached.
+async fn reclaim_change_logs(node: &NodeContext, reclaimed: &mut BTreeMap<PartitionId, Position>) {
+    let mut hosted = node.hosting.partitions();
+    hosted.retain(|one| one.cursor(Consumer::Stream).is_some());
+    let trimmed: BTreeMap<PartitionId, Position> =
+        hosted.iter().map(|one| (one.spec.partition, one.replica.header().trimmed)).collect();
+    let advanced = trimmed.iter().filter(|(id, upto)| reclaimed.get(id) != Some(upto));
+    let range = |(id, upto): (&PartitionId, &Position)| Range {
+        end: Bound::Excluded(layout::change_key(*id, upto.next())),
+        ..layout::changes_from(*id, Position(0))
+    };
+    let ranges: Vec<Range> = advanced.map(range).collect();
+    if ranges.is_empty() {
+        return;
+    }
+    let Some(mut load) = node.engine.load(&ranges) else { return };
+    match rt::blocking(move || load.finish(None)).await {
+        Ok(()) => *reclaimed = trimmed,
+        Err(error) => tracing::debug!(%error, "trimmed change records are not freed yet"),
+    }
+}

@@ -1,0 +1,381 @@
+//! Admin calls that manage users, groups, roles, policies and access keys.
+//!
+//! # Invariants
+//!
+//! - A secret is returned only once, by the call that creates its access key.
+//! - Nothing is stored until every node of the cluster supports identities.
+//!
+//! Tested below, and by `cluster_tests/security/identities.rs`.
+
+use crate::auth::identities::Authentication;
+use crate::auth::known_keys::IdentityKey;
+use meridian_access::{Policy, check_name};
+use meridian_admin::Body;
+use meridian_admin::backend::{AdminError, IdentityCall};
+use meridian_admin::types::{
+    self, HolderChanged, HolderName, KeyChanged, KeySummary, MembershipChanged, NewKey,
+    PolicyChanged, Principal, StoredPolicy,
+};
+use meridian_api::policies::policy_level;
+use meridian_base::{LogIndex, NodeId};
+use meridian_control::global::{Command, GlobalState, Refusal as GlobalRefusal};
+use meridian_control::identities::{
+    AccessKey, AdminPermission, Change, Holder, Holding, Identities, Kind, Refusal,
+};
+use meridian_control::time::iso_label;
+use meridian_replica::errors::refused;
+use meridian_runtime as rt;
+use meridian_transport::IDENTITIES;
+use meridian_wire::sigv4::Credential;
+use serde_json::Value;
+use std::collections::BTreeSet;
+
+/// Maximum validity of a temporary key, in seconds: a week.
+const SECONDS_MAX: u64 = 7 * 24 * 3600;
+/// Alphabets of ids and of secrets; their lengths are powers of two.
+const OF_IDS: &[u8; 32] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZ234567";
+const OF_SECRETS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
+/// How ids begin: of keys without an end, and of temporary ones.
+const PREFIXES: (&str, &str) = ("MDAK", "MDTK");
+/// Random characters of an id, a secret and a session token.
+const ID_CHARACTERS: usize = 16;
+const SECRET_CHARACTERS: usize = 40;
+const TOKEN_CHARACTERS: usize = 64;
+
+fn random_text(length: usize, alphabet: &[u8]) -> String {
+    let mut bytes = vec![0; length];
+    rt::fill(&mut bytes);
+    // Each letter is as likely as the others: the length of the alphabet divides 256.
+    let letter = |byte: &u8| alphabet.get(usize::from(*byte) % alphabet.len()).copied();
+    bytes.iter().filter_map(letter).map(char::from).collect()
+}
+
+/// The nodes that are not known to know identities, with what to do about each.
+fn unaware(
+    state: &GlobalState,
+    own: NodeId,
+    protocol: impl Fn(NodeId) -> Option<u32>,
+) -> Vec<String> {
+    let others = state.nodes().iter().filter(|(id, node)| **id != own && !node.state.is_removed());
+    let unaware = others.filter_map(|(id, node)| match protocol(*id) {
+        Some(version) if version >= IDENTITIES => None,
+        Some(_) => {
+            Some(format!("node {} of {} runs an older release: upgrade it", id.0, node.region))
+        }
+        None => Some(format!("node {} of {} is not connected: start it", id.0, node.region)),
+    });
+    unaware.collect()
+}
+
+/// Checks what the state takes as it is.
+fn check(change: &Change) -> Result<(), String> {
+    match change {
+        Change::Add { holder, .. } => check_name(holder.kind.name(), &holder.name),
+        Change::PutPolicy { name, document, .. } => {
+            check_name("policy", name)?;
+            let read = Policy::of_identity(document);
+            read.map(drop).map_err(|error| format!("the policy {name}: {error}"))
+        }
+        Change::Remove { .. }
+        | Change::SetAdmin { .. }
+        | Change::Join { .. }
+        | Change::RemovePolicy { .. }
+        | Change::Attach { .. }
+        | Change::SwitchKey { .. }
+        | Change::RemoveKey { .. } => Ok(()),
+        Change::Begin { .. } | Change::Rewrap { .. } | Change::AddKey { .. } => {
+            Err("this change is internal and cannot be requested through the admin API".to_owned())
+        }
+    }
+}
+
+fn names(permissions: &BTreeSet<AdminPermission>) -> Vec<String> {
+    permissions.iter().map(|permission| permission.name().to_owned()).collect()
+}
+
+fn holder_name(holder: &Holder) -> HolderName {
+    let name = |kind| (holder.kind == kind).then(|| holder.name.clone());
+    HolderName { user: name(Kind::User), group: name(Kind::Group), role: name(Kind::Role) }
+}
+
+/// What was changed.
+fn done(change: &Change) -> Value {
+    let of = |holder, state: Option<&str>, admin| {
+        HolderChanged { holder: holder_name(holder), state: state.map(str::to_owned), admin }
+            .to_json()
+    };
+    let of_policy = |name: &str, holder: &Option<Holder>, state: &str| {
+        let holder = holder.as_ref().map(holder_name).unwrap_or_default();
+        PolicyChanged { policy: name.to_owned(), state: state.to_owned(), holder }.to_json()
+    };
+    let of_key = |id: &str, state: &str| {
+        KeyChanged { access_key_id: id.to_owned(), state: state.to_owned() }.to_json()
+    };
+    match change {
+        Change::Add { holder, .. } => of(holder, Some("added"), None),
+        Change::Remove { holder } => of(holder, Some("removed"), None),
+        Change::SetAdmin { holder, admin } => of(holder, None, Some(names(admin))),
+        Change::Join { user, group, is_member } => {
+            MembershipChanged { user: user.clone(), group: group.clone(), member: *is_member }
+                .to_json()
+        }
+        Change::PutPolicy { name, holder, .. } => of_policy(name, holder, "stored"),
+        Change::RemovePolicy { name, holder } => of_policy(name, holder, "removed"),
+        Change::Attach { policy, holder, is_attached } => {
+            let state = if *is_attached { "attached" } else { "detached" };
+            of_policy(policy, &Some(holder.clone()), state)
+        }
+        Change::SwitchKey { id, is_on } => of_key(id, if *is_on { "on" } else { "off" }),
+        Change::RemoveKey { id } => of_key(id, "removed"),
+        Change::Begin { .. } | Change::Rewrap { .. } | Change::AddKey { .. } => Value::Null,
+    }
+}
+
+/// Everything but secrets.
+fn list(state: &Identities, now_ms: u64) -> types::Identities {
+    let common = |kind: Kind, name: &String, holding: &Holding| {
+        let owner = Holder { kind, name: name.clone() };
+        let keys = state.keys().values().filter(|key| key.owner == owner);
+        Principal {
+            name: name.clone(),
+            policies: holding.attached.iter().cloned().collect(),
+            inline_policies: holding.inline.keys().cloned().collect(),
+            admin: names(&holding.admin),
+            groups: (kind == Kind::User).then(|| holding.groups.iter().cloned().collect()),
+            users: (kind == Kind::Group)
+                .then(|| state.members(name).map(ToOwned::to_owned).collect()),
+            keys: (kind != Kind::Group).then(|| keys.count()),
+        }
+    };
+    let all = |kind| {
+        let rows = state.of(kind).iter().map(|(name, holding)| common(kind, name, holding));
+        rows.collect()
+    };
+    let shared = state.policies().iter().map(|(name, document)| {
+        let holders = state.with_policy(name).map(|holder| holder.to_string());
+        StoredPolicy {
+            name: name.clone(),
+            of: holders.collect(),
+            inline: false,
+            document: document.clone(),
+        }
+    });
+    let inline = [Kind::User, Kind::Group, Kind::Role].into_iter().flat_map(|kind| {
+        state.of(kind).iter().flat_map(move |(owner, holding)| {
+            let of = [Holder { kind, name: owner.clone() }.to_string()];
+            holding.inline.iter().map(move |(name, document)| StoredPolicy {
+                name: name.clone(),
+                of: of.to_vec(),
+                inline: true,
+                document: document.clone(),
+            })
+        })
+    });
+    let keys = state.keys().iter().map(|(id, key)| key_row(id, key, now_ms));
+    types::Identities {
+        users: all(Kind::User),
+        groups: all(Kind::Group),
+        roles: all(Kind::Role),
+        policies: shared.chain(inline).collect(),
+        keys: keys.collect(),
+    }
+}
+
+fn key_row(id: &str, key: &AccessKey, now_ms: u64) -> KeySummary {
+    let time = |ms| format!("{}Z", iso_label(ms));
+    let state = match key.until_ms {
+        Some(end) if end <= now_ms => "ended",
+        _ if key.is_on => "on",
+        _ => "off",
+    };
+    KeySummary {
+        access_key_id: id.to_owned(),
+        owner: key.owner.to_string(),
+        session: key.session.clone(),
+        state: state.to_owned(),
+        created: time(key.created_ms),
+        ends: key.until_ms.map(time),
+    }
+}
+
+impl Authentication {
+    pub async fn manage_identities(&self, call: IdentityCall) -> Result<Value, AdminError> {
+        match call {
+            IdentityCall::List => {
+                let state = self.control.global_state();
+                Ok(list(state.identities(), self.options.clock.now_ms()).to_json())
+            }
+            IdentityCall::Change(change) => {
+                check(&change).map_err(AdminError::Invalid)?;
+                self.check_level(&change)?;
+                self.check_first(&change)?;
+                self.begin_identities().await?;
+                let answer = done(&change);
+                refused(self.control.global(&Command::ChangeIdentities(change)).await)?;
+                Ok(answer)
+            }
+            IdentityCall::AddKey { owner, session, seconds } => {
+                Ok(self.add_key(owner, session, seconds).await?.to_json())
+            }
+        }
+    }
+
+    /// Refuses a policy that the feature level does not allow yet.
+    fn check_level(&self, change: &Change) -> Result<(), AdminError> {
+        if let Change::PutPolicy { name, document, .. } = change
+            && let Ok(policy) = Policy::of_identity(document)
+            && let Err(error) = policy_level::check(&policy, self.feature_level())
+        {
+            return Err(AdminError::Refused(format!("the policy {name}: {error}")));
+        }
+        Ok(())
+    }
+
+    /// Rejects a change that cannot be the first one. After the first change, no node can be
+    /// downgraded to a release without identities.
+    fn check_first(&self, change: &Change) -> Result<(), AdminError> {
+        let state = self.control.global_state();
+        if !state.identities().is_unused() {
+            return Ok(());
+        }
+        let mut trial = GlobalState::clone(&state);
+        let identity_key = self.keys.wrap(&IdentityKey::random());
+        for change in [Change::Begin { identity_key }, change.clone()] {
+            let next = LogIndex(trial.revision() + 1);
+            refused(Ok(trial.apply(next, &Command::ChangeIdentities(change))))?;
+        }
+        Ok(())
+    }
+
+    /// Makes the identity key of the cluster, if there is none.
+    async fn begin_identities(&self) -> Result<(), AdminError> {
+        let state = self.control.global_state();
+        if !state.identities().is_unused() {
+            return Ok(());
+        }
+        let unaware = unaware(&state, self.id(), |node| self.peers.protocol(node));
+        if !unaware.is_empty() {
+            return Err(AdminError::Refused(format!(
+                "the first identity needs every node of the cluster, with a release that supports \
+                 identities; {}",
+                unaware.join("; ")
+            )));
+        }
+        let identity_key = self.keys.wrap(&IdentityKey::random());
+        let begin = Command::ChangeIdentities(Change::Begin { identity_key });
+        match self.control.global(&begin).await {
+            // Another call was faster.
+            Ok(Err(GlobalRefusal::Identities(Refusal::KeyChanged))) => Ok(()),
+            other => refused(other).map(drop),
+        }
+    }
+
+    async fn add_key(
+        &self,
+        owner: Holder,
+        session: Option<String>,
+        seconds: Option<u64>,
+    ) -> Result<NewKey, AdminError> {
+        let invalid = |text: &str| Err(AdminError::Invalid(text.to_owned()));
+        match (owner.kind, seconds) {
+            (Kind::Group, _) => {
+                return invalid("a group cannot have access keys; create them for its users");
+            }
+            (Kind::Role, None) => {
+                return invalid("an access key of a role must expire; set `seconds`");
+            }
+            (_, Some(0)) => return invalid("`seconds` must be at least 1"),
+            (_, Some(seconds)) if seconds > SECONDS_MAX => {
+                return invalid("`seconds` must be at most 604800, a week");
+            }
+            (Kind::User | Kind::Role, _) => {}
+        }
+        if let Some(session) = &session {
+            check_name("session", session).map_err(AdminError::Invalid)?;
+        }
+        let state = self.control.global_state();
+        if state.identities().is_unused() {
+            let nobody = GlobalRefusal::Identities(Refusal::NoHolder(owner));
+            return Err(AdminError::Refused(nobody.to_string()));
+        }
+        let identity_key = self.keys.open(state.identities()).map_err(AdminError::Refused)?;
+        let created_ms = self.options.clock.now_ms();
+        let until_ms = seconds.map(|seconds| created_ms.saturating_add(seconds * 1000));
+        let prefix = if until_ms.is_some() { PREFIXES.1 } else { PREFIXES.0 };
+        let id = format!("{prefix}{}", random_text(ID_CHARACTERS, OF_IDS));
+        let credential = Credential {
+            secret: random_text(SECRET_CHARACTERS, OF_SECRETS),
+            token: until_ms.map(|_| random_text(TOKEN_CHARACTERS, OF_SECRETS)),
+        };
+        let secret = identity_key.seal(&id, &credential);
+        let key = AccessKey { owner, session, secret, is_on: true, created_ms, until_ms };
+        let answer = NewKey {
+            access_key_id: id.clone(),
+            secret_access_key: credential.secret,
+            owner: holder_name(&key.owner),
+            session_token: credential.token,
+            ends: until_ms.map(|end| format!("{}Z", iso_label(end))),
+        };
+        refused(self.control.global(&Command::ChangeIdentities(Change::AddKey { id, key })).await)?;
+        Ok(answer)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use meridian_base::LogIndex;
+    use meridian_control::NodeAddresses;
+
+    #[test]
+    fn older_and_silent_nodes_are_named() {
+        let mut state = GlobalState::new();
+        let regions = vec!["eu".to_owned()];
+        let init = Command::InitCluster { cluster: "c".to_owned(), regions, at_ms: 1 };
+        let node = |id| Command::UpsertNode {
+            node: NodeId(id),
+            region: "eu".to_owned(),
+            zone: "a".to_owned(),
+            addresses: NodeAddresses { peer: "p".into(), client: "c".into(), admin: "m".into() },
+        };
+        let remove = Command::RemoveNode { node: NodeId(5), replaced_by: None };
+        let commands = [init].into_iter().chain((1..=5).map(node)).chain([remove]);
+        for (index, command) in (1..).zip(commands) {
+            state.apply(LogIndex(index), &command).unwrap();
+        }
+        let protocol = |node: NodeId| match node.0 {
+            2 => Some(IDENTITIES),
+            3 => Some(1),
+            _ => None,
+        };
+        let named = unaware(&state, NodeId(1), protocol);
+        let expected = [
+            "node 3 of eu runs an older release: upgrade it",
+            "node 4 of eu is not connected: start it",
+        ];
+        assert_eq!(named, expected);
+    }
+
+    #[test]
+    fn names_and_documents_are_checked() {
+        let put = |name: &str, document: &str| {
+            let (name, document) = (name.to_owned(), document.to_owned());
+            check(&Change::PutPolicy { name, document, holder: None })
+        };
+        let reads =
+            r#"{"Statement":{"Effect":"Allow","Action":"dynamodb:GetItem","Resource":"*"}}"#;
+        assert_eq!(put("reads", reads), Ok(()));
+        assert!(put("a/b", reads).unwrap_err().starts_with("the policy name \"a/b\" must have"));
+        let wrong = put("reads", &reads.replace("GetItem", "Get")).unwrap_err();
+        assert!(wrong.starts_with("the policy reads: Statement 1: "), "{wrong}");
+        let holder = Holder { kind: Kind::Group, name: String::new() };
+        assert!(check(&Change::Add { holder, admin: BTreeSet::new() }).is_err());
+    }
+
+    #[test]
+    fn random_texts_have_their_length_and_differ() {
+        let [one, two] = [(); 2].map(|()| random_text(SECRET_CHARACTERS, OF_SECRETS));
+        assert_eq!((one.len(), two.len()), (40, 40));
+        assert_ne!(one, two);
+    }
+}

@@ -1,0 +1,40 @@
+//! Connects backup plans with replication, which do not know each other.
+
+use async_trait::async_trait;
+use meridian_admin::backend::AdminError;
+use meridian_backup::plans::state::{ClientWrites, Regions};
+use meridian_base::TableId;
+use meridian_control::feature_level::Feature;
+use meridian_control::global::GlobalState;
+use meridian_control::region::TableRecord;
+use meridian_replication::context::Replication;
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+
+pub struct BackupRegions(pub Arc<Replication>);
+
+#[async_trait]
+impl Regions for BackupRegions {
+    async fn confirm_global(&self) -> bool {
+        self.0.confirm_global().await
+    }
+
+    async fn confirmed_state_with(&self, feature: Feature) -> Result<Arc<GlobalState>, AdminError> {
+        self.0.confirmed_state_with(feature).await
+    }
+
+    async fn await_earlier_writes(&self, table: &TableRecord) -> Option<u64> {
+        self.0.await_earlier_writes(table).await
+    }
+
+    async fn client_writes(&self, tables: RangeInclusive<TableId>) -> Vec<ClientWrites> {
+        let status = self.0.standing_in(&self.0.options.region, tables).await;
+        let writes = status.led.iter().map(|(id, led)| ClientWrites {
+            table: led.table(),
+            partition: *id,
+            leader: led.node,
+            count: led.client_writes.unwrap_or(0),
+        });
+        writes.collect()
+    }
+}

@@ -1,7 +1,0 @@
-//! What the leader of a strong partition does for its group. `docs/internals/strong.md` describes the protocol.
-//!
-//! Tested by `cluster_tests/strong` and by the cluster simulation.
-
-pub(crate) mod leader;
-pub(crate) mod members;
-mod successor;

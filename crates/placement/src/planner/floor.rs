@@ -1,0 +1,49 @@
+//! Records a partition's floor before a learner is recorded, so that the new replica knows it when it is opened.
+//! `meridian_raft`'s `floor` explains why it must.
+//!
+//! Tested by `cluster_tests/membership/repair.rs` of `meridian-node`.
+
+use bytes::Bytes;
+use meridian_base::{GroupId, NodeId};
+use meridian_control::feature_level::Feature;
+use meridian_control::region::Command;
+use meridian_replica::context::NodeContext;
+use meridian_replica::messages::control::{ControlAnswer, ControlRequest, decode, encode};
+use meridian_transport::Kind;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+const TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Whether the command may be proposed now. A majority must have just confirmed the partition's leader.
+pub async fn record_before(
+    node: &NodeContext,
+    command: &Command,
+    leaders: &BTreeMap<GroupId, NodeId>,
+) -> bool {
+    let Command::PartitionReplicas { partition, replicas, .. } = command else { return true };
+    if replicas.learners.is_empty() || !node.feature_level().allows(Feature::Floors) {
+        return true;
+    }
+    let group = GroupId::Partition(*partition);
+    let Some(leader) = leaders.get(&group) else { return false };
+    let Some(floor) = ask(node, *leader, group).await else { return false };
+    let command = Command::PartitionFloor { partition: *partition, floor };
+    matches!(node.control.region(&command).await, Ok(Ok(_)))
+}
+
+async fn ask(node: &NodeContext, leader: NodeId, group: GroupId) -> Option<(u64, u64)> {
+    if leader == node.id() {
+        return last_applied(node, group);
+    }
+    let request = Bytes::from(encode(&ControlRequest::LastApplied { group: group.to_u64() }));
+    let answer = node.peers.call(leader, Kind::Control, request, TIMEOUT).await.ok()?;
+    let Ok(ControlAnswer::LastApplied(entry)) = decode(&answer) else { return None };
+    entry
+}
+
+/// None unless this node leads the group. After a restart, its engine may be behind.
+pub fn last_applied(node: &NodeContext, group: GroupId) -> Option<(u64, u64)> {
+    let group = node.hosting.group(group)?;
+    group.last_applied().filter(|(term, _)| group.status().leading == Some(*term))
+}

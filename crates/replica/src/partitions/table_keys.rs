@@ -1,0 +1,171 @@
+//! Configures the log and the engine with each table's data key, as recorded in the region state.
+//!
+//! # Invariants
+//!
+//! - A table's key is chosen before a replica of it is opened, and is kept until the replica is
+//!   removed.
+//! - A node accepts no new replica of a table that requires a key which the node lacks. Existing
+//!   replicas keep their current key.
+//!
+//! Tested by `cluster_tests/security/named_keys.rs`.
+
+use crate::context::NodeContext;
+use meridian_base::{GroupId, LogIndex};
+use meridian_control::key_name;
+use meridian_control::region::{Catalog, PartitionRecord, RegionState, TableRecord};
+use meridian_partition::layout;
+use meridian_raft::log::NodeLog;
+use meridian_storage::KeyChoice;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
+use std::sync::Mutex;
+
+/// The named keys of a node.
+pub struct TableKeys {
+    names: Vec<String>,
+    /// The numbers of their data keys; none where nothing is on disk.
+    numbers: BTreeMap<String, u32>,
+    followed: Mutex<Followed>,
+}
+
+#[derive(Default)]
+struct Followed {
+    /// The state of the region by which keys were chosen.
+    applied: LogIndex,
+    /// True while keys may be chosen for tables that are gone.
+    has_leftovers: bool,
+    /// Names of tables, and of the keys that they lack here: each is logged once.
+    lacking: BTreeSet<(String, String)>,
+}
+
+/// The `KMSMasterKeyId` of a table in this region. A global index has that of its table.
+fn key_of<'a>(state: &'a RegionState, table: &'a TableRecord) -> Option<&'a str> {
+    let owner = state.base_table(table).unwrap_or(table);
+    owner.definition.key_in(state.name())
+}
+
+/// What the engine keys of a table and of its partitions begin with.
+fn kinds(table: &TableRecord) -> impl Iterator<Item = Vec<u8>> {
+    let of_partitions = table.family().flat_map(layout::own_ranges);
+    let ranges = layout::whole_table(table.id).into_iter().chain(of_partitions);
+    ranges.filter_map(|range| match range.start {
+        Bound::Included(prefix) => Some(prefix),
+        Bound::Excluded(_) | Bound::Unbounded => None,
+    })
+}
+
+fn groups(table: &TableRecord) -> impl Iterator<Item = u64> {
+    table.family().map(|id| GroupId::Partition(id).to_u64())
+}
+
+impl TableKeys {
+    pub fn new(names: Vec<String>, numbers: BTreeMap<String, u32>) -> TableKeys {
+        TableKeys { names, numbers, followed: Mutex::default() }
+    }
+
+    pub fn names(&self) -> &[String] {
+        &self.names
+    }
+
+    fn unknown<'a>(&self, key: &'a str) -> Option<&'a str> {
+        key_name::name(key).filter(|name| !self.names.iter().any(|known| known == name))
+    }
+
+    /// The name of a stored `KMSMasterKeyId`, if that key is required and not here.
+    pub fn lacks<'a>(&self, key: Option<&'a str>) -> Option<&'a str> {
+        self.unknown(key.filter(|key| key_name::is_required(key))?)
+    }
+
+    /// Whether this node takes no replica of a partition, for want of its key.
+    pub fn refuses(&self, log: &NodeLog, catalog: &Catalog, record: &PartitionRecord) -> bool {
+        let state = catalog.state();
+        let key = state.table_by_id(record.table).and_then(|table| key_of(state, table));
+        // A child continues its parent's replica.
+        let mut own = std::iter::once(record.id).chain(record.parent);
+        self.lacks(key).is_some() && !own.any(|id| log.knows(GroupId::Partition(id).to_u64()))
+    }
+
+    /// Chooses the keys of the region's tables as they are now. Those of tables that are gone stay.
+    pub fn follow(&self, node: &NodeContext) {
+        let mut followed = self.followed.lock().expect("no holder panics");
+        let state = node.control.region_state();
+        if followed.applied != state.applied() {
+            (followed.applied, followed.has_leftovers) = (state.applied(), true);
+            self.choose(node, &state, true);
+            self.report(&state, &mut followed.lacking);
+        }
+    }
+
+    /// Releases the keys of deleted tables once none of their replicas remains. Files that still
+    /// hold their data are then rewritten without those keys. `is_idle` indicates that no replica
+    /// is being opened.
+    pub fn release(&self, node: &NodeContext, is_idle: impl Fn() -> bool) {
+        let mut followed = self.followed.lock().expect("no holder panics");
+        let state = node.control.region_state();
+        // The log of a replica is the last of it that goes.
+        let is_gone = |group| match GroupId::from_u64(group) {
+            GroupId::Partition(id) => state.partitions().get(&id).is_none(),
+            GroupId::Global(_) | GroupId::Region => false,
+        };
+        let is_due = followed.has_leftovers && followed.applied == state.applied();
+        if is_due && is_idle() && !node.log.known().into_iter().any(is_gone) {
+            followed.has_leftovers = false;
+            self.choose(node, &state, false);
+        }
+    }
+
+    fn choose(&self, node: &NodeContext, state: &RegionState, keeps_others: bool) {
+        let Some(cipher) = &node.options.cipher else { return };
+        let Some(before) = cipher.choice() else { return };
+        let mut next = if keeps_others { KeyChoice::clone(&before) } else { KeyChoice::default() };
+        next.is_decided = true;
+        for table in state.tables().values() {
+            let of_groups = groups(table).find_map(|group| before.groups.get(&group));
+            let had =
+                || of_groups.or_else(|| kinds(table).find_map(|kind| before.kinds.get(&kind)));
+            let name = key_of(state, table).and_then(key_name::name);
+            let outlives_its_table =
+                table.index_of.is_some_and(|id| state.table_by_id(id).is_none());
+            let number = if outlives_its_table {
+                had()
+            } else {
+                name.and_then(|name| self.numbers.get(name).or_else(had))
+            };
+            if let Some(number) = number {
+                next.kinds.extend(kinds(table).map(|kind| (kind, *number)));
+                next.groups.extend(groups(table).map(|group| (group, *number)));
+            } else if of_groups.is_some() || !before.is_decided {
+                for kind in kinds(table) {
+                    next.kinds.remove(&kind);
+                }
+                for group in groups(table) {
+                    next.groups.remove(&group);
+                }
+            }
+        }
+        if next != *before {
+            cipher.choose(|choice| *choice = next);
+        }
+    }
+
+    /// Tells of tables whose key is not here. Without named keys only a required one counts.
+    fn report(&self, state: &RegionState, told: &mut BTreeSet<(String, String)>) {
+        let tables = state.tables().values().filter(|table| table.index_of.is_none());
+        let lacking = tables.filter_map(|table| {
+            let key = key_of(state, table)?;
+            let name =
+                if self.names.is_empty() { self.lacks(Some(key)) } else { self.unknown(key) }?;
+            Some((table.name.clone(), name.to_owned()))
+        });
+        let lacking: BTreeSet<(String, String)> = lacking.collect();
+        for (table, key) in lacking.difference(told) {
+            tracing::error!(
+                table,
+                key,
+                "a table uses a key that is not among this node's named_keys"
+            );
+        }
+        metrics::gauge!("meridian_tables_without_key").set(lacking.len() as f64);
+        *told = lacking;
+    }
+}

@@ -1,0 +1,4 @@
+//! Rebuilds a replica from a snapshot of a peer.
+
+pub mod arrivals;
+pub mod from_peers;

@@ -1,0 +1,253 @@
+//! Runs the work of the region group's leader.
+//!
+//! # Invariants
+//!
+//! - An instance of a task belongs to one term. It is created once this node has applied everything that was
+//!   committed before that term, and is dropped, at any `await`, when the term ends.
+//! - A tick that fails or times out is reported to `admin tasks`, and is retried with backoff.
+//!
+//! Tested below, and with whole nodes by `meridian-node`.
+
+use crate::context::NodeContext;
+use crate::control::control_client::confirms_leadership;
+use crate::tasks::backoff::Backoff;
+use crate::tasks::leader_tasks::Next;
+use crate::tasks::task_board::Report;
+use async_trait::async_trait;
+use meridian_base::GroupId;
+use meridian_control::global::GlobalState;
+use meridian_control::region::RegionState;
+use meridian_runtime as rt;
+use std::future::pending;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+
+/// Initial and maximum backoff after a failed tick.
+const BACKOFF_MIN: Duration = Duration::from_millis(500);
+const BACKOFF_MAX: Duration = Duration::from_secs(5);
+const TICK_TIMEOUT: Duration = Duration::from_secs(600);
+/// The interval of checks while the region group is not open, a term is unconfirmed, or a task is suspended.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The changes of state that cause a tick before it is due.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Follows {
+    Nothing,
+    Region,
+    RegionAndGlobal,
+}
+
+/// Something that the leader of the region group does.
+#[async_trait]
+pub trait RegionTask: Send {
+    fn follows(&self) -> Follows {
+        Follows::Nothing
+    }
+
+    /// When a tick is cancelled; `None` for a task whose ticks take time in proportion to the data.
+    fn timeout(&self) -> Option<Duration> {
+        Some(TICK_TIMEOUT)
+    }
+
+    /// Does what is due, and returns the time until the next tick. `term` is the same in every call.
+    async fn tick(&mut self, term: u64) -> Result<Next, String>;
+}
+
+impl NodeContext {
+    /// Starts a task that works with `part` of the node whenever this node leads the region group.
+    pub fn spawn_region_task<P: Send + Sync + 'static, T: RegionTask + 'static>(
+        &self,
+        name: &'static str,
+        part: &Arc<P>,
+        new: impl Fn(Arc<P>) -> T + Send + Sync + 'static,
+    ) {
+        let part = Arc::clone(part);
+        self.spawn_runner(name, Box::new(move || Box::new(new(Arc::clone(&part)))));
+    }
+
+    fn spawn_runner(&self, name: &'static str, new: Factory) {
+        let (region, global) = (self.control.watch_region(), self.control.watch_global());
+        let runner = Runner { new, term: self.confirmed_term.subscribe(), region, global };
+        self.spawn_restartable(name, &Arc::new(runner), |runner, report| async move {
+            runner.run(&report).await;
+        });
+    }
+}
+
+/// Publishes [`NodeContext::confirmed_term`]. Runs until the node stops.
+pub async fn follow_term(node: Arc<NodeContext>) {
+    loop {
+        if let Some(group) = node.hosting.group(GroupId::Region) {
+            let mut leadership = group.watch();
+            loop {
+                let leading = group.leading();
+                if *node.confirmed_term.borrow() != leading {
+                    node.confirmed_term.send_replace(None);
+                    if leading.is_some() {
+                        if !confirms_leadership(&group).await || group.leading() != leading {
+                            break;
+                        }
+                        node.confirmed_term.send_replace(leading);
+                    }
+                }
+                if leadership.changed().await.is_err() {
+                    node.confirmed_term.send_replace(None);
+                    break;
+                }
+            }
+        }
+        rt::sleep(POLL_INTERVAL).await;
+    }
+}
+
+type Factory = Box<dyn Fn() -> Box<dyn RegionTask> + Send + Sync>;
+
+struct Runner {
+    new: Factory,
+    term: watch::Receiver<Option<u64>>,
+    region: watch::Receiver<Arc<RegionState>>,
+    global: watch::Receiver<Arc<GlobalState>>,
+}
+
+impl Runner {
+    async fn run(&self, report: &Report) {
+        let mut terms = self.term.clone();
+        loop {
+            let term = *terms.borrow_and_update();
+            let work = async {
+                match term {
+                    Some(term) => self.run_term(term, report).await,
+                    None => report.works(false),
+                }
+                pending().await
+            };
+            tokio::select! {
+                biased;
+                ended = terms.wait_for(|now| *now != term) => if ended.is_err() { return },
+                () = work => {}
+            }
+        }
+    }
+
+    async fn run_term(&self, term: u64, report: &Report) {
+        let (mut region, mut global) = (self.region.clone(), self.global.clone());
+        report.begins();
+        let (mut task, mut backoff) = ((self.new)(), Backoff::new(BACKOFF_MIN, BACKOFF_MAX));
+        loop {
+            if report.is_suspended() {
+                rt::sleep(POLL_INTERVAL).await;
+                continue;
+            }
+            region.mark_unchanged();
+            global.mark_unchanged();
+            let outcome = match task.timeout() {
+                Some(timeout) => rt::timeout(timeout, task.tick(term))
+                    .await
+                    .unwrap_or_else(|_| Err(format!("timed out after {} s", timeout.as_secs()))),
+                None => task.tick(term).await,
+            };
+            let next = match outcome {
+                Ok(next) => next,
+                Err(error) => {
+                    tracing::debug!(
+                        task = report.name(),
+                        error,
+                        "a task of the region's leader failed; retrying"
+                    );
+                    report.fails(error);
+                    // A change of state does not shorten the backoff, because the failed tick may have caused it.
+                    backoff.wait().await;
+                    continue;
+                }
+            };
+            report.works(true);
+            backoff.reset();
+            let follows = task.follows();
+            tokio::select! {
+                biased;
+                Ok(()) = region.changed(), if follows != Follows::Nothing => {}
+                Ok(()) = global.changed(), if follows == Follows::RegionAndGlobal => {}
+                () = rt::sleep(next.unwrap_or_default()), if next.is_some() => {}
+                else => return,
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tasks::task::Task;
+    use crate::tasks::task_board::{TaskBoard, TaskState};
+    use std::sync::Mutex;
+
+    type Events = Arc<Mutex<Vec<String>>>;
+
+    /// Succeeds in term 1, fails in term 2, and hangs in later terms.
+    struct Recorder(Events);
+
+    #[async_trait]
+    impl RegionTask for Recorder {
+        fn follows(&self) -> Follows {
+            Follows::Region
+        }
+
+        async fn tick(&mut self, term: u64) -> Result<Next, String> {
+            self.0.lock().unwrap().push(format!("tick {term}"));
+            match term {
+                1 => Ok(None),
+                2 => Err("refused".to_owned()),
+                _ => pending().await,
+            }
+        }
+    }
+
+    impl Drop for Recorder {
+        fn drop(&mut self) {
+            self.0.lock().unwrap().push("dropped".to_owned());
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_task_lasts_for_one_term_and_is_retried_with_backoff() {
+        let (events, board) = (Events::default(), Arc::new(TaskBoard::default()));
+        let term = watch::Sender::new(None);
+        let (region, global) = (watch::Sender::default(), watch::Sender::default());
+        let (report, own) = (board.begin("recorder", ""), Arc::clone(&events));
+        let runner = Runner {
+            new: Box::new(move || Box::new(Recorder(Arc::clone(&own)))),
+            term: term.subscribe(),
+            region: region.subscribe(),
+            global: global.subscribe(),
+        };
+        let _runner = Task::start(async move { runner.run(&report).await });
+        let after = async |ms| {
+            rt::sleep(Duration::from_millis(ms)).await;
+            (std::mem::take(&mut *events.lock().unwrap()).join(", "), board.all().remove(0).state)
+        };
+        assert_eq!(after(1_000).await, (String::new(), TaskState::Waits));
+
+        term.send_replace(Some(1));
+        assert_eq!(after(1_000).await, ("tick 1".into(), TaskState::Works));
+        global.send_modify(|_| ());
+        assert_eq!(after(1_000).await.0, "");
+        region.send_modify(|_| ());
+        assert_eq!(after(1_000).await.0, "tick 1");
+
+        term.send_replace(Some(2));
+        assert_eq!(after(100).await.0, "dropped, tick 2");
+        region.send_modify(|_| ());
+        assert_eq!(after(100).await.0, "");
+        let (ticks, state) = after(2_000).await;
+        assert_eq!(ticks, "tick 2, tick 2");
+        assert!(matches!(state, TaskState::Fails { times: 3, .. }), "{state:?}");
+
+        term.send_replace(Some(3));
+        let (ticks, state) = after(601_000).await;
+        assert_eq!(ticks, "dropped, tick 3, tick 3");
+        assert!(matches!(&state, TaskState::Fails { why, .. } if why.contains("timed out")));
+        term.send_replace(None);
+        assert_eq!(after(1).await, ("dropped".into(), TaskState::Waits));
+    }
+}

@@ -1,0 +1,109 @@
+//! `cargo xtask test`: runs the Rust tests and optionally the other checks, and stops at the first failure.
+//!
+//! Most tests wait for timers, so compilation and lints run beside them, and their steps show only the time that remains.
+
+mod compiler;
+
+use crate::steps::Steps;
+use crate::{build, cargo, root, succeeds, tidy};
+use anyhow::Result;
+use compiler::Compiler;
+use std::process::Command;
+
+/// The number of concurrent tests. It exceeds the cores because most tests wait for timers.
+const THREADS: &str = "8";
+
+/// Seeds of the cluster simulation that have found a bug, two of them with nine nodes: about two minutes on two cores.
+/// The soak runs the others.
+const CLUSTER_SEEDS: [&str; 3] = ["--cluster", "--list", "1,11,13,62,1046,2027,31221"];
+
+/// The options of `test`.
+#[derive(clap::Args)]
+pub struct Arguments {
+    /// Also run the tidy, format and lint checks, and the simulation.
+    #[arg(long)]
+    checks: bool,
+    /// As --checks, and also run the tests with real processes and unmodified clients, as continuous integration does.
+    /// Requires Python 3 with venv, Node.js with npm, and Chromium.
+    #[arg(long)]
+    all: bool,
+    /// The number of simulation seeds.
+    #[arg(long, default_value_t = 200)]
+    seeds: u64,
+}
+
+/// Returns false when a check fails.
+pub fn run(arguments: &Arguments) -> Result<bool> {
+    let (mut steps, with_checks) = (Steps::default(), arguments.checks || arguments.all);
+    if with_checks {
+        steps.run("tidy", tidy::run);
+        steps.run("format", format);
+        if arguments.all {
+            let lints = root()?.join("tests/lint_scripts.sh");
+            steps.run("scripts", || succeeds(&mut Command::new(lints)));
+        }
+        steps.run("build programs", || build::programs().map(|()| true));
+    }
+    if steps.passed() {
+        let compiler = Compiler::start(with_checks)?;
+        if arguments.all {
+            let pytest =
+                ["-m", "ci", "--exitfirst", "--verbose", "--durations=0", "--durations-min=0.5"];
+            steps.run("end-to-end tests", || succeeds(script("tests/pytest.sh")?.args(pytest)));
+            steps.run("unmodified clients", || succeeds(&mut script("tests/sdk/run.sh")?));
+            steps.run("transcripts over HTTP", transcripts);
+        }
+        steps.run("tests", || tests(&compiler));
+        if with_checks {
+            let seeds = ["--seeds".to_owned(), arguments.seeds.to_string()];
+            steps.run("simulation", || succeeds(Command::new(build::program("sim")?).args(seeds)));
+            steps.run("cluster simulation", || {
+                succeeds(Command::new(build::program("sim")?).args(CLUSTER_SEEDS))
+            });
+            steps.run("lints", || compiler.lints_pass());
+        }
+    }
+    println!("\n{}", steps.table());
+    Ok(steps.passed())
+}
+
+/// Runs each test binary as soon as it is built, and goes on after one that fails.
+fn tests(compiler: &Compiler) -> Result<bool> {
+    let mut failed = Vec::new();
+    while let Some(binary) = compiler.next_test()? {
+        eprintln!("-- {}", binary.name);
+        let mut command = Command::new(&binary.path);
+        command.current_dir(&binary.folder).args(["--quiet", "--test-threads", THREADS]);
+        if !succeeds(&mut command)? {
+            failed.push(binary.name);
+        }
+    }
+    anyhow::ensure!(failed.is_empty(), "tests failed in {}", failed.join(", "));
+    Ok(true)
+}
+
+/// The other workspaces of the repository, which are built only when they are used.
+const OTHER_WORKSPACES: [&str; 4] =
+    ["tests/bench", "tests/fuzz", "tests/rocksdb", "tests/sdk/rust"];
+
+fn format() -> Result<bool> {
+    let mut is_right = succeeds(cargo()?.args(["fmt", "--all", "--check"]))?;
+    for other in OTHER_WORKSPACES {
+        let manifest = root()?.join(other).join("Cargo.toml");
+        is_right &= succeeds(cargo()?.args(["fmt", "--check", "--manifest-path"]).arg(manifest))?;
+    }
+    Ok(is_right)
+}
+
+fn transcripts() -> Result<bool> {
+    // `cargo xtask golden` would wait for the lints to release the build directory.
+    let golden = build::program("golden")?;
+    succeeds(script("tests/golden/run.sh")?.env("GOLDEN", golden))
+}
+
+/// A script of the repository, with the binary as its first argument.
+fn script(path: &str) -> Result<Command> {
+    let mut command = Command::new(root()?.join(path));
+    command.arg(build::program("meridian")?);
+    Ok(command)
+}
