@@ -27,18 +27,17 @@ from support.meridian import ROOT, Failed, Running, call, playground, until
 GUIDE = ROOT / "docs/guide"
 # The languages of the blocks on each page. A block that is added to a page needs a test below.
 BLOCKS = {
-    "bounded-rpo": "sh ",
-    "choosing-an-rpo": "",
+    "choosing-an-rpo": "sh  python python",
     "conflicts": "python sh python sh sh",
     "consistency": "python",
     "errors": "python python python",
     "keys": "python python",
     "migration": "python python",
     "sdks": "sh python js java go toml rust",
-    "strong-tables": "python python",
     # tests/deploy/terraform runs the example from which these blocks are taken.
     "terraform": "sh hcl",
-    "testing": "python",
+    # The shell blocks start a playground on its default ports, and are not run.
+    "testing": "python sh sh",
     "vector-search": "python python",
 }
 # Where Debian installs the sources of Go libraries.
@@ -381,12 +380,12 @@ def test_setting_an_rpo_limit(meridian, folder, monkeypatch):
         db.update_table(TableName="orders", ReplicaUpdates=[{"Create": {"RegionName": "eu-west-1"}}])
         status = lambda: db.describe_table(TableName="orders")["Table"]["TableStatus"]
         until("the replica is added", lambda: status() == "ACTIVE")
-        run(folder, "sh", "-ec", *sources("bounded-rpo", "sh"), MERIDIAN_CLUSTER="play/cluster.json")
+        run(folder, "sh", "-ec", *sources("choosing-an-rpo", "sh"), MERIDIAN_CLUSTER="play/cluster.json")
 
 
 @pytest.mark.ci
 def test_a_strong_table_with_a_witness(meridian, folder):
-    page = load(*sources("strong-tables", "python"))
+    page = load(*sources("choosing-an-rpo", "python"))
     with playground(meridian, folder / "play", "--nodes-per-region", 1, "--partitions", 2) as cluster:
         regions = json.loads(cluster.line)["regions"]
         first, second, third = (boto3.client("dynamodb", endpoint_url=one["endpoints"][0]) for one in regions)
