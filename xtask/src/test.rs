@@ -6,9 +6,10 @@ mod compiler;
 
 use crate::steps::Steps;
 use crate::{build, cargo, root, succeeds, tidy};
-use anyhow::Result;
-use compiler::Compiler;
+use anyhow::{Context, Result};
+use compiler::{Compiler, TestBinary};
 use std::process::Command;
+use std::sync::Mutex;
 
 /// The number of concurrent tests. It exceeds the cores because most tests wait for timers.
 const THREADS: &str = "8";
@@ -45,7 +46,7 @@ pub fn run(arguments: &Arguments) -> Result<bool> {
         steps.run("build programs", || build::programs().map(|()| true));
     }
     if steps.passed() {
-        let compiler = Compiler::start(with_checks)?;
+        let mut compiler = Compiler::start(with_checks)?;
         if arguments.all {
             let pytest =
                 ["-m", "ci", "--exitfirst", "--verbose", "--durations=0", "--durations-min=0.5"];
@@ -53,7 +54,7 @@ pub fn run(arguments: &Arguments) -> Result<bool> {
             steps.run("unmodified clients", || succeeds(&mut script("tests/sdk/run.sh")?));
             steps.run("transcripts over HTTP", transcripts);
         }
-        steps.run("tests", || tests(&compiler));
+        steps.run("tests", || tests(&mut compiler));
         if with_checks {
             let seeds = ["--seeds".to_owned(), arguments.seeds.to_string()];
             steps.run("simulation", || succeeds(Command::new(build::program("sim")?).args(seeds)));
@@ -67,19 +68,38 @@ pub fn run(arguments: &Arguments) -> Result<bool> {
     Ok(steps.passed())
 }
 
-/// Runs each test binary as soon as it is built, and goes on after one that fails.
-fn tests(compiler: &Compiler) -> Result<bool> {
-    let mut failed = Vec::new();
-    while let Some(binary) = compiler.next_test()? {
-        eprintln!("-- {}", binary.name);
-        let mut command = Command::new(&binary.path);
-        command.current_dir(&binary.folder).args(["--quiet", "--test-threads", THREADS]);
-        if !succeeds(&mut command)? {
-            failed.push(binary.name);
+/// Runs each test binary as soon as it is built, and continues after one that fails.
+fn tests(compiler: &mut Compiler) -> Result<bool> {
+    let compiler = Mutex::new(compiler);
+    let next = || compiler.lock().expect("no holder panics").next_test();
+    let lane = || {
+        let mut passed = true;
+        while let Some(binary) = next()? {
+            passed &= run_binary(&binary)?;
         }
+        Ok(passed)
+    };
+    // The other binaries run beside the cluster tests, which take as long as all of them together.
+    std::thread::scope(|scope| {
+        let other = scope.spawn(lane);
+        let own: Result<bool> = lane();
+        Ok(own? & other.join().expect("a lane does not panic")?)
+    })
+}
+
+/// Prints the summary of the tests, and their whole output if one fails.
+fn run_binary(binary: &TestBinary) -> Result<bool> {
+    let mut command = Command::new(&binary.path);
+    command.current_dir(&binary.folder).args(["--quiet", "--test-threads", THREADS]);
+    let output =
+        command.output().with_context(|| format!("cannot start {}", binary.path.display()))?;
+    let (name, report) = (&binary.name, String::from_utf8_lossy(&output.stdout));
+    if output.status.success() {
+        println!("{name:<24}{}", report.trim_end().lines().last().unwrap_or_default());
+    } else {
+        println!("{}{report}{name}: {}", String::from_utf8_lossy(&output.stderr), output.status);
     }
-    anyhow::ensure!(failed.is_empty(), "tests failed in {}", failed.join(", "));
-    Ok(true)
+    Ok(output.status.success())
 }
 
 /// The other workspaces of the repository, which are built only when they are used.

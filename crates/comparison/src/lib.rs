@@ -1,7 +1,7 @@
 //! Compares the replicas of each partition, and the regions of each global table, in the background.
 //!
 //! One voter of a partition coordinates its comparisons (`schedule`): among the voters (`replicas`), and with each
-//! other region (`regions`). `serve` handles its requests. See `docs/internals/comparison.md`.
+//! other region (`regions`). `serve` handles its requests. See `docs/internals/health.md#comparing-replicas`.
 //!
 //! # Invariants
 //!

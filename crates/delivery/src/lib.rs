@@ -1,4 +1,4 @@
-//! Delivers the changes of tables to triggers and Kinesis destinations. See `docs/internals/streams.md`.
+//! Delivers the changes of tables to triggers and Kinesis destinations. See `docs/internals/tables.md#streams`.
 //!
 //! # Invariants
 //!

@@ -1,5 +1,5 @@
 //! The clock from which a node takes its timestamps. It advances with the monotonic clock and
-//! follows the wall clocks of the majority of nodes (`node::monitors::clocks`).
+//! follows the wall clocks of the majority of nodes (`monitors::clocks`).
 //!
 //! # Invariants
 //!

@@ -36,6 +36,7 @@ type Current = Arc<Mutex<(Option<Child>, bool)>>;
 /// Stops compiling when it is dropped.
 pub struct Compiler {
     events: Receiver<Event>,
+    has_more_tests: bool,
     current: Current,
 }
 
@@ -48,12 +49,17 @@ impl Compiler {
                 let _ = worker.sender.send(Event::Failed(error));
             }
         })?;
-        Ok(Compiler { events, current })
+        Ok(Compiler { events, has_more_tests: true, current })
     }
 
     /// Waits for the next test binary; `None` after the last.
-    pub fn next_test(&self) -> Result<Option<TestBinary>> {
-        match self.events.recv()? {
+    pub fn next_test(&mut self) -> Result<Option<TestBinary>> {
+        if !self.has_more_tests {
+            return Ok(None);
+        }
+        let event = self.events.recv()?;
+        self.has_more_tests = matches!(event, Event::Test(_));
+        match event {
             Event::Test(binary) => Ok(Some(binary)),
             Event::TestsBuilt | Event::LintsPassed => Ok(None),
             Event::Failed(error) => Err(error),

@@ -1,4 +1,4 @@
-//! The shards of a stream, which are a function of the catalog and the time. See `docs/internals/streams.md`.
+//! The shards of a stream, which are a function of the catalog and the time. See `docs/internals/tables.md#streams`.
 //!
 //! # Invariants
 //!

@@ -1,7 +1,7 @@
 //! Backup plans: which tables are backed up when, where the backups are copied, and how long they are kept.
 //!
 //! The global group stores the plans, and each region group stores its runs. [`Planning`] derives from both what a
-//! region does next. See `docs/internals/backup-plans.md`.
+//! region does next. See `docs/internals/archive.md#backup-plans`.
 //!
 //! Tested by `backup_plan/tests.rs`.
 

@@ -6,7 +6,7 @@
 //! - References are always valid.
 //! - The identity key is generated once. Afterwards only its wrapping changes.
 //!
-//! Described in `docs/internals/identities.md`; tested by `identities/tests.rs`.
+//! Described in `docs/internals/encryption.md#identities`; tested by `identities/tests.rs`.
 
 mod apply;
 mod change;

@@ -1,4 +1,4 @@
-//! The streams of a table in the catalog. `docs/internals/streams.md` describes how shards are derived from them.
+//! The streams of a table in the catalog. `docs/internals/tables.md#streams` describes how shards are derived from them.
 //!
 //! # Invariants
 //!

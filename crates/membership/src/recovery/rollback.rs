@@ -10,7 +10,7 @@
 //! # Invariants
 //!
 //! - A mark is durable before any peer learns it, and is reported only to peers whose marks have been compared.
-//! - Evidence is kept until the loss of the log has been recorded, or the operator discards it (`offline.rs`).
+//! - Evidence is kept until the loss of the log has been recorded, or the operator discards it (`cluster_tests/recovery/offline.rs`).
 //! - The data is given up only if a majority of the region has a leader. A leader in another region does not
 //!   satisfy this condition. A node waits for a leader only if there is evidence of a rollback.
 //!

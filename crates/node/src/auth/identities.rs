@@ -1,6 +1,6 @@
 //! Follows the identities stored in the global group, and maintains their key.
 //!
-//! `docs/internals/identities.md` describes how a change propagates.
+//! `docs/internals/encryption.md#identities` describes how a change propagates.
 //!
 //! Tested by `cluster_tests/security/identities.rs`.
 

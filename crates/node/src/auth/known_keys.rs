@@ -1,6 +1,6 @@
 //! The cluster's access keys, in the form that this node uses to verify signatures.
 //!
-//! `docs/internals/identities.md` describes the key hierarchy and how a change propagates.
+//! `docs/internals/encryption.md#identities` describes the key hierarchy and how a change propagates.
 //!
 //! # Invariants
 //!

@@ -29,7 +29,6 @@ use object_store::ObjectStore;
 use object_store::memory::InMemory;
 use serde_json::Value;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 /// The regions of these clusters.
 pub(super) const REGIONS: [&str; 3] = ["eu-test-1", "us-test-1", "ap-test-1"];

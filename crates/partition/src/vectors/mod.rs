@@ -1,4 +1,4 @@
-//! Searches one partition of a vector index. See `docs/internals/vectors.md`.
+//! Searches one partition of a vector index. See `docs/internals/partition.md#vector-indexes`.
 
 mod cache;
 mod entries;

@@ -1,4 +1,4 @@
-//! What this node knows of the performance of nodes and regions. `node::monitors::performance` keeps it current.
+//! What this node knows of the performance of nodes and regions. `monitors::performance` keeps it current.
 //!
 //! # Invariants
 //!

@@ -1,4 +1,4 @@
-//! The sleep state of an open replica, shared between its leader tasks and `node::sleep`.
+//! The sleep state of an open replica, shared between its leader tasks and `placement::sleep`.
 
 use crate::sleep::closed_replicas::SleepingPartition;
 use meridian_base::Hlc;

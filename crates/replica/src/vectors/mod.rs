@@ -1,4 +1,4 @@
-//! Vector search on a node. See `docs/internals/vectors.md`.
+//! Vector search on a node. See `docs/internals/partition.md#vector-indexes`.
 
 pub mod builder;
 pub mod fan_out;

@@ -6,7 +6,7 @@
 //! - While a job with a given client token is known, no other job starts with that token.
 //! - A table that an import creates is not ACTIVE until the import has filled it.
 //!
-//! Tested by `region/jobs_tests.rs`.
+//! Tested by `jobs_tests.rs`.
 
 use crate::region::RegionState;
 use crate::region::apply::tables::NewTable;

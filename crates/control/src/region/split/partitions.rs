@@ -7,7 +7,7 @@
 //! - A retired parent is removed only after its own parent, so every chain of ancestors is complete.
 //! - An index is never backfilled while its table or the index itself has a split in progress.
 //!
-//! Tested by `split_tests.rs`.
+//! Tested by `tests.rs`.
 
 use crate::region::command::{CommandResult, Done, Refusal};
 use crate::region::{BackupPart, PartitionRecord, RegionState, STREAM_KEPT_MS, TableRecord};

@@ -4,7 +4,7 @@
 //!
 //! - Each change names its request by number, so a delayed or repeated change has no effect.
 //!
-//! Tested by `split_tests.rs`.
+//! Tested by `tests.rs`.
 
 use crate::global::operations::{Outcome, REPEATABLE_MS};
 use crate::region::RegionState;

@@ -1,4 +1,4 @@
-//! An exhaustive model check of the life of a global table. See `docs/internals/model-check.md`.
+//! An exhaustive model check of the life of a global table. See `docs/internals/fencing.md#model-check`.
 
 mod data;
 mod groups;

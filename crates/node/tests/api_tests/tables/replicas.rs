@@ -2,7 +2,6 @@
 
 use crate::cluster_tests::harness::testing::suspend_planner;
 use meridian_wire::{ApiError, Operation};
-use std::sync::atomic::Ordering;
 
 use crate::api_tests::{Served, ask, ask_in, back_up, make_table, recover, told};
 use crate::cluster_tests::harness::testing::eventually;

@@ -14,7 +14,6 @@ use meridian_node::Node;
 use meridian_node::admin::operations::cancel_operation;
 use meridian_node::admin::operations::list_operations;
 use meridian_storage::EngineKind;
-use std::sync::atomic::Ordering;
 
 fn request(purpose: RestorePurpose, sources: &[(&str, &str)]) -> RestoreJobRequest {
     let sources = sources.iter().map(|(to, from)| ((*to).to_owned(), (*from).to_owned())).collect();
@@ -80,7 +79,7 @@ async fn a_job_can_be_cancelled_and_an_impossible_one_is_not_recorded() {
     let verify = |sources| request(RestorePurpose::Verify, sources);
     for (request, expected) in [
         (verify(&[]), "at least 1"),
-        (verify(&[("a/b", "t")]), "no name of a table"),
+        (verify(&[("a/b", "t")]), "not a valid table name"),
         (verify(&[("copy", "none")]), "has no table none"),
         (RestoreJobRequest { at_ms: Some(1), ..verify(&[("copy", "t")]) }, "is not archived"),
     ] {

@@ -14,7 +14,6 @@ use meridian_control::region::Command;
 use meridian_node::Node;
 use meridian_storage::EngineKind;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 fn status(node: &Node, region: &str) -> RegionStatus {
     node.control.global_state().regions()[region].status.clone()

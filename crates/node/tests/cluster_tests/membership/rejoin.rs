@@ -17,7 +17,6 @@ use meridian_node::StartError;
 use meridian_placement::planner::passes::carry_out;
 use meridian_runtime as rt;
 use std::fs;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 const THREE: NodeId = NodeId(3);

@@ -16,7 +16,6 @@ use meridian_placement::sleep::{Idle, sleep_idle_partitions};
 use meridian_replica::messages::control::{ControlAnswer, GroupChange, GroupStep};
 use meridian_storage::EngineKind;
 use std::collections::BTreeSet;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

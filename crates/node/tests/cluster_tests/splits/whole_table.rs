@@ -10,7 +10,6 @@ use meridian_node::admin::operations::cancel_operation;
 use meridian_node::admin::operations::list_operations;
 use meridian_node::admin::partitions::table_split;
 use meridian_storage::EngineKind;
-use std::sync::atomic::Ordering;
 
 async fn send(node: &Node, number: Option<u64>, acknowledge: bool) -> TableSplit {
     let request = TableSplitRequest { table: "t".to_owned(), number, acknowledge };

@@ -33,7 +33,7 @@ pub const BUCKET: &str = "bucket";
 /// Short enough for bundles to be replaced and deleted within a run.
 const TAIL_AGE: std::time::Duration = std::time::Duration::from_secs(10);
 
-/// The timeout of each step of a graceful shutdown, as in `meridian::run`.
+/// The timeout of each step of a graceful shutdown, as in `meridian::node::run`.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 /// The free space below which a node is short of disk.
 const RESERVE_BYTES: u64 = 1 << 20;
