@@ -11,7 +11,7 @@ use meridian_placement::replicas::partitions::{Begins, open};
 use meridian_raft::machine::StateMachine;
 use meridian_replica::partitions::hosting::HostedPartition;
 use meridian_replica::partitions::partition_machine::PartitionMachine;
-use meridian_replica::rebuild::from_peers::from_peer;
+use meridian_replica::rebuild::snapshots::from_peer;
 use meridian_runtime as rt;
 use std::sync::Arc;
 use std::time::Duration;

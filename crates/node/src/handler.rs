@@ -10,7 +10,7 @@ use meridian_control::table::TableStatus;
 use meridian_membership::control_groups::global_group::Standing;
 use meridian_membership::recovery::lost_log::answer_return;
 use meridian_membership::recovery::lost_log::control_floors;
-use meridian_membership::upgrade as feature_level;
+use meridian_membership::upgrade;
 use meridian_membership::upgrade::store_feature_level;
 use meridian_placement::planner::confirm::has_voters;
 use meridian_placement::planner::floor::last_applied;
@@ -24,7 +24,7 @@ use meridian_replica::health::observe::{self, Scope};
 use meridian_replica::messages::control::{ControlAnswer, ControlRequest, decode, encode};
 use meridian_replica::network::{HEARTBEATS, open_envelope};
 use meridian_replica::options::DataDir;
-use meridian_replica::rebuild::from_peers::send_snapshot;
+use meridian_replica::rebuild::snapshots::send_snapshot;
 use meridian_replication::receive::receive;
 use meridian_runtime as rt;
 use meridian_transport::{Chunks, Handler, Kind};
@@ -215,7 +215,7 @@ impl PeerHandler {
             ControlRequest::RegionHealth => {
                 Ok(ControlAnswer::RegionHealth(region_health(self).map(Box::new)))
             }
-            ControlRequest::Version => Ok(ControlAnswer::Version(feature_level::own_version())),
+            ControlRequest::Version => Ok(ControlAnswer::Version(upgrade::own_version())),
             ControlRequest::StoreFeatureLevel(level) => {
                 store_feature_level(self, level).map(|()| ControlAnswer::Done)
             }

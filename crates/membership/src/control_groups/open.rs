@@ -13,7 +13,7 @@ use meridian_raft::{Group, GroupOptions, Timing};
 use meridian_replica::context::NodeContext;
 use meridian_replica::control::control_machine::{ControlMachine, Shown};
 use meridian_replica::identity::Bootstrap;
-use meridian_replica::rebuild::from_peers as rebuild;
+use meridian_replica::rebuild::snapshots;
 use meridian_replica::tasks::task_board::Report;
 use meridian_replication::context::Replication;
 use meridian_runtime as rt;
@@ -88,7 +88,7 @@ pub async fn rebuild_control(node: Arc<ControlGroups>, report: Arc<Report>) {
     let all = [near.as_slice(), &far].concat();
     for Behind { group, upto, machine, timing } in behind {
         let peers = || if group == GroupId::Region { near.clone() } else { all.clone() };
-        let opened = match rebuild::from_peers(&node, group, &peers, upto, machine).await {
+        let opened = match snapshots::from_peers(&node, group, &peers, upto, machine).await {
             Ok(machine) => node.open_group(group, machine, timing).await,
             Err(why) => Err(why),
         };

@@ -14,7 +14,7 @@ use meridian_admin::types::{
     VersionedItem,
 };
 use meridian_base::{GroupId, hex};
-use meridian_comparison::reports as comparisons;
+use meridian_comparison::reports;
 use meridian_partition::indexes::index;
 use meridian_partition::{layout, record, replica};
 use meridian_raft::Group;
@@ -58,7 +58,7 @@ pub async fn status(node: &Node) -> ClusterStatus {
     ) = tokio::join!(
         observe_region(node, &Scope::All),
         node.upgrade.versions(&global),
-        comparisons::for_status(&node.comparator),
+        reports::for_status(&node.comparator),
         meridian_delivery::progress::of_region(node)
     );
     let nodes = global

@@ -29,7 +29,7 @@ use meridian_control::feature_level::Feature;
 use meridian_control::global::GlobalState;
 use meridian_control::region::RegionState;
 use meridian_delivery::destination::Delivery;
-use meridian_membership::bootstrap::record as bootstrap;
+use meridian_membership::bootstrap::record;
 use meridian_membership::control_groups::open::{ControlGroups, OpenError, rebuild_control};
 use meridian_membership::nodes::membership::Membership;
 use meridian_membership::protocols::refuse_older_peers;
@@ -276,7 +276,7 @@ impl Node {
         let loss = self.identity_file.loss();
         if self.options.alone && self.identity_file.founding().is_none() {
             let nodes = std::iter::once((self.id().0, self.founder())).collect();
-            let founded = bootstrap::plan(nodes, rt::random(), self.options.clock.now_ms());
+            let founded = record::plan(nodes, rt::random(), self.options.clock.now_ms());
             self.membership
                 .groups
                 .found(&founded)

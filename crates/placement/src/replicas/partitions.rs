@@ -31,7 +31,7 @@ use meridian_replica::partitions::pipeline;
 use meridian_replica::partitions::pipeline::{PipelineOptions, TableSettings};
 use meridian_replica::partitions::rpo_gate::RpoGate;
 use meridian_replica::partitions::strong::StrongReplica;
-use meridian_replica::rebuild::from_peers as rebuild;
+use meridian_replica::rebuild::snapshots;
 use meridian_replica::sleep::closed_replicas::{self, SleepingPartition};
 use meridian_replica::sleep::sleep_state::SleepState;
 use meridian_replica::tasks::task_board::Report;
@@ -287,7 +287,7 @@ async fn rebuild_and_serve(
         peers
     };
     let group = GroupId::Partition(id);
-    let served = match rebuild::from_peers(node, group, &peers, upto, machine).await {
+    let served = match snapshots::from_peers(node, group, &peers, upto, machine).await {
         Ok(machine) => serve(node, closed, machine).await,
         Err(why) => Err(why),
     };

@@ -1,4 +1,4 @@
 //! Rebuilds a replica from a snapshot of a peer.
 
 pub mod arrivals;
-pub mod from_peers;
+pub mod snapshots;

@@ -7,7 +7,7 @@ use meridian_archive::MasterKey;
 use meridian_backup::archive::{ArchiveOptions, Vault};
 use meridian_backup::buckets::Buckets;
 use meridian_base::Clock;
-use meridian_membership::bootstrap::record as bootstrap;
+use meridian_membership::bootstrap::record;
 use meridian_node::Node;
 use meridian_node::StartError;
 use meridian_replica::identity::BootstrapNode;
@@ -129,7 +129,7 @@ impl Region {
         }
         let founders: BTreeMap<u64, BootstrapNode> =
             region.nodes.values().map(|node| (node.id().0, node.founder())).collect();
-        let founded = bootstrap::plan(founders, cluster, 1);
+        let founded = record::plan(founders, cluster, 1);
         for node in region.nodes.values() {
             node.membership.groups.found(&founded).await.unwrap();
         }

@@ -8,7 +8,7 @@ use meridian_control::NodeAddresses;
 use meridian_control::feature_level::FeatureLevel;
 use meridian_control::region::{LocalChange, TableRecord};
 use meridian_control::table::{BillingMode, OnDemandMaximum, ReplicaStatus, TableDefinition};
-use meridian_membership::bootstrap::record as bootstrap;
+use meridian_membership::bootstrap::record;
 use meridian_model::{AttributeValue, Item, Key, KeyAttribute, KeyKind, KeySchema};
 use meridian_node::Node;
 use meridian_node::NodeOptions;
@@ -127,7 +127,7 @@ impl Cluster {
         }
         let founders: BTreeMap<u64, BootstrapNode> =
             nodes.iter().map(|node| (node.id().0, node.founder())).collect();
-        let founded = Bootstrap { feature_level, ..bootstrap::plan(founders, 7, 1) };
+        let founded = Bootstrap { feature_level, ..record::plan(founders, 7, 1) };
         for node in &nodes {
             node.membership.groups.found(&founded).await.unwrap();
         }

@@ -7,7 +7,7 @@ use meridian_base::NodeId;
 use meridian_control::NodeState;
 use meridian_control::feature_level::FeatureLevel;
 use meridian_control::global::{Claim, RegionStatus};
-use meridian_membership::bootstrap::record as bootstrap;
+use meridian_membership::bootstrap::record;
 use meridian_node::NodeOptions;
 use meridian_replica::identity::Bootstrap;
 use std::sync::Arc;
@@ -109,7 +109,7 @@ async fn an_initial_member_waits_for_an_interrupted_init_to_be_repeated() {
     fleet.start_auto(3, &[1]).await;
     let nodes = fleet.nodes.iter().map(|(id, node)| (*id, node.founder())).collect();
     let directories = [(3, fleet.node(3).membership.guard.starts.directory())].into();
-    let record = Bootstrap { directories, ..bootstrap::plan(nodes, 7, 1) };
+    let record = Bootstrap { directories, ..record::plan(nodes, 7, 1) };
     for id in [1, 2] {
         fleet.node(id).membership.groups.found(&record).await.unwrap();
     }
@@ -135,7 +135,7 @@ async fn a_node_of_a_new_region_that_restarted_before_its_invitation_gets_no_rep
     })
     .await;
     let earlier = Claim { process: 1, incarnation: 0 };
-    let claim = bootstrap::claim_command(late, &fleet.node(late.0).founder(), earlier);
+    let claim = record::claim_command(late, &fleet.node(late.0).founder(), earlier);
     answered(async || first.control.global(&claim).await).await.unwrap();
 
     let restart = async {

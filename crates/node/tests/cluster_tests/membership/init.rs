@@ -8,7 +8,7 @@ use futures_util::future::join_all;
 use meridian_admin::backend::AdminError;
 use meridian_base::NodeId;
 use meridian_control::feature_level::FeatureLevel;
-use meridian_membership::bootstrap::record as bootstrap;
+use meridian_membership::bootstrap::record;
 use meridian_node::Node;
 use meridian_node::NodeOptions;
 use meridian_node::handler::PeerHandler;
@@ -135,7 +135,7 @@ async fn a_repeated_init_keeps_the_feature_level_of_the_first_attempt() {
     let first = Bootstrap {
         feature_level: FeatureLevel::BASELINE,
         directories: [(2, fleet.node(2).membership.guard.starts.directory())].into(),
-        ..bootstrap::plan(nodes, 7, 1)
+        ..record::plan(nodes, 7, 1)
     };
     fleet.node(1).membership.groups.found(&first).await.unwrap();
     answered(async || fleet.node(2).membership.cluster_init(None).await).await;

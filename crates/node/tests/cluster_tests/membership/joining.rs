@@ -10,7 +10,7 @@ use meridian_api::RequestContext;
 use meridian_api::backend::Backend;
 use meridian_control::identities::{Change, Holder, Kind};
 use meridian_control::region::Command;
-use meridian_membership::bootstrap::record as bootstrap;
+use meridian_membership::bootstrap::record;
 use meridian_node::Node;
 use meridian_replica::health::observe::{Scope, observe_region};
 use meridian_runtime as rt;
@@ -122,7 +122,7 @@ async fn a_new_table_avoids_a_node_whose_addition_was_interrupted() {
     let mut fleet = Fleet::bootstrap(&[1, 2, 3]).await;
     fleet.start(4, &[1]).await;
     let (member, new) = (fleet.node(1), fleet.node(4));
-    let register = bootstrap::upsert_command(new.id(), &new.founder());
+    let register = record::upsert_command(new.id(), &new.founder());
     answered(async || member.control.global(&register).await).await.unwrap();
     eventually("the new node is registered and responds", async || {
         observe_region(member, &Scope::All).await.room_bytes.contains_key(&new.id())
@@ -145,7 +145,7 @@ async fn an_uninvited_node_gets_no_vote_although_it_is_active() {
     fleet.start(3, &[1]).await;
     let (node, new) = (fleet.node(3).id(), fleet.node(3).founder());
     // Below feature level 3, an addition that is interrupted before the invitation leaves these records.
-    let register = bootstrap::upsert_command(node, &new);
+    let register = record::upsert_command(node, &new);
     let join = Command::JoinNode { node, zone: new.zone, addresses: new.addresses };
     answered(async || fleet.node(1).control.region(&join).await).await.unwrap();
     answered(async || fleet.node(1).control.global(&register).await).await.unwrap();

@@ -5,7 +5,7 @@ use crate::cluster_tests::harness::testing::{answered, change, eventually, make_
 use meridian_base::{GroupId, NodeId};
 use meridian_control::NodeState;
 use meridian_control::node::Intent;
-use meridian_membership::bootstrap::record as bootstrap;
+use meridian_membership::bootstrap::record;
 use meridian_node::admin::operations::cancel_operation;
 use meridian_placement::planner::passes::global_voters;
 use meridian_placement::planner::steps::step_here;
@@ -58,7 +58,7 @@ async fn a_drain_without_a_spare_node_keeps_the_third_replica_until_it_is_remove
 async fn a_node_that_was_registered_but_not_invited_gets_no_replica_and_joins_later() {
     let mut fleet = Fleet::bootstrap(&[1, 2]).await;
     fleet.start(3, &[1]).await;
-    let register = bootstrap::upsert_command(NodeId(3), &fleet.node(3).founder());
+    let register = record::upsert_command(NodeId(3), &fleet.node(3).founder());
     fleet.stop_node(3).await;
     answered(async || fleet.node(1).control.global(&register).await).await.unwrap();
     eventually("the region knows it", async || {

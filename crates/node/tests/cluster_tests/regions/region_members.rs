@@ -7,7 +7,7 @@ use meridian_admin::backend::{AdminBackend, AdminCall, AdminError};
 use meridian_api::backend::Backend;
 use meridian_control::feature_level::FeatureLevel;
 use meridian_control::global::{Command, RegionStatus};
-use meridian_membership::bootstrap::record as bootstrap;
+use meridian_membership::bootstrap::record;
 use meridian_node::Node;
 use meridian_node::NodeOptions;
 use meridian_replica::messages::regions::{RegionsAnswer, RegionsRequest};
@@ -302,7 +302,7 @@ async fn a_rebuild_names_a_waiting_node_whose_id_was_used() {
     // The state after a failed invitation.
     let first = empty_node(11, region, &node).await;
     let add = Command::AddRegion { region: region.to_owned(), at_ms: 1 };
-    for command in [add, bootstrap::upsert_command(first.id(), &first.founder())] {
+    for command in [add, record::upsert_command(first.id(), &first.founder())] {
         let _ = answered(async || node.control.global(&command).await).await;
     }
     answered(async || node.regions.region_fail(region, None, true).await).await;

@@ -13,7 +13,7 @@ use meridian_base::{Founding, GroupId, NodeId};
 use meridian_control::feature_level::FeatureLevel;
 use meridian_control::global::{Command, RegionStatus};
 use meridian_control::table::ReplicaStatus;
-use meridian_membership::bootstrap::record as bootstrap;
+use meridian_membership::bootstrap::record;
 use meridian_membership::upgrade::store_feature_level;
 use meridian_node::Node;
 use meridian_placement::planner::passes::global_voters;
@@ -46,7 +46,7 @@ impl Two {
         }
         let founders: BTreeMap<u64, BootstrapNode> =
             two.nodes.values().map(|node| (node.id().0, node.founder())).collect();
-        let founded = bootstrap::plan(founders, 7, 1);
+        let founded = record::plan(founders, 7, 1);
         assert_eq!(founded.global_voters, [1, 2, 3], "the first region has the majority");
         for node in two.nodes.values() {
             node.membership.groups.found(&founded).await.unwrap();
