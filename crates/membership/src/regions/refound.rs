@@ -39,7 +39,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// What the nodes of the cluster say of their global groups.
 struct Survey {
     standings: BTreeMap<NodeId, Standing>,
-    /// Nodes whose release does not support the request.
+    /// Nodes whose release does not support the request, or that are still converting their data.
     old: Vec<NodeId>,
 }
 
@@ -160,7 +160,7 @@ impl RegionOperations {
     ) -> Result<(), AdminError> {
         if !survey.old.is_empty() {
             return Err(AdminError::Refused(format!(
-                "the global group cannot be recreated while nodes run an older release: upgrade {}",
+                "the global group cannot be recreated while nodes run an older release or are still starting: upgrade or await {}",
                 names(survey.old.iter().copied())
             )));
         }

@@ -325,13 +325,17 @@ impl Replication {
         let mut answer = Err(BackendError::Unavailable { maybe_applied: false });
         for (node, _) in global.nodes_of(region).filter(|(id, _)| self.peers.link(*id).connected) {
             match self.peers.call(node, Kind::Control, message.clone(), REQUEST_TIMEOUT).await {
-                Ok(bytes) => match decode(&bytes) {
-                    Ok(ControlAnswer::Regions(RegionsAnswer::Table(there))) => return Ok(there),
-                    Ok(ControlAnswer::Regions(RegionsAnswer::NotHere)) => {}
-                    Ok(_) | Err(_) => answer = Ok(None),
-                },
-                Err(CallError::Refused(_)) => answer = Ok(None),
-                Err(CallError::NotSent | CallError::Unknown) => {}
+                Ok(bytes) => {
+                    if let Ok(ControlAnswer::Regions(RegionsAnswer::Table(there))) = decode(&bytes)
+                    {
+                        return Ok(there);
+                    }
+                }
+                // A later release refuses calls while it is starting, which says nothing about its tables.
+                Err(CallError::Refused(_)) if self.peers.protocol(node) == Some(1) => {
+                    answer = Ok(None)
+                }
+                Err(CallError::Refused(_) | CallError::NotSent | CallError::Unknown) => {}
             }
         }
         answer

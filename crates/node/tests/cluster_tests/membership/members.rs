@@ -1,14 +1,18 @@
 //! Replicas that are taken away.
 
 use crate::cluster_tests::harness::testing::{
-    Cluster, answered, eventually, get, put, write_with_retries,
+    Cluster, answered, eventually, get, listen_again, put, write_with_retries,
 };
+use async_trait::async_trait;
+use bytes::Bytes;
 use meridian_api::backend::{Backend, ChangeError, ReplicaChange};
+use meridian_base::NodeId;
 use meridian_control::region::{Command, Refusal, TableSettings};
 use meridian_control::table::{GlobalSnapshot, ReplicaStatus};
 use meridian_model::{AttributeValue, Item};
 use meridian_partition::Action;
-use meridian_transport::Delays;
+use meridian_transport::{CallError, Delays, Handler, Kind, PeerConfig, Switch};
+use std::sync::Arc;
 use std::time::Duration;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -53,6 +57,51 @@ async fn protection_holds_against_another_region() {
     assert!(cluster.node(2).delete_table("t").await.is_err());
     assert!(cluster.node(2).table("t").is_some_and(|table| table.serves()));
     cluster.stop().await;
+}
+
+/// Refuses every call, as a node does while it converts the data of an older release.
+struct Starting;
+
+#[async_trait]
+impl Handler for Starting {
+    async fn handle(&self, _: NodeId, _: Kind, _: Bytes) -> Result<Bytes, String> {
+        Err("the node is starting".to_owned())
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn protection_holds_while_its_region_is_starting() {
+    let cluster = Cluster::global_table(3).await;
+    let (asking, starting) = (cluster.node(1), cluster.node(3));
+    let protect = TableSettings { deletion_protection: Some(true), ..TableSettings::default() };
+    starting.update_table("t", protect).await.unwrap();
+    starting.stop().await;
+    let mut addresses = [(3, starting.options.addresses.peer.clone())].into();
+    let config = PeerConfig {
+        identity: starting.peers.identity().clone(),
+        secret: None,
+        delays: Delays::default(),
+        switch: Switch::new(),
+        timing: Default::default(),
+        encryption: None,
+        simulated: None,
+    };
+    let listener = listen_again(&mut addresses, 3).await.0;
+    let server = meridian_transport::serve(listener, Arc::new(Starting), config).unwrap();
+    eventually("it refuses calls", async || {
+        let call =
+            asking.peers.call(starting.id(), Kind::Control, Bytes::new(), Duration::from_secs(1));
+        matches!(call.await, Err(CallError::Refused(text)) if text.contains("starting"))
+    })
+    .await;
+    answered(async || asking.replication.await_global_quorum().await).await;
+
+    let delete = vec![ReplicaChange::Delete("region-3".to_owned())];
+    assert!(asking.update_replicas("t", delete).await.is_err());
+    let status = asking.control.global_state().tables().get("t").unwrap().status_in("region-3");
+    assert_eq!(status, Some(ReplicaStatus::Active));
+    server.stop(Duration::ZERO).await;
+    tokio::join!(asking.stop(), cluster.node(2).stop());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
