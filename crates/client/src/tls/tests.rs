@@ -138,9 +138,9 @@ fn errors_in_a_file_are_reported_with_its_name() {
     let cases: [(&str, Change<'_>, TlsFile, &str); 9] = [
         ("node.key", &other_key, TlsFile::Key, "is not the key of the certificate in"),
         ("node.key", &encrypted, TlsFile::Key, "openssl pkey"),
-        ("node.key", &|f, _| read(&f.path("ca.crt")).into(), TlsFile::Key, "exchanged"),
+        ("node.key", &|f, _| read(&f.path("ca.crt")).into(), TlsFile::Key, "swapped"),
         ("node.key", &|_, _| b"no key".into(), TlsFile::Key, "in PEM or DER format"),
-        ("node.crt", &|f, _| read(&f.path("ca.key")).into(), TlsFile::Certificate, "exchanged"),
+        ("node.crt", &|f, _| read(&f.path("ca.key")).into(), TlsFile::Certificate, "swapped"),
         ("node.crt", &expired, TlsFile::Certificate, "expired on"),
         ("node.crt", &|_, _| b"0\x82no".into(), TlsFile::Certificate, "openssl pkcs12"),
         ("node.crt", &|_, old| old[..200].into(), TlsFile::Certificate, "damaged PEM section"),

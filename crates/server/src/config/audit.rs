@@ -19,7 +19,7 @@ pub(super) const FILE: FieldDoc = doc(
     "audit.file",
     "a path",
     "none",
-    "Enables the [audit log](audit.md). The file is reopened on SIGHUP.",
+    "Enables the [audit log](security.md#audit-log). The file is reopened on SIGHUP.",
 );
 pub(super) const FILE_BYTES_MAX: FieldDoc = doc(
     "audit.file_bytes_max",

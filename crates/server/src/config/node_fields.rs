@@ -299,7 +299,7 @@ pub const NODE_FIELDS: &[FieldDoc] = &[
         "vaults",
         "sections `[vaults.NAME]` with `url` and `key_file` or `key_command`, and optionally `old_key_files`, `storage_class` and `options`",
         "none",
-        "[Object stores for copies of backups](../operations/vaults.md). Their [options](#object-stores) are not taken from the environment. All nodes must have the same names.",
+        "[Object stores for copies of backups](../operations/backups.md#vaults). Their [options](#object-stores) are not taken from the environment. All nodes must have the same names.",
     ),
     doc(
         "destinations",
