@@ -193,6 +193,8 @@ def add_conflict_and_failing_archive(cluster):
     cluster.ask(1, "UpdateContinuousBackups", recovery)
     quotes_token = lambda: cluster.hidden["store token"] in cluster.attempt("admin tasks").stdout
     until("the error of a task quotes a secret", quotes_token, SECONDS)
+    reports_token = lambda: cluster.hidden["store token"] in cluster.attempt("admin status").stdout
+    until("the status quotes it too", reports_token, SECONDS)
 
 
 def write_concurrently(cluster):

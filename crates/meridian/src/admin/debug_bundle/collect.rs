@@ -3,7 +3,8 @@
 //! # Invariants
 //!
 //! - Only the routes listed here are requested. None of them returns items, their keys or identities.
-//! - The error texts of tasks are dropped, because they can quote a key command, an object store's response or an item.
+//! - The error texts of tasks are dropped, also from the status, because they can quote a key command, an object
+//!   store's response or an item.
 //! - The cluster secret is not sent in clear text to an address that the user did not name.
 //!
 //! Tested below and by `tests/operations/cluster/test_debug_bundle.py`.
@@ -168,6 +169,8 @@ async fn fetch(client: &AdminClient, route: Route) -> Result<Value, String> {
     };
     if route == TASKS {
         omit_error_texts(&mut content);
+    } else if route == STATUS {
+        omit_error_fields(&mut content);
     }
     Ok(content)
 }
@@ -185,6 +188,23 @@ fn reason(error: CallError) -> String {
     match error {
         CallError::Refused { status: 404, .. } => "its version does not have this route".to_owned(),
         error => format!("{:#}", anyhow::Error::new(error)),
+    }
+}
+
+pub(super) fn without_error_texts(status: ClusterStatus) -> anyhow::Result<ClusterStatus> {
+    let mut json = status.to_json();
+    omit_error_fields(&mut json);
+    Ok(ClusterStatus::from_json(&json)?)
+}
+
+/// Replaces the texts of the fields whose names end in `error`.
+fn omit_error_fields(value: &mut Value) {
+    match value {
+        Value::Array(list) => list.iter_mut().for_each(omit_error_fields),
+        Value::Object(fields) => fields.iter_mut().for_each(|(name, value)| {
+            if name.ends_with("error") { omit_error_texts(value) } else { omit_error_fields(value) }
+        }),
+        _ => {}
     }
 }
 

@@ -47,7 +47,10 @@ pub(super) async fn run(
         "{} already exists; remove it, or name another file with --out",
         path.display()
     );
-    let summary = tokio::time::timeout(SUMMARY_TIMEOUT, Status::collect(cluster));
+    let summary = tokio::time::timeout(
+        SUMMARY_TIMEOUT,
+        Status::collect_with(cluster, collect::without_error_texts),
+    );
     let (summary, servers) = tokio::join!(summary, collect::servers(cluster));
     let summary = summary.unwrap_or_else(|_| Err(anyhow!("timed out after {SUMMARY_TIMEOUT:?}")));
     if !servers.iter().any(Server::has_admin_response) {

@@ -63,6 +63,14 @@ pub(super) struct Status {
 impl Status {
     /// Fails if no node responds.
     pub(super) async fn collect(cluster: &Cluster) -> anyhow::Result<Status> {
+        Status::collect_with(cluster, Ok).await
+    }
+
+    /// Passes the nodes' status through `edit` before the findings, which quote it, are derived.
+    pub(super) async fn collect_with(
+        cluster: &Cluster,
+        edit: fn(ClusterStatus) -> anyhow::Result<ClusterStatus>,
+    ) -> anyhow::Result<Status> {
         let (views, survey, routers, unready) = tokio::join!(
             Views::collect(cluster),
             Survey::for_status(cluster),
@@ -74,6 +82,7 @@ impl Status {
         active.iter().for_each(|(fault, _)| problems::injected_fault(fault, &mut report));
         let (answer, evidence) = match views {
             Ok(Views { status: answer, silent, without_lag, lags, evidence }) => {
+                let answer = edit(answer)?;
                 silent
                     .iter()
                     .for_each(|region| problems::silent_region(region, &evidence, &mut report));
