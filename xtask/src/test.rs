@@ -47,6 +47,13 @@ pub fn run(arguments: &Arguments) -> Result<bool> {
     }
     if steps.passed() {
         let mut compiler = Compiler::start(with_checks)?;
+        if with_checks {
+            let seeds = ["--seeds".to_owned(), arguments.seeds.to_string()];
+            steps.run("simulation", || succeeds(Command::new(build::program("sim")?).args(seeds)));
+            steps.run("cluster simulation", || {
+                succeeds(Command::new(build::program("sim")?).args(CLUSTER_SEEDS))
+            });
+        }
         if arguments.all {
             let pytest =
                 ["-m", "ci", "--exitfirst", "--verbose", "--durations=0", "--durations-min=0.5"];
@@ -56,11 +63,6 @@ pub fn run(arguments: &Arguments) -> Result<bool> {
         }
         steps.run("tests", || tests(&mut compiler));
         if with_checks {
-            let seeds = ["--seeds".to_owned(), arguments.seeds.to_string()];
-            steps.run("simulation", || succeeds(Command::new(build::program("sim")?).args(seeds)));
-            steps.run("cluster simulation", || {
-                succeeds(Command::new(build::program("sim")?).args(CLUSTER_SEEDS))
-            });
             steps.run("lints", || compiler.lints_pass());
         }
     }
