@@ -1,5 +1,5 @@
 """The router must not fail over without a failure. On a deployed cluster, under load and
-with every processor busy, all nodes are restarted as in `docs/operations/maintenance.md#rolling-restart` and the router
+with every processor busy, all nodes are restarted as in `docs/operations/maintenance.md` and the router
 is paused with SIGSTOP, in rounds until the time is over. Neither heavy client workloads nor disks that are
 equally slow in all regions may move traffic either.
 """
