@@ -12,6 +12,7 @@
 //! Tested below against a map, and through the tree.
 
 use super::span::{Head, Span, head};
+use std::ops::Range;
 use std::sync::Arc;
 
 /// A span of keys that stand in one table file.
@@ -73,9 +74,13 @@ impl<T> Default for RunSet<T> {
 
 impl<T> Run<T> {
     fn new(number: u64, pieces: Vec<Piece<T>>) -> Run<T> {
-        let end = |piece: &Piece<T>| piece.span.end.as_deref().map_or([u64::MAX; 3], head);
-        let ends = pieces.iter().map(end).collect();
+        let ends = pieces.iter().map(end_head).collect();
         Run { number, pieces, ends }
+    }
+
+    fn replace(&mut self, positions: Range<usize>, pieces: Vec<Piece<T>>) {
+        self.ends.splice(positions.clone(), pieces.iter().map(end_head));
+        self.pieces.splice(positions, pieces);
     }
 
     /// The piece that holds a key, or the first one above it.
@@ -91,22 +96,26 @@ impl<T> Run<T> {
 
     /// The pieces that may have keys of a span.
     pub fn pieces_in(&self, span: &Span) -> &[Piece<T>] {
-        let first = self.piece_of(&span.start);
+        self.pieces.get(self.positions_in(span)).unwrap_or_default()
+    }
+
+    fn positions_in(&self, span: &Span) -> Range<usize> {
         let ends = |end: &Vec<u8>| self.pieces.partition_point(|piece| piece.span.start < *end);
-        let end = span.end.as_ref().map_or(self.pieces.len(), ends);
-        self.pieces.get(first..end).unwrap_or_default()
+        self.piece_of(&span.start)..span.end.as_ref().map_or(self.pieces.len(), ends)
     }
 }
 
 impl<T: Clone> RunSet<T> {
-    /// The shape after a change.
+    /// The shape after a change. It copies each changed run once, however many cuts and pieces concern it.
     pub fn edited(&self, edit: &Edit<T>) -> RunSet<T> {
         let mut runs = self.runs.clone();
         for cut in edit.cuts.iter().filter(|cut| !cut.span.is_empty()) {
             for run in &mut runs {
                 let is_meant = (cut.oldest..=cut.newest).contains(&run.number);
                 if is_meant && !run.pieces_in(&cut.span).is_empty() {
-                    *run = Arc::new(without(run, &cut.span));
+                    let positions = run.positions_in(&cut.span);
+                    let rest = without(&run.pieces[positions.clone()], &cut.span);
+                    Arc::make_mut(run).replace(positions, rest);
                 }
             }
         }
@@ -115,9 +124,8 @@ impl<T: Clone> RunSet<T> {
             if runs.get(at).is_none_or(|run| run.number != *number) {
                 runs.insert(at, Arc::new(Run::new(*number, Vec::new())));
             }
-            let mut pieces = runs[at].pieces.clone();
-            pieces.insert(runs[at].piece_of(&piece.span.start), piece.clone());
-            runs[at] = Arc::new(Run::new(*number, pieces));
+            let position = runs[at].piece_of(&piece.span.start);
+            Arc::make_mut(&mut runs[at]).replace(position..position, vec![piece.clone()]);
         }
         runs.retain(|run| !run.pieces.is_empty());
         RunSet { runs }
@@ -147,7 +155,11 @@ impl<T: Clone> RunSet<T> {
     }
 }
 
-fn without<T: Clone>(run: &Run<T>, span: &Span) -> Run<T> {
+fn end_head<T>(piece: &Piece<T>) -> Head {
+    piece.span.end.as_deref().map_or([u64::MAX; 3], head)
+}
+
+fn without<T: Clone>(pieces: &[Piece<T>], span: &Span) -> Vec<Piece<T>> {
     let rest = |piece: &Piece<T>| {
         let table = piece.table.clone();
         let parts = if piece.span.common(span).is_empty() {
@@ -157,13 +169,14 @@ fn without<T: Clone>(run: &Run<T>, span: &Span) -> Run<T> {
         };
         parts.into_iter().map(move |span| Piece { table: table.clone(), span })
     };
-    Run::new(run.number, run.pieces.iter().flat_map(rest).collect())
+    pieces.iter().flat_map(rest).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use proptest::prelude::*;
+    use std::cell::Cell;
     use std::collections::BTreeMap;
 
     const KEYS: u8 = 12;
@@ -184,6 +197,26 @@ mod tests {
             }
         }
         found
+    }
+
+    #[test]
+    fn an_edit_copies_a_run_only_once() {
+        struct Counted<'a>(&'a Cell<usize>);
+        impl Clone for Counted<'_> {
+            fn clone(&self) -> Self {
+                self.0.set(self.0.get() + 1);
+                Counted(self.0)
+            }
+        }
+        let copies = Cell::new(0);
+        let spans = || (0..200).map(|key| Span { start: vec![key], end: Some(vec![key + 1]) });
+        let edit = Edit {
+            cuts: spans().map(|span| Cut { oldest: 1, newest: 1, span }).collect(),
+            adds: spans().map(|span| (1, Piece { table: Counted(&copies), span })).collect(),
+        };
+        let replaced = RunSet::default().edited(&edit).edited(&edit);
+        assert_eq!(replaced.pieces().count(), 200);
+        assert!(copies.get() <= 5 * 200, "{} copies", copies.get());
     }
 
     proptest! {
