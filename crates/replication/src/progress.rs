@@ -18,7 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
-use tokio::sync::{Notify, Semaphore};
+use tokio::sync::{Notify, Semaphore, watch};
 
 pub const ALL_TABLES: RangeInclusive<TableId> = TableId(0)..=TableId(u64::MAX);
 
@@ -105,6 +105,8 @@ pub type RelayId = (u16, u16);
 /// Both ends of this node's streams.
 pub struct ReplicationProgress {
     progress: Mutex<BTreeMap<(PartitionId, u16), Progress>>,
+    /// Dropped when that progress is next noted, which wakes its receivers.
+    awaited: Mutex<BTreeMap<(PartitionId, u16), watch::Sender<()>>>,
     /// The position in the change log up to which each relay has delivered.
     relayed: Mutex<BTreeMap<(PartitionId, RelayId), Position>>,
     origins: Mutex<BTreeMap<OriginId, OriginProgress>>,
@@ -121,6 +123,7 @@ impl Default for ReplicationProgress {
     fn default() -> Self {
         ReplicationProgress {
             progress: Mutex::default(),
+            awaited: Mutex::default(),
             relayed: Mutex::default(),
             origins: Mutex::default(),
             begun: Mutex::default(),
@@ -139,6 +142,13 @@ impl ReplicationProgress {
     /// Notes how far a partition got.
     pub fn note(&self, partition: PartitionId, region: u16, progress: Progress) {
         held(&self.progress).insert((partition, region), progress);
+        held(&self.awaited).remove(&(partition, region));
+    }
+
+    /// Completes at the first [`Self::note`] for the partition and region after this call.
+    pub fn next_note(&self, partition: PartitionId, region: u16) -> impl Future<Output = ()> + use<> {
+        let mut noted = held(&self.awaited).entry((partition, region)).or_default().subscribe();
+        async move { _ = noted.changed().await }
     }
 
     /// How far a partition got towards a region; none when it does not send from here.
@@ -184,6 +194,7 @@ impl ReplicationProgress {
     pub fn forget(&self, partition: PartitionId) {
         held(&self.begun).remove(&partition);
         held(&self.progress).retain(|(known, _), _| *known != partition);
+        held(&self.awaited).retain(|(known, _), _| *known != partition);
         self.keep_relayed(partition, |_| false);
     }
 

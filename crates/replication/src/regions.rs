@@ -30,8 +30,8 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 use tokio::sync::watch as channel;
 
-/// Interval between checks of a cursor that has not reached its target yet.
-const POLL_INTERVAL: Duration = Duration::from_millis(2);
+/// Interval at which a drain checks its marks, which have no notification.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The record of a region.
 pub fn record<'g>(global: &'g GlobalState, region: &str) -> Result<&'g RegionRecord, AdminError> {
@@ -315,13 +315,14 @@ impl RegionGate for Regions {
         while let Some(marks) = self.hosting.partition(partition).map(|it| it.replica.marks())
             && marks.freeze == Some(*freeze)
         {
+            let noted = self.replication_progress.next_note(partition, target);
             let acked = self.replication_progress.progress(partition, target).map(|it| it.acked);
             let stored = marks.cursors.get(&Consumer::Region(target)).copied();
             let is_copied = !marks.cursors.contains_key(&Consumer::Copy(target));
             if is_copied && acked.max(stored).is_some_and(|position| position >= freeze.position) {
                 return true;
             }
-            rt::sleep(POLL_INTERVAL).await;
+            let _ = rt::timeout(POLL_INTERVAL, noted).await;
         }
         false
     }

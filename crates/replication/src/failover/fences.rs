@@ -98,9 +98,13 @@ impl Replication {
     }
 
     async fn acknowledged(&self, hosted: &HostedPartition, target: u16, position: Position) {
-        let acked = || self.regions.replication_progress.progress(hosted.spec.partition, target);
-        while acked().is_none_or(|progress| progress.acked < position) {
-            rt::sleep(POLL_INTERVAL).await;
+        let (progress, partition) = (&self.regions.replication_progress, hosted.spec.partition);
+        loop {
+            let noted = progress.next_note(partition, target);
+            if progress.progress(partition, target).is_some_and(|it| it.acked >= position) {
+                return;
+            }
+            noted.await;
         }
     }
 
