@@ -55,7 +55,7 @@ pub enum TriggerCall {
 }
 
 /// One request of an operator.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, meridian_derive::VariantNames)]
 pub enum AdminCall {
     /// This node, its region, its groups and their leaders, as the node knows them.
     Status,

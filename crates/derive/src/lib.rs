@@ -1,4 +1,4 @@
-//! `#[derive(ThreadSafe)]`, which proves once that a large shared type is `Send` and `Sync`.
+//! The derive macros. `#[derive(ThreadSafe)]` proves once that a large shared type is `Send` and `Sync`.
 //!
 //! Otherwise the compiler proves it again, through every nested field, for each future that holds a reference to the
 //! type. For the context of a node, that takes several times as long as the rest of an unoptimized build.
@@ -10,6 +10,8 @@
 //!
 //! Tested below.
 
+mod variant_names;
+
 use proc_macro::TokenStream;
 use quote::{ToTokens, quote};
 use syn::{Data, DeriveInput, Error};
@@ -20,6 +22,13 @@ pub fn thread_safe(input: TokenStream) -> TokenStream {
         Ok(tokens) => tokens.into_token_stream().into(),
         Err(error) => error.to_compile_error().into(),
     }
+}
+
+/// Gives an enum the constant `VARIANT_NAMES` and the method `variant_name`.
+#[proc_macro_derive(VariantNames)]
+pub fn variant_names(input: TokenStream) -> TokenStream {
+    let expanded = syn::parse(input).and_then(|input| variant_names::expand(&input));
+    expanded.map_or_else(|error| error.to_compile_error(), ToTokens::into_token_stream).into()
 }
 
 fn expand(input: &DeriveInput) -> Result<impl ToTokens + use<>, Error> {

@@ -1,4 +1,4 @@
-//! The points of the control plane at which a simulation can hold a task.
+//! The points at which a simulation can hold a task.
 //!
 //! A build without debug assertions, such as a release, compiles them away.
 
@@ -17,6 +17,8 @@ pub enum Point<'a> {
     Step(&'a (dyn Debug + Sync)),
     /// A replica is about to apply committed entries.
     Apply(GroupId),
+    /// Work on data is between two of its chunks or steps. It has the name of the step, or of the worker's source file.
+    Progress(&'static str),
 }
 
 /// Runs in the task that has reached a point, and returns what that task must wait for.

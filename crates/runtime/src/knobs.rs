@@ -106,6 +106,8 @@ pub struct Knobs {
     pub point_cost_max: Option<u64>,
     /// Replaces the interval at which stream shards roll over.
     pub shard_interval_ms: Option<u64>,
+    /// Bounds the results of [`batch_size`].
+    pub batch_size_max: Option<usize>,
 }
 
 thread_local! {
@@ -120,6 +122,12 @@ pub fn set_knobs(knobs: Knobs) {
 #[inline]
 pub fn knobs() -> Knobs {
     if cfg!(debug_assertions) && super::simulating() { KNOBS.get() } else { Knobs::default() }
+}
+
+/// The size of a batch or window. A simulation reduces it, so that its small tables take many.
+#[inline]
+pub fn batch_size(usual: usize) -> usize {
+    knobs().batch_size_max.map_or(usual, |max| usual.min(max))
 }
 
 #[inline]

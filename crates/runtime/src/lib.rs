@@ -16,7 +16,7 @@ mod process_clock;
 mod simulation;
 
 pub use interception::{Interceptor, Point, intercept, set_interceptor};
-pub use knobs::{Knobs, Planted, is_planted, knobs, set_knobs};
+pub use knobs::{Knobs, Planted, batch_size, is_planted, knobs, set_knobs};
 pub use simulation::{
     Panicked, Process, conduct, current_process, has_panicked, kill, pause, resume, simulate,
     simulating, stop_simulation, trace, trace_hash,

@@ -5,7 +5,9 @@
 
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
+use std::ops::RangeInclusive;
 use std::time::Duration;
+use xxhash_rust::xxh64::xxh64;
 
 /// Seeded dice.
 #[derive(Clone)]
@@ -15,6 +17,20 @@ impl Dice {
     /// Dice of a seed for one part of the world.
     pub fn new(seed: u64, part: u64) -> Dice {
         Dice(SmallRng::seed_from_u64(seed ^ part.wrapping_mul(0x9e37_79b9_7f4a_7c15)))
+    }
+
+    /// Dice of a seed for the part of the world that has this name.
+    pub fn of(seed: u64, name: &str) -> Dice {
+        Dice::new(seed, xxh64(name.as_bytes(), 0))
+    }
+
+    /// Dice for one of several instances. It draws nothing from these.
+    pub fn fork(&self, instance: u64) -> Dice {
+        Dice::new(self.clone().any(), instance)
+    }
+
+    pub fn within(&mut self, range: RangeInclusive<u64>) -> u64 {
+        self.between(*range.start(), *range.end())
     }
 
     pub fn any(&mut self) -> u64 {

@@ -283,6 +283,7 @@ impl Transaction<'_> {
                 return outcome;
             }
         };
+        rt::intercept(rt::Point::Progress("transaction prepared")).await;
         let commit = Transact::Commit(self.head, token, places.clone(), held_ms);
         let (decision, if_aborted) = match self.decide(commit).await {
             // An earlier copy of the commit may still arrive, so only a recorded abort rules it out.
@@ -302,11 +303,13 @@ impl Transaction<'_> {
                 return done_before(&answer).ok_or(BackendError::Internal.into());
             }
         };
+        rt::intercept(rt::Point::Progress("transaction committed")).await;
         let resolved = places.iter().map(|place| self.resolve_with_retries(*place, committed_ms));
         let resolved = join_all(resolved).await;
         if !resolved.into_iter().all(|done| done) {
             return Err(BackendError::Timeout.into());
         }
+        rt::intercept(rt::Point::Progress("transaction resolved")).await;
         let finish = Transact::Finish(self.head.id);
         // Recovery does it otherwise.
         let _ = rt::timeout(RELEASE_TIMEOUT, transact_at(self.node, self.head.home, finish)).await;

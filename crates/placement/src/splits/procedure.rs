@@ -212,7 +212,9 @@ impl Splitter {
         let memory_bytes_max = self.node.options.engine_memory_bytes;
         self.order(Order::PrepareSplit { memory_bytes_max }).await.map_err(Unfinished::NotSplit)?;
         let (name, table) = (cause.name(), self.node.table_name(self.hosted.spec.table));
+        rt::intercept(rt::Point::Progress("split prepared")).await;
         let sealed = self.seal(cause).await;
+        rt::intercept(rt::Point::Progress("split sealed")).await;
         let concluded = self.conclude().await;
         let children = self.hosted.replica.marks().seal.as_ref().map(|seal| seal.children);
         let Some(children) = outcome(sealed, concluded, children)? else { return Ok(None) };
@@ -251,6 +253,7 @@ impl Splitter {
             .and_then(|record| state.split_of(record))
             .ok_or("the split was aborted")?
             .children;
+        rt::intercept(rt::Point::Progress("split begun")).await;
         let deadline = rt::now() + SEAL_TIMEOUT;
         loop {
             let began = rt::now();

@@ -204,12 +204,18 @@ impl Admission {
     }
 
     /// Waits for the turn of one chunk of background work.
-    pub async fn background(&self, table: TableId) -> Permit<'_> {
-        self.admit(Class::Background, table, 1).await.expect("background work is never refused")
+    #[track_caller]
+    pub fn background(&self, table: TableId) -> impl Future<Output = Permit<'_>> {
+        let worker = std::panic::Location::caller().file();
+        async move {
+            rt::intercept(rt::Point::Progress(worker)).await;
+            self.admit(Class::Background, table, 1).await.expect("background work is never refused")
+        }
     }
 
     /// How much of `largest` a chunk of background work may be, if point requests would have to wait for it.
     pub fn chunk(&self, largest: Chunk) -> Chunk {
+        let largest = Chunk { items: rt::batch_size(largest.items), ..largest };
         if !self.state().has_clients(rt::now()) {
             return largest;
         }

@@ -65,7 +65,8 @@ pub async fn copy(
                 None
             };
             let (back, page) = rt::blocking(move || {
-                let page = copy_page(view.as_ref(), &spec, &place, PAGE);
+                let limits = ReadLimits { records: rt::batch_size(PAGE.records), ..PAGE };
+                let page = copy_page(view.as_ref(), &spec, &place, limits);
                 (view, page)
             })
             .await;

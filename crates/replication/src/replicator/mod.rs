@@ -209,7 +209,7 @@ impl Replicator {
 }
 
 fn limits(bytes: usize) -> SenderLimits {
-    SenderLimits { batches: BATCHES_MAX, bytes }
+    SenderLimits { batches: rt::batch_size(BATCHES_MAX), bytes }
 }
 
 type Sent<'f> = Pin<Box<dyn Future<Output = Result<BatchAck, String>> + Send + 'f>>;
@@ -378,7 +378,7 @@ impl<'f> Stream<'f> {
         }
         let share = self.share(end);
         self.sender.limit(limits(share));
-        let read = ReadLimits { bytes: READ.bytes.min(share), ..READ };
+        let read = ReadLimits { records: rt::batch_size(READ.records), bytes: READ.bytes.min(share) };
         loop {
             if self.is_probing && !self.in_flight.is_empty() {
                 return Ok(());

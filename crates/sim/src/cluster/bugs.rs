@@ -3,7 +3,7 @@
 use crate::cluster::outcome::Outcome;
 use crate::cluster::plan::Plan;
 use crate::cluster::record::event::{Event, Kind};
-use crate::cluster::workload::tables::{ACCOUNTS, ITEMS, REGISTERS};
+use crate::cluster::workload::tables::{ACCOUNTS, COLD, ITEMS, MOVED, REGISTERS, ROAMING, STRONG};
 use meridian_runtime::Planted;
 
 /// How many seeds a search may take.
@@ -18,6 +18,8 @@ pub struct Bug {
     property: Option<&'static str>,
     /// What a seed must enable to have a fair chance of revealing it.
     needs: &'static [Event],
+    /// The table that it must have, unless any will do.
+    table: Option<&'static str>,
     /// What it must not enable, because that hides the bug or displaces what it needs.
     avoids: &'static [Event],
     /// The table that the seed must split.
@@ -45,37 +47,53 @@ pub const BUGS: &[Bug] = &[
         .violating("convergence"),
     bug("evacuation-without-proof", Planted::EvacuationWithoutProof, &[Event::Evacuation])
         .violating("evacuation"),
-    bug("return-without-handover", Planted::ReturnWithoutHandover, &[Event::Evacuation])
-        .avoiding(&FAILOVERS)
-        .violating("counters"),
-    bug("forward-without-token", Planted::ForwardWithoutToken, &[Event::Evacuation])
-        .avoiding(&FAILOVERS)
-        .violating("counters"),
+    bug(
+        "return-without-handover",
+        Planted::ReturnWithoutHandover,
+        &[Event::Evacuation, Event::Counters],
+    )
+    .avoiding(&FAILOVERS)
+    .violating("counters"),
+    bug(
+        "forward-without-token",
+        Planted::ForwardWithoutToken,
+        &[Event::Evacuation, Event::Counters],
+    )
+    .avoiding(&FAILOVERS)
+    .violating("counters"),
     bug(
         "move-without-proof",
         Planted::MoveWithoutProof,
         &[Event::TableMoved, Event::RegionsSeparated],
     )
     .avoiding(&FAILOVERS)
+    .on(MOVED)
     .violating("moves"),
     bug("incomplete-replica-serves", Planted::IncompleteReplicaServes, &[Event::ReplicaCycled])
+        .on(ROAMING)
         .violating("cold-items"),
     bug("takeover-without-proof", Planted::TakeoverWithoutProof, &[Event::ReplicaCycled])
+        .on(ROAMING)
         .avoiding(&FAILOVERS)
         .violating("takeover"),
     bug("kept-table-never-frozen", Planted::KeptTableNeverFrozen, &[Event::TableKept])
+        .on_any_table()
         .avoiding(&FAILOVERS),
     bug("unfenced-import", Planted::UnfencedJobWrites, &[Event::Import])
+        .on_any_table()
         .avoiding(&[Event::BulkPut])
         .violating("job-writes"),
     bug("unfenced-bulk-put", Planted::UnfencedJobWrites, &[Event::BulkPut])
+        .on_any_table()
         .avoiding(&[Event::Import])
         .violating("job-writes"),
     bug("early-sleeping-timestamp", Planted::EarlySleepingTimestamp, &[Event::NodeIsolated])
+        .on(COLD)
         .violating("closed-timestamps"),
     bug("skipped-index-update", Planted::SkippedIndexUpdate, &[Event::PowerLoss])
         .violating("indexes"),
     bug("only-initial-peers", Planted::OnlyInitialPeers, &[Event::AllNodesReplaced])
+        .on_any_table()
         .violating("liveness"),
     bug("early-expiry", Planted::EarlyExpiry, &[Event::TimeToLive, Event::RegionsSeparated])
         .avoiding(&FAILOVERS)
@@ -119,7 +137,10 @@ pub const BUGS: &[Bug] = &[
         ])
         .bounded()
         .violating("rpo-stop"),
-    bug("rpo-without-grace", Planted::RpoWithoutGrace, &[]).bounded().violating("rpo-availability"),
+    bug("rpo-without-grace", Planted::RpoWithoutGrace, &[])
+        .on(COLD)
+        .bounded()
+        .violating("rpo-availability"),
     bug("strong-read-without-quorum", Planted::StrongReadWithoutQuorum, &[Event::LeaderIsolated])
         .strong(Strong::Steady)
         .violating("linearizable"),
@@ -148,6 +169,7 @@ const fn bug(name: &'static str, planted: Planted, needs: &'static [Event]) -> B
         planted,
         property: None,
         needs,
+        table: Some(ITEMS),
         avoids: &[],
         split_table: None,
         is_bounded: false,
@@ -165,7 +187,15 @@ impl Bug {
     }
 
     const fn splitting(self, table: &'static str) -> Bug {
-        Bug { split_table: Some(table), ..self }
+        Bug { split_table: Some(table), table: Some(table), ..self }
+    }
+
+    const fn on(self, table: &'static str) -> Bug {
+        Bug { table: Some(table), ..self }
+    }
+
+    const fn on_any_table(self) -> Bug {
+        Bug { table: None, ..self }
     }
 
     const fn bounded(self) -> Bug {
@@ -173,7 +203,7 @@ impl Bug {
     }
 
     const fn strong(self, strong: Strong) -> Bug {
-        Bug { strong: Some(strong), ..self }
+        Bug { strong: Some(strong), table: Some(STRONG), ..self }
     }
 
     pub fn named(name: &str) -> Option<Bug> {
@@ -184,7 +214,7 @@ impl Bug {
         self.property.map_or(!outcome.violations.is_empty(), |property| outcome.violates(property))
     }
 
-    /// The seeds that a search tries: small clusters that enable what it needs, and no other splits, which are slow.
+    /// The seeds that a search tries: small clusters that enable what it needs, and no other features.
     pub fn seeds(self) -> impl Iterator<Item = u64> {
         let is_promising = move |seed: &u64| {
             let plan = Plan::of(*seed);
@@ -199,19 +229,17 @@ impl Bug {
             let moves_routers = self.property != Some("counters") || plan.home != 0;
             sleeps
                 && moves_routers
-                && plan
-                    .enabled(Kind::Shape)
-                    .chain(plan.enabled(Kind::Targeted))
-                    .all(|event| self.needs.contains(&event))
+                && plan.setting().all(|it| it.kind() == Kind::Table || self.needs.contains(&it))
+                && self.table.is_none_or(|table| plan.has_table(table))
                 && (plan.index_batch_interval.is_some() || !needs_lag)
                 && plan.nodes.iter().sum::<usize>() == 5
                 && plan.splits == Default::default()
                 && plan.rpo_limit.is_some() == self.is_bounded
                 && strong == self.strong
-                && split_table == self.split_table
+                && (self.split_table.is_none() || split_table == self.split_table)
                 && self.needs.iter().all(|event| plan.enables(*event))
                 && !self.avoids.iter().any(|event| plan.enables(*event))
         };
-        (1..).step_by(2).filter(is_promising).take(SEARCH_SEEDS_MAX)
+        (1..).filter(is_promising).take(SEARCH_SEEDS_MAX)
     }
 }

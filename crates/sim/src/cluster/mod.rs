@@ -1,7 +1,8 @@
-//! A whole cluster under faults: real nodes in two or three regions, their clients and an operator.
+//! A whole cluster under faults: real nodes in one to four regions, their clients and an operator.
 //!
 //! Tested by `tests.rs`: a planted bug is found, and its seed replays.
 
+mod agenda;
 pub mod bugs;
 mod faults;
 mod hosts;
@@ -12,9 +13,11 @@ mod properties;
 mod record;
 mod router;
 pub mod run;
+pub mod shrink;
 mod workload;
 mod world;
 
+pub use record::coverage::Coverage;
 pub use record::event::Event;
 
 #[cfg(test)]

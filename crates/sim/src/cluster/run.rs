@@ -7,28 +7,24 @@ use crate::cluster::faults::targeted::TargetedFaults;
 use crate::cluster::hosts::surroundings::Surroundings;
 use crate::cluster::operator::session::Session;
 use crate::cluster::operator::{
-    backups, failback, jobs, nodes, regions, replicas, rpo_limit, setup, splits, strong, tables,
-    triggers, upgrade,
+    failback, jobs, nodes, regions, rpo_limit, setup, splits, triggers, upgrade,
 };
-use crate::cluster::outcome::{Coverage, Outcome};
-use crate::cluster::plan::Plan;
+use crate::cluster::outcome::Outcome;
+use crate::cluster::plan::{Plan, When};
+use crate::cluster::properties::convergence::{eventually, within};
 use crate::cluster::properties::{cleanup, contents, health, monitor, routers};
-use crate::cluster::record::event::{Event, Kind};
+use crate::cluster::record::event::Event;
 use crate::cluster::record::journal::Journal;
 use crate::cluster::record::log_capture::capture;
-use crate::cluster::workload::client::{Client, Route};
-use crate::cluster::workload::stream::Consumer;
-use crate::cluster::workload::tables::{ITEMS, REGISTERS, SESSIONS, STRONG};
-use crate::cluster::workload::{
-    accounts, cold_items, counters, expiry, fixed, global, moves, registers, vectors,
-};
+use crate::cluster::workload::results;
 use crate::cluster::world::World;
 use crate::environment::disk;
 use crate::environment::runtime::simulate;
+use crate::random::Dice;
 use crate::violation::Violation;
-use futures_util::future::join_all;
 use meridian_runtime as rt;
-use meridian_runtime::{JoinHandle, Knobs};
+use meridian_runtime::Knobs;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -37,12 +33,10 @@ use tracing_subscriber::filter::Targets;
 /// The bound of `liveness`: from the last fault until the operator is done and the cluster is
 /// healthy. It allows for one failback that times out. The setup has the same bound.
 const LIVENESS_TIMEOUT: Duration = Duration::from_secs(240);
-/// How long a healthy cluster may take until its tables, indexes and stream are complete.
-const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long it may then take to delete what is no longer needed.
+/// How long a cluster whose tables are complete may take to delete what is no longer needed.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long the clients go on after the last fault has begun.
-const LOAD_AFTER_FAULTS: Duration = Duration::from_secs(8);
+/// How long the clients go on after the turbulence.
+const LOAD_AFTER_FAULTS: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const SHARD_INTERVAL_MS: u64 = 15_000;
 /// Unoptimized futures of a node need more than a thread's default.
@@ -54,6 +48,18 @@ pub struct Settings {
     /// Prints the whole timeline to stderr, with the nodes' messages from INFO up and those that
     /// this selects. It does not change the run.
     pub log: Option<Targets>,
+    /// The numbers of the steps to take; all if absent.
+    pub steps: Option<BTreeSet<usize>>,
+    /// Selects one of the orders of tasks with which the plan can run.
+    pub schedule: u64,
+}
+
+impl Settings {
+    pub fn plan(&self, seed: u64) -> Plan {
+        let mut plan = Plan::of(seed);
+        self.steps.iter().for_each(|numbers| plan.keep_steps(numbers));
+        plan
+    }
 }
 
 /// Runs a seed on a thread of its own, so that no thread-local state carries over from another.
@@ -64,8 +70,8 @@ pub fn run(seed: u64, settings: &Settings) -> Outcome {
     thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }
 
-fn run_here(seed: u64, Settings { bug, log }: Settings) -> Outcome {
-    let plan = Plan::of(seed);
+fn run_here(seed: u64, settings: Settings) -> Outcome {
+    let (plan, Settings { bug, log, schedule, .. }) = (settings.plan(seed), settings);
     rt::set_knobs(Knobs {
         planted: bug.map(|bug| bug.planted),
         idle_before_sleep: plan.idle_before_sleep,
@@ -73,10 +79,11 @@ fn run_here(seed: u64, Settings { bug, log }: Settings) -> Outcome {
         feature_level: Some(plan.feature_level.0),
         point_cost_max: plan.point_cost_max,
         shard_interval_ms: plan.enables(Event::ShardRollover).then_some(SHARD_INTERVAL_MS),
+        batch_size_max: plan.batch_size_max,
     });
     disk::set_sync_ms_max(plan.sync_ms_max);
     disk::set_stalls(false);
-    let (mut outcome, panics) = simulate(seed, async {
+    let (mut outcome, panics) = simulate(Dice::new(seed, schedule).any(), async {
         let journal = Arc::new(Journal::new(log.is_some()));
         let _capturing = capture(Arc::clone(&journal), log);
         journal.note(format_args!("{plan:?}"));
@@ -89,8 +96,9 @@ fn run_here(seed: u64, Settings { bug, log }: Settings) -> Outcome {
             seed,
             violations: journal.violations(),
             timeline: journal.timeline(),
+            begun_steps: journal.begun_steps(),
             trace_hash: rt::trace_hash(),
-            coverage: Coverage::of_run(journal.elapsed_ms(), journal.counts()),
+            coverage: journal.coverage(),
         }
     });
     // A panic is the likely cause of any other violation.
@@ -111,112 +119,51 @@ async fn bounded<T>(world: &World, what: &str, work: impl Future<Output = T>) ->
     std::future::pending().await
 }
 
-/// The results of tasks. A task that panics has none, and the runtime reports the panic.
-async fn results<T>(tasks: Vec<JoinHandle<T>>) -> Vec<T> {
-    join_all(tasks).await.into_iter().flatten().collect()
-}
-
 async fn scenario(world: Arc<World>) {
     let plan = &world.plan;
-    plan.enabled(Kind::Shape).for_each(|shape| world.journal.count(shape));
+    plan.setting().for_each(|event| world.journal.count(event));
+    let standing = plan.steps.iter().filter(|step| step.when == When::Throughout);
+    standing.for_each(|step| world.journal.begin_step(step));
     let targeted = TargetedFaults::install(&world);
     rt::spawn(monitor::run(Arc::clone(&world)));
-    let early = if plan.has_early_faults { plan.duration / 2 } else { Duration::ZERO };
-    let early_faults = faults::run(&world, rt::now() + early);
+    let early_faults = faults::run(&world, &targeted);
     tokio::join!(biased; early_faults, bounded(&world, "the setup", setup::run(&world)));
     bounded(&world, "setting the RPO limit", rpo_limit::set(&world)).await;
-    let items = world.await_table(ITEMS).await;
 
     world.is_turbulent.store(true, Relaxed);
-    let client = |route| Client::new(&world, route);
-    let at_home = || client(Route::Region(plan.home));
-    let mut writers = vec![rt::spawn(global::write_items(client(Route::Router), ITEMS))];
-    for route in world.plan.regions().map(Route::Region) {
-        writers.push(rt::spawn(global::write_items(client(route), ITEMS)));
-        writers.push(rt::spawn(global::write_rarely(client(route))));
-        rt::spawn(global::write_scratch(client(route)));
-    }
-    if plan.enables(Event::TimeToLive) {
-        let clients = plan.regions().map(|region| client(Route::Region(region)));
-        writers.extend(clients.map(|client| rt::spawn(expiry::write(client, ITEMS))));
-        writers.push(rt::spawn(expiry::write(at_home(), SESSIONS)));
-    }
-    let histories =
-        (1..=3).map(|number| rt::spawn(registers::run(at_home(), REGISTERS, number))).collect();
-    let receipts = (0..2).map(|_| rt::spawn(accounts::run(at_home()))).collect();
-    rt::spawn(fixed::read(at_home()));
-    if plan.enables(Event::VectorIndex) {
-        for region in plan.regions() {
-            rt::spawn(vectors::read(client(Route::Region(region))));
-        }
-    }
-    let mut consumers = vec![rt::spawn(Consumer::run(at_home(), ITEMS))];
-    let mut operators = vec![
-        rt::spawn(regions::run(Arc::clone(&world), items)),
-        rt::spawn(counters::run(Arc::clone(&world))),
-        rt::spawn(moves::run(Arc::clone(&world))),
+    world.agenda.begin_load();
+    let workloads = plan.workloads().map(|it| rt::spawn((it.run)(Arc::clone(&world)))).collect();
+    let operators = vec![
+        rt::spawn(regions::run(Arc::clone(&world))),
         rt::spawn(nodes::run(Arc::clone(&world))),
         rt::spawn(splits::run(Arc::clone(&world))),
-        rt::spawn(tables::change(Arc::clone(&world))),
-        rt::spawn(tables::restore(Arc::clone(&world), ITEMS, plan.home)),
         rt::spawn(upgrade::run(Arc::clone(&world))),
-        rt::spawn(backups::run(Arc::clone(&world))),
-        rt::spawn(triggers::run(Arc::clone(&world))),
-        rt::spawn(replicas::run(Arc::clone(&world))),
-        rt::spawn(cold_items::run(Arc::clone(&world))),
         rt::spawn(jobs::run(Arc::clone(&world))),
     ];
-    let mut strong_histories = Vec::new();
-    if let Some(table) = plan.strong {
-        let routes = table.replicas().map(Route::Region).chain([Route::Router]);
-        for (number, route) in (1..).zip(routes) {
-            writers.push(rt::spawn(global::write_items(client(route), STRONG)));
-            strong_histories.push(rt::spawn(registers::run(client(route), STRONG, number)));
-        }
-        // The other regions lose their streams and archives with their replicas.
-        for region in table.replicas().filter(|region| *region == plan.home || !table.changes_mode)
-        {
-            consumers.push(rt::spawn(Consumer::run(client(Route::Region(region)), STRONG)));
-            if region == plan.home || !plan.enables(Event::RegionDestroyed) {
-                operators.push(rt::spawn(tables::restore(Arc::clone(&world), STRONG, region)));
-            }
-        }
-        operators.push(rt::spawn(strong::run(Arc::clone(&world), table)));
-    }
-    let end = rt::now() + plan.duration;
-    let phases = async {
-        rt::sleep_until(end).await;
+    let stages = async {
+        rt::sleep(plan.duration()).await;
         world.is_turbulent.store(false, Relaxed);
         rt::sleep(LOAD_AFTER_FAULTS).await;
         world.end_load.send_replace(true);
     };
-    tokio::join!(biased; faults::run(&world, end), phases, targeted.run(&world, end));
+    tokio::join!(biased; faults::run(&world, &targeted), stages);
     world.journal.note("the faults and the load have ended");
 
     let recovery = async {
         results(operators).await;
-        let (told, history) = (results(writers).await, results(histories).await.concat());
-        let (receipts, consumers) = (results(receipts).await.concat(), results(consumers).await);
-        let strong_history = results(strong_histories).await.concat();
+        let checks = results(workloads).await;
         routers::await_convergence(&world).await;
         become_healthy(&world).await;
         upgrade::finish(&world).await;
-        triggers::finish(&world).await;
-        registers::check(&world, at_home(), REGISTERS, history).await;
-        if plan.strong.is_some() {
-            registers::check(&world, at_home(), STRONG, strong_history).await;
-        }
-        accounts::check(&world, at_home(), receipts).await;
-        (told, consumers)
+        checks
     };
-    let (told, mut consumers) = bounded(&world, "the recovery", recovery).await;
-    if plan.enables(Event::TimeToLive) {
-        expiry::check(&world).await;
-    }
-    converge(&world, &mut consumers).await;
-    global::check(&world, &told.into_iter().flatten().collect::<Vec<_>>());
+    let checks = bounded(&world, "the recovery", recovery).await;
+    bounded(&world, "the final checks", results(checks.into_iter().map(rt::spawn).collect())).await;
+    converge(&world).await;
     if plan.awaits_cleanup {
-        await_cleanup(&world).await;
+        let attempts = within(&world, CLEANUP_TIMEOUT);
+        while attempts.again("cleanup", cleanup::check(&world).await).await {}
+        world.journal.count(Event::CleanupFinished);
     }
     bounded(&world, "the comparison of replicas", contents::check_replicas(&world)).await;
 }
@@ -233,32 +180,10 @@ async fn become_healthy(world: &Arc<World>) {
     }
 }
 
-async fn converge(world: &Arc<World>, consumers: &mut [Consumer]) {
-    let deadline = rt::now() + CONVERGENCE_TIMEOUT;
-    loop {
-        let mut result = contents::check(world).await.and_then(|()| triggers::check(world));
-        for consumer in &mut *consumers {
-            let streamed = consumer.difference().await;
-            result =
-                result.and(streamed.map_err(|detail| Violation { property: "streams", detail }));
-        }
-        match result {
-            Ok(()) => return,
-            Err(Violation { property, detail }) if rt::now() >= deadline => {
-                return world.journal.violation(property, detail);
-            }
-            Err(_) => rt::sleep(4 * POLL_INTERVAL).await,
-        }
-    }
-}
-
-async fn await_cleanup(world: &World) {
-    let deadline = rt::now() + CLEANUP_TIMEOUT;
-    while let Err(why) = cleanup::check(world).await {
-        if rt::now() >= deadline {
-            return world.journal.violation("cleanup", why);
-        }
-        rt::sleep(2 * POLL_INTERVAL).await;
-    }
-    world.journal.count(Event::CleanupFinished);
+async fn converge(world: &Arc<World>) {
+    let attempts = eventually(world);
+    while let Err(Violation { property, detail }) =
+        contents::check(world).await.and_then(|()| triggers::check(world))
+        && attempts.again(property, Err(detail)).await
+    {}
 }

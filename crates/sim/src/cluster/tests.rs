@@ -9,7 +9,7 @@ use super::run::{Settings, run};
 #[test]
 fn a_planted_bug_is_found_and_replays() {
     let bug = Bug::named("early-cursor").unwrap();
-    let settings = Settings { bug: Some(bug), log: None };
+    let settings = Settings { bug: Some(bug), ..Settings::default() };
     let mut outcomes = bug.seeds().map(|seed| run(seed, &settings));
     let found = outcomes.find(|outcome| bug.is_revealed_by(outcome)).expect("no seed finds it");
     assert_eq!(run(found.seed, &settings), found);

@@ -1,16 +1,18 @@
 //! The hosts of a cluster, and what the parts of a simulation share.
 
+use crate::cluster::agenda::Agenda;
 use crate::cluster::hosts::host::Host;
 use crate::cluster::hosts::surroundings::Surroundings;
 use crate::cluster::plan::{REGIONS, Site};
 use crate::cluster::record::waivers::Waivers;
 use crate::cluster::router::Routers;
+use crate::random::Dice;
 use meridian_base::{NodeId, TableId};
 use meridian_control::feature_level::FeatureLevel;
 use meridian_control::global::{GlobalState, RegionStatus};
 use meridian_control::region::{RegionState, TableRecord};
 use meridian_runtime as rt;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -27,6 +29,9 @@ pub struct World {
     /// The region of every host that there has been, in the order of their ids.
     regions: Mutex<Vec<usize>>,
     last_number: AtomicU64,
+    /// How many dice each kind of component has been given.
+    dice_given: Mutex<BTreeMap<&'static str, u64>>,
+    pub agenda: Agenda,
     pub routers: Routers,
     /// Held from a loss of data until the cluster has its full redundancy again. This keeps a run
     /// within the documented fault tolerance.
@@ -58,6 +63,8 @@ impl World {
     /// Starts the hosts of the plan, each with all of them as seeds.
     pub fn start(surroundings: Surroundings) -> Arc<World> {
         let world = Arc::new(World {
+            dice_given: Mutex::default(),
+            agenda: Agenda::new(&surroundings.plan),
             routers: Routers::new(surroundings.plan.regions().len()),
             surroundings: Arc::new(surroundings),
             hosts: Mutex::default(),
@@ -72,6 +79,7 @@ impl World {
             waivers: Waivers::default(),
             lacks_rpo_limit: false.into(),
         });
+        world.journal.world.get_or_init(|| Arc::downgrade(&world));
         let seeds: Vec<NodeId> = (1..).map(NodeId).take(world.plan.nodes.iter().sum()).collect();
         for (region, count) in world.plan.nodes.iter().copied().enumerate() {
             for _ in 0..count {
@@ -85,9 +93,9 @@ impl World {
     async fn supervise(self: Arc<Self>) {
         loop {
             rt::sleep(RESTART_INTERVAL).await;
-            let hosts = self.hosts();
-            hosts.iter().for_each(Host::supervise);
-            self.routers.probe(&hosts, &self.journal);
+            self.hosts().iter().for_each(Host::supervise);
+            let routed = self.hosts_where(|host| self.plan.regions().contains(&host.site.region));
+            self.routers.probe(&routed, &self.journal);
         }
     }
 
@@ -135,6 +143,13 @@ impl World {
     /// The next of a sequence of numbers from 1, which serve as unique values and as logical time.
     pub fn next_number(&self) -> u64 {
         self.last_number.fetch_add(1, Relaxed) + 1
+    }
+
+    /// The random stream of the next component of this name.
+    pub fn dice(&self, name: &'static str) -> Dice {
+        let mut given = self.dice_given.lock().expect("no holder panics");
+        let instance = given.entry(name).and_modify(|count| *count += 1).or_default();
+        Dice::of(self.plan.seed, name).fork(*instance)
     }
 
     /// The newest global state that a running node has.

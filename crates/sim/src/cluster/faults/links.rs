@@ -6,6 +6,7 @@ use crate::cluster::plan::REGIONS;
 use crate::cluster::record::event::Event;
 use crate::cluster::workload::client::{Client, Route};
 use crate::cluster::workload::global::wake;
+use crate::cluster::workload::tables::COLD;
 use crate::cluster::world::World;
 use crate::random::Dice;
 use meridian_runtime as rt;
@@ -49,7 +50,7 @@ pub async fn inject(world: &Arc<World>, fault: Event, host: &Host, dice: &mut Di
             let mut client = Client::new(world, Route::Region(region));
             rt::spawn(async move {
                 rt::sleep(duration / 2).await;
-                if client.world.is_turbulent.load(Relaxed) {
+                if client.world.is_turbulent.load(Relaxed) && client.world.plan.has_table(COLD) {
                     wake(&mut client).await;
                 }
             });
@@ -70,7 +71,7 @@ pub async fn inject(world: &Arc<World>, fault: Event, host: &Host, dice: &mut Di
             })
         }
         Event::RegionsSeparated => {
-            let other = (region + 1) % world.plan.regions().len();
+            let other = (region + 1) % world.plan.all_regions().len();
             report(format!("{} and {}", REGIONS[region], REGIONS[other]));
             Partition::new(world, |from, to| {
                 [(region, other), (other, region)].contains(&(from.site.region, to.site.region))

@@ -1,4 +1,4 @@
-//! Faults that end by themselves. They start at random intervals and may overlap, also with
+//! Faults that end by themselves. They start when the script says so and may overlap, also with
 //! operator actions. Faults that destroy data need an operator, and are in `operator`.
 
 mod deposed_leader;
@@ -16,60 +16,65 @@ use futures_util::future::join_all;
 use meridian_runtime as rt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use targeted::TargetedFaults;
 
 pub use hosts::inject as inject_at_host;
 pub use links::Partition;
 
-/// Starts faults until `end`, and returns when the last one has ended.
-pub async fn run(world: &Arc<World>, end: rt::Instant) {
-    let (plan, mut dice) =
-        (&world.plan, Dice::new(world.plan.seed, 3_000_000 + world.next_number()));
-    let faults: Vec<Event> =
-        Event::ALL.iter().copied().filter(|e| e.kind() == Kind::Fault).collect();
+/// Starts the faults of the present stage, and returns when the last one has ended.
+pub async fn run(world: &Arc<World>, targeted: &TargetedFaults) {
     let one_wrong_clock = Arc::new(tokio::sync::Mutex::new(()));
     let mut started = Vec::new();
-    disk::set_stalls(plan.has_sync_stalls);
-    while let Some(fault) = plan.choose(&faults, &mut dice) {
-        let next = rt::now() + dice.millis(0, plan.between_faults_ms_max);
-        rt::sleep_until(next.min(end)).await;
-        if next >= end {
-            break;
-        }
-        let (world, mut dice) = (Arc::clone(world), Dice::new(dice.any(), 0));
+    disk::set_stalls(world.plan.has_sync_stalls);
+    let is_fault = |event: Event| matches!(event.kind(), Kind::Fault | Kind::Targeted);
+    while let Some(step) = world.agenda.next(is_fault).await {
+        world.journal.begin_step(&step);
+        let (world, targeted) = (Arc::clone(world), targeted.clone());
         let one_wrong_clock = Arc::clone(&one_wrong_clock);
         started.push(rt::spawn(async move {
-            let Ok(_not_calm) = world.calm.try_read() else { return };
-            let Some(host) = dice.pick(&world.hosts()) else { return };
-            match fault {
-                Event::NodeIsolated
-                | Event::OneWayPartition
-                | Event::PartialPartition
-                | Event::RegionsSeparated
-                | Event::Delay
-                | Event::ConnectionsReset => links::inject(&world, fault, &host, &mut dice).await,
-                Event::LeaderIsolated => deposed_leader::inject(&world, &mut dice).await,
-                Event::SlowDisk | Event::RegionSlowDisks => {
-                    slow_disks::inject(&world, fault, &host, &mut dice).await
-                }
-                Event::RouterCutOff | Event::RouterPaused | Event::RouterRestarted => {
-                    routers::inject(&world, fault, &mut dice).await
-                }
-                Event::StoreFailing | Event::StoreSlow => {
-                    disturb_store(&world, fault, &mut dice).await
-                }
-                // The nodes follow the majority of clocks, so only a minority may be wrong.
-                Event::WrongClock => {
-                    let Ok(_only) = one_wrong_clock.try_lock() else { return };
-                    if world.plan.nodes[host.site.region] > 1 {
-                        hosts::inject(&world, fault, &host, &mut dice).await;
-                    }
-                }
-                _ => hosts::inject(&world, fault, &host, &mut dice).await,
+            let (fault, dice) = (step.event, &mut step.dice());
+            match fault.kind() {
+                Kind::Targeted => targeted.inject(&world, fault, dice).await,
+                _ => inject(&world, fault, &one_wrong_clock, dice).await,
             }
         }));
     }
     join_all(started).await;
     disk::set_stalls(false);
+}
+
+async fn inject(
+    world: &Arc<World>,
+    fault: Event,
+    one_wrong_clock: &tokio::sync::Mutex<()>,
+    dice: &mut Dice,
+) {
+    let Ok(_not_calm) = world.calm.try_read() else { return };
+    let Some(host) = dice.pick(&world.hosts()) else { return };
+    match fault {
+        Event::NodeIsolated
+        | Event::OneWayPartition
+        | Event::PartialPartition
+        | Event::RegionsSeparated
+        | Event::Delay
+        | Event::ConnectionsReset => links::inject(world, fault, &host, dice).await,
+        Event::LeaderIsolated => deposed_leader::inject(world, dice).await,
+        Event::SlowDisk | Event::RegionSlowDisks => {
+            slow_disks::inject(world, fault, &host, dice).await
+        }
+        Event::RouterCutOff | Event::RouterPaused | Event::RouterRestarted => {
+            routers::inject(world, fault, dice).await
+        }
+        Event::StoreFailing | Event::StoreSlow => disturb_store(world, fault, dice).await,
+        // The nodes follow the majority of clocks, so only a minority may be wrong.
+        Event::WrongClock => {
+            let Ok(_only) = one_wrong_clock.try_lock() else { return };
+            if world.plan.nodes[host.site.region] > 1 {
+                hosts::inject(world, fault, &host, dice).await;
+            }
+        }
+        _ => hosts::inject(world, fault, &host, dice).await,
+    }
 }
 
 async fn disturb_store(world: &World, fault: Event, dice: &mut Dice) {

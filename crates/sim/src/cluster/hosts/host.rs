@@ -256,7 +256,7 @@ impl Host {
         let options = Options {
             node: self.id,
             region: self.site.to_string(),
-            zone: format!("zone-{}", self.id),
+            zone: plan.zone(self.id),
             addresses: NodeAddresses { peer, client: String::new(), admin: String::new() },
             seeds: self.seeds.iter().map(|seed| address_of(*seed).to_string()).collect(),
             resolver: Arc::new(|_| Ok(Vec::new())),

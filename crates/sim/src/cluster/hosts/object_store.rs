@@ -66,6 +66,7 @@ impl ObjectStore for SimStore {
         payload: store::PutPayload,
         options: store::PutOptions,
     ) -> Result<store::PutResult> {
+        rt::intercept(rt::Point::Progress("store write")).await;
         self.request(self.objects.put_opts(path, payload, options)).await
     }
 
@@ -78,6 +79,7 @@ impl ObjectStore for SimStore {
     }
 
     async fn get_opts(&self, path: &Path, options: store::GetOptions) -> Result<store::GetResult> {
+        rt::intercept(rt::Point::Progress("store read")).await;
         self.request(self.objects.get_opts(path, options)).await
     }
 

@@ -26,7 +26,7 @@ pub async fn run(world: Arc<World>) {
     // A minute begins 20 s into the run, among the faults.
     let plan = BackupPlan {
         name: NAME.to_owned(),
-        tables: vec![ITEMS.to_owned(), REGISTERS.to_owned()],
+        tables: tables(&world).map(str::to_owned).collect(),
         schedules: vec!["* * * * *".to_owned()],
         retention: Retention { last: 9, ..Retention::default() },
         region: Some(REGIONS[home].to_owned()),
@@ -61,6 +61,10 @@ pub async fn run(world: Arc<World>) {
     restore_copy(&mut operator).await;
 }
 
+fn tables(world: &World) -> impl Iterator<Item = &'static str> {
+    [ITEMS, REGISTERS].into_iter().filter(|name| world.plan.has_table(name))
+}
+
 fn check(state: &RegionState) -> Result<(), String> {
     let mut seen = BTreeSet::new();
     for backup in state.backups() {
@@ -85,10 +89,13 @@ fn check(state: &RegionState) -> Result<(), String> {
 /// The home region has no backup of the global table if another region took it over.
 async fn restore_copy(operator: &mut Session) {
     let (world, home) = (Arc::clone(&operator.world), operator.world.plan.home);
+    let table = tables(&world).next();
     let backup = loop {
         let state = world.region_state(home);
         match state.map(|it| {
-            it.backups().find(|one| one.run.is_some() && one.table_name == ITEMS).cloned()
+            it.backups()
+                .find(|one| one.run.is_some() && Some(one.table_name.as_str()) == table)
+                .cloned()
         }) {
             Some(None) => return,
             Some(Some(backup)) if backup.is_in(VAULT) => break backup,

@@ -13,7 +13,7 @@ pub async fn return_all(operator: &mut Session) {
     let world = Arc::clone(&operator.world);
     let mut is_done = false;
     while !std::mem::replace(&mut is_done, true) {
-        for region in world.plan.regions() {
+        for region in world.plan.all_regions() {
             let result = match world.status(region) {
                 Some(RegionStatus::Active) if !world.routers.has_abandoned(region) => continue,
                 Some(RegionStatus::Draining { .. }) => abort(operator, region).await,
@@ -41,7 +41,7 @@ pub async fn abort(operator: &mut Session, region: usize) -> Result<(), Failure>
 
 /// Fails back the other regions that the policy `auto` has marked Lost, because they block the rebuild.
 pub async fn return_others(operator: &mut Session, region: usize) {
-    for other in operator.world.plan.regions().filter(|other| *other != region) {
+    for other in operator.world.plan.all_regions().filter(|other| *other != region) {
         let status = operator.world.status(other);
         if matches!(status, Some(RegionStatus::Lost | RegionStatus::Recovering)) {
             // The caller tries again.

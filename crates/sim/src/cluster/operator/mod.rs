@@ -12,7 +12,7 @@ pub mod nodes;
 pub mod rebuild;
 pub mod regions;
 pub mod replicas;
-mod requests;
+pub mod requests;
 pub mod rpo_limit;
 pub mod session;
 pub mod setup;

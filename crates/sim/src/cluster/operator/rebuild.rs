@@ -53,7 +53,8 @@ pub async fn destroy_and_rebuild(operator: &mut Session, region: usize) {
         let _ = rt::timeout(FAILBACK_TIMEOUT, return_others(operator, region)).await;
         operator.wait(why).await;
     }
-    world.lacks_rpo_limit.store(without_majority, Relaxed);
+    let is_last_other_replica = world.plan.regions().len() == 2;
+    world.lacks_rpo_limit.store(is_last_other_replica, Relaxed);
     let seeds: Vec<_> = world.hosts().iter().map(|host| host.id).collect();
     let site = Site { region, generation: old[0].site.generation + 1 };
     let mut new: Vec<_> = old.iter().map(|_| world.add_host(site, seeds.clone()).id).collect();
@@ -95,7 +96,7 @@ pub async fn destroy_and_rebuild(operator: &mut Session, region: usize) {
         operator.wait(filled).await;
         operator.pause(500, 1_500).await;
     }
-    if let Some(limit) = world.plan.rpo_limit.filter(|_| without_majority) {
+    if let Some(limit) = world.plan.rpo_limit.filter(|_| is_last_other_replica) {
         rpo_limit::impose(operator, limit).await;
         world.lacks_rpo_limit.store(false, Relaxed);
     }

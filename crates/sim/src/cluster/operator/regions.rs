@@ -14,6 +14,7 @@ use crate::cluster::record::changes::Change;
 use crate::cluster::record::event::Event;
 use crate::cluster::workload::tables::{COLD, ITEMS};
 use crate::cluster::world::World;
+use futures_util::future::OptionFuture;
 use meridian_admin::backend::AdminCall;
 use meridian_admin::types::{Failback, StrandedWrite};
 use meridian_base::TableId;
@@ -23,17 +24,22 @@ use meridian_runtime as rt;
 use std::sync::Arc;
 use std::time::Duration;
 
-const ACTIONS: [Event; 4] =
-    [Event::Evacuation, Event::RegionOutage, Event::RegionOutage, Event::RegionDestroyed];
-const RPO_ACTIONS: [Event; 2] = [Event::IsolationBeyondRpoLimit, Event::ReachableRegionFailed];
-const TWO_REGION_ACTIONS: [Event; 2] = [Event::FailedWithoutMajority, Event::BothRegionsFailed];
+const ACTIONS: [Event; 8] = [
+    Event::Evacuation,
+    Event::TableKept,
+    Event::RegionOutage,
+    Event::RegionDestroyed,
+    Event::IsolationBeyondRpoLimit,
+    Event::ReachableRegionFailed,
+    Event::FailedWithoutMajority,
+    Event::BothRegionsFailed,
+];
 
-pub async fn run(world: Arc<World>, items: TableId) {
+pub async fn run(world: Arc<World>) {
     let mut operator = Session::new(&world, "regions");
-    let mut actions = [&ACTIONS[..], &[Event::TableKept], &TWO_REGION_ACTIONS.repeat(2)].concat();
-    if world.plan.rpo_limit.is_some() {
-        actions.extend(RPO_ACTIONS);
-    }
+    let mut actions = ACTIONS.to_vec();
+    let items = world.plan.has_table(ITEMS).then(|| world.await_table(ITEMS));
+    let items = OptionFuture::from(items).await;
     while let Some(action) = operator.next_action(&actions).await {
         let away = world.plan.away(&mut operator.dice);
         match action {
@@ -43,7 +49,7 @@ pub async fn run(world: Arc<World>, items: TableId) {
                 kept_table::run(&mut operator, away).await;
             }
             Event::RegionOutage => {
-                let region = operator.dice.place(world.plan.regions().len());
+                let region = operator.dice.place(world.plan.all_regions().len());
                 outage(&mut operator, region, items, false).await;
             }
             Event::FailedWithoutMajority | Event::BothRegionsFailed => {
@@ -67,7 +73,7 @@ pub async fn run(world: Arc<World>, items: TableId) {
     }
 }
 
-async fn evacuate(operator: &mut Session, region: usize, items: TableId) {
+async fn evacuate(operator: &mut Session, region: usize, items: Option<TableId>) {
     let (world, name) = (Arc::clone(&operator.world), REGIONS[region]);
     world.journal.event(Event::Evacuation, name);
     let aborts = world.plan.enables(Event::EvacuationAborted) && operator.dice.chance(700);
@@ -92,7 +98,7 @@ async fn evacuate(operator: &mut Session, region: usize, items: TableId) {
     if operator.call(|host| host.site.region != region, call).await.is_ok() {
         world.journal.count(Event::RegionEvacuated);
         let cold = world.table(world.plan.home, COLD).map(|table| table.id);
-        [items].into_iter().chain(cold).for_each(|table| check_evacuated(&world, region, table));
+        items.into_iter().chain(cold).for_each(|table| check_evacuated(&world, region, table));
         operator.pause(0, 4_000).await;
     }
     // A panic of the task is reported by the runtime.
@@ -144,7 +150,12 @@ fn is_same(one: &Change, other: &Change) -> bool {
 
 /// Cuts a region off, so that its clients' writes are stranded, and sometimes also cuts its power.
 /// The operator marks it Lost, and fails back when the outage has ended.
-async fn outage(operator: &mut Session, region: usize, items: TableId, without_majority: bool) {
+async fn outage(
+    operator: &mut Session,
+    region: usize,
+    items: Option<TableId>,
+    without_majority: bool,
+) {
     let world = Arc::clone(&operator.world);
     let newest_host = || world.hosts().last().map(|host| host.id);
     let not_calm = world.calm.read().await;
@@ -152,7 +163,8 @@ async fn outage(operator: &mut Session, region: usize, items: TableId, without_m
     world.journal.event(Event::RegionOutage, REGIONS[region]);
     let is_inside = |host: &Host| host.site.region == region;
     let partition = Partition::new(&world, |from, to| is_inside(from) != is_inside(to));
-    let before = world.changes.of(items).len();
+    let changes = || items.map(|items| world.changes.of(items)).unwrap_or_default();
+    let before = changes().len();
     operator.pause(1_000, 7_000).await;
     let down = if operator.dice.chance(500) { world.hosts_of(region) } else { Vec::new() };
     for host in &down {
@@ -166,7 +178,7 @@ async fn outage(operator: &mut Session, region: usize, items: TableId, without_m
         operator.dice.chance(800) && operator.fail_region(region).await.is_ok()
     };
     operator.pause(2_000, 5_000).await;
-    let during = world.changes.of(items).split_off(before);
+    let during = changes().split_off(before);
     world.journal.note(format_args!("the outage of {} ends", REGIONS[region]));
     down.iter().for_each(|host| host.release());
     // The links of a node that was added meanwhile are not cut, so no write need be stranded.
@@ -176,6 +188,7 @@ async fn outage(operator: &mut Session, region: usize, items: TableId, without_m
     // Without operation records, the list of a failback is lost with its handler.
     if is_listed
         && let Ok(returned) = operator.fail_back(region).await
+        && let Some(items) = items
         && (world.plan.feature_level.allows(Feature::Fencing) || !operator.was_interrupted)
     {
         let stranded =

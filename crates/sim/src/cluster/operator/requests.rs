@@ -1,7 +1,9 @@
 //! Requests of the DynamoDB API that the operator repeats until they take effect.
 
 use crate::cluster::operator::session::Session;
+use crate::cluster::plan::REGIONS;
 use crate::cluster::workload::client::{Client, Route};
+use crate::cluster::workload::tables;
 use meridian_wire::Operation;
 use serde_json::{Value, json};
 
@@ -27,4 +29,20 @@ pub async fn enable_recovery(operator: &Session, region: usize, table: &str) {
         "PointInTimeRecoverySpecification": {"PointInTimeRecoveryEnabled": true},
     });
     ensure(operator, &mut client, (Operation::UpdateContinuousBackups, body), || false).await;
+}
+
+/// Creates a table in the home region, and gives it its replicas if it is one of the plan's global tables.
+pub async fn create_table(operator: &Session, body: Value) {
+    let (world, home) = (&operator.world, operator.world.plan.home);
+    let name = body["TableName"].as_str().expect("the request names its table").to_owned();
+    let mut client = Client::new(world, Route::Region(home));
+    let exists = || world.table(home, &name).is_some();
+    ensure(operator, &mut client, (Operation::CreateTable, body), exists).await;
+    let is_global = world.plan.global_tables().any(|global| global == name);
+    for region in world.plan.regions().filter(|it| is_global && *it != home).map(|it| REGIONS[it]) {
+        let request = (Operation::UpdateTable, tables::change_replica(&name, region, true));
+        let exists =
+            || world.global().is_some_and(|all| all.tables_of(region).any(|(of, ..)| *of == name));
+        ensure(operator, &mut client, request, exists).await;
+    }
 }

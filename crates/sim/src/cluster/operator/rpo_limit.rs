@@ -7,7 +7,7 @@ use crate::cluster::faults::Partition;
 use crate::cluster::hosts::host::Host;
 use crate::cluster::operator::session::Session;
 use crate::cluster::plan::REGIONS;
-use crate::cluster::properties::rpo_limit::{BOUNDED, sample_waivers};
+use crate::cluster::properties::rpo_limit::sample_waivers;
 use crate::cluster::record::event::Event;
 use crate::cluster::workload::client::{Client, Route};
 use crate::cluster::workload::global::{Told, put_new, wake};
@@ -31,14 +31,14 @@ pub async fn set(world: &Arc<World>) {
     let Some(limit) = world.plan.rpo_limit else { return };
     let mut operator = Session::new(world, "RPO limit");
     impose(&mut operator, limit).await;
-    if !world.plan.has_early_faults {
+    if !world.plan.has_early_faults() && world.plan.has_table(COLD) {
         check_availability(&mut operator, limit).await;
     }
 }
 
 pub async fn impose(operator: &mut Session, limit: RpoLimit) {
     let world = Arc::clone(&operator.world);
-    for name in BOUNDED {
+    for name in world.plan.bounded_tables() {
         let call = AdminCall::TableSetRpo { table: name.to_owned(), limit: Some(limit) };
         operator.insist(|_| true, call).await;
         let limited = |host: &Arc<Host>| {
@@ -125,7 +125,9 @@ async fn check_stop(world: &Arc<World>, region: usize, cause: &str, has_lasted: 
     let newest_host = || world.hosts().last().map(|host| host.id);
     let (began, newest) = (rt::now(), newest_host());
     rt::sleep(Duration::from_millis(limit.ms()) + CLOCK_TOLERANCE).await;
-    let writes = BOUNDED
+    let writes = world
+        .plan
+        .bounded_tables()
         .map(async |table| put_new(&mut Client::new(world, Route::Region(region)), table).await);
     let told = join_all(writes).await;
     // A waiver may have begun since the monitor's last sample.
@@ -135,7 +137,7 @@ async fn check_stop(world: &Arc<World>, region: usize, cause: &str, has_lasted: 
         && newest == newest_host()
         && !world.journal.has_occurred(Event::WrongClock)
         && !world.waivers.apply(region, began);
-    for (table, told) in BOUNDED.into_iter().zip(told) {
+    for (table, told) in world.plan.bounded_tables().zip(told) {
         if is_conclusive && matches!(told, Some(Told::Put(_))) {
             let detail =
                 format!("{} wrote to {table} while {cause} for over {limit}", REGIONS[region]);

@@ -50,22 +50,27 @@ pub struct Session {
 
 impl Session {
     pub fn new(world: &Arc<World>, name: &'static str) -> Session {
-        let dice = Dice::new(world.plan.seed, 2_000_000 + world.next_number());
         Session {
             world: Arc::clone(world),
-            dice,
+            dice: world.dice(name),
             was_interrupted: false,
             name,
             failures: BTreeSet::new(),
         }
     }
 
-    /// Pauses, and then chooses one of the enabled actions. Returns none once the turbulence is over.
+    /// Waits for the script's next step among `actions`, and takes over its dice. Returns none if there is no such step,
+    /// or once the turbulence is over.
     pub async fn next_action(&mut self, actions: &[Event]) -> Option<Event> {
         self.world.journal.set_waiting(self.name, None);
-        self.pause(500, 6_000).await;
-        let action = self.world.plan.choose(actions, &mut self.dice);
-        action.filter(|_| self.world.is_turbulent.load(Relaxed))
+        let step = self.world.agenda.next(|event| actions.contains(&event)).await?;
+        self.dice = step.dice();
+        // The step may be overdue.
+        self.pause(0, 500).await;
+        self.world.is_turbulent.load(Relaxed).then(|| {
+            self.world.journal.begin_step(&step);
+            step.event
+        })
     }
 
     pub async fn pause(&mut self, ms_min: u64, ms_max: u64) {
@@ -93,6 +98,7 @@ impl Session {
         self.was_interrupted = false;
         loop {
             if let Some(response) = self.attempt(is_eligible, call.clone()).await? {
+                self.world.journal.count_admin_call(&call);
                 return Ok(response);
             }
             self.was_interrupted = true;

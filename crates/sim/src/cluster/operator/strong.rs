@@ -1,7 +1,7 @@
 //! Sets up [`STRONG`], and converts it to a regional table and back while faults go on. The home region always keeps it.
 
 use crate::cluster::hosts::interruption::Interruption;
-use crate::cluster::operator::requests::{enable_recovery, ensure};
+use crate::cluster::operator::requests::{create_table, enable_recovery, ensure};
 use crate::cluster::operator::session::Session;
 use crate::cluster::plan::{REGIONS, StrongPlan};
 use crate::cluster::properties::strong::is_strong;
@@ -21,12 +21,12 @@ fn added(world: &World, plan: StrongPlan) -> (Vec<String>, Option<String>) {
     (replicas.map(name).collect(), plan.witness.map(name))
 }
 
-pub async fn set_up(operator: &Session, plan: StrongPlan) {
-    let (world, home) = (&operator.world, operator.world.plan.home);
+pub async fn set_up(world: Arc<World>) {
+    let (operator, world, home) = (&Session::new(&world, STRONG), &world, world.plan.home);
+    let plan = world.plan.strong.expect("a plan with the table describes it");
     let mut client = Client::new(world, Route::Region(home));
     let table = |region| world.table(region, STRONG);
-    let create = (Operation::CreateTable, tables::create(STRONG));
-    ensure(operator, &mut client, create, || table(home).is_some()).await;
+    create_table(operator, tables::create(STRONG)).await;
     enable_recovery(operator, home, STRONG).await;
     world.changes.share(world.await_table(STRONG).await, world.hosts_of(home)[0].site);
     if plan.starts_regional {
@@ -52,11 +52,8 @@ pub async fn set_up(operator: &Session, plan: StrongPlan) {
 pub async fn run(world: Arc<World>, plan: StrongPlan) {
     let (mut operator, home) = (Session::new(&world, "modes"), world.plan.home);
     let (mut is_wanted, mut newest) = (!plan.starts_regional, None);
-    if !plan.changes_mode {
-        return;
-    }
-    loop {
-        operator.pause(500, if is_wanted { 12_000 } else { 4_000 }).await;
+    while operator.next_action(&[Event::ModeChanged]).await.is_some() {
+        world.journal.count(Event::ModeChanged);
         is_wanted = !is_wanted;
         loop {
             if !world.is_turbulent.load(Relaxed) {

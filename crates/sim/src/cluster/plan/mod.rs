@@ -1,63 +1,45 @@
-//! What a seed simulates: the cluster's shape and limits, and which faults and actions are enabled.
+//! What a seed simulates: a cluster, one to three tables, and a script of faults and operator actions.
 //!
-//! Each seed enables a random subset, so that a few faults are frequent in it and combine in ways
-//! that an even mix of all faults would rarely produce.
+//! Each seed selects a small random part of what is possible, so that a few things are frequent in it, and combine in
+//! ways that an even mix would rarely produce (swarm testing).
+
+mod chances;
+mod script;
+mod shape;
+#[cfg(test)]
+mod tests;
+
+pub use script::{Step, When};
+pub use shape::{REGIONS, Site, StrongPlan, is_large};
 
 use crate::cluster::record::event::{Event, Kind};
-use crate::cluster::workload::tables::{ACCOUNTS, COLD, ITEMS, MOVED, REGISTERS, SCRATCH};
+use crate::cluster::workload::tables::{COLD, ITEMS, MOVED};
+use crate::cluster::workload::{WORKLOADS, Workload};
 use crate::random::Dice;
 use meridian_base::NodeId;
 use meridian_control::feature_level::FeatureLevel;
 use meridian_control::rpo_limit::RpoLimit;
 use meridian_replica::options::SplitLimits;
 use std::collections::BTreeSet;
-use std::fmt;
-use std::ops::Range;
 use std::time::Duration;
-use xxhash_rust::xxh64::xxh64;
 
-pub const REGIONS: [&str; 3] = ["ap-sim-1", "eu-sim-1", "us-sim-1"];
 /// Wall clocks are off by at most this, so that any two are within the documented 250 ms.
 pub const CLOCK_OFFSET_MS_MAX: u64 = 100;
 /// The greatest offset of a clock that is wrong.
 pub const WRONG_CLOCK_MS_MAX: u64 = 60_000;
 /// With those offsets, no region is further from the median than the 500 ms at which it would correct its clocks.
 const REGION_CLOCK_STEP_MS: u64 = 250;
-
-// The random streams of a plan's variants. They leave the fixed seeds of `xtask` the clusters in which they found bugs.
-const TWO_REGIONS_STREAM: u64 = 4_165_828;
-const FEATURE_LEVEL_STREAM: u64 = 5_008_983;
-const TARGETED_STREAM: u64 = 6_000_061;
-const TIME_TO_LIVE_STREAM: u64 = 7_000_018;
-
-/// A region until it is rebuilt without its data.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Site {
-    /// Its position in [`REGIONS`].
-    pub region: usize,
-    pub generation: u32,
-}
-
-impl fmt::Display for Site {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(REGIONS[self.region])
-    }
-}
+const TABLES_MAX: u64 = 3;
 
 #[derive(Debug, Clone)]
 pub struct Plan {
     pub seed: u64,
-    /// The nodes of each region: nine in all for an even seed, four to seven for an odd one.
+    /// The number of nodes in each region.
     pub nodes: Vec<usize>,
-    /// The region of the regional tables, and of the stream reader and the restores of `items`. It has three nodes
-    /// and never loses its data.
+    /// The region of the regional tables, and of the stream reader and the restores of `items`. It has at least three
+    /// nodes and never loses its data.
     pub home: usize,
     pub partitions: u32,
-    /// For how long faults and operator actions are started.
-    pub duration: Duration,
-    pub between_faults_ms_max: u64,
-    /// Faults begin before the cluster is bootstrapped.
-    pub has_early_faults: bool,
     /// The one-way latency between regions.
     pub far_ms: u64,
     pub sync_ms_max: u64,
@@ -73,73 +55,33 @@ pub struct Plan {
     pub splits: SplitLimits,
     /// The table whose partitions in the home region get most of the operator's splits.
     pub split_table: &'static str,
-    /// The RPO limit of the tables that have a replica in every region.
+    /// The RPO limit of [`Plan::bounded_tables`].
     pub rpo_limit: Option<RpoLimit>,
     pub strong: Option<StrongPlan>,
     /// Makes global indexes lag, so that splits and leader changes find changes undelivered.
     pub index_batch_interval: Option<Duration>,
     /// Makes requests wait for admission, and expire there.
     pub point_cost_max: Option<u64>,
+    /// Makes backfills, jobs and scans take many batches.
+    pub batch_size_max: Option<usize>,
     /// The level at which the cluster is bootstrapped.
     pub feature_level: FeatureLevel,
-    /// The longest time for which a proposal or a step is held.
+    /// The longest time for which a proposal or a planner's step is held.
     pub hold_ms_max: u64,
-    enabled: BTreeSet<Event>,
-}
-
-/// The strong table of a seed.
-#[derive(Debug, Clone, Copy)]
-pub struct StrongPlan {
-    /// Never the home region. Without one, the table has three replicas.
-    pub witness: Option<usize>,
-    /// The operator converts it back and forth.
-    pub changes_mode: bool,
-    pub starts_regional: bool,
-    /// The clocks of the regions differ by more than those within a region may.
-    pub has_regional_clocks: bool,
-}
-
-impl StrongPlan {
-    fn draw(home: usize, dice: &mut Dice) -> StrongPlan {
-        let witness = dice.chance(500).then(|| (home + 1 + dice.place(2)) % REGIONS.len());
-        let changes_mode = dice.chance(400);
-        let starts_regional = changes_mode && dice.chance(500);
-        StrongPlan { witness, changes_mode, starts_regional, has_regional_clocks: dice.chance(300) }
-    }
-
-    /// The regions that serve it while it is strong.
-    pub fn replicas(self) -> impl Iterator<Item = usize> {
-        (0..REGIONS.len()).filter(move |region| self.witness != Some(*region))
-    }
-}
-
-/// Whether a seed has three regions of three nodes.
-pub fn is_large(seed: u64) -> bool {
-    seed.is_multiple_of(2)
+    /// Its shapes, tables and features.
+    setting: BTreeSet<Event>,
+    /// In the order of their times.
+    pub steps: Vec<Step>,
 }
 
 impl Plan {
     pub fn of(seed: u64) -> Plan {
-        let mut dice = Dice::new(seed, 1);
-        let home = dice.place(REGIONS.len());
-        let mut nodes = vec![3; REGIONS.len()];
-        if !is_large(seed) {
-            nodes[(home + 1) % 3] = 1;
-            nodes[(home + 2) % 3] = if dice.chance(300) { 3 } else { 1 };
-        }
-        let optional =
-            Event::ALL.iter().filter(|event| !matches!(event.kind(), Kind::Shape | Kind::State));
-        // By name, so that a new event does not change what else a seed enables.
-        let dice_of = |event: &Event| Dice::new(seed, xxh64(format!("{event:?}").as_bytes(), 0));
-        let enabled = optional.filter(|event| dice_of(event).chance(500)).copied().collect();
+        let mut dice = Dice::of(seed, "limits");
         let mut plan = Plan {
             seed,
-            nodes,
-            home,
+            nodes: Vec::new(),
+            home: 0,
             partitions: if dice.chance(600) { 1 } else { 2 },
-            duration: Duration::from_secs(dice.between(20, 35)),
-            between_faults_ms_max: dice.between(1_500, 6_000),
-            has_early_faults: dice.chance(150),
             far_ms: dice.between(5, 80),
             sync_ms_max: dice.between(0, 8),
             has_sync_stalls: dice.chance(300),
@@ -151,99 +93,76 @@ impl Plan {
             idle_before_sleep: dice.chance(700).then_some(Duration::from_secs(2)),
             awaits_cleanup: dice.chance(500),
             splits: split_limits(&mut dice),
-            split_table: [ITEMS, ITEMS, COLD, REGISTERS, ACCOUNTS, SCRATCH][dice.place(6)],
+            split_table: ITEMS,
             rpo_limit: dice.chance(300).then_some(RpoLimit::MIN),
-            strong: dice.chance(400).then(|| StrongPlan::draw(home, &mut dice)),
-            index_batch_interval: Dice::new(seed, xxh64(b"index lag", 0))
-                .chance(250)
-                .then_some(Duration::from_secs(2)),
-            point_cost_max: Dice::new(seed, xxh64(b"admission", 0)).chance(200).then_some(2),
+            strong: None,
+            index_batch_interval: dice.chance(250).then_some(Duration::from_secs(2)),
+            point_cost_max: dice.chance(200).then_some(2),
+            batch_size_max: dice.chance(400).then(|| 3 + dice.place(6)),
             feature_level: FeatureLevel::LATEST,
-            hold_ms_max: 0,
-            enabled,
+            hold_ms_max: if dice.chance(150) { 60_000 } else { 15_000 },
+            setting: BTreeSet::new(),
+            steps: Vec::new(),
         };
-        plan.draw_regions(Dice::new(seed, TWO_REGIONS_STREAM));
-        plan.draw_feature_level(Dice::new(seed, FEATURE_LEVEL_STREAM));
-        plan.draw_targeted_faults(Dice::new(seed, TARGETED_STREAM));
-        plan.enabled
-            .extend(Dice::new(seed, TIME_TO_LIVE_STREAM).chance(250).then_some(Event::TimeToLive));
-        for (shape, name) in [
-            (Event::BackupPlan, "backup plan"),
-            (Event::Triggers, "triggers"),
-            (Event::VectorIndex, "vector index"),
-            (Event::ShardRollover, "rollover"),
-        ] {
-            let is_drawn = Dice::new(seed, xxh64(name.as_bytes(), 0)).chance(300);
-            plan.enabled
-                .extend((is_drawn && plan.feature_level >= FeatureLevel(3)).then_some(shape));
+        plan.draw_regions(Dice::of(seed, "regions"));
+        plan.draw_feature_level(Dice::of(seed, "feature level"));
+        plan.draw_tables(Dice::of(seed, "tables"));
+        for feature in Event::of_kind(Kind::Feature) {
+            let is_drawn = Dice::of(seed, feature.name()).chance(plan.chance(feature, 300));
+            plan.setting.extend(is_drawn.then_some(feature));
         }
-        for (action, level) in [
-            (Event::ReplicaCycled, 3),
-            (Event::TableKept, 4),
-            (Event::Import, 4),
-            (Event::BulkPut, 4),
-        ] {
-            if plan.feature_level < FeatureLevel(level) {
-                plan.enabled.remove(&action);
-            }
-        }
+        plan.steps = script::draw(&plan);
         plan
     }
 
-    fn draw_regions(&mut self, mut dice: Dice) {
-        if is_large(self.seed) {
-            self.enabled.insert(Event::NineNodes);
-        } else if dice.chance(330) {
-            (self.home, self.nodes, self.strong) = (dice.place(2), vec![3; 2], None);
-            self.nodes[1 - self.home] = if dice.chance(600) { 3 } else { 1 };
-            self.enabled.extend([Event::TwoRegions, Event::FailedWithoutMajority]);
-            self.enabled.remove(&Event::ReplicaReadded);
-            return;
+    fn draw_tables(&mut self, mut dice: Dice) {
+        let tickets = |it: &'static Workload| std::iter::repeat_n(it, it.weight);
+        let possible = WORKLOADS.iter().filter(|it| self.chance(it.event, 1) > 0);
+        let mut tickets: Vec<_> = possible.flat_map(tickets).collect();
+        for _ in 0..dice.between(1, TABLES_MAX) {
+            let Some(drawn) = dice.pick(&tickets) else { break };
+            tickets.retain(|it| it.event != drawn.event);
+            self.setting.insert(drawn.event);
         }
-        self.enabled.remove(&Event::FailedWithoutMajority);
-        self.enabled.remove(&Event::BothRegionsFailed);
-    }
-
-    fn draw_feature_level(&mut self, mut dice: Dice) {
-        if !dice.chance(200) {
-            self.enabled.remove(&Event::UpgradeFinalized);
-        } else if dice.chance(600) {
-            let is_third = dice.chance(500);
-            self.feature_level = FeatureLevel(if is_third { 3 } else { 2 });
-            self.enabled.insert(if is_third { Event::FeatureLevel3 } else { Event::FeatureLevel2 });
-        } else {
-            self.feature_level = FeatureLevel::BASELINE;
-            self.enabled.insert(Event::FeatureLevel1);
-            (self.auto_join, self.rpo_limit, self.strong) = (false, None, None);
+        let tables: Vec<_> = self.workloads().map(|it| it.table).collect();
+        self.split_table = dice.pick(&tables).unwrap_or(ITEMS);
+        self.strong = self.enables(Event::StrongTable).then(|| StrongPlan::draw(self, &mut dice));
+        if self.regions().len() == 1 || self.bounded_tables().next().is_none() {
+            self.rpo_limit = None;
         }
     }
 
-    /// They slow the operator down, so half of the seeds have none. A long hold also prolongs the run.
-    fn draw_targeted_faults(&mut self, mut dice: Dice) {
-        if dice.chance(500) {
-            self.hold_ms_max = if dice.chance(300) { 60_000 } else { 15_000 };
-        } else {
-            self.enabled.retain(|event| event.kind() != Kind::Targeted);
-        }
+    /// Keeps only the steps with these numbers.
+    pub fn keep_steps(&mut self, numbers: &BTreeSet<usize>) {
+        self.steps.retain(|step| numbers.contains(&step.number));
     }
 
-    /// The tables that have a replica in every region.
-    pub fn global_tables(&self) -> impl Iterator<Item = &'static str> + use<> {
-        [ITEMS, COLD].into_iter().chain(self.enables(Event::TableMoved).then_some(MOVED))
+    pub(super) fn workloads(&self) -> impl Iterator<Item = &'static Workload> {
+        WORKLOADS.iter().filter(|it| self.enables(it.event))
     }
 
-    /// The positions in [`REGIONS`] of the cluster's regions.
-    pub fn regions(&self) -> Range<usize> {
-        0..self.nodes.len()
+    pub fn has_table(&self, name: &str) -> bool {
+        self.workloads().any(|it| it.table == name)
     }
 
-    /// Any region but the home region.
-    pub fn away(&self, dice: &mut Dice) -> usize {
-        (self.home + 1 + dice.place(self.nodes.len() - 1)) % self.nodes.len()
+    /// The tables that have a replica in each of [`Plan::regions`].
+    pub fn global_tables(&self) -> impl Iterator<Item = &'static str> {
+        [ITEMS, COLD, MOVED].into_iter().filter(|name| self.has_table(name))
     }
 
-    pub fn enabled(&self, kind: Kind) -> impl Iterator<Item = Event> {
-        self.enabled.iter().copied().filter(move |event| event.kind() == kind)
+    /// The tables that get the RPO limit, if there is one.
+    pub fn bounded_tables(&self) -> impl Iterator<Item = &'static str> {
+        [ITEMS, COLD].into_iter().filter(|name| self.has_table(name))
+    }
+
+    /// Its shapes, tables and features.
+    pub fn setting(&self) -> impl Iterator<Item = Event> {
+        self.setting.iter().copied()
+    }
+
+    /// Whether an event is part of its setting or of its script.
+    pub fn enables(&self, event: Event) -> bool {
+        self.setting.contains(&event) || self.steps.iter().any(|step| step.event == event)
     }
 
     /// How far the clocks of a region are ahead. An RPO limit is checked in true time, which excludes that.
@@ -255,27 +174,17 @@ impl Plan {
 
     /// One node in five has the setting off, and must honour the leases of the others.
     pub fn has_read_leases(&self, node: NodeId) -> bool {
-        Dice::new(self.seed, xxh64(b"read leases", node.0)).chance(800)
-    }
-
-    pub fn enables(&self, event: Event) -> bool {
-        self.enabled.contains(&event)
-    }
-
-    /// One of the enabled events among `events`.
-    pub fn choose(&self, events: &[Event], dice: &mut Dice) -> Option<Event> {
-        let enabled: Vec<Event> = events.iter().copied().filter(|e| self.enables(*e)).collect();
-        dice.pick(&enabled)
+        Dice::of(self.seed, "read leases").fork(node.0).chance(800)
     }
 }
 
 /// An item has about 15 bytes, and a busy table gets about 20 requests per second.
 fn split_limits(dice: &mut Dice) -> SplitLimits {
     let mut limits = SplitLimits::default();
-    if dice.chance(300) {
+    if dice.chance(200) {
         limits.bytes = dice.between(300, 700);
     }
-    if dice.chance(200) {
+    if dice.chance(150) {
         (limits.requests_per_second, limits.sustained) = (4, Duration::from_secs(6));
     }
     limits

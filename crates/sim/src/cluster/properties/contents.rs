@@ -39,14 +39,9 @@ pub fn compare(
 /// Returns the first property that does not hold yet.
 pub async fn check(world: &Arc<World>) -> Result<(), Violation> {
     let sessions = world.plan.enables(Event::TimeToLive).then_some(SESSIONS);
-    for name in world
-        .plan
-        .global_tables()
-        .chain([SCRATCH])
-        .chain(world.plan.enables(Event::ReplicaCycled).then_some(ROAMING))
-        .chain(world.plan.strong.map(|_| STRONG))
-        .chain(sessions)
-    {
+    let others = [SCRATCH, ROAMING, STRONG].into_iter().filter(|name| world.plan.has_table(name));
+    let names = Vec::from_iter(world.plan.global_tables().chain(others).chain(sessions));
+    for name in names {
         let mut first: BTreeMap<TableId, Contents> = BTreeMap::new();
         for (region, region_name) in world.plan.regions().zip(REGIONS) {
             let violated = |property, why| Violation {
@@ -156,12 +151,15 @@ pub async fn check_replicas(world: &Arc<World>) {
 async fn digests(world: &World) -> Vec<(Site, Digest)> {
     let mut responses = Vec::new();
     for host in world.hosts() {
+        let journal = Arc::clone(&world.journal);
         let response = host.call(|node| async move {
             let tables: Vec<String> =
                 node.control.region_state().tables().keys().cloned().collect();
             let mut digests = Vec::new();
             for table in tables {
-                digests.extend(node.call(AdminCall::Digest { table, partition: None }).await);
+                let call = AdminCall::Digest { table, partition: None };
+                journal.count_admin_call(&call);
+                digests.extend(node.call(call).await);
             }
             digests
         });

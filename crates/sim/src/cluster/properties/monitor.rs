@@ -121,7 +121,7 @@ fn sample_closed_timestamps(world: &World, node: &Node) {
 /// The newest state is not enough, because two global groups can decide at the same time.
 fn sample_lost_regions(world: &World, node: &Node) {
     let global = node.control.global_state();
-    let lost = world.plan.regions().filter(|region| {
+    let lost = world.plan.all_regions().filter(|region| {
         global.regions().get(REGIONS[*region]).is_some_and(|it| it.status == RegionStatus::Lost)
     });
     world.ever_lost.lock().expect("no holder panics").extend(lost);

@@ -1,15 +1,11 @@
 //! The property `rpo-limit`: the writes of a partition that no other region holds span at most the RPO limit.
 
 use crate::cluster::plan::REGIONS;
-use crate::cluster::workload::tables::{COLD, ITEMS};
 use crate::cluster::world::World;
 use meridian_control::global::{GlobalState, RegionStatus};
 use meridian_control::table::ReplicaStatus;
 use meridian_runtime as rt;
 use std::sync::atomic::Ordering::Relaxed;
-
-/// The tables that have the plan's limit.
-pub const BOUNDED: [&str; 2] = [ITEMS, COLD];
 
 fn is_alone(global: &GlobalState, region: usize, table: &str) -> bool {
     let Some(table) = global.tables().get(table) else { return false };
@@ -29,8 +25,9 @@ pub fn sample_waivers(world: &World) {
                     && region.tables().get(table).is_some_and(|it| it.global.is_none())
             };
             let is_unbounded =
-                |it: &&str| is_alone(&global, host.site.region, it) || is_regional(it);
-            if world.lacks_rpo_limit.load(Relaxed) || BOUNDED.iter().any(is_unbounded) {
+                |it: &str| is_alone(&global, host.site.region, it) || is_regional(it);
+            if world.lacks_rpo_limit.load(Relaxed) || world.plan.bounded_tables().any(is_unbounded)
+            {
                 world.waivers.note(host.site.region);
             }
         }

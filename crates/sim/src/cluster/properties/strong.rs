@@ -62,7 +62,7 @@ impl Majorities {
             };
             if world.is_strong.load(Relaxed)
                 && !was_split(world, id)
-                && let Some(region) = (0..REGIONS.len()).find(decides)
+                && let Some(region) = world.plan.all_regions().find(decides)
                 && !status.configs.is_empty()
             {
                 let detail = format!("{} decides partition {id}: {status:?}", REGIONS[region]);
@@ -81,7 +81,7 @@ pub fn redundancy(world: &World) -> Result<(), String> {
     };
     let is_shared = is_strong(&table).ok_or_else(|| format!("{STRONG} has {:?}", table.global))?;
     let mut recorded = BTreeMap::<PartitionId, BTreeSet<NodeId>>::new();
-    for (region, name) in REGIONS.into_iter().enumerate() {
+    for (region, name) in world.plan.all_regions().zip(REGIONS) {
         let state = world.region_state(region).ok_or_else(|| format!("{name} is down"))?;
         let copy = state.table_by_id(table.id);
         let found = copy.map(|copy| (is_strong(copy), copy.is_witness()));

@@ -6,15 +6,20 @@
 /// The sections of the coverage report.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
-    /// A characteristic of the whole cluster, counted once per seed.
+    /// A characteristic of the whole cluster. It is counted once per seed, as are the next two.
     Shape,
+    /// A table with its clients: an entry of `workload::WORKLOADS`.
+    Table,
+    /// Something that a seed does with its tables throughout.
+    Feature,
     /// A fault that ends by itself and destroys no data.
     Fault,
-    /// A fault of a single proposal, step, handler or control replica.
+    /// A fault of a single task or control replica.
     Targeted,
     /// A fault that destroys the data of a node or a region.
     Loss,
     Action,
+    /// A consequence of the others, which no plan lists.
     State,
 }
 
@@ -30,6 +35,10 @@ macro_rules! events {
                 match name { $($(stringify!($event) => Some(Event::$event),)*)* _ => None }
             }
 
+            pub fn name(self) -> &'static str {
+                match self { $($(Event::$event => stringify!($event),)*)* }
+            }
+
             pub fn kind(self) -> Kind {
                 match self { $($(Event::$event)|* => Kind::$kind,)* }
             }
@@ -40,10 +49,28 @@ macro_rules! events {
 events! {
     Shape {
         NineNodes
+        OneRegion
         TwoRegions
+        FourRegions
+        WitnessRegion
+        FiveNodeRegion
+        SharedZones
         FeatureLevel1
         FeatureLevel2
         FeatureLevel3
+    }
+    Table {
+        ItemsTable
+        ColdTable
+        RegistersTable
+        AccountsTable
+        ScratchTable
+        StrongTable
+        MovedTable
+        RoamingTable
+    }
+    Feature {
+        Counters
         TimeToLive
         BackupPlan
         Triggers
@@ -85,6 +112,10 @@ events! {
         StepHeld
         ControlReplicaStalled
         HandlerDropped
+        HeldAtPoint
+        KilledAtPoint
+        IsolatedAtPoint
+        SlowProgress
     }
     Loss {
         LogLost
@@ -99,24 +130,18 @@ events! {
         Evacuation
         EvacuationAborted
         RegionOutage
-        RegionFailed
-        Failback
-        RegionRebuilt
         NodeReplaced
         NodeDrained
         AllNodesReplaced
-        TableCreated
         TableDeleted
         ReplicaAdded
         ReplicaRemoved
         IndexAdded
-        IndexRemoved
         Restore
         PartitionSplit
         IsolationBeyondRpoLimit
         ReachableRegionFailed
-        MadeStrong
-        MadeRegional
+        ModeChanged
         FailedWithoutMajority
         BothRegionsFailed
         UpgradeFinalized
@@ -129,6 +154,13 @@ events! {
         BulkPut
     }
     State {
+        RegionFailed
+        Failback
+        RegionRebuilt
+        TableCreated
+        IndexRemoved
+        MadeStrong
+        MadeRegional
         WriteAcknowledged
         OutcomeUnknown
         ConditionFailed
@@ -177,6 +209,40 @@ events! {
         RivalGroupReported
         RegionalItemExpired
         GlobalItemExpired
+    }
+}
+
+impl Event {
+    pub fn of_kind(kind: Kind) -> impl Iterator<Item = Event> {
+        Event::ALL.iter().copied().filter(move |event| event.kind() == kind)
+    }
+
+    pub fn is_fault(self) -> bool {
+        matches!(self.kind(), Kind::Fault | Kind::Targeted | Kind::Loss)
+    }
+
+    /// Whether its step has no time of its own, but is in effect throughout the run.
+    pub fn is_standing(self) -> bool {
+        use Event::*;
+        matches!(
+            self,
+            HandlerDropped
+                | SlowProgress
+                | MajorityOfLogsLost
+                | RegionRolledBack
+                | EvacuationAborted
+                | NodeDrained
+                | UpgradeFinalized
+        )
+    }
+
+    /// How often an episode can have an action. Those that take little time occur more often.
+    pub fn repeats_max(self) -> u64 {
+        match self {
+            Event::PartitionSplit | Event::TableMoved | Event::ReplicaCycled => 4,
+            Event::Evacuation | Event::ModeChanged | Event::ReplicaAdded | Event::IndexAdded => 2,
+            _ => 1,
+        }
     }
 }
 

@@ -1,14 +1,21 @@
-//! The timeline of a run, its event counts and its violations.
+//! The timeline of a run, its coverage and its violations.
 
+use crate::cluster::plan::Step;
+use crate::cluster::record::coverage::Coverage;
 use crate::cluster::record::event::Event;
+use crate::cluster::record::phases;
+use crate::cluster::world::World;
 use crate::environment::clock::BEGIN_MS;
 use crate::environment::lifeline::node_of;
 use crate::violation::Violation;
+use meridian_admin::backend::AdminCall;
 use meridian_runtime as rt;
 use meridian_runtime::Process;
+use meridian_wire::Operation;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::sync::{Mutex, MutexGuard};
+use std::sync::{OnceLock, Weak};
 use std::time::Duration;
 
 /// How many of the latest faults and operator actions a failing seed shows.
@@ -18,7 +25,9 @@ const WARNINGS_SHOWN: usize = 25;
 
 #[derive(Default)]
 struct Entries {
-    counts: BTreeMap<Event, u64>,
+    coverage: Coverage,
+    /// The numbers of the steps that began before the first violation.
+    begun_steps: BTreeSet<usize>,
     /// Each line, and whether a node logged it. The timeline ends at the first violation.
     timeline: Vec<(String, bool)>,
     violations: Vec<Violation>,
@@ -35,11 +44,18 @@ pub struct Journal {
     /// Prints every line at once.
     is_verbose: bool,
     entries: Mutex<Entries>,
+    /// The cluster whose phases are paired with the faults.
+    pub world: OnceLock<Weak<World>>,
 }
 
 impl Journal {
     pub fn new(is_verbose: bool) -> Journal {
-        Journal { started: rt::now(), is_verbose, entries: Mutex::default() }
+        Journal {
+            started: rt::now(),
+            is_verbose,
+            entries: Mutex::default(),
+            world: OnceLock::new(),
+        }
     }
 
     fn entries(&self) -> MutexGuard<'_, Entries> {
@@ -85,12 +101,43 @@ impl Journal {
     }
 
     pub fn count(&self, event: Event) {
-        *self.entries().counts.entry(event).or_default() += 1;
+        *self.entries().coverage.counts.entry(event).or_default() += 1;
+    }
+
+    pub fn count_operation(&self, operation: Operation) {
+        self.entries().coverage.operations.insert(operation.name().to_owned());
+    }
+
+    pub fn count_admin_call(&self, call: &AdminCall) {
+        self.entries().coverage.admin_calls.insert(call.variant_name().to_owned());
+    }
+
+    pub fn count_pair(&self, fault: Event, phase: String) {
+        self.entries().coverage.pairs.entry(phase).or_default().insert(fault);
+    }
+
+    pub fn begin_step(&self, step: &Step) {
+        self.note(step);
+        let mut entries = self.entries();
+        if entries.violations.is_empty() {
+            entries.begun_steps.insert(step.number);
+        }
+    }
+
+    pub fn begun_steps(&self) -> BTreeSet<usize> {
+        self.entries().begun_steps.clone()
+    }
+
+    pub fn coverage(&self) -> Coverage {
+        Coverage { seeds: 1, virtual_ms: self.elapsed_ms(), ..self.entries().coverage.clone() }
     }
 
     /// Counts an event and adds it to the timeline.
     pub fn event(&self, event: Event, detail: impl Display) {
         self.count(event);
+        if let Some(world) = self.world.get().filter(|_| event.is_fault()).and_then(Weak::upgrade) {
+            phases::current(&world).into_iter().for_each(|phase| self.count_pair(event, phase));
+        }
         self.note(format_args!("{event:?}: {detail}"));
     }
 
@@ -136,11 +183,11 @@ impl Journal {
     }
 
     pub fn has_occurred(&self, event: Event) -> bool {
-        self.entries().counts.contains_key(&event)
+        self.entries().coverage.counts.contains_key(&event)
     }
 
     pub fn counts(&self) -> BTreeMap<Event, u64> {
-        self.entries().counts.clone()
+        self.entries().coverage.counts.clone()
     }
 
     pub fn violations(&self) -> Vec<Violation> {

@@ -57,7 +57,7 @@ pub struct Client {
 
 impl Client {
     pub fn new(world: &Arc<World>, route: Route) -> Client {
-        let dice = Dice::new(world.plan.seed, 1_000_000 + world.next_number());
+        let dice = world.dice("client");
         Client { world: Arc::clone(world), dice, route, kill_after: None, delay: None }
     }
 
@@ -137,6 +137,7 @@ impl Client {
         let response = rt::timeout(TIMEOUT, response.ok_or(Failure::NotApplied)?).await;
         let failure = match response.ok().and_then(Result::ok).flatten() {
             Some(Ok(body)) => {
+                self.world.journal.count_operation(operation);
                 return Ok(serde_json::from_slice(&body).expect("a response is JSON"));
             }
             Some(Err(ApiError::RpoLimitReached(_))) => {
@@ -199,6 +200,9 @@ impl Client {
             Some(index) => json!({"TableName": table, "IndexName": index}),
             None => json!({"TableName": table, "ConsistentRead": is_strong}),
         };
+        if let Some(batch_size) = self.world.plan.batch_size_max {
+            body["Limit"] = json!(8 * batch_size);
+        }
         let mut items = Vec::new();
         loop {
             let mut page = self.send(Operation::Scan, &body).await?;

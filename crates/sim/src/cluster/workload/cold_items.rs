@@ -33,9 +33,6 @@ pub fn create() -> Value {
 }
 
 pub async fn run(world: Arc<World>) {
-    if !world.plan.enables(Event::ReplicaCycled) {
-        return;
-    }
     let (table, settled) = (world.await_table(ROAMING).await, Settled::default());
     let routes = world.plan.regions().map(Route::Region).chain([Route::Router]);
     let clients = routes.map(|route| update(Client::new(&world, route), table, &settled));

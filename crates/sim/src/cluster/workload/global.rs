@@ -17,6 +17,7 @@ const WINDOW_KEYS: u64 = 6;
 const WINDOW_STEP_MS: u64 = 400;
 
 /// What a client was told about a write.
+#[derive(Clone)]
 pub enum Told {
     Put(u64),
     NotPut(u64),

@@ -25,9 +25,7 @@ const BEGIN_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 pub async fn run(world: Arc<World>) {
-    if world.plan.enables(Event::TableMoved) {
-        tokio::join!(biased; operate(&world), count(&world, true), count(&world, false));
-    }
+    tokio::join!(biased; operate(&world), count(&world, true), count(&world, false));
 }
 
 async fn operate(world: &Arc<World>) {

@@ -50,6 +50,18 @@ pub struct Arguments {
     /// Only this one, twice: it must replay.
     #[arg(long)]
     pub seed: Option<u64>,
+    /// Takes only these steps of the seed's script, separated by commas; without a value, none.
+    #[arg(long, requires_all = ["cluster", "seed"], value_delimiter = ',', num_args = 0..=1)]
+    pub steps: Option<Vec<usize>>,
+    /// Runs the seed's plan with another order of tasks.
+    #[arg(long, requires_all = ["cluster", "seed"], default_value_t = 0)]
+    pub schedule: u64,
+    /// Prints failing seeds as they are, instead of searching for the fewest steps that fail.
+    #[arg(long, requires = "cluster")]
+    pub no_shrink: bool,
+    /// Reports which faults occurred in each phase of each operation.
+    #[arg(long, requires = "cluster")]
+    pub pairs: bool,
     /// Plants a bug that must be found; docs/internals/simulation.md lists them.
     #[arg(long)]
     pub bug: Option<String>,
@@ -107,11 +119,9 @@ impl Arguments {
         results.into_iter().map(|(_, result)| result).collect()
     }
 
-    /// Prints the violations of a seed, and the command that replays it.
-    pub fn show_failure(&self, seed: u64, violations: &[Violation]) {
-        let cluster = if self.cluster { " --cluster" } else { "" };
-        let bug = self.bug.as_ref().map(|bug| format!(" --bug {bug}")).unwrap_or_default();
-        println!("seed {seed} FAILED; replay: cargo xtask sim{cluster} --seed {seed}{bug}");
+    /// Prints the violations of a seed, and the command that replays it with these options.
+    pub fn show_failure(seed: u64, options: &[String], violations: &[Violation]) {
+        println!("seed {seed} FAILED; replay: cargo xtask sim --seed {seed} {}", options.join(" "));
         for violation in violations.iter().take(VIOLATIONS_SHOWN_MAX) {
             println!("  {}: {}", violation.property, violation.detail);
         }

@@ -4,7 +4,8 @@
 //! has truncated is ignored. A failure stays a failure when the code changes.
 
 use anyhow::{Context, Result};
-use meridian_sim::cluster::outcome::{Coverage, Outcome};
+use meridian_sim::cluster::Coverage;
+use meridian_sim::cluster::outcome::Outcome;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::fs::File;

@@ -22,7 +22,7 @@ pub fn run(arguments: &Arguments) -> Result<bool> {
     outcomes.iter().for_each(|outcome| activity.add(&outcome.activity));
     outcomes.retain(|outcome| !outcome.is_good());
     for outcome in outcomes.iter().take(SHOWN_MAX) {
-        arguments.show_failure(outcome.seed, &outcome.violations);
+        Arguments::show_failure(outcome.seed, &options(arguments), &outcome.violations);
     }
     println!("{activity}");
     let failed: Vec<u64> = outcomes.iter().map(|outcome| outcome.seed).collect();
@@ -36,7 +36,7 @@ fn one(arguments: &Arguments, seed: u64, bug: Option<Bug>) -> bool {
     }
     let outcome = world::run(seed, bug);
     if !outcome.is_good() {
-        arguments.show_failure(seed, &outcome.violations);
+        Arguments::show_failure(seed, &options(arguments), &outcome.violations);
     }
     println!("{}", outcome.activity);
     println!("history {:016x}", outcome.history_hash);
@@ -48,4 +48,9 @@ fn one(arguments: &Arguments, seed: u64, bug: Option<Bug>) -> bool {
         println!("seed {seed} does not replay: {:016x} the second time", again.history_hash);
     }
     outcome.is_good() && again == outcome
+}
+
+/// The options that reproduce a run, apart from its seed.
+fn options(arguments: &Arguments) -> Vec<String> {
+    arguments.bug.iter().map(|bug| format!("--bug={bug}")).collect()
 }

@@ -1,0 +1,58 @@
+//! Which tables, features, faults and actions a plan can have, and how likely they are.
+
+use super::Plan;
+use super::shape::STRONG_REGIONS;
+use crate::cluster::record::event::Event;
+use meridian_control::feature_level::FeatureLevel;
+
+/// The chance of what needs a rare table or shape, whose seeds would otherwise seldom exercise it.
+const LIKELY: u64 = 600;
+
+impl Plan {
+    /// The chance in a thousand with which an event is enabled. It is zero if the plan lacks what the event needs.
+    pub(super) fn chance(&self, event: Event, usual: u64) -> u64 {
+        use Event::*;
+        let (has, regions, level) =
+            (|event| self.enables(event), self.regions().len(), self.feature_level.0);
+        let is_global = regions > 1;
+        let (is_possible, chance) = match event {
+            // Tables.
+            ColdTable | MovedTable => (is_global, usual),
+            RoamingTable => (is_global && level >= 3, usual),
+            StrongTable => (self.nodes.len() == STRONG_REGIONS && level >= 2, usual),
+            // Features.
+            Counters => (has(ItemsTable) && is_global, LIKELY),
+            TimeToLive => (has(ItemsTable), usual),
+            Triggers | VectorIndex => (has(ItemsTable) && level >= 3, usual),
+            ShardRollover => ((has(ItemsTable) || has(StrongTable)) && level >= 3, usual),
+            BackupPlan => (has(RegistersTable) && level >= 3, usual),
+            // Faults.
+            RegionsSeparated => (self.nodes.len() > 1, usual),
+            LeaderIsolated => (has(RegistersTable) || has(StrongTable), LIKELY),
+            SlowProgress => (self.batch_size_max.is_some(), LIKELY),
+            // Actions on regions.
+            Evacuation | RegionOutage => (is_global, usual.midpoint(LIKELY)),
+            RegionDestroyed | EvacuationAborted => (is_global, usual),
+            MajorityOfLogsLost => (is_global, LIKELY),
+            RegionRolledBack => (self.strong.is_some_and(|it| !it.changes_mode), LIKELY),
+            FailedWithoutMajority => (has(TwoRegions), LIKELY),
+            BothRegionsFailed => (has(TwoRegions), usual),
+            IsolationBeyondRpoLimit | ReachableRegionFailed => (self.rpo_limit.is_some(), usual),
+            TableKept => (is_global && level >= 4, usual / 2),
+            UpgradeFinalized => (self.feature_level < FeatureLevel::LATEST, LIKELY),
+            // Actions on tables.
+            PartitionSplit => (true, usual.midpoint(LIKELY)),
+            TableDeleted | IndexAdded => (has(ScratchTable), LIKELY),
+            ReplicaAdded | ReplicaRemoved => (has(ScratchTable) && is_global, LIKELY),
+            DeletionRaced => (has(ScratchTable) && is_global, usual),
+            ReplicaReadded => (has(ScratchTable) && regions > 2, usual),
+            Restore => (has(ItemsTable) || has(StrongTable), usual),
+            ModeChanged => (self.strong.is_some_and(|it| it.changes_mode), 1000),
+            TableMoved => (has(MovedTable), 1000),
+            ReplicaCycled => (has(RoamingTable), 1000),
+            Import | BulkPut => (level >= 4, usual / 2),
+            _ => (true, usual),
+        };
+        if is_possible { chance } else { 0 }
+    }
+}
