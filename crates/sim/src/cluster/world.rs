@@ -94,8 +94,7 @@ impl World {
         loop {
             rt::sleep(RESTART_INTERVAL).await;
             self.hosts().iter().for_each(Host::supervise);
-            let routed = self.hosts_where(|host| self.plan.regions().contains(&host.site.region));
-            self.routers.probe(&routed, &self.journal);
+            self.routers.probe(&self.serving_hosts(), &self.journal);
         }
     }
 
@@ -128,6 +127,11 @@ impl World {
 
     pub fn hosts_where(&self, is_wanted: impl Fn(&Host) -> bool) -> Vec<Arc<Host>> {
         self.hosts().into_iter().filter(|host| is_wanted(host)).collect()
+    }
+
+    /// The hosts of the regions that have tables and clients.
+    pub fn serving_hosts(&self) -> Vec<Arc<Host>> {
+        self.hosts_where(|host| self.plan.regions().contains(&host.site.region))
     }
 
     pub fn hosts_of(&self, region: usize) -> Vec<Arc<Host>> {

@@ -89,13 +89,10 @@ fn check(state: &RegionState) -> Result<(), String> {
 /// The home region has no backup of the global table if another region took it over.
 async fn restore_copy(operator: &mut Session) {
     let (world, home) = (Arc::clone(&operator.world), operator.world.plan.home);
-    let table = tables(&world).next();
     let backup = loop {
         let state = world.region_state(home);
         match state.map(|it| {
-            it.backups()
-                .find(|one| one.run.is_some() && Some(one.table_name.as_str()) == table)
-                .cloned()
+            it.backups().find(|one| one.run.is_some() && one.table_name == ITEMS).cloned()
         }) {
             Some(None) => return,
             Some(Some(backup)) if backup.is_in(VAULT) => break backup,

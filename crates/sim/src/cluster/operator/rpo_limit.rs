@@ -45,7 +45,7 @@ pub async fn impose(operator: &mut Session, limit: RpoLimit) {
             let table = host.node()?.catalog().table(name)?.clone();
             (table.rpo_limit() == Some(limit)).then_some(table.id)
         };
-        while !world.hosts().iter().all(|host| limited(host).is_some()) {
+        while !world.serving_hosts().iter().all(|host| limited(host).is_some()) {
             operator.wait(format!("a node lacks the RPO limit of {name}")).await;
         }
         world.hosts().iter().filter_map(limited).for_each(|table| world.changes.bound(table));

@@ -17,6 +17,8 @@ use std::collections::BTreeSet;
 
 /// The voters of a partition, if its region has that many nodes.
 const REPLICAS: usize = 3;
+/// The same for a region group.
+const CONTROL_VOTERS: usize = 5;
 
 fn require(holds: bool, otherwise: impl FnOnce() -> String) -> Result<(), String> {
     if holds { Ok(()) } else { Err(otherwise()) }
@@ -45,19 +47,19 @@ pub fn redundancy(world: &World) -> Result<(), String> {
 
         let near: Vec<NodeId> =
             world.hosts_of(host.site.region).iter().map(|host| host.id).collect();
-        let is_complete = |voters: &[NodeId]| {
-            voters.len() == near.len().min(REPLICAS) && voters.iter().all(|id| near.contains(id))
+        let is_complete = |voters: &[NodeId], wanted: usize| {
+            voters.len() == near.len().min(wanted) && voters.iter().all(|id| near.contains(id))
         };
         let group = node.hosting.group(GroupId::Region).ok_or("no region group")?.status();
         let is_settled = group.members_settled && group.configs.len() == 1;
-        require(is_settled && is_complete(&group.voters), || {
+        require(is_settled && is_complete(&group.voters, CONTROL_VOTERS), || {
             format!("the region group is {group:?}")
         })?;
         for record in region.partitions().values() {
             let replicas = &record.replicas;
             // The number of a region's voters in a strong table also depends on the other regions.
             let is_shared = region.is_strong(record.id);
-            let has_voters = is_complete(&replicas.voters)
+            let has_voters = is_complete(&replicas.voters, REPLICAS)
                 || is_shared && replicas.voters.iter().all(|id| near.contains(id));
             let is_placed = has_voters && replicas.learners.is_empty();
             require(is_placed, || format!("partition {} has {replicas:?}", record.id))?;
