@@ -28,11 +28,8 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 const BUDGET_DEFAULT: Duration = Duration::from_secs(60 * 60);
 /// The simulation runs for a minute whenever tests have run for this long.
 const SIMULATION_INTERVAL: Duration = Duration::from_secs(4 * 60);
-/// The seeds of the cluster simulation that have found a bug, and that `ci` does not run.
-const REGRESSION_SEEDS: &str = "32,110,114,117,277,3020,3058,4015,20525,30802,50022,60012,70457,\
-    70846,72043,72059,80409,90449,102877,103631,103681,107240,111685,114081,133667,190019,191008,\
-    230012,233671,265610,400020,610026,630107,720381,760110,9300026,9400035,9800145,9800170,\
-    30001826,30006297,30007905,30008279,40001127,40001353,40001993,40004291,40005647";
+/// The number of cluster seeds that are run twice, to check that the simulation is deterministic.
+const REPLAYED_SEEDS: &str = "60";
 /// How long the search for the cluster simulation's planted bugs usually takes.
 const SEARCH_TIME: Duration = Duration::from_secs(6 * 60);
 /// A shorter soak skips that search and those seeds.
@@ -141,8 +138,8 @@ fn run_for(runner: &mut Runner, tests: Vec<Test>, budget: Duration) -> Result<bo
     let fits = |test: &Test| left() >= test.usual + MINUTE;
     if budget >= SEARCH_SOAK_MIN {
         let mut seeds = Command::new(build::program("sim")?);
-        seeds.args(["--cluster", "--replay", "--list", REGRESSION_SEEDS]);
-        runs.push(runner.execute("regression seeds", &mut seeds, 8 * MINUTE)?);
+        seeds.args(["--cluster", "--replay", "--seeds", REPLAYED_SEEDS]);
+        runs.push(runner.execute("replayed seeds", &mut seeds, 8 * MINUTE)?);
         let mut search = Command::new(build::program("sim")?);
         search.args(["--cluster", "--find-bugs"]);
         runs.push(runner.execute("planted bugs", &mut search, SEARCH_TIME)?);

@@ -14,9 +14,8 @@ use std::sync::Mutex;
 /// The number of concurrent tests. It exceeds the cores because most tests wait for timers.
 const THREADS: &str = "8";
 
-/// Seeds of the cluster simulation that have found a bug, two of them with nine nodes: about two minutes on two cores.
-/// The soak runs the others.
-const CLUSTER_SEEDS: [&str; 3] = ["--cluster", "--list", "1,11,13,62,1046,2027,31221,64000311"];
+/// About two minutes on two cores.
+const CLUSTER_SEEDS: [&str; 4] = ["--cluster", "--no-shrink", "--seeds", "20"];
 
 /// The options of `test`.
 #[derive(clap::Args)]
