@@ -113,6 +113,14 @@ pub enum Feature {
     VaultRecovery,
     /// The fences with which partitions refuse the writes of a job's earlier attempts.
     JobFences,
+    /// The steps that claim a `ClientRequestToken`, release it, and list the token records of a parent.
+    DurableTokens,
+    /// The timestamps that other regions have acknowledged, in a partition's log and its marks.
+    StoredAcknowledgements,
+    /// The removed sources of an index partition, in its log and its marks.
+    RemovedSources,
+    /// The discards of removed parents, in the command that removes them and in the record of their table.
+    DiscardTotals,
     /// The copies of regional settings in the global state, and the commands by which a new table succeeds another.
     Succession,
     /// The choice of a plan's region by its writes, the time up to which a backup has those of other regions, and
@@ -159,6 +167,10 @@ impl Feature {
             Feature::RetainedRoutes => FeatureLevel(4),
             Feature::VaultRecovery => FeatureLevel(4),
             Feature::JobFences => FeatureLevel(4),
+            Feature::DurableTokens => FeatureLevel(4),
+            Feature::StoredAcknowledgements => FeatureLevel(4),
+            Feature::RemovedSources => FeatureLevel(4),
+            Feature::DiscardTotals => FeatureLevel(4),
             Feature::Succession => FeatureLevel(4),
             Feature::BackupCurrency => FeatureLevel(4),
             Feature::VectorCapacity => FeatureLevel(4),
@@ -201,6 +213,10 @@ impl Feature {
             Feature::RetainedRoutes => "retaining the routes of a table with one replica",
             Feature::VaultRecovery => "replacing a copy that a vault has lost",
             Feature::JobFences => "fencing the writes of a job",
+            Feature::DurableTokens => "storing the claim of a ClientRequestToken",
+            Feature::StoredAcknowledgements => "storing the acknowledged time of an RPO limit",
+            Feature::RemovedSources => "dropping the index positions of removed partitions",
+            Feature::DiscardTotals => "counting the discards of removed partitions",
             Feature::Succession => "carrying settings and consumers over to a new table",
             Feature::BackupCurrency => "recording which writes a backup holds",
             Feature::VectorCapacity => "counting the capacity of vectors in a page",
