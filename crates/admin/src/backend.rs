@@ -179,6 +179,10 @@ pub enum AdminCall {
         /// Name of the table.
         table: String,
     },
+    /// Ends a deletion that waits for the table's transactions.
+    TableForceDrop {
+        table: String,
+    },
     /// Sets or removes the RPO limit of a global table.
     TableSetRpo {
         table: String,
@@ -376,6 +380,7 @@ impl AdminCall {
             | AdminCall::Compare { .. }
             | AdminCall::TableSwap { .. }
             | AdminCall::TableDrop { .. }
+            | AdminCall::TableForceDrop { .. }
             | AdminCall::TableSetRpo { .. }
             | AdminCall::TableMove(_)
             | AdminCall::TableShareReads(_)

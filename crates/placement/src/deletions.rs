@@ -3,32 +3,60 @@
 //! # Invariants
 //!
 //! - A table is removed only after each partition refuses commits and has resolved its committed transactions
-//!   everywhere, or after [`STALL_TIMEOUT`]. A participant therefore aborts a transaction whose home is deleted.
+//!   everywhere, unless an operator [forces](force) it. A participant therefore aborts a transaction whose home is
+//!   deleted.
 //!
 //! Tested by `cluster_tests/tables/transact_deletion.rs` of `meridian-node`.
 
-use meridian_base::{PartitionId, TableId};
+use meridian_admin::backend::AdminError;
+use meridian_admin::types::{Dropped, TableFinding, TableFindingKind, TableState};
+use meridian_base::{PartitionId, TableId, boxed};
 use meridian_control::region::{Command, RegionState, Stage, TableRecord};
 use meridian_partition::transact::{Place, Transact, TransactAnswer};
 use meridian_replica::context::NodeContext;
+use meridian_replica::errors::{refused, unavailable};
+use meridian_replica::tasks::backoff::Backoff;
+use meridian_replica::tasks::task_board::TaskState;
 use meridian_runtime as rt;
 use meridian_transactions::transact_at;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long a deletion waits without progress. A table that has lost its majority must remain deletable.
-const STALL_TIMEOUT: Duration = Duration::from_secs(30);
-const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+/// The name under which a stalled deletion reports to the task board.
+const TASK: &str = "delete table";
+/// How long a deletion makes no progress before it is reported.
+const REPORT_AFTER: Duration = Duration::from_secs(10);
+/// How long a forced deletion waits without progress, so that available partitions finish their transactions.
+const FORCE_AFTER: Duration = Duration::from_secs(2);
+const BACKOFF_MIN: Duration = Duration::from_millis(100);
+const BACKOFF_MAX: Duration = Duration::from_secs(1);
+/// How many partitions a report names.
+const NAMED_MAX: usize = 8;
 
-#[derive(Default)]
 struct Progress {
     closed: BTreeSet<PartitionId>,
     /// The closed partitions whose children serve requests.
     sealed: BTreeSet<PartitionId>,
+    /// The partitions that responded to the last attempt, but have unresolved transactions.
+    unresolved: BTreeSet<PartitionId>,
+    backoff: Backoff,
+}
+
+enum Outcome {
+    Closed,
+    /// Says what the deletion waits for.
+    Stalled(String),
+    /// The table has been removed.
+    Gone,
 }
 
 impl Progress {
+    fn new() -> Self {
+        let [closed, sealed, unresolved] = Default::default();
+        Progress { closed, sealed, unresolved, backoff: Backoff::new(BACKOFF_MIN, BACKOFF_MAX) }
+    }
+
     /// The partitions to close. The pending children of an unsealed parent do not exist.
     fn remaining(&self, state: &RegionState, table: &TableRecord) -> Vec<PartitionId> {
         let records = table.family().filter_map(|id| state.partitions().get(&id));
@@ -52,46 +80,125 @@ impl Progress {
                 node.until_stopped(transact_at(&node, place, Transact::Close)).await
             })
         }));
+        self.unresolved.clear();
         for (id, call) in partitions.iter().zip(calls) {
-            if let Ok(Some(Ok(TransactAnswer::Closed { is_finished: true, is_sealed }))) =
-                call.await
-            {
-                self.closed.insert(*id);
-                self.sealed.extend(is_sealed.then_some(*id));
+            match call.await {
+                Ok(Some(Ok(TransactAnswer::Closed { is_finished: true, is_sealed }))) => {
+                    self.closed.insert(*id);
+                    self.sealed.extend(is_sealed.then_some(*id));
+                }
+                Ok(Some(Ok(_))) => _ = self.unresolved.insert(*id),
+                _ => {}
             }
         }
         self.closed.len() > before
     }
-}
 
-/// Runs until the table is removed. It is cancelled with the term, because the failures of an isolated leader prove no
-/// stall.
-pub(super) async fn run(node: &Arc<NodeContext>, id: TableId, term: u64) {
-    let (mut progress, mut stalled) = (Progress::default(), Duration::ZERO);
-    loop {
-        let (state, began) = (node.control.region_state(), rt::now());
-        // A replica that is added again has the same id.
-        let Some(table) = state.table_by_id(id).filter(|it| it.is_closing) else { return };
-        let remaining = progress.remaining(&state, table);
-        if remaining.is_empty() || stalled >= STALL_TIMEOUT {
-            let result = node.control.region_in_term(term, &Command::TableGone { table: id }).await;
-            if matches!(result, Ok(Ok(_))) && !remaining.is_empty() {
-                tracing::warn!(
-                    table = table.name,
-                    partitions = remaining.len(),
-                    event = "deletion_timed_out",
-                    "a table was deleted while partitions were unavailable; an unacknowledged transaction that \
-                     began with it may be incomplete in other tables"
-                );
+    /// Closes partitions until none remains, or none has closed for `timeout`.
+    async fn close_all(
+        &mut self,
+        node: &Arc<NodeContext>,
+        id: TableId,
+        timeout: Duration,
+    ) -> Outcome {
+        let mut deadline = rt::now() + timeout;
+        loop {
+            let state = node.control.region_state();
+            // A replica that is added again has the same id.
+            let Some(table) = state.table_by_id(id).filter(|it| it.is_closing) else {
+                return Outcome::Gone;
+            };
+            let remaining = self.remaining(&state, table);
+            if remaining.is_empty() {
+                return Outcome::Closed;
             }
-            return;
-        }
-        if progress.close(node, id, &remaining).await {
-            stalled = Duration::ZERO;
-        } else {
-            rt::sleep(RETRY_INTERVAL).await;
-            // A pause of this process must not exhaust the timeout in one attempt.
-            stalled += began.elapsed().min(STALL_TIMEOUT / 4);
+            if self.close(node, id, &remaining).await {
+                deadline = rt::now() + timeout;
+                self.backoff.reset();
+            } else if rt::now() >= deadline {
+                return Outcome::Stalled(self.describe(&remaining));
+            } else {
+                self.backoff.wait().await;
+            }
         }
     }
+
+    fn describe(&self, remaining: &[PartitionId]) -> String {
+        let named = remaining.iter().take(NAMED_MAX).map(|id| match self.unresolved.contains(id) {
+            true => format!(
+                "partition {id} has committed a transaction that another partition has not applied"
+            ),
+            false => format!("partition {id} is unavailable"),
+        });
+        let rest = remaining.len().saturating_sub(NAMED_MAX);
+        let rest = (rest > 0).then(|| format!("{rest} more partitions have not finished"));
+        Vec::from_iter(named.chain(rest)).join("; ")
+    }
+}
+
+/// Runs until the table is removed. It is cancelled with the term.
+pub(super) async fn run(node: &Arc<NodeContext>, id: TableId, term: u64) {
+    let (mut progress, mut report) = (Progress::new(), None);
+    loop {
+        match progress.close_all(node, id, REPORT_AFTER).await {
+            Outcome::Closed => break,
+            Outcome::Gone => return,
+            Outcome::Stalled(reason) => {
+                let report = report.get_or_insert_with(|| {
+                    let table = node.table_name(id);
+                    tracing::warn!(table, reason, event = "deletion_stalled",
+                        "a table stays DELETING until its transactions are complete; see `meridian admin status`");
+                    node.tasks.begin(TASK, table)
+                });
+                report.fails(reason);
+            }
+        }
+    }
+    // The task is started again while the table exists.
+    let _ = node.control.region_in_term(term, &Command::TableGone { table: id }).await;
+}
+
+/// The deletions that make no progress, if this node leads the region group.
+pub fn stalled(node: &NodeContext) -> Vec<TableFinding> {
+    let tasks = node.tasks.all().into_iter().filter(|task| task.name == TASK);
+    let findings = tasks.filter_map(|task| {
+        let TaskState::Fails { why, .. } = task.state else { return None };
+        Some(TableFinding {
+            region: node.options.region.clone(),
+            table: task.about,
+            kind: TableFindingKind::StalledDeletion,
+            settings: vec![why],
+        })
+    });
+    findings.collect()
+}
+
+/// Removes a table whose deletion waits for its transactions, even if some of them then remain partial.
+#[boxed]
+pub async fn force(node: &Arc<NodeContext>, name: &str) -> Result<Dropped, AdminError> {
+    let state = node.region_as_of_now().await;
+    let state = state.ok_or_else(|| unavailable("the region group has no quorum"))?;
+    let table = state.tables().get(name).ok_or_else(|| AdminError::no_table(name))?;
+    if !table.is_closing {
+        return Err(AdminError::Refused(format!(
+            "table {name} has no deletion that waits for transactions; delete it with DeleteTable"
+        )));
+    }
+    if state.is_held(table.id) {
+        return Err(AdminError::Refused(format!(
+            "the deletion of table {name} waits for a backup or an export; see `meridian admin operations`"
+        )));
+    }
+    let outcome = Progress::new().close_all(node, table.id, FORCE_AFTER).await;
+    if let Outcome::Stalled(reason) = outcome {
+        refused(node.control.region(&Command::TableGone { table: table.id }).await)?;
+        tracing::warn!(
+            table = name,
+            reason,
+            event = "deletion_forced",
+            "a deletion was forced; an unacknowledged transaction that began with this table may be incomplete \
+             in other tables"
+        );
+    }
+    Ok(Dropped { table: name.to_owned(), status: TableState::Deleting })
 }

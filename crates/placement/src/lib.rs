@@ -5,7 +5,7 @@
 //!
 //! Tested with whole nodes by `meridian-node`, and by the cluster simulation.
 
-mod deletions;
+pub mod deletions;
 pub mod log_limit;
 pub mod planner;
 pub mod replicas;

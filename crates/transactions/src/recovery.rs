@@ -151,7 +151,7 @@ impl Recovery {
             Ok(TransactAnswer::Aborted) => None,
             Ok(other) => return Err(format!("no decision: {other:?}")),
             // Parents are removed only after their committed transactions are resolved everywhere. From feature
-            // level 3 so are tables, unless their deletion times out.
+            // level 3 so are tables, unless an operator forces their deletion.
             Err(ItemError::NoTable | ItemError::Moved) => None,
             Err(error) => return Err(error.to_string()),
         };

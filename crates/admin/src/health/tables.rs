@@ -16,6 +16,14 @@ pub(super) fn find(status: &ClusterStatus, report: &mut Report) {
                     format!("table promote {table}"),
                 ),
             ),
+            TableFindingKind::StalledDeletion => report.concern(
+                Runbook::LostNode,
+                format!("table {table} in {region} stays DELETING until its transactions are complete: {settings}"),
+                NextStep::admin(
+                    "start the missing nodes, or accept that a transaction may stay partial in other tables",
+                    format!("table drop {table} --force --in {region}"),
+                ),
+            ),
             TableFindingKind::SuspendedRpoLimit => report.warning(
                 Runbook::LostRegion,
                 format!("the RPO limit of table {table} is suspended, because its only replica is in {region}"),

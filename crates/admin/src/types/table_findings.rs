@@ -10,6 +10,7 @@ responses!(Promoted, Waived);
 open_enum! {
     pub enum TableFindingKind {
         PartialReplica = "PartialReplica",
+        StalledDeletion = "StalledDeletion",
         SuspendedRpoLimit = "SuspendedRpoLimit",
         MissingPolicy = "MissingPolicy",
         MissingSettings = "MissingSettings",
@@ -26,7 +27,7 @@ pub struct TableFinding {
     pub region: String,
     pub table: String,
     pub kind: TableFindingKind,
-    /// The settings concerned, in words.
+    /// The settings or partitions concerned, in words.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub settings: Vec<String>,
 }

@@ -190,6 +190,9 @@ pub struct TableName {
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct DropRequest {
     pub table: String,
+    /// Ends a deletion that waits for transactions, which can leave them partial in other tables.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub force: bool,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

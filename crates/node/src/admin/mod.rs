@@ -153,6 +153,9 @@ impl AdminBackend for Node {
                 table_swap(self, &first, &second).await?.to_json()
             }
             AdminCall::TableDrop { table } => self.restores.table_drop(&table).await?.to_json(),
+            AdminCall::TableForceDrop { table } => {
+                meridian_placement::deletions::force(&self.context, &table).await?.to_json()
+            }
             AdminCall::TableSetRpo { table, limit } => {
                 table_set_rpo(self, &table, limit).await?.to_json()
             }

@@ -18,7 +18,7 @@ fn names(settings: impl IntoIterator<Item = MissingSetting>) -> Vec<String> {
 }
 
 pub(super) fn list(node: &Node, global: &GlobalState, state: &RegionState) -> Vec<TableFinding> {
-    let mut findings = Vec::new();
+    let mut findings = meridian_placement::deletions::stalled(&node.context);
     let mut add = |region: &str, table: &str, kind, settings| {
         findings.push(TableFinding {
             region: region.to_owned(),

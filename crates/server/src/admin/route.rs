@@ -198,10 +198,10 @@ fn doing(path: &[&str], body: &Value) -> Result<AdminCall, Unroutable> {
             let SwapRequest { first, second } = Body::from_json(body)?;
             AdminCall::TableSwap { first, second }
         }
-        ["admin", "table", "drop"] => {
-            let DropRequest { table } = Body::from_json(body)?;
-            AdminCall::TableDrop { table }
-        }
+        ["admin", "table", "drop"] => match Body::from_json(body)? {
+            DropRequest { table, force: false } => AdminCall::TableDrop { table },
+            DropRequest { table, force: true } => AdminCall::TableForceDrop { table },
+        },
         ["admin", "table", "set-rpo"] => set_rpo(body)?,
         ["admin", "table", "move"] => {
             AdminCall::TableMove(with_field(body, "write_region", "lets every region write")?)

@@ -208,6 +208,11 @@ async fn calls_reach_the_backend() {
         ),
         ("table/drop", json!({"table": "u"}), AdminCall::TableDrop { table: "u".to_owned() }),
         (
+            "table/drop",
+            json!({"table": "u", "force": true}),
+            AdminCall::TableForceDrop { table: "u".to_owned() },
+        ),
+        (
             "table/set-rpo",
             json!({"table": "t", "rpo_limit_ms": 5000}),
             set_rpo(Some(RpoLimit::MIN)),

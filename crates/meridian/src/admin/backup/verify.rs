@@ -137,7 +137,7 @@ async fn remove(cluster: &Cluster, table: &str) -> anyhow::Result<()> {
     let mut is_first = true;
     while cluster.is_there(&progress).await? {
         if is_first {
-            let body = DropRequest { table: table.to_owned() };
+            let body = DropRequest { table: table.to_owned(), force: false };
             cluster.change(&calls::drop_table(&body), None).await?;
             is_first = false;
         }

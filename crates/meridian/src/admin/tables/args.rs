@@ -15,10 +15,13 @@ pub enum TableCommand {
         second: String,
     },
     /// Delete a table that is still being restored, which clients cannot do, or one that
-    /// `backup verify` left behind. Any other table is refused.
+    /// `backup verify` left behind. Without --force, any other table is refused.
     Drop {
         /// Name of the table.
         table: String,
+        /// End a DeleteTable that waits for unavailable partitions. A transaction may stay partial in other tables.
+        #[arg(long)]
+        force: bool,
     },
     /// Limit the writes that a global table can lose with a region.
     ///

@@ -20,8 +20,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 pub(super) async fn run(cluster: &Cluster, command: &TableCommand) -> anyhow::Result<Value> {
     match command {
         TableCommand::Swap { first, second } => swap(cluster.only()?, first, second).await,
-        TableCommand::Drop { table } => {
-            let call = calls::drop_table(&DropRequest { table: table.clone() });
+        TableCommand::Drop { table, force } => {
+            let call = calls::drop_table(&DropRequest { table: table.clone(), force: *force });
             cluster.only()?.change(&call.verbatim(), None).await
         }
         TableCommand::SetRpo { table, limit } => set_rpo(cluster, table, limit.0).await,

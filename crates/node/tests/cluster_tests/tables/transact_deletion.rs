@@ -2,6 +2,7 @@
 
 use crate::cluster_tests::harness::accounts;
 use crate::cluster_tests::harness::testing::{Cluster, answered, change, eventually, strong_get};
+use meridian_admin::backend::{AdminBackend, AdminCall, AdminError};
 use meridian_api::backend::Backend;
 use meridian_control::feature_level::FeatureLevel;
 use meridian_model::{AttributeValue, Item, Key};
@@ -9,6 +10,7 @@ use meridian_node::Node;
 use meridian_partition::transact::{Place, Transact, TransactAnswer, TransactId, TransactRef};
 use meridian_partition::{Action, Returns, Write};
 use meridian_transactions::transact_at;
+use serde_json::json;
 
 const TABLES: [&str; 3] = ["home", "second", "third"];
 
@@ -59,14 +61,32 @@ async fn a_deletion_waits_for_the_transactions_that_its_table_has_committed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_table_with_an_unavailable_partition_can_be_deleted() {
+async fn only_an_operator_ends_a_deletion_that_waits_for_an_unavailable_partition() {
     let cluster = start().await;
     let node = cluster.node(1);
-    let hosted = node.hosting.partition(node.table("home").unwrap().partitions[0]).unwrap();
+    let force = async || match node.call(AdminCall::TableForceDrop { table: "home".into() }).await {
+        Err(AdminError::Unavailable(why)) => Err(why),
+        result => Ok(result),
+    };
+    assert!(matches!(answered(force).await, Err(AdminError::Refused(_))));
+    let partition = node.table("home").unwrap().partitions[0];
+    let hosted = node.hosting.partition(partition).unwrap();
     eventually("its pipeline has stopped", async || hosted.stop_if_idle().await).await;
     drop(hosted);
-    let began = std::time::Instant::now();
-    delete_home(node).await;
-    assert!(began.elapsed().as_secs() >= 30, "the deletion did not wait");
+    change(async || node.delete_table("home").await, || !node.table("home").unwrap().serves())
+        .await;
+
+    let findings = async || node.call(AdminCall::Status).await.unwrap()["table_findings"].clone();
+    let stalled = json!([{
+        "region": "region-1",
+        "table": "home",
+        "kind": "StalledDeletion",
+        "settings": [format!("partition {partition} is unavailable")],
+    }]);
+    eventually("the deletion is reported", async || findings().await == stalled).await;
+    assert!(node.table("home").is_some());
+    answered(force).await.unwrap();
+    eventually("the table is removed", async || node.table("home").is_none()).await;
+    eventually("the report ends", async || findings().await.is_null()).await;
     cluster.stop().await;
 }
