@@ -10,6 +10,7 @@
 
 use meridian_base::PartitionId;
 use meridian_base::codec::{DecodeError, Reader, put_bytes, put_var};
+use meridian_control::region::{PartitionRecord, RegionState};
 use meridian_partition::transact::{KEPT_MS, Token};
 use meridian_runtime as rt;
 use std::collections::BTreeMap;
@@ -20,6 +21,21 @@ use std::time::Duration;
 const UNDER_WAY_MAX: Duration = Duration::from_secs(10);
 /// Tokens that are remembered; with more, all that are not under way are forgotten.
 const KEPT_MAX: usize = 100_000;
+/// Added to the lifetime of tokens, for the difference between clocks.
+const MARGIN_MS: u64 = 60_000;
+
+/// The ancestors of a partition whose decisions and token records may not have expired yet.
+pub fn recent_ancestors(
+    state: &RegionState,
+    of: &PartitionRecord,
+    now_ms: u64,
+) -> Vec<PartitionId> {
+    let is_recent = |ancestor: &&PartitionRecord| {
+        let sealed = state.split_of(ancestor).and_then(|split| split.sealed);
+        sealed.is_none_or(|sealed| now_ms < sealed.at_ms.saturating_add(KEPT_MS + MARGIN_MS))
+    };
+    state.ancestors(of).take_while(is_recent).map(|ancestor| ancestor.id).collect()
+}
 
 /// How far a request is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -8,13 +8,10 @@ use crate::Coordinator;
 use crate::transact_at;
 use futures_util::future::join_all;
 use meridian_api::transactions::transact::TransactWriteOutcome;
-use meridian_control::region::PartitionRecord;
-use meridian_partition::transact::{KEPT_MS, Place, Token, Transact, TransactAnswer};
+use meridian_partition::transact::{Place, Token, Transact, TransactAnswer};
+use meridian_replica::idempotency_tokens::recent_ancestors;
 use meridian_replica::refused::ItemError;
 use meridian_runtime as rt;
-
-/// Added to the lifetime of tokens, for the difference between clocks.
-const MARGIN_MS: u64 = 60_000;
 
 impl Coordinator {
     /// The outcome if an ancestor has the token's decision. Token records of ancestors are stored in the current
@@ -28,18 +25,13 @@ impl Coordinator {
             return Ok(None);
         }
         let (catalog, now_ms) = (self.catalog(), self.options.clock.now_ms());
-        let state = catalog.state();
-        let is_recent = |ancestor: &&PartitionRecord| {
-            let sealed = state.split_of(ancestor).and_then(|split| split.sealed);
-            sealed.is_none_or(|sealed| now_ms < sealed.at_ms.saturating_add(KEPT_MS + MARGIN_MS))
-        };
         let mut asked = Vec::new();
         for (place, actions) in parts {
             let record = catalog.partition(place.partition).ok_or(Failure::Moved)?;
-            for ancestor in state.ancestors(record).take_while(is_recent) {
+            for ancestor in recent_ancestors(catalog.state(), record, now_ms) {
                 let keys =
                     actions.iter().map(|(_, write)| write.key.encode().into_bytes()).collect();
-                let at = Place { partition: ancestor.id, ..*place };
+                let at = Place { partition: ancestor, ..*place };
                 asked.push(async move {
                     (*place, transact_at(self, at, Transact::Recall(token.clone(), keys)).await)
                 });

@@ -15,6 +15,11 @@ use crate::request::{Action, Write};
 use crate::transact::{KEPT_MS, Token, TokenRecord, TransactAnswer};
 use crate::{PartitionError, layout};
 use meridian_base::{Position, Received};
+use meridian_storage::Control;
+use std::ops::Bound;
+
+/// How many bytes of records one response lists.
+const PAGE_BYTES: usize = 256 * 1024;
 
 impl Evaluator {
     /// What the token records say about an earlier attempt of these actions; none if there is no record.
@@ -50,6 +55,31 @@ impl Evaluator {
         keys.iter()
             .filter_map(|key| self.token_record(&token.token, key, now_ms).transpose())
             .collect()
+    }
+
+    /// The stored records that follow `after`, including expired ones.
+    pub(super) fn list_token_records(
+        &self,
+        after: Option<&TokenRecord>,
+    ) -> Result<Evaluated<TransactAnswer>, PartitionError> {
+        // The engine has every record only once the seal is applied.
+        if !matches!(self.foreign::<()>(&self.spec.range.start), Some(Evaluated::Elsewhere)) {
+            return Ok(Evaluated::Busy);
+        }
+        let mut range = layout::token_records(self.spec.partition);
+        if let Some(TokenRecord { token, key, .. }) = after {
+            range.start =
+                Bound::Excluded(layout::token_record_key(self.spec.partition, &token.token, key));
+        }
+        let (mut records, mut bytes) = (Vec::new(), 0);
+        self.engine.scan(range, &mut |_, value| {
+            records.push(TokenRecord::decode(value));
+            bytes += value.len();
+            if bytes < PAGE_BYTES { Control::Continue(()) } else { Control::Break(()) }
+        })?;
+        let records: Result<_, _> = records.into_iter().collect();
+        let records = records.map_err(PartitionError::corrupt("token record"))?;
+        Ok(self.answered(TransactAnswer::Records(records)))
     }
 
     /// Records the write of `key` that was just decided.

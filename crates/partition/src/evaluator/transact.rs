@@ -169,6 +169,7 @@ impl Evaluator {
             Transact::Close => Ok(self.close_transactions()),
             Transact::Finish(id) => self.finish(id),
             Transact::Forget(ids) => self.forget(&ids, now_ms),
+            Transact::ListTokenRecords(after) => self.list_token_records(after.as_ref()),
             Transact::StoreTokenRecords(records) => self.store_token_records(records, now_ms),
             Transact::DropTokenRecords(entries) => self.drop_token_records(entries, now_ms),
         }

@@ -191,6 +191,12 @@ impl Transact {
                 put_list(&mut out, records, |out, record| record.put(out));
             }
             Transact::Close => out.push(12),
+            Transact::ListTokenRecords(after) => {
+                out.extend([13, u8::from(after.is_some())]);
+                if let Some(record) = after {
+                    record.put(&mut out);
+                }
+            }
             Transact::Recall(token, keys) => {
                 out.push(11);
                 token.put(&mut out);
@@ -250,6 +256,9 @@ impl Transact {
                 read_list(reader, |reader| Ok(reader.bytes()?.to_vec()))?,
             ),
             12 => Transact::Close,
+            13 => Transact::ListTokenRecords(
+                read_flag(reader)?.then(|| TokenRecord::read(reader)).transpose()?,
+            ),
             _ => return Err(DecodeError::Unknown("transaction message")),
         };
         reader.end()?;

@@ -113,6 +113,9 @@ pub enum Transact {
     Recall(Token, Vec<Vec<u8>>),
     /// Aborts every undecided and future transaction of this home, whose table is being deleted. Requires feature level 3.
     Close,
+    /// Asks a sealed parent for a page of its token records, after this one. An empty page is the last. Requires
+    /// feature level 4.
+    ListTokenRecords(Option<TokenRecord>),
 }
 
 impl Transact {
@@ -161,7 +164,7 @@ pub enum TransactAnswer {
     Recorded(bool),
     /// Done; there is nothing to say.
     Noted,
-    /// To `Recall`, if the token has no decision there.
+    /// To `ListTokenRecords`, and to `Recall` if the token has no decision there.
     Records(Vec<TokenRecord>),
     /// To `Close`.
     Closed {

@@ -113,11 +113,12 @@ impl ItemRequest {
     /// Whether a leader that is short of disk refuses it. A prepared transaction completes: its intents would block
     /// their items, and later overwrite what another region has written meanwhile.
     pub fn needs_disk_space(&self) -> bool {
-        use Transact::{Abort, Close, Commit, Finish, Resolve};
+        use Transact::{Abort, Close, Commit, Finish, ListTokenRecords, Resolve};
         match self {
-            ItemRequest::Transact(step) => {
-                !matches!(**step, Commit(..) | Abort(_) | Resolve(..) | Finish(_) | Close)
-            }
+            ItemRequest::Transact(step) => !matches!(
+                **step,
+                Commit(..) | Abort(_) | Resolve(..) | Finish(_) | Close | ListTokenRecords(_)
+            ),
             ItemRequest::FenceJobs(..) => false,
             _ => !self.reads(),
         }

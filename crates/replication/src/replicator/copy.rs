@@ -52,6 +52,7 @@ pub async fn copy(
         return Err("the partition was split".to_owned());
     }
     let header = Header::load(engine.as_ref(), &feed.hosted.spec).map_err(|e| e.to_string())?;
+    idempotency_tokens::deliver_inherited(feed).await?;
     // The records of a parked change can have the position of the next change.
     idempotency_tokens::deliver_upto(feed, header.position.next()).await?;
     let mut from = Some(CopyFrom::default());

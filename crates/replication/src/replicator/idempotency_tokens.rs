@@ -10,8 +10,12 @@
 use crate::replicator::Replicator;
 use crate::replicator::copy::send_with_retries;
 use meridian_base::Position;
-use meridian_partition::transact::TokenRecord;
+use meridian_control::feature_level::Feature;
+use meridian_partition::transact::{TokenRecord, Transact, TransactAnswer};
 use meridian_partition::{Consumer, ReadLimits, layout, read_token_log};
+use meridian_replica::idempotency_tokens::recent_ancestors;
+use meridian_replica::messages::items::{ItemAnswer, ItemRequest};
+use meridian_replica::refused::ItemError;
 use meridian_storage::Range;
 
 /// How many records one message carries.
@@ -42,6 +46,39 @@ pub async fn deliver_upto(feed: &Replicator, upto: Position) -> Result<(), Strin
     deliver_between(feed, cursor.unwrap_or_default(), upto).await
 }
 
+/// Delivers the records of the partition's keys that remained in its ancestors, for a copy of its items.
+pub async fn deliver_inherited(feed: &Replicator) -> Result<(), String> {
+    if !feed.node.feature_level().allows(Feature::DurableTokens) {
+        return Ok(());
+    }
+    let (catalog, spec) = (feed.node.catalog(), &feed.hosted.spec);
+    let own = catalog.partition(spec.partition).ok_or("the partition is not in the catalog")?;
+    for ancestor in recent_ancestors(catalog.state(), own, feed.node.options.clock.now_ms()) {
+        let mut after = None;
+        loop {
+            let request = ItemRequest::Transact(Box::new(Transact::ListTokenRecords(after)));
+            let page = match feed.node.items.at_partition(spec.table, ancestor, &request).await {
+                Ok(ItemAnswer::Transact(TransactAnswer::Records(page))) => page,
+                // A parent is removed only after its records have expired.
+                Err(ItemError::Moved) => break,
+                Ok(other) => return Err(other.unexpected().to_string()),
+                Err(error) => {
+                    return Err(format!(
+                        "cannot read the token records of partition {ancestor}: {error}"
+                    ));
+                }
+            };
+            after = page.last().cloned();
+            if after.is_none() {
+                break;
+            }
+            let inherited = page.into_iter().filter(|record| spec.range.contains(&record.key));
+            deliver(feed, wanted(feed, inherited)).await;
+        }
+    }
+    Ok(())
+}
+
 /// Delivers the records with positions in `(after, upto]`.
 pub async fn deliver_between(
     feed: &Replicator,
@@ -66,12 +103,15 @@ async fn deliver(feed: &Replicator, records: Vec<TokenRecord>) {
 fn read(feed: &Replicator, range: Range) -> Result<(Vec<TokenRecord>, Option<Range>), String> {
     let page = read_token_log(feed.hosted.engine.as_ref(), range, PAGE);
     let page = page.map_err(|e| e.to_string())?;
+    Ok((wanted(feed, page.entries.into_iter().map(|(_, record)| record)), page.rest))
+}
+
+fn wanted(feed: &Replicator, records: impl Iterator<Item = TokenRecord>) -> Vec<TokenRecord> {
     let now_ms = feed.node.options.clock.now_ms();
     // A replica that is being filled has lost the records of its predecessor in the same region.
     let is_new = feed.hosted.cursor(Consumer::Copy(feed.target.number)).is_some();
     let is_wanted = |record: &TokenRecord| {
         !record.is_expired(now_ms) && (is_new || record.version.region.number != feed.target.number)
     };
-    let records = page.entries.into_iter().map(|(_, record)| record).filter(is_wanted);
-    Ok((records.collect(), page.rest))
+    records.filter(is_wanted).collect()
 }

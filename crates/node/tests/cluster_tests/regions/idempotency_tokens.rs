@@ -7,6 +7,7 @@ use crate::cluster_tests::harness::accounts::{
 use crate::cluster_tests::harness::testing::{
     Cluster, answered, eventually, pause_replication, region_fault,
 };
+use crate::cluster_tests::splits::split_all;
 use meridian_admin::backend::{AdminBackend, AdminCall};
 use meridian_admin::fault::FaultKind;
 use meridian_api::backend::Backend;
@@ -170,6 +171,22 @@ async fn effects_that_arrive_through_a_third_region_bring_their_token() {
     };
     answered(async || cluster.node(2).call(fail()).await).await;
     succeeds(&cluster, 3, &relayed).await;
+    reach(&cluster, 3, &KEYS, 100).await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_replica_that_is_added_after_splits_recognizes_a_retry() {
+    let cluster = start(FeatureLevel::LATEST, 3, 2, &TABLES[..1]).await;
+    let request = deposit("before", &KEYS);
+    succeeds(&cluster, 1, &request).await;
+    reach(&cluster, 2, &KEYS, 100).await;
+    for region in [1, 1, 2] {
+        split_all(cluster.node(region), TABLES[0]).await;
+    }
+    add_replica(&cluster, TABLES[0], 3).await;
+    assert_eq!(token_records(&cluster, 3), KEYS.len());
+    succeeds(&cluster, 3, &request).await;
     reach(&cluster, 3, &KEYS, 100).await;
     cluster.stop().await;
 }

@@ -130,6 +130,8 @@ fn transaction_steps() -> Vec<Transact> {
         Transact::DropTokenRecords(vec![(Position(9), record())]),
         Transact::Recall(token(), vec![vec![5]]),
         Transact::Close,
+        Transact::ListTokenRecords(None),
+        Transact::ListTokenRecords(Some(record())),
     ]
 }
 
@@ -286,6 +288,7 @@ fn every_item_request_has_a_sample() {
         Transact::DropTokenRecords(_),
         Transact::Recall(..),
         Transact::Close,
+        Transact::ListTokenRecords(_),
     );
 }
 
