@@ -186,7 +186,7 @@ pub async fn force(node: &Arc<NodeContext>, name: &str) -> Result<Dropped, Admin
     }
     if state.is_held(table.id) {
         return Err(AdminError::Refused(format!(
-            "the deletion of table {name} waits for a backup or an export; see `meridian admin operations`"
+            "the deletion of table {name} waits for a backup; see `meridian admin operations`"
         )));
     }
     let outcome = Progress::new().close_all(node, table.id, FORCE_AFTER).await;

@@ -13,6 +13,7 @@
 //!
 //! Tested by `cluster_tests/tables/transact.rs` and `cluster_tests/regions/idempotency_tokens.rs`.
 
+mod claim;
 mod idempotency;
 mod read;
 mod recall;
@@ -31,14 +32,12 @@ use meridian_base::TableId;
 use meridian_base::boxed;
 use meridian_control::feature_level::Feature;
 use meridian_control::region::TableRecord;
-use meridian_model::{AttributeValue, partition_prefix};
 use meridian_partition::transact::{
     Blame, Place, Token, Transact, TransactAnswer, TransactId, TransactRef,
 };
 use meridian_partition::{Action, Done, Write};
 use meridian_replica::context::NodeContext;
 use meridian_replica::errors::item_error;
-use meridian_replica::idempotency_tokens::{TokenAnswer, TokenPhase, TokenUse};
 use meridian_replica::items::Rerouting;
 use meridian_replica::messages::items::{ItemAnswer, ItemRequest};
 use meridian_replica::refused::ItemError;
@@ -85,6 +84,10 @@ impl From<ItemError> for Failure {
     }
 }
 
+fn random_id() -> TransactId {
+    TransactId((u128::from(rt::random()) << 64) | u128::from(rt::random()))
+}
+
 fn unavailable() -> BackendError {
     BackendError::Unavailable { maybe_applied: false }
 }
@@ -129,28 +132,7 @@ impl Coordinator {
     ) -> Result<TransactWriteOutcome, BackendError> {
         let Some(token) = token else { return self.run_transaction(writes, None).await };
         let token = Token { token: token.token, fingerprint: token.fingerprint };
-        let keeper = writes.first().ok_or_else(unavailable)?.table.id;
-        match self.note_token(keeper, &token, TokenPhase::Begins).await? {
-            TokenAnswer::Free => {}
-            TokenAnswer::UnderWay => return Ok(TransactWriteOutcome::InProgress),
-            TokenAnswer::OtherParameters => return Ok(TransactWriteOutcome::OtherParameters),
-        }
-        let outcome = self.run_transaction(writes, Some(token.clone())).await;
-        let phase = match &outcome {
-            Ok(TransactWriteOutcome::Cancelled(_))
-            | Err(
-                BackendError::Unavailable { maybe_applied: false }
-                | BackendError::ShortOfDisk
-                | BackendError::Overloaded
-                | BackendError::RpoLimit
-                | BackendError::NoQuorum
-                | BackendError::WriteRegion { .. },
-            ) => TokenPhase::Failed,
-            Ok(_) | Err(_) => TokenPhase::Done,
-        };
-        // What is not noted ages by itself.
-        let _ = rt::timeout(RELEASE_TIMEOUT, self.note_token(keeper, &token, phase)).await;
-        outcome
+        self.run_with_token(writes, token).await
     }
 
     /// Repeats an attempt for as long as it meets a split, or a move of one of its tables.
@@ -177,22 +159,6 @@ impl Coordinator {
     fn place_of(&self, table: TableId, key: &[u8]) -> Option<Place> {
         let partition = self.items.route(&self.catalog(), table, key)?.id;
         Some(Place { table, partition })
-    }
-
-    /// Tells the leader that remembers a token: that of the partition of `table` to which the token hashes.
-    async fn note_token(
-        &self,
-        table: TableId,
-        token: &Token,
-        phase: TokenPhase,
-    ) -> Result<TokenAnswer, BackendError> {
-        let request = ItemRequest::Token(TokenUse { token: token.clone(), phase });
-        let key = partition_prefix(&AttributeValue::S(token.token.clone()));
-        let answer = self.items.at_key(table, &key, &request).await;
-        match answer.map_err(item_error)? {
-            ItemAnswer::Token(answer) => Ok(answer),
-            _ => Err(BackendError::Internal),
-        }
     }
 
     async fn run_transaction(
@@ -223,9 +189,8 @@ impl Coordinator {
         {
             return Ok(outcome);
         }
-        let random = (u128::from(rt::random()) << 64) | u128::from(rt::random());
         let began_ms = self.options.clock.now_ms();
-        let head = TransactRef { id: TransactId(random), home, began_ms };
+        let head = TransactRef { id: random_id(), home, began_ms };
         let records_token = self.feature_level().allows(Feature::TokenRecords);
         let deadline = rt::now() + TIMEOUT;
         let transaction = Transaction { node: self, head, count, records_token, deadline };

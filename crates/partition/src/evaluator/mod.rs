@@ -21,6 +21,7 @@
 //!
 //! Tested by `evaluator/tests.rs`, against a naive model, with applied and dropped decisions.
 
+mod claims;
 mod expiry;
 mod notes;
 mod overlay;

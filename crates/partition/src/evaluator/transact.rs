@@ -170,6 +170,8 @@ impl Evaluator {
             Transact::Finish(id) => self.finish(id),
             Transact::Forget(ids) => self.forget(&ids, now_ms),
             Transact::ListTokenRecords(after) => self.list_token_records(after.as_ref()),
+            Transact::Claim(id, token) => self.claim(id, &token, now_ms),
+            Transact::Release(id) => self.release_claim(id),
             Transact::StoreTokenRecords(records) => self.store_token_records(records, now_ms),
             Transact::DropTokenRecords(entries) => self.drop_token_records(entries, now_ms),
         }
@@ -195,7 +197,7 @@ impl Evaluator {
     }
 
     /// How a transaction was decided here.
-    fn decision(&self, id: TransactId) -> Result<Option<Decision>, PartitionError> {
+    pub(super) fn decision(&self, id: TransactId) -> Result<Option<Decision>, PartitionError> {
         if let Some((_, decision)) = self.transactions.recent.get(&id) {
             return Ok(decision.clone());
         }
@@ -204,8 +206,11 @@ impl Evaluator {
         decision.map_err(PartitionError::corrupt("decision"))
     }
 
-    /// What a token committed before.
-    fn committed_by(&self, token: &Token) -> Result<Option<TransactAnswer>, PartitionError> {
+    /// The decision that has this token, with any parameters.
+    pub(super) fn decision_of(
+        &self,
+        token: &Token,
+    ) -> Result<Option<(TransactId, Decision)>, PartitionError> {
         let recent = self.transactions.recent.iter().find(|(_, (_, decision))| {
             let known = decision.as_ref().and_then(|decision| decision.token.as_ref());
             known.is_some_and(|known| known.token == token.token)
@@ -220,7 +225,12 @@ impl Evaluator {
             }
         };
         let Some(id) = id else { return Ok(None) };
-        let Some(decision) = self.decision(id)? else { return Ok(None) };
+        Ok(self.decision(id)?.map(|decision| (id, decision)))
+    }
+
+    /// What a token committed before.
+    fn committed_by(&self, token: &Token) -> Result<Option<TransactAnswer>, PartitionError> {
+        let Some((_, decision)) = self.decision_of(token)? else { return Ok(None) };
         let same = decision.token.as_ref().is_some_and(|known| known == token);
         Ok(Some(if same {
             TransactAnswer::DoneBefore(decision.places.is_empty())
@@ -242,7 +252,7 @@ impl Evaluator {
         }
     }
 
-    fn decide_transaction(&mut self, id: TransactId, decision: Decision) -> Sequence {
+    pub(super) fn decide_transaction(&mut self, id: TransactId, decision: Decision) -> Sequence {
         let sequence = self.push(Mutation::Decision { id, decision: decision.clone() }, 128);
         if decision.places.is_empty() {
             self.transactions.unfinished.remove(&id);
@@ -540,6 +550,14 @@ impl Evaluator {
         }
     }
 
+    pub(super) fn forget_decision(&mut self, id: TransactId, decision: Decision) -> Sequence {
+        let token = decision.token.map(|token| token.token);
+        let sequence = self.push(Mutation::Forget { id, token }, 64);
+        self.transactions.recent.insert(id, (sequence, None));
+        self.transactions.order.push_back((sequence, id));
+        sequence
+    }
+
     fn forget(
         &mut self,
         ids: &[TransactId],
@@ -550,11 +568,7 @@ impl Evaluator {
             let Some(decision) = self.decision(*id)?.filter(|known| known.is_old(now_ms)) else {
                 continue;
             };
-            let token = decision.token.map(|token| token.token);
-            let forgotten = self.push(Mutation::Forget { id: *id, token }, 64);
-            self.transactions.recent.insert(*id, (forgotten, None));
-            self.transactions.order.push_back((forgotten, *id));
-            sequence = Some(forgotten);
+            sequence = Some(self.forget_decision(*id, decision));
         }
         let outcome = TransactAnswer::Noted;
         Ok(match sequence {

@@ -191,6 +191,15 @@ impl Transact {
                 put_list(&mut out, records, |out, record| record.put(out));
             }
             Transact::Close => out.push(12),
+            Transact::Claim(id, token) => {
+                out.push(14);
+                put_id(&mut out, *id);
+                token.put(&mut out);
+            }
+            Transact::Release(id) => {
+                out.push(15);
+                put_id(&mut out, *id);
+            }
             Transact::ListTokenRecords(after) => {
                 out.extend([13, u8::from(after.is_some())]);
                 if let Some(record) = after {
@@ -259,6 +268,8 @@ impl Transact {
             13 => Transact::ListTokenRecords(
                 read_flag(reader)?.then(|| TokenRecord::read(reader)).transpose()?,
             ),
+            14 => Transact::Claim(read_id(reader)?, Token::read(reader)?),
+            15 => Transact::Release(read_id(reader)?),
             _ => return Err(DecodeError::Unknown("transaction message")),
         };
         reader.end()?;

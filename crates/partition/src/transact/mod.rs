@@ -62,6 +62,13 @@ pub struct Token {
     pub fingerprint: u64,
 }
 
+impl Token {
+    /// The token under which its claim is stored. The prefix is longer than the 36 characters of a client's token.
+    pub fn of_claim(&self) -> Token {
+        Token { token: format!("the claim of the ClientRequestToken: {}", self.token), ..*self }
+    }
+}
+
 /// The evidence that a transaction with this token wrote an item of a global table. Unlike the decision, it is
 /// replicated to the other regions.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -116,9 +123,24 @@ pub enum Transact {
     /// Asks a sealed parent for a page of its token records, after this one. An empty page is the last. Requires
     /// feature level 4.
     ListTokenRecords(Option<TokenRecord>),
+    /// Reserves a token for these parameters, unless it is claimed with others. Requires feature level 4.
+    Claim(TransactId, Token),
+    /// Removes a claim whose request was not applied, unless it has renewed an earlier one. Requires feature level 4.
+    Release(TransactId),
 }
 
 impl Transact {
+    /// Whether a leader that is short of disk refuses it. A transaction that only deletes must get past its token.
+    pub fn needs_disk_space(&self) -> bool {
+        self.writes().is_some()
+            || matches!(
+                self,
+                Transact::Forget(_)
+                    | Transact::StoreTokenRecords(_)
+                    | Transact::DropTokenRecords(_)
+            )
+    }
+
     /// The client's actions, in a step that evaluates them.
     pub fn writes(&self) -> Option<&[Write]> {
         match self {

@@ -1,5 +1,6 @@
 //! Tests of `transact`: steps one by one, and transfers whose steps are mixed, lost and repeated.
 
+mod claims;
 mod reservations;
 mod token_records;
 

@@ -113,12 +113,8 @@ impl ItemRequest {
     /// Whether a leader that is short of disk refuses it. A prepared transaction completes: its intents would block
     /// their items, and later overwrite what another region has written meanwhile.
     pub fn needs_disk_space(&self) -> bool {
-        use Transact::{Abort, Close, Commit, Finish, ListTokenRecords, Resolve};
         match self {
-            ItemRequest::Transact(step) => !matches!(
-                **step,
-                Commit(..) | Abort(_) | Resolve(..) | Finish(_) | Close | ListTokenRecords(_)
-            ),
+            ItemRequest::Transact(step) => step.needs_disk_space(),
             ItemRequest::FenceJobs(..) => false,
             _ => !self.reads(),
         }

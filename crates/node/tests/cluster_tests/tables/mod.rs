@@ -8,4 +8,5 @@ pub(crate) mod streams;
 pub(crate) mod throughput_limits;
 pub(crate) mod transact;
 mod transact_deletion;
+mod transact_tokens;
 mod vectors;

@@ -132,6 +132,8 @@ fn transaction_steps() -> Vec<Transact> {
         Transact::Close,
         Transact::ListTokenRecords(None),
         Transact::ListTokenRecords(Some(record())),
+        Transact::Claim(id, token()),
+        Transact::Release(id),
     ]
 }
 
@@ -289,6 +291,8 @@ fn every_item_request_has_a_sample() {
         Transact::Recall(..),
         Transact::Close,
         Transact::ListTokenRecords(_),
+        Transact::Claim(..),
+        Transact::Release(_),
     );
 }
 

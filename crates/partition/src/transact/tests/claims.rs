@@ -1,0 +1,38 @@
+//! The claims of tokens.
+
+use super::*;
+use TransactAnswer::{Noted, OtherParameters};
+
+fn claim(leader: &mut Leader, id: u128, fingerprint: u64) -> TransactAnswer {
+    step(leader, Transact::Claim(TransactId(id), token("t", fingerprint).unwrap()))
+}
+
+#[test]
+fn a_claim_outlives_its_leader_until_it_expires() {
+    let mut leader = Leader::new(1);
+    assert_eq!(claim(&mut leader, 1, 7), Noted);
+    let single = Transact::Single(head(2), token("t", 7), vec![put(1, "a")]);
+    assert!(matches!(step(&mut leader, single), TransactAnswer::Done(_)));
+    leader.begin();
+    assert_eq!(claim(&mut leader, 3, 8), OtherParameters);
+    leader.now_ms += KEPT_MS + 1;
+    assert_eq!(claim(&mut leader, 4, 8), Noted);
+    step(&mut leader, Transact::Forget(vec![TransactId(1)]));
+    assert_eq!(claim(&mut leader, 5, 7), OtherParameters);
+}
+
+#[test]
+fn only_the_claim_of_a_sole_attempt_is_released() {
+    let mut leader = Leader::new(1);
+    for _resent in 0..2 {
+        assert_eq!(claim(&mut leader, 1, 7), Noted);
+    }
+    step(&mut leader, Transact::Release(TransactId(1)));
+    for id in [2, 3] {
+        assert_eq!(claim(&mut leader, id, 8), Noted);
+    }
+    for id in [2, 3] {
+        step(&mut leader, Transact::Release(TransactId(id)));
+        assert_eq!(claim(&mut leader, 4, 7), OtherParameters);
+    }
+}
