@@ -28,6 +28,7 @@ pub mod indexes;
 pub mod layout;
 pub mod leftovers;
 pub mod logs;
+mod marks_codec;
 pub mod ownership;
 pub mod read;
 pub mod record;
