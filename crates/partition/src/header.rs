@@ -150,6 +150,8 @@ pub struct Marks {
     pub job_fences: BTreeMap<RegionId, u64>,
     /// Deletes leave tombstones even without another replica, because a consumer in a lost region has missed them.
     pub keeps_tombstones: bool,
+    /// With an RPO limit: by region number, a closed timestamp of this partition that the region has acknowledged.
+    pub acknowledged: BTreeMap<u16, Hlc>,
 }
 
 const HEADER_FORMAT: u8 = 1;
@@ -346,6 +348,7 @@ impl Marks {
         });
         self.received.retain(|(from, _), _| stays(from.number));
         self.resend_limits.retain(|(from, _), _| stays(from.number));
+        self.acknowledged.retain(|region, _| stays(*region));
         self.generations = next;
     }
 
@@ -377,6 +380,7 @@ impl Marks {
             Note::Checkpoint(CheckpointEntry(key, None)) => _ = self.checkpoints.remove(&key),
             Note::JobFence(fence) => _ = self.job_fences.insert(fence.region, fence.number),
             Note::KeepTombstones(keeps) => self.keeps_tombstones = keeps,
+            Note::Acknowledged { region, closed } => _ = self.acknowledged.insert(region, closed),
             Note::Generations(next) => self.advance_generations(next),
             Note::ResendLimit(limit) => self.raise_resend_limit(limit),
             Note::Freeze { epoch, target } => {

@@ -24,6 +24,8 @@ const MARKS_FORMAT_GENERATIONS: u8 = 5;
 const MARKS_FORMAT_CHECKPOINTS: u8 = 6;
 /// With the fences of jobs and `keeps_tombstones` after that; written only if either is set.
 const MARKS_FORMAT_JOB_FENCES: u8 = 7;
+/// With the acknowledged timestamps after that; written only if there are some.
+const MARKS_FORMAT_ACKNOWLEDGED: u8 = 8;
 
 impl Marks {
     pub fn encode(&self) -> Vec<u8> {
@@ -86,12 +88,21 @@ impl Marks {
             }
             body.push(u8::from(self.keeps_tombstones));
         }
+        if format >= MARKS_FORMAT_ACKNOWLEDGED {
+            put_var(&mut body, self.acknowledged.len() as u64);
+            for (region, closed) in &self.acknowledged {
+                put_var(&mut body, u64::from(*region));
+                put_var(&mut body, closed.0);
+            }
+        }
         checked(format, body)
     }
 
     /// The oldest format that can represent these marks.
     fn oldest_format(&self) -> u8 {
-        if !self.job_fences.is_empty() || self.keeps_tombstones {
+        if !self.acknowledged.is_empty() {
+            MARKS_FORMAT_ACKNOWLEDGED
+        } else if !self.job_fences.is_empty() || self.keeps_tombstones {
             MARKS_FORMAT_JOB_FENCES
         } else if !self.checkpoints.is_empty() {
             MARKS_FORMAT_CHECKPOINTS
@@ -111,7 +122,7 @@ impl Marks {
     /// Reads the stored form.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let format = match bytes.first().copied() {
-            Some(format @ MARKS_FORMAT_FED..=MARKS_FORMAT_JOB_FENCES) => format,
+            Some(format @ MARKS_FORMAT_FED..=MARKS_FORMAT_ACKNOWLEDGED) => format,
             Some(_) | None => MARKS_FORMAT,
         };
         let mut reader = unchecked(format, bytes)?;
@@ -169,6 +180,13 @@ impl Marks {
                 marks.job_fences.insert(fence.region, fence.number);
             }
             marks.keeps_tombstones = read_flag(&mut reader)?;
+        }
+        if format >= MARKS_FORMAT_ACKNOWLEDGED {
+            for _ in 0..reader.len()? {
+                let region =
+                    u16::try_from(reader.var()?).map_err(|_| DecodeError::Unknown("region"))?;
+                marks.acknowledged.insert(region, Hlc(reader.var()?));
+            }
         }
         reader.end()?;
         Ok(marks)

@@ -15,6 +15,7 @@ use crate::regions::{KeptChange, Target, kept_change, misses_move};
 use crate::replicator::Replicator;
 use async_trait::async_trait;
 use meridian_base::{Clock, Hlc};
+use meridian_control::feature_level::Feature;
 use meridian_control::global::RegionStatus;
 use meridian_control::table::ReplicaStatus;
 use meridian_partition::{ClosedTimestamp, Consumer, Generations};
@@ -55,6 +56,8 @@ pub struct Source {
     closed: watch::Sender<Option<ClosedTimestamp>>,
     closer: Option<Task>,
     cleaner: housekeeping::Cleaner,
+    /// When the acknowledgements of the RPO gate may next be stored.
+    store_at: rt::Instant,
 }
 
 impl Source {
@@ -69,6 +72,7 @@ impl Source {
             relays: BTreeMap::new(),
             closed: watch::Sender::new(None),
             closer: None,
+            store_at: rt::now(),
         }
     }
 
@@ -80,11 +84,35 @@ impl Source {
         let Some(cataloged) = &table.global else { return false };
         let (peers, is_withheld) = self.node.regions.rpo_peers(table.id, cataloged);
         self.hosted.rpo_gate.set_peers(peers);
+        for (region, closed) in &self.hosted.replica.marks().acknowledged {
+            self.hosted.rpo_gate.acknowledge(*region, *closed);
+        }
         if cataloged.rpo_limit.is_some() {
             // Prometheus sees an increase only of what it has read before.
             rpo_gate::refusals(&table.name).increment(0);
         }
         is_withheld && cataloged.rpo_limit.is_some()
+    }
+
+    /// Stores the acknowledgements of the RPO gate if that is due. Returns the time until the next check.
+    async fn store_acknowledgements(&mut self) -> Option<Duration> {
+        let interval = rpo_gate::store_interval(self.hosted.settings.borrow().rpo_limit?);
+        let marks = self.hosted.replica.marks();
+        if marks.seal.is_some()
+            || !self.node.feature_level().allows(Feature::StoredAcknowledgements)
+        {
+            return None;
+        }
+        if rt::now() >= self.store_at && !self.hosted.sleep_state.is_falling_asleep() {
+            for (region, closed) in self.hosted.rpo_gate.acknowledged() {
+                if marks.acknowledged.get(&region) < Some(&closed) {
+                    self.store_at = rt::now() + interval;
+                    // The next round repeats an order that failed.
+                    let _ = self.hosted.order(Order::Acknowledge(region, closed)).await;
+                }
+            }
+        }
+        Some(interval.min(IDLE_INTERVAL))
     }
 
     /// Keeps deletes for the consumers of other regions, also after the table has lost its other replicas. Returns false
@@ -335,7 +363,8 @@ impl LeaderTask for Source {
         }
         // It takes its time, which a region that drains does not have.
         self.cleaner.clean().await;
-        Ok(self.cleaner.is_needed().then_some(IDLE_INTERVAL))
+        let next = self.store_acknowledgements().await;
+        Ok(next.or(self.cleaner.is_needed().then_some(IDLE_INTERVAL)))
     }
 }
 

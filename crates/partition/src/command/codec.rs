@@ -60,6 +60,7 @@ const GENERATIONS: u8 = 25;
 const CHECKPOINT: u8 = 26;
 const JOB_FENCE: u8 = 27;
 const KEEP_TOMBSTONES: u8 = 28;
+const ACKNOWLEDGED: u8 = 29;
 
 /// The flags of an item mutation. Old commands never set `NO_TOMBSTONE`.
 const HAS_ORIGIN: u8 = 1;
@@ -307,6 +308,11 @@ impl Note {
                 fence.encode(out);
             }
             Note::KeepTombstones(keeps) => out.extend([KEEP_TOMBSTONES, u8::from(*keeps)]),
+            Note::Acknowledged { region, closed } => {
+                out.push(ACKNOWLEDGED);
+                put_var(out, u64::from(*region));
+                put_var(out, closed.0);
+            }
             Note::ResendLimit(limit) => {
                 out.push(RESEND_LIMIT);
                 limit.encode(out);
@@ -352,6 +358,10 @@ impl Note {
             CHECKPOINT => Note::Checkpoint(crate::checkpoint::CheckpointEntry::decode(reader)?),
             JOB_FENCE => Note::JobFence(meridian_base::JobToken::decode(reader)?),
             KEEP_TOMBSTONES => Note::KeepTombstones(reader.u8()? != 0),
+            ACKNOWLEDGED => Note::Acknowledged {
+                region: u16::try_from(reader.var()?).map_err(|_| DecodeError::Unknown("region"))?,
+                closed: Hlc(reader.var()?),
+            },
             RESEND_LIMIT => Note::ResendLimit(Received::decode(reader)?),
             FORGET_REGION => Note::ForgetRegion {
                 region: u16::try_from(reader.var()?).map_err(|_| DecodeError::Unknown("region"))?,

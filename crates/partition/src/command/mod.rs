@@ -172,6 +172,11 @@ pub enum Note {
     JobFence(meridian_base::JobToken),
     /// Requires feature level 4.
     KeepTombstones(bool),
+    /// Sets one of [`crate::Marks::acknowledged`]. Requires feature level 4.
+    Acknowledged {
+        region: u16,
+        closed: Hlc,
+    },
 }
 
 /// An item's new state.

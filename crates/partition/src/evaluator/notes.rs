@@ -17,7 +17,7 @@ use crate::header::{Consumer, Header};
 use crate::layout;
 use crate::record::Tombstone;
 use crate::replica::TRIM_MAX;
-use meridian_base::{Position, Received, RegionId, Sequence, Version};
+use meridian_base::{Hlc, Position, Received, RegionId, Sequence, Version};
 
 impl Evaluator {
     /// Sets how far a reader has read. None when there is no such reader, or when its cursor stands
@@ -79,6 +79,12 @@ impl Evaluator {
     /// Sets [`crate::Marks::keeps_tombstones`]. Returns `None` if that changes nothing.
     pub fn keep_tombstones(&mut self, keeps: bool) -> Option<Sequence> {
         (self.marks.keeps_tombstones != keeps).then(|| self.note(Note::KeepTombstones(keeps)))
+    }
+
+    /// Raises one of [`crate::Marks::acknowledged`]. Returns `None` unless the timestamp is newer.
+    pub fn acknowledge(&mut self, region: u16, closed: Hlc) -> Option<Sequence> {
+        (self.marks.acknowledged.get(&region) < Some(&closed))
+            .then(|| self.note(Note::Acknowledged { region, closed }))
     }
 
     /// Records the generations of the table's replicas. Returns `None` unless they are newer.

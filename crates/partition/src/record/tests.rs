@@ -112,6 +112,7 @@ fn marks() -> Marks {
         checkpoints: Default::default(),
         job_fences: Default::default(),
         keeps_tombstones: false,
+        acknowledged: BTreeMap::new(),
         generations: Default::default(),
     }
 }
@@ -152,6 +153,15 @@ fn marks_with_job_fences_match_their_sample() {
     marks.job_fences = [(RegionId::new(2), 300)].into();
     marks.keeps_tombstones = true;
     let sample = include_bytes!("../../samples/marks.v7.bin");
+    assert_eq!(marks.encode(), sample);
+    assert_eq!(Marks::decode(sample), Ok(marks));
+}
+
+#[test]
+fn marks_with_acknowledgements_match_their_sample() {
+    let mut marks = Marks::decode(include_bytes!("../../samples/marks.v7.bin")).unwrap();
+    marks.acknowledged = [(2, Hlc(99))].into();
+    let sample = include_bytes!("../../samples/marks.v8.bin");
     assert_eq!(marks.encode(), sample);
     assert_eq!(Marks::decode(sample), Ok(marks));
 }

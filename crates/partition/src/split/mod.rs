@@ -71,6 +71,7 @@ pub(crate) fn inherit(
         generations: marks.generations.clone(),
         job_fences: marks.job_fences.clone(),
         keeps_tombstones: marks.keeps_tombstones,
+        acknowledged: marks.acknowledged.clone(),
         birth: Some(birth),
         ..Marks::default()
     };

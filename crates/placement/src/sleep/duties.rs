@@ -9,6 +9,7 @@ use meridian_control::global::GlobalState;
 use meridian_control::region::{RegionState, Stage};
 use meridian_partition::{Consumer, Marks, PartitionSpec};
 use meridian_replica::partitions::pipeline::TableSettings;
+use meridian_replica::partitions::rpo_gate::is_store_due;
 use meridian_replica::sleep::closed_replicas::{SleepingPartition, needs_liveness_rounds};
 use meridian_runtime as rt;
 use meridian_transport::LIVENESS_ROUNDS;
@@ -67,11 +68,24 @@ impl<'n> Duties<'n> {
             && self.node.replication.lets_sleep(&self.global, spec, marks, newest)
     }
 
+    fn must_store_acknowledgements(&self, sleeping: &SleepingPartition, now_ms: u64) -> bool {
+        let Some(limit) = sleeping.settings.rpo_limit else { return false };
+        let slept_ms = now_ms.saturating_sub(sleeping.since_ms.unwrap_or(0));
+        self.global.feature_level().allows(Feature::StoredAcknowledgements)
+            && is_store_due(
+                limit,
+                slept_ms,
+                &sleeping.acknowledged(),
+                &sleeping.marks().acknowledged,
+            )
+    }
+
     fn need(&self, sleeping: &SleepingPartition, now_ms: u64) -> bool {
         let Some(table) = self.region.table_by_id(sleeping.spec.table) else { return false };
         let led = sleeping.status.leading.is_some();
         let at_ms = if led { now_ms } else { now_ms.saturating_sub(OTHERS_GRACE_MS) };
         sleeping.is_due(table, at_ms)
+            || self.must_store_acknowledgements(sleeping, at_ms)
             || sleeping.settings != TableSettings::of(table)
             || !self.is_delivered(&sleeping.spec, &sleeping.marks(), sleeping.position)
             || !self.table_lets_sleep(&sleeping.spec, &sleeping.marks(), sleeping.newest)

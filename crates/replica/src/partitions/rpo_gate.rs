@@ -6,7 +6,8 @@
 //! # Invariants
 //!
 //! - With a limit, only an acknowledgement or a waiver opens the gate. It is closed while nothing is known.
-//! - An acknowledgement outlives a term and a sleep, because the other region still has those writes.
+//! - An acknowledgement outlives a term and a sleep, because the other region still has those writes. The leader
+//!   stores it periodically, for its successors and its children.
 //! - Without a limit, the pipeline pays one atomic load per batch.
 //!
 //! Tested below, by `cluster_tests/regions/rpo_limit.rs` of `meridian-node`, and by the cluster simulation.
@@ -24,6 +25,11 @@ use std::time::Duration;
 /// before a transaction's prepare times out, so that the client learns the cause.
 const GRACE_PERIOD: Duration = Duration::from_secs(2);
 const UNLIMITED: u64 = u64::MAX;
+/// The bounds of [`store_interval`].
+const STORE_INTERVAL_MIN: Duration = Duration::from_secs(1);
+const STORE_INTERVAL_MAX: Duration = Duration::from_secs(60);
+/// The shortest sleep that is interrupted to store acknowledgements.
+const WAKE_INTERVAL_MS_MIN: u64 = 300_000;
 
 /// The other regions of a table, as far as they matter to its RPO limit.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -55,6 +61,26 @@ impl Default for RpoGate {
     fn default() -> Self {
         RpoGate { state: Mutex::default(), version_limit: AtomicU64::new(UNLIMITED) }
     }
+}
+
+/// How often a leader stores its acknowledgements. A successor may refuse writes this much too early.
+pub fn store_interval(limit: RpoLimit) -> Duration {
+    Duration::from_millis(limit.ms() / 16).clamp(STORE_INTERVAL_MIN, STORE_INTERVAL_MAX)
+}
+
+/// Whether a partition that has slept for `slept_ms` must wake to store its acknowledgements.
+pub fn is_store_due(
+    limit: RpoLimit,
+    slept_ms: u64,
+    known: &Acknowledged,
+    stored: &Acknowledged,
+) -> bool {
+    let interval_ms = WAKE_INTERVAL_MS_MIN.max(limit.ms() / 4);
+    let is_stale = |(region, closed): (&u16, &Hlc)| {
+        closed.ms().saturating_sub(stored.get(region).map_or(0, |it| it.ms())) >= interval_ms
+    };
+    // With a shorter limit, what is stored would be of no use for most of the time.
+    interval_ms < limit.ms() && slept_ms >= interval_ms && known.iter().any(is_stale)
 }
 
 /// Counts the writes to a table that the gates of this node refused.
@@ -189,6 +215,18 @@ mod tests {
             assert_eq!(limit_ms(), Some(25_000));
         }
         assert_eq!(gate.acknowledged(), [(2, Hlc::from_ms(20_000))].into());
+    }
+
+    #[test]
+    fn a_sleeping_partition_stores_its_acknowledgements_four_times_within_a_long_limit() {
+        const HOUR_MS: u64 = 3_600_000;
+        let at = |hours| Acknowledged::from([(2, Hlc::from_ms(hours * HOUR_MS))]);
+        let is_due =
+            |limit, slept, known| is_store_due(limit, slept * HOUR_MS, &at(known), &at(100));
+        assert!(is_due(RpoLimit::MAX, 6, 106));
+        assert!(!is_due(RpoLimit::MAX, 5, 106));
+        assert!(!is_due(RpoLimit::MAX, 6, 105));
+        assert!(!is_due(RpoLimit::MIN, 6, 106));
     }
 
     #[tokio::test(start_paused = true)]

@@ -7,6 +7,7 @@ use crate::cluster_tests::harness::testing::{
     Cluster, answered, change, definition, eventually, pause_replication, region_fault,
 };
 use crate::cluster_tests::sleep::idle::fall_asleep;
+use crate::cluster_tests::splits::split_all;
 use meridian_admin::backend::{AdminBackend, AdminCall, AdminError};
 use meridian_admin::fault::{FaultKind, Traffic};
 use meridian_api::backend::{Backend, ReplicaChange};
@@ -247,6 +248,28 @@ async fn a_lost_region_stops_although_its_writes_still_arrive() {
     let failback = AdminCall::RegionRestore { region: "region-1".into(), force: false };
     answered(async || cluster.node(2).call(failback.clone()).await).await;
     succeeds(&cluster, 1, &deposit("returned", &KEYS)).await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn leaders_that_were_never_acknowledged_start_from_the_stored_timestamp() {
+    let cluster = start(FeatureLevel::LATEST, 2, 2, &[BOUNDED]).await;
+    let node = cluster.node(1);
+    set_limit(&cluster, Some(RpoLimit::MAX)).await;
+    succeeds(&cluster, 1, &deposit("connected", &KEYS)).await;
+    eventually("the acknowledgements are stored", async || {
+        let partitions = node.table(BOUNDED).unwrap().partitions.clone();
+        partitions.iter().all(|id| node.hosting.marks(*id).unwrap().acknowledged.contains_key(&2))
+    })
+    .await;
+    cluster.node(2).stop().await;
+    let stopped_ms = node.now_ms();
+    // Like a restarted replica, a child has only its marks.
+    split_all(node, BOUNDED).await;
+    succeeds(&cluster, 1, &deposit("alone", &KEYS)).await;
+    for hosted in open_partitions(&cluster, BOUNDED) {
+        assert!(hosted.rpo_gate.version_limit().unwrap().ms() <= stopped_ms + RpoLimit::MAX.ms());
+    }
     cluster.stop().await;
 }
 

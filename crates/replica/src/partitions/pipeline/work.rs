@@ -4,7 +4,7 @@ use crate::partitions::guard::Guard;
 use crate::partitions::parked_hold::Keys;
 use crate::partitions::rpo_gate::RpoGate;
 use crate::refused::Refused;
-use meridian_base::{Change, PartitionId, Position, Received, RegionId, TableId, Version};
+use meridian_base::{Change, Hlc, PartitionId, Position, Received, RegionId, TableId, Version};
 use meridian_control::region::TableRecord;
 use meridian_control::rpo_limit::RpoLimit;
 use meridian_control::table::IndexStatus;
@@ -75,6 +75,8 @@ pub enum Order {
     /// Refuses the writes of a region's jobs that have a lower token.
     FenceJobs(meridian_base::JobToken),
     KeepTombstones(bool),
+    /// Stores the closed timestamp that a region has acknowledged.
+    Acknowledge(u16, Hlc),
     /// Commits a batch, so that every later change has a commit time from now on.
     LogCommitTime,
     /// An order of a replicator, which is refused once either of its replicas has another generation.
