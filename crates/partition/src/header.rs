@@ -22,7 +22,7 @@ use meridian_base::{
     Hlc, Incarnation, JobToken, LogIndex, PartitionId, Position, RegionId, Sequence,
 };
 use meridian_storage::{Engine, View};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// A Raft log id: one leader a term, so term and index suffice.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
@@ -152,6 +152,8 @@ pub struct Marks {
     pub keeps_tombstones: bool,
     /// With an RPO limit: by region number, a closed timestamp of this partition that the region has acknowledged.
     pub acknowledged: BTreeMap<u16, Hlc>,
+    /// In a partition of a global index: the highest removed source of each sequence of partition ids.
+    pub removed_sources: BTreeSet<PartitionId>,
 }
 
 const HEADER_FORMAT: u8 = 1;
@@ -327,6 +329,29 @@ impl Marks {
         self.job_fences.get(&token.region).is_none_or(|fence| token.number >= *fence)
     }
 
+    /// Whether the source of an index partition has left the catalog. Every lower id that remains has a position.
+    pub fn is_removed_source(&self, source: PartitionId) -> bool {
+        let covers =
+            |last: &PartitionId| last.assigned_by() == source.assigned_by() && source <= *last;
+        !self.fed.contains_key(&source) && self.removed_sources.iter().any(covers)
+    }
+
+    fn remove_sources(&mut self, removed: Vec<PartitionId>, remaining: Vec<PartitionId>) {
+        for source in remaining {
+            // The list may come from an older catalog than an earlier one did.
+            if !self.is_removed_source(source) {
+                self.fed.entry(source).or_default();
+            }
+        }
+        for source in removed {
+            self.fed.remove(&source);
+            if !self.is_removed_source(source) {
+                self.removed_sources.retain(|last| last.assigned_by() != source.assigned_by());
+                self.removed_sources.insert(source);
+            }
+        }
+    }
+
     /// Stores an announcement, and drops those of its partition's ancestors.
     pub fn receive(&mut self, received: Received) {
         self.received.retain(|_, known| !received.supersedes(known));
@@ -381,6 +406,7 @@ impl Marks {
             Note::JobFence(fence) => _ = self.job_fences.insert(fence.region, fence.number),
             Note::KeepTombstones(keeps) => self.keeps_tombstones = keeps,
             Note::Acknowledged { region, closed } => _ = self.acknowledged.insert(region, closed),
+            Note::RemoveSources { removed, remaining } => self.remove_sources(removed, remaining),
             Note::Generations(next) => self.advance_generations(next),
             Note::ResendLimit(limit) => self.raise_resend_limit(limit),
             Note::Freeze { epoch, target } => {

@@ -26,6 +26,8 @@ const MARKS_FORMAT_CHECKPOINTS: u8 = 6;
 const MARKS_FORMAT_JOB_FENCES: u8 = 7;
 /// With the acknowledged timestamps after that; written only if there are some.
 const MARKS_FORMAT_ACKNOWLEDGED: u8 = 8;
+/// With the removed sources after that; written only if there are some.
+const MARKS_FORMAT_REMOVED_SOURCES: u8 = 9;
 
 impl Marks {
     pub fn encode(&self) -> Vec<u8> {
@@ -95,12 +97,18 @@ impl Marks {
                 put_var(&mut body, closed.0);
             }
         }
+        if format >= MARKS_FORMAT_REMOVED_SOURCES {
+            put_var(&mut body, self.removed_sources.len() as u64);
+            self.removed_sources.iter().for_each(|source| put_var(&mut body, source.0));
+        }
         checked(format, body)
     }
 
     /// The oldest format that can represent these marks.
     fn oldest_format(&self) -> u8 {
-        if !self.acknowledged.is_empty() {
+        if !self.removed_sources.is_empty() {
+            MARKS_FORMAT_REMOVED_SOURCES
+        } else if !self.acknowledged.is_empty() {
             MARKS_FORMAT_ACKNOWLEDGED
         } else if !self.job_fences.is_empty() || self.keeps_tombstones {
             MARKS_FORMAT_JOB_FENCES
@@ -122,7 +130,7 @@ impl Marks {
     /// Reads the stored form.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let format = match bytes.first().copied() {
-            Some(format @ MARKS_FORMAT_FED..=MARKS_FORMAT_ACKNOWLEDGED) => format,
+            Some(format @ MARKS_FORMAT_FED..=MARKS_FORMAT_REMOVED_SOURCES) => format,
             Some(_) | None => MARKS_FORMAT,
         };
         let mut reader = unchecked(format, bytes)?;
@@ -186,6 +194,11 @@ impl Marks {
                 let region =
                     u16::try_from(reader.var()?).map_err(|_| DecodeError::Unknown("region"))?;
                 marks.acknowledged.insert(region, Hlc(reader.var()?));
+            }
+        }
+        if format >= MARKS_FORMAT_REMOVED_SOURCES {
+            for _ in 0..reader.len()? {
+                marks.removed_sources.insert(PartitionId(reader.var()?));
             }
         }
         reader.end()?;

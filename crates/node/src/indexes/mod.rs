@@ -17,17 +17,18 @@ mod reads;
 mod updater;
 
 use async_trait::async_trait;
-use meridian_base::TableId;
+use meridian_base::{PartitionId, TableId};
+use meridian_control::feature_level::Feature;
 use meridian_control::region::RegionState;
 use meridian_model::GlobalIndex;
-use meridian_partition::Consumer;
+use meridian_partition::{Consumer, Marks};
 use meridian_replica::context::NodeContext;
 use meridian_replica::partitions::hosting::HostedPartition;
 use meridian_replica::partitions::pipeline::{Order, TableSettings};
 use meridian_replica::tasks::leader_tasks::{LeaderTask, Next};
 use meridian_replica::tasks::task::Task;
 pub use reads::await_writes;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 use updater::IndexUpdater;
@@ -75,6 +76,34 @@ impl Indexing {
         }
         settled
     }
+
+    /// In a partition of a filled index: the sources that the catalog lacks, if any, and the partitions that it has.
+    fn removed_sources(&self, marks: &Marks) -> Option<(Vec<PartitionId>, Vec<PartitionId>)> {
+        let (catalog, id) = (self.node.catalog(), self.hosted.spec.table);
+        let table = catalog.table_by_id(catalog.table_by_id(id)?.index_of?)?;
+        let is_filled = table.indexes.iter().any(|it| it.id == id && it.unfilled.is_empty());
+        let remaining = BTreeSet::from_iter(table.family());
+        let removed =
+            Vec::from_iter(marks.fed.keys().copied().filter(|it| !remaining.contains(it)));
+        (is_filled && !removed.is_empty()).then(|| (removed, Vec::from_iter(remaining)))
+    }
+
+    /// Drops the positions of the base table's removed parents.
+    async fn remove_sources(&self) -> Result<(), String> {
+        let marks = self.hosted.replica.marks();
+        if !self.node.feature_level().allows(Feature::RemovedSources)
+            || self.removed_sources(&marks).is_none()
+        {
+            return Ok(());
+        }
+        // Only a catalog that is newer than the marks has every source that they name.
+        if !self.node.control.confirm_catalog().await {
+            return Err("cannot confirm the catalog".to_owned());
+        }
+        let Some((removed, remaining)) = self.removed_sources(&marks) else { return Ok(()) };
+        let order = Order::RemoveSources { removed, remaining };
+        self.hosted.order(order).await.map(drop).map_err(|error| error.to_string())
+    }
 }
 
 #[async_trait]
@@ -103,6 +132,7 @@ impl LeaderTask for Indexing {
             marks.seal.is_none() || marks.cursors.contains_key(&Consumer::Index(id.0))
         });
         self.adjust(indexes);
+        self.remove_sources().await?;
         Ok((!self.drop_consumers(&state).await).then_some(RETRY_INTERVAL))
     }
 }

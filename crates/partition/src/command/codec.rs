@@ -61,6 +61,7 @@ const CHECKPOINT: u8 = 26;
 const JOB_FENCE: u8 = 27;
 const KEEP_TOMBSTONES: u8 = 28;
 const ACKNOWLEDGED: u8 = 29;
+const REMOVE_SOURCES: u8 = 30;
 
 /// The flags of an item mutation. Old commands never set `NO_TOMBSTONE`.
 const HAS_ORIGIN: u8 = 1;
@@ -313,6 +314,13 @@ impl Note {
                 put_var(out, u64::from(*region));
                 put_var(out, closed.0);
             }
+            Note::RemoveSources { removed, remaining } => {
+                out.push(REMOVE_SOURCES);
+                for sources in [removed, remaining] {
+                    put_var(out, sources.len() as u64);
+                    sources.iter().for_each(|source| put_var(out, source.0));
+                }
+            }
             Note::ResendLimit(limit) => {
                 out.push(RESEND_LIMIT);
                 limit.encode(out);
@@ -361,6 +369,10 @@ impl Note {
             ACKNOWLEDGED => Note::Acknowledged {
                 region: u16::try_from(reader.var()?).map_err(|_| DecodeError::Unknown("region"))?,
                 closed: Hlc(reader.var()?),
+            },
+            REMOVE_SOURCES => Note::RemoveSources {
+                removed: read_list(reader, |reader| reader.var().map(PartitionId))?,
+                remaining: read_list(reader, |reader| reader.var().map(PartitionId))?,
             },
             RESEND_LIMIT => Note::ResendLimit(Received::decode(reader)?),
             FORGET_REGION => Note::ForgetRegion {

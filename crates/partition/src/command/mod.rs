@@ -177,6 +177,12 @@ pub enum Note {
         region: u16,
         closed: Hlc,
     },
+    /// Drops the positions of an index partition's sources that have left the catalog. Requires feature level 4.
+    RemoveSources {
+        removed: Vec<PartitionId>,
+        /// All partitions of the table in that catalog.
+        remaining: Vec<PartitionId>,
+    },
 }
 
 /// An item's new state.

@@ -101,6 +101,7 @@ pub(crate) fn every_mutation(n: u64) -> Vec<Mutation> {
         Mutation::Expiry { key: key.clone(), from: Some(n), to: None },
         Mutation::Note(Note::Indexed { source: PartitionId(n), position: Position(9) }),
         Mutation::Note(Note::Acknowledged { region: 2, closed: Hlc(n) }),
+        Mutation::Note(Note::RemoveSources { removed: vec![PartitionId(n)], remaining: vec![] }),
         Mutation::Note(Note::TrimChanges { upto: Position(n) }),
         Mutation::Note(Note::DropTombstones { keys: vec![key, vec![]] }),
     ]
@@ -197,7 +198,7 @@ fn the_first_format_is_still_read() {
         matches!(
             mutation,
             Mutation::Note(Note::Indexed { .. } | Note::ResendLimit(_))
-                | Mutation::Note(Note::Acknowledged { .. })
+                | Mutation::Note(Note::Acknowledged { .. } | Note::RemoveSources { .. })
                 | Mutation::Expiry { .. }
                 | Mutation::Intent { .. }
                 | Mutation::Decision { .. }

@@ -12,6 +12,7 @@
 //!
 //! - The changes of one source are applied in order, each once.
 //! - A backfilled entry is ignored once a change from its source has been applied.
+//! - A delayed batch is ignored once the position of its source has been dropped.
 //!
 //! Tested by `index_batch/tests.rs`, against the items, with resends and changes of the leader.
 
@@ -25,7 +26,7 @@ use crate::indexes::index::stored;
 use crate::record::{ChangeRecord, Image, ItemState, item_of};
 use meridian_base::change::{put_image, read_image};
 use meridian_base::codec::{DecodeError, Reader, put_bytes, put_var, put_version};
-use meridian_base::{Cause, PartitionId, Position, Version, VersionVector};
+use meridian_base::{Cause, PartitionId, Position, Sequence, Version, VersionVector};
 use meridian_model::{GlobalIndex, Item, KeySchema, SecondaryIndex, encode_item, item_bytes};
 
 const FORMAT: u8 = 1;
@@ -165,11 +166,25 @@ fn entry_of(
 }
 
 impl Evaluator {
+    /// Drops the positions of sources that have left the catalog. `remaining` are all others, which must have finished
+    /// their backfill.
+    pub fn remove_sources(
+        &mut self,
+        removed: Vec<PartitionId>,
+        remaining: Vec<PartitionId>,
+    ) -> Option<Sequence> {
+        let is_news = removed.iter().any(|source| self.marks().fed.contains_key(source));
+        is_news.then(|| self.note(Note::RemoveSources { removed, remaining }))
+    }
+
     /// Takes entries of an index, on a partition of the index. What was taken before is passed over.
     pub fn feed(&mut self, feed: IndexBatch) -> Result<Evaluated<()>, PartitionError> {
         let keys = feed.entries.iter().map(|entry| &entry.key).chain([&self.spec().range.start]);
         if let Some(refusal) = keys.into_iter().find_map(|key| self.foreign(key)) {
             return Ok(refusal);
+        }
+        if self.marks().is_removed_source(feed.source) {
+            return Ok(Evaluated::Answer { outcome: (), after: self.pending() });
         }
         let fed = self.marks().fed.get(&feed.source).copied();
         let late = feed.copy && fed.is_some();

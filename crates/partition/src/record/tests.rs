@@ -113,6 +113,7 @@ fn marks() -> Marks {
         job_fences: Default::default(),
         keeps_tombstones: false,
         acknowledged: BTreeMap::new(),
+        removed_sources: Default::default(),
         generations: Default::default(),
     }
 }
@@ -162,6 +163,15 @@ fn marks_with_acknowledgements_match_their_sample() {
     let mut marks = Marks::decode(include_bytes!("../../samples/marks.v7.bin")).unwrap();
     marks.acknowledged = [(2, Hlc(99))].into();
     let sample = include_bytes!("../../samples/marks.v8.bin");
+    assert_eq!(marks.encode(), sample);
+    assert_eq!(Marks::decode(sample), Ok(marks));
+}
+
+#[test]
+fn marks_with_removed_sources_match_their_sample() {
+    let mut marks = Marks::decode(include_bytes!("../../samples/marks.v8.bin")).unwrap();
+    marks.removed_sources = [PartitionId(16)].into();
+    let sample = include_bytes!("../../samples/marks.v9.bin");
     assert_eq!(marks.encode(), sample);
     assert_eq!(Marks::decode(sample), Ok(marks));
 }

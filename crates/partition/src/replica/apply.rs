@@ -455,6 +455,7 @@ impl Staged {
             | Note::Checkpoint(_)
             | Note::JobFence(_)
             | Note::KeepTombstones(_)
+            | Note::RemoveSources { .. }
             | Note::Acknowledged { .. }
             | Note::ForgetRegion { .. }
             | Note::Freeze { .. }

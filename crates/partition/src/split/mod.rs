@@ -68,6 +68,7 @@ pub(crate) fn inherit(
         received: overlapping(&marks.received),
         resend_limits: overlapping(&marks.resend_limits),
         fed: marks.fed.clone(),
+        removed_sources: marks.removed_sources.clone(),
         generations: marks.generations.clone(),
         job_fences: marks.job_fences.clone(),
         keeps_tombstones: marks.keeps_tombstones,

@@ -30,6 +30,19 @@ async fn an_index_follows_its_table_while_both_split() {
     futures_util::future::join(writing, splitting).await;
     equals_the_table(node, "by-v", 30).await;
     parents_are_removed(node).await;
+    let (sources, index) =
+        (node.table("t").unwrap().partitions.clone(), node.table("t").unwrap().indexes[0].id);
+    for id in node.catalog().table_by_id(index).unwrap().partitions.clone() {
+        eventually("the positions of the parents are dropped", async || {
+            node.hosting.wake(id).await;
+            node.hosting
+                .marks(id)
+                .is_some_and(|marks| marks.fed.keys().all(|it| sources.contains(it)))
+        })
+        .await;
+    }
+    fill(node, 30, "last").await;
+    equals_the_table(node, "by-v", 30).await;
     cluster.stop().await;
 }
 

@@ -130,6 +130,34 @@ fn an_entry_moves_with_its_attribute_and_shows_the_projection() {
 }
 
 #[test]
+fn only_the_batches_of_a_removed_source_are_ignored() {
+    let mut pair = Pair::new();
+    pair.start();
+    pair.table.done(&put(1, "a"));
+    pair.table.done(&delete(1));
+    let delayed = pair.feed(Position(0), Position(1));
+    pair.take(pair.feed(Position(0), pair.end()));
+    let (older, newer) = (PartitionId(15), PartitionId(18));
+    pair.index.evaluator.remove_sources(vec![SOURCE], vec![older]).unwrap();
+    pair.index.flush();
+    pair.index.begin();
+    assert!(pair.index.replica.marks().fed.keys().eq([&older]));
+    pair.take(delayed.clone());
+    assert_eq!(pair.held().len(), 0);
+    for source in [older, newer] {
+        pair.take(IndexBatch { source, ..delayed.clone() });
+        assert_eq!(pair.held().len(), 1);
+        pair.take(IndexBatch { source, ..pair.feed(Position(1), pair.end()) });
+        assert_eq!(pair.held().len(), 0);
+    }
+    // A catalog that still lists the first source does not bring it back.
+    pair.index.evaluator.remove_sources(vec![older], vec![SOURCE, newer]).unwrap();
+    pair.index.flush();
+    pair.take(delayed);
+    assert_eq!(pair.held().len(), 0);
+}
+
+#[test]
 fn a_copy_that_comes_late_is_passed_over() {
     let mut pair = Pair::new();
     pair.table.done(&put(1, "a"));

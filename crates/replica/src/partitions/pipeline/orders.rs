@@ -25,6 +25,9 @@ impl Pipeline {
             Order::FenceJobs(fence) => evaluator.fence_jobs(fence),
             Order::KeepTombstones(keeps) => evaluator.keep_tombstones(keeps),
             Order::Acknowledge(region, closed) => evaluator.acknowledge(region, closed),
+            Order::RemoveSources { removed, remaining } => {
+                evaluator.remove_sources(removed, remaining)
+            }
             Order::LogCommitTime => Some(evaluator.log_commit_time()),
             Order::Received(received) => evaluator.received(received),
             Order::Generations(next) => evaluator.advance_generations(next),

@@ -75,6 +75,11 @@ pub enum Order {
     /// Refuses the writes of a region's jobs that have a lower token.
     FenceJobs(meridian_base::JobToken),
     KeepTombstones(bool),
+    /// Drops the positions of an index partition's sources that have left the catalog.
+    RemoveSources {
+        removed: Vec<PartitionId>,
+        remaining: Vec<PartitionId>,
+    },
     /// Stores the closed timestamp that a region has acknowledged.
     Acknowledge(u16, Hlc),
     /// Commits a batch, so that every later change has a commit time from now on.
