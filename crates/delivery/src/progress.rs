@@ -11,10 +11,11 @@ use super::subscription::{KINESIS, Subscription, TASK};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use meridian_admin::types::{TriggerProgress, TriggerState};
-use meridian_base::{NodeId, boxed};
+use meridian_base::{NodeId, PartitionId, boxed};
+use meridian_control::feature_level::Feature;
 use meridian_control::global::GlobalState;
-use meridian_control::region::RegionState;
-use meridian_partition::{Marks, PartitionSpec};
+use meridian_control::region::{Discards, RegionState, SplitCommand};
+use meridian_partition::{Marks, PartitionSpec, Subscriber};
 use meridian_replica::context::NodeContext;
 use meridian_replica::messages::control::{
     ControlAnswer, ControlRequest, DeliveryProgress, decode, encode,
@@ -106,6 +107,8 @@ pub async fn of_region(node: &NodeContext) -> Vec<TriggerProgress> {
         missing_everywhere(node, (&global, &state), &subscriptions)
     );
     let mut rows = rows.concat();
+    // The table's record has the discards of a removed parent, whose replicas can outlast it.
+    rows.retain(|it| state.partitions().get(&PartitionId(it.partition)).is_some());
     rows.sort_by_key(|it| (it.position, it.error.is_some(), it.backlog));
     let mut newest: BTreeMap<_, BTreeMap<u64, &DeliveryProgress>> = BTreeMap::new();
     for row in &rows {
@@ -123,13 +126,40 @@ pub async fn of_region(node: &NodeContext) -> Vec<TriggerProgress> {
             state: condition,
             lag_ms: parts().map(|part| part.lag_ms).max().unwrap_or(0),
             backlog: parts().map(|part| part.backlog).sum(),
-            discarded: parts().map(|part| part.discarded).sum(),
+            discarded: parts().map(|part| part.discarded).sum::<u64>()
+                + discarded_by_removed(&state, it),
             last_discard_age_s: discarded_ms.map(|ms| now_ms.saturating_sub(ms) / 1000),
             error,
         })
     };
     let rows = subscriptions.iter().filter_map(summary).chain(of_removed_regions(&global));
     with_losses(&global, &state, rows.collect(), now_ms)
+}
+
+fn discarded_by_removed(state: &RegionState, subscription: &Subscription) -> u64 {
+    let Some(table) = state.tables().get(&subscription.table) else { return 0 };
+    let count = match subscription.key.subscriber {
+        Subscriber::Trigger(id) => table.discards.triggers.get(&id),
+        Subscriber::Kinesis(id) => table.discards.kinesis.get(&id),
+    };
+    count.copied().unwrap_or(0)
+}
+
+/// The command that removes a retired parent and preserves the counts of its discards.
+pub fn removal_of(node: &NodeContext, hosted: &HostedPartition) -> SplitCommand {
+    let (parent, mut discards) = (hosted.spec.partition, Discards::default());
+    for (key, checkpoint) in &hosted.replica.marks().checkpoints {
+        if key.region == hosted.spec.region.number && checkpoint.discarded > 0 {
+            match key.subscriber {
+                Subscriber::Trigger(id) => discards.triggers.insert(id, checkpoint.discarded),
+                Subscriber::Kinesis(id) => discards.kinesis.insert(id, checkpoint.discarded),
+            };
+        }
+    }
+    if discards == Discards::default() || !node.feature_level().allows(Feature::DiscardTotals) {
+        return SplitCommand::Remove { parent };
+    }
+    SplitCommand::RemoveWithDiscards { parent, discards }
 }
 
 /// Counts the backlogs that were lost with a replica of this region, or with a removed region, as discarded.

@@ -61,7 +61,7 @@ pub use local_settings::{
     TAGS_MAX,
 };
 pub use settings::{IndexChange, OnDemandChange, Setting, TableSettings};
-pub use split::partitions::{FINDINGS_KEPT_MS, Sealed, Split, SplitCommand, Stage};
+pub use split::partitions::{Discards, FINDINGS_KEPT_MS, Sealed, Split, SplitCommand, Stage};
 pub use split::tables::{SplitParent, TableSplit, TableSplitChange};
 pub use streams::{Rollover, STREAM_KEPT_MS, StreamRecord};
 pub use strong::StrongCommand;
@@ -172,6 +172,9 @@ pub struct TableRecord {
     /// By trigger, the time at which a swap gave it the name that the trigger reads. Requires `Feature::Succession`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub trigger_starts: BTreeMap<u64, u64>,
+    /// Those of its removed parents. Requires `Feature::DiscardTotals`.
+    #[serde(default, skip_serializing_if = "stored::is_default")]
+    pub discards: Discards,
 }
 
 impl HasTableId for Shared<TableRecord> {

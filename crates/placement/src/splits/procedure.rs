@@ -13,6 +13,7 @@ use meridian_control::feature_level::Feature;
 use meridian_control::region::{
     Command, Done, PartitionRecord, RegionState, Sealed, SplitCommand, Stage,
 };
+use meridian_delivery::progress::removal_of;
 use meridian_partition::split::boundary::{self, Boundary};
 use meridian_partition::{PartitionReplica, Seal};
 use meridian_replica::context::NodeContext;
@@ -354,7 +355,7 @@ impl Splitter {
         if is_recent && status.voters.iter().any(lags) {
             return Err("a member has not received the seal yet".to_owned());
         }
-        self.propose(SplitCommand::Remove { parent: self.hosted.spec.partition }).await.map(drop)
+        self.propose(removal_of(&self.node, &self.hosted)).await.map(drop)
     }
 
     async fn order(&self, order: Order) -> Result<bool, String> {

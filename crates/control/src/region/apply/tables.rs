@@ -270,6 +270,7 @@ impl RegionState {
             retained: Default::default(),
             succeeded_ms: None,
             trigger_starts: Default::default(),
+            discards: Default::default(),
             sharing: Sharing { revision: new.global.map_or(0, |_| self.followed), request: None },
         };
         record.follow_stream(new.created_ms, self.shard_interval_ms);

@@ -17,6 +17,7 @@ use crate::table::IndexStatus;
 use meridian_base::{NodeId, PartitionId};
 use meridian_model::KeyRange;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 
 /// How long a retired parent is kept for its conflicts and stranded writes, ms.
 pub const FINDINGS_KEPT_MS: u64 = 35 * 24 * 3600 * 1000;
@@ -65,6 +66,26 @@ pub struct Sealed {
     pub has_findings: bool,
 }
 
+/// How many records were discarded, by the id of a trigger or of a Kinesis destination.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct Discards {
+    pub triggers: BTreeMap<u64, u64>,
+    pub kinesis: BTreeMap<u64, u64>,
+}
+
+impl Discards {
+    fn add(&mut self, more: &Discards) {
+        for (totals, more) in
+            [(&mut self.triggers, &more.triggers), (&mut self.kinesis, &more.kinesis)]
+        {
+            for (id, count) in more {
+                let total = totals.entry(*id).or_default();
+                *total = total.saturating_add(*count);
+            }
+        }
+    }
+}
+
 /// The steps of a split. The leader of the parent proposes all of them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SplitCommand {
@@ -99,6 +120,12 @@ pub enum SplitCommand {
     Remove {
         #[serde(with = "stored::id")]
         parent: PartitionId,
+    },
+    /// [`SplitCommand::Remove`] that adds the parent's discards to those of its table. Requires `Feature::DiscardTotals`.
+    RemoveWithDiscards {
+        #[serde(with = "stored::id")]
+        parent: PartitionId,
+        discards: Discards,
     },
 }
 
@@ -188,7 +215,10 @@ impl RegionState {
                 let parent = self.at_epoch(*parent, *expected_epoch, Stage::Splitting)?;
                 self.finish_split(&parent, *sealed)
             }
-            SplitCommand::Remove { parent } => self.remove_parent(*parent),
+            SplitCommand::Remove { parent } => self.remove_parent(*parent, &Discards::default()),
+            SplitCommand::RemoveWithDiscards { parent, discards } => {
+                self.remove_parent(*parent, discards)
+            }
         }
     }
 
@@ -289,7 +319,7 @@ impl RegionState {
         self.set_stage(parent.id, Stage::Retired)
     }
 
-    fn remove_parent(&mut self, id: PartitionId) -> CommandResult {
+    fn remove_parent(&mut self, id: PartitionId, discards: &Discards) -> CommandResult {
         let record = self.partitions.get(&id).ok_or(Refusal::PartitionNotFound)?;
         if record.stage != Stage::Retired || self.ancestors(record).next().is_some() {
             return Err(Refusal::SplitBusy);
@@ -297,6 +327,7 @@ impl RegionState {
         let table = self.table_mut(record.table)?;
         table.splits.remove(&id);
         table.births_ms.remove(&id);
+        table.discards.add(discards);
         self.partitions.remove(&id);
         Ok(Done::Changed)
     }

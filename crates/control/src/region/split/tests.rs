@@ -106,6 +106,24 @@ fn parents_are_removed_oldest_first_and_with_their_table() {
 }
 
 #[test]
+fn the_discards_of_a_removed_parent_are_counted_once() {
+    let mut region = with_table();
+    for (parent, key) in [(FIRST, 0x40), (SECOND, 0xc0)] {
+        region.done(region.begin(parent, key));
+        region.finish(parent);
+        let parent = parent.0;
+        let stored = format!(
+            r#"{{"Split":{{"RemoveWithDiscards":{{"parent":{parent},"discards":{{"triggers":{{"7":2}},"kinesis":{{"7":1}}}}}}}}}}"#
+        );
+        let remove: Command = serde_json::from_str(&stored).unwrap();
+        region.done(remove.clone());
+        assert_eq!(region.refused(remove), Refusal::PartitionNotFound);
+    }
+    let stored = serde_json::to_string(&region.t().discards).unwrap();
+    assert_eq!(stored, r#"{"triggers":{"7":4},"kinesis":{"7":2}}"#);
+}
+
+#[test]
 fn a_failed_table_split_resumes_and_ignores_delayed_changes() {
     use crate::global::operations::Outcome;
     use TableSplitChange::{Acknowledge, End, Start};

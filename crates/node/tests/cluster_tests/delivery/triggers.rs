@@ -112,6 +112,7 @@ async fn a_dead_destination_retains_nothing_beyond_the_stream_and_its_losses_are
     region.pass(3_601_000).await;
     eventually("the parents are removed", async || node.table("t").unwrap().splits.is_empty())
         .await;
+    shows(node, |it| it.discarded >= 4).await;
 
     main.set_down(false);
     write(node, "d").await;
