@@ -278,6 +278,11 @@ pub trait Backend: Send + Sync {
         Vec::new()
     }
 
+    /// Whether a `KMSMasterKeyId` that would have no effect is refused.
+    fn requires_named_keys(&self) -> bool {
+        false
+    }
+
     /// Whether a node of this region lacks the table's named key.
     fn awaits_key(&self, _table: &TableRecord) -> bool {
         false

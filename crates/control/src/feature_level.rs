@@ -111,6 +111,8 @@ pub enum Feature {
     RetainedRoutes,
     /// The command that records a copy as lost by its vault, and restores from vaults that leave time to live disabled.
     VaultRecovery,
+    /// The record that a cluster was created with safe defaults.
+    SafeDefaults,
     /// The fences with which partitions refuse the writes of a job's earlier attempts.
     JobFences,
     /// The steps that claim a `ClientRequestToken`, release it, and list the token records of a parent.
@@ -166,6 +168,7 @@ impl Feature {
             Feature::Takeovers => FeatureLevel(4),
             Feature::RetainedRoutes => FeatureLevel(4),
             Feature::VaultRecovery => FeatureLevel(4),
+            Feature::SafeDefaults => FeatureLevel(4),
             Feature::JobFences => FeatureLevel(4),
             Feature::DurableTokens => FeatureLevel(4),
             Feature::StoredAcknowledgements => FeatureLevel(4),
@@ -212,6 +215,7 @@ impl Feature {
             Feature::Takeovers => "forwarding from a replica that is being backfilled",
             Feature::RetainedRoutes => "retaining the routes of a table with one replica",
             Feature::VaultRecovery => "replacing a copy that a vault has lost",
+            Feature::SafeDefaults => "recording the defaults of a new cluster",
             Feature::JobFences => "fencing the writes of a job",
             Feature::DurableTokens => "storing the claim of a ClientRequestToken",
             Feature::StoredAcknowledgements => "storing the acknowledged time of an RPO limit",
@@ -236,4 +240,19 @@ impl Feature {
 pub struct NotFinalized {
     feature: Feature,
     level: FeatureLevel,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::global::tests::Cluster;
+
+    #[test]
+    fn only_a_cluster_that_begins_at_the_level_has_safe_defaults() {
+        for (nodes, first, expected) in [(0, 4, true), (0, 3, false), (1, 4, false)] {
+            let mut cluster = Cluster::of(&["a"], nodes);
+            cluster.finalize(FeatureLevel(first));
+            assert_eq!(cluster.state.has_safe_defaults(), expected, "{nodes} nodes, level {first}");
+        }
+    }
 }

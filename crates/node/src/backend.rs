@@ -259,8 +259,13 @@ impl Backend for Node {
         self.replicas.table_keys.names().to_vec()
     }
 
+    fn requires_named_keys(&self) -> bool {
+        self.replicas.table_keys.are_required(&self.context)
+    }
+
     fn awaits_key(&self, table: &TableRecord) -> bool {
-        matches!(key_gap(&self.context, table), Some(KeyGap::Missing { .. }))
+        key_gap(&self.context, table)
+            .is_some_and(|gap| !matches!(gap, KeyGap::Unused { .. }) || self.requires_named_keys())
     }
 
     fn archives(&self) -> bool {

@@ -12,7 +12,7 @@ from support.single_node import TABLE, SingleNode
 def test_a_key_that_is_not_used_is_reported(program, folder):
     for name in "master", "orders":
         (folder / name).write_text(secrets.token_hex(32))
-    master = f'encryption_key_file = "{folder}/master"'
+    master = f'require_named_keys = false\nencryption_key_file = "{folder}/master"'
     named = f'{master}\nnamed_keys.orders.file = "{folder}/orders"'
     with SingleNode(program, folder / "1", master) as first, SingleNode(program, folder / "2") as second:
 

@@ -53,7 +53,8 @@ pub(super) fn find(status: &ClusterStatus, report: &mut Report) {
             TableFindingKind::UnusedKey => report.warning(
                 Runbook::Encryption,
                 format!("the KMSMasterKeyId of table {table} in {region} has no effect: {settings}"),
-                "add the key to named_keys on every node, or remove it from the table with UpdateTable",
+                "add the key to named_keys on every node, or remove it from the table with UpdateTable; \
+                 `require_named_keys = true` refuses such keys",
             ),
             _ => {}
         }

@@ -11,7 +11,7 @@ use crate::errors::invalid;
 use crate::tables::describe::encryption_key;
 
 /// Refuses a key that is none of the named keys, and marks one that is as required. Without named keys any is
-/// accepted, unless it comes from a table that required it.
+/// accepted, unless the node requires named keys, or the key comes from a table that required it.
 pub fn choose(
     backend: &dyn Backend,
     region: &str,
@@ -28,10 +28,11 @@ pub fn choose(
         *key = key_name::required(key);
     } else if let Some(alias) = aliases.find(is_shown) {
         *key = key_name::required(&alias);
-    } else if !names.is_empty() || key_name::is_required(key) {
+    } else if !names.is_empty() || backend.requires_named_keys() || key_name::is_required(key) {
         return Err(invalid(format!(
             "KMS validation error: com.amazonaws.services.kms.model.NotFoundException: Key '{}' does \
-             not exist: '{name}' is not among the named_keys of this server",
+             not exist: '{name}' is not among the named_keys of this server; configure it on every \
+             node, or omit KMSMasterKeyId",
             key_name::as_given(key)
         )));
     }

@@ -11,7 +11,7 @@ use super::{
     ClusterInfo, Command, CommandResult, Done, GlobalState, Handover, NodeRecord, Refusal,
     RegionRecord, RegionStatus, Silence,
 };
-use crate::feature_level::FeatureLevel;
+use crate::feature_level::{Feature, FeatureLevel};
 use crate::node::{NodeAddresses, NodeState};
 use crate::table_route::RouteRefusal;
 use meridian_base::{LogIndex, NodeId, RegionId};
@@ -148,6 +148,8 @@ impl GlobalState {
                 return Err(Refusal::Unconfirmed { node });
             }
             self.feature_level = level;
+            // A new cluster gets its level before it registers its first node.
+            self.has_safe_defaults |= self.nodes.is_empty() && level.allows(Feature::SafeDefaults);
         }
         Ok(Done::Changed)
     }

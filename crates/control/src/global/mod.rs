@@ -216,6 +216,8 @@ pub struct GlobalState {
     pub(crate) predecessors: Predecessors,
     #[serde(default, skip_serializing_if = "FeatureLevel::is_baseline")]
     pub(crate) feature_level: FeatureLevel,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) has_safe_defaults: bool,
     /// For each region, the last attempt to share a table that was decided.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) decided_shares: BTreeMap<String, u64>,
@@ -271,6 +273,12 @@ impl GlobalState {
 
     pub fn feature_level(&self) -> FeatureLevel {
         self.feature_level
+    }
+
+    /// Whether the cluster was created with [`Feature::SafeDefaults`](crate::feature_level::Feature). It then has
+    /// no earlier clients that the stricter defaults could break.
+    pub fn has_safe_defaults(&self) -> bool {
+        self.has_safe_defaults
     }
 
     /// The regions, by name.

@@ -150,6 +150,7 @@ pub async fn options(
         master_key,
         named_keys,
         file_keys,
+        require_named_keys: config.require_named_keys,
     })
 }
 

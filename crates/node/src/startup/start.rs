@@ -105,6 +105,7 @@ impl Node {
             destinations,
             master_key,
             named_keys,
+            require_named_keys,
         } = options;
         let key_names = named_keys.keys().cloned().collect();
         stores::check_access(&options)?;
@@ -217,7 +218,7 @@ impl Node {
         let replication = Arc::new(Replication { node: Arc::clone(&context), regions });
         let archive = Arc::new(Archive::new(Arc::clone(&context), archive, buckets, vaults));
         let delivery = Arc::new(Delivery { node: Arc::clone(&context), destinations });
-        let table_keys = Arc::new(TableKeys::new(key_names, keys.numbers()));
+        let table_keys = Arc::new(TableKeys::new(key_names, keys.numbers(), require_named_keys));
         let tasks = LeaderTasks {
             replication: replication.clone(),
             archive: archive.clone(),

@@ -25,6 +25,8 @@ pub struct TableKeys {
     names: Vec<String>,
     /// The numbers of their data keys; none where nothing is on disk.
     numbers: BTreeMap<String, u32>,
+    /// The setting `require_named_keys`.
+    are_required: Option<bool>,
     followed: Mutex<Followed>,
 }
 
@@ -87,8 +89,17 @@ fn groups(table: &TableRecord) -> impl Iterator<Item = u64> {
 }
 
 impl TableKeys {
-    pub fn new(names: Vec<String>, numbers: BTreeMap<String, u32>) -> TableKeys {
-        TableKeys { names, numbers, followed: Mutex::default() }
+    pub fn new(
+        names: Vec<String>,
+        numbers: BTreeMap<String, u32>,
+        are_required: Option<bool>,
+    ) -> TableKeys {
+        TableKeys { names, numbers, are_required, followed: Mutex::default() }
+    }
+
+    /// Whether the API refuses a key that would have no effect.
+    pub fn are_required(&self, node: &NodeContext) -> bool {
+        self.are_required.unwrap_or_else(|| node.control.global_state().has_safe_defaults())
     }
 
     pub fn names(&self) -> &[String] {

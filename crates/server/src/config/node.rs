@@ -55,6 +55,7 @@ struct RawNodeConfig {
     credentials_file: Field<PathBuf>,
     require_access_keys: Field<bool>,
     require_s3_permissions: Field<bool>,
+    require_named_keys: Field<bool>,
     allow_faults: Field<bool>,
     latency_ms: Field<u64>,
     disk_free_bytes_min: Field<u64>,
@@ -149,6 +150,8 @@ pub struct NodeConfig {
     pub require_access_keys: bool,
     /// Whether imports and exports need a policy that allows their `s3:` actions.
     pub require_s3_permissions: bool,
+    /// Whether a `KMSMasterKeyId` that would have no effect is refused. None for the default of the cluster.
+    pub require_named_keys: Option<bool>,
     /// Whether operators may inject faults.
     pub allow_faults: bool,
     /// Round trip added between regions.
@@ -362,6 +365,7 @@ fn validate(raw: RawNodeConfig, kinds: &dyn StoreKinds) -> Result<NodeConfig, Co
         }
     });
     let require_s3_permissions = r.or("require_s3_permissions", raw.require_s3_permissions, false);
+    let require_named_keys = r.maybe("require_named_keys", raw.require_named_keys);
     let allow_faults = r.or("allow_faults", raw.allow_faults, false);
     let read_leases = r.or("read_leases", raw.read_leases, false);
     let auto_join = r.or("auto_join", raw.auto_join, false);
@@ -405,6 +409,7 @@ fn validate(raw: RawNodeConfig, kinds: &dyn StoreKinds) -> Result<NodeConfig, Co
             credentials,
             require_access_keys,
             require_s3_permissions,
+            require_named_keys,
             allow_faults,
             latency: Duration::from_millis(latency_ms),
             disk_free_bytes_min,

@@ -133,6 +133,13 @@ pub const NODE_FIELDS: &[FieldDoc] = &[
          explicit deny always applies.",
     ),
     doc(
+        "require_named_keys",
+        "`true` or `false`",
+        "`true` in a cluster created by 0.5.0 or later, else `false`",
+        "Whether a `KMSMasterKeyId` is refused unless the region's nodes have that \
+         [named key](../operations/encryption.md#a-key-for-a-table).",
+    ),
+    doc(
         "allow_faults",
         "`true` or `false`",
         "`false`",

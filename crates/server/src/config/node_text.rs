@@ -98,6 +98,7 @@ impl NodeConfig {
         if self.require_s3_permissions {
             lines.push("require_s3_permissions = true".to_owned());
         }
+        lines.extend(self.require_named_keys.map(|is_on| format!("require_named_keys = {is_on}")));
         if self.auto_join {
             lines.push("auto_join = true".to_owned());
         }

@@ -1,6 +1,7 @@
 //! Which `KMSMasterKeyId` nodes with named keys accept, and which key a table then requires.
 
 use crate::api_tests::{REGIONS, Served, ask, ask_in, back_up, recover, told};
+use crate::cluster_tests::harness::testing::Cluster;
 use meridian_api::backend::Backend;
 use meridian_wire::Operation;
 use object_store::memory::InMemory;
@@ -80,4 +81,16 @@ async fn a_table_and_its_replica_change_their_keys() {
     ask_in(&served, 1, Operation::UpdateTable, &update.replace("KEY", "a")).await.unwrap();
     assert_eq!(stored(&served, 1, "global").await, "named-key:a");
     assert_eq!(stored(&served, 0, "global").await, "named-key:b");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_cluster_without_named_keys_accepts_only_the_managed_key() {
+    let cluster = Cluster::start_with(1, |options| {
+        (options.region, options.require_named_keys) = (REGIONS[0].to_owned(), None);
+    });
+    let served = Served { cluster: cluster.await };
+    only_with(&served, "alias/aws/dynamodb", Operation::CreateTable, &table("managed")).await;
+    let update = format!(r#"{{"TableName":"managed","SSESpecification":{SSE}}}"#);
+    let refused = ask(&served, Operation::UpdateTable, &update).await.unwrap_err();
+    assert!(refused.message().unwrap().contains("Key 'KEY' does not exist"));
 }
