@@ -283,7 +283,12 @@ pub trait Backend: Send + Sync {
         false
     }
 
-    /// Whether a node of this region lacks the table's named key.
+    /// The id of a node of this region that is known to lack a named key.
+    fn node_without_key(&self, _name: &str) -> Option<u64> {
+        None
+    }
+
+    /// Whether a node of this region lacks the table's named key, or may lack it.
     fn awaits_key(&self, _table: &TableRecord) -> bool {
         false
     }

@@ -113,6 +113,8 @@ pub enum Feature {
     VaultRecovery,
     /// The record that a cluster was created with safe defaults.
     SafeDefaults,
+    /// The named keys in the health report of every node, so that a node without a report may lack them.
+    KeyReports,
     /// The fences with which partitions refuse the writes of a job's earlier attempts.
     JobFences,
     /// The steps that claim a `ClientRequestToken`, release it, and list the token records of a parent.
@@ -169,6 +171,7 @@ impl Feature {
             Feature::RetainedRoutes => FeatureLevel(4),
             Feature::VaultRecovery => FeatureLevel(4),
             Feature::SafeDefaults => FeatureLevel(4),
+            Feature::KeyReports => FeatureLevel(4),
             Feature::JobFences => FeatureLevel(4),
             Feature::DurableTokens => FeatureLevel(4),
             Feature::StoredAcknowledgements => FeatureLevel(4),
@@ -216,6 +219,7 @@ impl Feature {
             Feature::RetainedRoutes => "retaining the routes of a table with one replica",
             Feature::VaultRecovery => "replacing a copy that a vault has lost",
             Feature::SafeDefaults => "recording the defaults of a new cluster",
+            Feature::KeyReports => "confirming the key of a table",
             Feature::JobFences => "fencing the writes of a job",
             Feature::DurableTokens => "storing the claim of a ClientRequestToken",
             Feature::StoredAcknowledgements => "storing the acknowledged time of an RPO limit",

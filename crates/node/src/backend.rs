@@ -31,7 +31,7 @@ use meridian_partition::vectors::{SearchPage, SearchRequest};
 use meridian_partition::{GetOutcome, Page, PageRequest, Write, WriteOutcome};
 use meridian_replica::admission::{Class, NO_TABLE};
 use meridian_replica::control::tables::TableOrigin;
-use meridian_replica::partitions::table_keys::{KeyGap, key_gap};
+use meridian_replica::partitions::table_keys::{KeyGap, key_gap, node_without_key};
 use meridian_runtime as rt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -261,6 +261,10 @@ impl Backend for Node {
 
     fn requires_named_keys(&self) -> bool {
         self.replicas.table_keys.are_required(&self.context)
+    }
+
+    fn node_without_key(&self, name: &str) -> Option<u64> {
+        node_without_key(&self.context, name).map(|node| node.0)
     }
 
     fn awaits_key(&self, table: &TableRecord) -> bool {

@@ -55,5 +55,16 @@ pub fn choose_instead(
     key: &mut Option<String>,
 ) -> Result<(), ApiError> {
     key.take_if(|key| key_name::name(key).is_none() && !backend.key_names().is_empty());
-    choose(backend, region, key)
+    choose(backend, region, key)?;
+    // Such a node would keep its replicas under the previous key.
+    if let Some(name) = key.as_deref().and_then(key_name::name)
+        && backend.requires_named_keys()
+        && let Some(node) = backend.node_without_key(name)
+    {
+        return Err(invalid(format!(
+            "KMS validation error: node {node} lacks the key '{name}'; add it to the named_keys of every node, \
+             restart those that lack it, and repeat the request"
+        )));
+    }
+    Ok(())
 }

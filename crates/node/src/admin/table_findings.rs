@@ -56,7 +56,8 @@ pub(super) fn list(node: &Node, global: &GlobalState, state: &RegionState) -> Ve
                 let why = format!("no node has the key {key}");
                 add(state.name(), name, TableFindingKind::UnusedKey, vec![why]);
             }
-            None => {}
+            // The status reports the silent node itself.
+            Some(KeyGap::Unconfirmed) | None => {}
         }
     }
     findings

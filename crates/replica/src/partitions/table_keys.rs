@@ -11,6 +11,7 @@
 
 use crate::context::NodeContext;
 use meridian_base::{GroupId, LogIndex, NodeId};
+use meridian_control::feature_level::Feature;
 use meridian_control::key_name;
 use meridian_control::region::{Catalog, PartitionRecord, RegionState, TableRecord};
 use meridian_partition::layout;
@@ -53,6 +54,21 @@ pub enum KeyGap {
     Unused { name: String },
     /// These nodes of the region lack it.
     Missing { name: String, nodes: Vec<NodeId> },
+    /// A node that stores the table has not reported its keys to this one.
+    Unconfirmed,
+}
+
+/// The nodes of the region, and whether each has a key, if it has reported its keys.
+fn key_holders(node: &NodeContext, state: &RegionState, name: &str) -> Vec<(NodeId, Option<bool>)> {
+    let has_key = |id| Some(node.performance.named_keys(id)?.iter().any(|known| known == name));
+    let members = state.nodes().iter().filter(|(_, known)| !known.state.is_removed());
+    members.map(|(id, _)| (*id, has_key(*id))).collect()
+}
+
+/// A node of the region that is known to lack a key.
+pub fn node_without_key(node: &NodeContext, name: &str) -> Option<NodeId> {
+    let holders = key_holders(node, &node.control.region_state(), name);
+    holders.into_iter().find(|(_, has_key)| *has_key == Some(false)).map(|(id, _)| id)
 }
 
 /// Compares a table's key with those that the region's nodes have reported.
@@ -61,15 +77,21 @@ pub fn key_gap(node: &NodeContext, table: &TableRecord) -> Option<KeyGap> {
     let key = key_of(&state, table)?;
     let name = key_name::name(key)?.to_owned();
     let (mut nodes, mut is_expected) = (Vec::new(), key_name::is_required(key));
-    for (id, _) in state.nodes().iter().filter(|(_, known)| !known.state.is_removed()) {
-        match node.performance.named_keys(*id) {
-            Some(names) if names.contains(&name) => is_expected = true,
-            Some(_) => nodes.push(*id),
-            None => {}
+    let stores = |id: NodeId| {
+        let mut records = table.family().filter_map(|partition| state.partitions().get(&partition));
+        records.any(|record| record.replicas.voters.contains(&id))
+    };
+    let mut is_unconfirmed = false;
+    for (id, has_key) in key_holders(node, &state, &name) {
+        match has_key {
+            Some(true) => is_expected = true,
+            Some(false) => nodes.push(id),
+            None => is_unconfirmed |= stores(id),
         }
     }
     if nodes.is_empty() {
-        return None;
+        let are_reported = node.feature_level().allows(Feature::KeyReports);
+        return (is_unconfirmed && are_reported).then_some(KeyGap::Unconfirmed);
     }
     Some(if is_expected { KeyGap::Missing { name, nodes } } else { KeyGap::Unused { name } })
 }

@@ -61,6 +61,7 @@ pub struct Region {
     pub snapshot_bytes_per_s_max: u64,
     /// Their named keys.
     pub named_keys: BTreeMap<String, MasterKey>,
+    pub require_named_keys: Option<bool>,
 }
 
 impl Region {
@@ -123,6 +124,7 @@ impl Region {
             repair_delay_ms: 300_000,
             snapshot_bytes_per_s_max: 0,
             named_keys: BTreeMap::new(),
+            require_named_keys: Some(false),
         };
         for id in 1..=NODES {
             region.start_node(id).await;
@@ -202,6 +204,7 @@ impl Region {
         options.snapshot_bytes_per_s_max = self.snapshot_bytes_per_s_max;
         options.master_key = self.master_key.clone();
         options.named_keys = self.named_keys.clone();
+        options.require_named_keys = self.require_named_keys;
         let node = Node::start(options, listener).await?;
         self.nodes.insert(id, node);
         Ok(())

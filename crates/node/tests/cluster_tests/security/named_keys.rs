@@ -8,13 +8,14 @@ use crate::cluster_tests::security::encryption::{files, holds, plain_bytes};
 use meridian_api::backend::Backend;
 use meridian_api::{RequestContext, handle};
 use meridian_archive::MasterKey;
+use meridian_base::NodeId;
 use meridian_model::{AttributeValue, Item};
 use meridian_node::Node;
 use meridian_node::StartError;
 use meridian_partition::Action;
 use meridian_runtime as rt;
 use meridian_storage::{Cipher, DataKey, EngineKind};
-use meridian_wire::Operation;
+use meridian_wire::{ApiError, Operation};
 use std::path::Path;
 
 const SECRET: &str = "Zq8-value-of-the-named-table";
@@ -40,15 +41,19 @@ async fn start(region: &mut Region, names: &[&str]) {
     region.is_ready().await;
 }
 
-async fn ask(node: &Node, operation: Operation, members: &str, is_done: impl Fn() -> bool) {
+async fn request(node: &Node, operation: Operation, members: &str) -> Result<String, ApiError> {
     let context = RequestContext {
         region: "region-1".into(),
         endpoint: String::new(),
         require_s3_permissions: true,
     };
     let (target, body) = (operation.target(), format!(r#"{{"TableName":"named"{members}}}"#));
-    change(async || handle(node, &context, None, &target, body.as_bytes(), None).await, is_done)
-        .await;
+    let response = handle(node, &context, None, &target, body.as_bytes(), None).await?;
+    Ok(String::from_utf8(response).unwrap())
+}
+
+async fn ask(node: &Node, operation: Operation, members: &str, is_done: impl Fn() -> bool) {
+    change(async || request(node, operation, members).await, is_done).await;
 }
 
 fn specification(name: &str) -> String {
@@ -231,5 +236,37 @@ async fn a_node_without_the_key_takes_no_replica_and_keeps_what_it_has_as_it_is(
             [[false; 2], [true; 2]]
         );
     }
+    region.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_key_is_refused_while_a_node_lacks_it_and_not_enabled_while_one_may() {
+    let mut region = Region::start(EngineKind::Lsm).await;
+    region.require_named_keys = None;
+    region.stop_nodes().await;
+    start(&mut region, &["a"]).await;
+    make(region.node(1)).await;
+    region.stop_node(1).await;
+    start(&mut region, &["a", "b"]).await;
+    eventually("a report arrives", async || region.node(1).node_without_key("b").is_some()).await;
+    let refused = request(region.node(1), Operation::UpdateTable, &specification("b")).await;
+    assert!(refused.unwrap_err().message().unwrap().contains("lacks the key 'b'"));
+
+    // The restarted nodes never hear from node 3.
+    region.stop_nodes().await;
+    for id in [1, 2] {
+        region.start_node(id).await;
+    }
+    region.is_ready().await;
+    ask(region.node(1), Operation::UpdateTable, &specification("b"), || false).await;
+    let shows = async |node: &Node, status: &str| {
+        let described = request(node, Operation::DescribeTable, "").await;
+        described.is_ok_and(|it| it.contains(&format!(r#""SSEType":"KMS","Status":"{status}""#)))
+    };
+    let node = region.node(1);
+    eventually("node 2 reports", async || node.performance.named_keys(NodeId(2)).is_some()).await;
+    eventually("the key is not confirmed", async || shows(node, "UPDATING").await).await;
+    start(&mut region, &["a", "b"]).await;
+    eventually("the key is confirmed", async || shows(region.node(1), "ENABLED").await).await;
     region.stop().await;
 }
