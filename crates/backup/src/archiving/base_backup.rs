@@ -1,18 +1,27 @@
 //! Takes a base backup of a partition: all its items from one view, without blocking writes.
+//!
+//! # Invariants
+//!
+//! - An intact chunk or end is never overwritten. Leaders that take a base backup at the same position have the
+//!   same items, so each adopts what the other has stored.
+//! - Only a confirmed leader replaces an object, and only one that is damaged or contradicts its partition.
+//!
+//! Tested by `cluster_tests/backup/store_faults.rs`.
 
 use crate::archiving::log::Interrupted;
-use crate::objects::Objects;
+use crate::objects::{OBJECT_BYTES, Objects, as_put};
 use meridian_archive::{ArchivedItem, BaseBackupChunk, BaseBackupEnd, ObjectName};
 use meridian_base::Change;
 use meridian_partition::{CopyFrom, Header, ReadLimits, copy_page};
 use meridian_replica::partitions::hosting::HostedPartition;
 use meridian_runtime as rt;
 use meridian_storage::View;
+use std::time::Duration;
 
 /// How much one chunk holds.
 const CHUNK: ReadLimits = ReadLimits { records: 16_384, bytes: 4 * 1024 * 1024 };
 
-/// After each chunk, the backup sleeps for this multiple of the time it took to read and compress
+/// After each chunk, the backup sleeps for this multiple of the time it took to read
 /// the chunk, so that it does not slow down requests for its whole duration.
 const THROTTLE_FACTOR: u32 = 3;
 
@@ -44,52 +53,140 @@ impl BaseBackupView {
         Ok(BaseBackupView { view, end })
     }
 
+    /// Stores the base backup, or completes the one that is at its position, and returns the stored end.
     pub async fn store(
         self,
         hosted: &HostedPartition,
         objects: &Objects,
     ) -> Result<BaseBackupEnd, Interrupted> {
-        let BaseBackupView { mut view, mut end } = self;
-        let (partition, position) = (end.partition, end.position);
+        let mut writer = Writer {
+            hosted,
+            objects,
+            view: Some(self.view),
+            end: self.end,
+            worked: Duration::ZERO,
+        };
         let mut from = Some(CopyFrom::default()).filter(CopyFrom::has_items);
         while let Some(place) = from {
-            // The children take their own.
-            if !hosted.replica.owns_items() {
-                return Err(Interrupted::Sealed);
-            }
-            let permit = hosted.admission.background(hosted.spec.table).await;
-            let begin = rt::now();
-            let spec = hosted.spec.clone();
-            let (back, page) = rt::blocking(move || {
-                let page = copy_page(view.as_ref(), &spec, &place, CHUNK);
-                (view, page)
-            })
-            .await;
-            view = back;
-            let page = page?;
-            let items: Vec<ArchivedItem> = page.changes.into_iter().filter_map(archived).collect();
-            end.items += items.len() as u64;
-            end.bytes += items.iter().map(ArchivedItem::bytes).sum::<u64>();
-            let chunk = BaseBackupChunk { partition, position, number: end.chunks, items };
-            let name = ObjectName::BaseBackupChunk { partition, position, chunk: end.chunks };
-            let encoded = chunk.encode();
-            let worked = begin.elapsed();
-            drop(permit);
-            objects.put(&name, encoded).await?;
-            end.chunks += 1;
-            from = page.next.filter(CopyFrom::has_items);
+            let page = writer.store_chunk(&place).await?;
+            writer.end.items += page.chunk.items.len() as u64;
+            writer.end.bytes += page.chunk.items.iter().map(ArchivedItem::bytes).sum::<u64>();
+            writer.end.chunks += 1;
+            from = page.next;
+            drop(page.chunk);
             if from.is_some() {
-                rt::sleep(worked * THROTTLE_FACTOR).await;
+                rt::sleep(std::mem::take(&mut writer.worked) * THROTTLE_FACTOR).await;
             }
         }
-        objects.put(&ObjectName::BaseBackupEnd { partition, position }, end.encode()).await?;
+        let end = writer.store_end().await?;
         tracing::info!(
-            partition = partition.0,
+            partition = end.partition.0,
             items = end.items,
             bytes = end.bytes,
             "base backup complete"
         );
         Ok(end)
+    }
+}
+
+/// A chunk, and where the next one begins.
+struct Page {
+    chunk: BaseBackupChunk,
+    next: Option<CopyFrom>,
+}
+
+struct Writer<'a> {
+    hosted: &'a HostedPartition,
+    objects: &'a Objects,
+    /// None while a blocking task reads it.
+    view: Option<Box<dyn View>>,
+    /// Counts the chunks that are stored so far.
+    end: BaseBackupEnd,
+    /// The time spent on reading since the last pause.
+    worked: Duration,
+}
+
+impl Writer<'_> {
+    fn end_name(&self) -> ObjectName {
+        ObjectName::BaseBackupEnd { partition: self.end.partition, position: self.end.position }
+    }
+
+    async fn read(&mut self, from: &CopyFrom, limits: ReadLimits) -> Result<Page, Interrupted> {
+        // The children take their own.
+        if !self.hosted.replica.owns_items() {
+            return Err(Interrupted::Sealed);
+        }
+        let _permit = self.hosted.admission.background(self.hosted.spec.table).await;
+        let (begin, spec, from) = (rt::now(), self.hosted.spec.clone(), from.clone());
+        let view = self.view.take().expect("every read returns the view");
+        let (view, page) = rt::blocking(move || {
+            let page = copy_page(view.as_ref(), &spec, &from, limits);
+            (view, page)
+        })
+        .await;
+        self.view = Some(view);
+        let page = page?;
+        let items = page.changes.into_iter().filter_map(archived).collect();
+        let BaseBackupEnd { partition, position, chunks: number, .. } = self.end;
+        self.worked += begin.elapsed();
+        let chunk = BaseBackupChunk { partition, position, number, items };
+        Ok(Page { chunk, next: page.next.filter(CopyFrom::has_items) })
+    }
+
+    /// Stores the next chunk, or adopts the one that another leader has stored, with its boundary.
+    async fn store_chunk(&mut self, from: &CopyFrom) -> Result<Page, Interrupted> {
+        let BaseBackupEnd { partition, position, chunks: chunk, .. } = self.end;
+        let name = ObjectName::BaseBackupChunk { partition, position, chunk };
+        let page = self.read(from, CHUNK).await?;
+        if self.objects.create(&name, page.chunk.encode()).await? {
+            return Ok(page);
+        }
+        let (objects, whole) = (self.objects, self.objects.name_of(&name));
+        let plain = objects.must_get_bulk(&name, OBJECT_BYTES).await;
+        let stored = as_put(plain.and_then(|plain| Ok(BaseBackupChunk::decode(&whole, plain)?)))?;
+        if let Ok(stored) = &stored {
+            if *stored == page.chunk {
+                return Ok(page);
+            }
+            let limits = ReadLimits { records: stored.items.len(), bytes: usize::MAX };
+            let adopted = self.read(from, limits).await?;
+            if *stored == adopted.chunk {
+                return Ok(adopted);
+            }
+        }
+        self.confirm_leadership().await?;
+        if stored.is_ok() {
+            tracing::warn!(
+                object = whole,
+                "a base backup has other items than its partition; replacing it"
+            );
+            objects.delete(&[self.end_name()]).await?;
+        }
+        objects.put(&name, page.chunk.encode()).await?;
+        Ok(page)
+    }
+
+    /// Stores the end, or adopts an existing one for the same chunks. Its times are as valid as this view's.
+    async fn store_end(&mut self) -> Result<BaseBackupEnd, Interrupted> {
+        let (name, end) = (self.end_name(), self.end);
+        if self.objects.create(&name, end.encode()).await? {
+            return Ok(end);
+        }
+        // Any further chunks of this writer are empty.
+        let is_same = |stored: &BaseBackupEnd| {
+            (stored.items, stored.bytes) == (end.items, end.bytes) && stored.chunks <= end.chunks
+        };
+        if let Some(stored) = as_put(self.objects.base_end(name).await)?.ok().filter(is_same) {
+            return Ok(stored);
+        }
+        self.confirm_leadership().await?;
+        self.objects.put(&name, end.encode()).await?;
+        Ok(end)
+    }
+
+    async fn confirm_leadership(&mut self) -> Result<(), Interrupted> {
+        self.hosted.close_commit_time().await?;
+        Ok(())
     }
 }
 

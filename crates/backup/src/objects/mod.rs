@@ -244,12 +244,30 @@ impl Objects {
 
     /// Seals and stores an object, and returns its size.
     pub async fn put(&self, name: &ObjectName, plain: Vec<u8>) -> Result<u64, ObjectError> {
+        self.upload(name, plain, PutMode::Overwrite).await
+    }
+
+    /// Stores an object unless its name exists. Returns false if it does, possibly from an attempt of this call.
+    pub async fn create(&self, name: &ObjectName, plain: Vec<u8>) -> Result<bool, ObjectError> {
+        match self.upload(name, plain, PutMode::Create).await {
+            Ok(_) => Ok(true),
+            Err(ObjectError::Store(object_store::Error::AlreadyExists { .. })) => Ok(false),
+            Err(error) => Err(error),
+        }
+    }
+
+    async fn upload(
+        &self,
+        name: &ObjectName,
+        plain: Vec<u8>,
+        mode: PutMode,
+    ) -> Result<u64, ObjectError> {
         let sealed = self.seal(name, plain).await?;
         let bytes = sealed.len() as u64;
         // If a chunk fails, its base backup starts again from the first one.
         let is_chunk = matches!(name, ObjectName::BaseBackupChunk { .. });
         let retry = if is_chunk { Retry::Persistently } else { Retry::Once };
-        self.store.put(&self.path(name), sealed, PutMode::Overwrite, retry).await?;
+        self.store.put(&self.path(name), sealed, mode, retry).await?;
         Ok(bytes)
     }
 
@@ -412,7 +430,7 @@ impl Objects {
         damaged.map_or(Ok(None), |damaged| Err(damaged.into()))
     }
 
-    async fn base_end(&self, name: ObjectName) -> Result<BaseBackupEnd, ObjectError> {
+    pub(crate) async fn base_end(&self, name: ObjectName) -> Result<BaseBackupEnd, ObjectError> {
         Ok(BaseBackupEnd::decode(&self.name_of(&name), &self.must(&name).await?)?)
     }
 

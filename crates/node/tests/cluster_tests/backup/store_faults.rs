@@ -8,15 +8,18 @@ use crate::cluster_tests::backup::archive::{
 use crate::cluster_tests::backup::backups;
 use crate::cluster_tests::harness::faulty_store::{Fault, FaultyStore};
 use crate::cluster_tests::harness::region::Region;
-use crate::cluster_tests::harness::testing::{change, definition, eventually, put, set_recovery};
+use crate::cluster_tests::harness::testing::{
+    answered, change, definition, eventually, put, set_recovery,
+};
 use meridian_admin::backend::{AdminBackend, AdminCall, AdminError};
 use meridian_api::backend::{Backend, Consistency};
-use meridian_archive::{ArchiveError, Part, Subject};
+use meridian_archive::{ArchiveError, BaseBackupChunk, ObjectName, Part, Subject};
 use meridian_backup::archiving::base_backup::BaseBackupView;
 use meridian_backup::archiving::compaction::merge;
+use meridian_backup::archiving::readback::read_base;
 use meridian_backup::objects::{ObjectError, Objects};
 use meridian_backup::restore::reading::PartitionReader;
-use meridian_base::{PartitionId, Position};
+use meridian_base::{BackupId, PartitionId, Position};
 use meridian_control::region::BackupKind;
 use meridian_control::table::TableStatus;
 use meridian_model::KeyRange;
@@ -24,6 +27,7 @@ use meridian_model::{AttributeValue, Key};
 use meridian_node::Node;
 use meridian_partition::Consumer;
 use meridian_storage::EngineKind;
+use object_store::ObjectStoreExt;
 use object_store::path::Path;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -368,6 +372,48 @@ async fn behind_a_damaged_base_the_one_before_it_serves() {
         assert!(attempts < 10, "{why}");
     }
     assert!(attempts >= 2);
+    faults.region.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_base_backup_keeps_the_objects_of_another_leader() {
+    let faults = Faults::start(EngineKind::Memory, CHECK_INTERVAL).await;
+    let objects = faults.node().archive.objects_of(Subject::Backup(BackupId(99))).unwrap();
+    let partition = faults.node().table("t").unwrap().partitions[0];
+    let take = async || {
+        for hosted in faults.region.nodes.values().filter_map(|it| it.hosting.partition(partition))
+        {
+            if let Ok(view) = BaseBackupView::open(&hosted).await {
+                return view.store(&hosted, &objects).await.map_err(|why| why.to_string());
+            }
+        }
+        Err("no leader".to_owned())
+    };
+    let first = answered(&take).await;
+    let name = ObjectName::BaseBackupChunk { partition, position: first.position, chunk: 0 };
+    let mut chunk = BaseBackupChunk::decode("", objects.must(&name).await.unwrap()).unwrap();
+    let stored = async |name: &ObjectName| {
+        let path = Path::from(objects.name_of(name));
+        faults.store.get(&path).await.unwrap().bytes().await.unwrap()
+    };
+
+    // The other leader ended its first chunk earlier.
+    objects.delete_partition(partition).await.unwrap();
+    chunk.items.truncate(2);
+    objects.put(&name, chunk.encode()).await.unwrap();
+    let before = stored(&name).await;
+    let end = answered(&take).await;
+    assert_eq!((end.chunks, end.items), (2, first.items));
+    assert_eq!(answered(&take).await, end);
+    assert_eq!(stored(&name).await, before);
+    assert_eq!(read_base(&objects, end).await.unwrap(), None);
+
+    chunk.items.remove(0);
+    objects.put(&name, chunk.encode()).await.unwrap();
+    let end = answered(&take).await;
+    assert_eq!((end.chunks, end.items), (1, first.items), "wrong items are not adopted");
+    faults.store.damage(&Path::from(objects.name_of(&name))).await;
+    assert_eq!(read_base(&objects, answered(&take).await).await.unwrap(), None);
     faults.region.stop().await;
 }
 
