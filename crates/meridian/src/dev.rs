@@ -150,6 +150,7 @@ pub fn config(args: &DevArgs) -> anyhow::Result<NodeConfig> {
         credentials: args.credentials.as_deref().map(credentials).transpose()?,
         require_access_keys: args.require_access_keys || args.credentials.is_some(),
         require_s3_permissions: false,
+        require_admin_nonces: Some(false),
         require_named_keys: Some(false),
         allow_faults: false,
         auto_join: false,

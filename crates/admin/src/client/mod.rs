@@ -9,11 +9,11 @@
 mod faults;
 
 use std::io;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use http::{Method, Request, Response};
+use http::{Method, Request, Response, StatusCode};
 use http_body_util::Full;
 use meridian_client::http::{Endpoint, NoAnswer};
 use meridian_client::tls::Trust;
@@ -28,6 +28,10 @@ pub use faults::{FaultClient, Responses};
 
 /// The header of admin calls that holds the cluster secret.
 pub const SECRET_HEADER: &str = "x-meridian-secret";
+/// The signed header that makes a call valid only once. With the value [`NONCE_REQUEST`], the node executes nothing,
+/// and responds with the status 428 and a nonce in the same header. Releases before 0.5.0 ignore it.
+pub const NONCE_HEADER: &str = "x-meridian-nonce";
+pub const NONCE_REQUEST: &str = "request";
 
 /// Why an admin call has no result.
 #[derive(Debug, thiserror::Error)]
@@ -145,7 +149,30 @@ impl AdminClient {
         body: Bytes,
         time: Duration,
     ) -> Result<Response<Bytes>, NoAnswer> {
-        let sent = [("host", self.address()), ("content-type", "application/json")];
+        // TLS prevents replays by itself.
+        if self.key.is_none() || self.url().starts_with("https://") {
+            return self.exchange(method, path, body, None, time).await;
+        }
+        let began = Instant::now();
+        let first =
+            self.exchange(method.clone(), path, body.clone(), Some(NONCE_REQUEST), time).await?;
+        let nonce = first.headers().get(NONCE_HEADER).and_then(|nonce| nonce.to_str().ok());
+        if nonce.is_none() || first.status() != StatusCode::PRECONDITION_REQUIRED {
+            return Ok(first);
+        }
+        self.exchange(method, path, body, nonce, time.saturating_sub(began.elapsed())).await
+    }
+
+    async fn exchange(
+        &self,
+        method: Method,
+        path: &str,
+        body: Bytes,
+        nonce: Option<&str>,
+        time: Duration,
+    ) -> Result<Response<Bytes>, NoAnswer> {
+        let mut sent = vec![("host", self.address()), ("content-type", "application/json")];
+        sent.extend(nonce.map(|nonce| (NONCE_HEADER, nonce)));
         let signed = self
             .key
             .as_ref()

@@ -257,6 +257,16 @@ fn of_identities(known: &IdentitiesStatus, report: &mut Report) {
             NextStep::host("add the former cluster secret as the second line of its cluster_secret_file, then on its host", "systemctl restart meridian"),
         );
     }
+    if known.accepts_replays {
+        report.warning(
+            Runbook::RefusedAccessKeys,
+            format!(
+                "node {} accepts signed admin calls that an eavesdropper can replay",
+                known.node
+            ),
+            "upgrade the operators' commands, then set `require_admin_nonces = true` on every node",
+        );
+    }
     if let Some(ms) = known.age_ms.filter(|ms| *ms > AGE_MS_MAX) {
         report.problem(
             Runbook::RefusedAccessKeys,

@@ -147,6 +147,9 @@ pub struct IdentitiesStatus {
     pub age_ms: Option<u64>,
     /// Why the node cannot use the access keys.
     pub problem: Option<String>,
+    /// An access key has operator permissions, and the node accepts its calls without TLS and without a nonce.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub accepts_replays: bool,
 }
 
 impl ClusterStatus {

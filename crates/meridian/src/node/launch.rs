@@ -5,6 +5,7 @@ use crate::node::kind::Kind;
 use anyhow::Context;
 use meridian_api::RequestContext;
 use meridian_base::NodeId;
+use meridian_client::tls::TlsMode;
 use meridian_control::NodeAddresses;
 use meridian_node::{Node, NodeOptions};
 use meridian_replica::options::{DataDir, Options, SystemClock, system_resolver};
@@ -150,6 +151,10 @@ pub async fn options(
         master_key,
         named_keys,
         file_keys,
+        // Such a listener receives no call without TLS.
+        require_admin_nonces: (config.tls.admin == TlsMode::Required)
+            .then_some(true)
+            .or(config.require_admin_nonces),
         require_named_keys: config.require_named_keys,
     })
 }

@@ -187,6 +187,7 @@ impl Shape {
             credentials: None,
             require_access_keys: false,
             require_s3_permissions: false,
+            require_admin_nonces: Some(false),
             require_named_keys: Some(false),
             allow_faults: true,
             auto_join: false,

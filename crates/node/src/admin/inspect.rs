@@ -170,6 +170,7 @@ fn identities_status(node: &Node) -> Option<IdentitiesStatus> {
             .age()
             .map(|age| u64::try_from(age.as_millis()).unwrap_or(u64::MAX)),
         problem: node.identities.keys.problem(),
+        accepts_replays: node.identities.accepts_replays(),
     })
 }
 

@@ -58,6 +58,7 @@ pub struct Authentication {
     /// Those that the cluster keeps.
     pub keys: KnownKeys,
     pub(crate) file_keys: FileKeys,
+    pub(crate) require_admin_nonces: Option<bool>,
 }
 
 impl Deref for Authentication {
@@ -69,6 +70,20 @@ impl Deref for Authentication {
 }
 
 impl Authentication {
+    /// Whether a signed admin call without TLS needs a nonce.
+    pub fn requires_nonces(&self) -> bool {
+        self.require_admin_nonces.unwrap_or_else(|| self.control.global_state().has_safe_defaults())
+    }
+
+    /// Whether the admin listener may accept a call that an eavesdropper could replay.
+    pub(crate) fn accepts_replays(&self) -> bool {
+        let state = self.control.global_state();
+        let identities = state.identities();
+        let mut holdings =
+            identities.keys().values().flat_map(|key| identities.holdings(&key.owner));
+        !self.requires_nonces() && holdings.any(|holding| !holding.admin.is_empty())
+    }
+
     /// The access key of an id among those that the cluster keeps; none if there is no such key, or it is off.
     ///
     /// # Errors

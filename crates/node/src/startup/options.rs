@@ -24,6 +24,8 @@ pub struct NodeOptions {
     /// The same for the tables that name one of them. They need a master key.
     pub named_keys: BTreeMap<String, MasterKey>,
     pub file_keys: FileKeys,
+    /// Whether a signed admin call without TLS needs a nonce. None for the default of the cluster.
+    pub require_admin_nonces: Option<bool>,
     /// Whether a `KMSMasterKeyId` that would have no effect is refused. None for the default of the cluster.
     pub require_named_keys: Option<bool>,
 }

@@ -105,6 +105,7 @@ impl Node {
             destinations,
             master_key,
             named_keys,
+            require_admin_nonces,
             require_named_keys,
         } = options;
         let key_names = named_keys.keys().cloned().collect();
@@ -238,6 +239,7 @@ impl Node {
                 replication: replication.clone(),
                 membership: membership.clone(),
                 keys: known_keys,
+                require_admin_nonces,
                 file_keys,
             }),
             item_access: ItemAccess::new(&context),

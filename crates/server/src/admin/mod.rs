@@ -14,6 +14,7 @@
 //! Tested by `admin/tests.rs`.
 
 mod faults;
+mod nonces;
 mod route;
 #[cfg(test)]
 mod tests;
@@ -43,6 +44,8 @@ use meridian_client::Secret;
 use meridian_client::tls::Role;
 use meridian_transport::Switch;
 use meridian_wire::ApiError;
+pub use nonces::NonceRule;
+use nonces::Nonces;
 pub use route::{Action, Unroutable, action};
 use serde_json::Value;
 use std::net::SocketAddr;
@@ -159,6 +162,7 @@ pub struct AdminEdge {
     switch: Switch,
     /// None where access keys are not taken.
     signatures: Option<Signatures>,
+    nonces: Nonces,
     ids: RequestIds,
     audit: Option<AuditLog>,
     /// None at the listener of a playground, which is not a node.
@@ -210,6 +214,7 @@ impl AdminEdge {
             metrics,
             switch,
             signatures: None,
+            nonces: Nonces::default(),
             ids,
             audit: None,
             faults: None,
@@ -221,6 +226,12 @@ impl AdminEdge {
     /// Takes requests that are signed with an access key, too.
     pub fn with_signatures(self, signatures: Signatures) -> Self {
         AdminEdge { signatures: Some(signatures), ..self }
+    }
+
+    /// Refuses signed calls that have neither TLS nor a nonce, while the rule says so.
+    pub fn with_nonce_rule(mut self, rule: NonceRule) -> Self {
+        self.nonces.rule = Some(rule);
+        self
     }
 
     /// Notes calls in `audit`, if there is one.
@@ -323,11 +334,16 @@ impl AdminEdge {
         let signed = claim.map(|claim| claim.prove(head, &bytes)).transpose();
         let signed = signed.map_err(|refused| wrongly_signed(refused, call))?;
         if let Some(Signed { key, access_key }) = &signed {
-            standing.become_known();
             if let Some(Call { entry, .. }) = call {
                 entry.user = Some(key.identity.user.arn().to_owned());
                 entry.access_key_id = Some(access_key.clone());
             }
+            if let Some(response) = self.nonces.intercept(head, caller.is_encrypted) {
+                // A request for a nonce does nothing. A refusal is noted for its status.
+                call.iter_mut().for_each(|call| call.is_noted = false);
+                return Err(response);
+            }
+            standing.become_known();
         }
         let parameters =
             parse_json(&bytes).map_err(|text| error(StatusCode::BAD_REQUEST, &text))?;

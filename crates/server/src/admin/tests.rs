@@ -7,13 +7,14 @@ use bytes::Bytes;
 use http_body_util::Full;
 use meridian_access::{Identity, User};
 use meridian_admin::backend::{AdminCall, ArchivedSource, IdentityCall, RestoreKind};
-use meridian_admin::client::{AdminClient, CallError};
-use meridian_client::AccessKey;
+use meridian_admin::client::{AdminClient, CallError, NONCE_HEADER, NONCE_REQUEST};
 use meridian_client::http::Endpoint;
+use meridian_client::{ADMIN_CALLS, AccessKey};
 use meridian_control::identities::{AdminPermission, Change, Holder, Kind};
 use meridian_control::rpo_limit::RpoLimit;
 use meridian_wire::sigv4::Credential;
 use serde_json::json;
+use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::net::TcpListener;
 
 /// Answers with the call as it understood it.
@@ -42,6 +43,7 @@ impl AdminBackend for Scripted {
 struct Running {
     server: HttpServer,
     switch: Switch,
+    requires_nonces: Arc<AtomicBool>,
 }
 
 /// Finds an access key by the name of its only permission.
@@ -63,12 +65,15 @@ async fn start_with(secret: Option<Secret>, audit: Option<AuditLog>) -> Running 
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let switch = Switch::new();
     let metrics = MetricsPage::install();
+    let requires_nonces = Arc::new(AtomicBool::new(false));
+    let rule = Arc::clone(&requires_nonces);
     let edge = AdminEdge::new(Arc::new(Scripted), Guard::new(secret), metrics, switch.clone())
+        .with_nonce_rule(Arc::new(move || rule.load(Ordering::Relaxed)))
         .with_signatures(Signatures::of_operators(Arc::new(|id| Ok(key_with_permission(id)))))
         .with_audit(audit);
     let limits = ListenLimits::default();
     let server = HttpServer::start(listener, Switch::new(), limits, Arc::new(edge)).unwrap();
-    Running { server, switch }
+    Running { server, switch, requires_nonces }
 }
 
 impl Running {
@@ -366,6 +371,43 @@ async fn a_signed_call_is_limited_to_the_permissions_of_its_access_key() {
     assert!(status == 403 && text.contains("signature we calculated does not match"), "{text}");
     let (status, text) = refusal(signing("unknown", "hush").get("/admin/status").await);
     assert!(status == 403 && text.contains("security token"), "{text}");
+}
+
+#[tokio::test]
+async fn a_signed_call_cannot_be_replayed() {
+    let (running, other) = (start(None).await, start(None).await);
+    let key = AccessKey { id: "look".to_owned(), secret: "hush".to_owned(), token: None };
+    let signed = |nonce: Option<&str>| {
+        let mut sent = vec![("host", "node")];
+        sent.extend(nonce.map(|nonce| (NONCE_HEADER, nonce)));
+        let mut headers = key.headers(ADMIN_CALLS, &sent, "GET", "/admin/status", &[]);
+        headers.extend(sent.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())));
+        headers
+    };
+    let send = async |to: &Running, headers: &[(String, String)]| {
+        let request =
+            headers.iter().fold(Request::get("/admin/status"), |request, (name, value)| {
+                request.header(name, value)
+            });
+        let endpoint = Endpoint::new(to.server.local().to_string());
+        endpoint.call(request.body(Full::new(Bytes::new())).unwrap(), TIME).await.unwrap()
+    };
+    let issued = send(&running, &signed(Some(NONCE_REQUEST))).await;
+    assert_eq!(issued.status(), 428);
+    let nonce = issued.headers()[NONCE_HEADER].to_str().unwrap();
+    let (call, mut old) = (signed(Some(nonce)), signed(None));
+    for _ in 0..2 {
+        assert_eq!(send(&running, &old).await.status(), 200, "earlier commands send no nonce");
+    }
+    running.requires_nonces.store(true, Ordering::Relaxed);
+    assert_eq!(send(&running, &old).await.status(), 403);
+    old.push((NONCE_HEADER.to_owned(), nonce.to_owned()));
+    assert_eq!(send(&running, &old).await.status(), 403, "the nonce is not signed");
+
+    assert_eq!(send(&other, &call).await.status(), 403);
+    assert_eq!(send(&running, &call).await.status(), 200);
+    assert_eq!(send(&running, &call).await.status(), 403);
+    running.client(None).signing(key.clone()).get("/admin/status").await.unwrap();
 }
 
 #[tokio::test]

@@ -56,6 +56,7 @@ struct RawNodeConfig {
     require_access_keys: Field<bool>,
     require_s3_permissions: Field<bool>,
     require_named_keys: Field<bool>,
+    require_admin_nonces: Field<bool>,
     allow_faults: Field<bool>,
     latency_ms: Field<u64>,
     disk_free_bytes_min: Field<u64>,
@@ -152,6 +153,8 @@ pub struct NodeConfig {
     pub require_s3_permissions: bool,
     /// Whether a `KMSMasterKeyId` that would have no effect is refused. None for the default of the cluster.
     pub require_named_keys: Option<bool>,
+    /// Whether a signed admin call without TLS needs a nonce. None for the default of the cluster.
+    pub require_admin_nonces: Option<bool>,
     /// Whether operators may inject faults.
     pub allow_faults: bool,
     /// Round trip added between regions.
@@ -366,6 +369,7 @@ fn validate(raw: RawNodeConfig, kinds: &dyn StoreKinds) -> Result<NodeConfig, Co
     });
     let require_s3_permissions = r.or("require_s3_permissions", raw.require_s3_permissions, false);
     let require_named_keys = r.maybe("require_named_keys", raw.require_named_keys);
+    let require_admin_nonces = r.maybe("require_admin_nonces", raw.require_admin_nonces);
     let allow_faults = r.or("allow_faults", raw.allow_faults, false);
     let read_leases = r.or("read_leases", raw.read_leases, false);
     let auto_join = r.or("auto_join", raw.auto_join, false);
@@ -409,6 +413,7 @@ fn validate(raw: RawNodeConfig, kinds: &dyn StoreKinds) -> Result<NodeConfig, Co
             credentials,
             require_access_keys,
             require_s3_permissions,
+            require_admin_nonces,
             require_named_keys,
             allow_faults,
             latency: Duration::from_millis(latency_ms),

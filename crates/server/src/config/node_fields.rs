@@ -140,6 +140,13 @@ pub const NODE_FIELDS: &[FieldDoc] = &[
          [named key](../operations/encryption.md#a-key-for-a-table).",
     ),
     doc(
+        "require_admin_nonces",
+        "`true` or `false`",
+        "`true` in a cluster created by 0.5.0 or later, else `false`",
+        "Whether a signed admin call without TLS needs a [nonce](admin-api.md#authentication), which prevents its \
+         replay. Commands before 0.5.0 send none.",
+    ),
+    doc(
         "allow_faults",
         "`true` or `false`",
         "`false`",

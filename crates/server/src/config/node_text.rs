@@ -99,6 +99,9 @@ impl NodeConfig {
             lines.push("require_s3_permissions = true".to_owned());
         }
         lines.extend(self.require_named_keys.map(|is_on| format!("require_named_keys = {is_on}")));
+        lines.extend(
+            self.require_admin_nonces.map(|is_on| format!("require_admin_nonces = {is_on}")),
+        );
         if self.auto_join {
             lines.push("auto_join = true".to_owned());
         }

@@ -284,6 +284,7 @@ mod tests {
                     ..Default::default()
                 }],
                 identities: vec![IdentitiesStatus {
+                    accepts_replays: false,
                     region: "eu".into(),
                     node: 1,
                     age_ms: Some(if alive { 9_000 } else { 61_000 }),

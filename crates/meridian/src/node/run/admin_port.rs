@@ -112,11 +112,12 @@ impl AdminPort {
         *state = match std::mem::take(&mut *state) {
             Listener::Bound(listener) => {
                 let (backend, keys) = (self.backend.clone(), self.backend.clone());
-                let checking = self.backend.clone();
+                let (checking, nonces) = (self.backend.clone(), self.backend.clone());
                 let guard = Guard::new(config.cluster_secret.clone());
                 let edge =
                     AdminEdge::new(backend, guard, self.metrics.clone(), self.switch.clone())
                         .with_signatures(Signatures::of_operators(Arc::new(move |id| keys.key(id))))
+                        .with_nonce_rule(Arc::new(move || nonces.requires_nonces()))
                         .with_scan_check(Arc::new(move |sender, table, index| {
                             checking.check_scan(sender, table, index)
                         }))
@@ -165,7 +166,8 @@ impl AdminPort {
             Some(node) => node.control.global_state().identities().clone(),
             None => self.backend.handover.identities.clone(),
         };
-        let Err(error) = restart::exec(&Handover { identities, waits_for_disk });
+        let requires_nonces = self.backend.requires_nonces();
+        let Err(error) = restart::exec(&Handover { identities, requires_nonces, waits_for_disk });
         anyhow::Error::new(error).context("the process cannot re-execute itself; start it again")
     }
 
@@ -213,6 +215,12 @@ impl Backend {
                 "the node is not running and does not know this access key".to_owned()
             }),
         }
+    }
+
+    fn requires_nonces(&self) -> bool {
+        self.node
+            .get()
+            .map_or(self.handover.requires_nonces, |node| node.identities.requires_nonces())
     }
 
     fn check_scan(

@@ -24,6 +24,7 @@ async fn start(id: u64, region: &str, seeds: Vec<meridian_server::config::Addres
         cluster_secret: Some(Secret::new(SECRET)),
         require_access_keys: true,
         require_s3_permissions: true,
+        require_admin_nonces: (id == 1).then_some(false),
         ..config("dev --listen 127.0.0.1:0 --in-memory --partitions 1")
     };
     Running::start(config, Kind::Cluster).await.unwrap()
@@ -154,6 +155,13 @@ async fn an_access_key_of_one_region_signs_in_the_other_until_it_is_turned_off()
 
     temporary_keys_have_an_end_and_a_token(&two).await;
     operators_are_limited_to_their_permissions(&two).await;
+    for (region, expected) in [(&one, json!(true)), (&two, Value::Null)] {
+        eventually("only a node that requires no nonces reports it", async || {
+            let status = region.operator().get("/admin/status").await;
+            status.is_ok_and(|status| status["identities"][0]["accepts_replays"] == expected)
+        })
+        .await;
+    }
     a_node_that_has_not_joined_refuses_no_key(&two, &root).await;
     two.stop().await;
     one.stop().await;

@@ -25,6 +25,8 @@ const RESTARTED: &str = "MERIDIAN_RESTARTED";
 pub(super) struct Handover {
     /// Authenticates admin requests until the node runs again. The secrets in it are encrypted.
     pub identities: Shared<Identities>,
+    #[serde(default)]
+    pub requires_nonces: bool,
     /// The node failed under an injected full disk, and stays down until that fault ends.
     pub waits_for_disk: bool,
 }

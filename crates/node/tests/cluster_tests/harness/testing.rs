@@ -78,6 +78,7 @@ pub fn options(id: u64, peer: String) -> NodeOptions {
         vaults: BTreeMap::new(),
         master_key: None,
         named_keys: BTreeMap::new(),
+        require_admin_nonces: Some(false),
         require_named_keys: Some(false),
     }
 }

@@ -311,6 +311,7 @@ impl Host {
             vaults: [(VAULT.to_owned(), vault)].into(),
             master_key: None,
             named_keys: Default::default(),
+            require_admin_nonces: None,
             require_named_keys: None,
         }
     }

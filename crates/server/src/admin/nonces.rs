@@ -1,0 +1,76 @@
+//! Prevents the replay of signed admin calls.
+//!
+//! # Invariants
+//!
+//! - A nonce is accepted once, and only by the process that issued it.
+//! - Only a call with a valid signature gets or spends a nonce.
+//!
+//! Tested by `admin/tests.rs`.
+
+use super::error;
+use crate::credentials::presented;
+use crate::listener::HttpResponse;
+use http::request::Parts;
+use http::{HeaderValue, StatusCode};
+use meridian_admin::client::{NONCE_HEADER, NONCE_REQUEST};
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex};
+
+/// The most unspent nonces. A further one displaces the oldest.
+const NONCES_MAX: usize = 4096;
+
+/// Whether a call without TLS needs a nonce.
+pub type NonceRule = Arc<dyn Fn() -> bool + Send + Sync>;
+
+#[derive(Default)]
+pub(super) struct Nonces {
+    pub(super) rule: Option<NonceRule>,
+    unspent: Mutex<VecDeque<HeaderValue>>,
+}
+
+impl Nonces {
+    /// The response to a call with a valid signature that must not be executed.
+    pub(super) fn intercept(&self, head: &Parts, is_encrypted: bool) -> Option<HttpResponse> {
+        // An eavesdropper can add a header that the signature does not cover.
+        let is_signed = presented(head)
+            .is_ok_and(|it| it.signed_headers.iter().any(|name| name == NONCE_HEADER));
+        let text = match head.headers.get(NONCE_HEADER).filter(|_| is_signed) {
+            Some(nonce) if nonce == NONCE_REQUEST => return Some(self.issue()),
+            Some(nonce) if self.spend(nonce) => return None,
+            Some(_) => {
+                "the nonce of this call is spent, or another process issued it; repeat the command with the \
+                 address of a single node"
+            }
+            None if is_encrypted
+                || !self.rule.as_ref().is_some_and(|is_required| is_required()) =>
+            {
+                return None;
+            }
+            None => {
+                "a signed admin call without TLS needs a nonce; use `meridian` 0.5.0 or later, connect with TLS, \
+                 or set `require_admin_nonces = false`"
+            }
+        };
+        Some(error(StatusCode::FORBIDDEN, text))
+    }
+
+    fn issue(&self) -> HttpResponse {
+        let nonce = HeaderValue::try_from(format!("{:032x}", rand::random::<u128>()));
+        let nonce = nonce.expect("hexadecimal digits are a valid header");
+        let mut unspent = self.unspent.lock().expect("no holder panics");
+        if unspent.len() >= NONCES_MAX {
+            unspent.pop_front();
+        }
+        unspent.push_back(nonce.clone());
+        let mut response =
+            error(StatusCode::PRECONDITION_REQUIRED, "sign the call again with this nonce");
+        response.headers_mut().insert(NONCE_HEADER, nonce);
+        response
+    }
+
+    fn spend(&self, nonce: &HeaderValue) -> bool {
+        let mut unspent = self.unspent.lock().expect("no holder panics");
+        let at = unspent.iter().rposition(|known| known == nonce);
+        at.and_then(|at| unspent.remove(at)).is_some()
+    }
+}
