@@ -328,6 +328,8 @@ pub enum IdentityCall {
     List,
     /// One of the changes that need no secret; its names and documents are not checked yet.
     Change(Change),
+    /// Removes all access keys, which can no longer be decrypted, so that new ones can be created.
+    ResetKeys,
     /// Makes an access key, and shows its secret this once.
     AddKey {
         /// A user, or the role of a temporary key.

@@ -243,6 +243,8 @@ routes! {
     detach_policy(name): POST "/admin/policy/{name}/detach", HolderName => PolicyChanged;
     /// Creates an access key for a user or a role.
     add_key(): POST "/admin/key/add", AddKeyRequest => NewKey;
+    /// Deletes all access keys after the loss of the cluster secret that encrypts them.
+    reset_keys(): POST "/admin/key/reset" => KeysReset;
     /// Enables an access key.
     enable_key(id): POST "/admin/key/{id}/on" => KeyChanged;
     /// Disables an access key.

@@ -115,6 +115,8 @@ pub enum Feature {
     SafeDefaults,
     /// The named keys in the health report of every node, so that a node without a report may lack them.
     KeyReports,
+    /// The command that replaces the identity key, and the generation of that key.
+    IdentityReset,
     /// The fences with which partitions refuse the writes of a job's earlier attempts.
     JobFences,
     /// The steps that claim a `ClientRequestToken`, release it, and list the token records of a parent.
@@ -172,6 +174,7 @@ impl Feature {
             Feature::VaultRecovery => FeatureLevel(4),
             Feature::SafeDefaults => FeatureLevel(4),
             Feature::KeyReports => FeatureLevel(4),
+            Feature::IdentityReset => FeatureLevel(4),
             Feature::JobFences => FeatureLevel(4),
             Feature::DurableTokens => FeatureLevel(4),
             Feature::StoredAcknowledgements => FeatureLevel(4),
@@ -220,6 +223,7 @@ impl Feature {
             Feature::VaultRecovery => "replacing a copy that a vault has lost",
             Feature::SafeDefaults => "recording the defaults of a new cluster",
             Feature::KeyReports => "confirming the key of a table",
+            Feature::IdentityReset => "resetting the access keys",
             Feature::JobFences => "fencing the writes of a job",
             Feature::DurableTokens => "storing the claim of a ClientRequestToken",
             Feature::StoredAcknowledgements => "storing the acknowledged time of an RPO limit",

@@ -6,7 +6,15 @@ use crate::body::{requests, responses};
 use serde::{Deserialize, Serialize};
 
 requests!(PermissionsRequest, MemberRequest, HolderName, PutPolicyRequest, AddKeyRequest);
-responses!(Identities, HolderChanged, MembershipChanged, PolicyChanged, KeyChanged, NewKey);
+responses!(
+    Identities,
+    HolderChanged,
+    MembershipChanged,
+    PolicyChanged,
+    KeyChanged,
+    KeysReset,
+    NewKey
+);
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
@@ -153,4 +161,10 @@ pub struct NewKey {
     pub session_token: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ends: Option<String>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct KeysReset {
+    pub removed: Vec<KeySummary>,
 }

@@ -29,6 +29,12 @@ impl Identities {
         match change {
             Change::Begin { identity_key } => self.set_identity_key(None, identity_key),
             Change::Rewrap { from, to } => self.set_identity_key(Some(from), to),
+            Change::Reset { from, to } => {
+                self.set_identity_key(Some(from), to)?;
+                self.generation = self.generation.saturating_add(1);
+                self.keys.clear();
+                Ok(())
+            }
             Change::Add { holder, admin } => {
                 let all = self.of_mut(holder.kind);
                 if all.contains_key(&holder.name) {

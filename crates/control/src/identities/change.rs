@@ -17,6 +17,12 @@ pub enum Change {
         from: Sealed,
         to: Sealed,
     },
+    /// Replaces an identity key that can no longer be unwrapped, and removes all access keys. Requires
+    /// `Feature::IdentityReset`.
+    Reset {
+        from: Sealed,
+        to: Sealed,
+    },
     Add {
         holder: Holder,
         admin: BTreeSet<AdminPermission>,

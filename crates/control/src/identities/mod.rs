@@ -4,7 +4,7 @@
 //!
 //! - Secrets are stored only in sealed form, and are never printed.
 //! - References are always valid.
-//! - The identity key is generated once. Afterwards only its wrapping changes.
+//! - Only a reset replaces the identity key, and no access key outlives it.
 //!
 //! Described in `docs/internals/encryption.md#identities`; tested by `identities/tests.rs`.
 
@@ -147,6 +147,8 @@ pub struct AccessKey {
 pub struct Identities {
     /// The key that sealed the secrets, itself wrapped; none before the first change.
     identity_key: Option<Sealed>,
+    #[serde(default, skip_serializing_if = "stored::is_default")]
+    generation: u32,
     users: BTreeMap<String, Holding>,
     groups: BTreeMap<String, Holding>,
     roles: BTreeMap<String, Holding>,
@@ -164,6 +166,11 @@ impl Identities {
     /// The wrapped identity key; none before the first change.
     pub fn identity_key(&self) -> Option<&Sealed> {
         self.identity_key.as_ref()
+    }
+
+    /// How often the identity key was replaced.
+    pub fn generation(&self) -> u32 {
+        self.generation
     }
 
     /// All of a kind, by name.

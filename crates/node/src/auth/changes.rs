@@ -13,11 +13,12 @@ use meridian_access::{Policy, check_name};
 use meridian_admin::Body;
 use meridian_admin::backend::{AdminError, IdentityCall};
 use meridian_admin::types::{
-    self, HolderChanged, HolderName, KeyChanged, KeySummary, MembershipChanged, NewKey,
+    self, HolderChanged, HolderName, KeyChanged, KeySummary, KeysReset, MembershipChanged, NewKey,
     PolicyChanged, Principal, StoredPolicy,
 };
 use meridian_api::policies::policy_level;
 use meridian_base::{LogIndex, NodeId};
+use meridian_control::feature_level::Feature;
 use meridian_control::global::{Command, GlobalState, Refusal as GlobalRefusal};
 use meridian_control::identities::{
     AccessKey, AdminPermission, Change, Holder, Holding, Identities, Kind, Refusal,
@@ -83,7 +84,10 @@ fn check(change: &Change) -> Result<(), String> {
         | Change::Attach { .. }
         | Change::SwitchKey { .. }
         | Change::RemoveKey { .. } => Ok(()),
-        Change::Begin { .. } | Change::Rewrap { .. } | Change::AddKey { .. } => {
+        Change::Begin { .. }
+        | Change::Rewrap { .. }
+        | Change::Reset { .. }
+        | Change::AddKey { .. } => {
             Err("this change is internal and cannot be requested through the admin API".to_owned())
         }
     }
@@ -127,7 +131,10 @@ fn done(change: &Change) -> Value {
         }
         Change::SwitchKey { id, is_on } => of_key(id, if *is_on { "on" } else { "off" }),
         Change::RemoveKey { id } => of_key(id, "removed"),
-        Change::Begin { .. } | Change::Rewrap { .. } | Change::AddKey { .. } => Value::Null,
+        Change::Begin { .. }
+        | Change::Rewrap { .. }
+        | Change::Reset { .. }
+        | Change::AddKey { .. } => Value::Null,
     }
 }
 
@@ -214,10 +221,38 @@ impl Authentication {
                 refused(self.control.global(&Command::ChangeIdentities(change)).await)?;
                 Ok(answer)
             }
+            IdentityCall::ResetKeys => Ok(self.reset_keys().await?.to_json()),
             IdentityCall::AddKey { owner, session, seconds } => {
                 Ok(self.add_key(owner, session, seconds).await?.to_json())
             }
         }
+    }
+
+    /// Replaces an identity key that this node cannot decrypt.
+    async fn reset_keys(&self) -> Result<KeysReset, AdminError> {
+        let allowed = self.feature_level().require(Feature::IdentityReset);
+        allowed.map_err(|error| AdminError::Refused(error.to_string()))?;
+        let state = self.control.global_state();
+        let identities = state.identities();
+        let Some(from) = identities.identity_key().filter(|_| self.keys.open(identities).is_err())
+        else {
+            return Err(AdminError::Refused(format!(
+                "nothing was reset, because node {} can use the cluster's access keys; remove a key with \
+                 `meridian admin key remove`",
+                self.id()
+            )));
+        };
+        let reset =
+            Change::Reset { from: from.clone(), to: self.keys.wrap(&IdentityKey::random()) };
+        refused(self.control.global(&Command::ChangeIdentities(reset)).await)?;
+        tracing::info!(
+            keys = identities.keys().len(),
+            "replaced the identity key and removed all access keys"
+        );
+        let now_ms = self.options.clock.now_ms();
+        Ok(KeysReset {
+            removed: identities.keys().iter().map(|(id, key)| key_row(id, key, now_ms)).collect(),
+        })
     }
 
     /// Refuses a policy that the feature level does not allow yet.

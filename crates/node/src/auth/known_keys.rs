@@ -22,7 +22,7 @@ use meridian_transport::Secret;
 use meridian_wire::arn::ACCOUNT_ID;
 use meridian_wire::sigv4::Credential;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 /// What the cluster secret wraps here.
@@ -92,8 +92,8 @@ struct Learned {
 pub struct KnownKeys {
     /// Made of the cluster secret.
     wrapping: MasterKey,
-    /// Once it was opened it stays: it never changes.
-    key: OnceLock<IdentityKey>,
+    /// The last key that was opened, with its generation. It stays usable under an unknown wrapping.
+    key: Mutex<Option<(u32, IdentityKey)>>,
     learned: Mutex<Learned>,
     following: Mutex<()>,
 }
@@ -113,7 +113,7 @@ impl KnownKeys {
         let wrapping = first.after(older);
         KnownKeys {
             wrapping,
-            key: OnceLock::new(),
+            key: Mutex::default(),
             learned: Mutex::default(),
             following: Mutex::default(),
         }
@@ -167,19 +167,21 @@ impl KnownKeys {
     ///
     /// Why it cannot be opened, and what to do.
     pub fn open(&self, state: &Identities) -> Result<IdentityKey, String> {
-        if let Some(key) = self.key.get() {
+        let mut last = self.key.lock().expect("no holder panics");
+        if let Some((_, key)) = last.as_ref().filter(|(of, _)| *of == state.generation()) {
             return Ok(key.clone());
         }
         let wrapped = state.identity_key().ok_or("the cluster has no identity key yet")?;
         let opened = self.wrapping.unwrap(OBJECT, &wrapped.0).map_err(|error| match error {
             ArchiveError::WrongKey { .. } => {
                 "the identity key is encrypted with another cluster secret: add the former secret \
-                 as the second line of cluster_secret_file, and restart the node"
+                 as the second line of cluster_secret_file, and restart the node; if that secret \
+                 is lost, run `meridian admin key reset`"
                     .to_owned()
             }
             other => other.to_string(),
         })?;
-        Ok(self.key.get_or_init(|| IdentityKey::new(opened)).clone())
+        Ok(last.insert((state.generation(), IdentityKey::new(opened))).1.clone())
     }
 
     /// Takes over the state that `newest` returns. Calls take turns, so an older state never replaces a newer one.
@@ -298,6 +300,12 @@ mod tests {
         for (index, command) in [(1, init), (2, begin)] {
             state.apply(meridian_base::LogIndex(index), &command).unwrap();
         }
+        other.learn(state.identities());
+        // The key that was opened first must not outlive a reset.
+        let (from, key) =
+            (state.identities().identity_key().unwrap().clone(), IdentityKey::random());
+        let reset = Command::ChangeIdentities(Change::Reset { from, to: one.wrap(&key) });
+        state.apply(meridian_base::LogIndex(3), &reset).unwrap();
         other.learn(state.identities());
         let found = other.open(state.identities());
         assert_eq!(found.is_ok(), other.problem().is_none());

@@ -85,6 +85,12 @@ pub enum KeyCommand {
     On { id: String },
     /// Remove a key permanently.
     Remove { id: String },
+    /// Remove all keys after the loss of the cluster secret that encrypts them, so that new ones can be created.
+    Reset {
+        /// Confirm that no node can decrypt the keys, and that the former secret is lost.
+        #[arg(long)]
+        yes: bool,
+    },
 }
 
 /// Policies, in the JSON language of IAM.

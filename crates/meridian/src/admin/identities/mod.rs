@@ -87,6 +87,15 @@ pub(super) async fn key(
             output::result(shell.output, &section(cluster, "keys").await?, show::text);
             return Ok(());
         }
+        KeyCommand::Reset { yes } => {
+            ensure!(
+                *yes,
+                "nothing was changed: a reset permanently removes all access keys; repeat with --yes"
+            );
+            let answer = cluster.change(&calls::reset_keys().verbatim(), None).await?;
+            output::result(shell.output, &answer, show::text);
+            return Ok(());
+        }
         KeyCommand::Off { id } => calls::disable_key(id),
         KeyCommand::On { id } => calls::enable_key(id),
         KeyCommand::Remove { id } => calls::remove_key(id),

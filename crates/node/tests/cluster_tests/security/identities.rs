@@ -2,7 +2,9 @@
 
 use crate::cluster_tests::harness::testing::{Cluster, answered, eventually};
 use meridian_admin::backend::{AdminBackend, AdminCall, AdminError, IdentityCall};
-use meridian_control::identities::{Change, Holder, Kind};
+use meridian_archive::{DataKey, MasterKey};
+use meridian_control::global::Command;
+use meridian_control::identities::{AccessKey, Change, Holder, Kind, Sealed};
 use meridian_node::Node;
 use serde_json::Value;
 use std::collections::BTreeSet;
@@ -76,5 +78,38 @@ async fn a_region_that_is_cut_off_goes_on_with_the_identities_that_it_knows() {
             && three.identities.keys.age() < Some(old)
     })
     .await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_reset_replaces_only_access_keys_that_cannot_be_decrypted() {
+    let cluster = Cluster::start(1).await;
+    let node = cluster.node(1);
+    let lost = MasterKey::derived("a lost", "secret").wrap(&DataKey::new(1, [1; 32]), [0; 12]);
+    let secret = Sealed(vec![1]);
+    let key = AccessKey {
+        owner: alice(),
+        session: None,
+        secret,
+        is_on: true,
+        created_ms: 1,
+        until_ms: None,
+    };
+    for earlier in [
+        Change::Begin { identity_key: Sealed(lost) },
+        Change::Add { holder: alice(), admin: BTreeSet::new() },
+        Change::AddKey { id: "OLD".to_owned(), key },
+    ] {
+        let command = Command::ChangeIdentities(earlier);
+        let _ = answered(async || node.control.global(&command).await).await;
+    }
+    eventually("the key is unreadable", async || node.identities.keys.is_unreadable("OLD")).await;
+
+    let reset = change(node, IdentityCall::ResetKeys).await.unwrap();
+    assert_eq!(reset["removed"][0]["access_key_id"], "OLD");
+    let id = new_key(node).await;
+    eventually("the new key works", async || node.identities.keys.key(&id).is_some()).await;
+    assert!(!node.control.global_state().identities().keys().contains_key("OLD"));
+    assert!(matches!(change(node, IdentityCall::ResetKeys).await, Err(AdminError::Refused(_))));
     cluster.stop().await;
 }

@@ -18,6 +18,7 @@ pub(super) fn call(path: &[&str], body: &Value) -> Result<IdentityCall, Unroutab
             let AddKeyRequest { session, seconds, .. } = Body::from_json(body)?;
             return Ok(IdentityCall::AddKey { owner, session, seconds });
         }
+        ["key", "reset"] => return Ok(IdentityCall::ResetKeys),
         ["key", id, verb] => of_key(id.to_owned(), verb)?,
         ["policy", name, verb] => of_policy(name.to_owned(), verb, body)?,
         ["group", group, verb @ ("join" | "leave")] => Change::Join {
