@@ -138,6 +138,8 @@ pub enum AdminCall {
         cluster: Option<String>,
         /// Of this region; this one when absent.
         region: Option<String>,
+        /// Of the copies in this vault instead.
+        vault: Option<String>,
     },
     /// Makes a table and begins to fill it from an archive.
     Restore {

@@ -117,6 +117,8 @@ pub enum Feature {
     KeyReports,
     /// The command that replaces the identity key, and the generation of that key.
     IdentityReset,
+    /// The vault in a request to rewrap keys. An older node would rewrap the archive instead.
+    VaultRewrap,
     /// The fences with which partitions refuse the writes of a job's earlier attempts.
     JobFences,
     /// The steps that claim a `ClientRequestToken`, release it, and list the token records of a parent.
@@ -175,6 +177,7 @@ impl Feature {
             Feature::SafeDefaults => FeatureLevel(4),
             Feature::KeyReports => FeatureLevel(4),
             Feature::IdentityReset => FeatureLevel(4),
+            Feature::VaultRewrap => FeatureLevel(4),
             Feature::JobFences => FeatureLevel(4),
             Feature::DurableTokens => FeatureLevel(4),
             Feature::StoredAcknowledgements => FeatureLevel(4),
@@ -224,6 +227,7 @@ impl Feature {
             Feature::SafeDefaults => "recording the defaults of a new cluster",
             Feature::KeyReports => "confirming the key of a table",
             Feature::IdentityReset => "resetting the access keys",
+            Feature::VaultRewrap => "rewrapping the keys of a vault",
             Feature::JobFences => "fencing the writes of a job",
             Feature::DurableTokens => "storing the claim of a ClientRequestToken",
             Feature::StoredAcknowledgements => "storing the acknowledged time of an RPO limit",

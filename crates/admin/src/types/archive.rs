@@ -54,6 +54,9 @@ pub struct Archived {
 pub struct RewrapRequest {
     pub cluster: Option<String>,
     pub region: Option<String>,
+    /// Selects the copies in this vault instead. Requires feature level 4.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub vault: Option<String>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

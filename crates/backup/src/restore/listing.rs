@@ -5,8 +5,10 @@ use crate::objects::ObjectError;
 use crate::restore::error::{RestoreError, unavailable};
 use crate::restore::restores::Restores;
 use crate::restore::sources::no_archive;
+use crate::store::is_denied;
 use meridian_admin::types::{Archive, Archived, ArchivedKind, RewrapFailure, Rewrapped};
 use meridian_base::boxed;
+use meridian_control::region::ArchiveOwner;
 use meridian_control::stored::Stored;
 use meridian_control::table::TableDefinition;
 use meridian_control::time::iso_label;
@@ -29,25 +31,28 @@ impl Restores {
         })
     }
 
-    /// Wraps the data keys of somebody's archive with the newest master key.
+    /// Wraps the data keys of somebody's archive, or of its copies in a vault, with the newest master key.
     #[boxed]
     pub async fn rewrap(
         &self,
         cluster: Option<String>,
         region: Option<String>,
+        vault: Option<String>,
     ) -> Result<Rewrapped, RestoreError> {
-        self.require_store(None)?;
-        let owner = self.owner_of(cluster, region)?;
+        self.require_store(vault.as_deref())?;
+        let owner = ArchiveOwner { vault, ..self.owner_of(cluster, region)? };
         let (mut keys, mut again, mut failed) = (0, 0, Vec::new());
         for subject in self.archive.archived_subjects(&owner).await? {
             let objects = self.archive.objects_in(owner.clone(), subject).ok_or_else(no_archive)?;
+            let mut fail = |why| failed.push(RewrapFailure { objects: objects.prefix(), why });
             match objects.rewrap().await {
                 Ok((all, wrapped)) => (keys, again) = (keys + all, again + wrapped),
-                Err(ObjectError::Archive(why)) => {
-                    failed.push(RewrapFailure {
-                        objects: objects.prefix().to_owned(),
-                        why: why.to_string(),
-                    });
+                Err(ObjectError::Archive(why)) => fail(why.to_string()),
+                // A lock may protect only the newer copies.
+                Err(ObjectError::Store(why)) if owner.vault.is_some() && is_denied(&why) => {
+                    fail(format!(
+                        "the vault denies the change, so keep the old key for this copy: {why}"
+                    ));
                 }
                 Err(why) => return Err(unavailable(why)),
             }

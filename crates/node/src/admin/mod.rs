@@ -133,8 +133,8 @@ impl AdminBackend for Node {
             AdminCall::PreviewPlan(plan) => plans::preview(&self.plans, &plan).await?.to_json(),
             AdminCall::ApplyPlan(request) => plans::apply(&self.plans, *request).await?.to_json(),
             AdminCall::RemovePlan { name } => plans::remove(&self.plans, name).await?.to_json(),
-            AdminCall::Rewrap { cluster, region } => {
-                self.restores.rewrap(cluster, region).await?.to_json()
+            AdminCall::Rewrap { cluster, region, vault } => {
+                self.restores.rewrap(cluster, region, vault).await?.to_json()
             }
             AdminCall::Restore { from, to, at_ms, kind } => {
                 self.restores.begin_restore(&from, &to, at_ms, kind).await?.to_json()

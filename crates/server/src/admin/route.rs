@@ -146,8 +146,8 @@ fn doing(path: &[&str], body: &Value) -> Result<AdminCall, Unroutable> {
             AdminCall::OperationCancel { id: CancelRequest::from_json(body)?.id }
         }
         ["admin", "rewrap"] => {
-            let RewrapRequest { cluster, region } = Body::from_json(body)?;
-            AdminCall::Rewrap { cluster, region }
+            let RewrapRequest { cluster, region, vault } = Body::from_json(body)?;
+            AdminCall::Rewrap { cluster, region, vault }
         }
         ["admin", "triggers", "create"] => {
             AdminCall::ChangeTrigger(Box::new(TriggerCall::Create(Body::from_json(body)?)))

@@ -193,8 +193,12 @@ async fn calls_reach_the_backend() {
         ),
         (
             "rewrap",
-            json!({"cluster": "c", "region": "r"}),
-            AdminCall::Rewrap { cluster: Some("c".to_owned()), region: Some("r".to_owned()) },
+            json!({"cluster": "c", "region": "r", "vault": "v"}),
+            AdminCall::Rewrap {
+                cluster: Some("c".to_owned()),
+                region: Some("r".to_owned()),
+                vault: Some("v".to_owned()),
+            },
         ),
         (
             "compare",

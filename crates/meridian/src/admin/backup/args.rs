@@ -58,6 +58,9 @@ pub enum ArchiveCommand {
         /// In the archive of this region.
         #[arg(long, value_name = "REGION")]
         from_region: Option<String>,
+        /// Rewrap the keys of the copies in this vault instead.
+        #[arg(long, value_name = "NAME")]
+        vault: Option<String>,
     },
     /// Recreate every table of a lost region, with all settings, under its own name.
     Rebuild(RebuildArgs),

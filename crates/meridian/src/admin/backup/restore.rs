@@ -177,9 +177,16 @@ pub(in crate::admin) async fn archive(
             }
             Ok(listed)
         }
-        ArchiveCommand::Rewrap { from_cluster, from_region } => {
+        ArchiveCommand::Rewrap { from_cluster, from_region, vault } => {
             let cluster = cluster.only()?;
-            let body = RewrapRequest { cluster: from_cluster.clone(), region: from_region.clone() };
+            if vault.is_some() {
+                cluster.feature_level().await?.require(Feature::VaultRewrap)?;
+            }
+            let body = RewrapRequest {
+                cluster: from_cluster.clone(),
+                region: from_region.clone(),
+                vault: vault.clone(),
+            };
             let answer = cluster.change(&calls::rewrap(&body), None).await?;
             let (failed, answer) = (answer.failed.len(), answer.to_json());
             if failed > 0 {

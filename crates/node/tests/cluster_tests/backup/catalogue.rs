@@ -232,7 +232,7 @@ async fn a_new_master_key_opens_everything_once_the_data_keys_are_wrapped_again(
     let why = listed["archived"][0]["error"].as_str().unwrap();
     assert!(why.contains("needs the master key"), "{why}");
     let (cluster, name) = (Some(own.cluster.clone()), Some(own.region.clone()));
-    let rewrap = AdminCall::Rewrap { cluster: cluster.clone(), region: name.clone() };
+    let rewrap = AdminCall::Rewrap { cluster: cluster.clone(), region: name.clone(), vault: None };
     let failed = blind.node(1).call(rewrap.clone()).await.unwrap();
     // The lists of the nodes have a data key too, once a partition was idle.
     assert!((1..=2).contains(&failed["failed"].as_array().unwrap().len()), "{failed}");

@@ -6,7 +6,7 @@ use crate::cluster_tests::backup::catalogue::restored;
 use crate::cluster_tests::harness::faulty_store::{Fault, FaultyStore};
 use crate::cluster_tests::harness::region::Region;
 use crate::cluster_tests::harness::testing::{
-    answered, change, eventually, make_table, put, within,
+    Cluster, answered, change, eventually, make_table, put, within,
 };
 use meridian_admin::Body;
 use meridian_admin::backend::{AdminBackend, AdminCall, AdminError, ArchivedSource, RestoreKind};
@@ -198,4 +198,44 @@ async fn an_unavailable_vault_is_reported_and_delays_no_other_deletion() {
     within(Duration::from_secs(50), "the other backup is gone", async || !exists(plain)).await;
     assert!(exists(copied));
     region.stop().await;
+}
+
+/// A cluster without an archive, and this store as the vault `far`.
+async fn reader(vault: &Arc<FaultyStore>, key: MasterKey) -> Cluster {
+    let vault = Vault { store: vault.clone(), key: Arc::new(key.into()), storage_class: None };
+    Cluster::start_with(1, |options| options.vaults = [("far".to_owned(), vault.clone())].into())
+        .await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_rewrapped_copy_is_restored_with_only_the_new_key() {
+    let vault = Arc::new(FaultyStore::new());
+    let region = cluster(7, &vault).await;
+    let written = fill(region.node(1)).await;
+    let backup = back_up(region.node(1), "one").await;
+    request_copy(region.node(1), backup).await;
+    eventually("the copy is complete", async || copies(region.node(1)).await == [backup.0]).await;
+    let owner = region.node(1).archive.own_archive().unwrap();
+    region.stop().await;
+
+    let (cluster, region, name) = (Some(owner.cluster), Some(owner.region), Some("far".to_owned()));
+    let new = || MasterKey::new([98; 32]);
+    let both = reader(&vault, new().after(vec![MasterKey::new([99; 32])])).await;
+    let rewrap =
+        AdminCall::Rewrap { cluster: cluster.clone(), region: region.clone(), vault: name.clone() };
+    let done = both.node(1).call(rewrap).await.unwrap();
+    assert!(done["wrapped_again"].as_u64() >= Some(1), "{done}");
+    both.stop().await;
+
+    let last = reader(&vault, new()).await;
+    let source = ArchivedSource {
+        source: backup.0.to_string(),
+        is_backup: true,
+        cluster,
+        region,
+        vault: name,
+    };
+    restored(last.node(1), source, "again", None, RestoreKind::AllSettings).await;
+    assert_eq!(content(last.node(1), "again", &written).await, written);
+    last.stop().await;
 }
