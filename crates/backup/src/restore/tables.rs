@@ -156,6 +156,13 @@ impl Restores {
             if found.owner.vault.is_some() && self.feature_level().allows(Feature::VaultRecovery) {
                 later.ttl = None;
             }
+            // Nothing would consume the change log.
+            if !self.archive.is_kept() && later.recovery_days.take().is_some() {
+                tracing::warn!(
+                    table = to,
+                    "the table is restored with point-in-time recovery disabled, because this node has no archive"
+                );
+            }
             self.downgrade_policy(to, &mut own)?;
             (definition, own, later)
         } else {

@@ -6,7 +6,7 @@ use crate::cluster_tests::backup::catalogue::restored;
 use crate::cluster_tests::harness::faulty_store::{Fault, FaultyStore};
 use crate::cluster_tests::harness::region::Region;
 use crate::cluster_tests::harness::testing::{
-    Cluster, answered, change, eventually, make_table, put, within,
+    Cluster, answered, change, eventually, make_table, put, set_recovery, within,
 };
 use meridian_admin::Body;
 use meridian_admin::backend::{AdminBackend, AdminCall, AdminError, ArchivedSource, RestoreKind};
@@ -208,10 +208,11 @@ async fn reader(vault: &Arc<FaultyStore>, key: MasterKey) -> Cluster {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_rewrapped_copy_is_restored_with_only_the_new_key() {
+async fn a_rewrapped_copy_is_restored_with_only_the_new_key_and_no_archive() {
     let vault = Arc::new(FaultyStore::new());
     let region = cluster(7, &vault).await;
     let written = fill(region.node(1)).await;
+    set_recovery(region.node(1), Some(1)).await;
     let backup = back_up(region.node(1), "one").await;
     request_copy(region.node(1), backup).await;
     eventually("the copy is complete", async || copies(region.node(1)).await == [backup.0]).await;
@@ -237,5 +238,6 @@ async fn a_rewrapped_copy_is_restored_with_only_the_new_key() {
     };
     restored(last.node(1), source, "again", None, RestoreKind::AllSettings).await;
     assert_eq!(content(last.node(1), "again", &written).await, written);
+    assert_eq!(last.node(1).table("again").unwrap().own.recovery, None);
     last.stop().await;
 }
