@@ -119,6 +119,8 @@ pub enum Feature {
     IdentityReset,
     /// The vault in a request to rewrap keys. An older node would rewrap the archive instead.
     VaultRewrap,
+    /// The names of the removed plans whose backups a plan expires.
+    PlanAdoption,
     /// The fences with which partitions refuse the writes of a job's earlier attempts.
     JobFences,
     /// The steps that claim a `ClientRequestToken`, release it, and list the token records of a parent.
@@ -178,6 +180,7 @@ impl Feature {
             Feature::KeyReports => FeatureLevel(4),
             Feature::IdentityReset => FeatureLevel(4),
             Feature::VaultRewrap => FeatureLevel(4),
+            Feature::PlanAdoption => FeatureLevel(4),
             Feature::JobFences => FeatureLevel(4),
             Feature::DurableTokens => FeatureLevel(4),
             Feature::StoredAcknowledgements => FeatureLevel(4),
@@ -228,6 +231,7 @@ impl Feature {
             Feature::KeyReports => "confirming the key of a table",
             Feature::IdentityReset => "resetting the access keys",
             Feature::VaultRewrap => "rewrapping the keys of a vault",
+            Feature::PlanAdoption => "`adopt` in a backup plan",
             Feature::JobFences => "fencing the writes of a job",
             Feature::DurableTokens => "storing the claim of a ClientRequestToken",
             Feature::StoredAcknowledgements => "storing the acknowledged time of an RPO limit",

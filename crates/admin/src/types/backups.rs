@@ -40,6 +40,9 @@ pub struct BackupPlan {
     pub restore_test: Option<String>,
     /// How late a backup or its copy may be. The default is 60.
     pub overdue_after_minutes: Option<u32>,
+    /// The names of removed plans whose backups this plan's retention covers. Requires feature level 4.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub adopt: Vec<String>,
 }
 
 /// How many of the newest backups are kept, and for how many hours, days and so on the first backup of each.

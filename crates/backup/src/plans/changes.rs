@@ -70,9 +70,17 @@ fn settings_of(plan: &BackupPlan) -> Result<PlanSettings, AdminError> {
         ("exclude", exclude.len()),
         ("tags", tags.len()),
         ("schedules", schedules.len()),
+        ("adopt", plan.adopt.len()),
     ] {
         require(length <= ENTRIES_MAX, field, &format!("has more than {ENTRIES_MAX} entries"))?;
     }
+    let is_name = |name: &String| consists_of(name, NAME_BYTES_MAX, "_-");
+    require(plan.adopt.iter().all(is_name), "adopt", "must list the names of plans")?;
+    require(
+        plan.adopt.is_empty() || !schedules.is_empty(),
+        "adopt",
+        "needs `schedules` and a retention",
+    )?;
     require(
         recovery_days.is_none_or(|days| (1..=35).contains(&days)),
         "recovery_days",
@@ -116,6 +124,7 @@ fn settings_of(plan: &BackupPlan) -> Result<PlanSettings, AdminError> {
             .map(|text| schedule("restore_test", text))
             .transpose()?,
         overdue_after_ms: u64::from(minutes) * MINUTE_MS,
+        adopted: plan.adopt.clone(),
     })
 }
 
@@ -136,6 +145,7 @@ pub fn list_plans(node: &Plans) -> BackupPlans {
             expire_copies: Some(settings.expires_copies),
             restore_test: settings.restore_test.map(String::from),
             overdue_after_minutes: u32::try_from(settings.overdue_after_ms / MINUTE_MS).ok(),
+            adopt: settings.adopted,
         }
     };
     BackupPlans { plans: node.control.global_state().backup_plans().iter().map(shown).collect() }
@@ -160,8 +170,7 @@ pub async fn preview(node: &Plans, plan: &BackupPlan) -> Result<PlanPreview, Adm
     Ok(PlanPreview {
         region: node.options.region.clone(),
         tables: planning.selected(&new).map(|table| table.name.clone()).collect(),
-        shortens_retention: old
-            .is_some_and(|old| new.settings.retention.is_shorter_than(&old.settings.retention)),
+        shortens_retention: new.settings.keeps_less_than(old.map(|old| &old.settings)),
         expiring: expiring.into_iter().map(|backup| shown(node, &global, backup)).collect(),
         check: Some(check(node, &planning, &plan.name, &new)),
     })
@@ -176,20 +185,19 @@ pub async fn apply(node: &Plans, request: ApplyPlanRequest) -> Result<PlanChange
     {
         return Err(AdminError::Invalid(format!("`region`: the cluster has no region {region}")));
     }
+    check_adoption(&global, &name, &settings.adopted)?;
     let old = global.backup_plans().get(&name);
     let change = match old {
-        None => PlanChange::Created,
         Some(old) if old.settings == settings => {
             return Ok(PlanChanged { plan: name, change: PlanChange::Unchanged });
         }
-        Some(old)
-            if settings.retention.is_shorter_than(&old.settings.retention) && !request.confirm =>
-        {
+        _ if settings.keeps_less_than(old.map(|old| &old.settings)) && !request.confirm => {
             return Err(AdminError::Refused(format!(
-                "nothing was changed, because this shortens the retention of plan {name}; preview it in every \
-                 region, and repeat it with `confirm`"
+                "nothing was changed, because this shortens the retention of plan {name} or adopts backups; \
+                 preview it in every region, and repeat it with `confirm`"
             )));
         }
+        None => PlanChange::Created,
         Some(_) => PlanChange::Updated,
     };
     let command = PlanCommand::Apply {
@@ -202,6 +210,21 @@ pub async fn apply(node: &Plans, request: ApplyPlanRequest) -> Result<PlanChange
     refused(node.control.global(&global::Command::BackupPlan(command)).await)?;
     tracing::info!(plan = name, "a backup plan was applied");
     Ok(PlanChanged { plan: name, change })
+}
+
+/// Two retentions for the same backups would each delete what the other keeps.
+fn check_adoption(global: &GlobalState, name: &str, adopted: &[String]) -> Result<(), AdminError> {
+    for removed in adopted {
+        let allowed = global.feature_level().require(Feature::PlanAdoption);
+        allowed.map_err(|error| AdminError::Refused(error.to_string()))?;
+        let mut others = global.backup_plans().iter().filter(|(other, _)| *other != name);
+        if let Some((other, _)) = others.find(|(_, plan)| plan.settings.adopted.contains(removed)) {
+            return Err(AdminError::Refused(format!(
+                "`adopt`: plan {other} has adopted the backups of {removed}; remove the name there first"
+            )));
+        }
+    }
+    Ok(())
 }
 
 pub async fn remove(node: &Plans, name: String) -> Result<PlanChanged, AdminError> {

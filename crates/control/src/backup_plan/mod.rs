@@ -42,11 +42,14 @@ pub struct PlanSettings {
     pub expires_copies: bool,
     pub restore_test: Option<Schedule>,
     pub overdue_after_ms: u64,
+    /// The names of removed plans whose backups its retention covers. Requires `Feature::PlanAdoption`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub adopted: Vec<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Plan {
-    /// A plan that is removed and applied again gets another id, and so does not own the earlier backups.
+    /// A plan that is removed and applied again gets another id, and so owns the earlier backups only by adoption.
     pub id: u64,
     /// Increases with every change of the settings.
     pub version: u64,
@@ -114,6 +117,12 @@ fn matches(pattern: &str, text: &str) -> bool {
 }
 
 impl PlanSettings {
+    /// Whether backups may expire that the previous settings kept, or that no plan covered.
+    pub fn keeps_less_than(&self, old: Option<&PlanSettings>) -> bool {
+        old.is_some_and(|old| self.retention.is_shorter_than(&old.retention))
+            || self.adopted.iter().any(|name| old.is_none_or(|old| !old.adopted.contains(name)))
+    }
+
     fn selects_tags(&self, tags: &BTreeMap<String, String>) -> bool {
         let has = |(key, pattern): (&String, &String)| {
             tags.get(key).is_some_and(|it| matches(pattern, it))

@@ -3,9 +3,9 @@
 //! # Invariants
 //!
 //! - Only the latest scheduled time is ever due, so any number of missed runs is made up by one.
-//! - Only backups with the id of an existing plan expire, and never the newest available one of a table, the newest
-//!   one with a copy in the plan's vault, or the newest one that passed a restore test. Later backups and copies of
-//!   another region count too.
+//! - Only backups that an existing plan made or adopted expire, and never the newest available one of a table, the
+//!   newest one with a copy in the plan's vault, or the newest one that passed a restore test. Later backups and
+//!   copies of another region count too.
 //! - A backup that follows a missed run expires nothing, because a clock that jumped ahead produces the same.
 //!
 //! Tested by `backup_plan/tests`.
@@ -69,6 +69,11 @@ pub struct Protection<'a> {
     pub overdue: BTreeSet<Overdue>,
 }
 
+fn backup_name(plan: &str, scheduled_ms: u64) -> String {
+    let label: String = iso_label(scheduled_ms).chars().take(16).filter(|c| *c != ':').collect();
+    format!("{plan}-{label}Z")
+}
+
 impl<'a> Planning<'a> {
     pub fn new(global: &'a GlobalState, region: &'a RegionState, now_ms: u64) -> Self {
         let mut backups: BTreeMap<TableId, Vec<&BackupRecord>> = BTreeMap::new();
@@ -93,6 +98,18 @@ impl<'a> Planning<'a> {
             Some((self.credible(run.scheduled_ms)?, *backup))
         });
         scheduled.collect()
+    }
+
+    /// The same, with those that it has adopted. Of several with the same time, one counts until it has expired.
+    fn retained_by(&self, plan: &Plan, table: TableId) -> BTreeMap<u64, &'a BackupRecord> {
+        let adopted = self.backups_of(table).iter().filter_map(|backup| {
+            let run = backup.run.filter(|_| backup.is_available())?;
+            let mut names = plan.settings.adopted.iter();
+            let is_adopted = names.any(|name| backup.name == backup_name(name, run.scheduled_ms))
+                && self.global.backup_plans().values().all(|other| other.id != run.plan);
+            Some((self.credible(run.scheduled_ms).filter(|_| is_adopted)?, *backup))
+        });
+        adopted.chain(self.made_by(plan, table)).collect()
     }
 
     pub(super) fn tables(&self) -> impl Iterator<Item = &'a TableRecord> + use<'a> {
@@ -233,11 +250,9 @@ impl<'a> Planning<'a> {
                 if is_busy || scheduled_ms <= last_ms.max(self.covered_ms(plan, table)) {
                     continue;
                 }
-                let label: String =
-                    iso_label(scheduled_ms).chars().take(16).filter(|c| *c != ':').collect();
                 let run = NewRun {
                     table: table.id,
-                    name: format!("{name}-{label}Z"),
+                    name: backup_name(name, scheduled_ms),
                     run: ScheduledRun { plan: plan.id, scheduled_ms },
                     previous_ms,
                     follows_gap: last_ms < preceding_ms,
@@ -312,7 +327,7 @@ impl<'a> Planning<'a> {
     /// The backups of a plan that its retention does not keep.
     pub fn expired(&self, plan: &Plan) -> Vec<&'a BackupRecord> {
         let counted = |table: TableId| {
-            let mut made = self.made_by(plan, table);
+            let mut made = self.retained_by(plan, table);
             let newest = made.last_key_value().map(|(_, backup)| *backup);
             if newest.is_some_and(|backup| backup.follows_gap) {
                 made.pop_last();
@@ -337,7 +352,7 @@ impl<'a> Planning<'a> {
             }
             let is_own = table.is_some_and(|table| self.is_responsible(plan, table));
             let later = self.superseding(plan, id).filter(|_| !is_own);
-            let made = if later.is_some() { self.made_by(plan, id) } else { made };
+            let made = if later.is_some() { self.retained_by(plan, id) } else { made };
             let Some(last_ms) = made.keys().next_back().copied() else { continue };
             let mut times_ms = BTreeSet::from_iter(made.keys().copied());
             let mut retention = plan.settings.retention;
@@ -354,7 +369,7 @@ impl<'a> Planning<'a> {
             let kept = retention.kept(&times_ms);
             let is_copied =
                 |it: &&BackupRecord| plan.settings.vault.as_ref().is_some_and(|v| it.is_in(v));
-            let all = self.made_by(plan, id);
+            let all = self.retained_by(plan, id);
             let copied = all.values().copied().rfind(is_copied).map(|it| it.id);
             // Otherwise a copy that takes longer than the retention would never complete.
             let is_next_copy = |it: &&BackupRecord| {

@@ -110,3 +110,22 @@ fn the_backups_of_one_day_displace_one_daily_backup_of_another_region() {
     let remaining = retention.remaining(DAY_MS, 10 * DAY_MS, Some(later));
     assert_eq!(remaining, Retention { hourly: 17, ..daily(6) });
 }
+
+#[test]
+fn the_backups_of_a_removed_plan_expire_once_they_are_adopted() {
+    let mut world = world_with(settings(last(3)));
+    world.days(3, &[0]);
+    let id = world.global.state.backup_plans()["p"].id;
+    world.global.done(global::Command::BackupPlan(PlanCommand::Remove { name: "p".into(), id }));
+    let adopting =
+        |name: &str| PlanSettings { adopted: vec![name.to_owned()], ..settings(last(3)) };
+    world.apply(adopting("other"));
+    world.days(2, &[0]);
+    assert_eq!(world.dates(0, "prod-orders").len(), 5);
+    assert!(
+        adopting("p").keeps_less_than(None) && !adopting("p").keeps_less_than(Some(&adopting("p")))
+    );
+    world.apply(adopting("p"));
+    world.tick(0);
+    assert_eq!(world.dates(0, "prod-orders"), ["2027-01-03", "2027-01-04", "2027-01-05"]);
+}

@@ -33,6 +33,7 @@ fn settings(retention: Retention) -> PlanSettings {
         expires_copies: true,
         restore_test: None,
         overdue_after_ms: HOUR_MS,
+        adopted: Vec::new(),
     }
 }
 

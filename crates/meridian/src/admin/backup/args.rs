@@ -125,7 +125,7 @@ pub enum PlanCommand {
     },
     /// List the plans.
     List,
-    /// Remove a plan. Its backups and copies stay until they are deleted individually.
+    /// Remove a plan. Its backups and copies stay until they are deleted, or a plan lists it in `adopt`.
     Remove {
         /// Name of the plan.
         name: String,

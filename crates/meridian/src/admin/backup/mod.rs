@@ -18,6 +18,7 @@ use meridian_admin::types::{
     ApplyPlanRequest, BackupPlan, CopyBackupRequest, PlanPreview, RegionsQuery, RemovePlanRequest,
 };
 use meridian_admin::{Body, calls};
+use meridian_control::feature_level::Feature;
 use meridian_drill::Shell;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -94,6 +95,10 @@ async fn apply(
     (is_confirmed, is_dry_run): (bool, bool),
     shell: &Shell,
 ) -> anyhow::Result<Value> {
+    // A node of an earlier release would ignore the setting.
+    if !plan.adopt.is_empty() {
+        cluster.feature_level().await?.require(Feature::PlanAdoption)?;
+    }
     let (mut previews, mut failure): (BTreeMap<String, PlanPreview>, _) = (BTreeMap::new(), None);
     for (_, preview) in cluster.each_region(&calls::preview_backup_plan(&plan)).await {
         match preview {
