@@ -85,6 +85,12 @@ pub struct RebuildArgs {
     /// Restore the newest copy of each table in this vault, or with --at the newest until then.
     #[arg(long, value_name = "NAME")]
     pub vault: Option<String>,
+    /// Restore this table to its own latest time, so that it does not hold back the others.
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["at", "vault"])]
+    pub separately: Vec<String>,
+    /// Only show each table's restore time, and how much of its archive that omits.
+    #[arg(long, conflicts_with = "vault")]
+    pub dry_run: bool,
 }
 
 /// Backups and the archive of tables.

@@ -11,6 +11,7 @@ use meridian_admin::types::{
     Archive, Archived, ArchivedKind, RestoreJobRequest, RestorePurpose, RestoreRequest,
     RestoredTable,
 };
+use meridian_control::time::iso_label;
 use meridian_drill::Shell;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -25,6 +26,7 @@ struct Chosen {
     name: String,
     /// The last time that its own archive has.
     until: String,
+    until_ms: u64,
     time_to_live: Option<String>,
 }
 
@@ -34,6 +36,7 @@ impl Chosen {
             number: row.number,
             name: name.to_owned(),
             until: row.latest.clone().unwrap_or_default(),
+            until_ms: row.latest_ms.unwrap_or_default(),
             time_to_live: row.time_to_live.clone(),
         }
     }
@@ -70,13 +73,14 @@ fn plan(rows: &[Archived], args: &RebuildArgs) -> Result<Plan, String> {
     }
     let is_usable = |name: &str| usable.iter().any(|(_, one, _)| *one == name);
     let only_backups = only_backups(&backups, is_usable, args);
-    if let Some(name) = args.table.iter().find(|name| !is_usable(name)) {
+    if let Some(name) = args.table.iter().chain(&args.separately).find(|name| !is_usable(name)) {
         let backup = only_backups.into_iter().find(|(one, _)| one == name);
         let why = backup.map_or_else(
             || format!("the archive has no restorable data of it{}", first_of(&left)),
             |(_, why)| why,
         );
-        return Err(format!("--table {name}: {why}"));
+        let option = if args.table.contains(name) { "table" } else { "separately" };
+        return Err(format!("--{option} {name}: {why}"));
     }
     if args.table.is_empty() {
         left.extend(only_backups);
@@ -86,7 +90,7 @@ fn plan(rows: &[Archived], args: &RebuildArgs) -> Result<Plan, String> {
     // A name's newest table comes last; numbers do not tell, since regions give them out by themselves.
     usable.sort_unstable_by_key(|(row, name, latest_ms)| (*name, *latest_ms, row.number));
     for (row, name, latest_ms) in usable {
-        let asked = args.table.iter().any(|one| one == name);
+        let asked = args.table.iter().chain(&args.separately).any(|one| one == name);
         if !args.table.is_empty() && !asked {
             continue;
         }
@@ -104,7 +108,8 @@ fn plan(rows: &[Archived], args: &RebuildArgs) -> Result<Plan, String> {
         }
         chosen.push((row, name, latest_ms));
     }
-    let last_ms = chosen.iter().map(|(_, _, latest_ms)| *latest_ms).min();
+    let common = chosen.iter().filter(|(_, name, _)| args.separately.iter().all(|one| one != name));
+    let last_ms = common.map(|it| it.2).min().or(chosen.first().map(|it| it.2));
     let Some(last_ms) = last_ms else {
         return Err(format!(
             "the archive has no table of region {} of cluster {} that can be restored{}; \
@@ -170,6 +175,24 @@ fn plan_from_vault(rows: &[Archived], args: &RebuildArgs) -> Result<Plan, String
     Ok(Plan { tables, at_ms: 0, left, gaps })
 }
 
+/// The tables of each job, and its time: first those with the common time, then each separate one.
+fn jobs<'a>(tables: &'a [Chosen], at_ms: u64, args: &RebuildArgs) -> Vec<(Vec<&'a Chosen>, u64)> {
+    let (separate, common): (Vec<_>, Vec<_>) =
+        tables.iter().partition(|it| args.separately.contains(&it.name));
+    let common = (!common.is_empty()).then_some((common, at_ms));
+    common.into_iter().chain(separate.into_iter().map(|it| (vec![it], it.until_ms))).collect()
+}
+
+fn preview(jobs: &[(Vec<&Chosen>, u64)]) -> Vec<Value> {
+    let rows = jobs.iter().flat_map(|(tables, at_ms)| tables.iter().map(move |it| (it, *at_ms)));
+    rows.map(|(it, at_ms)| {
+        let (at, omitted_ms) =
+            (format!("{}Z", iso_label(at_ms)), it.until_ms.saturating_sub(at_ms));
+        json!({"table": it.name, "at": at, "archived_until": it.until, "omitted_ms": omitted_ms})
+    })
+    .collect()
+}
+
 fn copy_label(row: &Archived) -> String {
     let at = row.latest.as_deref().unwrap_or_default();
     format!("backup {} of region {}, of {at}", row.number, row.region)
@@ -227,24 +250,34 @@ pub(super) async fn run(
     let rows = Archive::from_json(&list(cluster, args.vault.as_ref()).await?)?.archived;
     let plan = if args.vault.is_some() { plan_from_vault(&rows, args) } else { plan(&rows, args) };
     let Plan { tables, at_ms, left, gaps } = plan.map_err(anyhow::Error::msg)?;
+    let left: Vec<Value> =
+        left.into_iter().map(|(table, why)| json!({"table": table, "why": why})).collect();
+    let jobs = jobs(&tables, at_ms, args);
+    if args.dry_run {
+        return Ok(json!({"planned": preview(&jobs), "left": left}));
+    }
     warn_about_ttl(&tables, omits_ttl(cluster, args.vault.as_ref()).await?);
-    let request = RestoreJobRequest {
-        purpose: RestorePurpose::Rebuild,
-        sources: tables.iter().map(|it| (it.name.clone(), it.number.to_string())).collect(),
-        whole_region: args.table.is_empty(),
-        backup: args.vault.is_some(),
-        cluster: Some(args.from_cluster.clone()),
-        region: Some(args.from_region.clone()),
-        vault: args.vault.clone(),
-        at_ms: args.at,
-        default_at_ms: args.vault.is_none().then_some(at_ms),
-        all_settings: true,
-    };
-    let mut restored = if restore_jobs::are_supported(cluster).await? {
-        restore_jobs::run(cluster, &request).await?.tables
-    } else {
-        restore_each(cluster, &request).await
-    };
+    let mut restored = Vec::new();
+    for (tables, at_ms) in jobs {
+        let is_separate = tables.iter().any(|it| args.separately.contains(&it.name));
+        let request = RestoreJobRequest {
+            purpose: RestorePurpose::Rebuild,
+            sources: tables.iter().map(|it| (it.name.clone(), it.number.to_string())).collect(),
+            whole_region: args.table.is_empty() && !is_separate,
+            backup: args.vault.is_some(),
+            cluster: Some(args.from_cluster.clone()),
+            region: Some(args.from_region.clone()),
+            vault: args.vault.clone(),
+            at_ms: args.at,
+            default_at_ms: args.vault.is_none().then_some(at_ms),
+            all_settings: true,
+        };
+        restored.extend(if restore_jobs::are_supported(cluster).await? {
+            restore_jobs::run(cluster, &request).await?.tables
+        } else {
+            restore_each(cluster, &request).await
+        });
+    }
     restored.extend(omitted(&tables, &restored));
     let (mut made, mut failed) = (Vec::new(), Vec::new());
     for RestoredTable { table, at, failure, .. } in restored {
@@ -255,8 +288,6 @@ pub(super) async fn run(
             Some(why) => failed.push(json!({"table": table, "why": why})),
         }
     }
-    let left: Vec<Value> =
-        left.into_iter().map(|(table, why)| json!({"table": table, "why": why})).collect();
     let answer = json!({"made": made, "left": left, "failed": failed});
     if failed.is_empty() && gaps == 0 {
         return Ok(answer);
@@ -362,6 +393,8 @@ mod tests {
             from_region: "r".to_owned(),
             at,
             vault: None,
+            separately: Vec::new(),
+            dry_run: false,
             table: table.iter().map(|name| (*name).to_owned()).collect(),
         }
     }
@@ -389,6 +422,30 @@ mod tests {
         assert_eq!((tables(&asked), asked.at_ms), (vec![(3, "ended", "89999 ms")], 89_999));
         assert!(plan(&rows, &args(&["gone"], None)).unwrap_err().contains("--table gone"));
         assert!(plan(&[], &args(&[], None)).is_err());
+    }
+
+    #[test]
+    fn a_separate_table_holds_back_no_other() {
+        let rows = [
+            row(1, "music", 100_000),
+            row(2, "films", 99_000),
+            row(3, "early", 92_000),
+            row(4, "old", 5),
+        ];
+        let planned = |separately: &[&str]| {
+            let args = RebuildArgs { separately: args(separately, None).table, ..args(&[], None) };
+            let plan = plan(&rows, &args)?;
+            let rows = preview(&jobs(&plan.tables, plan.at_ms, &args));
+            Ok::<_, String>(Value::from_iter(
+                rows.iter().map(|it| json!([it["table"], it["omitted_ms"]])),
+            ))
+        };
+        assert_eq!(planned(&[]), Ok(json!([["early", 0], ["films", 7000], ["music", 8000]])));
+        assert_eq!(
+            planned(&["early", "old"]),
+            Ok(json!([["films", 0], ["music", 1000], ["early", 0], ["old", 0]]))
+        );
+        assert!(planned(&["gone"]).unwrap_err().starts_with("--separately gone"));
     }
 
     #[test]
