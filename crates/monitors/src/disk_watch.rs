@@ -1,8 +1,9 @@
-//! Monitors free disk space, and transfers leaderships away and frees trimmed change records when it is low.
+//! Monitors free disk space, and transfers leaderships away and frees trimmed change records when it is low. Also
+//! decides whether an unreadable engine is rebuilt.
 //!
-//! Tested by `cluster_tests/recovery/full_disk.rs` of `meridian-node`.
+//! Tested by `cluster_tests/recovery/full_disk.rs` and `cluster_tests/recovery/damage.rs` of `meridian-node`.
 
-use meridian_base::{PartitionId, Position};
+use meridian_base::{NodeId, PartitionId, Position};
 use meridian_partition::{Consumer, layout};
 use meridian_replica::context::NodeContext;
 use meridian_replica::health::leaderships::hand_over;
@@ -18,12 +19,15 @@ use std::time::Duration;
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Each reclamation flushes the memtable and discards the compactions that it overlaps.
 const RECLAIM_INTERVAL: Duration = Duration::from_secs(10);
+/// The least time between two checks of a read that has failed.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Runs until the node stops; at once for a node in memory.
 pub async fn watch(node: Arc<NodeContext>, report: Arc<Report>) {
     let Some(volume) = node.options.data.volume() else { return };
     let least = node.options.disk_free_bytes_min;
     let (mut reclaimed, mut reclaim_at) = (BTreeMap::new(), rt::now());
+    let mut recheck_at = rt::now();
     loop {
         let (free_bytes, place) = (Arc::clone(&node.options.free_bytes), volume.path().to_owned());
         match rt::blocking(move || free_bytes(&place)).await {
@@ -37,11 +41,11 @@ pub async fn watch(node: Arc<NodeContext>, report: Arc<Report>) {
                 report.fails(format!("cannot read the free disk space: {error}"));
             }
         }
-        if let Some(error) = node.engine.take_scrub_failure() {
-            tracing::error!(
-                error,
-                "a file of the engine is unreadable; if the disk is failing, replace the node: see docs/operations/damaged-data.md"
-            );
+        if rt::now() >= recheck_at
+            && let Some(error) = node.engine.read_failure()
+        {
+            recheck_read(&node, error).await;
+            recheck_at = rt::now() + RECHECK_INTERVAL;
         }
         let waited = node.engine.longest_wait();
         metrics::histogram!("meridian_engine_wait_seconds").record(waited.as_secs_f64());
@@ -57,6 +61,34 @@ pub async fn watch(node: Arc<NodeContext>, report: Arc<Report>) {
         }
         rt::sleep(POLL_INTERVAL).await;
     }
+}
+
+/// If the engine records damage, the node stops and rebuilds it at its next start.
+async fn recheck_read(node: &NodeContext, error: String) {
+    let (engine, can_rebuild) = (Arc::clone(&node.engine), can_rebuild(node));
+    tracing::error!(
+        error,
+        can_rebuild,
+        "a file of the engine is unreadable; check the disk: see docs/operations/damaged-data.md"
+    );
+    rt::blocking(move || engine.recheck_read_failure(can_rebuild)).await;
+}
+
+/// Whether every replica here has other voters, and all of them are intact and respond. Otherwise the readable part of
+/// the engine is worth more than a rebuild.
+fn can_rebuild(node: &NodeContext) -> bool {
+    let state = node.control.region_state();
+    let is_intact = |id: &NodeId| {
+        node.answers(*id) && state.nodes().get(id).is_some_and(|it| it.state.loss().is_none())
+    };
+    let has_copies = |voters: &[NodeId]| {
+        !voters.contains(&node.id())
+            || voters.len() > 1 && voters.iter().filter(|id| **id != node.id()).all(is_intact)
+    };
+    // A strong partition has voters in other regions.
+    let mut regional = state.partitions().values().filter(|record| !state.is_strong(record.id));
+    state.nodes().keys().filter(|id| **id != node.id()).any(is_intact)
+        && regional.all(|record| has_copies(&record.replicas.voters))
 }
 
 /// Frees the files of trimmed stream records. Trimming only marks records as deleted, and the compaction that would

@@ -176,6 +176,7 @@ impl DiskFile for RealFile {
     }
 
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
+        crate::fault::check_read(&self.dir)?;
         self.file.read_exact_at(buffer, offset)
     }
 

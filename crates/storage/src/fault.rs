@@ -1,4 +1,4 @@
-//! Simulated full and slow disks, which injected faults enable for drills and tests.
+//! Simulated full, unreadable and slow disks, which injected faults enable for drills and tests.
 //!
 //! On a full disk the engine's background writes fail. The Raft log continues, because its files are preallocated. On
 //! a slow disk every sync of a [`crate::RealDisk`] is delayed, or blocks.
@@ -40,6 +40,25 @@ pub(crate) fn is_full(path: &Path) -> bool {
 /// Fails while it is.
 pub(crate) fn check(path: &Path) -> Result<(), StorageError> {
     if is_full(path) { Err(StorageError::Full { path: path.to_path_buf() }) } else { Ok(()) }
+}
+
+static ANY_UNREADABLE: AtomicBool = AtomicBool::new(false);
+static UNREADABLE: Mutex<Vec<PathBuf>> = Mutex::new(Vec::new());
+
+/// Makes every read below a directory fail as a bad sector does, or ends that.
+pub fn set_unreadable(dir: &Path, is_unreadable: bool) {
+    let mut dirs = UNREADABLE.lock().unwrap_or_else(PoisonError::into_inner);
+    dirs.retain(|known| known != dir);
+    dirs.extend(is_unreadable.then(|| dir.to_path_buf()));
+    ANY_UNREADABLE.store(!dirs.is_empty(), Ordering::Relaxed);
+}
+
+pub(crate) fn check_read(path: &Path) -> std::io::Result<()> {
+    let is_unreadable = ANY_UNREADABLE.load(Ordering::Relaxed) && {
+        let dirs = UNREADABLE.lock().unwrap_or_else(PoisonError::into_inner);
+        dirs.iter().any(|dir| path.starts_with(dir))
+    };
+    if is_unreadable { Err(rustix::io::Errno::IO.into()) } else { Ok(()) }
 }
 
 /// A fault that slows down syncs.

@@ -391,7 +391,7 @@ impl DiskFile for SimFile {
 
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
         if self.disk.lock().fail_reads {
-            return Err(io::Error::other("a simulated read failure"));
+            return Err(rustix::io::Errno::IO.into());
         }
         let offset = offset_usize(offset)?;
         self.with(|file| {

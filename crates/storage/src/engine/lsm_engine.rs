@@ -336,8 +336,12 @@ impl Engine for LsmEngine {
         self.tree.damage()
     }
 
-    fn take_scrub_failure(&self) -> Option<String> {
-        self.tree.take_scrub_failure()
+    fn read_failure(&self) -> Option<String> {
+        self.tree.read_failure()
+    }
+
+    fn recheck_read_failure(&self, can_rebuild: bool) {
+        self.tree.recheck_read_failure(can_rebuild);
     }
 
     fn longest_wait(&self) -> Duration {

@@ -205,10 +205,14 @@ pub trait Engine: Send + Sync + 'static {
         None
     }
 
-    /// Why the background check could not read a file since the previous call, for example a bad sector.
-    fn take_scrub_failure(&self) -> Option<String> {
+    /// The error with which the operating system failed a read of a file, until a recheck has succeeded.
+    fn read_failure(&self) -> Option<String> {
         None
     }
+
+    /// Repeats the read that failed, and blocks meanwhile. With `can_rebuild`, a block that stays unreadable while
+    /// its volume accepts writes becomes [`Engine::damage`].
+    fn recheck_read_failure(&self, _can_rebuild: bool) {}
 
     /// The longest that a batch waited for the engine since this was asked last.
     fn longest_wait(&self) -> Duration {

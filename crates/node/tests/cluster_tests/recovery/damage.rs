@@ -8,6 +8,7 @@ use meridian_node::Node;
 use meridian_node::StartError;
 use meridian_replica::identity::IdentityFile;
 use meridian_replica::options::DataDir;
+use meridian_storage::fault::set_unreadable;
 use meridian_storage::{EngineKind, StorageError};
 use std::path::Path;
 use std::sync::Arc;
@@ -72,6 +73,25 @@ async fn a_damaged_engine_is_rebuilt_from_the_peers() {
         is_filled(region.node(3), "meanwhile", 20).await;
         region.stop().await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_unreadable_engine_is_rebuilt_from_the_peers() {
+    let mut region = Region::start(EngineKind::Lsm).await;
+    fill(region.node(1), "before", 10).await;
+    is_filled(region.node(3), "before", 10).await;
+    region.node(3).engine.persist().unwrap();
+    let engine = region.data(3).join("engine");
+    set_unreadable(&engine, true);
+    eventually("the scrub finds damage", async || region.node(3).engine.damage().is_some()).await;
+    assert!(region.node(3).broken().await.contains("stays unreadable"));
+    region.stop_node(3).await;
+    set_unreadable(&engine, false);
+    region.start_node(3).await;
+    assert!(quarantined_at(&region.data(3), "engine").is_some());
+    region.is_ready().await;
+    is_filled(region.node(3), "before", 10).await;
+    region.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

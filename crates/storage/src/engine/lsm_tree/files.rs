@@ -41,6 +41,15 @@ pub struct Files {
     cache_bytes: u64,
     /// The capacity of `blocks`, in bytes.
     block_bytes: Mutex<u64>,
+    /// The first read that the operating system failed, until it is checked again.
+    failed_read: Mutex<Option<FailedRead>>,
+}
+
+#[derive(Clone)]
+pub struct FailedRead {
+    pub table: u64,
+    pub place: Place,
+    pub error: String,
 }
 
 /// The name of a table file.
@@ -65,6 +74,7 @@ impl Files {
             filters: FilterCache::new(cache_bytes / 4 * 3),
             cache_bytes,
             block_bytes: Mutex::new(cache_bytes),
+            failed_read: Mutex::default(),
         }
     }
 
@@ -164,7 +174,21 @@ impl Files {
         StorageError::corrupt(self.path(&table_name(table)), offset, why)
     }
 
+    pub fn failed_read(&self) -> &Mutex<Option<FailedRead>> {
+        &self.failed_read
+    }
+
     fn stored(&self, table: u64, place: Place) -> Result<Vec<u8>, StorageError> {
+        self.read_raw(table, place).inspect_err(|error| {
+            if let StorageError::Io { .. } = error {
+                let failed = FailedRead { table, place, error: error.to_string() };
+                lock(&self.failed_read).get_or_insert(failed);
+            }
+        })
+    }
+
+    /// Reads a block without verifying it or recording a failure.
+    pub fn read_raw(&self, table: u64, place: Place) -> Result<Vec<u8>, StorageError> {
         let mut stored = vec![0; usize::try_from(place.len).unwrap_or(usize::MAX)];
         let file = self.table(table)?;
         let read = file.read_at(place.offset, &mut stored);

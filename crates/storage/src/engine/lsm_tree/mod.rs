@@ -152,7 +152,6 @@ pub struct Tree {
     /// How many files in a row could not be made.
     failures: AtomicU32,
     poisoned_by: OnceLock<String>,
-    scrub_failure: Mutex<Option<String>>,
     planted: Option<Planted>,
 }
 
@@ -217,7 +216,6 @@ impl Tree {
             damage: OnceLock::new(),
             failures: AtomicU32::new(0),
             poisoned_by: OnceLock::new(),
-            scrub_failure: Mutex::default(),
             planted: None,
         })
     }

@@ -1,9 +1,16 @@
 //! The scrubber, which repeatedly reads every byte of a tree to find damage before the data is
-//! needed.
+//! needed, and the check that distinguishes a bad sector from a volume that has failed for a moment.
 
+use super::files::{FailedRead, table_name};
 use super::{Tree, lock};
 use crate::StorageError;
+use rustix::io::Errno;
 use std::sync::Arc;
+
+/// The file that is written to prove that the volume works.
+const PROBE: &str = "probe";
+/// A block is lost if this many reads of it fail, each after a synced write has succeeded.
+const FAILED_READS_MIN: usize = 3;
 
 /// Where the scrub continues.
 #[derive(Default)]
@@ -35,14 +42,48 @@ impl Tree {
         if scrub.section >= table.sections() {
             *scrub = Scrub { table: table.id().number + 1, section: 0 };
         }
-        if let Err(error @ StorageError::Io { .. }) = &read {
-            *lock(&self.scrub_failure) = Some(error.to_string());
-        }
         self.noted(read).map(|read| read.max(1))
     }
 
-    /// The last error of the operating system that [`Tree::scrub`] met since the previous call.
-    pub fn take_scrub_failure(&self) -> Option<String> {
-        lock(&self.scrub_failure).take()
+    /// See [`crate::Engine::read_failure`].
+    pub fn read_failure(&self) -> Option<String> {
+        lock(self.files.failed_read()).as_ref().map(|failed| failed.error.clone())
+    }
+
+    /// See [`crate::Engine::recheck_read_failure`].
+    pub fn recheck_read_failure(&self, can_rebuild: bool) {
+        let Some(FailedRead { table, place, error }) = lock(self.files.failed_read()).clone()
+        else {
+            return;
+        };
+        // While this is held, the file is not removed.
+        let shown = self.shown();
+        let is_live = shown.run_set.pieces().any(|piece| piece.table.id().number == table);
+        for _ in 0..FAILED_READS_MIN {
+            let may_be_lost = can_rebuild && self.probe().is_ok();
+            match is_live.then(|| self.files.read_raw(table, place)) {
+                Some(Err(StorageError::Io { cause, .. })) => {
+                    let errno = Errno::from_io_error(&cause);
+                    if !may_be_lost || !matches!(errno, Some(Errno::IO | Errno::BADMSG)) {
+                        return;
+                    }
+                }
+                Some(_) | None => {
+                    *lock(self.files.failed_read()) = None;
+                    return;
+                }
+            }
+        }
+        let why = format!("the block stays unreadable although the volume accepts writes: {error}");
+        let lost = StorageError::corrupt(self.files.path(&table_name(table)), place.offset, why);
+        let _ = self.noted::<()>(Err(lost));
+    }
+
+    fn probe(&self) -> std::io::Result<()> {
+        let disk = self.files.disk();
+        // A crash may have left the file.
+        let file = disk.open(PROBE).or_else(|_| disk.create(PROBE))?;
+        let written = file.write_at(0, &[1]).and_then(|()| file.sync());
+        written.and(disk.remove(PROBE))
     }
 }

@@ -273,7 +273,28 @@ fn merging_ends_with_few_files_and_little_waste() {
     assert!(tree.shown().run_set.runs.len() < 2 * plan::WIDTH);
 }
 
-/// Whether a text is in any file of a disk.
+#[test]
+fn an_unreadable_block_is_damage_only_if_the_volume_works_and_a_rebuild_is_possible() {
+    for (is_attached, can_rebuild) in [(false, true), (true, false), (true, true)] {
+        let disk = SimDisk::default();
+        let tree = open(&disk).unwrap();
+        let mut batch = Batch::new();
+        batch.put(key(1), [1]);
+        tree.write(batch).unwrap();
+        tree.persist().unwrap();
+        disk.set_fail_reads(true);
+        disk.set_fail_writes(!is_attached);
+        tree.get(&key(1)).unwrap_err();
+        tree.recheck_read_failure(can_rebuild);
+        let is_damaged = is_attached && can_rebuild;
+        assert_eq!(tree.damage().is_some(), is_damaged);
+        assert!(tree.read_failure().is_some());
+        disk.set_fail_reads(false);
+        disk.set_fail_writes(false);
+        assert_eq!(matches!(open(&disk), Err(StorageError::Corrupt { .. })), is_damaged);
+    }
+}
+
 #[test]
 fn errors_of_background_work_are_reported_with_their_cause() {
     let disk = SimDisk::default();
@@ -287,8 +308,10 @@ fn errors_of_background_work_are_reported_with_their_cause() {
     tree.persist().unwrap();
     disk.set_fail_reads(true);
     tree.scrub().unwrap_err();
-    assert!(tree.take_scrub_failure().unwrap().contains("a simulated read failure"));
-    assert_eq!((tree.take_scrub_failure(), tree.damage()), (None, None));
+    assert!(tree.read_failure().unwrap().contains("Input/output error"));
+    disk.set_fail_reads(false);
+    tree.recheck_read_failure(true);
+    assert_eq!((tree.read_failure(), tree.damage()), (None, None));
 
     write();
     disk.set_fail_writes(true);
