@@ -6,10 +6,12 @@
 //!
 //! Tested by `cluster_tests/faults/slow_disks.rs` and the cluster simulation. See `docs/internals/health.md`.
 
+mod engine_disk;
 mod exchange;
 mod meters;
 mod region;
 
+use engine_disk::EngineDisk;
 use exchange::Exchange;
 use meridian_base::NodeId;
 use meridian_control::health::{Judge, Members, SAMPLE_INTERVAL_MS, Sample};
@@ -34,6 +36,7 @@ const SYNC_AGE_MAX: Duration = Duration::from_millis(700);
 /// Runs until the node stops.
 pub async fn watch(node: Arc<NodeContext>) {
     let mut monitor = Monitor {
+        engine_disk: EngineDisk::open(&node).await,
         judge: Judge::new(node.id(), node.options.busy_disk_bytes_per_s),
         exchange: Exchange::new(&node),
         region: RegionMonitor::new(),
@@ -50,6 +53,7 @@ pub async fn watch(node: Arc<NodeContext>) {
 
 struct Monitor {
     node: Arc<NodeContext>,
+    engine_disk: Option<Arc<EngineDisk>>,
     judge: Judge,
     exchange: Exchange,
     region: RegionMonitor,
@@ -68,15 +72,12 @@ impl Monitor {
         let (peers, silent): (Vec<NodeId>, Vec<NodeId>) = others.partition(|id| node.answers(*id));
         let mut members = members(node, &peers, &silent);
 
-        let (syncs, io) = (node.log.sync_times(), IoCounters::read(node));
-        if needs_probe(node, syncs) {
-            node.log.probe();
-        }
+        let ((last_sync, pending_sync), io) = (self.probe_disks(), IoCounters::read(node));
         let spare_bytes = node.disk_space.room_bytes();
         let sample = Sample {
             elapsed_ms: millis(elapsed),
-            last_sync_ms: millis(recent_sync(syncs)),
-            pending_sync_ms: syncs.pending.map_or(0, millis),
+            last_sync_ms: millis(last_sync),
+            pending_sync_ms: pending_sync.map_or(0, millis),
             io_bytes: io.bytes_since(std::mem::replace(&mut self.io, io)),
             round_trips_ms: self
                 .exchange
@@ -94,6 +95,20 @@ impl Monitor {
         self.meters.update(&report, &region);
         node.performance.publish(&report, region);
         self.exchange.advance(report, &peers);
+    }
+
+    /// Probes the disks that are due, and returns the longest recent sync and the longest pending one.
+    fn probe_disks(&self) -> (Duration, Option<Duration>) {
+        let log = self.node.log.sync_times();
+        if needs_probe(&self.node, log) {
+            self.node.log.probe();
+        }
+        let Some(disk) = &self.engine_disk else { return (recent_sync(log), log.pending) };
+        let engine = disk.sync_times();
+        if needs_probe(&self.node, engine) {
+            disk.probe();
+        }
+        (recent_sync(log).max(recent_sync(engine)), log.pending.max(engine.pending))
     }
 }
 

@@ -13,7 +13,7 @@
 mod batching;
 mod sync_timer;
 
-pub use sync_timer::SyncTimes;
+pub use sync_timer::{SyncTimer, SyncTimes};
 
 use crate::entry_cache::CacheBudget;
 use crate::read_lease::Promises;
@@ -26,7 +26,6 @@ use meridian_storage::{
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
-use sync_timer::SyncTimer;
 use tokio::sync::mpsc;
 
 /// Jobs that may wait for the writer; a full queue holds its groups back.

@@ -16,6 +16,7 @@
 
 pub mod cipher;
 pub mod disk;
+mod disk_probe;
 pub mod engine;
 mod error;
 pub mod fault;
@@ -27,6 +28,7 @@ mod store_dir;
 
 pub use cipher::{Cipher, DataKey};
 pub use disk::{Disk, DiskFile, RealDisk, ensure_dir, exists, free_bytes};
+pub use disk_probe::DiskProbe;
 pub use engine::{
     Batch, Control, Engine, EngineKind, EngineOptions, Load, MemoryEngine, Op, Range, Replacement,
     View, convert_engine, engine_data_keys, is_old_engine, lsm_tree, open_engine,

@@ -42,7 +42,7 @@ const EXCEPTIONS_MAX: u32 = 2;
 pub struct Sample {
     /// Since the previous sample; [`SAMPLE_INTERVAL_MS`] unless the timer fired late.
     pub elapsed_ms: u64,
-    /// The duration of the last sync of the Raft log.
+    /// The duration of the last sync of the Raft log, or of the engine's disk if that is longer.
     pub last_sync_ms: u64,
     /// For how long the current write or sync has been pending.
     pub pending_sync_ms: u64,

@@ -4,7 +4,7 @@ use meridian_runtime as rt;
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
-/// How the disk of the Raft log performs.
+/// How a disk performs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SyncTimes {
     /// The duration of the last write that was synced; zero before the first.
@@ -16,7 +16,7 @@ pub struct SyncTimes {
 }
 
 #[derive(Default)]
-pub(super) struct SyncTimer(Mutex<State>);
+pub struct SyncTimer(Mutex<State>);
 
 #[derive(Default)]
 struct State {
@@ -30,12 +30,12 @@ impl SyncTimer {
         self.0.lock().expect("no holder panics")
     }
 
-    pub(super) fn begin(&self) {
+    pub fn begin(&self) {
         self.state().began = Some(rt::now());
     }
 
     /// A write without a sync reaches only the page cache, so its speed says nothing about the disk.
-    pub(super) fn end(&self, has_synced: bool) {
+    pub fn end(&self, has_synced: bool) {
         let mut state = self.state();
         if let Some(began) = state.began.take().filter(|_| has_synced) {
             let now = rt::now();
@@ -43,7 +43,7 @@ impl SyncTimer {
         }
     }
 
-    pub(super) fn times(&self) -> SyncTimes {
+    pub fn times(&self) -> SyncTimes {
         let state = self.state();
         let since = |at: Option<rt::Instant>| at.map(|at| at.elapsed());
         SyncTimes { last: state.last, age: since(state.last_ended), pending: since(state.began) }

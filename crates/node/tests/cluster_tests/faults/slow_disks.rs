@@ -12,6 +12,8 @@ use meridian_node::admin::health::region_ready;
 use meridian_node::admin::inspect::status;
 use meridian_replica::options::DataDir;
 use meridian_storage::EngineKind;
+use meridian_storage::fault::{Slowdown, set_slow};
+use std::time::{Duration, Instant};
 
 fn leads(node: &Node) -> usize {
     node.hosting.groups().iter().filter(|group| group.leading().is_some()).count()
@@ -50,6 +52,29 @@ async fn an_idle_node_whose_disk_hangs_gives_up_its_leaderships() {
     })
     .await;
     region.is_whole().await;
+    region.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_slow_engine_volume_beside_a_fast_log_gets_a_verdict() {
+    let mut region = Region::start(EngineKind::Lsm).await;
+    region.stop_node(3).await;
+    // Another device. The node rebuilds its engine there.
+    let (volume, engine) =
+        (tempfile::tempdir_in("/dev/shm").unwrap(), region.data(3).join("engine"));
+    std::fs::remove_dir_all(&engine).unwrap();
+    std::os::unix::fs::symlink(volume.path(), &engine).unwrap();
+    region.start_node(3).await;
+    region.is_ready().await;
+    let deadline = Instant::now() + Duration::from_secs(600);
+    set_slow(&engine, vec![Slowdown { delay: None, deadline }]);
+    let slow = region.node(3);
+    eventually("it is evicted for its disk", async || {
+        let health = slow.performance.node(slow.id());
+        health.is_some_and(|it| it.is_evicted && it.sync_ms >= 2_000) && leads(slow) == 0
+    })
+    .await;
+    set_slow(&engine, Vec::new());
     region.stop().await;
 }
 
