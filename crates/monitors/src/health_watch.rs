@@ -121,7 +121,7 @@ async fn check_health(node: &NodeContext) {
     // Trouble between regions must not take a node out of service.
     let is_regional = |it: &Observation| !state.is_strong(PartitionId(it.group));
     let said: Vec<Observation> = said.flatten().filter(is_regional).collect();
-    node.replica_health.note(&node.hosting, node.id().0, &said);
+    node.replica_health.note(|group| node.hosting.applied(group), node.id().0, &said, rt::now());
     show(node, &state);
     let global = node.control.global_state();
     let (here, there) = (state.nodes().get(&node.id()), global.nodes().get(&node.id()));

@@ -3,15 +3,14 @@
 //!
 //! # Invariants
 //!
-//! - A starting node serves only once it has caught up with what its leaders had at its start.
+//! - A starting node serves only once all its replicas follow their leaders within [`CLOSE_MAX`].
 //!   Afterwards it is out of service while any voting replica lacks what its leader had
 //!   [`BEHIND_MAX`] ago.
 //! - An eventually consistent read never uses a replica that lags that much.
 //!
-//! Tested by `cluster_tests/recovery/readiness.rs` and `cluster_tests/membership/commands.rs`.
+//! Tested below, and by `cluster_tests/recovery/readiness.rs` and `cluster_tests/membership/commands.rs`.
 
 use crate::messages::control::Observation;
-use crate::partitions::hosting::Hosting;
 use meridian_base::{GroupId, LogIndex};
 use meridian_runtime as rt;
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,6 +20,8 @@ use std::time::Duration;
 
 /// How far behind a replica may be.
 const BEHIND_MAX: Duration = Duration::from_secs(10);
+/// How far behind the replicas of a starting node may be when it becomes ready.
+const CLOSE_MAX: Duration = Duration::from_secs(1);
 /// This many consecutive checks must find that the region does not list this node as a member.
 const MISSED_MAX: u32 = 3;
 
@@ -29,12 +30,16 @@ const MISSED_MAX: u32 = 3;
 struct Mark {
     index: LogIndex,
     at: rt::Instant,
+    /// A check found it unreached after [`CLOSE_MAX`].
+    was_slow: bool,
+    /// The previous mark was reached in time.
+    follows_timely: bool,
 }
 
 #[derive(Default)]
 struct State {
     marks: BTreeMap<GroupId, Mark>,
-    /// Those that have reached what their leaders had at the node's start; until all have.
+    /// Until the node has caught up: the groups that have had everything at some check.
     reached: BTreeSet<GroupId>,
     caught_up: bool,
     missed: u32,
@@ -52,7 +57,7 @@ impl ReplicaHealth {
         self.state.lock().expect("no holder panics")
     }
 
-    /// True once the replicas here have had what their leaders had at the node's start.
+    /// True once the replicas here have come close to their leaders since the node's start.
     pub fn has_caught_up(&self) -> bool {
         self.state().caught_up
     }
@@ -90,8 +95,14 @@ impl ReplicaHealth {
         removed != self.removed.swap(removed, Ordering::Relaxed)
     }
 
-    /// Compares what leaders say with what is applied here.
-    pub fn note(&self, hosting: &Hosting, node: u64, said: &[Observation]) {
+    /// Compares what leaders say with what is `applied` here.
+    pub fn note(
+        &self,
+        applied: impl Fn(GroupId) -> Option<LogIndex>,
+        node: u64,
+        said: &[Observation],
+        now: rt::Instant,
+    ) {
         let mut state = self.state();
         let (mut led, mut is_told) = (BTreeSet::new(), false);
         for group in said {
@@ -107,29 +118,102 @@ impl ReplicaHealth {
                 continue;
             }
             led.insert(id);
-            let applied = hosting.applied(id);
+            let applied = applied(id);
             let has = |index: LogIndex| applied >= Some(index) || index == LogIndex(0);
-            let now = Mark { index: LogIndex(group.applied), at: rt::now() };
-            let before = state.marks.get(&id).copied();
-            if before.is_some_and(|mark| !has(mark.index)) {
-                continue;
-            }
-            // After a start it is what leaders had then that counts, not what they have by now.
-            let is_enough = !state.caught_up && (before.is_some() || state.reached.contains(&id));
-            if has(now.index) || is_enough {
+            let has_reached = state.reached.contains(&id);
+            let follows_timely = match state.marks.get_mut(&id) {
+                Some(mark) if !has(mark.index) => {
+                    mark.was_slow = now - mark.at >= CLOSE_MAX;
+                    continue;
+                }
+                Some(mark) => !mark.was_slow,
+                None => has_reached,
+            };
+            let index = LogIndex(group.applied);
+            if has(index) {
                 state.marks.remove(&id);
                 state.reached.insert(id);
             } else {
-                state.marks.insert(id, now);
+                state.marks.insert(id, Mark { index, at: now, was_slow: false, follows_timely });
             }
         }
-        // Of a group without a leader nobody knows what it should have.
-        state.marks.retain(|id, _| led.contains(id));
-        if is_told && state.marks.is_empty() {
-            state.caught_up = true;
-        }
+        // Of a group without a leader nobody knows what it should have. But a starting node does not become ready
+        // merely because a leader has changed or missed one check.
+        let is_starting = !state.caught_up;
+        state.marks.retain(|id, mark| {
+            let lacks = || applied(*id).is_some_and(|index| index < mark.index);
+            led.contains(id) || is_starting && now - mark.at < BEHIND_MAX && lacks()
+        });
+        state.caught_up |=
+            is_told && state.marks.values().all(|mark| mark.follows_timely && !mark.was_slow);
         if state.caught_up {
             state.reached.clear();
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn said(group: u64, applied: u64) -> Observation {
+        Observation {
+            group,
+            term: 1,
+            configs: vec![vec![1, 2, 3]],
+            learners: Vec::new(),
+            caught_up: Vec::new(),
+            applied,
+            progress: Vec::new(),
+            bytes: None,
+            requests_per_s: None,
+        }
+    }
+
+    /// Whether the node has caught up after each check. A check is its time in ms, the log index that the partition's
+    /// leader reports, if any, and the one that is applied here.
+    fn caught_up(checks: &[(u64, Option<u64>, u64)]) -> Vec<bool> {
+        let (health, start) = (ReplicaHealth::default(), rt::now());
+        let check = |&(ms, leader, own): &(u64, Option<u64>, u64)| {
+            let mut all = vec![said(GroupId::Region.to_u64(), 0)];
+            all.extend(leader.map(|applied| said(100, applied)));
+            health.note(|_| Some(LogIndex(own)), 1, &all, start + Duration::from_millis(ms));
+            health.has_caught_up()
+        };
+        checks.iter().map(check).collect()
+    }
+
+    #[test]
+    fn a_starting_node_must_also_apply_what_was_written_while_it_caught_up() {
+        let checks = [
+            (0, Some(1_000), 0),
+            (5_000, Some(1_500), 900),
+            (6_000, Some(1_600), 1_000),
+            (8_000, Some(1_800), 1_500),
+            (8_500, Some(1_850), 1_600),
+            (9_000, Some(1_900), 1_850),
+        ];
+        assert_eq!(caught_up(&checks), [false, false, false, false, false, true]);
+    }
+
+    #[test]
+    fn rare_checks_do_not_delay_a_replica_that_keeps_up() {
+        assert_eq!(caught_up(&[(0, Some(10), 9), (3_000, Some(90), 89)]), [false, true]);
+    }
+
+    #[test]
+    fn busy_groups_need_not_be_level_at_the_same_check() {
+        let (health, now) = (ReplicaHealth::default(), rt::now());
+        let region = GroupId::Region.to_u64();
+        for (own, first, second) in [(5, 5, 6), (7, 8, 7)] {
+            health.note(|_| Some(LogIndex(own)), 1, &[said(region, first), said(100, second)], now);
+        }
+        assert!(health.has_caught_up());
+    }
+
+    #[test]
+    fn a_leader_that_misses_a_check_does_not_end_the_wait() {
+        let checks = [(0, Some(1_000), 0), (100, None, 10), (11_000, None, 10)];
+        assert_eq!(caught_up(&checks), [false, false, true]);
     }
 }
