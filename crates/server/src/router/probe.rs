@@ -37,6 +37,10 @@ const PROBE_TIMEOUT_MIN: Duration = Duration::from_millis(250);
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 /// How much longer a lease is than the probes need to find a closed port, for a busy router.
 const LEASE_MARGIN: Duration = Duration::from_millis(300);
+/// The longest wait for the only node of a region after it has announced its shutdown.
+const RESTART_GRACE_MAX: Duration = Duration::from_secs(5);
+/// The part of the request timeout that this wait leaves, so that another region can still serve the held requests.
+const FAILOVER_RESERVE: Duration = Duration::from_secs(1);
 
 /// Probes a node for ever, by the path that its clients use.
 pub(super) async fn probe(shared: Arc<Shared>, node: Arc<Node>) {
@@ -126,12 +130,22 @@ pub(super) fn responded(shared: &Shared, node: &Node, sent: Duration, response: 
     if let Some(health) = health {
         shared.choice().reported(node.region, sent, health);
     }
-    if response.headers().contains_key(&shutdown_notice::STOPPING) {
+    let is_stopping = response.headers().contains_key(&shutdown_notice::STOPPING);
+    let grace = is_stopping.then(|| restart_grace(shared, node.region)).flatten();
+    shared.choice().set_restart_grace(node.region, grace);
+    if is_stopping {
         node.drain(leased_until);
     } else if !node.is_healthy() {
         node.mark_reachable();
         shared.risen.send_modify(|n| *n = n.wrapping_add(1));
     }
+}
+
+/// A region with several nodes is restarted one node at a time, so the shutdown of all of them is an outage.
+fn restart_grace(shared: &Shared, region: usize) -> Option<Duration> {
+    let is_alone = shared.nodes().iter().filter(|node| node.region == region).count() == 1;
+    let grace = shared.config.request_timeout.saturating_sub(FAILOVER_RESERVE);
+    is_alone.then_some(grace.min(RESTART_GRACE_MAX))
 }
 
 /// Whether the region has definitely failed, and for as long as the configuration requires.

@@ -187,6 +187,8 @@ struct Region {
     is_rebuilt: bool,
     /// Has definitely failed, as `liveness` defines it.
     has_crashed: bool,
+    /// Set while its only node may be restarting: for how long it may be silent.
+    restart_grace: Option<Duration>,
     handover: handover::Return,
     seen: rejoin::Seen,
     /// The target of the drain that this router observed, in a cluster that does not record it.
@@ -269,6 +271,13 @@ impl RegionSelector {
         }
     }
 
+    /// The only node of `region` has announced its shutdown, or with `None` is ready again.
+    pub fn set_restart_grace(&mut self, region: usize, grace: Option<Duration>) {
+        if let Some(region) = self.regions.get_mut(region) {
+            region.restart_grace = grace;
+        }
+    }
+
     /// The cluster's record of a region. Older ones than the one known change nothing.
     pub fn recorded(&mut self, name: &str, record: Record) {
         let Some(at) = self.position(name) else { return };
@@ -301,6 +310,12 @@ impl RegionSelector {
     fn is_silent(&self, at: usize, now: Duration) -> bool {
         let last = self.regions.get(at).and_then(|r| r.last_ok).unwrap_or_default();
         now.saturating_sub(last) >= self.policy.leave_after
+    }
+
+    /// Such a region keeps its traffic, but is no target.
+    fn is_restarting(&self, at: usize, now: Duration) -> bool {
+        let Region { last_ok, restart_grace, .. } = &self.regions[at];
+        last_ok.zip(*restart_grace).is_some_and(|(last, grace)| now < last + grace)
     }
 
     /// As `is_healthy`, but false before the first response.
@@ -431,7 +446,9 @@ impl RegionSelector {
             // The group has left by a handover, whose fence the target of this evacuation may lack.
             Some(_) if self.is_released(now) => return self.return_target(now),
             Some(status) => Some(Reason::Recorded(status)),
-            None if self.is_silent(from, now) => Some(Reason::Silent),
+            None if self.is_silent(from, now) && !self.is_restarting(from, now) => {
+                Some(Reason::Silent)
+            }
             None if self.has_crashed(from) => Some(Reason::Refused),
             None => None,
         };

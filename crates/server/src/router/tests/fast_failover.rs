@@ -80,3 +80,34 @@ async fn a_stopping_node_is_the_last_resort_while_its_lease_lasts() {
     nodes[0].fail("connection refused");
     assert!(shared.pick(0, &[]).is_none());
 }
+
+#[tokio::test]
+async fn the_only_node_of_a_region_gets_time_to_restart() {
+    let ms = Duration::from_millis;
+    let mut config = World::start(|_| ()).await.config;
+    config.request_timeout = ms(5_000);
+    // When the traffic leaves region `a`, whose first node gave these responses and then fell silent.
+    let left_after = |nodes: usize, announcements: &[bool]| {
+        let mut config = config.clone();
+        config.regions[0].endpoints.truncate(nodes);
+        let shared = Shared::new(config);
+        let node = Arc::clone(&shared.nodes()[0]);
+        for is_stopping in announcements {
+            let mut response = http::Response::new(Bytes::new());
+            if *is_stopping {
+                response.headers_mut().insert(&STOPPING, http::HeaderValue::from_static("true"));
+            }
+            probe::responded(&shared, &node, shared.since_begin(), &response);
+        }
+        let (start, mut choice) = (shared.since_begin(), shared.choice());
+        let mut times = (0..100).map(|step| ms(100 * step));
+        let has_left = |time: &Duration| {
+            choice.answered(1, start + *time);
+            choice.decide(start + *time).is_some()
+        };
+        times.find(has_left).unwrap()
+    };
+    assert!((ms(2_000)..=ms(4_000)).contains(&left_after(1, &[false, true])));
+    assert!(left_after(1, &[true, false]) < ms(1_000), "the restart was over");
+    assert!(left_after(2, &[true]) < ms(1_000));
+}
