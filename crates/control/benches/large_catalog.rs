@@ -82,6 +82,7 @@ fn view(state: &RegionState) -> View<'_> {
         state,
         silent_ms: state.nodes().keys().map(|id| (*id, 0)).collect(),
         held_back: BTreeSet::new(),
+        merely_slow: BTreeSet::new(),
         unconfirmed: BTreeSet::new(),
         groups: groups.collect(),
         stalled: BTreeSet::new(),

@@ -134,6 +134,8 @@ pub struct View<'a> {
     pub silent_ms: BTreeMap<NodeId, u64>,
     /// Nodes that are short of disk, evicted, or whose clock is wrong: they get nothing new and no leaderships.
     pub held_back: BTreeSet<NodeId>,
+    /// Those that are held back only because they are evicted. They are the last resort of a repair.
+    pub merely_slow: BTreeSet<NodeId>,
     /// Nodes that may not have joined the cluster yet. They get no vote in a new partition.
     pub unconfirmed: BTreeSet<NodeId>,
     /// What the leader of each partition says. Partitions without a leader are missing.
@@ -251,6 +253,20 @@ impl View<'_> {
     /// True for a node that may get more than it has.
     pub(crate) fn takes_more(&self, node: NodeId) -> bool {
         self.takes_replicas(node) && self.is_live(node) && !self.held_back.contains(&node)
+    }
+
+    /// True for a node that may get a replica of this partition. A slow one gets only a missing replica, and only
+    /// if two other voters can commit without it.
+    pub(crate) fn takes_replica_of(&self, record: &PartitionRecord, node: NodeId) -> bool {
+        let is_needed = || {
+            let stays = |id: &&NodeId| self.is_fit(**id) || self.is_only_draining(**id);
+            (2..self.limits.replicas).contains(&record.replicas.voters.iter().filter(stays).count())
+        };
+        self.takes_more(node) || self.is_last_resort(node) && is_needed()
+    }
+
+    pub(crate) fn is_last_resort(&self, node: NodeId) -> bool {
+        self.merely_slow.contains(&node) && self.takes_replicas(node) && self.is_live(node)
     }
 
     /// True if a move of any partition to this node has stalled.

@@ -73,7 +73,9 @@ pub fn leaderless<'v>(view: &'v View<'_>) -> impl Iterator<Item = &'v PartitionR
     let needy = silent.filter(|record| {
         let Replicas { voters, learners } = &record.replicas;
         let can_grow = voters.len() < view.limits.replicas
-            && view.fit_nodes().any(|node| view.takes_more(node) && !voters.contains(&node));
+            && view
+                .fit_nodes()
+                .any(|node| view.takes_replica_of(record, node) && !voters.contains(&node));
         can_grow || !learners.is_empty() || voters.iter().any(|node| !view.is_fit(*node))
     });
     let can_elect = |record: &&PartitionRecord| {
@@ -323,7 +325,7 @@ impl Repair<'_, '_> {
         kept: &BTreeSet<NodeId>,
     ) -> Option<NodeId> {
         let takes = |node: &NodeId| {
-            self.view.takes_more(*node)
+            self.view.takes_replica_of(partition.record, *node)
                 && !partition.voters.contains(node)
                 && !self.is_stalled(partition, *node)
         };
@@ -333,10 +335,13 @@ impl Repair<'_, '_> {
                 Some(_) | None => None,
             }
         });
+        let is_suspect =
+            |node: &NodeId| self.view.has_stalled(*node) || !self.view.takes_more(*node);
         let (suspect, others): (Vec<NodeId>, Vec<NodeId>) =
-            self.view.fit_nodes().filter(takes).partition(|node| self.view.has_stalled(*node));
+            self.view.fit_nodes().filter(takes).partition(is_suspect);
         let best_of = |nodes| best(self.view, self.loads, Some(partition.record.id), nodes, kept);
-        heir.filter(takes).or_else(|| best_of(others)).or_else(|| best_of(suspect))
+        let heir = heir.filter(|node| takes(node) && self.view.takes_more(*node));
+        heir.or_else(|| best_of(others)).or_else(|| best_of(suspect))
     }
 
     fn begin_move(

@@ -4,7 +4,7 @@
 //!
 //! # Invariants
 //!
-//! - A move that advances never stalls, however long it takes, while its node is live and not held back.
+//! - A move that advances never stalls, however long it takes, while its node may take the replica.
 //! - The stalls of a node expire together, after its last one, so that every partition has had its turn before
 //!   one is retried.
 //!
@@ -63,12 +63,14 @@ impl Stalls {
         let timeout_ms = view.limits.stall_timeout_ms();
         let (mut before, mut newly) = (std::mem::take(&mut self.moves), Vec::new());
         let learners = view.partitions().flat_map(|partition| {
-            partition.replicas.learners.iter().map(|learner| (partition.id, learner.node))
+            partition.replicas.learners.iter().map(move |learner| (partition, learner.node))
         });
-        for key @ (partition, node) in learners {
+        for (record, node) in learners {
+            let key @ (partition, _) = (record.id, node);
             let mut known =
                 before.remove(&key).unwrap_or(Move { matched: None, advanced_ms: now_ms });
-            let observed = view.groups.get(&partition).filter(|_| view.takes_more(node));
+            let observed =
+                view.groups.get(&partition).filter(|_| view.takes_replica_of(record, node));
             if observed.is_some_and(|observed| known.advance(observed, node)) {
                 known.advanced_ms = now_ms;
             }
@@ -95,7 +97,8 @@ impl Stalls {
             let is_available = view.takes_more(*node);
             let has_recovered = target.was_unavailable && is_available;
             target.was_unavailable = !is_available;
-            let is_due = is_available && now_ms.saturating_sub(target.last_stall_ms) >= backoff_ms;
+            let is_due = (is_available || view.is_last_resort(*node))
+                && now_ms.saturating_sub(target.last_stall_ms) >= backoff_ms;
             if has_recovered || is_due || !view.is_fit(*node) {
                 target.partitions.retain(|id| self.moves.contains_key(&(*id, *node)));
             }

@@ -141,6 +141,22 @@ fn a_node_short_of_disk_gets_nothing_new_and_no_leaderships() {
 }
 
 #[test]
+fn an_evicted_node_gets_a_replica_only_if_a_repair_has_no_other_target() {
+    let repaired = |nodes, is_full| {
+        let mut model = Model::with_nodes(nodes);
+        model.held_back = ids(4..=nodes);
+        model.create("t", 1).unwrap();
+        (model.evicted, model.held_back) = (ids([4]), ids([4].into_iter().filter(|_| is_full)));
+        model.silent_ms.insert(NodeId(1), DEAD);
+        model.converge();
+        voters_of(&model).remove(0)
+    };
+    assert_eq!(repaired(4, false), ids([2, 3, 4]));
+    assert_eq!(repaired(5, false), ids([2, 3, 5]));
+    assert_eq!(repaired(4, true), ids([1, 2, 3]));
+}
+
+#[test]
 fn a_dead_node_is_replaced_when_it_was_silent_for_long() {
     let mut model = Model::with_nodes(4);
     model.create("t", 4).unwrap();
@@ -597,6 +613,7 @@ fn place_table_total(state: &RegionState) -> usize {
         state,
         silent_ms,
         held_back,
+        merely_slow: BTreeSet::new(),
         unconfirmed: BTreeSet::new(),
         groups,
         stalled,

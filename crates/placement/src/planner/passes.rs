@@ -192,7 +192,8 @@ async fn plan_region(
     let seen = observe_region(node, &if is_whole { Scope::All } else { unsettled(state) }).await;
     let unconfirmed = node.unconfirmed_members(state, &seen);
     let Seen { groups: observed, mut held_back, room_bytes, .. } = seen;
-    held_back.extend(node.performance.evicted());
+    let merely_slow = &node.performance.evicted() - &held_back;
+    held_back.extend(&merely_slow);
     let mut groups: BTreeMap<PartitionId, Observed> = BTreeMap::new();
     let mut own = None;
     for (group, (_, said)) in observed {
@@ -208,6 +209,7 @@ async fn plan_region(
         state,
         silent_ms: silent_ms.clone(),
         held_back,
+        merely_slow,
         unconfirmed,
         groups,
         stalled,

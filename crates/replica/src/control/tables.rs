@@ -129,6 +129,7 @@ impl NodeContext {
             state: &state,
             silent_ms,
             held_back: seen.held_back.iter().copied().chain(self.performance.evicted()).collect(),
+            merely_slow: Default::default(),
             unconfirmed: self.unconfirmed_members(&state, &seen),
             groups: BTreeMap::new(),
             stalled: Default::default(),
