@@ -103,7 +103,7 @@ fn warn_about_region(region: &Region, report: &mut Report) {
     } else if zones.len() < REPLICAS {
         report.warn(format!(
             "region {name} has fewer than {REPLICAS} zones, so it may not survive the loss of one, \
-             and with two zones `admin status --check` fails; set `zone` on its nodes"
+             and with two zones `admin status --check --strict` fails; set `zone` on its nodes"
         ));
     }
     if region.archive.is_none() {

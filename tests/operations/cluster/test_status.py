@@ -80,14 +80,14 @@ class Cluster:
     def succeeds(self, *words):
         until(" ".join(words), lambda: self.run(*words).returncode == 0, SECONDS)
 
-    def problem(self, words):
-        """Waits for a problem with these words; returns it and the whole status."""
-        found = []
+    def problem(self, words, kind="problems"):
+        """Waits for a problem or a concern with these words; returns it and the whole status."""
+        found, strict = [], ["--strict"] if kind == "concerns" else []
 
         def is_reported():
-            done = self.run("admin", "status", "--check", "--output", "json")
+            done = self.run("admin", "status", "--check", *strict, "--output", "json")
             status = json.loads(done.stdout)
-            found[:] = [(line, status) for line in status.get("problems", []) if words in line]
+            found[:] = [(line, status) for line in status.get(kind, []) if words in line]
             assert not found or done.returncode == 1, done
             return found
 
@@ -108,8 +108,9 @@ def toml(settings):
 
 
 def zones_and_new_members(cluster):
-    line, _ = cluster.problem("(table orders) have two or more replicas in one zone")
+    line, _ = cluster.problem("(table orders) have two or more replicas in one zone", "concerns")
     assert "meridian admin node add" in line, line
+    cluster.succeeds("admin", "status", "--check")
     cluster.start_node(5)
     nodes = [word for node in (1, 5) for word in ("--endpoint", f"http://{cluster.at[node]['admin']}")]
     status = [cluster.program, "admin", "status", *nodes]

@@ -299,8 +299,9 @@ impl Region<'_> {
                 what,
                 add("all of its nodes have the same `zone`; "),
             ),
+            // Waiting does not end this, so it must not block a restart.
             zones if zones < Limits::default().replicas => {
-                report.problem(Runbook::LostNode, what, add(""))
+                report.concern(Runbook::LostNode, what, add(""))
             }
             _ => report.problem(
                 Runbook::LostNode,
@@ -403,14 +404,14 @@ mod tests {
     }
 
     #[test]
-    fn a_shared_zone_is_a_problem_unless_the_region_has_only_one() {
-        for zones in ["aab", "aabc"] {
-            let (report, row) = check(zones, 0);
-            assert!(
-                report.problems[0].what.contains("(table t) have two or more replicas in one zone")
-            );
-            assert_eq!(row.sharing_a_zone, 1);
-        }
+    fn a_shared_zone_is_a_problem_only_if_the_region_has_three() {
+        let (report, row) = check("aabc", 0);
+        assert!(
+            report.problems[0].what.contains("(table t) have two or more replicas in one zone")
+        );
+        assert_eq!(row.sharing_a_zone, 1);
+        let (report, _) = check("aab", 0);
+        assert!(report.problems.is_empty() && report.concerns[0].what.contains("in one zone"));
         let (report, _) = check("aaa", 0);
         assert!(report.problems.is_empty() && report.warnings[0].what.contains("in one zone"));
     }
