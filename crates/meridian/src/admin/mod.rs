@@ -90,7 +90,7 @@ pub async fn run(args: &AdminArgs, shell: &Shell) -> anyhow::Result<()> {
         }
         AdminCommand::Upgrade(UpgradeCommand::Finalize) => upgrade::finalize(&cluster).await?,
         AdminCommand::Region(command) => regions::run(&cluster, command).await?,
-        AdminCommand::Node(command) => nodes::run(&cluster, command).await?,
+        AdminCommand::Node(command) => nodes::run(&cluster, command, shell).await?,
         AdminCommand::Fault(command) => return faults::run(&cluster, command, shell).await,
         AdminCommand::Archive(command) => restore::archive(&cluster, command, shell).await?,
         AdminCommand::Restore(args) => restore::restore(&cluster, args).await?,
