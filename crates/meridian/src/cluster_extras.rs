@@ -13,6 +13,9 @@ pub struct ClusterExtras {
     /// The admin URLs of all routers.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub router_admins: Vec<String>,
+    /// The nodes are the pods of StatefulSets, whose ordinals cannot have gaps.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub consecutive_ids: bool,
 }
 
 impl ClusterExtras {
@@ -22,8 +25,9 @@ impl ClusterExtras {
         let text =
             file.is_file().then(|| meridian_client::operator_file::read(file).ok()).flatten();
         match text.and_then(|text| serde_json::from_str(&text).ok()) {
-            Some(fields @ Value::Object(_)) => serde_json::from_value(fields)
-                .with_context(|| format!("{}: `ca` or `router_admins` is invalid", file.display())),
+            Some(fields @ Value::Object(_)) => serde_json::from_value(fields).with_context(|| {
+                format!("{}: `ca`, `router_admins` or `consecutive_ids` is invalid", file.display())
+            }),
             _ => Ok(ClusterExtras::default()),
         }
     }

@@ -96,11 +96,13 @@ def test_a_region_scales_and_heals(folder, program):
         assert "would stop node 4, which is in service" in release.refusal("upgrade", {"node.count": 3})
         smaller = {"node.firstId": 3, "node.count": 3}
         assert "would stop node 1, which is in service" in release.refusal("upgrade", smaller)
+        with pytest.raises(Failed, match="its pod would never become ready again"):
+            cluster.execute("admin", "node", "remove", 4)
         with under_load(client, "down"):
             for node in (1, 2):
                 cluster.execute("admin", "node", "remove", node)
             wait_until("the removed nodes are not ready", lambda: release.ready_nodes() == {3, 4, 5})
-            release.upgrade(smaller, "--no-hooks", *WAIT)
+            release.upgrade(smaller, *WAIT)
             release.kubectl("delete", "pvc", "data-meridian-1", "data-meridian-2")
             assert len(set(zones(cluster).values())) == 2
             wipe_and_heal(cluster, 3, range(3, 6))

@@ -85,3 +85,7 @@ def test_an_upgrade_does_not_bootstrap():
     assert "kind: Job" in template({}).stdout
     assert "kind: Job" not in template({}, "--is-upgrade").stdout
     assert "kind: Job" not in template({"bootstrap.enabled": False}).stdout
+
+
+def test_the_cluster_file_restricts_the_order_of_removals():
+    assert '"consecutive_ids": true' in template({}).stdout

@@ -118,7 +118,7 @@ admin_endpoints = [{{ range .nodes }}"{{ .host }}:8100", {{ end }}]
   {{- end }}
   {{- $regions = append $regions (dict "name" .name "endpoints" $endpoints "nodes" $nodes) }}
 {{- end }}
-{{- $file := dict "ca" "/etc/meridian/tls/ca.crt" "regions" $regions "router" (printf "https://%s-client.%s:8000" $name $domain) }}
+{{- $file := dict "ca" "/etc/meridian/tls/ca.crt" "consecutive_ids" true "regions" $regions "router" (printf "https://%s-client.%s:8000" $name $domain) }}
 {{- if .Values.router.count }}
   {{- $_ := set $file "router" (printf "https://%s-router.%s:8000" $name $domain) }}
   {{- $_ = set $file "router_regional" (printf "https://%s-router.%s:8001" $name $domain) }}

@@ -2,9 +2,12 @@
 
 use crate::admin::ask::Cluster;
 use crate::admin::operations;
+use crate::cluster_extras::ClusterExtras;
+use anyhow::bail;
 use clap::Subcommand;
-use meridian_admin::types::{NodeRequest, RemoveNodeRequest};
+use meridian_admin::types::{ClusterStatus, NodeRequest, RemoveNodeRequest};
 use meridian_admin::{Body, calls};
+use meridian_drill::Shell;
 use serde_json::Value;
 
 /// One node.
@@ -35,12 +38,16 @@ pub enum NodeCommand {
         /// Remove it immediately; its replicas are rebuilt elsewhere.
         #[arg(long)]
         force: bool,
+        /// In a Helm release, remove it although a node of its region has a lower id.
+        #[arg(long)]
+        any_order: bool,
     },
 }
 
 pub(in crate::admin) async fn run(
     cluster: &Cluster,
     command: &NodeCommand,
+    shell: &Shell,
 ) -> anyhow::Result<Value> {
     let call = match *command {
         NodeCommand::Start { node } => return Ok(cluster.start_node(node).await?.to_json()),
@@ -51,9 +58,52 @@ pub(in crate::admin) async fn run(
         NodeCommand::Drain { node, cancel: false } => {
             calls::drain_node(&NodeRequest { node }).verbatim()
         }
-        NodeCommand::Remove { node, force } => {
+        NodeCommand::Remove { node, force, any_order } => {
+            let extras = shell.cluster.as_deref().map(ClusterExtras::read).transpose()?;
+            if !any_order && extras.is_some_and(|it| it.consecutive_ids) {
+                check_is_lowest(&cluster.first(&calls::status()).await?, node)?;
+            }
             calls::remove_node(&RemoveNodeRequest { node, force }).verbatim()
         }
     };
     cluster.change_where_known(&call).await
+}
+
+/// A StatefulSet keeps the pod of a removed node until it is the lowest, and that pod stops every rolling update.
+fn check_is_lowest(status: &ClusterStatus, id: u64) -> anyhow::Result<()> {
+    let Some(node) = status.nodes.iter().find(|it| it.id == id && it.is_member()) else {
+        return Ok(());
+    };
+    let lowest = status.members(&node.region).iter().map(|it| it.id).fold(id, u64::min);
+    if lowest < id {
+        bail!(
+            "node {id} was not removed, because its pod would never become ready again and would block upgrades. To \
+             scale down, remove node {lowest} first. To replace a failed node, delete its volume claim and its pod \
+             instead; see docs/operations/kubernetes.md. To remove it regardless, add --any-order"
+        );
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use meridian_admin::types::{NodeState, NodeStatus};
+
+    #[test]
+    fn only_the_lowest_member_of_a_region_leaves_no_gap() {
+        let node = |(id, region): (u64, &str)| NodeStatus {
+            id,
+            region: region.to_owned(),
+            state: if [1, 4].contains(&id) { NodeState::Removed } else { NodeState::Active },
+            ..Default::default()
+        };
+        let nodes = [(1, "us"), (2, "us"), (3, "us"), (4, "us"), (11, "eu")].map(node).into();
+        let status = ClusterStatus { nodes, ..Default::default() };
+        for id in [2, 4, 11, 99] {
+            check_is_lowest(&status, id).unwrap();
+        }
+        let refusal = check_is_lowest(&status, 3).unwrap_err().to_string();
+        assert!(refusal.contains("remove node 2 first"), "{refusal}");
+    }
 }
