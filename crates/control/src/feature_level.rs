@@ -77,6 +77,8 @@ pub enum Feature {
     RegionRetirement,
     /// The messages and repairs of background comparisons.
     Comparison,
+    /// The differences that the nodes of a region copy from each other, in summaries and in `comparisons.json`.
+    SharedDifferences,
     /// Conditional commands, generations of table replicas, node lifecycles and operation records.
     Fencing,
     /// The write regions and read shares of tables, and the requests that are forwarded to a write region.
@@ -173,6 +175,7 @@ impl Feature {
             Feature::ReservedVersions => FeatureLevel(3),
             Feature::RegionRetirement => FeatureLevel(3),
             Feature::FilterPaths => FeatureLevel(4),
+            Feature::SharedDifferences => FeatureLevel(4),
             Feature::Takeovers => FeatureLevel(4),
             Feature::RetainedRoutes => FeatureLevel(4),
             Feature::VaultRecovery => FeatureLevel(4),
@@ -203,6 +206,7 @@ impl Feature {
             Feature::DeletedReplicaRemoval => "removing the record of a deleted replica",
             Feature::Floors => "recording the floor of a group",
             Feature::Comparison => "comparing replicas in the background",
+            Feature::SharedDifferences => "sharing the results of comparisons",
             Feature::Splits => "splitting a partition",
             Feature::RpoLimit => "an RPO limit",
             Feature::Fencing => "recording an operation",
