@@ -1,7 +1,7 @@
 //! Runs the comparisons that are due, and reports their results in the log and the metrics.
 
 use super::schedule::Attempt;
-use super::{regions, replicas, serve};
+use super::{regions, replicas, reports, serve};
 use crate::state::Comparator;
 use meridian_base::PartitionId;
 use meridian_replica::messages::comparison::{Difference, Subject};
@@ -11,6 +11,8 @@ use std::time::Duration;
 
 /// The interval between checks for due comparisons and abandoned sessions, and between saves while comparing.
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
+/// The interval at which a node copies the differences that the others know.
+const SYNCHRONIZE_INTERVAL: Duration = Duration::from_secs(30);
 /// The pause after each comparison, which limits the rate for empty partitions.
 const PAUSE: Duration = Duration::from_millis(20);
 
@@ -23,7 +25,13 @@ pub async fn run(node: Arc<Comparator>) {
             node.sessions.expire();
         }
     };
-    futures_util::join!(coordinate(&node), expire_sessions);
+    let synchronize = async {
+        loop {
+            rt::sleep(SYNCHRONIZE_INTERVAL).await;
+            reports::synchronize(&node).await;
+        }
+    };
+    futures_util::join!(coordinate(&node), expire_sessions, synchronize);
 }
 
 async fn coordinate(node: &Arc<Comparator>) {

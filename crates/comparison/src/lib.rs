@@ -19,4 +19,5 @@ pub mod reports;
 mod schedule;
 pub mod serve;
 mod sessions;
+mod shared;
 pub mod state;

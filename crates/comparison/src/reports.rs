@@ -7,7 +7,8 @@
 //!
 //! Tested below and by `cluster_tests/comparison.rs` of `meridian-node`.
 
-use crate::serve::call;
+use crate::schedule::DIFFERENCES_MAX;
+use crate::serve::{call, current_schedule};
 use crate::state::Comparator;
 use futures_util::future::join_all;
 use meridian_admin::backend::AdminError;
@@ -22,6 +23,7 @@ use meridian_replica::messages::comparison::{
     ComparisonRequest as Request, ComparisonResponse as Response, Difference, Subject,
 };
 use meridian_runtime as rt;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -67,8 +69,16 @@ pub async fn for_status(node: &Arc<Comparator>) -> Comparisons {
     collect(node, false, STATUS_TIMEOUT).await
 }
 
+/// Copies the differences that the other nodes of the region know.
+pub(crate) async fn synchronize(node: &Arc<Comparator>) {
+    if node.feature_level().allows(Feature::SharedDifferences) {
+        collect(node, false, NODE_TIMEOUT).await;
+        node.save().await;
+    }
+}
+
 async fn collect(node: &Arc<Comparator>, with_keys: bool, timeout: Duration) -> Comparisons {
-    let mut all = Comparisons::default();
+    let (mut all, mut reported) = (Comparisons::default(), BTreeSet::new());
     let mut progress =
         ComparisonProgress { region: node.options.region.clone(), ..Default::default() };
     for (id, response) in call_region(node, &Request::Summary { with_keys }, timeout).await {
@@ -84,11 +94,17 @@ async fn collect(node: &Arc<Comparator>, with_keys: bool, timeout: Duration) -> 
             let table = node.table_name(TableId(table));
             progress.last_error = Some(format!("partition {partition} of table {table}: {error}"));
         }
-        summary
-            .differences
-            .into_iter()
-            .for_each(|(subject, found)| add(node, &mut all, subject, found));
+        node.schedule().merge(summary.shared);
+        for (subject, found) in summary.differences {
+            reported.insert(subject);
+            add(node, &mut all, subject, found);
+        }
     }
+    // The differences whose coordinator is down, or has not taken them over yet.
+    let shared = current_schedule(node).map(|schedule| schedule.shared()).unwrap_or_default();
+    let others = shared.into_iter().filter(|(subject, _)| !reported.contains(subject));
+    let others = others.filter_map(|(subject, result)| Some((subject, result.difference?)));
+    others.take(DIFFERENCES_MAX).for_each(|(subject, found)| add(node, &mut all, subject, found));
     all.regions.push(progress);
     all
 }

@@ -9,7 +9,8 @@
 //!
 //! Tested below.
 
-use meridian_replica::messages::comparison::{Difference, Subject, Summary};
+use crate::shared::{SharedResults, shareable};
+use meridian_replica::messages::comparison::{Difference, SharedResult, Subject, Summary};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::io;
@@ -21,12 +22,14 @@ const SOON_MS: u64 = 3_600_000;
 const BACKOFF_MS_MIN: u64 = 1_000;
 const BACKOFF_MS_MAX: u64 = 600_000;
 /// The differences that one node reports.
-const DIFFERENCES_MAX: usize = 100;
+pub const DIFFERENCES_MAX: usize = 100;
 
 #[derive(Serialize, Deserialize)]
 struct Stored {
     format: u32,
     records: Vec<(Subject, Record)>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    shared: Vec<(Subject, SharedResult)>,
 }
 
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -57,21 +60,24 @@ pub struct Attempt {
 pub struct Schedule {
     interval_ms: Option<u64>,
     records: BTreeMap<Subject, Record>,
+    /// `None` until the feature level allows it.
+    shared: Option<SharedResults>,
     is_unsaved: bool,
 }
 
 impl Schedule {
     pub fn new(interval: Option<Duration>) -> Self {
         let interval_ms = interval.map(|it| u64::try_from(it.as_millis()).unwrap_or(u64::MAX));
-        Schedule { interval_ms, records: BTreeMap::new(), is_unsaved: false }
+        Schedule { interval_ms, records: BTreeMap::new(), shared: None, is_unsaved: false }
     }
 
     pub fn load(&mut self, bytes: &[u8]) -> io::Result<()> {
-        let Stored { format, records } = serde_json::from_slice(bytes)?;
+        let Stored { format, records, shared } = serde_json::from_slice(bytes)?;
         if format != FORMAT {
             return Err(io::Error::other(format!("unknown format {format}")));
         }
         self.records = records.into_iter().collect();
+        self.merge(shared);
         Ok(())
     }
 
@@ -83,7 +89,9 @@ impl Schedule {
                 .iter_mut()
                 .flat_map(|(_, record)| &mut record.difference)
                 .for_each(Difference::remove_keys);
-            serde_json::to_vec(&Stored { format: FORMAT, records }).expect("it contains no map")
+            let shared = self.shared();
+            serde_json::to_vec(&Stored { format: FORMAT, records, shared })
+                .expect("it contains no map")
         })
     }
 
@@ -104,6 +112,36 @@ impl Schedule {
             self.is_unsaved |= record.since_ms > now_ms;
             record.since_ms = record.since_ms.min(now_ms);
             record.failure.take_if(|failure| failure.at_ms > now_ms);
+        }
+    }
+
+    pub fn shared(&self) -> Vec<(Subject, SharedResult)> {
+        self.shared.as_ref().map(SharedResults::to_vec).unwrap_or_default()
+    }
+
+    /// Adds the results that another node knows.
+    pub fn merge(&mut self, results: Vec<(Subject, SharedResult)>) {
+        for (subject, result) in results {
+            self.is_unsaved |= self.shared.get_or_insert_default().merge(subject, result);
+        }
+    }
+
+    /// Reconciles this node's results with the shared ones; see [`SharedResults::follow`] for `all`. A result of
+    /// another coordinator is adopted, and checked at once.
+    pub fn share(&mut self, all: &[(Subject, Option<u64>)]) {
+        let shared = self.shared.get_or_insert_default();
+        self.is_unsaved |= shared.follow(all);
+        for (subject, record) in &mut self.records {
+            let own = record.difference.as_ref();
+            match shared.get(subject) {
+                None => self.is_unsaved |= shared.record(*subject, own),
+                Some(known) if known.difference != shareable(own) => {
+                    record.difference.clone_from(&known.difference);
+                    record.requests = record.requests.saturating_add(1);
+                    self.is_unsaved = true;
+                }
+                Some(_) => {}
+            }
         }
     }
 
@@ -144,6 +182,9 @@ impl Schedule {
         let Some(record) = self.records.get_mut(&attempt.subject) else { return };
         match outcome {
             Ok(difference) => {
+                if let Some(shared) = &mut self.shared {
+                    shared.record(attempt.subject, difference.as_ref());
+                }
                 let requests = record.requests.saturating_sub(attempt.requests);
                 *record = Record {
                     since_ms: now_ms,
@@ -165,7 +206,7 @@ impl Schedule {
     }
 
     pub fn summary(&self, now_ms: u64, with_keys: bool) -> Summary {
-        let mut summary = Summary::default();
+        let mut summary = Summary { shared: self.shared(), ..Summary::default() };
         let grace_ms = self.interval_ms.unwrap_or(0).max(SOON_MS);
         for (subject, record) in &self.records {
             let late_ms =
@@ -242,6 +283,36 @@ mod tests {
         schedule.finish(running, Ok(None), 0);
         schedule.finish(schedule.next_due(0).unwrap(), Ok(None), 0);
         assert!(schedule.next_due(0).is_none());
+    }
+
+    #[test]
+    fn a_difference_outlasts_a_restart_a_move_and_a_split_until_it_is_compared_again() {
+        let (parent, found) = (subjects()[0], Difference::Replicas(vec![vec![1, 2], vec![3]]));
+        let mut first = weekly(None, 0);
+        first.share(&[(parent, None)]);
+        first.finish(first.next_due(SOON_MS).unwrap(), Ok(Some(found.clone())), SOON_MS);
+        let stale = first.shared();
+
+        let children = [20, 21].map(|partition| Subject { partition, ..parent });
+        for (own, all) in [
+            (parent, vec![(parent, None)]),
+            (children[0], children.map(|child| (child, Some(parent.partition))).into()),
+        ] {
+            let mut other = Schedule::new(None);
+            other.merge(stale.clone());
+            let mut next = Schedule::new(None);
+            next.load(&other.take_unsaved().unwrap()).unwrap();
+            next.assign(vec![own], 0);
+            next.share(&all);
+            assert_eq!(next.summary(0, false).differences, [(own, found.clone())]);
+
+            next.finish(next.next_due(0).unwrap(), Ok(None), 0);
+            next.merge(stale.clone());
+            next.share(&all);
+            assert!(next.summary(0, false).differences.is_empty() && next.next_due(0).is_none());
+            let open = next.shared().into_iter().filter(|(_, it)| it.difference.is_some());
+            assert_eq!(open.count(), all.len() - 1, "the other child is not compared yet");
+        }
     }
 
     #[test]

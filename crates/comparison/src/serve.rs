@@ -242,15 +242,22 @@ pub(super) fn current_schedule(node: &Comparator) -> Result<MutexGuard<'_, Sched
     if node.control.region_freshness.get() != Freshness::Confirmed {
         return Err("it has not caught up with its region".to_owned());
     }
+    // Under the lock, so that an older catalog never follows a newer one.
     let mut schedule = node.schedule();
-    schedule.assign(coordinated(node), node.options.clock.now_ms());
+    let (coordinated, all) = subjects(node);
+    schedule.assign(coordinated, node.options.clock.now_ms());
+    if node.feature_level().allows(Feature::SharedDifferences) {
+        schedule.share(&all);
+    }
     Ok(schedule)
 }
 
+/// The subjects that this node coordinates, and all those of its region with the parents of their partitions.
+///
 /// The partition's id selects the coordinator among its voters in this region, so an election changes nothing.
-fn coordinated(node: &Comparator) -> Vec<Subject> {
+fn subjects(node: &Comparator) -> (Vec<Subject>, Vec<(Subject, Option<u64>)>) {
     let (state, global) = (node.control.region_state(), node.control.global_state());
-    let mut subjects = Vec::new();
+    let (mut coordinated, mut all) = (Vec::new(), Vec::new());
     for table in state.tables().values() {
         if matches!(table.status, TableStatus::Creating | TableStatus::Deleting) {
             continue;
@@ -264,15 +271,13 @@ fn coordinated(node: &Comparator) -> Vec<Subject> {
         for record in table.partitions.iter().filter_map(|id| state.partitions().get(id)) {
             let (voters, partition) = (&record.replicas.voters, record.id.0);
             let rank = voters.iter().filter(|voter| **voter < node.id()).count();
+            let scopes = regions.clone().chain([None]);
+            let subjects = scopes.map(|region| Subject { table: table.id.0, partition, region });
             if voters.contains(&node.id()) && partition % voters.len() as u64 == rank as u64 {
-                let scopes = regions.clone().chain([None]);
-                subjects.extend(scopes.map(|region| Subject {
-                    table: table.id.0,
-                    partition,
-                    region,
-                }));
+                coordinated.extend(subjects.clone());
             }
+            all.extend(subjects.map(|subject| (subject, record.parent.map(|parent| parent.0))));
         }
     }
-    subjects
+    (coordinated, all)
 }

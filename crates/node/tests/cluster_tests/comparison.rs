@@ -11,6 +11,7 @@ use meridian_admin::health::{Evidence, Report, Runbook, problems};
 use meridian_admin::types::{Comparisons, ReplaceReplicaRequest};
 use meridian_api::backend::{Backend, ReplicaChange};
 use meridian_base::{PartitionId, TableId};
+use meridian_comparison::reports;
 use meridian_control::feature_level::FeatureLevel;
 use meridian_model::{AttributeValue, Key};
 use meridian_node::Node;
@@ -172,6 +173,31 @@ async fn a_replacement_that_would_lose_the_majority_is_refused() {
         matches!(&refusal, Err(AdminError::Refused(why)) if why.contains("majority")),
         "{refusal:?}"
     );
+    region.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_difference_is_shown_while_its_coordinator_is_down_and_after_a_split() {
+    let mut region = Region::start(EngineKind::Lsm).await;
+    put(region.node(1), "lost", "v").await;
+    let id = partition_of(region.node(1), "lost");
+    let coordinator = id.0 % 3 + 1;
+    let other = coordinator % 3 + 1;
+    plant(region.node(other), "lost", None).await;
+    let found = [(id.0, vec![other])];
+    assert_eq!(minorities(&compare(region.node(other)).await), found);
+    region.stop_node(coordinator).await;
+    assert_eq!(status(region.node(other)).await.differing_replicas.len(), 1);
+    region.start_node(coordinator).await;
+    region.is_ready().await;
+
+    let node = region.node(other);
+    split_all(node, "t").await;
+    let found = (partition_of(node, "lost").0, vec![other]);
+    eventually("the child with the item differs", async || {
+        minorities(&reports::show(&node.comparator, false).await.unwrap()).contains(&found)
+    })
+    .await;
     region.stop().await;
 }
 

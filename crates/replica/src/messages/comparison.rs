@@ -170,4 +170,16 @@ pub struct Summary {
     /// The error of one whose last attempt failed.
     pub failure: Option<(Subject, String)>,
     pub differences: Vec<(Subject, Difference)>,
+    /// What the node knows of the whole region. Requires `Feature::SharedDifferences`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub shared: Vec<(Subject, SharedResult)>,
+}
+
+/// The last result of a comparison that has had an unrepaired difference. It is also stored in `comparisons.json`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SharedResult {
+    /// Increases whenever a coordinator changes the result.
+    pub version: u64,
+    /// It has no keys. `None` once the difference is gone.
+    pub difference: Option<Difference>,
 }
