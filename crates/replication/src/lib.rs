@@ -26,6 +26,7 @@ pub mod failover;
 pub mod global_tables;
 pub mod housekeeping;
 pub mod operations;
+mod other_receivers;
 pub mod paused;
 pub mod progress;
 pub mod receive;

@@ -1,7 +1,7 @@
 //! The fault `pause-replication`.
 
 use crate::cluster_tests::harness::testing::{
-    Cluster, eventually, pause_replication, region_fault,
+    Cluster, change, eventually, pause_replication, put, region_fault, within,
 };
 use crate::cluster_tests::list;
 use meridian_admin::Body;
@@ -9,6 +9,8 @@ use meridian_admin::backend::{AdminBackend, AdminCall};
 use meridian_admin::fault::FaultKind;
 use meridian_api::backend::{Backend, ReplicaChange};
 use meridian_node::admin::regions::lags;
+use meridian_replication::progress::{ALL_TABLES, Heard};
+use std::time::Duration;
 
 async fn lag_ms(cluster: &Cluster, region: usize) -> Option<u64> {
     list(&lags(cluster.node(region)).await.to_json(), "lag").first()?["lag_ms"].as_u64()
@@ -67,5 +69,42 @@ async fn operations_that_would_wait_for_a_pause_are_refused() {
     let error = node.delete_table("t").await.map(drop).unwrap_err();
     assert!(is_refused(error.to_string()), "{error}");
     assert!(node.control.global_state().regions().values().all(|it| it.status.is_active()));
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_former_receiver_without_a_replica_does_not_overstate_the_lag() {
+    let cluster = Cluster::start_with(6, |options| {
+        options.region = format!("region-{}", options.node.0.min(2));
+        options.partitions = 1;
+    });
+    let cluster = cluster.await;
+    let (origin, targets) = (cluster.node(1), &cluster.nodes[1..]);
+    cluster.make_table().await;
+    let add =
+        async || origin.update_replicas("t", vec![ReplicaChange::Create("region-2".into())]).await;
+    change(add, || targets[0].table("t").is_some()).await;
+    let heard_by = |node: &meridian_node::Node| {
+        let all = node.replication.regions.replication_progress.heard(&ALL_TABLES);
+        all.into_iter().find(|it| it.received.closed.0 > 0)
+    };
+    let mut heard = None;
+    eventually("the replica receives changes", async || {
+        put(origin, "k", "v").await;
+        heard = targets.iter().find_map(|node| heard_by(node));
+        heard.is_some() && targets.iter().all(|node| node.table("t").is_some_and(|it| it.serves()))
+    })
+    .await;
+
+    let heard = Heard { silent: Duration::from_secs(3), ..heard.unwrap() };
+    let mut others = targets.iter().filter(|node| heard_by(node).is_none());
+    let former = others.find(|node| node.replication.marks_to_notify(&heard).is_empty()).unwrap();
+    former.replication.regions.replication_progress.remember(heard, former.now_ms());
+    within(Duration::from_secs(45), "it learns that another node receives", async || {
+        // The partition stays awake.
+        put(origin, "k", "v").await;
+        heard_by(former).is_none_or(|it| it.silent < Duration::from_secs(2))
+    })
+    .await;
     cluster.stop().await;
 }
