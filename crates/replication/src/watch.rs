@@ -9,6 +9,7 @@ use crate::context::Replication;
 use crate::failover::{evacuate, fences, handover};
 use crate::global_tables::replicas;
 use crate::global_tables::settings::SettingsCopier;
+use crate::other_receivers::{HEARD_AGE_MAX, OtherReceivers};
 use crate::progress::{ALL_TABLES, Elsewhere, Heard, MOVED_AFTER};
 use crate::sleep::local_partitions;
 use async_trait::async_trait;
@@ -41,14 +42,12 @@ const BUSY_INTERVAL: Duration = Duration::from_millis(50);
 const IDLE_INTERVAL: Duration = Duration::from_secs(2);
 /// Interval between rounds of recording and measuring what was received.
 const NOTE_INTERVAL: Duration = Duration::from_millis(500);
-/// What was not heard for longer says nothing of the lag where another node of the region may hear it now.
-const HEARD_AGE_MAX: Duration = Duration::from_secs(60);
 
 /// Starts the loops; they run until the node stops.
 pub fn start(node: &Arc<Replication>) {
     node.spawn_region_task("global tables", node, GlobalTables::new);
     node.spawn_region_task("settings copies", node, SettingsCopier::new);
-    node.spawn_restartable("replication lag", node, |node, _| note_received(node));
+    node.spawn_restartable("replication lag", node, |node, _| watch_lag(node));
     node.spawn_restartable("sleeping timestamps", node, |node, _| local_partitions::announce(node));
     node.spawn_restartable("handover fences", node, |node, _| fences::cancel_abandoned(node));
     handover::register_metrics();
@@ -188,8 +187,13 @@ async fn fail_silent(node: &Replication, policy: &AutoPolicy) {
     }
 }
 
+async fn watch_lag(node: Arc<Replication>) {
+    let others = OtherReceivers::default();
+    futures_util::future::join(others.poll(&node), note_received(Arc::clone(&node), &others)).await;
+}
+
 /// Stores what was heard with the partitions that it concerns, and shows the lag.
-async fn note_received(node: Arc<Replication>) {
+async fn note_received(node: Arc<Replication>, others: &OtherReceivers) {
     let (mut region, mut shown) = (node.control.watch_region(), Shown::new());
     let (mut show_at, mut before) = (rt::now(), node.catalog());
     loop {
@@ -202,7 +206,7 @@ async fn note_received(node: Arc<Replication>) {
         if rt::now() >= show_at {
             show_at = rt::now() + NOTE_INTERVAL;
             node.remember(node.regions.rosters.expire());
-            show_lag(&node, &mut shown);
+            show_lag(&node, others, &mut shown);
         }
         let catalog = node.catalog();
         let replication_progress = &node.regions.replication_progress;
@@ -210,7 +214,7 @@ async fn note_received(node: Arc<Replication>) {
             // A node that is catching up can skip the states in which the origin had no replica.
             let is_replaced = generation(&before, heard)
                 .is_some_and(|it| Some(it) != generation(&catalog, heard));
-            if is_replaced { Elsewhere::Gone } else { elsewhere(&node, &catalog, heard) }
+            if is_replaced { Elsewhere::Gone } else { elsewhere(&node, others, &catalog, heard) }
         });
         before = Arc::clone(&catalog);
         let due = replication_progress.to_store();
@@ -229,14 +233,19 @@ fn generation(catalog: &Catalog, origin: &Heard) -> Option<u64> {
         .copied()
 }
 
-fn elsewhere(node: &Replication, catalog: &Catalog, heard: &Heard) -> Elsewhere {
+fn elsewhere(
+    node: &Replication,
+    others: &OtherReceivers,
+    catalog: &Catalog,
+    heard: &Heard,
+) -> Elsewhere {
     let Received { region, partition, closed, .. } = heard.received;
     if catalog.table_by_id(heard.table).is_none()
         || !node.regions.is_replica(heard.table, region.number)
-        || heard.silent >= MOVED_AFTER && is_split(node, heard)
+        || heard.silent >= MOVED_AFTER && (is_split(node, heard) || others.has_superseded(heard))
     {
         Elsewhere::Gone
-    } else if heard.silent < MOVED_AFTER || newest(node, heard) == closed {
+    } else if heard.silent < MOVED_AFTER || newest(node, others, heard) == closed {
         Elsewhere::NothingNewer
     } else if node.regions.rosters.closed(heard.table, region, partition) > Some(closed) {
         Elsewhere::Asleep
@@ -254,12 +263,15 @@ fn is_split(node: &Replication, heard: &Heard) -> bool {
 
 /// The newest closed timestamp of an origin partition: it may have fallen asleep, or another node of the region may
 /// have heard more of it since.
-fn newest(node: &Replication, heard: &Heard) -> Hlc {
+fn newest(node: &Replication, others: &OtherReceivers, heard: &Heard) -> Hlc {
     let Received { region, partition, closed, .. } = heard.received;
     let told = node.marks_to_notify(heard);
     let stored =
         told.iter().filter_map(|marks| Some(marks.received.get(&(region, partition))?.closed));
-    stored.chain(node.regions.rosters.closed(heard.table, region, partition)).fold(closed, Hlc::max)
+    stored
+        .chain(others.closed(heard))
+        .chain(node.regions.rosters.closed(heard.table, region, partition))
+        .fold(closed, Hlc::max)
 }
 
 async fn store(node: &Replication, catalog: &Catalog, table: TableId, received: &Received) {
@@ -295,7 +307,7 @@ pub fn lag_ms(closed: Hlc, now_ms: u64) -> Option<u64> {
 /// The lags that are shown, by table and origin region.
 type Shown = BTreeMap<(TableId, u16), metrics::Gauge>;
 
-fn show_lag(node: &Replication, shown: &mut Shown) {
+fn show_lag(node: &Replication, others: &OtherReceivers, shown: &mut Shown) {
     let now_ms = node.options.clock.now_ms();
     let asleep = node.regions.rosters.timestamps().into_iter();
     let mut lags: Vec<_> = asleep.map(|(id, closed)| (id, lag_ms(closed, now_ms))).collect();
@@ -303,7 +315,7 @@ fn show_lag(node: &Replication, shown: &mut Shown) {
     for heard in awake.iter().filter(|heard| heard.received.closed.0 > 0) {
         // Another node may hear it now, and only the partitions there are told.
         let is_known = heard.silent <= HEARD_AGE_MAX || !node.marks_to_notify(heard).is_empty();
-        let lag = lag_ms(newest(node, heard), now_ms).filter(|_| is_known);
+        let lag = lag_ms(newest(node, others, heard), now_ms).filter(|_| is_known);
         lags.push(((heard.table, heard.received.region.number), lag));
     }
     node.performance
