@@ -2,7 +2,7 @@
 //!
 //! # Invariants
 //!
-//! - Heartbeats and votes use openraft's timeout, so a hung peer does not cause an election.
+//! - Heartbeats and votes time out within an election timeout, so a hung peer does not cause an election.
 //! - Appending entries may take as long as it needs. A slow link or disk delays entries but never
 //!   stops them.
 //!
@@ -54,6 +54,9 @@ use std::time::Duration;
 
 /// How long the entries after a snapshot are kept when it is installed: by then they are on their way.
 const HOLD_AFTER: Duration = Duration::from_secs(30);
+/// openraft allows a heartbeat one interval, but accepts a later response. Without one, a leader whose round trips
+/// exceed the interval could confirm no read and would lose its lease. Round trips this long impair the region anyway.
+const HEARTBEAT_TIMEOUT_MIN: Duration = Duration::from_millis(Timing::REGIONAL.election_ms_min);
 
 /// A future of this seam.
 pub type NetworkFuture<'a, T> = Pin<Box<dyn Future<Output = Result<T, SendError>> + Send + 'a>>;
@@ -261,7 +264,7 @@ impl RaftNetworkV2<Config> for Link {
         }
         self.read_lease.report_commit(rpc.leader_commit);
         let answer = if rpc.entries.is_empty() {
-            self.ask(Request::Append(rpc), option.hard_ttl()).await
+            self.ask(Request::Append(rpc), option.hard_ttl().max(HEARTBEAT_TIMEOUT_MIN)).await
         } else {
             let message = Bytes::from(encode_request(&Request::Append(rpc)));
             let (bytes, began) = (message.len(), rt::now());

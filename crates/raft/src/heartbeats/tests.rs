@@ -207,6 +207,19 @@ fn idle_groups_share_one_message_per_peer_and_a_write_takes_one_round_trip() {
 }
 
 #[test]
+fn a_leader_whose_round_trips_exceed_the_heartbeat_interval_confirms_reads() {
+    simulate(3, |cluster| async move {
+        cluster.world().delay = Duration::from_millis(190);
+        for _ in 0..5 {
+            pass(700).await;
+            let group = &cluster.groups(1)[0];
+            rt::timeout(Duration::from_millis(500), group.read_barrier()).await.unwrap().unwrap();
+        }
+        cluster.assert_first_leaders();
+    });
+}
+
+#[test]
 fn a_write_does_not_wake_the_watchers_of_a_follower() {
     simulate(3, |cluster| async move {
         let mut watch = cluster.groups(2)[0].watch();
