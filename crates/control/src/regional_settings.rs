@@ -107,6 +107,7 @@ impl RegionalSettings {
             requested_split: _,
             succeeded_ms: _,
             trigger_starts: _,
+            failed_sources: _,
             discards: _,
         } = table;
         let TableDefinition {

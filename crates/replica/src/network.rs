@@ -176,7 +176,7 @@ impl Network for PeerNetwork {
     }
 }
 
-pub(crate) fn is_alive(peers: &Peers, node: NodeId) -> bool {
+pub fn is_alive(peers: &Peers, node: NodeId) -> bool {
     let link = peers.link(node);
     link.connected && link.silent.is_some_and(|silent| silent <= ALIVE_MAX)
 }

@@ -146,7 +146,11 @@ impl ReplicationProgress {
     }
 
     /// Completes at the first [`Self::note`] for the partition and region after this call.
-    pub fn next_note(&self, partition: PartitionId, region: u16) -> impl Future<Output = ()> + use<> {
+    pub fn next_note(
+        &self,
+        partition: PartitionId,
+        region: u16,
+    ) -> impl Future<Output = ()> + use<> {
         let mut noted = held(&self.awaited).entry((partition, region)).or_default().subscribe();
         async move { _ = noted.changed().await }
     }

@@ -20,6 +20,7 @@ use crate::table_route::RetainedRoute;
 use meridian_base::{BackupId, NodeId, PartitionId, RegionId, TableId};
 use meridian_model::KeyRange;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 
 /// Where a partition of a new table goes; made by the planner.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -210,6 +211,12 @@ pub enum Command {
         #[serde(with = "stored::id")]
         partition: PartitionId,
         floor: (u64, u64),
+    },
+    /// Replaces [`super::TableRecord::failed_sources`]. Requires `Feature::Takeovers`.
+    SetFailedSources {
+        #[serde(with = "stored::id")]
+        table: TableId,
+        regions: BTreeSet<String>,
     },
     /// Raises the handover fence for another region. Requires `Feature::Handovers`.
     FenceHandover {

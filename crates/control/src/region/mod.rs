@@ -83,7 +83,7 @@ use meridian_derive::ThreadSafe;
 use meridian_model::{IndexedVectors, KeyRange};
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// A table of the region.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ThreadSafe)]
@@ -172,6 +172,10 @@ pub struct TableRecord {
     /// By trigger, the time at which a swap gave it the name that the trigger reads. Requires `Feature::Succession`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub trigger_starts: BTreeMap<u64, u64>,
+    /// While the replica is incomplete, the regions that stopped responding to the requests that it forwards. They may
+    /// lack what others have served since. Requires `Feature::Takeovers`.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub failed_sources: BTreeSet<String>,
     /// Those of its removed parents. Requires `Feature::DiscardTotals`.
     #[serde(default, skip_serializing_if = "stored::is_default")]
     pub discards: Discards,

@@ -41,6 +41,7 @@ pub async fn step(node: &Replication, term: u64) -> bool {
     if state.region().is_none() || global.cluster().is_none() {
         return false;
     }
+    replace_failed_sources(node, &state, term).await;
     if take_over(node, (&global, &state), term).await {
         return true;
     }
@@ -72,6 +73,23 @@ pub async fn step(node: &Replication, term: u64) -> bool {
         }
     }
     any
+}
+
+/// Makes the incomplete replicas whose source does not respond forward their requests to another region.
+async fn replace_failed_sources(node: &Replication, state: &RegionState, term: u64) {
+    for table in state.tables().values().filter(|table| state.is_incomplete(table)) {
+        let Some(regions) = node.items.failed_sources(table) else { continue };
+        let failed = Vec::from_iter(regions.iter().cloned()).join(", ");
+        let command = Command::SetFailedSources { table: table.id, regions };
+        if let Ok(Ok(_)) = node.control.region_in_term(term, &command).await {
+            tracing::warn!(
+                event = "backfill_source_failed",
+                table = table.name,
+                failed,
+                "an incomplete replica now forwards its requests to another region; its last writes may be overwritten"
+            );
+        }
+    }
 }
 
 fn is_activation(step: &ReplicaStep) -> bool {

@@ -378,7 +378,8 @@ impl<'f> Stream<'f> {
         }
         let share = self.share(end);
         self.sender.limit(limits(share));
-        let read = ReadLimits { records: rt::batch_size(READ.records), bytes: READ.bytes.min(share) };
+        let read =
+            ReadLimits { records: rt::batch_size(READ.records), bytes: READ.bytes.min(share) };
         loop {
             if self.is_probing && !self.in_flight.is_empty() {
                 return Ok(());

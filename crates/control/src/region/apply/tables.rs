@@ -144,6 +144,10 @@ impl RegionState {
             Command::IndexFilled { index, partition } => self.index_filled(*index, *partition),
             Command::ChangeOwn { name, change, at_ms } => self.change_own(name, change, *at_ms),
             Command::SetGlobal { table, global } => self.set_global(*table, global.as_ref()),
+            Command::SetFailedSources { table, regions } => {
+                self.table_mut(*table)?.failed_sources.clone_from(regions);
+                Ok(Done::Table(*table))
+            }
             Command::Unshare { table } => self.unshare(*table),
             Command::Retain { table, expected, route } => self.retain(*table, *expected, *route),
             Command::TableSplit { table, number, change } => {
@@ -270,6 +274,7 @@ impl RegionState {
             retained: Default::default(),
             succeeded_ms: None,
             trigger_starts: Default::default(),
+            failed_sources: Default::default(),
             discards: Default::default(),
             sharing: Sharing { revision: new.global.map_or(0, |_| self.followed), request: None },
         };

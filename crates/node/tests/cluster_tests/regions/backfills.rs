@@ -15,6 +15,7 @@ use meridian_api::fencing::{self, Tokens};
 use meridian_control::feature_level::FeatureLevel;
 use meridian_control::region::TableRecord;
 use meridian_control::table::ReplicaStatus;
+use meridian_replica::network::is_alive;
 use meridian_wire::{ApiError, Operation};
 use serde_json::json;
 
@@ -111,6 +112,25 @@ async fn another_complete_replica_serves_when_the_source_fails() {
     succeeds(&cluster, 3, &increment()).await;
     answered(async || cluster.node(2).regions.region_fail("region-1", None, true).await).await;
     assert_eq!(lost_among(&cluster, &[3], finish_backfill(&cluster, 3)).await, 0);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn requests_do_not_return_to_a_source_that_has_failed() {
+    let cluster = backfilling(FeatureLevel::LATEST, 3).await;
+    let faults = &cluster.node(1).faults;
+    faults.set_network_faults(&[region_fault(FaultKind::Blackhole, 1)]);
+    balance(&cluster, 3, TABLE, "b").await;
+    succeeds(&cluster, 3, &increment()).await;
+    let served = balance(&cluster, 2, TABLE, "a").await;
+    assert!(served.is_some());
+
+    faults.set_network_faults(&[pause_replication(1)]);
+    eventually("the first source responds again", async || {
+        is_alive(&cluster.node(3).peers, cluster.node(1).id())
+    })
+    .await;
+    assert_eq!(balance(&cluster, 3, TABLE, "a").await, served);
     cluster.stop().await;
 }
 

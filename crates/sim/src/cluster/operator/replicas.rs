@@ -59,7 +59,8 @@ async fn count(world: &Arc<World>, region: usize) {
             others,
             epochs,
             unplanned(world),
-            world.journal.counts().get(&Event::TakeoverUnproven).copied(),
+            [Event::TakeoverUnproven, Event::BackfillSourceFailed]
+                .map(|it| world.journal.counts().get(&it).copied()),
         ))
     };
     let (before, end) = (circumstances(), rt::now() + COUNTING_TIME);

@@ -190,6 +190,7 @@ events! {
         Backfill
         ColdItemUpdated
         TakeoverUnproven
+        BackfillSourceFailed
         JobLeaderPaused
         CleanupFinished
         SplitFinished
@@ -247,7 +248,8 @@ impl Event {
 }
 
 /// The states that are recognized by a field of a node's log line.
-pub const LOGGED: [(&str, Event); 13] = [
+pub const LOGGED: &[(&str, Event)] = &[
+    ("event=\"backfill_source_failed\"", Event::BackfillSourceFailed),
     ("event=\"rival_global_group\"", Event::RivalGroupReported),
     ("event=\"handover_overridden\"", Event::HandoverOverridden),
     ("cause=\"size\"", Event::SplitBySize),
