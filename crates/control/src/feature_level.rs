@@ -85,6 +85,10 @@ pub enum Feature {
     TableRoutes,
     /// Read leases, which rely on the promises of all voters.
     ReadLeases,
+    /// The commands that cancel a conversion or a reversal, retry a failed join, and revise a strong table's timeouts.
+    ConversionChanges,
+    /// Splitting a partition whose cluster-wide id another region assigned.
+    ForeignSplits,
     /// Several rounds of splits in a conversion, and the splits and sleep of partitions with cluster-wide ids.
     ResizedConversions,
     /// Deferring commit notices, to which a follower of an older version would not subscribe.
@@ -176,6 +180,8 @@ impl Feature {
             Feature::RegionRetirement => FeatureLevel(3),
             Feature::FilterPaths => FeatureLevel(4),
             Feature::SharedDifferences => FeatureLevel(4),
+            Feature::ConversionChanges => FeatureLevel(4),
+            Feature::ForeignSplits => FeatureLevel(4),
             Feature::Takeovers => FeatureLevel(4),
             Feature::RetainedRoutes => FeatureLevel(4),
             Feature::VaultRecovery => FeatureLevel(4),
@@ -213,6 +219,8 @@ impl Feature {
             Feature::TableRoutes => "moving the traffic of a table",
             Feature::ReadLeases => "`read_leases`",
             Feature::ResizedConversions => "splitting a partition of a formerly strong table",
+            Feature::ConversionChanges => "cancelling a change of a table's consistency",
+            Feature::ForeignSplits => "splitting a table that another region made strong",
             Feature::DeferredCommitNotices => "deferring commit notices",
             Feature::VectorIndexes => "a vector index",
             Feature::Bundles => "bundling the uploads to the archive",
