@@ -12,6 +12,7 @@
 //! Tested below.
 
 use crate::body::requests;
+use meridian_control::global::GlobalState;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -51,6 +52,12 @@ pub struct Notice {
 }
 
 impl Notice {
+    /// The lowest sequence of a notice that is issued while the region's record has this epoch. Each global group has
+    /// its own range of sequences.
+    pub fn first_sequence(epoch: u64) -> u64 {
+        epoch - epoch % GlobalState::EPOCHS_PER_GROUP + 1
+    }
+
     /// Whether the region has been rebuilt or restored since, given the values in its record.
     pub fn is_void(&self, incarnation: u64, restored_ms: u64) -> bool {
         (self.incarnation, self.restored_ms) < (incarnation, restored_ms)
@@ -67,8 +74,17 @@ impl Notice {
         self.rank() > other.rank()
     }
 
-    fn rank(&self) -> (u64, u64, u64, bool, &str) {
-        (self.incarnation, self.restored_ms, self.sequence, !self.withdrawn, &self.reason)
+    /// `restored_ms` orders only the notices of one global group, because its successor can lack the last failback.
+    fn rank(&self) -> (u64, u64, u64, u64, bool, &str) {
+        let global_group = self.sequence / GlobalState::EPOCHS_PER_GROUP;
+        (
+            self.incarnation,
+            global_group,
+            self.restored_ms,
+            self.sequence,
+            !self.withdrawn,
+            &self.reason,
+        )
     }
 }
 
@@ -98,6 +114,7 @@ mod tests {
             Notice { reason: "refused".to_owned(), ..notice() },
             notice(),
             Notice { sequence: 3, withdrawn: true, ..notice() },
+            Notice { restored_ms: 49, sequence: Notice::first_sequence(1_000_007), ..notice() },
             Notice { incarnation: 2, sequence: 1, ..notice() },
         ];
         for (i, one) in ascending.iter().enumerate() {

@@ -39,6 +39,9 @@ impl Predecessors {
 }
 
 impl GlobalState {
+    /// What each replacement of the global group adds to the epoch of a region.
+    pub const EPOCHS_PER_GROUP: u64 = UNKNOWN_CHANGES_MAX;
+
     /// Grows with every change, whichever group made it: the newest of several answers has the highest.
     pub fn revision(&self) -> u64 {
         self.predecessors.revision.saturating_add(self.applied.0)

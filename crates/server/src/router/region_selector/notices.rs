@@ -169,7 +169,8 @@ impl RegionSelector {
     }
 
     /// A global group that replaces another can lack its last failback, which would revive the notices that the failback
-    /// has voided. A withdrawal supersedes them, also on the routers and nodes that never saw the failback.
+    /// has voided. A withdrawal supersedes them, also on the routers and nodes that never saw the failback. It belongs
+    /// to the previous global group, so it supersedes no notice that was issued since the replacement.
     pub(super) fn preserve_failback(&mut self, at: usize, forgotten: &Record) {
         let (group, region) = (self.group(), &mut self.regions[at]);
         region.notice.get_or_insert_with(|| Notice {
@@ -177,7 +178,7 @@ impl RegionSelector {
             region: region.name.clone(),
             incarnation: forgotten.incarnation,
             restored_ms: forgotten.restored_ms,
-            sequence: 1,
+            sequence: Notice::first_sequence(forgotten.epoch),
             withdrawn: true,
             reason: "failback".to_owned(),
         });
@@ -196,12 +197,13 @@ impl RegionSelector {
             // See `preserve_failback`.
             let latest = known.filter(|it| it.incarnation == incarnation).map(|it| it.restored_ms);
             let restored_ms = restored_ms.max(latest.unwrap_or(0));
+            let first = Notice::first_sequence(region.record.as_ref().map_or(0, |it| it.epoch));
             let notice = Notice {
                 group,
                 region: region.name.clone(),
                 incarnation,
                 restored_ms,
-                sequence: known.map_or(1, |known| known.sequence.saturating_add(1)),
+                sequence: known.map_or(first, |known| known.sequence.saturating_add(1).max(first)),
                 withdrawn,
                 reason: reason.clone(),
             };

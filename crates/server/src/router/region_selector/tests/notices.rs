@@ -109,3 +109,17 @@ fn a_failback_that_the_global_group_forgets_revives_no_notice() {
     s.run(12_000, "bc");
     assert_eq!(stale.hear(&s).run(11_000, "abc").choice.current(), 1, "a new notice counts");
 }
+
+#[test]
+fn a_paused_router_withdraws_no_notice_from_after_the_replacement() {
+    let (mut paused, mut running) = (Script::settled(true), Script::settled(true));
+    let replaced = Record { epoch: 1_000_001, ..paused.choice.regions[0].record.clone().unwrap() };
+    paused.restore("a", 2).run(6_000, "abc");
+    running.choice.recorded("a", replaced.clone());
+    assert_eq!(running.run(7_000, "bc").choice.current(), 1);
+
+    paused.choice.recorded("a", replaced);
+    assert_eq!(running.hear(&paused).run(12_000, "abc").choice.current(), 1);
+    assert_eq!(paused.hear(&running).run(9_000, "abc").choice.current(), 1);
+    assert_eq!(paused.choice.notices(), running.choice.notices());
+}
