@@ -128,12 +128,11 @@ impl Membership {
             )?;
         }
         let deadline = rt::now() + VOTE_TIMEOUT;
-        // A removed node does not learn how the groups continue.
-        while let Some(group) = self.voted_group(node).filter(|_| node != self.id()) {
+        while let Some(group) = self.unreleased_vote(node).await {
             if rt::now() >= deadline {
                 return Err(unavailable(format!(
-                    "node {node} is removed, but still has a vote in the {group} group, which therefore tolerates \
-                     fewer failures: see `meridian admin status`, and repeat the command to wait again"
+                    "node {node} is removed, but may still have a vote in the {group} group, which can lose its \
+                     majority without it: keep the node running, see `meridian admin status`, and repeat the command to wait again"
                 )));
             }
             rt::sleep(POLL_INTERVAL).await;

@@ -1,7 +1,9 @@
 //! The groups in which a node votes.
 
 use crate::context::NodeContext;
-use crate::health::observe::Seen;
+use crate::health::observe::{Scope, Seen, ask};
+use crate::messages::control::ControlAnswer;
+use futures_util::future::join_all;
 use meridian_base::{GroupId, NodeId};
 use meridian_control::region::RegionState;
 use meridian_raft::Group;
@@ -32,5 +34,43 @@ impl NodeContext {
         let votes = |group: &Group| group.status().configs.iter().any(|c| c.contains(&node));
         let groups = [self.hosting.group(GroupId::Region), self.hosting.global()].into_iter();
         groups.flatten().find(votes).map(|group| group.id())
+    }
+
+    /// A control group in which a removed node may still vote.
+    pub async fn unreleased_vote(&self, node: NodeId) -> Option<GroupId> {
+        let (region, global) = (self.control.region_state(), self.control.global_state());
+        let groups = [
+            (GroupId::Region, region.nodes().get(&node).map(|it| it.state)),
+            (self.identity_file.global_group().id(), global.nodes().get(&node).map(|it| it.state)),
+        ];
+        for (group, state) in groups {
+            let shows_removal = state.is_none_or(|state| state.is_removed());
+            if !self.has_released(group, node, shows_removal).await {
+                return Some(group);
+            }
+        }
+        None
+    }
+
+    /// The local replica proves it only if it has applied the removal and its membership. That of the removed node
+    /// may never receive them, so the leader is asked too.
+    async fn has_released(&self, group: GroupId, node: NodeId, shows_removal: bool) -> bool {
+        let Some(status) = self.hosting.status(group) else { return false };
+        let votes = status.configs.iter().any(|voters| voters.contains(&node));
+        if shows_removal && status.members_settled && !status.configs.is_empty() && !votes {
+            return true;
+        }
+        let members = status.voters.iter().chain(&status.learners).copied();
+        let members: Vec<NodeId> = members.filter(|id| *id != node && self.answers(*id)).collect();
+        let scope = Scope::Some(vec![group]);
+        let asked = members.into_iter().map(|member| ask(self, member, &scope));
+        let mut reports = Vec::new();
+        for response in join_all(asked).await {
+            if let Some(ControlAnswer::Observed { groups, .. }) = response {
+                reports.extend(groups.into_iter().filter(|it| it.group == group.to_u64()));
+            }
+        }
+        let latest = reports.into_iter().max_by_key(|report| report.term);
+        latest.is_some_and(|it| !it.configs.iter().flatten().any(|voter| *voter == node.0))
     }
 }

@@ -90,3 +90,27 @@ async fn a_delayed_change_of_voters_does_not_drop_a_newer_voter() {
     }
     fleet.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_removes_itself_waits_until_it_has_no_vote() {
+    let fleet = Fleet::bootstrap(&[1, 2, 3]).await;
+    let (removed, id) = (fleet.node(3), NodeId(3));
+    eventually("all vote", async || global_voters(removed) == ([1, 2, 3].map(NodeId).into(), true))
+        .await;
+    let suspend = |is_suspended| {
+        let nodes = fleet.nodes.values();
+        nodes.for_each(|node| node.tasks.set_suspended("global planner", is_suspended));
+    };
+    suspend(true);
+    let removal = async {
+        answered(async || removed.membership.node_remove(3, true).await).await;
+        assert!(fleet.nodes.values().any(|node| !global_voters(node).0.contains(&id)));
+    };
+    let resumption = async {
+        await_state(&fleet, 3, NodeState::Removed { replaced_by: None }).await;
+        rt::sleep(Duration::from_secs(1)).await;
+        suspend(false);
+    };
+    tokio::join!(removal, resumption);
+    fleet.stop().await;
+}
