@@ -42,6 +42,9 @@ pub struct RecoverArgs {
     /// With --lost-peer: proceed although the node's address accepts connections, as that of a proxy does.
     #[arg(long, conflicts_with_all = ["lost_log", "accept_rollback"])]
     pub peer_is_stopped: bool,
+    /// With --lost-peer, after it was run on both nodes: keep this one, and lose the other's writes since then.
+    #[arg(long, conflicts_with_all = ["lost_log", "accept_rollback"])]
+    pub discard_peer_writes: bool,
 }
 
 /// A peer that runs may already be the only voter of the same groups.
@@ -67,11 +70,19 @@ pub async fn run(args: &RecoverArgs, output: Output) -> anyhow::Result<()> {
         if !args.peer_is_stopped {
             ensure_stopped(&node, peer).await?;
         }
-        let Takeover { recovered, blocked } =
-            node.declare_lost_peer(NodeId(peer)).map_err(Error::msg)?;
+        let takeover = if args.discard_peer_writes {
+            node.discard_peer_writes(NodeId(peer))
+        } else {
+            node.declare_lost_peer(NodeId(peer))
+        };
+        let Takeover { recovered, blocked, is_reinstated } = takeover.map_err(Error::msg)?;
         let result =
             json!({ "node": id, "recovered_groups": recovered, "blocked_groups": blocked });
         output::result(output, &result, |_| match recovered {
+            _ if is_reinstated => format!(
+                "Node {id} may run again, without the writes that only node {peer} has. Start node {id}, run \
+                 `meridian verify`, and then replace node {peer}."
+            ),
             0 => format!("Nothing was changed: node {id} can take over no group from node {peer}."),
             _ => format!(
                 "Node {id} is now the only voter of {recovered} groups, and the data directory of node {peer} is \

@@ -14,7 +14,7 @@
 
 use crate::codec::{decode_payload, decode_vote, encode_payload, encode_vote};
 use crate::machine::Applied;
-use crate::types::{Entry, Membership, Vote, log_id};
+use crate::types::{Entry, LogId, Membership, Vote, log_id};
 use bytes::Bytes;
 use meridian_base::{GroupId, LogIndex, NodeId};
 use meridian_storage::{LogReader, LogRecord, RecoveredGroup};
@@ -58,13 +58,8 @@ impl StoredReplica<'_> {
         Ok(commands)
     }
 
-    /// The records that make `survivor` the only voter; none if the group has a majority without `lost`.
-    pub fn take_over(
-        &self,
-        survivor: NodeId,
-        lost: NodeId,
-        floor: (u64, u64),
-    ) -> Result<Option<[LogRecord; 2]>, String> {
+    /// The last entry and the last membership.
+    fn end(&self) -> Result<(Option<LogId>, Membership), String> {
         let (mut last, members) = self.applied.decode().map_err(|e| e.to_string())?;
         let mut members = members.membership().clone();
         for entry in self.unapplied()? {
@@ -74,6 +69,22 @@ impl StoredReplica<'_> {
                 members = later;
             }
         }
+        Ok((last, members))
+    }
+
+    pub fn is_sole_voter(&self, node: NodeId) -> bool {
+        let alone = [BTreeSet::from([node.0])];
+        self.end().is_ok_and(|(_, members)| *members.get_joint_config() == alone)
+    }
+
+    /// The records that make `survivor` the only voter; none if the group has a majority without `lost`.
+    pub fn take_over(
+        &self,
+        survivor: NodeId,
+        lost: NodeId,
+        floor: (u64, u64),
+    ) -> Result<Option<[LogRecord; 2]>, String> {
+        let (last, members) = self.end()?;
         let configs = members.get_joint_config();
         if configs.iter().all(|voters| voters.len() > 2 || !voters.contains(&lost.0)) {
             return Ok(None);

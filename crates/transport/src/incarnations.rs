@@ -40,8 +40,10 @@ type Store = Box<dyn Fn(&IncarnationTable) -> Result<(), String> + Send + Sync>;
 /// This process runs as an earlier incarnation of its node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 #[error(
-    "node {node} was replaced by incarnation {latest}, which rejoined with an empty data directory, so the cluster \
-     refuses this directory permanently. If no other process runs as node {node}, empty the directory and set \
+    "node {node} was replaced by incarnation {latest}, because it rejoined with an empty data directory or \
+     another node declared it lost, so the cluster refuses this directory. If `meridian recover --lost-peer` was run \
+     on this node too, both have stopped to prevent conflicting writes: keep both directories, and see \
+     docs/operations/damaged-data.md. Otherwise, if no other process runs as node {node}, empty the directory and set \
      `auto_join = true`"
 )]
 pub struct Superseded {

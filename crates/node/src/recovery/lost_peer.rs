@@ -4,6 +4,8 @@
 //! # Invariants
 //!
 //! - The peer's incarnation is superseded durably before any log changes, and only if one will.
+//! - Two survivors supersede each other in their first handshake, and both stop. Only an explicit declaration lets one
+//!   of them run again, as a new incarnation.
 //! - Voters are read from each replica. The catalog, which may lag, provides only floors and names.
 //!
 //! Tested by `cluster_tests/recovery/offline.rs`.
@@ -30,6 +32,8 @@ pub struct Takeover {
     pub recovered: usize,
     /// The groups that may still need the peer, each with the reason.
     pub blocked: Vec<String>,
+    /// Whether this node had been superseded by a second survivor, and may run again.
+    pub is_reinstated: bool,
 }
 
 fn text(error: impl ToString) -> String {
@@ -39,6 +43,16 @@ fn text(error: impl ToString) -> String {
 impl StoppedNode {
     /// Gives up the data directory of `peer` permanently, unless no group can be recovered.
     pub fn declare_lost_peer(self, peer: NodeId) -> Result<Takeover, String> {
+        self.take_over(peer, false)
+    }
+
+    /// The same, even if `peer` was made a survivor too and has superseded this node. The writes that `peer` has
+    /// acknowledged since are lost.
+    pub fn discard_peer_writes(self, peer: NodeId) -> Result<Takeover, String> {
+        self.take_over(peer, true)
+    }
+
+    fn take_over(self, peer: NodeId, discards_writes: bool) -> Result<Takeover, String> {
         self.check_survivor(peer)?;
         let StoppedNode { options, identity, volume, lock, .. } = self;
         drop(lock);
@@ -55,8 +69,9 @@ impl StoppedNode {
         let global = identity.global_group().id();
         let global = replica(global, open_control::<GlobalState>(global, &engine)?.0);
 
-        let mut plans = Vec::new();
+        let (mut plans, mut is_survivor) = (Vec::new(), false);
         for control in [&region, &global] {
+            is_survivor |= control.is_sole_voter(options.node);
             let plan =
                 control.take_over(options.node, peer, identity.floor(control.group.to_u64()));
             plans.push((format!("the {} group", control.group), plan));
@@ -67,6 +82,7 @@ impl StoppedNode {
             let group = GroupId::Partition(id);
             if found.contains_key(&group.to_u64()) {
                 let stored = applied_of(engine.as_ref(), id).map(|applied| replica(group, applied));
+                is_survivor |= stored.as_ref().is_ok_and(|it| it.is_sole_voter(options.node));
                 let plan = stored.and_then(|stored| stored.take_over(options.node, peer, floor));
                 plans.push((format!("partition {id} of table {table}"), plan));
             }
@@ -79,14 +95,33 @@ impl StoppedNode {
                 Err(why) => blocked.push(format!("{group}: {why}")),
             }
         }
-        if !changes.is_empty() {
-            let (_, mut latest) = identity.incarnations();
+        let (own, (incarnation, mut latest)) = (options.node, identity.incarnations());
+        let is_reinstated = latest.get(&own.0).is_some_and(|latest| *latest > incarnation);
+        if is_reinstated {
+            if !is_survivor || !latest.contains_key(&peer.0) {
+                return Err(incomplete_log(own));
+            }
+            if !discards_writes {
+                return Err(format!(
+                    "nodes {own} and {peer} have each declared the other lost, and each may have writes that the \
+                     other lacks. Choose one, and repeat the command there with --discard-peer-writes"
+                ));
+            }
+            *latest.entry(own.0).or_default() += 1;
+        }
+        if is_reinstated || !changes.is_empty() {
             *latest.entry(peer.0).or_default() += 1;
-            identity.store_incarnations(&latest)?;
+            if is_reinstated {
+                identity.reclaim_incarnation(&latest)?;
+            } else {
+                identity.store_incarnations(&latest)?;
+            }
+        }
+        if !changes.is_empty() {
             log.append(changes.as_flattened()).map_err(text)?;
             log.sync().map_err(text)?;
         }
-        Ok(Takeover { recovered: changes.len(), blocked })
+        Ok(Takeover { recovered: changes.len(), blocked, is_reinstated })
     }
 
     /// The peer address of another node of this region, as last known.
@@ -107,16 +142,18 @@ impl StoppedNode {
                 "the lost node cannot be fenced below feature level 2: rebuild the region".into()
             );
         }
-        let (incarnation, latest) = self.identity.incarnations();
-        let is_superseded = latest.get(&own.0).is_some_and(|latest| *latest > incarnation);
-        if is_superseded || self.identity.loss().is_some() || self.starts.evidence().is_some() {
-            return Err(format!(
-                "the log of node {own} was lost, rolled back or replaced, so it may lack acknowledged writes: run \
-                 this command on the node whose disk is intact"
-            ));
+        if self.identity.loss().is_some() || self.starts.evidence().is_some() {
+            return Err(incomplete_log(own));
         }
         Ok(())
     }
+}
+
+fn incomplete_log(node: NodeId) -> String {
+    format!(
+        "the log of node {node} was lost, rolled back or replaced, so it may lack acknowledged writes: run this \
+         command on the node whose disk is intact"
+    )
 }
 
 fn open_control<S: ControlState>(

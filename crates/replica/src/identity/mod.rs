@@ -334,6 +334,14 @@ impl IdentityFile {
         self.change(|stored| stored.latest_incarnations.clone_from(latest))
     }
 
+    /// Also makes this directory the latest incarnation of its node in `latest`.
+    pub fn reclaim_incarnation(&self, latest: &IncarnationTable) -> Result<(), String> {
+        self.change(|stored| {
+            stored.incarnation = latest.get(&stored.node).copied();
+            stored.latest_incarnations.clone_from(latest);
+        })
+    }
+
     fn store(&self, stored: &mut Stored, next: Stored) -> Result<(), String> {
         if let Some(volume) = &self.volume {
             let failed = |e| StorageError::io("write", &volume.path().join(FILE), e).to_string();

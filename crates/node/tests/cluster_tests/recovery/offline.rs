@@ -88,7 +88,7 @@ async fn each_of_two_voters_survives_the_loss_of_the_other_with_every_write() {
         }
         for recovered in [groups, 0] {
             let takeover = fleet.recover(survivor).unwrap().declare_lost_peer(NodeId(lost));
-            assert_eq!(takeover, Ok(Takeover { recovered, blocked: Vec::new() }));
+            assert_eq!(takeover, Ok(Takeover { recovered, ..Takeover::default() }));
             closed(&fleet.data(survivor)).await;
         }
         fleet.start(survivor, &[]).await;
@@ -99,6 +99,9 @@ async fn each_of_two_voters_survives_the_loss_of_the_other_with_every_write() {
         put(fleet.node(survivor), "alone", "written").await;
 
         assert!(matches!(fleet.try_start(lost, |_| ()).await, Err(StartError::Superseded(_))));
+        closed(&fleet.data(lost)).await;
+        let stale = fleet.recover(lost).unwrap().discard_peer_writes(NodeId(survivor));
+        assert_refused(stale, "was lost, rolled back or replaced");
         std::fs::remove_dir_all(fleet.data(lost)).unwrap();
         fleet.start_auto(lost, &[survivor]).await;
         fleet.is_ready().await;
@@ -128,4 +131,37 @@ async fn a_replica_below_its_floor_is_reported_and_left_as_it_is() {
         takeover.blocked,
         [format!("partition {partition} of table t: this replica was still catching up")]
     );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn two_survivors_stop_when_they_meet_until_one_is_chosen() {
+    let mut fleet = Fleet::bootstrap(&[1, 2]).await;
+    make_table(fleet.node(1)).await;
+    fleet.stop_node(1).await;
+    fleet.stop_node(2).await;
+    for (node, peer) in [(1, 2), (2, 1)] {
+        fleet.recover(node).unwrap().declare_lost_peer(NodeId(peer)).unwrap();
+        closed(&fleet.data(node)).await;
+    }
+    fleet.start(1, &[]).await;
+    fleet.is_ready().await;
+    put(fleet.node(1), "k", "kept").await;
+    let Err(refusal) = fleet.try_start(2, |_| ()).await else { panic!("node 2 has started") };
+    assert!(refusal.to_string().contains("keep both directories"), "{refusal}");
+    assert!(fleet.node(1).membership.out_of_service().is_some());
+    fleet.stop_node(1).await;
+
+    assert_refused(fleet.recover(1).unwrap().declare_lost_peer(NodeId(2)), "--discard-peer-writes");
+    closed(&fleet.data(1)).await;
+    assert!(fleet.recover(1).unwrap().discard_peer_writes(NodeId(2)).unwrap().is_reinstated);
+    closed(&fleet.data(1)).await;
+    fleet.start(1, &[]).await;
+    closed(&fleet.data(2)).await;
+    assert!(matches!(fleet.try_start(2, |_| ()).await, Err(StartError::Superseded(_))));
+    closed(&fleet.data(2)).await;
+    std::fs::remove_dir_all(fleet.data(2)).unwrap();
+    fleet.start_auto(2, &[1]).await;
+    fleet.is_ready().await;
+    assert_eq!(strong_get(fleet.node(2), "t", "k").await.as_deref(), Some("kept"));
+    fleet.stop().await;
 }
