@@ -104,11 +104,11 @@ impl Partition<'_> {
 
 impl Repair<'_, '_> {
     fn step(&mut self, partition: &Partition<'_>) -> Option<Step> {
-        if let Some(span) = &partition.observed.span
-            && (span.voters_wanted == 0 || partition.observed.configs.len() > 1)
-        {
-            // The leader of a strong partition takes these steps, as it does all transfers.
-            return None;
+        match &partition.observed.span {
+            // The leader of a strong partition completes a joint change, as it does all transfers.
+            Some(_) if partition.observed.configs.len() > 1 => return None,
+            Some(span) if span.voters_wanted == 0 => return self.release(partition),
+            Some(_) | None => {}
         }
         if partition.observed.configs.len() > 1 {
             return self.change_voters(partition, partition.voters.clone());
@@ -288,6 +288,22 @@ impl Repair<'_, '_> {
         let mut fewer = voters.clone();
         fewer.remove(&leaving);
         if fewer.is_empty() { None } else { self.change_voters(partition, fewer) }
+    }
+
+    /// In a region that is leaving a strong partition, releases the nodes that must not wait for the reversal. The
+    /// leader removes the others.
+    fn release(&mut self, partition: &Partition<'_>) -> Option<Step> {
+        let recorded = &partition.record.replicas;
+        let leaving = recorded.nodes().filter(|node| !self.view.takes_replicas(*node));
+        let leaving = leaving.max_by_key(|node| self.urgency(*node))?;
+        if !recorded.learners.is_empty() || recorded.voters.iter().ne(&partition.voters) {
+            return Some(partition.record_replicas(&partition.voters, Vec::new()));
+        }
+        let mut fewer = partition.voters.clone();
+        fewer.remove(&leaving);
+        let is_needed = self.view.is_only_draining(leaving)
+            && fewer.len() + partition.foreign_voters().len() < self.view.limits.replicas;
+        if is_needed { None } else { self.change_voters(partition, fewer) }
     }
 
     /// Removes a voter of a strong partition from a region that outweighs the others, once they have joined.
