@@ -266,3 +266,28 @@ fn a_learner_that_a_strong_partition_no_longer_needs_is_withdrawn() {
         }
     }
 }
+
+#[test]
+fn a_region_that_is_leaving_releases_a_node_that_waits_to_rejoin() {
+    let mut model = model::Model::with_nodes(3);
+    model.create("t", 1).unwrap();
+    model.converge();
+    let (all, fewer) = ([1, 2, 3].map(NodeId), [1, 2].map(NodeId));
+    let steps = |model: &model::Model, voters: &[NodeId]| {
+        let mut view = model.view();
+        let foreign_voters = BTreeSet::from([8, 9].map(NodeId));
+        view.silent_ms.extend(foreign_voters.iter().map(|node| (*node, model::LIVE)));
+        let observed = view.groups.values_mut().next().unwrap();
+        observed.configs = vec![voters.iter().copied().collect()];
+        (observed.leader, observed.span) =
+            (NodeId(8), Some(Span { foreign_voters, voters_wanted: 0 }));
+        plan_joins(&view)
+    };
+    assert_eq!((steps(&model, &all), steps(&model, &[])), (vec![], vec![]));
+    model.region.done(Command::LoseNodeLog { node: NodeId(3), loss: 1 });
+    let removal = steps(&model, &all);
+    assert!(matches!(&removal[..], [Step::ChangeVoters { voters, .. }] if *voters == fewer.into()));
+    let record = steps(&model, &fewer);
+    assert!(matches!(&record[..],
+        [Step::Propose(Command::PartitionReplicas { replicas, .. })] if replicas.voters == fewer));
+}

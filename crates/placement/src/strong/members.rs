@@ -4,6 +4,7 @@
 //!
 //! - A planner asks only for members in its own region. The leader merges its request with the current voters.
 //! - No such change gives a region the majority, unless one had it before or the conversion is being undone.
+//! - A region that is leaving the group can remove members, but not add any.
 //! - While all three regions have nodes, a single voter gains two others at once.
 
 use crate::planner::promotion::change_partition_voters;
@@ -18,6 +19,8 @@ use meridian_replica::messages::control::GroupChange;
 use meridian_replica::partitions::strong::is_caught_up;
 use meridian_runtime as rt;
 use std::collections::{BTreeMap, BTreeSet};
+
+const NOT_ADMITTED: &str = "the partition does not admit that region";
 
 pub fn region_of(global: &GlobalState, member: NodeId) -> Option<&str> {
     Some(&global.nodes().get(&member)?.region)
@@ -77,16 +80,17 @@ pub(crate) async fn change_region_members(
     let global = node.control.global_state();
     let region = region_of(&global, from).ok_or_else(|| refused("the sender is unknown"))?;
     let mut state = node.control.region_state();
+    let mut is_admitted = true;
     if region != node.options.region {
         // The keeper may have confirmed that no other region is left.
         state =
             node.region_as_of_now().await.ok_or_else(|| refused("the catalog is not confirmed"))?;
-        if !group.spans_regions() || !state.strong_of(id).is_some_and(|it| it.admits(region)) {
-            return Err(refused("the partition does not admit that region"));
-        }
+        let strong = state.strong_of(id).filter(|_| group.spans_regions());
+        is_admitted = strong.ok_or_else(|| refused(NOT_ADMITTED))?.admits(region);
     }
     let is_own = |member: &u64| region_of(&global, NodeId(*member)) == Some(region);
     let wanted = match step.change.clone() {
+        GroupChange::AddLearner(_) if !is_admitted => return Err(refused(NOT_ADMITTED)),
         GroupChange::AddLearner(member) if is_own(&member) => {
             return group.add_learner(NodeId(member)).await;
         }
@@ -97,6 +101,7 @@ pub(crate) async fn change_region_members(
         _ => return Err(refused("the step concerns another region")),
     };
     let is_shared = state.strong_of(id).is_some_and(|strong| strong.phase == Phase::Shared);
+    let keeper = state.strong_of(id).and_then(|strong| strong.phase.keeper());
     let table = state.partitions().get(&id).and_then(|record| state.table_by_id(record.table));
     let has_all_regions = table.and_then(|table| table.global.as_ref()).is_some_and(|shared| {
         shared.statuses().all(|(region, _)| global.nodes_of(region).next().is_some())
@@ -109,12 +114,18 @@ pub(crate) async fn change_region_members(
         let replaced = voters_near(node, from, before).ok_or("a voter is unknown")?;
         step.check_voters(&replaced)?;
         let mut after = &(before - &replaced) | &wanted;
+        if !is_admitted && !after.is_subset(before) {
+            return Err(NOT_ADMITTED.to_owned());
+        }
         if is_shared && has_all_regions && before.len() == 1 && after.len() == 2 {
             // The loss of either of two voters' disks would stop the group.
             let third = ready_learner(node, group, |member| !after.contains(member));
             after.insert(third.ok_or("a third voter has not caught up yet")?);
         }
-        let after = if is_shared { balanced(node, group, before, after)? } else { after };
+        // During a reversal, only the keeper may gain the majority.
+        let favors_other = !is_admitted && majority(&global, &after) != keeper;
+        let after =
+            if is_shared || favors_other { balanced(node, group, before, after)? } else { after };
         check_quorum(node, &after).map(|()| after)
     };
     change_partition_voters(node, (id, group), merge).await

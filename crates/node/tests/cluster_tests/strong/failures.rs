@@ -1,5 +1,6 @@
 //! Lost regions and nodes, and the operator's commands for them.
 
+use super::conversion::undo;
 use super::{
     admin, await_joined, await_voters, convert, fail, is_led_from, isolate, region, start,
     three_replicas,
@@ -260,5 +261,25 @@ async fn a_region_that_was_rolled_back_does_not_vote() {
         start_in(&mut fleet, REGIONS, 3).await,
         Err(StartError::Check(CheckError::RolledBack(_)))
     ));
+    fleet.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_of_another_region_rejoins_while_a_reversal_waits() {
+    const REGIONS: &[u64] = &[1, 1, 1, 2, 2, 2, 3];
+    let mut fleet = strong_fleet(REGIONS).await;
+    put(fleet.node(1), "k", "v").await;
+    fleet.stop_node(3).await;
+    undo(fleet.node(1)).await;
+    eventually("region 2 is leaving", async || {
+        fleet.node(4).table("t").unwrap().strong().is_some_and(|it| it.phase.keeper().is_some())
+    })
+    .await;
+    fleet.stop_node(6).await;
+    std::fs::remove_dir_all(fleet.data(6).join("log")).unwrap();
+    start_in(&mut fleet, REGIONS, 6).await.unwrap();
+    eventually("it has rejoined", async || !fleet.node(6).readiness.is_waiting_to_rejoin()).await;
+    assert!(fleet.node(1).table("t").unwrap().strong().is_some());
+    assert_eq!(strong_get(fleet.node(1), "t", "k").await.as_deref(), Some("v"));
     fleet.stop().await;
 }
