@@ -156,7 +156,7 @@ impl Received {
     pub fn supersedes(&self, other: &Received) -> bool {
         let ends_within = other.end.is_none() || self.end.is_some() && self.end <= other.end;
         self.region == other.region
-            && self.partition > other.partition
+            && self.partition.may_descend_from(other.partition)
             && other.start <= self.start
             && ends_within
             && (&self.start, &self.end) != (&other.start, &other.end)

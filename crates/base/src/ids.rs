@@ -114,6 +114,16 @@ impl PartitionId {
         region.filter(|_| self.is_cluster_wide()).map(RegionId::from_u32)
     }
 
+    /// Whether this partition can be a descendant of `other`. A region that keeps a formerly strong table continues
+    /// its counter, but can have a lower id than the region that converted it.
+    pub fn may_descend_from(self, other: PartitionId) -> bool {
+        if self.is_cluster_wide() && other.is_cluster_wide() && self.counter() > other.counter() {
+            return true;
+        }
+        self > other
+    }
+
+    /// Among the partitions of a table, it ascends from a parent to its children.
     pub const fn counter(self) -> u64 {
         self.0 & ((1 << Self::COUNTER_BITS) - 1)
     }

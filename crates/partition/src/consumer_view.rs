@@ -7,9 +7,9 @@
 //! Tested below.
 
 use crate::{Consumer, Marks};
-use meridian_base::RegionId;
 use meridian_base::change::read_region;
 use meridian_base::codec::{DecodeError, Reader, put_var};
+use meridian_base::{PartitionId, RegionId};
 
 /// The consumers that every region has its own instance of. An index has a cluster-wide id instead.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -38,6 +38,12 @@ impl Consumer {
 
     pub fn decode(bytes: &[u8]) -> Result<Consumer, DecodeError> {
         read_reader(&mut Reader::new(bytes))
+    }
+
+    /// The stored name in a child of a split, whose id may have been assigned by another region than its parent's.
+    pub(crate) fn inherited(self, parent: PartitionId, child: PartitionId) -> Consumer {
+        let regions = parent.assigned_by().zip(child.assigned_by());
+        regions.map_or(self, |(from, to)| self.renamed(from, to))
     }
 
     /// Renames the plain consumers, which belong to `from`, so that the plain names belong to `to`.

@@ -85,7 +85,9 @@ async fn remove_unowned_items(node: &LocalReplicas, state: &RegionState) -> Resu
     let failed = |error: PartitionError| error.to_string();
     let mut kept: BTreeMap<TableId, Vec<KeyRange>> = BTreeMap::new();
     // Ancestors come first, so a range is kept even if a seal passes it on meanwhile.
-    for spec in node.hosting.ids_of(|_| true).into_iter().filter_map(|id| node.hosting.spec(id)) {
+    let mut hosted = node.hosting.ids_of(|_| true);
+    hosted.sort_by_key(|id| id.counter());
+    for spec in hosted.into_iter().filter_map(|id| node.hosting.spec(id)) {
         if !ownership::is_disowned(node.engine.as_ref(), spec.partition).map_err(failed)? {
             kept.entry(spec.table).or_default().push(spec.range);
         }

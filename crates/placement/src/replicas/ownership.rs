@@ -33,7 +33,9 @@ pub fn may_open(node: &LocalReplicas, state: &RegionState, record: &PartitionRec
     let mut busy = Vec::from_iter(node.moving.lock().expect("no holder panics").iter().copied());
     busy.extend(node.hosting.ids_of(|table| table == record.table));
     let is_removed_owner = |id: &PartitionId| {
-        *id < record.id && state.partitions().get(id).is_none() && !has_disowned(node, *id)
+        record.id.may_descend_from(*id)
+            && state.partitions().get(id).is_none()
+            && !has_disowned(node, *id)
     };
     let may_own = |ancestor: &PartitionRecord| {
         let is_here = ancestor.stage != Stage::Retired

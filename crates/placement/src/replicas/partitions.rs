@@ -121,8 +121,9 @@ async fn reconcile_once(
             hosted.group.raise_floor(floor);
         }
     }
-    // In order of id, so that ancestors come first.
-    for (id, (record, table)) in &held {
+    let mut ancestors_first = Vec::from_iter(&held);
+    ancestors_first.sort_by_key(|(id, _)| id.counter());
+    for (id, (record, table)) in ancestors_first {
         complete &= close_if_mode_changed(node, record, table).await;
         if node.hosting.holds(*id) {
             continue;

@@ -3,7 +3,7 @@
 use super::{await_voters, convert, is_led_from, isolate, leaders, region, start, three_replicas};
 use crate::cluster_tests::harness::testing::suspend_planner;
 use crate::cluster_tests::harness::testing::{
-    Cluster, answered, change, definition, eventually, put, strong_get,
+    Cluster, answered, change, definition, eventually, make_table, put, strong_get,
 };
 use crate::cluster_tests::sleep::idle::fall_asleep;
 use crate::cluster_tests::splits::split_all;
@@ -14,6 +14,7 @@ use meridian_control::global::Refusal;
 use meridian_control::region::TableSettings;
 use meridian_control::table::Throughput;
 use meridian_node::Node;
+use meridian_partition::Consumer;
 use meridian_placement::planner::steps::step_here;
 use meridian_replica::messages::control::{GroupChange, GroupStep};
 use meridian_replica::partitions::strong::is_caught_up;
@@ -268,5 +269,34 @@ async fn a_single_voter_waits_for_two_others() {
     };
     tokio::join!(convert(&cluster, home, &[2, 3], None), observe);
     await_voters(&cluster.nodes, [1, 1, 1]).await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_table_splits_in_a_keeper_with_a_lower_id_than_its_home() {
+    let cluster = Cluster::start_with(3, |options| options.partitions = 1).await;
+    let (keeper, home) = (cluster.node(1), cluster.node(3));
+    make_table(home).await;
+    convert(&cluster, home, &[1, 2], None).await;
+    let parents = keeper.table("t").unwrap().partitions.clone();
+    let written = write_during(keeper, "a", async {
+        await_regional(keeper).await;
+        split_all(keeper, "t").await;
+    });
+    let written = written.await;
+    let children = keeper.table("t").unwrap().partitions.clone();
+    assert_eq!(children.len(), 4);
+    for child in children {
+        let is_later = |parent: &PartitionId| child < *parent && child.may_descend_from(*parent);
+        assert!(parents.iter().all(is_later));
+        eventually("the child has inherited this region's stream", async || {
+            let marks = keeper.hosting.marks(child);
+            marks.is_some_and(|it| it.cursors.keys().eq([&Consumer::Stream]))
+        })
+        .await;
+    }
+    has_all(keeper, "a", written).await;
+    convert(&cluster, keeper, &[2, 3], None).await;
+    has_all(home, "a", written).await;
     cluster.stop().await;
 }
