@@ -252,7 +252,7 @@ impl Staged {
             children.into_iter().zip(counts).zip(ranges.iter().flatten())
         {
             let (header, marks) =
-                inherit((spec.partition, &self.header, &self.marks), range, counts);
+                inherit((spec.partition, &self.header, &self.marks), (child, range), counts);
             if let Some(membership) =
                 self.membership.as_deref().or(self.stored_membership.as_deref())
             {

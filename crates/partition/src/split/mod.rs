@@ -34,7 +34,7 @@ pub struct SealMutation {
 /// The header and marks of a child at its birth. `parent` has applied the seal's entry, but not its effects.
 pub(crate) fn inherit(
     (id, parent, marks): (PartitionId, &Header, &Marks),
-    range: &KeyRange,
+    (child, range): (PartitionId, &KeyRange),
     counts: Counts,
 ) -> (Header, Marks) {
     let position = parent.position.next();
@@ -52,9 +52,9 @@ pub(crate) fn inherit(
     counts.store(&mut header);
     // A stream's cursor marks what is retained. The other consumers stay before the birth position until the
     // parent has delivered everything, and thereby hold back sleep, forwarding and evacuation.
-    let cursors = marks.cursors.keys().map(|consumer| match consumer {
-        Consumer::Stream => (*consumer, position),
-        _ => (*consumer, parent.position),
+    let cursors = marks.cursors.keys().map(|consumer| match consumer.inherited(id, child) {
+        Consumer::Stream => (Consumer::Stream, position),
+        consumer => (consumer, parent.position),
     });
     let overlapping = |origins: &ByOrigin| {
         let mut origins = origins.clone();

@@ -59,8 +59,9 @@ const TABLE_BUSY: &str = "the table is being created, deleted, filled or backed 
 const COPYING: &str = "the partition is being copied to another region or to a backup";
 const MOVING: &str = "a replica of the partition is being moved";
 const NOT_ACTIVE: &str = "the region is not Active, or its replica of the table is being removed";
-const STRONG: &str =
-    "the table is strongly consistent across regions, or was converted to that in another region";
+const STRONG: &str = "the table is strongly consistent across regions";
+const FOREIGN: &str = "another region converted the table, so its splits require feature level 4: upgrade every \
+                       node, then run `meridian admin upgrade finalize`";
 pub(super) const IN_PROGRESS: &str = "the partition is being split already";
 pub(super) const INDIVISIBLE: &str =
     "the partition holds a single item or item collection that cannot be divided";
@@ -81,6 +82,10 @@ pub fn catalog_obstacle(
         global.regions().get(&node.options.region).is_some_and(|own| own.status.is_active());
     if state.is_fixed_by_conversion(record) {
         Some(STRONG)
+    } else if record.id.assigned_by().is_some_and(|region| Some(region) != state.region())
+        && !node.feature_level().allows(Feature::ForeignSplits)
+    {
+        Some(FOREIGN)
     } else if !state.table_by_id(record.table).is_some_and(|table| state.may_split(table)) {
         Some(TABLE_BUSY)
     } else {

@@ -163,13 +163,10 @@ impl RegionState {
             && !self.is_held(table.id)
     }
 
-    /// Whether a partition with a cluster-wide id cannot split. It can once the reversal is complete, but only in the
-    /// region that assigned its id: a child's id must exceed its parent's.
+    /// Whether a partition with a cluster-wide id cannot split. It can once the reversal is complete.
     pub fn is_fixed_by_conversion(&self, record: &PartitionRecord) -> bool {
         let global = self.table_by_id(record.table).and_then(|table| table.global.as_ref());
-        record.id.is_cluster_wide()
-            && (record.id.assigned_by() != self.region
-                || global.is_some_and(|it| it.strong.is_some()))
+        record.id.is_cluster_wide() && global.is_some_and(|it| it.strong.is_some())
     }
 
     /// The ancestors of a partition that are still in the catalog, its parent first.
