@@ -34,6 +34,10 @@ pub enum StrongChange {
     Failed {
         region: String,
     },
+    /// That table is gone.
+    Retry {
+        region: String,
+    },
     Advance(Phase),
     /// The region has deleted its copy.
     Left {
@@ -41,7 +45,22 @@ pub enum StrongChange {
     },
 }
 
+impl StrongChange {
+    fn feature(&self) -> Feature {
+        match self {
+            StrongChange::Retry { .. } => Feature::ConversionChanges,
+            _ => Feature::StrongTables,
+        }
+    }
+}
+
 impl GlobalState {
+    /// The strong table that is about to take a name in a region.
+    pub fn joining_table(&self, name: &str, region: &str) -> Option<TableId> {
+        let table = self.tables.get(name).filter(|table| table.strong.is_some())?;
+        (table.replicas.get(region)?.status == ReplicaStatus::Creating).then_some(table.table)
+    }
+
     pub fn strong_tables(&self) -> impl Iterator<Item = (&String, &GlobalTable, &Strong)> {
         self.tables.iter().filter_map(|(name, table)| Some((name, table, table.strong.as_ref()?)))
     }
@@ -61,7 +80,7 @@ impl GlobalState {
         since_ms: u64,
         change: &StrongChange,
     ) -> CommandResult {
-        if !self.feature_level().allows(Feature::StrongTables) {
+        if !self.feature_level().allows(change.feature()) {
             return Err(Refusal::NotFinalized);
         }
         let is_meant = |table: &&GlobalTable| {
@@ -208,6 +227,11 @@ impl GlobalTable {
             StrongChange::Joined { region } => self.end_creating(region, ReplicaStatus::Active),
             StrongChange::Failed { region } => {
                 self.end_creating(region, ReplicaStatus::CreationFailed);
+            }
+            StrongChange::Retry { region } => {
+                if self.status_in(region) == Some(ReplicaStatus::CreationFailed) {
+                    self.set_status(region, ReplicaStatus::Creating);
+                }
             }
             StrongChange::Advance(phase) => {
                 let keeper = phase.keeper();

@@ -10,6 +10,7 @@
 //! Tested by `planner/strong_tests.rs`.
 
 use super::replicas::{ReplicaStep, Ripe, follow};
+use crate::feature_level::Feature;
 use crate::global::{self, GlobalState, GlobalTable, StrongChange};
 use crate::region::{self, RegionState, StrongCommand, TableRecord};
 use crate::strong::{Phase, Strong, StrongPartition};
@@ -73,6 +74,10 @@ impl Here<'_> {
         Some(ReplicaStep::Global(global::Command::Strong { name, table, since_ms, change }))
     }
 
+    fn allows_changes(&self) -> bool {
+        self.global.feature_level().allows(Feature::ConversionChanges)
+    }
+
     fn report_ended(&self) -> Option<ReplicaStep> {
         let ended = Phase::Ended { keeper: self.region() };
         let is_news = ended.follows(&self.strong.phase) && !self.strong.phase.is_ended();
@@ -103,16 +108,18 @@ impl Here<'_> {
             // The table was deleted before its region learned of the conversion.
             return self.report_ended();
         }
-        let may_join = !strong.partitions.is_empty()
-            && strong.admits(region)
-            && !strong.phase.is_ended()
-            && self.status != ReplicaStatus::CreationFailed;
+        let may_join =
+            !strong.partitions.is_empty() && strong.admits(region) && !strong.phase.is_ended();
         if !may_join {
             return None;
         }
         let name = strong.name_in(region, self.name);
         if let Some(other) = self.state.tables().get(&name) {
             return self.report_failed().filter(|_| other.status != TableStatus::Deleting);
+        }
+        if self.status == ReplicaStatus::CreationFailed {
+            let retry = self.report(StrongChange::Retry { region: self.region() });
+            return retry.filter(|_| self.allows_changes());
         }
         Some(ReplicaStep::Region(region::Command::Strong(StrongCommand::Join {
             name,

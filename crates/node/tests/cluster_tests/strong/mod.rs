@@ -1,5 +1,6 @@
 //! Strong tables: each partition is one group across three regions.
 
+mod changes;
 mod consumers;
 mod conversion;
 mod failures;
