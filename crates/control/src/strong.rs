@@ -32,8 +32,12 @@ pub struct Strong {
     /// The region that had the table before.
     pub home: String,
     pub witness: Option<Witness>,
-    /// The longest round trip from the home region at that time. The groups derive their timeouts from it.
+    /// The longest round trip between the regions, at first only from the home region. The groups derive their timeouts
+    /// from it.
     pub round_trip_ms: u64,
+    /// The longest one from each region; empty until a region has reported a change.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub round_trips_ms: BTreeMap<String, u64>,
     /// In the order of their ranges; empty until all partitions of the home region have cluster-wide ids.
     pub partitions: Vec<StrongPartition>,
     pub phase: Phase,
@@ -93,6 +97,11 @@ impl Phase {
 impl Strong {
     pub fn is_witness(&self, region: &str) -> bool {
         self.witness.as_ref().is_some_and(|witness| witness.region == region)
+    }
+
+    /// The longest round trip from a region, as recorded.
+    pub fn round_trip_ms_from(&self, region: &str) -> u64 {
+        self.round_trips_ms.get(region).copied().unwrap_or(self.round_trip_ms)
     }
 
     /// Whether a region that takes part may still add members to the groups.

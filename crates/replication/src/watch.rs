@@ -8,6 +8,7 @@
 use crate::context::Replication;
 use crate::failover::{evacuate, fences, handover};
 use crate::global_tables::replicas;
+use crate::global_tables::round_trips::RoundTrips;
 use crate::global_tables::settings::SettingsCopier;
 use crate::other_receivers::{HEARD_AGE_MAX, OtherReceivers};
 use crate::progress::{ALL_TABLES, Elsewhere, Heard, MOVED_AFTER};
@@ -46,6 +47,7 @@ const NOTE_INTERVAL: Duration = Duration::from_millis(500);
 /// Starts the loops; they run until the node stops.
 pub fn start(node: &Arc<Replication>) {
     node.spawn_region_task("global tables", node, GlobalTables::new);
+    node.spawn_region_task("round trips", node, RoundTrips::new);
     node.spawn_region_task("settings copies", node, SettingsCopier::new);
     node.spawn_restartable("replication lag", node, |node, _| watch_lag(node));
     node.spawn_restartable("sleeping timestamps", node, |node, _| local_partitions::announce(node));

@@ -39,6 +39,11 @@ pub enum StrongChange {
         region: String,
     },
     Advance(Phase),
+    /// The longest round trip from the region has changed.
+    RoundTrip {
+        region: String,
+        round_trip_ms: u64,
+    },
     /// The region has deleted its copy.
     Left {
         region: String,
@@ -48,7 +53,9 @@ pub enum StrongChange {
 impl StrongChange {
     fn feature(&self) -> Feature {
         match self {
-            StrongChange::Retry { .. } => Feature::ConversionChanges,
+            StrongChange::Retry { .. } | StrongChange::RoundTrip { .. } => {
+                Feature::ConversionChanges
+            }
             _ => Feature::StrongTables,
         }
     }
@@ -247,6 +254,15 @@ impl GlobalTable {
                         if stays { ReplicaStatus::Active } else { ReplicaStatus::Deleting };
                     self.set_status(region, status);
                 }
+            }
+            StrongChange::RoundTrip { region, round_trip_ms } => {
+                let of = |name: &str| {
+                    if name == region { *round_trip_ms } else { strong.round_trip_ms_from(name) }
+                };
+                let all: BTreeMap<_, _> =
+                    before.statuses().map(|(name, _)| (name.to_owned(), of(name))).collect();
+                strong.round_trip_ms = all.values().copied().max().unwrap_or(*round_trip_ms);
+                strong.round_trips_ms = all;
             }
             StrongChange::Left { region } if strong.phase.is_ended() && !strong.admits(region) => {
                 self.drop_region(region);

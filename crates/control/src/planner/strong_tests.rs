@@ -41,6 +41,7 @@ fn record() -> StrongChange {
         home: REGIONS[0].to_owned(),
         witness: None,
         round_trip_ms: 60,
+        round_trips_ms: BTreeMap::new(),
         partitions: vec![StrongPartition { id, range: KeyRange::full() }],
         phase: Phase::Shared,
         round: 0,
@@ -290,4 +291,19 @@ fn a_region_that_is_leaving_releases_a_node_that_waits_to_rejoin() {
     let record = steps(&model, &fewer);
     assert!(matches!(&record[..],
         [Step::Propose(Command::PartitionReplicas { replicas, .. })] if replicas.voters == fewer));
+}
+
+#[test]
+fn the_timeouts_follow_the_longest_round_trip_of_any_region() {
+    let report = |region: usize, round_trip_ms| {
+        command(StrongChange::RoundTrip { region: REGIONS[region].to_owned(), round_trip_ms })
+    };
+    let mut joiner = Joiner::new();
+    for (region, reported, longest) in [(1, 300, 300), (0, 5, 300), (1, 9, 60), (2, 7, 9)] {
+        joiner.global.done(report(region, reported));
+        joiner.run(&Ripe::default());
+        assert_eq!(joiner.local().strong().unwrap().round_trip_ms, longest);
+    }
+    let mut older = Joiner::at(FeatureLevel(3));
+    assert_eq!(older.global.refused(report(1, 300)), global::Refusal::NotFinalized);
 }

@@ -78,6 +78,7 @@ async fn admin_tasks_lists_all_tasks_and_a_stop_ends_them() {
         "planner",
         "region catch-up",
         "region failure detection",
+        "round trips",
         "registration",
         "replica health",
         "replicas",

@@ -173,16 +173,18 @@ async fn reconcile_once(
     complete
 }
 
-/// Closes a replica whose table has become strong or has ceased to be, because its timing is fixed when it is opened.
-/// Its data stays. Returns false if that remains to be done.
+/// Closes a replica whose table has become strong, has ceased to be or has a new round trip, because its timing is fixed
+/// when it is opened. Its data stays. Returns false if that remains to be done.
 async fn close_if_mode_changed(
     node: &Arc<LocalReplicas>,
     record: &PartitionRecord,
     table: &TableRecord,
 ) -> bool {
-    let wanted = table.strong_of(record.id).map(|strong| strong.since_ms);
+    let wanted =
+        table.strong_of(record.id).map(|it| (it.since_ms, Duration::from_millis(it.round_trip_ms)));
     let hosted = record.id.is_cluster_wide().then(|| node.hosting.partition(record.id)).flatten();
-    let Some(hosted) = hosted.filter(|it| it.strong.as_ref().map(|it| it.since_ms) != wanted)
+    let Some(hosted) =
+        hosted.filter(|it| it.strong.as_ref().map(|it| (it.since_ms, it.round_trip)) != wanted)
     else {
         return true;
     };

@@ -3,6 +3,7 @@
 mod fill;
 mod ownership;
 pub mod replicas;
+pub mod round_trips;
 pub(crate) mod settings;
 mod strong;
 pub mod table_replicas;

@@ -16,7 +16,7 @@ use meridian_control::table::{ReplicaStatus, StreamView, TableStatus};
 use meridian_replica::messages::regions::RegionsRequest;
 use meridian_replica::messages::regions::{RegionsAnswer, StrongStatus};
 use meridian_runtime as rt;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
 /// Round trips that are measured to a region. The shortest counts, because the others include queuing.
@@ -64,6 +64,7 @@ impl Replication {
             home,
             witness: witness.map(|region| Witness { region, status }),
             round_trip_ms,
+            round_trips_ms: BTreeMap::new(),
             partitions: Vec::new(),
             phase: Phase::Shared,
             round: 0,
@@ -199,7 +200,7 @@ impl Replication {
     }
 
     /// Fails unless the region is Active and responds.
-    async fn round_trip_ms(&self, region: &str) -> Result<u64, ChangeError> {
+    pub(super) async fn round_trip_ms(&self, region: &str) -> Result<u64, ChangeError> {
         let global = self.control.global_state();
         let status = &global.regions().get(region).ok_or(Refusal::RegionNotFound)?.status;
         if !status.is_active() {

@@ -1,0 +1,121 @@
+//! Revises the round trips from which strong tables derive their timeouts.
+//!
+//! # Invariants
+//!
+//! - Only a large change that several consecutive rounds have measured is recorded, because the replicas reopen with
+//!   their new timeouts and elect new leaders.
+//! - A round trip is lowered only if every other region of the table was measured.
+//!
+//! Tested below, and by `cluster_tests/strong/changes.rs` of `meridian-node`.
+
+use crate::context::Replication;
+use async_trait::async_trait;
+use futures_util::future::join_all;
+use meridian_control::feature_level::Feature;
+use meridian_control::global::{Command, StrongChange};
+use meridian_replica::tasks::leader_tasks::Next;
+use meridian_replica::tasks::region_tasks::RegionTask;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+const INTERVAL: Duration = Duration::from_secs(15);
+/// The rounds that must agree on a change.
+pub const ROUNDS: usize = 3;
+/// Smaller differences are noise, and lie well within the shortest lease.
+const MARGIN_MS: u64 = 50;
+
+/// The round trips to the regions that responded, in ms.
+type Round = BTreeMap<String, u64>;
+
+pub struct RoundTrips {
+    node: Arc<Replication>,
+    rounds: VecDeque<Round>,
+}
+
+impl RoundTrips {
+    pub fn new(node: Arc<Replication>) -> Self {
+        RoundTrips { node, rounds: VecDeque::new() }
+    }
+}
+
+#[async_trait]
+impl RegionTask for RoundTrips {
+    async fn tick(&mut self, _: u64) -> Result<Next, String> {
+        let (node, global) = (&self.node, self.node.control.global_state());
+        let own = node.options.region.as_str();
+        let mut tables = Vec::new();
+        for (name, table, strong) in global.strong_tables() {
+            if global.feature_level().allows(Feature::ConversionChanges)
+                && !strong.phase.is_ended()
+                && table.status_in(own).is_some()
+            {
+                let regions = global.regions().keys().filter(|region| *region != own);
+                let others: Vec<_> = regions.filter(|it| table.status_in(it).is_some()).collect();
+                tables.push((name, table.table, strong, others));
+            }
+        }
+        let mut regions: BTreeSet<&String> = BTreeSet::new();
+        tables.iter().for_each(|(.., others)| regions.extend(others));
+        let mut asked = Vec::new();
+        for region in regions {
+            asked.push(
+                async move { Some((region.clone(), node.round_trip_ms(region).await.ok()?)) },
+            );
+        }
+        self.rounds.truncate(ROUNDS - 1);
+        self.rounds.push_front(join_all(asked).await.into_iter().flatten().collect());
+        for (name, table, strong, others) in tables {
+            let recorded_ms = strong.round_trip_ms_from(own);
+            let Some(round_trip_ms) = revised(recorded_ms, &others, &self.rounds) else { continue };
+            let change = StrongChange::RoundTrip { region: own.to_owned(), round_trip_ms };
+            let command =
+                Command::Strong { name: name.clone(), table, since_ms: strong.since_ms, change };
+            node.change_globally(&command).await.map_err(|error| error.to_string())?;
+            tracing::info!(
+                table = name,
+                recorded_ms,
+                round_trip_ms,
+                "revised the round trip of a strong table"
+            );
+        }
+        Ok(Some(INTERVAL))
+    }
+}
+
+/// The longest round trip to `others`, if it is to replace the recorded one.
+fn revised(recorded_ms: u64, others: &[&String], rounds: &VecDeque<Round>) -> Option<u64> {
+    let longest = |round: &Round| others.iter().filter_map(|it| round.get(*it)).copied().max();
+    let measured: Vec<u64> = rounds.iter().filter_map(longest).collect();
+    let (least, most) = (*measured.iter().min()?, *measured.iter().max()?);
+    let is_complete = rounds.iter().all(|round| others.iter().all(|it| round.contains_key(*it)));
+    if measured.len() < ROUNDS {
+        None
+    } else if least > recorded_ms * 3 / 2 + MARGIN_MS {
+        Some(least)
+    } else {
+        (is_complete && most * 2 + MARGIN_MS < recorded_ms).then_some(most)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_large_and_lasting_change_is_recorded() {
+        let (near, far) = ("near".to_owned(), "far".to_owned());
+        let after = |recorded_ms, to_far: &[Option<u64>]| {
+            let round = |ms: &Option<u64>| {
+                ms.map(|ms| (far.clone(), ms)).into_iter().chain([(near.clone(), 10)]).collect()
+            };
+            revised(recorded_ms, &[&near, &far], &to_far.iter().map(round).collect())
+        };
+        assert_eq!(after(60, &[Some(300), Some(280), Some(900)]), Some(280));
+        assert_eq!(after(60, &[Some(300), Some(300)]), None);
+        assert_eq!(after(60, &[Some(300), Some(70), Some(300)]), None);
+        assert_eq!(after(60, &[Some(130); 3]), None);
+        assert_eq!(after(300, &[Some(60), Some(70), Some(60)]), Some(70));
+        assert_eq!(after(300, &[Some(60), None, Some(60)]), None);
+    }
+}
