@@ -41,8 +41,12 @@ pub struct Strong {
     /// In the order of their ranges; empty until all partitions of the home region have cluster-wide ids.
     pub partitions: Vec<StrongPartition>,
     pub phase: Phase,
-    /// How often the phase has returned to `Shared`, because the keeper was removed before the reversal ended.
+    /// How often the phase has returned to `Shared`, because a reversal was cancelled or its keeper was removed.
     pub round: u32,
+    /// True while the conversion can be cancelled: until all regions have joined for the first time, or the home region
+    /// is removed. Requires `Feature::ConversionChanges`.
+    #[serde(default, skip_serializing_if = "stored::is_default")]
+    pub is_converting: bool,
 }
 
 /// A region that votes and stores every item, but serves no clients.

@@ -39,6 +39,12 @@ pub enum StrongChange {
         region: String,
     },
     Advance(Phase),
+    /// Returns a table that is still being converted to its home region.
+    Cancel,
+    /// The keeper's catalog has cancelled a reversal, and begun this round.
+    Resume {
+        round: u32,
+    },
     /// The longest round trip from the region has changed.
     RoundTrip {
         region: String,
@@ -53,9 +59,10 @@ pub enum StrongChange {
 impl StrongChange {
     fn feature(&self) -> Feature {
         match self {
-            StrongChange::Retry { .. } | StrongChange::RoundTrip { .. } => {
-                Feature::ConversionChanges
-            }
+            StrongChange::Retry { .. }
+            | StrongChange::Cancel
+            | StrongChange::Resume { .. }
+            | StrongChange::RoundTrip { .. } => Feature::ConversionChanges,
             _ => Feature::StrongTables,
         }
     }
@@ -163,6 +170,10 @@ impl GlobalState {
                 table.set_status(region, ReplicaStatus::Creating);
             }
         }
+        let has_joined = snapshot.statuses().all(|(_, status)| status == ReplicaStatus::Active);
+        if let Some(strong) = &mut table.strong {
+            strong.is_converting &= !has_joined && self.nodes_of(&strong.home).next().is_some();
+        }
         let is_keeper = |(region, _)| Some(region) == phase.keeper();
         if phase.is_ended() && table.snapshot().statuses().all(is_keeper) {
             self.tables.remove(name);
@@ -255,6 +266,16 @@ impl GlobalTable {
                     self.set_status(region, status);
                 }
             }
+            StrongChange::Cancel if !strong.is_converting => return Err(Refusal::Strong),
+            StrongChange::Cancel if strong.phase == Phase::Shared => {
+                let keeper = strong.home.clone();
+                return self.change_strong(&StrongChange::Advance(Phase::Ending { keeper }));
+            }
+            StrongChange::Resume { round } if *round > strong.round => {
+                self.cancel_reversal_if(|_| true);
+                self.strong.iter_mut().for_each(|strong| strong.round = *round);
+            }
+            StrongChange::Cancel | StrongChange::Resume { .. } => {}
             StrongChange::RoundTrip { region, round_trip_ms } => {
                 let of = |name: &str| {
                     if name == region { *round_trip_ms } else { strong.round_trip_ms_from(name) }

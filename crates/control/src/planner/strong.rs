@@ -136,9 +136,13 @@ impl Here<'_> {
         let Some(known) = known.filter(|known| known.since_ms == strong.since_ms) else {
             return self.with_other_copy(local);
         };
+        if known.round > strong.round {
+            let resume = self.report(StrongChange::Resume { round: known.round });
+            return resume.filter(|_| self.allows_changes());
+        }
         if !strong.follows(known) {
             let advance = self.report(StrongChange::Advance(known.phase.clone()));
-            return advance.filter(|_| known.round == strong.round && known.follows(strong));
+            return advance.filter(|_| known.follows(strong));
         }
         if self.is_left_behind() {
             let leave = StrongCommand::Leave { table: local.id, since_ms: strong.since_ms };

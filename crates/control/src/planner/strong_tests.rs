@@ -45,6 +45,7 @@ fn record() -> StrongChange {
         partitions: vec![StrongPartition { id, range: KeyRange::full() }],
         phase: Phase::Shared,
         round: 0,
+        is_converting: false,
     };
     let replicas = REGIONS.map(|region| (region.to_owned(), ReplicaStatus::Creating)).into();
     StrongChange::Record { definition: Box::new(definition()), replicas, strong: Box::new(strong) }
@@ -306,4 +307,69 @@ fn the_timeouts_follow_the_longest_round_trip_of_any_region() {
     }
     let mut older = Joiner::at(FeatureLevel(3));
     assert_eq!(older.global.refused(report(1, 300)), global::Refusal::NotFinalized);
+}
+
+fn resume(round: u32) -> region::Command {
+    region::Command::Strong(StrongCommand::Resume { table: ORDERS, since_ms: 1, round })
+}
+
+#[test]
+fn the_commands_of_feature_level_4_match_their_samples() {
+    let changes = [
+        StrongChange::Retry { region: "a".to_owned() },
+        StrongChange::Cancel,
+        StrongChange::Resume { round: 1 },
+        StrongChange::RoundTrip { region: "a".to_owned(), round_trip_ms: 90 },
+    ];
+    let sample = include_bytes!("../../samples/strong-global-commands-2.bin");
+    check("strong-global-commands-2", sample, &changes.map(command));
+    let sample = include_bytes!("../../samples/strong-region-commands-2.bin");
+    check("strong-region-commands-2", sample, &[resume(0)]);
+}
+
+#[test]
+fn a_conversion_can_be_cancelled_until_every_region_has_joined() {
+    for joined in 0..=REGIONS.len() {
+        let (mut global, mut record) = (cluster(FeatureLevel::LATEST), record());
+        if let StrongChange::Record { strong, .. } = &mut record {
+            strong.is_converting = true;
+        }
+        global.done(command(record));
+        for region in &REGIONS[..joined] {
+            global.done(command(StrongChange::Joined { region: (*region).to_owned() }));
+        }
+        let mut joiner = Joiner { global, region: Region::with_nodes(1) };
+        // The region then shows as Creating again.
+        joiner.remove(2);
+        if joined == REGIONS.len() {
+            assert_eq!(
+                joiner.global.refused(command(StrongChange::Cancel)),
+                global::Refusal::Strong
+            );
+            continue;
+        }
+        for _ in 0..2 {
+            joiner.global.done(command(StrongChange::Cancel));
+            assert_eq!(joiner.phase().and_then(Phase::keeper), Some(REGIONS[0]));
+        }
+    }
+}
+
+#[test]
+fn the_keeper_decides_between_the_end_and_the_cancellation_of_a_reversal() {
+    let (mut joiner, proof) =
+        (Joiner::new(), Ripe { regional: [ORDERS].into(), ..Ripe::default() });
+    joiner.global.done(command(ending(1)));
+    joiner.run(&Ripe::default());
+    let planned = replica_steps(&joiner.global.state, &joiner.region.state, &proof, 5).pop();
+    let Some(ReplicaStep::Region(end)) = planned else { panic!("{planned:?}") };
+    joiner.region.done(resume(0).derived_from(&joiner.global.state));
+    assert_eq!(joiner.region.refused(end.derived_from(&joiner.global.state)), Refusal::Replicated);
+    joiner.run(&proof);
+    assert_eq!(joiner.phase(), Some(&Phase::Shared));
+
+    joiner.global.done(command(ending(1)));
+    joiner.run(&proof);
+    let late = resume(1).derived_from(&joiner.global.state);
+    assert_eq!(joiner.region.refused(late), Refusal::Replicated);
 }

@@ -4,6 +4,7 @@
 //!
 //! - A table stops being strong only in the region that keeps it, by the phase `Ended`. A global state that lacks the
 //!   conversion changes nothing.
+//! - The keeper's log decides between the end of a reversal and its cancellation.
 //!
 //! Tested by `planner/strong_tests.rs`.
 
@@ -13,7 +14,7 @@ use super::{
 };
 use crate::shared::Shared;
 use crate::stored;
-use crate::strong::{Strong, WITNESS_SUFFIX};
+use crate::strong::{Phase, Strong, WITNESS_SUFFIX};
 use crate::table::{GlobalSnapshot, TableDefinition, TableStatus};
 use meridian_base::{PartitionId, TableId};
 use serde::{Deserialize, Serialize};
@@ -34,6 +35,14 @@ pub enum StrongCommand {
         #[serde(with = "stored::id")]
         table: TableId,
         since_ms: u64,
+    },
+    /// Cancels the reversal of this round in the region that was to keep the table. Requires
+    /// `Feature::ConversionChanges`.
+    Resume {
+        #[serde(with = "stored::id")]
+        table: TableId,
+        since_ms: u64,
+        round: u32,
     },
 }
 
@@ -113,6 +122,16 @@ impl RegionState {
                 self.delete_indexes(*id);
                 // Without members in the groups, the region could never finish them.
                 self.abandon_backups(*id, |_| true);
+                Ok(Done::Table(*id))
+            }
+            StrongCommand::Resume { table: id, since_ms, round } => {
+                let ending = Phase::Ending { keeper: self.name().to_owned() };
+                let global = self.table_mut(*id)?.global.as_mut();
+                let strong = global.and_then(|global| global.strong.as_mut());
+                let strong = strong
+                    .filter(|it| (it.since_ms, it.round, &it.phase) == (*since_ms, *round, &ending))
+                    .ok_or(Refusal::Replicated)?;
+                (strong.phase, strong.round) = (Phase::Shared, round.saturating_add(1));
                 Ok(Done::Table(*id))
             }
         }

@@ -143,6 +143,30 @@ impl Replication {
         self.await_completion(&begun).await.map(Some)
     }
 
+    /// Cancels a move, even if another executor takes it over meanwhile.
+    pub async fn cancel_move(&self, id: u64) -> Result<(), AdminError> {
+        for _ in 0..ATTEMPTS_MAX {
+            let global = self.confirmed_state_with(Feature::TableRoutes).await?;
+            let Some(record) = global.operations().iter().find(|it| it.id == id) else { break };
+            match record.ended {
+                None => {}
+                Some((_, Outcome::Completed)) => {
+                    return Err(AdminError::Refused(
+                        "the move is past its point of no return: `meridian admin table move` moves the tables back"
+                            .to_owned(),
+                    ));
+                }
+                Some(_) => return Ok(()),
+            }
+            match self.control.global(&self.end_command(record.executor, Outcome::Cancelled)).await
+            {
+                Ok(Err(Refusal::StaleOperation)) => {}
+                done => return refused(done).map(drop),
+            }
+        }
+        Err(unavailable("the move changed during the command; see `meridian admin operations`"))
+    }
+
     /// Completes or cancels the move that an execution is responsible for.
     #[boxed]
     pub async fn finish_move(&self, work: &TableMove, execution: &Execution) -> MoveEnd {

@@ -1,5 +1,6 @@
 //! Adding and removing the replicas of global tables.
 
+pub mod conversions;
 mod fill;
 mod ownership;
 pub mod replicas;

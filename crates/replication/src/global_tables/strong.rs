@@ -68,6 +68,7 @@ impl Replication {
             partitions: Vec::new(),
             phase: Phase::Shared,
             round: 0,
+            is_converting: self.feature_level().allows(Feature::ConversionChanges),
         };
         let change = StrongChange::Record {
             definition,
@@ -163,7 +164,7 @@ impl Replication {
         regional
     }
 
-    async fn is_regional(&self, state: &RegionState, id: PartitionId) -> bool {
+    pub(super) async fn is_regional(&self, state: &RegionState, id: PartitionId) -> bool {
         let Some(record) = state.partitions().get(&id) else { return false };
         let request = RegionsRequest::IsRegional { partition: id.0 };
         for voter in record.replicas.voters.iter().filter(|voter| self.answers(**voter)) {

@@ -24,6 +24,7 @@ use meridian_replica::partitions::pipeline::Order;
 use meridian_replica::refused::Refused;
 use meridian_replication::executions::Execution;
 use meridian_replication::failover::table_move::MoveEnd;
+use meridian_replication::operations::take_over;
 use meridian_wire::{ApiError, Operation};
 use serde_json::json;
 
@@ -213,5 +214,26 @@ async fn a_move_needs_feature_level_3() {
         attempt(&cluster, Some(1)).await.unwrap_err().to_string().contains("upgrade finalize")
     })
     .await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_move_is_cancelled_after_a_change_of_its_executor_until_it_has_completed() {
+    let cluster = start(FeatureLevel::LATEST, 2, 2, &[TABLE]).await;
+    let (first, second) = (&cluster.node(1).replication, &cluster.node(2).replication);
+    let latest = || first.control.global_state().operations().last().unwrap().clone();
+    let (_deposed, successor) = (begin(&cluster, 2).await, second.start_execution());
+    let listed = latest();
+    let resume = take_over(&listed, &successor, None);
+    answered(async || first.control.global(&resume).await).await.ok();
+    answered(async || first.cancel_move(listed.id).await).await;
+    let Work::Move(work) = &listed.work else { panic!("{listed:?}") };
+    assert_ne!(second.finish_move(work, &successor).await, MoveEnd::Completed);
+    await_end(&cluster, OperationState::Cancelled).await;
+    succeeds(&cluster, 1, &increment()).await;
+
+    move_to(&cluster, Some(2)).await;
+    let late = first.cancel_move(latest().id).await.unwrap_err();
+    assert!(late.to_string().contains("point of no return"), "{late}");
     cluster.stop().await;
 }

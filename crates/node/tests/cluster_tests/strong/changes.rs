@@ -1,15 +1,20 @@
 //! Conversions and reversals that meet an obstacle or are cancelled, and timeouts that are revised.
 
-use super::{await_joined, region, start, three_replicas};
+use super::conversion::undo;
+use super::{await_joined, await_voters, region, start, three_replicas};
 use crate::cluster_tests::harness::testing::{
     answered, change, definition, eventually, make_table, put, region_fault, strong_get,
+    suspend_planner,
 };
+use meridian_admin::backend::AdminError;
 use meridian_admin::fault::FaultKind;
 use meridian_api::backend::{Backend, ChangeError};
 use meridian_control::global::{Command, StrongChange};
-use meridian_control::region::Refusal;
+use meridian_control::region::{self as catalog, Refusal, StrongCommand};
+use meridian_control::strong::Phase;
 use meridian_control::table::ReplicaStatus;
 use meridian_node::Node;
+use meridian_node::admin::operations::{cancel_operation, list_operations};
 use meridian_replica::tasks::region_tasks::RegionTask;
 use meridian_replication::global_tables::round_trips::RoundTrips;
 use std::sync::Arc;
@@ -40,6 +45,11 @@ async fn a_conversion_reserves_its_name_and_continues_after_a_conflict() {
     let fail = Command::Strong { name: "t".to_owned(), table: table.id, since_ms, change: failed };
     answered(async || third.change_globally(&fail).await).await;
     make_table(third).await;
+    eventually("the operation names the conflict", async || {
+        let listed = list_operations(home).await.operations;
+        listed.iter().any(|it| it.cancellable && it.progress.contains("region-3 has another table"))
+    })
+    .await;
     third.tasks.set_suspended("global tables", false);
     let other = third.table("t").unwrap().id;
     let is_gone = || third.table("t").is_none_or(|it| it.id != other);
@@ -71,5 +81,89 @@ async fn the_timeouts_grow_with_the_round_trip() {
     .await;
     assert_eq!(strong_get(cluster.node(3), "t", "k").await.as_deref(), Some("before"));
     cluster.put(3, "k", "after").await;
+    cluster.stop().await;
+}
+
+async fn cancel(node: &Node) -> Result<(), String> {
+    let id = format!("convert/{}/t", node.options.region);
+    answered(async || match cancel_operation(node, &id).await {
+        Err(AdminError::Unavailable(reason)) => Err(reason),
+        done => Ok(done.map(drop).map_err(|error| error.to_string())),
+    })
+    .await
+}
+
+fn phase(node: &Node) -> Option<Phase> {
+    Some(node.table("t")?.strong()?.phase.clone())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_conversion_is_cancelled_before_and_while_the_regions_join() {
+    let cluster = start(&[1, 2, 3], |_| ()).await;
+    let (home, second, third) = (cluster.node(1), cluster.node(2), cluster.node(3));
+    put(home, "k", "kept").await;
+    suspend_planner(third, true);
+    for is_joining in [false, true] {
+        home.tasks.set_suspended("global tables", !is_joining);
+        begin_conversion(home).await;
+        if is_joining {
+            eventually("region 2 has replicas", async || second.hosting.partitions().len() == 2)
+                .await;
+        }
+        // The node that receives the command takes no further part.
+        cancel(if is_joining { second } else { home }).await.unwrap();
+        home.tasks.set_suspended("global tables", false);
+        suspend_planner(third, !is_joining);
+        eventually("only the home region has anything left", async || {
+            home.table("t").unwrap().global.is_none()
+                && [second, third].iter().all(|node| node.hosting.ids_of(|_| true).is_empty())
+        })
+        .await;
+        assert_eq!(strong_get(home, "t", "k").await.as_deref(), Some("kept"));
+    }
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_reversal_that_waits_for_the_former_leader_of_its_keeper_is_cancelled() {
+    let mut cluster = start(&[1, 1, 1, 2, 2, 3], |_| ()).await;
+    begin_conversion(cluster.node(1)).await;
+    await_joined(&cluster.nodes).await;
+    let leads = |node: &Arc<Node>| node.region_term().is_some();
+    let leader = answered(async || cluster.nodes[..3].iter().position(leads).ok_or(())).await;
+    cluster.nodes.remove(leader).stop().await;
+    let (keeper, other) = (cluster.node(1), cluster.node(3));
+    undo(keeper).await;
+    eventually("region 2 is leaving", async || phase(other) != Some(Phase::Shared)).await;
+    assert!(cancel(other).await.unwrap_err().contains("convert/region-1/t"));
+    cancel(cluster.node(2)).await.unwrap();
+    await_joined(&cluster.nodes).await;
+    put(other, "k", "v").await;
+    assert_eq!(strong_get(keeper, "t", "k").await.as_deref(), Some("v"));
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn groups_that_have_shrunk_end_the_cancellation_of_a_reversal_or_grow_again() {
+    let cluster = three_replicas().await;
+    let keeper = cluster.node(2);
+    cluster.put(1, "k", "kept").await;
+    keeper.tasks.set_suspended("global tables", true);
+    undo(keeper).await;
+    await_voters(&cluster.nodes, [0, 1, 0]).await;
+    assert!(cancel(keeper).await.unwrap_err().contains("point of no return"));
+
+    // As if they had shrunk during the command, whose node then failed.
+    let table = keeper.table("t").unwrap();
+    let since_ms = table.strong().unwrap().since_ms;
+    let resume =
+        catalog::Command::Strong(StrongCommand::Resume { table: table.id, since_ms, round: 0 });
+    let propose =
+        async || keeper.change(&resume.clone().derived_from(&keeper.control.global_state())).await;
+    change(propose, || phase(keeper) == Some(Phase::Shared)).await;
+    keeper.tasks.set_suspended("global tables", false);
+    await_voters(&cluster.nodes, [1, 1, 1]).await;
+    await_joined(&cluster.nodes).await;
+    assert_eq!(strong_get(cluster.node(3), "t", "k").await.as_deref(), Some("kept"));
     cluster.stop().await;
 }
