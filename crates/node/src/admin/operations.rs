@@ -17,6 +17,7 @@ use meridian_control::region::{
 use meridian_control::table::{IndexStatus, ReplicaStatus, TableStatus};
 use meridian_membership::regions::operations::operation_id;
 use meridian_replica::errors::refused;
+use meridian_replication::global_tables::conversions::Conversion;
 
 /// How long an operation on a node or table stays listed after its end.
 const LISTED_MS: u64 = 24 * 3_600_000;
@@ -25,6 +26,8 @@ const LISTED_MS: u64 = 24 * 3_600_000;
 enum Cancellation {
     AbortEvacuation,
     End(Executor),
+    Move(u64),
+    Conversion(Box<TableRecord>),
     CancelDrain(NodeId),
     DropTable(String),
     BulkPut(JobId),
@@ -65,6 +68,8 @@ pub async fn cancel_operation(node: &Node, id: &str) -> Result<Operation, AdminE
                     .await,
             )?;
         }
+        Some(Cancellation::Move(id)) => node.replication.cancel_move(id).await?,
+        Some(Cancellation::Conversion(table)) => node.replication.cancel_conversion(&table).await?,
         Some(Cancellation::CancelDrain(id)) => node.membership.cancel_drain(id).await?,
         Some(Cancellation::DropTable(name)) => drop(node.restores.table_drop(&name).await?),
         Some(Cancellation::BulkPut(id)) => {
@@ -84,8 +89,10 @@ pub async fn cancel_operation(node: &Node, id: &str) -> Result<Operation, AdminE
         }
         None if operation.state == OperationState::Cancelled => return Ok(operation),
         None => {
+            let progress = Some(&operation.progress).filter(|it| !it.is_empty());
+            let detail = progress.map(|it| format!(": {it}")).unwrap_or_default();
             return Err(AdminError::Refused(format!(
-                "{id} is {}, and cannot be cancelled",
+                "{id} is {}, and cannot be cancelled{detail}",
                 operation.state
             )));
         }
@@ -125,7 +132,8 @@ async fn of_region(node: &Node, record: &recorded::Operation) -> Entry {
     let cancellation = match &record.work {
         Work::Evacuate(_) => Some(Cancellation::AbortEvacuation),
         Work::Add(work) if !work.has_joined => None,
-        Work::Add(_) | Work::Failback(_) | Work::Remove(_) | Work::Move(_) => {
+        Work::Move(_) => Some(Cancellation::Move(record.id)),
+        Work::Add(_) | Work::Failback(_) | Work::Remove(_) => {
             Some(Cancellation::End(record.executor))
         }
     };
@@ -197,9 +205,7 @@ fn of_table(state: &RegionState, table: &TableRecord) -> Vec<Entry> {
     };
     let change =
         table.global.as_ref().and_then(|global| match global.replicas.get(state.name())? {
-            _ if global.is_changing_mode() => {
-                Some(("convert", "changing the members of its partitions"))
-            }
+            _ if global.strong.is_some() => None,
             ReplicaStatus::Creating => Some(("add-replica", "waiting for the backfill")),
             ReplicaStatus::Deleting => Some(("remove-replica", "delivering its last writes")),
             ReplicaStatus::Active | ReplicaStatus::CreationFailed => None,
@@ -217,6 +223,11 @@ fn of_table(state: &RegionState, table: &TableRecord) -> Vec<Entry> {
         ));
     }
     let mut entries: Vec<Entry> = found.into_iter().map(|operation| (operation, None)).collect();
+    entries.extend(Conversion::of(table, state.name()).map(|it| {
+        let cancellation =
+            it.is_cancellable.then(|| Cancellation::Conversion(Box::new(table.clone())));
+        (running(state, "convert", name, it.progress), cancellation)
+    }));
     entries.extend(of_table_split(state, table));
     if let Some(restore) = table.restore.as_ref().filter(|_| table.status != TableStatus::Deleting)
     {
