@@ -8,7 +8,7 @@ use crate::cluster_tests::harness::testing::{
     Cluster, answered, eventually, pause_replication, region_fault,
 };
 use crate::cluster_tests::sleep::idle::fall_asleep;
-use meridian_admin::backend::AdminError;
+use meridian_admin::backend::{AdminBackend, AdminCall, AdminError};
 use meridian_admin::fault::FaultKind;
 use meridian_admin::types::{OperationState, TablesMoved};
 use meridian_api::backend::Backend;
@@ -235,5 +235,21 @@ async fn a_move_is_cancelled_after_a_change_of_its_executor_until_it_has_complet
     move_to(&cluster, Some(2)).await;
     let late = first.cancel_move(latest().id).await.unwrap_err();
     assert!(late.to_string().contains("point of no return"), "{late}");
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_global_group_releases_the_tables_of_an_interrupted_move() {
+    let mut cluster = start(FeatureLevel::LATEST, 2, 2, &[TABLE]).await;
+    let execution = begin(&cluster, 2).await;
+    eventually("region 2 holds the table", async || writer(&cluster, 2).is_moving).await;
+    cluster.nodes.remove(0).stop().await;
+    drop(execution);
+    let (region, override_epoch) = (name(1), None);
+    let fail =
+        AdminCall::RegionFail { region, override_epoch, without_majority: true, force: false };
+    answered(async || cluster.node(1).call(fail.clone()).await).await;
+    eventually("the move has ended", async || !writer(&cluster, 1).is_moving).await;
+    succeeds(&cluster, 1, &increment()).await;
     cluster.stop().await;
 }
