@@ -4,7 +4,6 @@ use super::conversion::undo;
 use super::{await_joined, await_voters, region, start, three_replicas};
 use crate::cluster_tests::harness::testing::{
     answered, change, definition, eventually, make_table, put, region_fault, strong_get,
-    suspend_planner,
 };
 use meridian_admin::backend::AdminError;
 use meridian_admin::fault::FaultKind;
@@ -102,9 +101,8 @@ async fn a_conversion_is_cancelled_before_and_while_the_regions_join() {
     let cluster = start(&[1, 2, 3], |_| ()).await;
     let (home, second, third) = (cluster.node(1), cluster.node(2), cluster.node(3));
     put(home, "k", "kept").await;
-    suspend_planner(third, true);
     for is_joining in [false, true] {
-        home.tasks.set_suspended("global tables", !is_joining);
+        third.tasks.set_suspended("global tables", true);
         begin_conversion(home).await;
         if is_joining {
             eventually("region 2 has replicas", async || second.hosting.partitions().len() == 2)
@@ -112,8 +110,7 @@ async fn a_conversion_is_cancelled_before_and_while_the_regions_join() {
         }
         // The node that receives the command takes no further part.
         cancel(if is_joining { second } else { home }).await.unwrap();
-        home.tasks.set_suspended("global tables", false);
-        suspend_planner(third, !is_joining);
+        third.tasks.set_suspended("global tables", false);
         eventually("only the home region has anything left", async || {
             home.table("t").unwrap().global.is_none()
                 && [second, third].iter().all(|node| node.hosting.ids_of(|_| true).is_empty())
