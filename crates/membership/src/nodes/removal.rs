@@ -132,7 +132,8 @@ impl Membership {
             if rt::now() >= deadline {
                 return Err(unavailable(format!(
                     "node {node} is removed, but may still have a vote in the {group} group, which can lose its \
-                     majority without it: keep the node running, see `meridian admin status`, and repeat the command to wait again"
+                     majority without it: keep the node running, see `meridian admin status`, and repeat the \
+                     command to wait again"
                 )));
             }
             rt::sleep(POLL_INTERVAL).await;

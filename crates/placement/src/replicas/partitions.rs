@@ -173,8 +173,8 @@ async fn reconcile_once(
     complete
 }
 
-/// Closes a replica whose table has become strong, has ceased to be or has a new round trip, because its timing is fixed
-/// when it is opened. Its data stays. Returns false if that remains to be done.
+/// Closes a replica whose table has become strong, has ceased to be or has a new round trip, because its timing
+/// is fixed when it is opened. Its data stays. Returns false if that remains to be done.
 async fn close_if_mode_changed(
     node: &Arc<LocalReplicas>,
     record: &PartitionRecord,

@@ -21,7 +21,7 @@ use std::time::Duration;
 
 const INTERVAL: Duration = Duration::from_secs(15);
 /// The rounds that must agree on a change.
-pub const ROUNDS: usize = 3;
+const ROUNDS: usize = 3;
 /// Smaller differences are noise, and lie well within the shortest lease.
 const MARGIN_MS: u64 = 50;
 
