@@ -321,10 +321,10 @@ fn the_commands_of_feature_level_4_match_their_samples() {
         StrongChange::Resume { round: 1 },
         StrongChange::RoundTrip { region: "a".to_owned(), round_trip_ms: 90 },
     ];
-    let sample = include_bytes!("../../samples/strong-global-commands-2.bin");
-    check("strong-global-commands-2", sample, &changes.map(command));
-    let sample = include_bytes!("../../samples/strong-region-commands-2.bin");
-    check("strong-region-commands-2", sample, &[resume(0)]);
+    let sample = include_bytes!("../../samples/strong-global-changes-1.bin");
+    check("strong-global-changes-1", sample, &changes.map(command));
+    let sample = include_bytes!("../../samples/strong-region-changes-1.bin");
+    check("strong-region-changes-1", sample, &[resume(0)]);
 }
 
 #[test]
