@@ -3,7 +3,8 @@
 //!
 //! # Invariants
 //!
-//! - A starting node serves only once all its replicas follow their leaders within [`CLOSE_MAX`].
+//! - A starting node serves only once all its replicas follow their leaders within [`CLOSE_MAX`], or
+//!   [`CLOSE_WAIT_MAX`] after they have applied what their leaders had at its start.
 //!   Afterwards it is out of service while any voting replica lacks what its leader had
 //!   [`BEHIND_MAX`] ago.
 //! - An eventually consistent read never uses a replica that lags that much.
@@ -22,6 +23,8 @@ use std::time::Duration;
 const BEHIND_MAX: Duration = Duration::from_secs(10);
 /// How far behind the replicas of a starting node may be when it becomes ready.
 const CLOSE_MAX: Duration = Duration::from_secs(1);
+/// How long a starting node waits for that. Under saturation, some replica may always be further behind.
+const CLOSE_WAIT_MAX: Duration = Duration::from_secs(20);
 /// This many consecutive checks must find that the region does not list this node as a member.
 const MISSED_MAX: u32 = 3;
 
@@ -30,6 +33,10 @@ const MISSED_MAX: u32 = 3;
 struct Mark {
     index: LogIndex,
     at: rt::Instant,
+    /// When a leader last reported the group.
+    reported_at: rt::Instant,
+    /// The replica has reached no earlier mark.
+    is_first: bool,
     /// A check found it unreached after [`CLOSE_MAX`].
     was_slow: bool,
     /// The previous mark was reached in time.
@@ -41,6 +48,8 @@ struct State {
     marks: BTreeMap<GroupId, Mark>,
     /// Until the node has caught up: the groups that have had everything at some check.
     reached: BTreeSet<GroupId>,
+    /// When the replicas had applied what their leaders had at the node's start.
+    start_reached_at: Option<rt::Instant>,
     caught_up: bool,
     missed: u32,
 }
@@ -121,20 +130,29 @@ impl ReplicaHealth {
             let applied = applied(id);
             let has = |index: LogIndex| applied >= Some(index) || index == LogIndex(0);
             let has_reached = state.reached.contains(&id);
-            let follows_timely = match state.marks.get_mut(&id) {
+            let (is_first, follows_timely) = match state.marks.get_mut(&id) {
                 Some(mark) if !has(mark.index) => {
                     mark.was_slow = now - mark.at >= CLOSE_MAX;
+                    mark.reported_at = now;
                     continue;
                 }
-                Some(mark) => !mark.was_slow,
-                None => has_reached,
+                Some(mark) => (false, !mark.was_slow),
+                None => (!has_reached, has_reached),
             };
             let index = LogIndex(group.applied);
             if has(index) {
                 state.marks.remove(&id);
                 state.reached.insert(id);
             } else {
-                state.marks.insert(id, Mark { index, at: now, was_slow: false, follows_timely });
+                let mark = Mark {
+                    index,
+                    at: now,
+                    reported_at: now,
+                    is_first,
+                    was_slow: false,
+                    follows_timely,
+                };
+                state.marks.insert(id, mark);
             }
         }
         // Of a group without a leader nobody knows what it should have. But a starting node does not become ready
@@ -142,10 +160,16 @@ impl ReplicaHealth {
         let is_starting = !state.caught_up;
         state.marks.retain(|id, mark| {
             let lacks = || applied(*id).is_some_and(|index| index < mark.index);
-            led.contains(id) || is_starting && now - mark.at < BEHIND_MAX && lacks()
+            led.contains(id) || is_starting && now - mark.reported_at < BEHIND_MAX && lacks()
         });
-        state.caught_up |=
-            is_told && state.marks.values().all(|mark| mark.follows_timely && !mark.was_slow);
+        if is_starting && is_told {
+            if state.marks.values().all(|mark| !mark.is_first) {
+                state.start_reached_at.get_or_insert(now);
+            }
+            let is_close = state.marks.values().all(|mark| mark.follows_timely && !mark.was_slow);
+            let has_waited = state.start_reached_at.is_some_and(|at| now - at >= CLOSE_WAIT_MAX);
+            state.caught_up = is_close || has_waited;
+        }
         if state.caught_up {
             state.reached.clear();
         }
@@ -197,6 +221,14 @@ mod tests {
     }
 
     #[test]
+    fn a_replica_that_stays_seconds_behind_delays_readiness_only_for_a_time() {
+        // It applies its first mark after 40 s, and then stays 3 s behind.
+        let check = |s: u64| (1_000 * s, Some(100 + s), if s < 40 { 0 } else { 97 + s });
+        let checks: Vec<_> = (0..70).map(check).collect();
+        assert_eq!(caught_up(&checks).iter().position(|is| *is), Some(60));
+    }
+
+    #[test]
     fn rare_checks_do_not_delay_a_replica_that_keeps_up() {
         assert_eq!(caught_up(&[(0, Some(10), 9), (3_000, Some(90), 89)]), [false, true]);
     }
@@ -213,7 +245,8 @@ mod tests {
 
     #[test]
     fn a_leader_that_misses_a_check_does_not_end_the_wait() {
-        let checks = [(0, Some(1_000), 0), (100, None, 10), (11_000, None, 10)];
-        assert_eq!(caught_up(&checks), [false, false, true]);
+        let checks =
+            [(0, Some(1_000), 0), (15_000, Some(1_000), 5), (15_100, None, 10), (26_000, None, 10)];
+        assert_eq!(caught_up(&checks), [false, false, false, true]);
     }
 }
