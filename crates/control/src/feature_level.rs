@@ -79,6 +79,8 @@ pub enum Feature {
     Comparison,
     /// The differences that the nodes of a region copy from each other, in summaries and in `comparisons.json`.
     SharedDifferences,
+    /// A node's report that its engine is intact, on which the rebuild of an unreadable engine depends.
+    IntactEngines,
     /// Conditional commands, generations of table replicas, node lifecycles and operation records.
     Fencing,
     /// The write regions and read shares of tables, and the requests that are forwarded to a write region.
@@ -182,6 +184,7 @@ impl Feature {
             Feature::SharedDifferences => FeatureLevel(4),
             Feature::ConversionChanges => FeatureLevel(4),
             Feature::ForeignSplits => FeatureLevel(4),
+            Feature::IntactEngines => FeatureLevel(4),
             Feature::Takeovers => FeatureLevel(4),
             Feature::RetainedRoutes => FeatureLevel(4),
             Feature::VaultRecovery => FeatureLevel(4),
@@ -213,6 +216,7 @@ impl Feature {
             Feature::Floors => "recording the floor of a group",
             Feature::Comparison => "comparing replicas in the background",
             Feature::SharedDifferences => "sharing the results of comparisons",
+            Feature::IntactEngines => "rebuilding an unreadable engine",
             Feature::Splits => "splitting a partition",
             Feature::RpoLimit => "an RPO limit",
             Feature::Fencing => "recording an operation",

@@ -3,14 +3,17 @@
 //!
 //! Tested by `cluster_tests/recovery/full_disk.rs` and `cluster_tests/recovery/damage.rs` of `meridian-node`.
 
+use futures_util::future::join_all;
 use meridian_base::{NodeId, PartitionId, Position};
 use meridian_partition::{Consumer, layout};
 use meridian_replica::context::NodeContext;
 use meridian_replica::health::leaderships::hand_over;
+use meridian_replica::health::observe::{self, Scope};
+use meridian_replica::messages::control::ControlAnswer;
 use meridian_replica::tasks::task_board::Report;
 use meridian_runtime as rt;
 use meridian_storage::Range;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
@@ -65,7 +68,7 @@ pub async fn watch(node: Arc<NodeContext>, report: Arc<Report>) {
 
 /// If the engine records damage, the node stops and rebuilds it at its next start.
 async fn recheck_read(node: &NodeContext, error: String) {
-    let (engine, can_rebuild) = (Arc::clone(&node.engine), can_rebuild(node));
+    let (engine, can_rebuild) = (Arc::clone(&node.engine), can_rebuild(node).await);
     tracing::error!(
         error,
         can_rebuild,
@@ -74,21 +77,34 @@ async fn recheck_read(node: &NodeContext, error: String) {
     rt::blocking(move || engine.recheck_read_failure(can_rebuild)).await;
 }
 
-/// Whether every replica here has other voters, and all of them are intact and respond. Otherwise the readable part of
-/// the engine is worth more than a rebuild.
-fn can_rebuild(node: &NodeContext) -> bool {
+/// Whether every replica here has other voters, and all of them are intact. Otherwise the readable part of the engine
+/// is worth more than a rebuild. A node reports its own failed read before it asks, so two never rebuild together.
+async fn can_rebuild(node: &NodeContext) -> bool {
     let state = node.control.region_state();
-    let is_intact = |id: &NodeId| {
-        node.answers(*id) && state.nodes().get(id).is_some_and(|it| it.state.loss().is_none())
+    let regional = state.partitions().values().filter(|record| !state.is_strong(record.id));
+    let mut groups: Vec<Vec<NodeId>> =
+        regional.map(|record| record.replicas.voters.clone()).collect();
+    // The catalog lacks the voters that a strong partition has in other regions.
+    let strong = node.hosting.partitions().into_iter().filter(|one| one.strong.is_some());
+    groups.extend(strong.map(|one| one.group.status().voters));
+    groups.retain(|voters| voters.contains(&node.id()));
+
+    let members = state.nodes().iter().filter(|(_, known)| !known.state.is_removed());
+    let members: BTreeSet<NodeId> = members.map(|(id, _)| *id).collect();
+    let mut others = members.clone();
+    others.extend(groups.iter().flatten());
+    others.remove(&node.id());
+    let answers = join_all(others.into_iter().map(|id| async move {
+        let answer = observe::ask(node, id, &Scope::Some(Vec::new())).await?;
+        matches!(answer, ControlAnswer::Observed { is_intact: true, .. }).then_some(id)
+    }));
+    let mut intact: BTreeSet<NodeId> = answers.await.into_iter().flatten().collect();
+    intact.retain(|id| state.nodes().get(id).is_none_or(|it| it.state.loss().is_none()));
+
+    let has_copies = |voters: &Vec<NodeId>| {
+        voters.len() > 1 && voters.iter().all(|id| *id == node.id() || intact.contains(id))
     };
-    let has_copies = |voters: &[NodeId]| {
-        !voters.contains(&node.id())
-            || voters.len() > 1 && voters.iter().filter(|id| **id != node.id()).all(is_intact)
-    };
-    // A strong partition has voters in other regions.
-    let mut regional = state.partitions().values().filter(|record| !state.is_strong(record.id));
-    state.nodes().keys().filter(|id| **id != node.id()).any(is_intact)
-        && regional.all(|record| has_copies(&record.replicas.voters))
+    !intact.is_disjoint(&members) && groups.iter().all(has_copies)
 }
 
 /// Frees the files of trimmed stream records. Trimming only marks records as deleted, and the compaction that would

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use meridian_base::PartitionId;
 use meridian_base::{GroupId, LogIndex, NodeId, TableId, boxed};
+use meridian_control::feature_level::Feature;
 use meridian_control::planner::Span;
 use meridian_control::planner::{Limits, Observed, Progress};
 use meridian_raft::{Group, GroupStatus};
@@ -128,7 +129,16 @@ pub fn observed_here(node: &NodeContext, scope: &Scope) -> ControlAnswer {
         trimmed_streams,
         has_no_cluster: node.identity_file.founding().is_none(),
         archive_failure: (*scope == Scope::All).then(|| archive_failure(node)).flatten(),
+        is_intact: node.feature_level().allows(Feature::IntactEngines) && is_intact(node),
     }
+}
+
+/// Whether another node can rely on the copies here.
+fn is_intact(node: &NodeContext) -> bool {
+    node.engine.read_failure().is_none()
+        && node.engine.damage().is_none()
+        && node.replica_health.has_caught_up()
+        && node.replica_health.late() == 0
 }
 
 /// The error of the archiving or backup task that has been failing longest.

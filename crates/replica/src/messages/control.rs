@@ -361,6 +361,9 @@ pub enum ControlAnswer {
         /// Why it cannot archive or back up. Reported only together with all groups.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         archive_failure: Option<String>,
+        /// True if its engine has no known fault and its replicas have caught up. Requires `Feature::IntactEngines`.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        is_intact: bool,
     },
     Deliveries(Vec<DeliveryProgress>),
     DeliveryMarks(Vec<DeliveryMark>),

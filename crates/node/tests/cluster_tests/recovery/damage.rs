@@ -6,7 +6,9 @@ use meridian_base::NodeId;
 use meridian_membership::recovery::start_counter::StartCounter;
 use meridian_node::Node;
 use meridian_node::StartError;
+use meridian_replica::health::observe::{Scope, observed_here};
 use meridian_replica::identity::IdentityFile;
+use meridian_replica::messages::control::ControlAnswer;
 use meridian_replica::options::DataDir;
 use meridian_storage::fault::set_unreadable;
 use meridian_storage::{EngineKind, StorageError};
@@ -91,6 +93,28 @@ async fn an_unreadable_engine_is_rebuilt_from_the_peers() {
     assert!(quarantined_at(&region.data(3), "engine").is_some());
     region.is_ready().await;
     is_filled(region.node(3), "before", 10).await;
+    region.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_with_an_unreadable_block_is_no_source_for_a_rebuild() {
+    let mut region = Region::start(EngineKind::Lsm).await;
+    fill(region.node(1), "before", 10).await;
+    is_filled(region.node(3), "before", 10).await;
+    let is_intact = |node: &Node| {
+        let answer = observed_here(node, &Scope::Some(Vec::new()));
+        matches!(answer, ControlAnswer::Observed { is_intact: true, .. })
+    };
+    eventually("it is intact", async || is_intact(region.node(3))).await;
+    region.stop_node(2).await;
+    let (node, engine) = (region.node(3), region.data(3).join("engine"));
+    node.engine.persist().unwrap();
+    set_unreadable(&engine, true);
+    eventually("a read fails", async || node.engine.read_failure().is_some()).await;
+    assert!(!is_intact(node));
+    meridian_runtime::sleep(std::time::Duration::from_secs(2)).await;
+    assert!(node.engine.damage().is_none(), "a voter is down");
+    set_unreadable(&engine, false);
     region.stop().await;
 }
 
