@@ -8,7 +8,8 @@ use std::io;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
-const NAME: &str = "probe";
+/// The directory may be a mount point with foreign entries.
+const NAME: &str = ".meridian-probe";
 /// One page, so that a write needs no read.
 const BLOCK: [u8; 4096] = [1; 4096];
 

@@ -12,11 +12,17 @@ use meridian_node::admin::health::region_ready;
 use meridian_node::admin::inspect::status;
 use meridian_replica::options::DataDir;
 use meridian_storage::EngineKind;
-use meridian_storage::fault::{Slowdown, set_slow};
-use std::time::{Duration, Instant};
+use std::os::unix::fs::MetadataExt;
 
 fn leads(node: &Node) -> usize {
     node.hosting.groups().iter().filter(|group| group.leading().is_some()).count()
+}
+
+/// A directory that is not on the device of the nodes' data, if this machine has one.
+fn other_device() -> Option<tempfile::TempDir> {
+    let dir = tempfile::tempdir_in("/dev/shm").ok()?;
+    let (other, data) = (dir.path().metadata().ok()?, std::env::temp_dir().metadata().ok()?);
+    (other.dev() != data.dev()).then_some(dir)
 }
 
 /// What the node's status reports of a region.
@@ -57,24 +63,26 @@ async fn an_idle_node_whose_disk_hangs_gives_up_its_leaderships() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_slow_engine_volume_beside_a_fast_log_gets_a_verdict() {
+    let Some(volume) = other_device() else {
+        eprintln!("skipped: /dev/shm is not a separate, writable device");
+        return;
+    };
     let mut region = Region::start(EngineKind::Lsm).await;
     region.stop_node(3).await;
-    // Another device. The node rebuilds its engine there.
-    let (volume, engine) =
-        (tempfile::tempdir_in("/dev/shm").unwrap(), region.data(3).join("engine"));
+    // The node rebuilds its engine on the other device.
+    let engine = region.data(3).join("engine");
     std::fs::remove_dir_all(&engine).unwrap();
     std::os::unix::fs::symlink(volume.path(), &engine).unwrap();
     region.start_node(3).await;
     region.is_ready().await;
-    let deadline = Instant::now() + Duration::from_secs(600);
-    set_slow(&engine, vec![Slowdown { delay: None, deadline }]);
+    let disk = HungDisk::at(&engine);
     let slow = region.node(3);
     eventually("it is evicted for its disk", async || {
         let health = slow.performance.node(slow.id());
         health.is_some_and(|it| it.is_evicted && it.sync_ms >= 2_000) && leads(slow) == 0
     })
     .await;
-    set_slow(&engine, Vec::new());
+    drop(disk);
     region.stop().await;
 }
 
