@@ -5,7 +5,7 @@ use crate::admin::operations;
 use crate::cluster_extras::ClusterExtras;
 use anyhow::bail;
 use clap::Subcommand;
-use meridian_admin::types::{ClusterStatus, NodeRequest, RemoveNodeRequest};
+use meridian_admin::types::{ClusterStatus, NodeRequest, NodeState, RemoveNodeRequest};
 use meridian_admin::{Body, calls};
 use meridian_drill::Shell;
 use serde_json::Value;
@@ -74,7 +74,10 @@ fn check_is_lowest(status: &ClusterStatus, id: u64) -> anyhow::Result<()> {
     let Some(node) = status.nodes.iter().find(|it| it.id == id && it.is_member()) else {
         return Ok(());
     };
-    let lowest = status.members(&node.region).iter().map(|it| it.id).fold(id, u64::min);
+    // A node that has just been removed may never learn of it, and then reports itself as draining.
+    let staying =
+        status.members(&node.region).into_iter().filter(|it| it.state != NodeState::Draining);
+    let lowest = staying.map(|it| it.id).fold(id, u64::min);
     if lowest < id {
         bail!(
             "node {id} was not removed, because its pod would never become ready again and would block upgrades. To \
@@ -88,7 +91,7 @@ fn check_is_lowest(status: &ClusterStatus, id: u64) -> anyhow::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use meridian_admin::types::{NodeState, NodeStatus};
+    use meridian_admin::types::NodeStatus;
 
     #[test]
     fn only_the_lowest_member_of_a_region_leaves_no_gap() {
@@ -99,11 +102,13 @@ mod tests {
             ..Default::default()
         };
         let nodes = [(1, "us"), (2, "us"), (3, "us"), (4, "us"), (11, "eu")].map(node).into();
-        let status = ClusterStatus { nodes, ..Default::default() };
+        let mut status = ClusterStatus { nodes, ..Default::default() };
         for id in [2, 4, 11, 99] {
             check_is_lowest(&status, id).unwrap();
         }
         let refusal = check_is_lowest(&status, 3).unwrap_err().to_string();
         assert!(refusal.contains("remove node 2 first"), "{refusal}");
+        status.nodes[1].state = NodeState::Draining;
+        check_is_lowest(&status, 3).unwrap();
     }
 }
