@@ -115,7 +115,7 @@ def test_no_failover(program, folder, minutes=10, nodes_per_region=3, router_ext
 @pytest.mark.soak(minutes=4)
 @pytest.mark.root(namespaces=True)
 def test_single_node_regions(program, folder, minutes=2):
-    """With the runbook's settings, a restart is neither an outage nor a crash."""
+    """A restart is neither an outage nor a crash. The settings allow for the occupied processors."""
     settings = "leave_after_ms = 5000\nleave_refused_after_ms = 100\n"
     test_no_failover(program, folder, minutes, nodes_per_region=1, router_extra=settings)
 
