@@ -31,7 +31,7 @@ impl Items {
     }
 
     fn responds(&self, region: &str) -> bool {
-        self.control.global_state().nodes_of(region).any(|(node, _)| is_alive(&self.peers, *node))
+        self.control.global_state().nodes_of(region).any(|(node, _)| is_alive(&self.peers, node))
     }
 
     /// A replica that is being removed stays the source until it is gone, because it forwards with a proof.
