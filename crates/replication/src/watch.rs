@@ -64,11 +64,12 @@ fn leads(group: Option<Group>) -> bool {
 
 struct GlobalTables {
     node: Arc<Replication>,
+    suspicions: replicas::Suspicions,
 }
 
 impl GlobalTables {
     fn new(node: Arc<Replication>) -> Self {
-        GlobalTables { node }
+        GlobalTables { node, suspicions: BTreeMap::new() }
     }
 }
 
@@ -80,6 +81,7 @@ impl RegionTask for GlobalTables {
 
     async fn tick(&mut self, term: u64) -> Result<Next, String> {
         evacuate::end_abandoned(&self.node).await;
+        replicas::replace_failed_sources(&self.node, &mut self.suspicions, term).await;
         let is_busy = replicas::step(&self.node, term).await || is_pending(&self.node);
         Ok(Some(if is_busy { BUSY_INTERVAL } else { IDLE_INTERVAL }))
     }

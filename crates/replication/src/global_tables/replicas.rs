@@ -33,6 +33,9 @@ const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 const REFUSAL_BACKOFF: Duration = Duration::from_millis(50);
 /// Replicas that become Active together. The first one holds its requests until the last is proposed.
 const ACTIVATIONS_MAX: usize = 8;
+/// How long a source must be silent while its successor responds. After a restart, a pause or a network partition of
+/// this node, its links return one by one.
+const SUSPICION_MIN: Duration = Duration::from_secs(2);
 
 /// Takes the next steps as the region's leader in `term`. Returns whether there were any.
 #[boxed]
@@ -41,7 +44,6 @@ pub async fn step(node: &Replication, term: u64) -> bool {
     if state.region().is_none() || global.cluster().is_none() {
         return false;
     }
-    replace_failed_sources(node, &state, term).await;
     if take_over(node, (&global, &state), term).await {
         return true;
     }
@@ -75,10 +77,23 @@ pub async fn step(node: &Replication, term: u64) -> bool {
     any
 }
 
+/// By table, the next value of [`TableRecord::failed_sources`], and since when it has been due.
+pub type Suspicions = BTreeMap<TableId, (BTreeSet<String>, rt::Instant)>;
+
 /// Makes the incomplete replicas whose source does not respond forward their requests to another region.
-async fn replace_failed_sources(node: &Replication, state: &RegionState, term: u64) {
-    for table in state.tables().values().filter(|table| state.is_incomplete(table)) {
+pub async fn replace_failed_sources(node: &Replication, suspicions: &mut Suspicions, term: u64) {
+    let (state, mut earlier) = (node.control.region_state(), std::mem::take(suspicions));
+    for table in state.tables().values() {
+        if !state.is_incomplete(table) {
+            continue;
+        }
         let Some(regions) = node.items.failed_sources(table) else { continue };
+        let same = earlier.remove(&table.id).filter(|(suspected, _)| *suspected == regions);
+        let since = same.map_or_else(rt::now, |(_, since)| since);
+        if since.elapsed() < SUSPICION_MIN {
+            suspicions.insert(table.id, (regions, since));
+            continue;
+        }
         let failed = Vec::from_iter(regions.iter().cloned()).join(", ");
         let command = Command::SetFailedSources { table: table.id, regions };
         if let Ok(Ok(_)) = node.control.region_in_term(term, &command).await {

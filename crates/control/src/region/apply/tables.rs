@@ -19,7 +19,9 @@ use crate::region::{
     TableRecord,
 };
 use crate::shared::Shared;
-use crate::table::{BillingMode, GlobalSnapshot, IndexStatus, TableDefinition, TableStatus};
+use crate::table::{
+    BillingMode, GlobalSnapshot, IndexStatus, ReplicaStatus, TableDefinition, TableStatus,
+};
 use meridian_base::limits::TABLES_MAX;
 use meridian_base::{LogIndex, PartitionId, RegionId, TableId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -419,6 +421,9 @@ impl RegionState {
             table.leave_replicas(&own);
         } else if table.replica_status(&own).is_some() {
             table.retained = Default::default();
+        }
+        if table.replica_status(&own) != Some(ReplicaStatus::Creating) {
+            table.failed_sources.clear();
         }
         table.resume_recovery(&own);
         Ok(Done::Table(id))
